@@ -5,7 +5,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// Action is something that Step tells the node to do. It is one of the types in this file.
+// Action is something that Step tells the node to do. It is one of the types in this file. Step decides how a node
+// joins a cluster, but does no I/O itself, so the server and the simulation can share it.
 type Action interface{ isAction() }
 
 // Report tells the operator what the node does before Raft runs, and why.

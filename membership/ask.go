@@ -11,6 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the part of Step that sends join requests. An empty node sends them to be admitted. A member sends them
+// after each start, to register its run: a random ID of that start, which exposes outdated copies of its directory.
+
 // Answer is the result of an Ask.
 type Answer struct {
 	// Err is nil if the cluster has accepted the request. It is a *voters.Refusal if the cluster gave a reason.
@@ -85,6 +88,7 @@ func joinTargets(g GossipView) []Member {
 			seeded[m.Cluster] = true
 		}
 	}
+
 	if len(seeded) > 0 {
 		targets = slices.DeleteFunc(targets, func(m Member) bool { return !seeded[m.Cluster] })
 	}
@@ -98,6 +102,7 @@ func (s *State) askNext(o Observation) (Ask, bool) {
 		r.end(o.Uptime)
 		return Ask{}, false
 	}
+
 	r.asked, r.untried = r.untried[0].ID, r.untried[1:]
 	return Ask{
 		Node:    r.asked,

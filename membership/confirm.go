@@ -11,6 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file is the part of Step for a node that already runs Raft. The node may have been removed while it was down, or
+// started from an outdated copy of its data directory. So it asks the other nodes in turn (a round), until the cluster
+// confirms its membership or refuses it for good.
+
 const (
 	// confirmEvery is how often a node asks whether it is a member, until it gets an answer.
 	confirmEvery = 2 * time.Second
@@ -31,6 +35,7 @@ func (s *State) stayMember(o Observation) []Action {
 	if ask, ok := s.confirm(o); ok {
 		actions = append(actions, ask)
 	}
+
 	id := o.Identity
 	if o.Answer != nil && o.Answer.Err == nil {
 		id = s.register(id, o.Answer.Registered)
@@ -38,10 +43,12 @@ func (s *State) stayMember(o Observation) []Action {
 			actions = append(actions, Save{id, Ignore})
 		}
 	}
+
 	id, changed := s.progress(id, o)
 	if changed {
 		actions = append(actions, Save{id, Postpone})
 	}
+
 	self := o.Gossip.Self
 	if a := s.Announcement(id); a != (Announce{self.Cluster, self.HasData, self.Founders}) {
 		actions = append(actions, a)
@@ -57,9 +64,11 @@ func (s *State) mustStop(o Observation) (Stop, bool) {
 			"put the right files back, or run chorale reset"
 		return Stop{Err: fmt.Errorf(text, raftfsm.ErrCorrupt, s.Dir, id.Cluster, cluster)}, true
 	}
+
 	if record, _ := o.Replica.Members.Find(s.ID); id.Superseded(record) {
 		return Stop{Err: FinalRefusal(voters.Superseded(raft.ServerID(s.ID)))}, true
 	}
+
 	if o.Answer != nil {
 		if refused := FinalRefusal(o.Answer.Err); refused != nil {
 			return Stop{Err: refused, Removed: refused.Reason == voters.ReasonRemoved}, true
@@ -88,9 +97,11 @@ func (s *State) confirm(o Observation) (Ask, bool) {
 	case !s.roundIsDue(o):
 		return Ask{}, false
 	}
+
 	s.round.due = o.Uptime + confirmEvery
 	s.confirmed = s.confirmed && !s.disputed && o.Identity.Registered >= s.registered // the Save may have failed
 	s.disputed = false
+
 	switch {
 	case s.confirmed && o.Replica.Ready:
 		return Ask{}, false
@@ -113,7 +124,9 @@ func (s *State) roundIsDue(o Observation) bool {
 	case r.ended > 0 && o.Uptime < r.ended+roundPause:
 		return false
 	}
-	return o.Uptime >= r.due || s.disputed || r.noTargets && r.news
+
+	mayHaveTargets := r.noTargets && r.news // the last round found no node to ask, but gossip has changed since
+	return o.Uptime >= r.due || s.disputed || mayHaveTargets
 }
 
 // progress brings an identity up to date with what the replica knows about the cluster.

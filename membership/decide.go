@@ -13,8 +13,9 @@ import (
 // MaxFounders is the largest number of nodes that can create a cluster together.
 const MaxFounders = 9
 
-// Founders names the data directories of a cluster's initial members. It has the lower half of the run that each node
-// had when the cluster was created, because gossip has little space. The remaining elements are 0.
+// Founders names the data directories of a cluster's initial members. It identifies each by the node's run (the random
+// ID of one start) when the cluster was created. It keeps only 32 bits of each, because gossip has little space. The
+// remaining elements are 0.
 //
 // An ID wouldn't be enough: a member that has lost its disk has the same ID, but has forgotten its votes.
 type Founders [MaxFounders]uint32
@@ -65,6 +66,7 @@ func Decide(self Member, runs []members.Run, others []Member, nodes int) Decisio
 	if self.HasData {
 		return decision(Resume, "the data directory has data")
 	}
+
 	all := append(slices.Clone(others), self)
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	for _, m := range all {
@@ -75,6 +77,8 @@ func Decide(self Member, runs []members.Run, others []Member, nodes int) Decisio
 			return d
 		}
 	}
+
+	// Even a dead node with data proves that a cluster exists. Bootstrapping would create a second one.
 	if i := slices.IndexFunc(all, func(m Member) bool { return m.HasData }); i >= 0 {
 		return decision(Join, "node %s has data", all[i].ID)
 	}
@@ -104,6 +108,8 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 			runs = append(runs, uint32(m.Run))
 		}
 	}
+
+	// The number must be exact. With more nodes, two of them could each choose a different set of voters.
 	switch n := len(voters); {
 	case n > nodes:
 		return decision(Wait, "%d empty nodes are running %v, but the cluster should have %d: "+
@@ -115,6 +121,7 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 		d.First = voters[0]
 		return d
 	}
+
 	d := decision(Bootstrap, "all %d nodes are running and this one has the smallest ID", nodes)
 	d.Voters = voters
 	copy(d.Founders[:], runs)

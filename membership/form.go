@@ -9,6 +9,9 @@ import (
 	"chorale/membership/voters"
 )
 
+// This file is the part of Step for a node that doesn't run Raft yet. It turns the decision to resume, bootstrap,
+// follow or join into actions, which the caller performs in order. A round asks the known nodes for admission in turn.
+
 // seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node
 // sends its join request to any node that it has found. The node waits because gossip may find other nodes before it
 // finds a seed.
@@ -25,10 +28,12 @@ func (s *State) form(o Observation) []Action {
 		o.Identity.Founders = Founders{}
 		actions = append(actions, Save{o.Identity, WaitForSpace}, s.Announcement(o.Identity))
 	}
+
 	d := s.decide(o, s.Expect)
 	if o.Init == 0 {
 		return append(actions, s.carryOut(o, d)...)
 	}
+
 	// The request only counts for this step. So a refused request can't create a cluster later.
 	requested := s.decide(o, o.Init)
 	if requested.Choice == Bootstrap {
@@ -42,11 +47,13 @@ func (s *State) decide(o Observation, nodes int) Decision {
 	if !s.HasData && (o.Identity.Joining || s.round.open()) {
 		return decision(Join, "node %s is joining a cluster", s.ID)
 	}
+
 	meta := Meta{Run: uint64(o.Identity.Run()), Expect: s.Expect, NonVoter: s.NonVoter, HasData: s.HasData}
 	d := Decide(Member{ID: s.ID, State: "alive", Meta: meta}, o.Identity.Runs, o.Gossip.Others, nodes)
 	if d.Choice != Bootstrap || nodes > 1 || !s.HasSeeds {
 		return d
 	}
+
 	// A single node needs no other node to bootstrap, so gossip may not have found an existing cluster yet.
 	switch {
 	case !slices.Contains(o.Gossip.Seeds, s.ID):
@@ -85,9 +92,12 @@ func (s *State) join(o Observation, d Decision) []Action {
 	if o.Answer != nil {
 		return s.handleJoinAnswer(o, d)
 	}
-	if s.round.open() || o.Uptime < s.round.due && !s.round.news {
+
+	tooEarly := o.Uptime < s.round.due && !s.round.news
+	if s.round.open() || tooEarly {
 		return nil
 	}
+
 	targets := joinTargets(o.Gossip)
 	if why := whyNotAsk(o, targets); why != "" {
 		return s.report(Decision{Choice: Wait, Why: why})
@@ -103,16 +113,19 @@ func (s *State) handleJoinAnswer(o Observation, d Decision) []Action {
 		if refused.Reason != voters.ReasonOtherDirectory {
 			return s.refuse(refused.Text)
 		}
+		// Remember the refusal, so that a restart of this node can't replace the member while that is down.
 		id := o.Identity
 		id.DuplicateID = true
 		return append([]Action{Save{id, WaitForSpace}}, s.refuse(refused.Text)...)
 	}
+
 	if refused, ok := errors.AsType[*voters.Refusal](a.Err); ok && refused.Reason == voters.ReasonReplacing {
 		s.round.untried = nil // all nodes would ask the same leader
 	}
 	if a.Err != nil {
 		return s.askNextOrWait(o, fmt.Errorf("node %s: %w", s.round.asked, a.Err))
 	}
+
 	s.round.end(o.Uptime)
 	s.round.due = o.Uptime + confirmEvery
 	id := s.register(o.Identity, a.Registered)
@@ -128,6 +141,7 @@ func (s *State) askNextOrWait(o Observation, lastErr error) []Action {
 	if ask, ok := s.askNext(o); ok {
 		return []Action{ask}
 	}
+
 	s.round.due = o.Uptime + formEvery
 	why := fmt.Sprintf("the data directory is empty: asking to join the cluster: %v", lastErr)
 	return s.report(Decision{Choice: Wait, Why: why})
@@ -138,6 +152,7 @@ func whyNotAsk(o Observation, targets []Member) string {
 	if len(o.Gossip.Seeds) == 0 && o.Uptime < seedWait {
 		return "the data directory is empty: waiting for a node that --join names"
 	}
+
 	i := slices.IndexFunc(targets, func(m Member) bool { return m.Cluster != targets[0].Cluster })
 	if i < 0 {
 		return ""

@@ -82,6 +82,7 @@ type Gossip struct {
 	// updating is held while changed metadata is being sent, so a concurrent Update waits for the send, too. Otherwise
 	// the caller could shut the node down, and memberlist would drop the unsent update.
 	updating sync.Mutex
+
 	// memberlist holds its own locks while it runs the callbacks, and the callbacks lock mu. To avoid a deadlock,
 	// never call memberlist while holding mu.
 	mu      sync.Mutex
@@ -97,17 +98,23 @@ type Gossip struct {
 // Start binds the address and begins to gossip. The caller must call Run, and Close at the end.
 func Start(c Config) (*Gossip, error) {
 	g := &Gossip{
-		config: c, meta: c.Meta, refused: map[string]Member{},
-		members: map[string]Member{}, moved: map[string]Member{}, changed: make(chan struct{}),
+		config:  c,
+		meta:    c.Meta,
+		refused: map[string]Member{},
+		members: map[string]Member{},
+		moved:   map[string]Member{},
+		changed: make(chan struct{}),
 	}
 	if _, err := c.Meta.Encode(); err != nil {
 		return nil, err
 	}
+
 	m := memberlist.DefaultLANConfig()
 	m.Name = c.ID
-	if c.Meta.Refusal != "" {
+	if c.Meta.Refusal != "" { // a healthy process may gossip under the plain ID
 		m.Name = fmt.Sprintf("%s/%x", c.ID, c.Meta.Run)
 	}
+
 	var err error
 	m.BindAddr, m.BindPort, err = resolve(c.Bind)
 	if err != nil {
@@ -125,20 +132,24 @@ func Start(c Config) (*Gossip, error) {
 		}
 		m.AdvertiseAddr = c.outward(m.AdvertiseAddr, m.BindAddr)
 	}
+
 	m.SuspicionMult = 6 // so that nodes on busy machines aren't declared dead
 	m.ProbeTimeout = time.Second
 	m.ProbeInterval = 2 * time.Second
 	m.DeadNodeReclaimTime = reclaimWait
 	m.TCPTimeout = answerWait
+
 	d := delegate{g}
 	m.Delegate = d
 	m.Events = d
 	m.Conflict = d
 	m.Logger = c.Log.StandardLogger(&hclog.StandardLoggerOptions{InferLevels: true})
+
 	if err := c.encrypt(m); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	g.keyring = m.Keyring
+
 	t, err := bind(m.BindAddr, m.BindPort)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
@@ -149,6 +160,7 @@ func Start(c Config) (*Gossip, error) {
 	}
 	t.guarded = len(c.Keys) > 0 && !c.AcceptPlaintext
 	t.start(c.Accepted, g.isNode)
+
 	g.list, err = memberlist.Create(m)
 	if err != nil {
 		t.Shutdown()
@@ -182,6 +194,7 @@ func (c Config) outward(ip, bind string) string {
 	if !bound.IsUnspecified() {
 		return bind
 	}
+
 	const anywhere = "192.0.2.1:9" // an address on another network, reserved for documentation
 	for _, a := range append(slices.Clone(c.Seeds), anywhere) {
 		conn, err := net.DialTimeout("udp", a, answerWait) // sends nothing, but selects a local address
@@ -207,6 +220,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 	var contacts sync.WaitGroup
 	defer contacts.Wait()
 	contacts.Go(func() { g.keepContact(ctx) })
+
 	for ctx.Err() == nil {
 		if known := g.known(); len(known) > 0 && !slices.Equal(known, saved) {
 			if err := g.config.Save(known); err != nil {
@@ -216,6 +230,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 		}
 		wait.For(ctx, tick)
 	}
+
 	if err := g.list.Leave(leaveWait); err != nil {
 		g.config.Log.Debug("can't tell the other nodes that this one is leaving", "error", err)
 	}
@@ -242,6 +257,7 @@ func (g *Gossip) contact(ctx context.Context) {
 	alone := g.list.NumMembers() == 1
 	var all sync.WaitGroup
 	defer all.Wait()
+
 	var fallback sync.Once
 	for _, seed := range slices.Compact(slices.Sorted(slices.Values(g.config.Seeds))) {
 		all.Go(func() {
@@ -279,6 +295,7 @@ func (g *Gossip) lookup(ctx context.Context, address string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, lookupWait)
 	defer cancel()
 	ips, err := net.DefaultResolver.LookupHost(ctx, host)
@@ -288,6 +305,7 @@ func (g *Gossip) lookup(ctx context.Context, address string) ([]string, error) {
 		}
 		return nil, err
 	}
+
 	g.unresolved.Delete(address)
 	for i, ip := range ips {
 		ips[i] = net.JoinHostPort(ip, port)
@@ -312,12 +330,14 @@ func (g *Gossip) Update(m Meta) error {
 	if _, err := m.Encode(); err != nil {
 		return err
 	}
+
 	g.updating.Lock()
 	defer g.updating.Unlock()
 	g.mu.Lock()
 	same := g.meta == m
 	g.meta = m
 	g.mu.Unlock()
+
 	if same {
 		return nil
 	}
@@ -376,28 +396,33 @@ func (g *Gossip) Changed() <-chan struct{} {
 	return g.changed
 }
 
+// notify wakes the callers of Changed. The caller must hold g.mu.
 func (g *Gossip) notify() {
 	close(g.changed)
 	g.changed = make(chan struct{})
 }
 
+// set records what memberlist reports about another node. The state is "alive" or "dead".
 func (g *Gossip) set(n *memberlist.Node, state string) {
 	id, _, _ := strings.Cut(n.Name, "/")
 	if id == g.config.ID {
 		return
 	}
+
 	meta, err := DecodeMeta(n.Meta)
 	if err != nil {
 		g.config.Log.Warn("ignoring a process in the gossip that is not a Chorale node", "name", n.Name, "address",
 			n.Address(), "error", err)
 		return
 	}
+
 	switch {
 	case state == "dead" && meta.Drained:
 		state = "drained"
 	case state == "dead" && meta.Ending:
 		state = "left"
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if meta.Refusal != "" {
@@ -408,6 +433,7 @@ func (g *Gossip) set(n *memberlist.Node, state string) {
 		g.notify()
 		return
 	}
+
 	g.members[n.Name] = Member{ID: n.Name, State: state, Gossip: n.Address(), Meta: meta}
 	if g.moved[n.Name].Gossip == n.Address() {
 		delete(g.moved, n.Name)
@@ -424,6 +450,7 @@ func forgetReused(members map[string]Member, self Meta) {
 			used[m.API], used[m.HTTP], used[m.Raft] = true, true, true
 		}
 	}
+
 	for id, m := range members {
 		if m.alive() {
 			continue
@@ -453,7 +480,7 @@ func (d delegate) NodeMeta(int) []byte {
 func (d delegate) NotifyJoin(n *memberlist.Node)   { d.g.set(n, "alive") }
 func (d delegate) NotifyUpdate(n *memberlist.Node) { d.g.set(n, "alive") }
 
-// also after a clean shutdown; see Meta.Ending
+// NotifyLeave is called after a crash and after a clean shutdown. Meta.Ending tells them apart.
 func (d delegate) NotifyLeave(n *memberlist.Node) { d.g.set(n, "dead") }
 
 // NotifyConflict is called when a node is seen at another address: it has moved, or two processes
@@ -464,10 +491,12 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 		g.config.Conflict()
 		return
 	}
+
 	meta, err := DecodeMeta(other.Meta)
 	if err != nil {
 		return
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	before := g.moved[other.Name]
@@ -478,12 +507,14 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 		}
 		return
 	}
+
 	if before.Run != meta.Run {
 		g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now",
 			other.Address())
 	} else if joined := before.Cluster == noCluster && meta.Cluster != noCluster; !joined {
 		return // messages arrive in any order, so this one may be older
 	}
+
 	g.moved[other.Name] = Member{ID: other.Name, State: "alive", Gossip: other.Address(), Meta: meta}
 	g.notify()
 }

@@ -12,27 +12,32 @@ import (
 type Identity struct {
 	Node string `json:"node_id"`
 	members.Directory
+
 	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms
 	// membership.
 	RaftAddress string `json:"raft_address,omitempty"`
 	// Host lets the node start without DNS.
 	Host Host `json:"host,omitzero"`
+
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
 	// Founders is set on an initial member of the cluster, until all of them have data.
 	Founders Founders `json:"founders,omitzero"`
-	// DuplicateID is true if this directory was refused because a running member had the node's ID. See
-	// voters.JoinRequest.
+
+	// DuplicateID is true if this directory was refused because a running member had the node's ID. It then never
+	// replaces that member, however often it restarts.
 	DuplicateID bool `json:"duplicate_id,omitempty"`
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`
 	// JoinIndex is the index of the Raft entry that admitted the node, or 0 for an initial member.
 	JoinIndex uint64 `json:"admitted,omitempty"`
+
 	// RecoveringQuorum is true while the recovery from a lost majority changes the directory. It stays true if the
 	// recovery is interrupted.
 	RecoveringQuorum bool `json:"recovering,omitempty"`
 	// Former is the cluster that the node belonged to before that recovery.
 	Former raftfsm.ClusterID `json:"former_cluster_id,omitzero"`
+
 	// Features is the feature level of the cluster. A Chorale version that doesn't support this level refuses to start.
 	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
 }
@@ -64,6 +69,6 @@ func (id Identity) Bootstrapping() bool { return id.Founders != Founders{} }
 // must not start.
 func (id Identity) NeedsLog() bool {
 	// An initial member registers only after it has data.
-	waitsForData := id.Joining || id.Bootstrapping() && id.Registered == 0
+	waitsForData := id.Joining || (id.Bootstrapping() && id.Registered == 0)
 	return id.Cluster != noCluster && !waitsForData
 }

@@ -9,12 +9,12 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// encrypt applies the settings for encryption to m. If only encrypted gossip is accepted, encrypt also installs the
-// guard transport, which binds the gossip port.
+// encrypt gives memberlist the keys that encrypt gossip, and tells it whether plain text is still accepted or sent.
 func (c Config) encrypt(m *memberlist.Config) (err error) {
 	if len(c.Keys) == 0 {
 		return nil
 	}
+
 	m.GossipVerifyIncoming = !c.AcceptPlaintext
 	m.GossipVerifyOutgoing = !c.SendPlaintext
 	m.Keyring, err = memberlist.NewKeyring(c.Keys, c.Keys[0])
@@ -26,13 +26,14 @@ func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	if slices.EqualFunc(keys, g.keyring.GetKeys(), bytes.Equal) {
 		return nil
 	}
+
 	// RemoveKey races with decryption unless it removes the last key of the keyring. So put the new keys at the front,
-	// which leaves the old keys at the end. A
-	// packet that is sent meanwhile may be encrypted with any of the new keys. If the receiver lacks that key, the packet
-	// is lost, which gossip tolerates.
+	// which leaves the old keys at the end. A packet that is sent meanwhile may be encrypted with any of the new keys. If
+	// the receiver lacks that key, the packet is lost, which gossip tolerates.
 	for _, key := range slices.Backward(keys) {
 		err = errors.Join(err, g.keyring.AddKey(key), g.keyring.UseKey(key))
 	}
+
 	for _, old := range slices.Backward(g.keyring.GetKeys()) {
 		if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, old) }) {
 			err = errors.Join(err, g.keyring.RemoveKey(old))

@@ -37,6 +37,7 @@ func (m Meta) Encode() ([]byte, error) {
 	if err := codec.NewEncoderBytes(&b, new(codec.MsgpackHandle)).Encode(m); err != nil {
 		return nil, err
 	}
+
 	if len(b) > memberlist.MetaMaxSize {
 		return nil, fmt.Errorf(
 			"gossip carries at most %d bytes about a node, and this node has %d: use shorter advertised addresses",

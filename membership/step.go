@@ -103,8 +103,11 @@ func Step(s State, o Observation) (State, []Action) {
 		s.stepped = true
 		s.began = o.Uptime
 	}
+
+	// These events appear in only one observation, so keep them until the next round of join requests.
 	s.disputed = s.disputed || o.Disputed
 	s.round.news = s.round.news || o.Gossip.Changed
+
 	var actions []Action
 	switch {
 	case o.Copied:

@@ -31,11 +31,13 @@ const (
 // transport implements memberlist.Transport. Unlike memberlist's own, it bounds what unauthenticated senders can cause:
 // that one accepts any number of connections, buffers 20 MiB for each, and allocates 64 KiB for each packet.
 type transport struct {
-	guarded bool // see paddedVersion
+	guarded bool // drop messages with paddedVersion, which can make memberlist panic
 	tcp     *net.TCPListener
 	udp     *net.UDPConn
+
 	packets chan *memberlist.Packet
 	streams chan net.Conn
+
 	stop    chan struct{}
 	closing sync.Once
 	running sync.WaitGroup
@@ -49,11 +51,13 @@ func bind(ip string, port int) (_ *transport, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		t.udp, err = net.ListenUDP("udp", &net.UDPAddr{IP: net.ParseIP(ip), Port: t.port()})
 		if err == nil {
 			_ = t.udp.SetReadBuffer(packetBufferBytes) // some systems allow less, and keep their default
 			return t, nil
 		}
+
 		t.tcp.Close()
 		if port != 0 {
 			break
@@ -79,6 +83,7 @@ func (t *transport) accept(wrapConn func(net.Conn) net.Conn) {
 			time.Sleep(errorPause)
 			continue
 		}
+
 		if wrapConn != nil {
 			conn = wrapConn(conn)
 		}
@@ -115,10 +120,13 @@ func (t *transport) receive(isNode func(address string) bool) {
 			time.Sleep(errorPause)
 			continue
 		}
+
 		from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
-		if n == 0 || t.guarded && buffer[0] == paddedVersion || !isNode(from.String()) && !unauthenticated.Allow() {
+		unusable := n == 0 || (t.guarded && buffer[0] == paddedVersion)
+		if unusable || (!isNode(from.String()) && !unauthenticated.Allow()) {
 			continue
 		}
+
 		select {
 		case t.packets <- &memberlist.Packet{
 			Buf: bytes.Clone(buffer[:n]), From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now(),
@@ -136,6 +144,7 @@ func (t *transport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error)
 	if ip == "" || port == 0 {
 		port = t.port()
 	}
+
 	if address == nil || address.IsUnspecified() {
 		return nil, 0, errors.New("no address to advertise: name the host or IP address of this node")
 	}

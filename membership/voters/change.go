@@ -16,6 +16,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the changes that operators ask the leader for: remove, promote or demote a node, or transfer
+// leadership. Each is checked under one lock, because two removals can be safe alone and lose the majority together. A
+// change of a member only edits the replicated member list. Voters.Lead then makes Raft's configuration follow.
+
 // Refusal says why a change was refused, and what to do instead.
 type Refusal struct {
 	Reason string // machine-readable; one of the constants below
@@ -95,8 +99,10 @@ func (vs *Voters) listFiles(ctx context.Context) {
 	if !vs.Raft.IsElected() {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
+
 	var all sync.WaitGroup
 	v := vs.view()
 	for _, id := range v.voters {
@@ -134,6 +140,7 @@ func (vs *Voters) SetVoter(ctx context.Context, id raft.ServerID, voter bool) er
 		}
 		return v.mayRemove(id)
 	}
+
 	err := vs.change(ctx, members.Change{Op: members.SetVoter, ID: string(id), Voter: voter}, check)
 	if err != nil || voter {
 		return err
@@ -175,7 +182,8 @@ func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID
 		return "", v.unhealthySuccessor(target)
 	}
 
-	to, err := target.ID, vs.transferTo(ctx, target)
+	to := target.ID
+	err = vs.transferTo(ctx, target)
 	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
 		err = wait.Retry(ctx, retryEvery, func() error {
 			to = vs.Raft.Elected()
@@ -185,6 +193,7 @@ func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID
 			return nil
 		})
 	}
+
 	if to != "" && err != nil && vs.Raft.IsElected() && ctx.Err() == nil {
 		return to, &Refusal{ReasonBehind, fmt.Sprintf(
 			"node %s still leads, because node %s did not take over: %v. "+
@@ -202,6 +211,8 @@ func (vs *Voters) begin(ctx context.Context) (unlock func(), err error) {
 	if unlock, err = vs.lock(ctx); err != nil || !vs.unsettled {
 		return unlock, err
 	}
+
+	// A nil entry is a barrier: it returns after all earlier entries.
 	if _, err := vs.Raft.Commit(ctx, nil); err != nil {
 		unlock()
 		return nil, err
@@ -217,7 +228,9 @@ func (vs *Voters) change(ctx context.Context, c members.Change, check func(view)
 		return err
 	}
 	defer unlock()
-	if c.Op == members.Remove || c.Op == members.SetVoter && !c.Voter {
+
+	demotes := c.Op == members.SetVoter && !c.Voter
+	if c.Op == members.Remove || demotes {
 		err = vs.checkNow(ctx, check)
 	} else {
 		err = check(vs.view())
@@ -235,6 +248,8 @@ func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
 		running := vs.Running(ctx)
 		err := check(vs.view().withAliveOnly(running))
+
+		// These refusals can end by themselves. One about the quorum is only worth waiting for if all nodes run.
 		var refused *Refusal
 		passing := []string{ReasonFiles, ReasonLastCopy, ReasonBehind}
 		if len(running) == len(vs.Raft.Servers()) {

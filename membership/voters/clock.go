@@ -26,26 +26,43 @@ const (
 	maxUptime = 10 * time.Second
 )
 
-// Clock tracks the cluster's time, which is the time that a majority of the voters agrees on. The leader uses it for
-// message timestamps, so a single wrong clock does no harm. Clock is safe for concurrent use.
+// Clock tracks the cluster's time, which the leader writes into Raft entries. It is safe for concurrent use.
+//
+// The problem: any node can become the leader, and any node's wall clock can be wrong. If the leader's clock were
+// trusted, one that is a year ahead would stamp messages with that date, and expire a year of history at once.
+//
+// The rule has two parts. Timestamps use the time of a majority: the leader collects the voters' wall clocks with their
+// health, and looks for a majority within Tolerance of each other. It uses its own clock if that is among them, and
+// otherwise their median. Without a majority, it continues from the last known time. Expiry uses no wall clock at all,
+// but the cluster's uptime, which each leader advances with its monotonic clock. Followers get both values with each
+// health request, so the next leader can continue from them.
+//
+// For example, the leader's clock says 15:00:00, and those of the two other voters say 12:00:01 and 12:00:03. These two
+// are a majority, so the cluster's time is 12:00:03. The leader reports that its own clock is wrong, and hands over.
+// The uptime isn't affected, so nothing expires early.
+//
+// Looking for clocks that agree resembles Marzullo's algorithm, with a fixed tolerance. docs/decisions/clocks.md has
+// the costs and the rejected alternatives.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger
 
-	mu    sync.Mutex
+	mu    sync.Mutex    // guards the fields below, except for begun
 	now   raftfsm.Clock // the cluster's time at the moment c.at
 	at    time.Time
 	known bool // this node has led, or has received the time from a leader
 	leads bool
 	// stored is the uptime that the log had when c.now was set; see takeOver.
 	stored int64
-	begun  time.Time
+
+	begun time.Time // the zero point of the monotonic clock; it never changes
 	// shift is the offset of the wall clock from the monotonic clock; see shiftOf. steady is when the last jump of the
 	// wall clock was noticed, or when the Clock was created.
 	shift  time.Duration
 	steady time.Time
-	ahead  time.Duration // the wall clock minus the cluster's time
-	wrong  string        // describes the problem if the wall clock is wrong
+
+	ahead time.Duration // the wall clock minus the cluster's time
+	wrong string        // describes the problem if the wall clock is wrong
 }
 
 // HealthRequest is what a node tells another one when it asks for its health. Clock is zero unless the sender believes
@@ -55,6 +72,7 @@ type HealthRequest struct {
 	Sender raft.ServerID
 	// Stored is the uptime in the sender's replicated state.
 	Stored int64
+
 	// Backlog is how many ranges wait for compaction. Followers slow down their publishers as much as the leader does.
 	Backlog int64
 	Offer   Offer `json:",omitzero"`
@@ -63,6 +81,7 @@ type HealthRequest struct {
 	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.
 	Listing      *segments.Listing `json:",omitempty"`
 	ListingIndex uint64            `json:",omitzero"`
+
 	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
 	Due uint64
 	// The remaining fields let every node report the health of the cluster. WriteStallKind and WriteStallText say why the
@@ -112,6 +131,7 @@ func (c *Clock) Known() bool {
 	return c.known
 }
 
+// read returns c.now, advanced by the monotonic clock. The caller must hold c.mu.
 func (c *Clock) read() raftfsm.Clock {
 	passed := time.Since(c.at)
 	now := c.now
@@ -130,14 +150,16 @@ func (c *Clock) forFollowers() raftfsm.Clock {
 	return c.read()
 }
 
-// Follow adopts the time that the leader has sent. See HealthRequest for stored.
+// Follow adopts the time that the leader has sent. stored is the uptime in the leader's replicated state.
 func (c *Clock) Follow(leader raftfsm.Clock, stored int64) {
 	if leader == (raftfsm.Clock{}) {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leads, c.known = false, true
+	c.leads = false
+	c.known = true
 	c.stored = stored
 	c.set(leader, leader.Time)
 }
@@ -161,8 +183,10 @@ func (c *Clock) takeOver(stream raftfsm.View) {
 func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (shift time.Duration, majority bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	wall := c.wall().UnixNano()
 	c.detectJump(wall)
+
 	clocks := relative(others, c.shift)
 	likely := stream.LastTime
 	if c.known {
@@ -172,10 +196,13 @@ func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (s
 	if !majority && c.known {
 		ahead = time.Duration(likely - wall)
 	}
-	c.leads, c.known = true, true
+
+	c.leads = true
+	c.known = true
 	c.stored = stream.Uptime
 	now := raftfsm.Clock{Time: wall + int64(ahead), Uptime: max(c.read().Uptime, stream.Uptime)}
 	now.Sure = majority && (voters > 1 || time.Since(c.steady) >= steadyTime)
+
 	stamped := now.Time
 	if !now.Sure && stamped < stream.SureTime {
 		stamped = max(stamped, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
@@ -211,11 +238,13 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 		if len(same) <= voters/2 {
 			continue
 		}
+
 		if slices.Contains(same, 0) {
 			return 0, true // this node is in the majority
 		}
 		return same[len(same)/2], true
 	}
+
 	return slices.MinFunc(clocks, func(a, b time.Duration) int {
 		return cmp.Compare((a - likely).Abs(), (b - likely).Abs())
 	}), false
@@ -226,12 +255,14 @@ func choose(clocks []time.Duration, voters int, likely time.Duration) (ahead tim
 func (c *Clock) set(now raftfsm.Clock, messageTime int64) {
 	c.now, c.at = now, time.Now()
 	c.ahead = time.Duration(c.wall().UnixNano() - messageTime)
+
 	before := c.wrong
 	c.wrong = ""
 	if c.ahead.Abs() > Tolerance {
 		c.wrong = fmt.Sprintf("this node's clock is %s the cluster's time: set the time, for example with NTP",
 			apart(c.ahead))
 	}
+
 	switch {
 	case c.wrong != "" && before == "":
 		c.log.Error(c.wrong)
@@ -290,6 +321,7 @@ func (v view) wrongClock(id raft.ServerID) bool {
 // majority agrees, but no longer than a second.
 func (vs *Voters) CompareClocks(ctx context.Context) {
 	vs.Clock.takeOver(vs.View())
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	vs.askAll(ctx, vs.view().voters, func(id raft.ServerID, h Health) {
@@ -307,9 +339,11 @@ func (vs *Voters) setTime() {
 	if !vs.Raft.IsElected() {
 		return // the stream may have the entries of a later leader
 	}
+
 	var c clockComparison
 	others, voters := vs.view().shifts()
 	c.shift, c.majority = vs.Clock.lead(stream, others, voters)
+
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	vs.clocks = c

@@ -10,6 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file completes a rolling upgrade. The feature level says which commands and formats the Raft log may contain.
+// The leader raises it only when every member's version can read them.
+
 // nextFeatures returns the highest feature level that all members support, and whether it is higher than the
 // current level. All members must be running, because a member that is down may come back with any version.
 func (v view) nextFeatures(running map[raft.ServerID]bool) (l raftfsm.FeatureLevel, due bool) {
@@ -28,15 +31,18 @@ func (vs *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]b
 	if vs.View().Features >= vs.Features {
 		return nil
 	}
+
 	unlock, err := vs.lock(ctx) // so that no node joins meanwhile
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	next, due := vs.view().nextFeatures(running)
 	if !due {
 		return nil
 	}
+
 	result, err := vs.Raft.Commit(ctx, raftfsm.Encode(raftfsm.RaiseFeatures{Level: next}))
 	if err == nil {
 		err = result.Err
@@ -68,6 +74,7 @@ func (v view) featuresWaitReason() string {
 				fmt.Sprintf("node %s runs version %s, which supports levels up to %d", s.ID, n.Version, n.Features))
 		}
 	}
+
 	if len(out) == 0 {
 		return "" // the leader is about to raise the level
 	}

@@ -22,10 +22,12 @@ const (
 	lagAllowed = 256
 )
 
-// Health is what a node says about itself.
+// Health is what a node says about itself. The leader asks all nodes for it twice a second, because Raft knows nothing
+// about their files, disks and clocks. The answers decide who may vote, lead or leave.
 type Health struct {
 	Incarnation members.Incarnation
 	Run         members.Run
+
 	// Leader is the leader that the node follows.
 	Leader raft.ServerID
 	// LeaderUnreached is true if the node has been unable to call that leader's API for some seconds.
@@ -35,6 +37,7 @@ type Health struct {
 	Applied uint64
 	// LastSeq is the newest seq that the node has applied.
 	LastSeq uint64
+
 	// Ends is true if the node is shutting down.
 	Ends bool
 	// Unhealthy says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
@@ -48,6 +51,7 @@ type Health struct {
 	// Undurable counts the files that the manifest lists but the node doesn't have on disk. It includes missing files, and
 	// files that the node has yet to build from messages in memory.
 	Undurable int
+
 	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first. BuiltFrom is
 	// the first seq of the first one, and BuiltContent is its FileMeta.Content. The copies of offered segments come last.
 	Built        []segments.Hash
@@ -55,12 +59,14 @@ type Health struct {
 	BuiltContent uint32
 	// Uncopied says why the node can't copy the first offered segment, or is "".
 	Uncopied string
+
 	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files, and
 	// JobContent is that of their content. Both are zero if the job failed.
 	Job                uint64
 	JobSum, JobContent segments.Hash
 	Copied             CopiedStores `json:",omitzero"`
 	Disk               disk.SpaceStatus
+
 	// Erased is the newest batch of erasures that the node has purged.
 	// Erasing says what keeps it from purging a later one.
 	Erased  uint64
@@ -102,11 +108,13 @@ func (vs *Voters) ask(ctx context.Context, id raft.ServerID) (Health, error) {
 		h.Shift = vs.Clock.shiftOf(h.Wall)
 		return h, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
+
 	begin := time.Now()
 	h, err := vs.Ask(ctx, id, vs.Clock.forFollowers())
-	h.Shift = vs.Clock.shiftOf(h.Wall) + time.Since(begin)/2
+	h.Shift = vs.Clock.shiftOf(h.Wall) + time.Since(begin)/2 // the reading is about half a round trip old
 	return h, err
 }
 
@@ -131,6 +139,7 @@ func (vs *Voters) askAll(
 			out[id] = h
 		})
 	}
+
 	wg.Wait()
 	return out
 }
@@ -142,6 +151,7 @@ func (vs *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	for _, s := range vs.Raft.Servers() {
 		ids = append(ids, s.ID)
 	}
+
 	running := make(map[raft.ServerID]bool)
 	for id, h := range vs.askAll(ctx, ids, vs.record) {
 		if !h.Ends {
@@ -164,10 +174,12 @@ func (vs *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
 			ids = append(ids, raft.ServerID(m.ID))
 		}
 	}
+
 	ask := func(ids []raft.ServerID) map[raft.ServerID]Health {
 		return vs.askAll(ctx, slices.Compact(slices.Sorted(slices.Values(ids))), func(raft.ServerID, Health) {})
 	}
 	nodes := ask(ids)
+
 	var named []raft.ServerID
 	for _, h := range nodes {
 		named = append(named, h.Voters...)
@@ -182,18 +194,22 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 	if h.Ends {
 		return
 	}
-	now, commit := time.Now(), vs.Raft.CommitIndex()
+
+	now := time.Now()
+	commit := vs.Raft.CommitIndex()
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
+
 	old := vs.reports[id]
 	if old.Incarnation != h.Incarnation {
 		old = Report{} // the old report describes another data directory
 	}
+
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
 	if n.Lag <= lagAllowed && h.MissingFiles == 0 {
 		n.CaughtUpSince = old.CaughtUpSince
 		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.Run != h.Run {
-			n.CaughtUpSince = now
+			n.CaughtUpSince = now // a silence or a restart starts the count again
 		}
 	}
 	if old.Run != h.Run {

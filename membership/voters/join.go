@@ -13,6 +13,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file is the leader's side of joining. Raft is only safe if a voter remembers its votes and its entries. So the
+// leader must notice a node that comes back under its old ID with an empty disk, or with an old copy of its disk. Two
+// random IDs show that: the incarnation identifies a data directory, and the run identifies one start of the node.
+
 // replaceWait is how long a member must stay silent after an empty node has first asked for its place.
 const replaceWait = 5 * time.Second
 
@@ -48,15 +52,19 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
 		return 0, vs.explain(members.ErrRemoved, q.ID)
 	}
+
 	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer unlock()
+
 	registered, err = vs.admit(ctx, q)
 	if refused, ok := errors.AsType[*Refusal](err); !ok || refused.Reason == ReasonReplacing {
 		return registered, err
 	}
+
+	// A final refusal stops the node, so it must not come from a deposed leader's outdated list.
 	if err := vs.Raft.ConfirmLeader(ctx); err != nil {
 		return 0, err
 	}
@@ -68,12 +76,14 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 	v := vs.view()
 	m, known := v.list.Find(string(q.ID))
 	_, configured := v.find(q.ID)
+
 	switch err := v.features.Check(q.Features); {
 	case m.Removed && q.HasData:
 		// An upgrade wouldn't help. The commit below refuses the node.
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
 	case !q.HasData && (known || configured) && !m.Removed && m.Incarnation != q.Incarnation:
+		// An empty node has a member's ID. Once that member is removed, the node joins as a new one, in the same role.
 		if err := vs.removeLost(ctx, q); err != nil {
 			return 0, err
 		}
@@ -96,6 +106,8 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 		}
 		configured = false
 	}
+
+	// Register the directory and the run, unless an earlier request has done so.
 	for m.Removed || m.Incarnation != q.Incarnation || m.Run != q.run() {
 		if err := vs.checkCopy(ctx, q, m); err != nil {
 			return 0, err
@@ -112,6 +124,7 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 		if err == nil {
 			break
 		}
+
 		// An earlier request from this node may have timed out and then been applied after all. In that case the commit was
 		// refused because m is outdated, so try again with the current record.
 		list, _ := vs.Members()
@@ -121,6 +134,7 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 		}
 		m = current
 	}
+
 	if !configured {
 		vs.Log.Info("a node is joining", "node", q.ID, "voter", q.Voter)
 		vs.mu.Lock()
@@ -130,6 +144,7 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 			return 0, err
 		}
 	}
+
 	list, _ := vs.Members()
 	if m, _ = list.Find(string(q.ID)); m.Run == q.run() {
 		return m.Changed, nil
@@ -142,11 +157,13 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 // removeLost refuses unless the other voters can do without it.
 func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
 	running := vs.Running(ctx)
-	if running[q.ID] && vs.Reports()[q.ID].Incarnation != q.Incarnation || q.DuplicateID {
+	memberRuns := running[q.ID] && vs.Reports()[q.ID].Incarnation != q.Incarnation
+	if memberRuns || q.DuplicateID {
 		return &Refusal{ReasonOtherDirectory, fmt.Sprintf(
 			"node %s is already a member, with a different data directory, and has answered since this one was created. "+
 				"To add a node, choose another --id. To replace the member, run chorale members delete %s", q.ID, q.ID)}
 	}
+
 	err := vs.view().withAliveOnly(running).mayReplace(q.ID)
 	if time.Since(vs.noteReplaceRequest(q.ID)) < replaceWait {
 		err = errors.New("making sure that the member no longer runs")
@@ -154,6 +171,7 @@ func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
 	if err != nil {
 		return &Refusal{ReasonReplacing, fmt.Sprintf("node %s can't replace the member with its ID yet: %v", q.ID, err)}
 	}
+
 	// Without a majority, the removal would stay in the log, and take effect just when the member's disk is back.
 	if err := vs.Raft.ConfirmLeader(ctx); err != nil {
 		return err
@@ -180,6 +198,7 @@ func (v view) mayReplace(id raft.ServerID) error {
 	if err := v.mayLose(id); err != nil {
 		return err
 	}
+
 	complete := func(s raft.Server) bool {
 		r := v.reports[s.ID]
 		return s.ID != id && v.stays(s) && r.Fresh(v.now) && r.Undurable == 0
@@ -200,9 +219,11 @@ func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member
 	case (members.Directory{Incarnation: q.Incarnation, Runs: q.Runs}).Superseded(m):
 		return Superseded(q.ID)
 	}
+
 	if h, err := vs.ask(ctx, q.ID); err == nil && h.Run != q.run() {
 		return AlreadyRunning(q.ID)
 	}
+
 	had := vs.Reports()[q.ID].appliedBefore(q)
 	if q.HasData {
 		had = max(had, vs.Raft.StoredIndex(m.Run))

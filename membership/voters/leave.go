@@ -13,6 +13,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file decides when a node may stop. A removed voter can't just exit: the others count its vote until they have
+// Raft's new configuration. If one of two voters left before that, the other could never be elected. In this file, a
+// node "stays" if it votes and the member list says that it should go on voting.
+
 const (
 	// A removed node waits up to removalTimeout until the cluster no longer needs its vote. Remove and SetVoter wait up to
 	// changeTimeout for the same condition.
@@ -52,6 +56,7 @@ func (vs *Voters) Watch(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	vs.Log.Error("this node was removed from the cluster")
 	return vs.AwaitRemoval(ctx, &RemovedError{vs.ID})
 }
@@ -87,6 +92,7 @@ func needed(id raft.ServerID, nodes map[raft.ServerID]Health) error {
 			err = fmt.Errorf("the leader, node %s, still counts it as a voter", leader)
 			continue
 		}
+
 		followers := 0
 		for _, v := range l.Voters {
 			if n := nodes[v]; n.Leader == leader && slices.Equal(n.Voters, l.Voters) {
@@ -107,19 +113,23 @@ func (vs *Voters) Leave(ctx context.Context) error {
 	v := vs.view()
 	self, _ := v.find(vs.ID)
 	led := vs.Raft.IsElected()
-	if self.Suffrage != raft.Voter || v.others(vs.ID) == 0 || v.stays(self) && !led {
+	ordinaryFollower := v.stays(self) && !led
+	if self.Suffrage != raft.Voter || v.others(vs.ID) == 0 || ordinaryFollower {
 		return nil
 	}
+
 	return wait.Retry(ctx, retryEvery, func() error {
 		nodes := vs.everyHealth(ctx)
 		if v.stays(self) && !v.canElectWithout(vs.ID, nodes) {
 			return nil // no other node can be elected: the cluster must wait for this node, or all nodes are stopping
 		}
+
 		if vs.Raft.IsElected() { // this node can be re-elected if its successor fails to win the election
 			if err := vs.handOver(ctx); err != nil {
 				return fmt.Errorf("leadership was not transferred: %w", err)
 			}
 		}
+
 		if !v.stays(self) {
 			return needed(vs.ID, vs.everyHealth(ctx))
 		}

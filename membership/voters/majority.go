@@ -11,6 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// Raft replicates messages, but each node builds its own data files from them. Once the manifest lists a file, the log
+// entries or older files with its messages can be deleted. So this file makes the leader wait until a majority of the
+// voters has the new file. Otherwise the loss of one disk could lose acknowledged messages.
+
 // hurryPause is the pause between rounds of health requests while WithMajority is waiting.
 const hurryPause = 100 * time.Millisecond
 
@@ -70,6 +74,8 @@ func (vs *Voters) WithMajority(ctx context.Context, countFiles func(Health) int,
 		if err != nil {
 			return err
 		}
+
+		// Take the channel before the reports, so that no round of health requests is missed in between.
 		vs.mu.Lock()
 		asked := vs.asked
 		vs.mu.Unlock()
@@ -78,6 +84,7 @@ func (vs *Voters) WithMajority(ctx context.Context, countFiles func(Health) int,
 			return onMajority(n)
 		}
 		unlock()
+
 		vs.hurry.Notify()
 		if !wait.For(ctx, asked) {
 			return ctx.Err()
@@ -103,6 +110,7 @@ func (v view) majorityHas(countFiles func(Health) int) int {
 }
 
 // majorityOf returns the highest n such that more than half of the counts are at least n.
+// For example, it returns 3 for the counts 5, 3 and 0.
 func majorityOf(counts []int) int {
 	if len(counts) == 0 {
 		return 0

@@ -13,6 +13,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the leader's rules for membership: which change is next, whether the cluster can lose a node, and who
+// should lead next. They compare the member list (what operators want), Raft's configuration (who votes now), and the
+// nodes' latest health reports.
+
 // view is a snapshot of the state on which membership decisions are based. Its methods are pure functions.
 type view struct {
 	self    raft.ServerID
@@ -21,7 +25,7 @@ type view struct {
 	list    members.List
 	reports map[raft.ServerID]Report
 	now     time.Time
-	steady  time.Duration
+	steady  time.Duration // how long a node must have been caught up before it votes
 	clocks  clockComparison
 	// features is the cluster's current feature level. newest is the highest level that the leader supports.
 	features, newest raftfsm.FeatureLevel
@@ -34,6 +38,7 @@ func (vs *Voters) view() view {
 	vs.mu.Lock()
 	clocks := vs.clocks
 	vs.mu.Unlock()
+
 	return view{
 		self:     vs.ID,
 		servers:  servers,
@@ -95,6 +100,7 @@ func (v view) next() (step, bool) {
 			}
 		}
 	}
+
 	if err == nil && v.wrongClock(v.self) && !v.wrongClock(successor.ID) {
 		return step{stepTransfer, raft.Server{ID: v.self}, "its clock is wrong"}, true
 	}
@@ -115,12 +121,13 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	case stepDemote:
 		return "the member list says that it should not vote", known && !m.Voter && votes && v.worksWithout(s)
 	}
+
 	r := v.reports[s.ID]
 	steady := v.now.Sub(r.CaughtUpSince)
 	ready := v.unhealthy(s) == "" && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
 		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
-	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes &&
-		ready
+	awaitsVote := m.Voter && !m.Removed && !votes
+	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), awaitsVote && ready
 }
 
 // Of returns the voters of a configuration, sorted. Nodes compare these lists to see whether they have the same
@@ -146,7 +153,8 @@ func (v view) find(id raft.ServerID) (raft.Server, bool) {
 // stays reports whether a server is a voter and should remain one.
 func (v view) stays(s raft.Server) bool {
 	m, known := v.list.Find(string(s.ID))
-	return s.Suffrage == raft.Voter && (!known || m.Voter && !m.Removed)
+	shouldVote := m.Voter && !m.Removed
+	return s.Suffrage == raft.Voter && (!known || shouldVote)
 }
 
 // others returns the number of voters other than id.
@@ -196,7 +204,8 @@ func (v view) mayLose(id raft.ServerID) error {
 		}
 		voters++
 
-		r, why := v.reports[s.ID], v.unhealthy(s)
+		r := v.reports[s.ID]
+		why := v.unhealthy(s)
 		answers := r.Fresh(v.now)
 		exempt := harmless && answers && r.Leader == v.self
 		switch {
@@ -212,6 +221,7 @@ func (v view) mayLose(id raft.ServerID) error {
 	if voters == 0 {
 		return &Refusal{ReasonLastVoter, fmt.Sprintf("node %s is the last voter: add another node first", id)}
 	}
+
 	majority := voters/2 + 1
 	refuse := func(reason string, n int, would, advice string) error {
 		return &Refusal{
@@ -219,11 +229,13 @@ func (v view) mayLose(id raft.ServerID) error {
 				id, n, voters, would, majority, advice),
 		}
 	}
+
 	n := voters - len(unhealthy)
 	if n < majority {
 		return refuse(ReasonQuorum, n, "be healthy",
 			strings.Join(unhealthy, "; ")+". Repair that first, or stop and remove that node instead")
 	}
+
 	// A Raft node only votes for candidates that are voters in its own configuration. So if all nodes that know the
 	// current configuration leave or fail, the remaining nodes may be unable to elect a leader.
 	n -= len(behind)
@@ -231,6 +243,7 @@ func (v view) mayLose(id raft.ServerID) error {
 		return refuse(ReasonBehind, n, "know the current voters",
 			fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
+
 	n -= len(incomplete)
 	if n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(
@@ -247,6 +260,7 @@ func (v view) mayLoseFiles(id raft.ServerID) error {
 	if _, ok := v.find(id); !ok || m.Removed || id == v.self || v.reports[id].Fresh(v.now) {
 		return nil
 	}
+
 	for _, s := range v.servers {
 		if r := v.reports[s.ID]; v.stays(s) && r.Fresh(v.now) && r.Undurable == 0 && r.Applied >= v.reports[v.self].Applied {
 			return nil
@@ -264,6 +278,7 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	if id == "" {
 		return v.bestSuccessor()
 	}
+
 	s, ok := v.find(id)
 	r := v.reports[id]
 	m, listed := v.list.Find(string(id))
@@ -320,6 +335,7 @@ func (v view) bestSuccessor() (best raft.Server, err error) {
 		}
 		return v.reports[a.ID].Lag < v.reports[b.ID].Lag
 	}
+
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
 		if s.ID == v.self || !v.stays(s) || !r.Fresh(v.now) || r.CaughtUpSince.IsZero() {
@@ -329,6 +345,7 @@ func (v view) bestSuccessor() (best raft.Server, err error) {
 			best = s
 		}
 	}
+
 	if best.ID == "" {
 		return best, &Refusal{ReasonBehind, "no other voter is alive and caught up: start or add one first"}
 	}
@@ -354,6 +371,7 @@ func (v view) unknown(id raft.ServerID) error {
 			ids = append(ids, m.ID)
 		}
 	}
+
 	slices.Sort(ids)
 	return &Refusal{ReasonUnknown, fmt.Sprintf("there is no node %s: the members are %v", id, slices.Compact(ids))}
 }

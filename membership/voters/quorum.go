@@ -58,7 +58,9 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	vs.quorum, vs.unhealthy, vs.counted = q, unhealthy, v.now
+	vs.quorum = q
+	vs.unhealthy = unhealthy
+	vs.counted = v.now
 }
 
 // Unhealthy says why a member wasn't healthy when this leader counted its Quorum, or returns "" if it was.

@@ -17,26 +17,32 @@ import (
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
 	unreached, uncopied := 0, 0
-	otherSegments, otherStores := map[uint32]int{}, map[segments.Hash]int{}
+	otherSegments, otherStores := map[uint32]int{}, map[segments.Hash]int{} // voters, by the checksum of their content
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
 		if s.Suffrage != raft.Voter || s.ID == v.self || !r.Fresh(v.now) {
 			continue
 		}
+
 		if r.Leader == v.self && r.LeaderUnreached {
 			unreached++
 		}
 		if r.Uncopied != "" {
 			uncopied++
 		}
-		if len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom && r.BuiltContent != own.BuiltContent {
+
+		// All nodes must build the same content. If a majority agrees on another one, the leader's is wrong.
+		sameSegment := len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom
+		if sameSegment && r.BuiltContent != own.BuiltContent {
 			otherSegments[r.BuiltContent]++
 		}
-		if failed := (segments.Hash{}); r.Job == own.Job && r.JobContent != own.JobContent && r.JobContent != failed &&
-			own.JobContent != failed {
+		failed := segments.Hash{}
+		bothFinished := r.Job == own.Job && r.JobContent != failed && own.JobContent != failed
+		if bothFinished && r.JobContent != own.JobContent {
 			otherStores[r.JobContent]++
 		}
 	}
+
 	majority := (v.others(v.self)+1)/2 + 1
 	for _, built := range []iter.Seq[int]{maps.Values(otherSegments), maps.Values(otherStores)} {
 		for voters := range built {

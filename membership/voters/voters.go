@@ -103,14 +103,15 @@ type Voters struct {
 	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
 
-	mu        sync.Mutex
+	mu        sync.Mutex // guards the fields of this group
 	reports   map[raft.ServerID]Report
 	clocks    clockComparison
 	quorum    Quorum
 	unhealthy map[raft.ServerID]string // the result of view.unhealthy for each server, at that count
 	counted   time.Time                // when the quorum was counted
 	asked     chan struct{}            // closed and replaced after each round of health requests
-	hurry     wait.Signal              // WithMajority sends on it to start the next round early
+
+	hurry wait.Signal // WithMajority sends on it to start the next round early
 }
 
 // New returns the Voters of a node. Call Lead when the node becomes the leader.
@@ -119,8 +120,11 @@ func New(o Options) *Voters {
 		o.Steady = defaultSteady
 	}
 	return &Voters{
-		Options: o, changing: make(chan struct{}, 1), reports: make(map[raft.ServerID]Report),
-		asked: make(chan struct{}), hurry: wait.NewSignal(),
+		Options:  o,
+		changing: make(chan struct{}, 1),
+		reports:  make(map[raft.ServerID]Report),
+		asked:    make(chan struct{}),
+		hurry:    wait.NewSignal(),
 	}
 }
 
@@ -130,6 +134,7 @@ func (vs *Voters) Lead(ctx context.Context) {
 	vs.mu.Lock()
 	clear(vs.reports) // they are from an earlier term
 	vs.mu.Unlock()
+
 	failed := func(err error, what string) bool {
 		if err == nil || ctx.Err() != nil {
 			return false
@@ -137,8 +142,10 @@ func (vs *Voters) Lead(ctx context.Context) {
 		vs.Log.Warn(what, "error", err)
 		return true
 	}
+
 	tick := time.Tick(askEvery)
-	begun, removeAfter := time.Now(), time.Time{}
+	begun := time.Now()
+	var removeAfter time.Time
 	for {
 		_, changed := vs.Members()
 		asked := time.Now()
@@ -146,11 +153,13 @@ func (vs *Voters) Lead(ctx context.Context) {
 		vs.count(running, time.Since(asked))
 		vs.setTime()
 		vs.answersComplete()
+
 		failed(vs.raiseFeatures(ctx, running), "the feature level could not be raised, retrying")
 		failed(vs.reconcile(ctx, running), "Raft's configuration could not be changed, retrying")
 		if time.Now().After(removeAfter) && failed(vs.removeDead(ctx, begun), "a dead node could not be removed") {
 			removeAfter = time.Now().Add(deadRetry)
 		}
+
 		select {
 		case <-tick:
 		case <-changed:
@@ -187,17 +196,20 @@ func (vs *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool)
 		return err
 	}
 	defer unlock()
+
 	v := vs.view().withAliveOnly(running)
 	s, due := v.next()
 	if !due {
 		return nil
 	}
+
 	id := s.server.ID
 	if self, _ := v.find(vs.ID); s.kind == stepTransfer && v.stays(self) {
 		vs.Log.Warn("handing over leadership because of a fault of this node", "fault", s.why)
 	} else {
 		vs.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
 	}
+
 	switch s.kind {
 	case stepRemove:
 		err = vs.Raft.RemoveServer(ctx, id)
@@ -223,6 +235,7 @@ func (vs *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if vs.RemoveDead <= 0 {
 		return nil
 	}
+
 	v := vs.view()
 	if _, due := v.next(); due {
 		return nil
@@ -231,6 +244,7 @@ func (vs *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	if silent < vs.RemoveDead {
 		return nil
 	}
+
 	vs.Log.Warn("removing a dead node", "node", id, "silent", silent.Round(time.Second), "allowed", vs.RemoveDead)
 	if err := vs.remove(ctx, id); err != nil {
 		return fmt.Errorf("remove node %s: %w", id, err)
