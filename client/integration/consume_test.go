@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"sync"
@@ -400,5 +401,64 @@ func TestSlotBehindManyPolicies(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// TestNewGroupReportsExpiry has a group that hasn't handled its first message when that expires. What had expired
+// before the group was created is no loss.
+func TestNewGroupReportsExpiry(t *testing.T) {
+	for _, filter := range []string{"orders/1", "orders/**", "**"} {
+		t.Run(filter, func(t *testing.T) {
+			s := newShop(t)
+			expire := func(filter, name string) {
+				_, err := admin.New(s.c).SetRetention(s.ctx, admin.RetentionPolicy{Filter: filter, MaxAge: time.Millisecond})
+				s.must(err)
+				wait.Until(s.ctx, 10*time.Millisecond, func() bool {
+					_, err := s.c.Get(s.ctx, name, client.GetOptions{})
+					return errors.Is(err, client.ErrNoMessage)
+				})
+			}
+			wantLoss := func(want client.Loss) {
+				g, err := s.c.Group(s.ctx, "billing", client.DescribeOptions{Lag: true})
+				s.must(err)
+				if g.Lag.Loss != want {
+					t.Errorf("got the loss %v, want %v", g.Lag.Loss, want)
+				}
+			}
+			// gaps reads all messages, and commits nothing.
+			gaps := func() (topics []string) {
+				o := client.SubscribeOptions{Until: client.AtTip()}
+				o.OnExpired = func(g client.Gap) { topics = append(topics, g.Filter) }
+				s.must(s.c.JoinGroup(s.ctx, billing(1).Group, func(ctx context.Context, lease *client.Lease) error {
+					sub, err := lease.Subscribe(ctx, o)
+					if err != nil {
+						return err
+					}
+					defer sub.Close()
+					for err == nil {
+						_, err = sub.Next(ctx)
+					}
+					if errors.Is(err, io.EOF) {
+						return nil
+					}
+					return err
+				}))
+				return topics
+			}
+
+			s.put("orders/1", "unhandled")
+			s.put("orders/2", "expires before the group exists")
+			expire("orders/2", "orders/2")
+			if got := gaps(); got != nil {
+				t.Fatalf("the new group has gaps in %q", got)
+			}
+			wantLoss(client.LossNone)
+
+			expire(filter, "orders/1")
+			if got := gaps(); !slices.Equal(got, []string{"orders/1"}) {
+				t.Fatalf("got gaps in %q, want one in orders/1", got)
+			}
+			wantLoss(client.LossCertain)
+		})
 	}
 }

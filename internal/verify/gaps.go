@@ -69,6 +69,7 @@ type gaps struct {
 	emptied    []*api.DeletedTopic   // each waits until a frame reaches its last seq
 
 	starts  *retention.TrimPoints // what was deleted before the start of its subtree is no gap; see History
+	pinned  *retention.TrimPoints // see History.Pinned
 	atStart *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
 	version uint64                // the highest trim point version received so far
 

@@ -236,6 +236,9 @@ func (p Position) String() string {
 	}
 	addNumber("history", p.History.End)
 	addNumber("latest", p.Latest)
+	for _, s := range p.History.Pinned.List() {
+		add("pinned", fmt.Sprintf("%d %s", s.Seq, s.Filter))
+	}
 	add("seq", strconv.FormatUint(p.Seq, 10))
 	if p.NotBefore != 0 {
 		add("time", strconv.FormatInt(p.NotBefore, 10))
@@ -286,6 +289,12 @@ func ParsePosition(whole string) (Position, error) {
 	for _, filter := range fields["unread"] {
 		p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: p.Seq + 1})
 	}
+	var pinned []retention.TrimPoint
+	for _, text := range fields["pinned"] {
+		seq, filter, _ := strings.Cut(text, " ")
+		pinned = append(pinned, retention.TrimPoint{Filter: filter, Seq: number(seq)})
+	}
+	p.History.Pinned = p.History.Pinned.With(pinned...)
 	for _, text := range fields["deleted"] {
 		numbers, filter, _ := strings.Cut(text, " ") // the filter may contain spaces
 		numbers, merged := strings.CutPrefix(numbers, mergedMark)

@@ -125,6 +125,7 @@ func Open(
 	v.gaps.atStart = retention.NewTrimPoints(points)
 	v.gaps.jumps = jump.ListOf(o.Jumps)
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
+	v.gaps.pinned = p.History.Pinned
 	v.historyEnd = p.History.End
 	return v, p
 }
@@ -139,6 +140,7 @@ func SlotOf(q *api.SubscribeRequest) topic.Slot {
 func (v *Verifier) Update(p *Position, f *api.Frame) {
 	p.Spans = v.gaps.spans
 	p.History.starts = v.gaps.starts.List()
+	p.History.Pinned = v.gaps.pinned
 	p.Epoch = f.Epoch
 	p.LastDeletion = max(p.LastDeletion, f.LastDeletion)
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"chorale/api"
+	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/replica"
@@ -107,7 +109,7 @@ func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint
 	return name, UnlessEnough(err)
 }
 
-// FindStart returns the first position of a subscription that begins at start.
+// FindStart returns the first position of a group that begins at start.
 func (n *Node) FindStart(
 	ctx context.Context, c Client, filters []string, start *api.GroupStart,
 ) (verify.Position, error) {
@@ -122,5 +124,17 @@ func (n *Node) FindStart(
 	if !errors.Is(err, ErrEnough) {
 		return verify.Position{}, err
 	}
-	return verify.ParsePosition(text)
+	p, err := verify.ParsePosition(text)
+	if err != nil {
+		return p, err
+	}
+
+	var points []retention.TrimPoint
+	for _, point := range n.Replica.State().TrimPoints().List() {
+		overlaps := func(filter string) bool { return topic.Overlap(filter, point.Filter) }
+		if point.Filter == retention.WholeStream || slices.ContainsFunc(filters, overlaps) {
+			points = append(points, point)
+		}
+	}
+	return p.PinHistory(points), nil
 }

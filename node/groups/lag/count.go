@@ -124,7 +124,7 @@ func (p *part) start() uint64 { return max(p.after, p.position.Latest) }
 func (p *part) owedAfter(name string) uint64 {
 	seq := max(p.start(), p.watermarks.Waived(name))
 	if p.unread.Of(name) > p.position.Seq {
-		return max(seq, p.position.History.End)
+		return max(seq, p.position.History.MaxStart(name)-1)
 	}
 	return seq
 }

@@ -2,6 +2,7 @@ package lag
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -98,9 +99,18 @@ type backlog struct {
 }
 
 // place is the part of a position that says which messages are wanted.
-type place struct{ seq, latest, history uint64 }
+type place struct {
+	seq, latest, history uint64
+	pinned               string // a seek can change only this
+}
 
-func placeOf(p verify.Position) place { return place{p.Seq, p.Latest, p.History.End} }
+func placeOf(p verify.Position) place {
+	pinned := ""
+	if p.History.Pinned != nil {
+		pinned = fmt.Sprint(p.History.Pinned.List())
+	}
+	return place{p.Seq, p.Latest, p.History.End, pinned}
+}
 
 // lock returns the memory of a group, and locks it. The error is that of ctx.
 func (mt *Measurer) lock(ctx context.Context, g Group) (*memory, error) {
