@@ -36,7 +36,7 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("topic %q has no version %d; it may have been deleted since: load it from the beginning",
+	return fmt.Sprintf("topic %q has no version %d; it may have expired or been deleted: load it from the beginning",
 		e.Topic, e.Version)
 }
 

@@ -33,8 +33,8 @@ var (
 	ErrNotFound = errors.New("no such group")
 	// ErrDiffers means that a group exists with another configuration.
 	ErrDiffers = errors.New("the group exists with other settings")
-	// ErrNoSeek means that a seek would have no effect on this group, or a wrong one.
-	ErrNoSeek = errors.New("a seek can't work")
+	// ErrFixedFilters means that the members of a group choose its filters, so that Seek can't replace them.
+	ErrFixedFilters = errors.New("the group's filters can't be changed")
 	// ErrFull means that there is no capacity for another group or member.
 	ErrFull = registers.ErrFull
 )
@@ -196,10 +196,10 @@ func (gs *Groups) resetSlots(g Group, p verify.Position) (writes []message.Write
 	return writes
 }
 
-// CheckSeek returns an error that wraps ErrNoSeek if the group can't get these filters.
+// CheckSeek returns an error that wraps ErrFixedFilters if the group can't get these filters.
 func (g Group) CheckSeek(filters []string) error {
 	if g.Kind == api.KindMQTT && filters != nil {
-		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrNoSeek, g.Name)
+		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrFixedFilters, g.Name)
 	}
 	if filters == nil || slices.Equal(filters, g.Filters) {
 		return nil
@@ -209,7 +209,8 @@ func (g Group) CheckSeek(filters []string) error {
 	for _, m := range g.Members {
 		if own := g.requestedBy(m).Layout.Filters; own != nil && !slices.Equal(own, filters) {
 			return fmt.Errorf("%w: the member %q of %s names its own filters, so it would get no more messages: "+
-				"deploy its program with the new filters, and the group follows", ErrNoSeek, cmp.Or(m.Name, m.ID), g.Name)
+				"deploy its program with the new filters, and the group follows",
+				ErrFixedFilters, cmp.Or(m.Name, m.ID), g.Name)
 		}
 	}
 	return nil

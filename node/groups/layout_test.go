@@ -116,7 +116,8 @@ func TestSeekIdlesNoMember(t *testing.T) {
 			member := c.joinWith(c.leader, Join{ID: "a", Layout: Layout{Filters: filters}, KeepLayout: passive})
 			for _, start := range []func(Group) (verify.Position, error){nil, first} {
 				for _, other := range []string{"**", "orders/1"} {
-					c.wantError(other, c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{other}, start), ErrNoSeek)
+					err := c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{other}, start)
+					c.wantError(other, err, ErrFixedFilters)
 				}
 				c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, filters, start))
 			}

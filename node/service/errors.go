@@ -194,7 +194,7 @@ func groupError(err error) error {
 	switch {
 	case errors.Is(err, groups.ErrNotFound):
 		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
-	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek), errors.Is(err, groups.ErrUnread):
+	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrFixedFilters), errors.Is(err, groups.ErrUnread):
 		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
 	case errors.Is(err, groups.ErrNothingToSkip):
 		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
