@@ -38,6 +38,7 @@ func (a *Admin) Retention(ctx context.Context) (*api.GetRetentionResponse, error
 // can still take effect, but never after a newer change of the same filter.
 //
 // A warning says that the call has probably missed its target: no topic matches, or there was no policy to remove.
+// It is also set if a wider policy has a lower limit than a narrower one.
 func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) (warning string, err error) {
 	q := &api.SetRetentionRequest{Policy: p.encode(), ChangeId: rand.Text()}
 	for {

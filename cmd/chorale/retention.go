@@ -220,10 +220,10 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 	}
 	rows := policyRows(kept)
 	if len(rows) > 0 {
-		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tDELETED")
+		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tKEPT")
 	}
 	for _, p := range rows {
-		age, bytes, keep, deleted := "-", "-", "-", "nothing"
+		age, bytes, keep, remaining := "-", "-", "-", "all"
 		if p.MaxAge != nil {
 			age = cli.DurationString(p.MaxAge.AsDuration())
 		}
@@ -234,11 +234,11 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 			keep = cli.Count(p.KeepLast)
 		}
 		if p.ReplacedBefore > p.DeletedBefore {
-			deleted = "some before seq " + cli.Count(p.ReplacedBefore)
+			remaining = "the last, and all from seq " + cli.Count(p.ReplacedBefore)
 		} else if p.DeletedBefore > 1 {
-			deleted = "before seq " + cli.Count(p.DeletedBefore)
+			remaining = "from seq " + cli.Count(p.DeletedBefore)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, deleted)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining)
 	}
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))
 	if kept.OldestTime != nil {

@@ -396,7 +396,11 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		fmt.Fprintf(t, "\tafter seq %s, a restore or recovery has jumped to %s\n",
 			cli.Count(j.AfterSeq), cli.Count(j.LastSeq+1))
 	}
-	fmt.Fprintf(t, "topics\t%s\n", cli.Count(s.Topics))
+	topics := cli.Count(s.Topics)
+	if s.Topics > 0 {
+		topics += ", including any that have just expired"
+	}
+	fmt.Fprintf(t, "topics\t%s\n", topics)
 	if n := s.History.GetBacklog(); n > 0 {
 		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))
 	}

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -53,9 +54,52 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 		found := slices.ContainsFunc(state.Subtrees().Rules, same) || whole && state.View().Retention != raftfsm.Retention{}
 		return warnUnless(found || repeated, "there is no policy for %q: see chorale retention list", rule.Filter)
 	case whole:
+		return s.overridden(rule)
+	}
+	return cmp.Or(s.overridden(rule), s.unmatched(rule.Filter))
+}
+
+// overridden warns if a policy looks like an exception to a wider one, whichever of the two is new. All matching
+// policies apply, so a year for a/vip/** keeps nothing longer than a day for a/**.
+func (s *Caller) overridden(rule retention.Rule) *string {
+	if topic.CheckFilters(rule.Filter) != nil || s.token.CheckAdmin(rule.Filter) != nil { // the call fails
 		return nil
 	}
-	return s.unmatched(rule.Filter)
+	state := s.replica.State()
+	others := []retention.Rule{{Filter: retention.WholeStream, Age: state.View().Retention.Age}}
+	for _, r := range state.Subtrees().Rules {
+		others = append(others, r.Rule)
+	}
+
+	for _, other := range others {
+		if warning := cmp.Or(overrideWarning(other, rule), overrideWarning(rule, other)); warning != nil {
+			return warning
+		}
+	}
+	return nil
+}
+
+// overrideWarning warns if the policy wide covers narrow, and has a lower limit of the same kind.
+func overrideWarning(wide, narrow retention.Rule) *string {
+	if wide.Filter == narrow.Filter || !topic.Covers(wide.Filter, narrow.Filter) {
+		return nil
+	}
+
+	lower := func(a, b int64) bool { return 0 < a && a < b }
+	countsFiles := wide.Filter == retention.WholeStream // their size can't be compared with that of messages
+	var limit string
+	switch {
+	case lower(wide.Age, narrow.Age):
+		limit = "age"
+	case lower(wide.Bytes, narrow.Bytes) && !countsFiles:
+		limit = "size"
+	case lower(wide.KeepLast, narrow.KeepLast):
+		limit = "messages per topic"
+	default:
+		return nil
+	}
+	return new(fmt.Sprintf("the limit on %s for %q has no effect, because the lower one for %q also applies: "+
+		"raise that one, or replace it with policies for narrower filters", limit, narrow.Filter, wide.Filter))
 }
 
 // quotaWarning judges a change of a quota. Call it before the change.
