@@ -30,6 +30,8 @@ can slow down other clients, and its messages count towards quotas and retention
 Later runs with the same --messages, --topics and --size reuse the history. To remove
 everything, run "chorale delete 'bench/crowd/**'".`
 
+// crowdCmd is "chorale bench crowd". It starts its own program a second time, with asProbe set. That process, the
+// probe, publishes the new messages and measures their latencies.
 type crowdCmd struct {
 	cli.Connection
 	options crowd.Options
@@ -89,13 +91,16 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 	if err := c.checkOpenFiles(cmd, conn); err != nil {
 		return err
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 
 	o := c.options
-	o.Size, o.Probe, o.Transport = int(c.size), crowd.Subprocess(self, os.Args[1:]...), cluster
+	o.Size = int(c.size)
+	o.Probe = crowd.Subprocess(self, os.Args[1:]...)
+	o.Transport = cluster
 	if len(c.http) > 0 {
 		overHTTP := crowd.HTTP{Addresses: c.http, Options: credentials}
 		if err := overHTTP.Check(cmd.Context(), o.Prefix+"/**"); err != nil {
@@ -165,7 +170,8 @@ func (c *crowdCmd) checkOpenFiles(cmd *cobra.Command, conn *client.Client) error
 // prepareHistory finds the history of an earlier run, or publishes a new one.
 func (c *crowdCmd) prepareHistory(cmd *cobra.Command, conn *client.Client) error {
 	h, stderr := &c.history, cmd.ErrOrStderr()
-	h.Prefix, h.Size = c.options.Prefix, int(c.size)
+	h.Prefix = c.options.Prefix
+	h.Size = int(c.size)
 
 	if !c.fresh {
 		found, err := h.Find(cmd.Context(), conn)

@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// This file has the flags and the help of "chorale bench publish", "subscribe" and "recover". Package load measures.
+
 // finish removes the progress bar. It then prints the report, unless the benchmark has failed.
 func finish(cmd *cobra.Command, bar *cli.Progress, r interface{ WriteTable(io.Writer) error }, err error) error {
 	bar.Close()
@@ -51,6 +53,7 @@ func newPublishCmd() *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: p.Connected(p.run),
 	}
+
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&p.Publishers, "publishers", p.Publishers, "number of publishers")
@@ -72,8 +75,10 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	if err := topic.Validate(p.Topic); err != nil {
 		return cli.Usagef("--topic: %w", err)
 	}
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(p.Messages), "messages")
-	p.Size, p.Progress = int(p.size), bar.Add
+	p.Size = int(p.size)
+	p.Progress = bar.Add
 	r, err := load.Publish(cmd.Context(), c, p.PublishOptions)
 	return cmp.Or(finish(cmd, bar, r, err), cutShort(cmd, p.Messages))
 }
@@ -107,6 +112,7 @@ func newSubscribeCmd() *cobra.Command {
 		Args:    cli.Filters(0),
 		RunE:    s.Connected(s.run),
 	}
+
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&s.Subscribers, "subscribers", s.Subscribers, "number of subscribers, all with the same filters")
@@ -119,10 +125,12 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if s.Subscribers < 1 || s.Messages < 0 {
 		return cli.Usagef("--subscribers must be at least 1, and --messages must not be negative")
 	}
+
 	s.Filters = filters
 	if len(filters) == 0 {
 		s.Filters = []string{load.DefaultTopic + "/**"}
 	}
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(s.Messages*s.Subscribers), "messages")
 	s.Progress = bar.Add
 	r, err := load.Subscribe(cmd.Context(), c, s.SubscribeOptions)
@@ -150,6 +158,7 @@ func newRecoverCmd() *cobra.Command {
 		Args:    cli.Filters(0),
 		RunE:    r.Connected(r.run),
 	}
+
 	r.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&r.clients, "clients", 32, "number of clients")
@@ -165,6 +174,7 @@ func (r *recoverCmd) run(cmd *cobra.Command, _ *client.Client, filters []string)
 	if len(filters) == 0 {
 		filters = []string{"**"}
 	}
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "messages")
 	result, err := load.Recover(cmd.Context(), load.RecoverOptions{
 		Clients: r.clients, Filters: filters, From: r.from.Start, Compress: r.compress, Dial: r.Dial, Progress: bar.Add,

@@ -16,7 +16,8 @@ const tipLong = `Fill a tip, the buffer with the newest messages, and recover fr
 Some flags take a list of values. The command measures every combination of these values.`
 
 func newTipCmd() *cobra.Command {
-	o, size := tipbench.Options{}, cli.Size(256<<20)
+	o := tipbench.Options{}
+	size := cli.Size(256 << 20)
 	cmd := &cobra.Command{
 		Use:   "tip",
 		Short: "Measure recovery from memory, without a cluster",
@@ -27,11 +28,13 @@ func newTipCmd() *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "scenarios")
-			o.RingBytes, o.Progress = int64(size), bar.SetOf
+			o.RingBytes = int64(size)
+			o.Progress = bar.SetOf
 			r, err := tipbench.Run(cmd.Context(), o)
 			return finish(cmd, bar, r, err)
 		},
 	}
+
 	f := cmd.Flags()
 	f.Var(&size, "ring", "size of the tip")
 	f.IntSliceVar(&o.MessageBytes, "message-bytes", []int{128}, "payload size; with --data, pad payloads up to this size")
@@ -64,6 +67,7 @@ func newMergeCmd() *cobra.Command {
 			return finish(cmd, bar, r, err)
 		},
 	}
+
 	f := cmd.Flags()
 	f.IntSliceVar(&o.Sources, "sources", []int{1, 4, 16, 64, 256, 1024, 4096, 10_000}, "numbers of indexes to merge")
 	f.IntVar(&o.Messages, "messages", 200_000, "number of entries in all indexes")

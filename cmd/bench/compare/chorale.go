@@ -8,6 +8,7 @@ import (
 	"chorale/jepsen/procs"
 )
 
+// chorale is the system that runs three real Chorale nodes, and drives them through the Go client.
 type chorale struct {
 	binary string
 	*procs.Cluster
@@ -56,6 +57,7 @@ func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out, err := conn.Publisher(client.PublisherOptions{})
 	return &choralePublisher{client: conn, out: out}, err
 }
@@ -88,6 +90,7 @@ func (c *chorale) Subscribe(
 	if err != nil {
 		return nil, err
 	}
+
 	from := client.Tip()
 	if all {
 		from = client.First()
@@ -96,6 +99,7 @@ func (c *chorale) Subscribe(
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -110,6 +114,7 @@ func (c *chorale) Subscribe(
 			b.Release()
 		}
 	}()
+
 	return func() {
 		s.Close()
 		<-done

@@ -59,7 +59,8 @@ func (c *choraleOrders) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.httpAddress, c.web.MaxIdleConnsPerHost = leader.HTTP, orderWorkers
+	c.httpAddress = leader.HTTP
+	c.web.MaxIdleConnsPerHost = orderWorkers
 
 	c.leader, err = procs.Dial(leader)
 	if err != nil {
@@ -121,6 +122,7 @@ func (c *choraleOrders) loadOverHTTP(ctx context.Context, order int) (events [][
 		return nil, 0, err
 	}
 	defer r.Body.Close()
+
 	body, err := io.ReadAll(r.Body)
 	if err != nil || r.StatusCode != http.StatusOK {
 		return nil, 0, errors.Join(err, fmt.Errorf("%s: %s", r.Status, body))

@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file is Chorale's side of the scenario groups, in which a consumer group works through a stored backlog.
+
 func (c *chorale) PrepareGroups(context.Context) error { return nil }
 
 // choraleMembers is the members of a group, each with its own connection. The group starts at the end of the stream,
@@ -37,6 +39,7 @@ func (c *chorale) Join(ctx context.Context, j job) (_ memberSet, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t := &choraleMembers{job: j, last: make([]slotProgress, j.slots)}
 	ctx, t.stop = context.WithCancel(ctx)
 	t.running, ctx = errgroup.WithContext(ctx)
@@ -46,6 +49,7 @@ func (c *chorale) Join(ctx context.Context, j job) (_ memberSet, err error) {
 			t.Close()
 		}
 	}()
+
 	group := client.GroupOptions{Name: j.name, Filters: []string{"app/**"}, From: client.Tip(), Slots: j.slots}
 	for range j.members {
 		conn, err := procs.Dial(leader)
@@ -55,6 +59,7 @@ func (c *chorale) Join(ctx context.Context, j job) (_ memberSet, err error) {
 		t.clients = append(t.clients, conn)
 		t.running.Go(func() error { return conn.Consume(ctx, client.ConsumeOptions{Group: group}, t.consume) })
 	}
+
 	if err := await(ctx, t.balanced); err != nil {
 		t.stop()
 		return nil, errors.Join(err, t.running.Wait())
@@ -68,6 +73,7 @@ func (t *choraleMembers) balanced(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	waits := func(m client.GroupMember) bool {
 		return slices.ContainsFunc(m.Slots, func(slot int) bool { return g.Slots[slot].Owner != m.ID })
 	}
@@ -91,10 +97,12 @@ func (t *choraleMembers) Work(ctx context.Context) error {
 	if _, err := t.clients[0].SeekGroup(ctx, t.name, client.First()); err != nil {
 		return err
 	}
+
 	select {
 	case <-t.handled:
 	case <-t.failed:
 	}
+
 	t.stop()
 	return t.running.Wait() // Consume commits before it returns
 }

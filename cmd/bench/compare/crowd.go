@@ -82,6 +82,7 @@ func (c crowd) run(ctx context.Context, name string, add func(what string, value
 		checks = append(checks, history.First(part))
 		want += history.Count(part)
 	}
+
 	var o outcome
 	switch dir := filepath.Join(c.work, name); name {
 	case "chorale":
@@ -91,6 +92,7 @@ func (c crowd) run(ctx context.Context, name string, add func(what string, value
 	case "postgres":
 		o, err = c.runArchive(ctx, &postgres{}, dir, s, checks)
 	}
+
 	if err == nil && !c.loadOnly {
 		add(crowdTime, o.Seconds)
 		add(crowdDelivered, 100*float64(o.Messages)/float64(max(want, 1)))
@@ -113,6 +115,7 @@ func (c crowd) runHistory(ctx context.Context, dir string) (outcome, error) {
 	if err := cmd.Run(); err != nil || c.loadOnly {
 		return outcome{}, err
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return outcome{}, err
@@ -126,6 +129,7 @@ func (c crowd) runHistory(ctx context.Context, dir string) (outcome, error) {
 	if err := json.Unmarshal(text, &results); err != nil {
 		return outcome{}, err
 	}
+
 	last := results.Steps[len(results.Steps)-1]
 	if last.Messages != c.messages {
 		return outcome{}, fmt.Errorf("%s has %d messages: change -messages or -work", dir, last.Messages)
@@ -133,16 +137,19 @@ func (c crowd) runHistory(ctx context.Context, dir string) (outcome, error) {
 	return last.Recoveries[0], nil
 }
 
+// runArchive measures JetStream or PostgreSQL. Connecting is not part of the measured time.
 func (c crowd) runArchive(
 	ctx context.Context, a archive, dir string, s *laps.Stream, checks []*laps.Check,
 ) (o outcome, err error) {
 	if err := c.load(ctx, a, dir, s); err != nil || c.loadOnly {
 		return o, err
 	}
+
 	defer a.Stop()
 	if err := a.Start(ctx, dir); err != nil {
 		return o, err
 	}
+
 	clients := make([]recoverer, len(checks))
 	for i := range clients {
 		clients[i], err = a.Connect(ctx)
@@ -176,11 +183,13 @@ func (c crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*la
 		group.Go(func() error { return clients[i](running, check) })
 	}
 	err = group.Wait()
+
 	o.Seconds = min(time.Since(begin), c.limit).Seconds()
 	for _, check := range checks {
 		o.Messages += check.Messages
 	}
-	if errors.Is(limited.Err(), context.DeadlineExceeded) { // that is a result
+
+	if errors.Is(limited.Err(), context.DeadlineExceeded) { // the report shows how far the clients got
 		return o, nil
 	}
 	return o, err
@@ -195,6 +204,7 @@ func (c crowd) load(ctx context.Context, a archive, dir string, s *laps.Stream) 
 	if _, err := os.Stat(dir); err == nil {
 		return fmt.Errorf("%s doesn't have %d messages: delete it, or change -messages or -work", dir, c.messages)
 	}
+
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
@@ -202,6 +212,7 @@ func (c crowd) load(ctx context.Context, a archive, dir string, s *laps.Stream) 
 	if err := a.Start(ctx, dir); err != nil {
 		return err
 	}
+
 	begin := time.Now()
 	if err := a.Load(ctx, s, c.messages); err != nil {
 		return err

@@ -15,6 +15,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// The scenario entities uses each system as an event store. An order is a topic with a few events. Workers load random
+// orders, and append to them on the condition that the order's version hasn't changed.
+
 const (
 	eventsPerOrder = 5
 	openOrders     = 10_000 // the events of this many orders are interleaved

@@ -11,6 +11,9 @@ import (
 	"time"
 )
 
+// The scenario groups publishes a backlog once, and lets several consumer groups work through it, one after another.
+// Each payload begins with a label, which reveals lost, repeated and reordered messages.
+
 // job is one way to work through the backlog.
 type job struct {
 	name     string // of the group
@@ -44,11 +47,13 @@ func (r *run) groups(ctx context.Context) error {
 	if err := r.sendBacklog(ctx); err != nil {
 		return err
 	}
+
 	outputs := outputTopics()
 	transform := func(payload []byte) (string, []byte, uint32) {
 		l := labelOf(payload)
 		return outputs[l.topic], bytes.Clone(payload), l.index
 	}
+
 	for i, one := range []struct {
 		label string
 		job
@@ -73,23 +78,27 @@ func (r *run) groups(ctx context.Context) error {
 // work measures one job, and then checks its results.
 func (r *run) work(ctx context.Context, j job) error {
 	inputs := newTally(r.backlog, j.anyOrder)
-	j.handle, j.handled = inputs.add, inputs.complete
+	j.handle = inputs.add
+	j.handled = inputs.complete
 	t, err := r.Join(ctx, j)
 	if err != nil {
 		return err
 	}
 	defer t.Close()
+
 	time.Sleep(time.Second) // until the servers are idle
 	before, err := measure(r)
 	if err != nil {
 		return err
 	}
+
 	begun := time.Now()
 	if err := t.Work(ctx); err != nil {
 		return errors.Join(err, inputs.check())
 	}
 	took := time.Since(begun).Seconds()
 	after, err := measure(r)
+
 	if err := errors.Join(err, inputs.check(), t.Check(ctx)); err != nil {
 		return err
 	}
@@ -98,6 +107,7 @@ func (r *run) work(ctx context.Context, j job) error {
 			return fmt.Errorf("outputs: %w", err)
 		}
 	}
+
 	r.record("messages/s", float64(r.backlog)/took)
 	r.record("CPU s per million", (after.cpu-before.cpu)/float64(r.backlog)*1e6)
 	return nil
@@ -109,7 +119,9 @@ func (r *run) sendBacklog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	w, payload := newWorkload(r.seed), make([]byte, 128)
+
+	w := newWorkload(r.seed)
+	payload := make([]byte, 128)
 	sent := make([]uint32, len(w.names))
 	for i := range r.backlog {
 		topic := w.nextIndex()
@@ -140,7 +152,9 @@ func (r *run) checkOutputs(ctx context.Context) error {
 	if err := errors.Join(p.Publish("out/end", nil, nil), p.Close()); err != nil {
 		return err
 	}
-	outputs, end := newTally(r.backlog, false), make(chan struct{})
+
+	outputs := newTally(r.backlog, false)
+	end := make(chan struct{})
 	stop, err := r.Subscribe(ctx, 0, "out/**", true, func(payload []byte) {
 		if len(payload) == 0 {
 			close(end)
@@ -152,6 +166,7 @@ func (r *run) checkOutputs(ctx context.Context) error {
 		return err
 	}
 	defer stop()
+
 	select {
 	case <-end:
 		return outputs.check()
@@ -208,6 +223,7 @@ func (t *tally) add(payload []byte) {
 		t.repeated.Add(1)
 		return
 	}
+
 	if t.next[l.topic].Swap(l.number+1) != l.number && !t.anyOrder {
 		t.misplaced.Add(1)
 	}

@@ -55,6 +55,7 @@ func (j *jetStream) start(ctx context.Context, dir string, mqtt []string) error 
 		return err
 	}
 	clients, routes := ports[:nodes], ports[nodes:]
+
 	j.urls, j.procs = nil, nil
 	for i := range nodes {
 		config := fmt.Sprintf("server_name: n%d\nlisten: %q\nmax_payload: 8MB\njetstream {\n  store_dir: %q\n",
@@ -71,12 +72,16 @@ func (j *jetStream) start(ctx context.Context, dir string, mqtt []string) error 
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			return err
 		}
+
 		server := exec.Command(j.binary, "-c", file, "-l", filepath.Join(dir, fmt.Sprintf("n%d.log", i)))
 		if err := server.Start(); err != nil {
 			return err
 		}
-		j.urls, j.procs = append(j.urls, "nats://"+clients[i]), append(j.procs, server)
+		j.urls = append(j.urls, "nats://"+clients[i])
+		j.procs = append(j.procs, server)
 	}
+
+	// Creating the stream fails until the servers have formed a cluster.
 	return await(ctx, func(ctx context.Context) error {
 		conn, js, err := j.connect(0)
 		if err != nil {
@@ -127,6 +132,7 @@ func (j *jetStream) leader(ctx context.Context, stream string) (node int, err er
 		return 0, err
 	}
 	defer conn.Close()
+
 	s, err := js.Stream(ctx, stream)
 	if err != nil {
 		return 0, err
@@ -147,6 +153,7 @@ func (j *jetStream) KillLeader(ctx context.Context) error {
 	return kill(j.procs[leader])
 }
 
+// subject translates a topic or a filter for NATS: app/07/** becomes app.07.>.
 func subject(topic string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(topic, "/", "."), "**", ">")
 }
@@ -156,6 +163,7 @@ func (j *jetStream) Publisher(ctx context.Context) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &natsPublisher{}
 	p.conn, p.js, err = j.connect(leader, jetstream.WithPublishAsyncMaxPending(maxPending),
 		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) {
@@ -184,6 +192,7 @@ func (p *natsPublisher) Publish(topic string, payload []byte, acknowledged func(
 		_, err = p.batch.Add(subject(topic), payload)
 		return err
 	}
+
 	m := &nats.Msg{Subject: subject(topic), Data: bytes.Clone(payload)}
 	future, err := p.js.PublishMsgAsync(m, jetstream.WithStallWait(30*time.Second))
 	if err == nil && acknowledged != nil {
@@ -202,11 +211,13 @@ func (p *natsPublisher) Close() (err error) {
 	defer p.conn.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	if p.batch != nil {
 		if _, err := p.batch.Close(ctx); err != nil {
 			return err
 		}
 	}
+
 	select {
 	case <-p.js.PublishAsyncComplete():
 	case <-ctx.Done():
@@ -225,6 +236,7 @@ func (j *jetStream) Subscribe(
 	if err != nil {
 		return nil, err
 	}
+
 	if !all { // push consumers are faster for new messages, and pull consumers are faster for old messages
 		push, err := conn.JetStream()
 		if err == nil {
@@ -234,6 +246,7 @@ func (j *jetStream) Subscribe(
 		}
 		return conn.Close, err
 	}
+
 	source := stream
 	if strings.HasPrefix(filter, "out/") {
 		source = outputStream

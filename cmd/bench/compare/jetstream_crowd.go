@@ -16,6 +16,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
+// This file is JetStream's side of the scenario crowd, in which many clients each recover one account at once.
+
 // jetStreamArchive is one NATS server with one stream in files.
 type jetStreamArchive struct {
 	binary, address string
@@ -30,11 +32,13 @@ func (j *jetStreamArchive) Start(ctx context.Context, dir string) error {
 	}
 	j.address = ports[0]
 	host, port, _ := net.SplitHostPort(j.address)
+
 	server := exec.Command(j.binary, "-js", "-sd", dir, "-a", host, "-p", port, "-l", filepath.Join(dir, "log"))
 	if err := server.Start(); err != nil {
 		return err
 	}
 	j.server = server
+
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	return await(ctx, func(context.Context) error { // the server listens after it has opened its streams
@@ -72,6 +76,7 @@ func (j *jetStreamArchive) Load(ctx context.Context, s *laps.Stream, messages ui
 	_, err = js.CreateStream(ctx, jetstream.StreamConfig{
 		Name: stream, Subjects: []string{"bank.>"}, Storage: jetstream.FileStorage, AllowBatchPublish: true,
 	})
+
 	p := &natsPublisher{conn: js.Conn(), js: js, inBatches: true}
 	var topic string
 	var payload []byte
@@ -112,12 +117,14 @@ func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {
 		if err != nil {
 			return err
 		}
+
 		messages, err := consumer.Messages(jetstream.PullMaxMessages(10_000),
 			jetstream.WithMessagesErrOnMissingHeartbeat(false))
 		if err != nil {
 			return err
 		}
 		defer messages.Stop()
+
 		for range consumer.CachedInfo().NumPending {
 			m, err := messages.Next(jetstream.NextContext(ctx))
 			if err != nil {

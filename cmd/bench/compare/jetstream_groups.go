@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file is JetStream's side of the scenario groups, in which consumers work through a stored backlog. Each member
+// has two goroutines: pull handles messages and collects them in steps, and acknowledge confirms each step.
+
 const (
 	// outputStream has the subjects out.>. As a stream of its own, it doesn't slow down the consumer of the inputs.
 	outputStream = "outputs"
@@ -31,6 +34,7 @@ func (j *jetStream) PrepareGroups(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
+
 	s, err := js.Stream(ctx, stream)
 	if err != nil {
 		return err
@@ -43,6 +47,7 @@ func (j *jetStream) PrepareGroups(ctx context.Context) error {
 	if _, err := js.UpdateStream(ctx, config); err != nil {
 		return err
 	}
+
 	_, err = js.CreateStream(ctx, jetstream.StreamConfig{
 		Name: outputStream, Subjects: []string{"out.>"}, Replicas: nodes, Storage: jetstream.FileStorage,
 		AllowBatchPublish: true,
@@ -62,12 +67,14 @@ func (j *jetStream) Join(ctx context.Context, work job) (_ memberSet, err error)
 	if work.slots != work.members {
 		return nil, errors.ErrUnsupported
 	}
+
 	t := &natsMembers{}
 	defer func() {
 		if err != nil {
 			t.Close()
 		}
 	}()
+
 	for i := range work.members {
 		config := jetstream.ConsumerConfig{
 			Durable: work.name, Replicas: nodes, AckPolicy: jetstream.AckAllPolicy,
@@ -76,8 +83,10 @@ func (j *jetStream) Join(ctx context.Context, work job) (_ memberSet, err error)
 		if work.anyOrder {
 			config.AckPolicy = jetstream.AckExplicitPolicy
 		} else if work.members > 1 {
-			config.Durable, config.FilterSubject = fmt.Sprint(work.name, "-", i), fmt.Sprintf("app.%d.>", i)
+			config.Durable = fmt.Sprint(work.name, "-", i)
+			config.FilterSubject = fmt.Sprintf("app.%d.>", i)
 		}
+
 		m := &natsMember{job: work}
 		m.consumer, err = t.openConsumer(ctx, j, config)
 		if err != nil {
@@ -118,6 +127,7 @@ func (t *natsMembers) openConsumer(
 	if err != nil {
 		return nil, err
 	}
+
 	leader, err := leaderOf(c.CachedInfo().Cluster)
 	if err != nil {
 		return nil, err
@@ -177,11 +187,13 @@ func (m *natsMember) pull(ctx context.Context, steps chan<- step) error {
 	defer close(steps)
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	var current step
 	handled, size := 0, stepMessages
 	if m.transform != nil {
 		size = stepWithOutputs
 	}
+
 	consuming, err := m.consumer.Consume(func(in jetstream.Msg) {
 		if handled > 0 && handled%size == 0 { // only now, so that the final step isn't empty
 			select {
@@ -190,11 +202,13 @@ func (m *natsMember) pull(ctx context.Context, steps chan<- step) error {
 			}
 			current = step{}
 		}
+
 		handled++
 		if !m.anyOrder {
 			current.inputs = current.inputs[:0]
 		}
 		current.inputs = append(current.inputs, in)
+
 		if m.transform != nil {
 			if err := m.publish(&current, in); err != nil {
 				fail(err)
@@ -206,13 +220,16 @@ func (m *natsMember) pull(ctx context.Context, steps chan<- step) error {
 	if err != nil {
 		return err
 	}
+
 	select {
 	case <-m.handled:
 	case <-ctx.Done():
 	}
+	// The callback writes to current, so it must have ended before the final step is sent.
 	closed := consuming.Closed()
 	consuming.Stop()
 	<-closed
+
 	current.final = true
 	select {
 	case steps <- current:
@@ -229,6 +246,7 @@ func (m *natsMember) publish(s *step, in jetstream.Msg) (err error) {
 			return err
 		}
 	}
+
 	topic, payload, id := m.transform(in.Data())
 	header := nats.Header{jetstream.MsgIDHeader: {strconv.Itoa(int(id))}}
 	_, err = s.outputs.AddMsg(&nats.Msg{Subject: subject(topic), Header: header, Data: payload})
@@ -244,6 +262,7 @@ func acknowledge(ctx context.Context, steps <-chan step) error {
 				return err
 			}
 		}
+
 		for i, in := range s.inputs {
 			if s.final && i == len(s.inputs)-1 {
 				return in.DoubleAck(ctx)

@@ -41,22 +41,27 @@ func main() {
 	var c crowd
 	c.flags()
 	flag.Parse()
+
 	if c.loadOnly && c.work == "" {
 		log.Fatal("-load-only would keep nothing: add -work DIR")
 	}
 	if *backlog < 1 {
 		log.Fatal("-backlog must be at least 1")
 	}
+
 	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary,
 		run{busy: *busy, total: *total, backlog: *backlog, seed: 1, only: *only}, c); err != nil {
 		log.Fatal(err)
 	}
 }
 
+// compare runs the scenarios and prints the table. The systems take turns within each round, so that other load on the
+// machine affects them equally.
 func compare(scenarios, systems []string, rounds int, binary string, r run, c crowd) error {
 	if _, err := os.Stat(binary); err != nil {
 		return fmt.Errorf("%w (run make build first)", err)
 	}
+
 	dir, err := os.MkdirTemp("", "compare")
 	if err != nil {
 		return err
@@ -65,10 +70,15 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 	if err := os.Chmod(dir, 0o711); err != nil { // PostgreSQL may run as another user
 		return err
 	}
-	c.work, c.tools, c.binary, c.messages = cmp.Or(c.work, dir), dir, binary, uint64(r.total)
+
+	c.work = cmp.Or(c.work, dir)
+	c.tools = dir
+	c.binary = binary
+	c.messages = uint64(r.total)
 	if err := os.MkdirAll(c.work, 0o755); err != nil {
 		return err
 	}
+
 	all := brokers(dir, binary)
 	for _, name := range systems {
 		if all[name] == nil && crowdSystems[name] == "" {
@@ -78,6 +88,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 	systems = slices.DeleteFunc(systems, func(name string) bool {
 		return !slices.ContainsFunc(scenarios, func(scenario string) bool { return takesPart(name, scenario) })
 	})
+
 	if err := build(dir, slices.Concat(systems, scenarios)); err != nil {
 		return err
 	}
@@ -85,6 +96,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 		log.Print("SKIPPED mosquitto, because it isn't installed")
 		systems = slices.Delete(systems, i, i+1)
 	}
+
 	results := newResults(systems)
 	var failures []error // a system that gives up under a load doesn't end the comparison
 	for _, scenario := range scenarios {
@@ -93,6 +105,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 				if !takesPart(name, scenario) {
 					continue
 				}
+
 				r.broker = all[name]
 				r.system, _ = r.broker.(system)
 				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
@@ -100,6 +113,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 					log.Printf("  %s = %s", what, format(value))
 					results.add(name, what, value)
 				}
+
 				switch scenario {
 				case "crowd":
 					err = c.run(context.Background(), name, r.add)
@@ -115,6 +129,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 			}
 		}
 	}
+
 	if c.plot != "" {
 		failures = append(failures, c.writePlot(results))
 	}
@@ -177,10 +192,12 @@ func (r run) scenario(name, dir string) error {
 	if work == nil {
 		return fmt.Errorf("unknown scenario %q", name)
 	}
+
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
 	defer cancel()
 	defer r.broker.Stop()

@@ -40,10 +40,12 @@ func (m *mosquitto) StartMQTT(_ context.Context, dir string) (addresses []string
 	if err != nil {
 		return nil, err
 	}
+
 	file := filepath.Join(dir, "mosquitto.conf")
 	if err := os.WriteFile(file, fmt.Appendf(nil, mosquittoConfig, port, host), 0o600); err != nil {
 		return nil, err
 	}
+
 	server := exec.Command(findMosquitto(), "-c", file)
 	if err := server.Start(); err != nil {
 		return nil, err

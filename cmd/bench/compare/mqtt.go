@@ -28,6 +28,7 @@ func (r *run) mqtt(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	var publishers []*mqttPublisher
 	w := newWorkload(r.seed)
 	for i := range mqttPublishers {
@@ -39,9 +40,11 @@ func (r *run) mqtt(ctx context.Context, dir string) error {
 		own := &workload{noise: w.noise, at: i * noiseBytes / mqttPublishers}
 		publishers = append(publishers, &mqttPublisher{conn: conn, topic: fmt.Sprint("devices/", i), payloads: own})
 	}
+
 	if _, err := floodMQTT(publishers, 1, mqttWarmUp, newLatencies()); err != nil {
 		return err
 	}
+
 	for _, window := range []int{1, 20} {
 		if r.begin("MQTT, %d publishers, %d in flight", mqttPublishers, window) {
 			if err := r.measureMQTT(publishers, window, func(int64) error { return nil }); err != nil {
@@ -49,6 +52,7 @@ func (r *run) mqtt(ctx context.Context, dir string) error {
 			}
 		}
 	}
+
 	if !r.begin("MQTT, %d publishers, 1 in flight, and a subscriber", mqttPublishers) {
 		return nil
 	}
@@ -66,6 +70,7 @@ func (r *run) measureMQTT(publishers []*mqttPublisher, window int, await func(me
 	if err != nil {
 		return err
 	}
+
 	begun, took := time.Now(), newLatencies()
 	sent, err := floodMQTT(publishers, window, r.busy, took)
 	if err != nil {
@@ -74,6 +79,7 @@ func (r *run) measureMQTT(publishers []*mqttPublisher, window int, await func(me
 	if err := await(sent); err != nil {
 		return err
 	}
+
 	r.record("messages/s", float64(sent)/time.Since(begun).Seconds())
 	r.recordLatencies(took)
 	after, err := measure(r.broker)
@@ -127,11 +133,13 @@ func (p *mqttPublisher) flood(window int, end time.Time, took *latencies) (ackno
 	for id := uint16(0); ; {
 		var due []packet.Packet
 		for now := time.Now(); len(inFlight) < window && now.Before(end); {
-			id = max(id+1, 1)
+			id = max(id+1, 1) // MQTT forbids the ID 0
 			m := &packet.Publish{QoS: 1, ID: id, Topic: p.topic, Payload: make([]byte, mqttPayload)}
 			p.payloads.fill(m.Payload, now)
-			due, inFlight[id] = append(due, m), now
+			due = append(due, m)
+			inFlight[id] = now
 		}
+
 		if len(inFlight) == 0 {
 			return acknowledged, nil
 		}
@@ -140,6 +148,8 @@ func (p *mqttPublisher) flood(window int, end time.Time, took *latencies) (ackno
 				return acknowledged, err
 			}
 		}
+
+		// Wait for one acknowledgement, and take all others that have already arrived.
 		for more := true; more; more = p.conn.Buffered() > 0 {
 			ack, err := devices.Expect[*packet.Ack](p.conn)
 			if err != nil {
@@ -172,9 +182,11 @@ func subscribeMQTT(ctx context.Context, address string) (await func(messages int
 		conn.Close()
 		return nil, nil, fmt.Errorf("subscribe: %w", err)
 	}
+
 	var got atomic.Int64
 	reading, end := context.WithCancelCause(ctx)
 	go func() { end(receiveMQTT(conn, &got)) }()
+
 	await = func(messages int64) error {
 		if !wait.Until(reading, time.Millisecond, func() bool { return got.Load() >= messages }) {
 			return fmt.Errorf("the subscriber got %d of %d messages: %w", got.Load(), messages, context.Cause(reading))
@@ -195,6 +207,8 @@ func receiveMQTT(conn *devices.Conn, got *atomic.Int64) error {
 		}
 		seen[[24]byte(m.Payload)] = true
 		got.Store(int64(len(seen)))
+
+		// While more messages are buffered, collect their acknowledgements for one write.
 		if acks = append(acks, &packet.Ack{Kind: packet.TypePuback, ID: m.ID}); conn.Buffered() > 0 && len(acks) < 100 {
 			continue
 		}

@@ -27,14 +27,19 @@ func (c crowd) writePlot(r *results) error {
 	if times == nil {
 		return errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
 	}
+
 	systems := slices.DeleteFunc(slices.Clone(r.Systems), func(s string) bool { return times.Median(s) == 0 })
 	slices.SortStableFunc(systems, func(a, b string) int { return cmp.Compare(times.Median(a), times.Median(b)) })
+
 	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
 	p := plot.New(title, plotWidth, plotTop+len(systems)*barStep+10)
 	p.Text(20, 32, plot.Title, title)
 	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, nobody publishes.")
+
 	for i, s := range systems {
-		y, width, color := float64(plotTop+i*barStep), longestBar*times.Percent(s)/100, plot.Grey
+		y := float64(plotTop + i*barStep)
+		width := longestBar * times.Percent(s) / 100
+		color := plot.Grey
 		if s == "chorale" {
 			color = plot.Blue
 		}
@@ -42,6 +47,7 @@ func (c crowd) writePlot(r *results) error {
 		if percent := delivered.Median(s); percent < 100 {
 			label = fmt.Sprintf("stopped after %s, %g %% done", label, math.Floor(10*percent)/10)
 		}
+
 		p.Text(20, y+16, plot.Title, crowdSystems[s])
 		p.Bar(barLeft, y, width, barHeight, color)
 		p.Text(barLeft+width+8, y+16, plot.Title, label)

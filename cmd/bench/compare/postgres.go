@@ -21,6 +21,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// This file is PostgreSQL's side of the scenario crowd, in which many clients each recover one account at once. The
+// scenario entities uses the same kind of server and table.
+
 // poolSize is the number of connections that the clients share. PostgreSQL needs a process for each.
 const poolSize = 50
 
@@ -73,6 +76,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	if err := initPostgres(dir); err != nil {
 		return fmt.Errorf("create a database: %w. Install PostgreSQL, and let its user reach %s", err, dir)
 	}
+
 	ports, err := procs.FreePorts(1)
 	if err != nil {
 		return err
@@ -80,6 +84,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	host, port, _ := net.SplitHostPort(ports[0])
 	p.url = "postgres://postgres@" + ports[0] + "?sslmode=disable"
 	p.pool = make(chan *pgconn.PgConn, poolSize)
+
 	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port, "-c", fmt.Sprint("fsync=", p.synced))
 	for _, setting := range postgresSettings {
 		p.server.Args = append(p.server.Args, "-c", setting)
@@ -87,6 +92,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	if err := p.server.Start(); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	return await(ctx, p.growPool)
@@ -121,9 +127,11 @@ func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages uint64) er
 func (p *postgres) createTable(ctx context.Context, write func(io.Writer) error) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
+
 	if err := conn.Exec(ctx, "begin; create table m (seq bigint, topic text, payload text)").Close(); err != nil {
 		return err
 	}
+
 	rows, w := io.Pipe()
 	defer rows.Close()
 	go func() { w.CloseWithError(write(w)) }()
@@ -174,9 +182,12 @@ func (p *postgres) Connect(ctx context.Context) (recoverer, error) { return p.re
 func (p *postgres) recover(ctx context.Context, check *laps.Check) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
+
 	const query = "select seq, topic, payload from m where topic like $1 order by seq"
-	pattern, inBinary := strings.Replace(check.Filters()[0], "**", "%", 1), []int16{1}
+	pattern := strings.Replace(check.Filters()[0], "**", "%", 1)
+	inBinary := []int16{1}
 	rows := conn.ExecParams(ctx, query, [][]byte{[]byte(pattern)}, nil, nil, inBinary)
+
 	var wrong error
 	for wrong == nil && rows.NextRow() {
 		row := rows.Values()

@@ -12,6 +12,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// This file is PostgreSQL's side of the scenario entities, which loads the events of single orders and appends to
+// them.
+
 // orderStatements are prepared on each connection.
 var orderStatements = map[string]string{
 	"load":   "select seq, payload from m where topic = $1 order by seq",

@@ -14,6 +14,7 @@ type results struct {
 	Rows    []*row
 }
 
+// row is one measured quantity, with the values of all systems and rounds.
 type row struct {
 	What   string               // ends with the unit
 	values map[string][]float64 // by system
@@ -69,6 +70,7 @@ func format(v float64) string {
 func (r *results) writeTable(out io.Writer) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "\t%s\n", strings.Join(r.Systems, "\t"))
+
 	for _, row := range r.Rows {
 		fmt.Fprint(t, row.What)
 		for i, s := range r.Systems {

@@ -15,6 +15,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file has the scenarios publish, live, recover, idle and failover. Each gets a new cluster, and uses it only
+// through the interface system, so that all systems do the same work. A load is one measured phase of a scenario.
+
 // run is one measurement of one system.
 type run struct {
 	system // nil if the broker speaks only MQTT
@@ -75,9 +78,11 @@ func (r *run) publish(ctx context.Context) error {
 	if err := r.oneAtATime(ctx, "one at a time"); err != nil {
 		return err
 	}
+
 	if _, err := r.send(ctx, r.seed, 16<<10, func(sent int) bool { return sent < warmUpBytes/(16<<10) }); err != nil {
 		return err
 	}
+
 	for _, size := range []int{128, 1024} {
 		for _, publishers := range []int{1, 4} {
 			if err := r.flood(ctx, size, publishers); err != nil {
@@ -96,6 +101,7 @@ func (r *run) oneAtATime(ctx context.Context, label string) error {
 	if err != nil {
 		return err
 	}
+
 	w := newWorkload(r.seed)
 	took := newLatencies()
 	payload := make([]byte, 128)
@@ -113,6 +119,7 @@ func (r *run) oneAtATime(ctx context.Context, label string) error {
 			return fmt.Errorf("a message isn't acknowledged after a minute")
 		}
 	}
+
 	r.recordLatencies(took)
 	return p.Close()
 }
@@ -122,10 +129,12 @@ func (r *run) flood(ctx context.Context, size, publishers int) error {
 	if !r.begin("%d B, publishers: %d", size, publishers) {
 		return nil
 	}
+
 	before, err := measure(r)
 	if err != nil {
 		return err
 	}
+
 	begun := time.Now()
 	var g errgroup.Group
 	var sent atomic.Int64
@@ -141,6 +150,7 @@ func (r *run) flood(ctx context.Context, size, publishers int) error {
 	if err != nil {
 		return err
 	}
+
 	after, err := measure(r)
 	n := float64(sent.Load())
 	r.record("messages/s", n/took)
@@ -156,7 +166,9 @@ func (r *run) send(ctx context.Context, seed uint64, size int, more func(sent in
 	if err != nil {
 		return 0, err
 	}
-	w, payload := newWorkload(seed), make([]byte, size)
+
+	w := newWorkload(seed)
+	payload := make([]byte, size)
 	for ; more(sent); sent++ {
 		w.fill(payload, time.Now())
 		if err := p.Publish(w.next(), payload, nil); err != nil {
@@ -169,7 +181,8 @@ func (r *run) send(ctx context.Context, seed uint64, size int, more func(sent in
 // live measures the time from a publish to the delivery to 50 subscribers, which are spread over the nodes.
 func (r *run) live(ctx context.Context) error {
 	const subscribers = 50
-	delivered, measuring := newLatencies(), atomic.Bool{}
+	delivered := newLatencies()
+	var measuring atomic.Bool
 	for i := range subscribers {
 		stop, err := r.Subscribe(ctx, i%nodes, subtreeFilter(i), false, func(payload []byte) {
 			if measuring.Load() {
@@ -181,6 +194,7 @@ func (r *run) live(ctx context.Context) error {
 		}
 		defer stop()
 	}
+
 	for _, rate := range []int{500, 5000, 20_000} {
 		if !r.begin("deliver %d/s live", rate) {
 			continue
@@ -188,12 +202,14 @@ func (r *run) live(ctx context.Context) error {
 		if _, err := r.steady(ctx, rate, time.Second); err != nil { // warm up
 			return err
 		}
+
 		delivered.h.Reset()
 		measuring.Store(true)
 		before, err := measure(r)
 		if err != nil {
 			return err
 		}
+
 		begun := time.Now()
 		if _, err := r.steady(ctx, rate, r.busy); err != nil {
 			return err
@@ -202,6 +218,7 @@ func (r *run) live(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		r.record("server cores", (after.cpu-before.cpu)/time.Since(begun).Seconds())
 		time.Sleep(time.Second) // the slowest deliveries arrive after the last acknowledgement
 		measuring.Store(false)
@@ -216,6 +233,7 @@ func (r *run) steady(ctx context.Context, rate int, duration time.Duration) (*la
 	if err != nil {
 		return nil, err
 	}
+
 	w := newWorkload(r.seed)
 	took := newLatencies()
 	payload := make([]byte, 128)
@@ -242,6 +260,7 @@ func (r *run) recover(ctx context.Context) error {
 		return err
 	}
 	time.Sleep(10 * time.Second) // until the servers are idle
+
 	trees, rare := parts(r.seed, r.total)
 	onePercent := trees[0]
 	for _, t := range trees {
@@ -249,6 +268,7 @@ func (r *run) recover(ctx context.Context) error {
 			onePercent = t // large subtrees come first, so the last match is the smallest with at least 1 %
 		}
 	}
+
 	for _, one := range []struct {
 		label string
 		parts []part
@@ -286,6 +306,7 @@ func (r *run) catchUp(ctx context.Context, parts []part) error {
 	if err != nil {
 		return err
 	}
+
 	begun := time.Now()
 	g, ctx := errgroup.WithContext(ctx)
 	for i, p := range parts {
@@ -300,6 +321,7 @@ func (r *run) catchUp(ctx context.Context, parts []part) error {
 				return err
 			}
 			defer stop()
+
 			select {
 			case <-done:
 				return nil
@@ -311,6 +333,7 @@ func (r *run) catchUp(ctx context.Context, parts []part) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
+
 	r.record("s", time.Since(begun).Seconds())
 	after, err := measure(r)
 	r.record("CPU s", after.cpu-before.cpu)
@@ -323,6 +346,7 @@ func (r *run) mixed(ctx context.Context, trees []part) error {
 	if !r.begin("publish %d/s", rate) {
 		return nil
 	}
+
 	alone, err := r.steady(ctx, rate, r.busy)
 	if err != nil {
 		return err
@@ -339,6 +363,7 @@ func (r *run) mixed(ctx context.Context, trees []part) error {
 		together, err = r.steady(ctx, rate, r.busy)
 		return err
 	})
+
 	for publishing.Err() == nil {
 		if err := r.catchUp(ctx, trees); err != nil {
 			return err
@@ -358,6 +383,7 @@ func (r *run) idle(ctx context.Context) error {
 		return err
 	}
 	time.Sleep(3 * time.Second)
+
 	before, err := measure(r)
 	if err != nil {
 		return err
@@ -374,9 +400,11 @@ func (r *run) failover(ctx context.Context) error {
 	if _, err := r.steady(ctx, 500, r.busy); err != nil {
 		return err
 	}
+
 	if err := r.KillLeader(ctx); err != nil {
 		return err
 	}
+
 	begun := time.Now()
 	err := await(ctx, func(ctx context.Context) error {
 		_, err := r.send(ctx, r.seed, 128, func(sent int) bool { return sent == 0 })

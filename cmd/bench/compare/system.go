@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/procfs"
 )
 
+// This file has the interfaces through which the scenarios drive Chorale, JetStream and Mosquitto.
+
 const nodes = 3
 
 // broker is a server or a cluster on loopback that can speak MQTT.
@@ -53,6 +55,7 @@ type usage struct {
 	memory  float64 // resident bytes of the largest process
 }
 
+// measure reads the usage of the servers from /proc. It doesn't include the clients, which run in this process.
 func measure(s broker) (u usage, err error) {
 	for _, pid := range s.PIDs() {
 		p, err := procfs.NewProc(pid)
@@ -67,6 +70,7 @@ func measure(s broker) (u usage, err error) {
 		if err != nil {
 			return u, err
 		}
+
 		u.cpu += stat.CPUTime()
 		u.written += float64(io.WriteBytes)
 		u.memory = max(u.memory, float64(stat.ResidentMemory()))
@@ -84,6 +88,7 @@ func await(ctx context.Context, try func(context.Context) error) error {
 		if err == nil {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return err

@@ -30,6 +30,7 @@ func newWorkload(seed uint64) *workload {
 		topic:   rand.NewZipf(r, skew, 1, topicsPerSubtree-1),
 		noise:   make([]byte, noiseBytes),
 	}
+
 	for s := range subtrees {
 		for t := range topicsPerSubtree {
 			w.names = append(w.names, fmt.Sprintf("app/%02d/%02d", s, t))
@@ -76,6 +77,7 @@ func parts(seed uint64, n int) (trees []part, rare part) {
 	for range n {
 		counts[w.next()]++
 	}
+
 	distance := n
 	for s := range subtrees {
 		tree := part{filter: subtreeFilter(s)}

@@ -32,7 +32,8 @@ type Options struct {
 	// Timeout is how long the crowd has to receive everything.
 	Timeout time.Duration
 
-	// Probe must run ServeProbe with these streams. See Subprocess.
+	// Probe runs the publisher and the subscriber that measure latencies. It must call ServeProbe with these streams.
+	// Subprocess does that in a second process.
 	Probe func(ctx context.Context, in io.Reader, out io.Writer) error
 	// Progress gets the number of live clients whenever it grows, and the time since the start. Calls don't overlap.
 	Progress func(live int, elapsed time.Duration)
@@ -84,7 +85,7 @@ type crowd struct {
 	recovering sync.WaitGroup // the clients that are neither live nor have failed
 	running    sync.WaitGroup
 
-	mu        sync.Mutex
+	mu        sync.Mutex      // guards the following fields while clients run
 	liveAfter []time.Duration // in ascending order
 	messages  int
 	retries   int

@@ -107,6 +107,7 @@ func (h *History) Publish(ctx context.Context, c *client.Client, progress func(m
 		return cmp.Or(context.Cause(ctx), err)
 	}
 
+	// The marker comes last, so that no drill reuses an incomplete history.
 	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.id)}).Wait(ctx)
 	return err
 }

@@ -151,6 +151,7 @@ func ServeProbe(ctx context.Context, cluster GRPC, in io.Reader, out io.Writer) 
 		defer c.Close()
 		clients[i] = c
 	}
+
 	publisher, err := clients[0].Publisher(client.PublisherOptions{})
 	if err != nil {
 		return err

@@ -14,6 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file measures a consumer group that works through the whole history. Each slot checks its own messages. The
+// group is done when the slots together have accepted as many messages as the history has.
+
 // errComplete stops the members of a group that has handled all messages.
 var errComplete = errors.New("complete")
 
@@ -33,14 +36,17 @@ func (s *slot) handle(batch []client.Input, end uint64, count *tally) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer count.addSince(s.check, s.check.Messages, s.check.Bytes)
+
 	for i := range batch {
 		in := &batch[i]
 		if in.Lease != s.lease {
-			s.lease, s.repeats = in.Lease, s.last
+			s.lease = in.Lease
+			s.repeats = s.last
 		}
 		if in.Seq <= s.repeats || in.Seq > end {
 			continue
 		}
+
 		if !s.Has(in.Topic) {
 			return fmt.Errorf("message %d of %s doesn't belong to slot %d", in.Seq, in.Topic, in.Slot)
 		}
@@ -58,11 +64,13 @@ func (b *bench) consume(ctx context.Context, members []*client.Client, slots int
 	if keys := b.stream.Keys(); keys != nil {
 		o.KeyLevels = keys.Levels()
 	}
+
 	checks := make([]slot, slots)
 	for i := range checks {
 		checks[i].Slot = topic.Slot{Number: i, Count: slots, KeyLevels: o.KeyLevels}
 		checks[i].check = b.stream.AllBetween(0, end)
 	}
+
 	working, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	handle := func(_ context.Context, batch []client.Input) ([][]client.Message, error) {
@@ -73,6 +81,7 @@ func (b *bench) consume(ctx context.Context, members []*client.Client, slots int
 		}
 		return nil, nil
 	}
+
 	group, running := errgroup.WithContext(working)
 	for _, c := range members {
 		group.Go(func() error { return c.ConsumeBatches(running, client.ConsumeOptions{Group: o}, handle) })
@@ -81,6 +90,7 @@ func (b *bench) consume(ctx context.Context, members []*client.Client, slots int
 	if cause := context.Cause(working); !errors.Is(cause, errComplete) {
 		err = errors.Join(err, cause)
 	}
+
 	// The node would compute the group's lag during later recoveries.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()

@@ -21,6 +21,7 @@ func (b *bench) grow(ctx context.Context, after, until uint64) (s step, err erro
 	if err != nil {
 		return s, err
 	}
+
 	begin := time.Now()
 	stopWatching := b.node.watchBacklog(ctx)
 	s.Messages, s.Growth.PayloadBytes, err = b.publish(ctx, after, until)
@@ -31,11 +32,13 @@ func (b *bench) grow(ctx context.Context, after, until uint64) (s step, err erro
 	if s.Messages == 0 {
 		return s, fmt.Errorf("%s has less than %d GiB free: use another -work, or lower -keep-free", b.work, b.freeGiB)
 	}
+
 	published := time.Now()
 	s.Backlog, err = b.node.settle(ctx)
 	if err != nil {
 		return s, err
 	}
+
 	used, err := b.node.usage()
 	s.Growth.Messages = s.Messages - after
 	s.Growth.Seconds = published.Sub(begin).Seconds()
@@ -51,14 +54,17 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 	if after == until {
 		return after, 0, nil
 	}
+
 	log.Printf("publishing up to message %s", commas(until))
 	// The node refuses messages while compaction is far behind, and a large merge takes many minutes.
 	p, err := b.node.client.Publisher(client.PublisherOptions{GiveUpAfter: time.Hour})
 	if err != nil {
 		return 0, 0, err
 	}
+
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+	// Readers compute the expected message from its seq, so each message must get the seq that it was made for.
 	var acked atomic.Uint64
 	acked.Store(after)
 	done := func(ack client.Ack, err error) {
@@ -68,6 +74,7 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 			fail(fmt.Errorf("message %d got seq %d: no other client may publish to this node", want, ack.Seq))
 		}
 	}
+
 	last, at := after, time.Now()
 	defer progress(func() string {
 		now := acked.Load()
@@ -76,6 +83,7 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 		return fmt.Sprintf("published %s of %s messages, %s per second",
 			commas(now), commas(until), commas(uint64(rate)))
 	})()
+
 	var m client.Message
 	unchecked := spaceEvery
 	for seq = after; seq < until && err == nil; seq++ {
@@ -86,11 +94,13 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 			}
 			unchecked = 0
 		}
+
 		m.Topic, m.Payload = b.stream.Message(m.Payload[:0], seq+1)
 		err = p.PublishFunc(ctx, m, done)
 		bytes += uint64(len(m.Payload))
 		unchecked = unchecked + len(m.Topic) + len(m.Payload)
 	}
+
 	err = errors.Join(err, p.Close(ctx))
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)

@@ -44,6 +44,7 @@ func parse(args []string) (o options, err error) {
 		fmt.Fprintln(f.Output(), "Usage: history [flags] [-- flags of chorale serve]")
 		f.PrintDefaults()
 	}
+
 	o.Source.Flags(f)
 	f.StringVar(&o.binary, "chorale", "bin/chorale", "the `binary` to measure")
 	f.StringVar(&o.steps, "steps", "4M,12M,36M", "measure at these total `lengths`, in messages (10M) or laps (20laps)")
@@ -61,10 +62,12 @@ func parse(args []string) (o options, err error) {
 	f.StringVar(&o.json, "json", "", "write the results to this `file`")
 	f.StringVar(&o.plot, "plot", "", "write a plot to this SVG `file`")
 	f.StringVar(&o.show, "show", "", "measure nothing; print and plot the results in this JSON `file`")
+
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	o.serve = f.Args()
+
 	switch {
 	case o.growOnly && (o.only != nil || o.stalled > 0):
 		return o, errors.New("-grow-only measures nothing: remove it, or remove -only and -stalled")
@@ -100,6 +103,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if b.show != "" {
 		b.results, err = readResults(b.show)
 		if err != nil {
@@ -111,6 +115,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		}
 		return b.export()
 	}
+
 	if b.work == "" {
 		b.work, err = os.MkdirTemp("", "history")
 		if err != nil {
@@ -118,10 +123,12 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		}
 		defer os.RemoveAll(b.work)
 	}
+
 	lengths, err := b.prepare()
 	if err != nil {
 		return err
 	}
+
 	cluster, err := procs.New(b.binary, b.work, 1, b.serve...)
 	if err != nil {
 		return err
@@ -141,6 +148,7 @@ func (b *bench) prepare() (lengths []uint64, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for text := range strings.SplitSeq(b.steps, ",") {
 		n, err := b.stream.ParseLength(text)
 		if err != nil {
@@ -151,6 +159,7 @@ func (b *bench) prepare() (lengths []uint64, err error) {
 		}
 		lengths = append(lengths, n)
 	}
+
 	stream := b.stream.String()
 	switch b.results, err = readResults(b.stateFile()); {
 	case errors.Is(err, fs.ErrNotExist):
@@ -161,6 +170,7 @@ func (b *bench) prepare() (lengths []uint64, err error) {
 		return nil, fmt.Errorf("%s has another stream (%s): use the same flags for it, or another -work",
 			b.work, b.results.Stream)
 	}
+
 	fmt.Fprintln(b.out, stream)
 	b.subtrees = sync.OnceValue(b.stream.Subtrees)
 	if err := os.MkdirAll(b.work, 0o750); err != nil {
@@ -180,6 +190,7 @@ func (b *bench) runSteps(ctx context.Context, lengths []uint64) error {
 	if err != nil {
 		return err
 	}
+
 	end := status.LastSeq
 	for i, length := range lengths {
 		if length <= end && i < len(lengths)-1 {
@@ -190,6 +201,7 @@ func (b *bench) runSteps(ctx context.Context, lengths []uint64) error {
 				return err
 			}
 		}
+
 		s, err := b.grow(ctx, end, max(length, end))
 		if err != nil {
 			return err
@@ -197,11 +209,13 @@ func (b *bench) runSteps(ctx context.Context, lengths []uint64) error {
 		if err := b.measure(ctx, &s); err != nil {
 			return err
 		}
+
 		b.results.add(s)
 		b.results.print(b.out, len(b.results.Steps)-1)
 		if err := errors.Join(b.results.write(b.stateFile()), b.export()); err != nil {
 			return err
 		}
+
 		if end = s.Messages; end < length {
 			fmt.Fprintf(b.out, "\nStopped before %s messages: see -keep-free.\n", commas(length))
 			break

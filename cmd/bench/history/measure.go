@@ -20,6 +20,9 @@ import (
 	"google.golang.org/grpc"
 )
 
+// This file measures one step, that is, one length of the history. A task describes clients that read at the same
+// time, and a recovery is the measured result of a task.
+
 // explainedReaders is how many readers of a crowd stand for all in the ratio of decoded bytes.
 const explainedReaders = 10
 
@@ -50,6 +53,7 @@ func (b *bench) measureTasks(ctx context.Context, s *step, tasks []task) (err er
 	if err := b.describe(ctx, s); err != nil {
 		return err
 	}
+
 	b.node.lowest = math.MaxUint64
 	for _, t := range tasks {
 		var r recovery
@@ -63,11 +67,13 @@ func (b *bench) measureTasks(ctx context.Context, s *step, tasks []task) (err er
 		log.Printf("%s: %.3f s, and %.2f s of the node's CPU", t.name, r.Seconds, r.CPUSeconds)
 		s.Recoveries = append(s.Recoveries, r)
 	}
+
 	for i, t := range tasks { // afterwards, because this fills the node's caches
 		if err := b.explain(ctx, t, &s.Recoveries[i]); err != nil {
 			return fmt.Errorf("explain %s: %w", t.name, err)
 		}
 	}
+
 	if b.stalled > 0 {
 		s.Stalled, err = b.stall(ctx, s.Messages)
 	}
@@ -83,6 +89,7 @@ func (b *bench) describe(ctx context.Context, s *step) error {
 	if status.LastSeq != s.Messages {
 		return fmt.Errorf("the node has %d messages, want %d", status.LastSeq, s.Messages)
 	}
+
 	s.Version, s.Flags = status.Version, b.serve
 	s.Layout, err = b.node.layout(ctx)
 	s.Layout.ColdBytes = status.GetObjectStore().GetColdBytes()
@@ -94,6 +101,7 @@ func (b *bench) explain(ctx context.Context, t task, r *recovery) error {
 	if t.name == latestName { // the node explains only readers of a range
 		return nil
 	}
+
 	n := min(len(t.readers), explainedReaders)
 	for i := range n {
 		middle := (2*i + 1) * len(t.readers) / (2 * n)
@@ -148,11 +156,13 @@ func (b *bench) recover(ctx context.Context, t task, end uint64) (recovery, erro
 	if len(t.readers) == 1 && len(t.readers[0].Filters) == 1 {
 		r.Filter = t.readers[0].Filters[0]
 	}
+
 	clients, err := b.connect(ctx, r.Clients)
 	defer closeAll(clients)
 	if err != nil {
 		return r, err
 	}
+
 	if err := b.node.dropPageCache(); err != nil {
 		return r, err
 	}
@@ -164,11 +174,13 @@ func (b *bench) recover(ctx context.Context, t task, end uint64) (recovery, erro
 	if err != nil {
 		return r, err
 	}
+
 	var count tally
 	defer progress(func() string { return fmt.Sprintf("%s: %s messages", t.name, commas(count.messages.Load())) })()
 	limited, cancel := context.WithTimeout(ctx, b.timeout)
 	defer cancel()
 	group, running := errgroup.WithContext(limited)
+
 	begin := time.Now()
 	for i, reader := range t.readers {
 		group.Go(func() error { return reader.drain(running, clients[i], &count) })
@@ -182,6 +194,7 @@ func (b *bench) recover(ctx context.Context, t task, end uint64) (recovery, erro
 	if err != nil && !r.TimedOut {
 		return r, err
 	}
+
 	after, err := b.node.usage()
 	if err != nil {
 		return r, err
@@ -204,6 +217,7 @@ func (r reader) drain(ctx context.Context, c *client.Client, count *tally) error
 		return err
 	}
 	defer s.Close()
+
 	for {
 		batch, err := s.NextBatch(ctx)
 		if errors.Is(err, io.EOF) {
@@ -211,6 +225,7 @@ func (r reader) drain(ctx context.Context, c *client.Client, count *tally) error
 		} else if err != nil {
 			return err
 		}
+
 		messages, bytes := r.check.Messages, r.check.Bytes
 		for m := range batch.All() {
 			if err := r.check.Next(m.Seq, m.Topic, m.Payload); err != nil {
@@ -233,12 +248,14 @@ func (b *bench) stall(ctx context.Context, end uint64) (*stalled, error) {
 	if _, err := b.node.resetPeak(); err != nil {
 		return nil, err
 	}
+
 	// With the usual window, this process would buffer 8 MiB for each reader.
 	clients, err := b.connect(ctx, b.stalled, grpc.WithStaticStreamWindowSize(64<<10))
 	defer closeAll(clients)
 	if err != nil {
 		return nil, err
 	}
+
 	var started atomic.Uint64
 	defer progress(func() string { return fmt.Sprintf("%d of %d readers have stalled", started.Load(), b.stalled) })()
 	limited, cancel := context.WithTimeout(ctx, b.timeout)
@@ -254,6 +271,7 @@ func (b *bench) stall(ctx context.Context, end uint64) (*stalled, error) {
 		}
 		started.Add(1)
 	}
+
 	if !wait.Sleep(ctx, b.stallFor) {
 		return nil, ctx.Err()
 	}

@@ -59,6 +59,7 @@ func (n *node) restart(ctx context.Context) (err error) {
 		return err
 	}
 	n.start = time.Since(begin)
+
 	n.client, err = procs.Dial(n.Node)
 	if err != nil {
 		return err
@@ -76,6 +77,7 @@ func (n *node) await(ctx context.Context, idle func(*api.GetStatusResponse, usag
 	if err != nil {
 		return err
 	}
+
 	for calm := 0; calm < calmPolls; {
 		if !wait.Sleep(ctx, pollEvery) {
 			return ctx.Err()
@@ -88,6 +90,7 @@ func (n *node) await(ctx context.Context, idle func(*api.GetStatusResponse, usag
 		if err != nil {
 			return err
 		}
+
 		calm++
 		if !idle(s, now.since(before)) {
 			calm = 0
@@ -105,26 +108,32 @@ func (n *node) settle(ctx context.Context) (backlog uint64, err error) {
 	logged := time.Now()
 	jobs := 0
 	var requests uint64
+
 	err = n.await(ctx, func(s *api.GetStatusResponse, used usage) bool {
 		h := s.History
 		if time.Since(logged) > 10*time.Second {
 			log.Printf("waiting for compaction: backlog %d, %d segments, %d stores", h.Backlog, h.Segments, h.Stores)
 			logged = time.Now()
 		}
+
 		if h.Bytes != last.Bytes {
 			jobs = 0
 		}
 		if h.Job != 0 && h.Job != last.Job {
 			jobs++
 		}
+
 		same := proto.Equal(h, last)
 		if last = h; !same {
 			changed = time.Now()
 		}
-		stuck := jobs > stuckJobs || h.Job == 0 && time.Since(changed) > stuckAfter
+
+		noJobStarts := h.Job == 0 && time.Since(changed) > stuckAfter
+		stuck := jobs > stuckJobs || noJobStarts
 		moving := s.GetObjectStore().GetRequests() != requests
 		requests = s.GetObjectStore().GetRequests()
-		return stuck || same && !moving && h.Job == 0 && h.Backlog == 0 && used.written < 1<<20
+		idle := same && !moving && h.Job == 0 && h.Backlog == 0 && used.written < 1<<20
+		return stuck || idle
 	})
 	return last.Backlog, err
 }
@@ -156,12 +165,16 @@ func (n *node) layout(ctx context.Context) (layout, error) {
 // layoutOf summarizes the files of a manifest. A range is old if it ends before the newest bytes.
 func layoutOf(files []*api.FileCheck, newest uint64) layout {
 	l := layout{Files: len(files)}
+	// Visit the ranges from the newest to the oldest. The files of a range have the same first seq.
 	for end := len(files); end > 0; {
-		start, old := end, l.Bytes >= newest
+		start := end
+		old := l.Bytes >= newest
 		for ; start > 0 && files[start-1].FirstSeq == files[end-1].FirstSeq; start-- {
 			l.Bytes += files[start-1].Bytes
 		}
-		messages, split := files[start].LastSeq-files[start].FirstSeq+1, uint64(0)
+
+		messages := files[start].LastSeq - files[start].FirstSeq + 1
+		split := uint64(0)
 		if end-start > 1 {
 			l.Runs++
 			split = messages
@@ -224,6 +237,7 @@ func (n *node) usage() (usage, error) {
 
 // resetPeak starts a new measurement of peak memory, and returns the usage so far.
 func (n *node) resetPeak() (usage, error) {
+	// The value 5 tells Linux to reset the peak of the resident memory.
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", n.PID()), []byte("5"), 0); err != nil {
 		return usage{}, fmt.Errorf("the benchmark needs a running node and the /proc of Linux: %w", err)
 	}

@@ -39,6 +39,7 @@ func decades(panels [][]plot.Curve, units ...string) plot.Axis {
 	if len(logs) == 0 {
 		logs = []float64{0}
 	}
+
 	lo := math.Floor(slices.Min(logs))
 	hi := max(math.Ceil(slices.Max(logs)), lo+1)
 	a := plot.Axis{Min: math.Pow(10, lo), Max: math.Pow(10, hi), Log: true}
@@ -58,6 +59,7 @@ func lengths(steps []step) plot.Axis {
 	if len(all) == 0 {
 		return plot.Axis{Max: 1}
 	}
+
 	slices.Sort(all)
 	a := plot.Axis{Min: all[0] / 1.4, Max: all[len(all)-1] * 1.4, Log: true}
 	a.Label = func(v float64) string { return scaled(v, "", "k", "M", "G") }
@@ -85,6 +87,7 @@ func columns(r results) (names, titles []string) {
 	if len(r.Steps) == 0 {
 		return nil, nil
 	}
+
 	last := r.Steps[len(r.Steps)-1].Recoveries
 	for _, x := range last {
 		switch x.Name {
@@ -92,14 +95,17 @@ func columns(r results) (names, titles []string) {
 			names = append(names, x.Name)
 			titles = append(titles, x.Name)
 		case tinyName:
-			names, titles = append(names, x.Name), append(titles, commas(uint64(x.Clients))+" × 0.001 %")
+			names = append(names, x.Name)
+			titles = append(titles, commas(uint64(x.Clients))+" × 0.001 %")
 		case mixedName:
-			names, titles = append(names, x.Name), append(titles, commas(uint64(x.Clients))+" of all sizes")
+			names = append(names, x.Name)
+			titles = append(titles, commas(uint64(x.Clients))+" of all sizes")
 		}
 	}
 	if len(names) > 0 {
 		return names, titles
 	}
+
 	for _, x := range last[:min(len(last), 4)] { // of another shape than bursts
 		names = append(names, x.Name)
 	}
@@ -125,18 +131,22 @@ func draw(now results) []byte {
 		reads = append(reads, []plot.Curve{withValues(least, now, name, delivered), withValues(own, now, name, read)})
 		times = append(times, []plot.Curve{withValues(own, now, name, millis)})
 	}
+
 	upper := plot.Chart{
 		Left: plotLeft, Top: plotTop, Width: (plotWidth-plotLeft)/float64(max(len(names), 1)) - panelGap, Height: panelHeight,
 		X: lengths(now.Steps), Y: decades(reads, " B", " kB", " MB", " GB", " TB"),
 	}
 	lower := upper
-	lower.Top, lower.Y = plotTop+panelHeight+panelGap, decades(times, " ms", " s")
+	lower.Top = plotTop + panelHeight + panelGap
+	lower.Y = decades(times, " ms", " s")
 	upper.X.Label = nil
 	drawRow(p, upper, "read by the node", reads)
 	drawRow(p, lower, "time", times)
+
 	for i, title := range titles {
 		p.Text(plotLeft+float64(i)*(upper.Width+panelGap)+upper.Width/2, plotTop-14, plot.Title+plot.Middle, title)
 	}
+
 	note := "messages in the history; both axes are logarithmic"
 	timedOut := func(x recovery) bool { return x.TimedOut }
 	if slices.ContainsFunc(now.Steps, func(s step) bool { return slices.ContainsFunc(s.Recoveries, timedOut) }) {

@@ -43,6 +43,7 @@ type growth struct {
 	PeakBytes     uint64  `json:"peak_memory_bytes"`
 }
 
+// layout describes the node's data files after compaction.
 type layout struct {
 	Files       int    `json:"files"`
 	Bytes       uint64 `json:"bytes"`
@@ -53,6 +54,7 @@ type layout struct {
 	OldInStores uint64 `json:"old_messages_in_stores"`
 }
 
+// recovery is what some clients have received at the same time, and what that has cost the node.
 type recovery struct {
 	Name       string  `json:"name"`
 	Filter     string  `json:"filter,omitempty"` // if there is only one
@@ -101,7 +103,8 @@ func (r *results) write(path string) error {
 // add appends a step. If the history hasn't grown, the step replaces the last one, and keeps the cost of its growth.
 func (r *results) add(s step) {
 	if last := len(r.Steps) - 1; last >= 0 && r.Steps[last].Messages == s.Messages {
-		s.Growth, r.Steps = r.Steps[last].Growth, r.Steps[:last]
+		s.Growth = r.Steps[last].Growth
+		r.Steps = r.Steps[:last]
 	}
 	r.Steps = append(r.Steps, s)
 }
@@ -111,6 +114,7 @@ func (r *results) print(w io.Writer, i int) {
 	s := r.Steps[i]
 	l, g := s.Layout, s.Growth
 	fmt.Fprintf(w, "\n== %s messages\n", commas(s.Messages))
+
 	if g.Messages > 0 {
 		var payload, written, messages uint64
 		for _, earlier := range r.Steps[:i+1] {
@@ -127,6 +131,7 @@ func (r *results) print(w io.Writer, i int) {
 	if s.Backlog > 0 {
 		fmt.Fprintf(w, "COMPACTION IS STUCK with a backlog of %d: see the node's log, n1.log in -work\n", s.Backlog)
 	}
+
 	fmt.Fprintf(w, "files: %d, with %s MiB and %d sorted runs\n", l.Files, commas(l.Bytes>>20), l.Runs)
 	if l.ColdBytes > 0 {
 		fmt.Fprintf(w, "only in the object store: %s MiB\n", commas(l.ColdBytes>>20))
@@ -136,6 +141,7 @@ func (r *results) print(w io.Writer, i int) {
 		fmt.Fprintf(w, ", and %s %% without the newest 2 GiB", ratio(100*l.OldInStores, l.Old))
 	}
 	fmt.Fprintln(w)
+
 	if len(s.Recoveries) == 0 {
 		return
 	}
@@ -144,6 +150,7 @@ func (r *results) print(w io.Writer, i int) {
 		fmt.Fprintf(w, "%d stalled readers add %d MiB to %d MiB; at the peak, %d MiB\n", x.Readers,
 			int64(x.AfterBytes-x.BeforeBytes)>>20, x.BeforeBytes>>20, int64(x.PeakBytes-x.BeforeBytes)>>20)
 	}
+
 	fmt.Fprintln(w)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "%-29s\tclients\tmessages\tMB\tseconds\tnode CPU\tMB read\tMB from disk\tread ÷ MB\t"+

@@ -11,6 +11,9 @@ import (
 	"chorale/cmd/bench/laps"
 )
 
+// This file lists the recoveries that are measured at each length of the history. They depend on the stream's shape
+// (-shape). A part is a set of topics with its filters, and a key is an account or a symbol.
+
 // The names of the recoveries that the code refers to.
 const (
 	missingName     = "no such subtree"
@@ -85,11 +88,13 @@ func (b *bench) tasks(ctx context.Context, end uint64) ([]task, error) {
 		all = append(all, reading(recentCrowdName, from, recent, crowd...),
 			b.readingAll(recentName, from, after, end))
 	}
+
 	all = append(all, b.readingAll("everything", client.First(), 0, end), b.atPositions(end))
 	for _, slots := range []int{1, 16, 64, 256} {
 		all = append(all, task{name: fmt.Sprintf("group of %d", slots), members: 1, slots: slots})
 	}
 	all = append(all, task{name: "group of 64, 8 members", members: 8, slots: 64})
+
 	all = slices.DeleteFunc(all, func(t task) bool { return !b.selected(t.name) })
 	if len(all) == 0 {
 		return nil, fmt.Errorf("-only %q selects no recovery: -only . runs all of them, and shows their names", b.only)
@@ -101,6 +106,7 @@ func (b *bench) tasks(ctx context.Context, end uint64) ([]task, error) {
 func (b *bench) tasksOfShape(h *laps.History) (out []task, crowd []laps.Part) {
 	add := func(name string, parts ...laps.Part) { out = append(out, reading(name, client.First(), h, parts...)) }
 	one := func(name string, r reader) { out = append(out, task{name: name, readers: []reader{r}}) }
+
 	switch keys := b.stream.Keys(); {
 	case keys != nil:
 		for _, key := range keys.Spread(b.clients) {
@@ -156,8 +162,9 @@ func (b *bench) nextTime(ctx context.Context, seq uint64) (after uint64, at time
 		return 0, at, err
 	}
 	defer s.Close()
+
 	for m, err := range s.Messages(ctx) {
-		if err != nil || after > 0 && !m.Time.Before(at) {
+		if err != nil || (after > 0 && !m.Time.Before(at)) {
 			return after, at, err
 		}
 		after, at = m.Seq, m.Time.Add(time.Nanosecond)

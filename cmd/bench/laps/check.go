@@ -27,11 +27,14 @@ func (s *Stream) Between(after, end uint64) *History {
 		}
 	} else {
 		for seq := after + 1; seq <= min(end, after+s.Lap()); seq++ {
-			id, repeats := s.lines[(seq-1)%s.Lap()].topic, (end-seq)/s.Lap()
+			id := s.lines[(seq-1)%s.Lap()].topic
+			repeats := (end - seq) / s.Lap()
 			h.before[id+1] += 1 + repeats
 			h.last[id] = max(h.last[id], seq+repeats*s.Lap())
 		}
 	}
+
+	// With prefix sums, counting the messages of a subtree takes one subtraction.
 	for i := range s.topics {
 		h.before[i+1] += h.before[i]
 	}
@@ -94,14 +97,18 @@ func (h *History) Last(p Part, n uint64) *Check {
 	if c.want <= n {
 		return c
 	}
+
 	var seqs []uint64 // in the first lap
 	for i, l := range h.s.lines {
 		if p.has(l.topic) {
 			seqs = append(seqs, uint64(i+1))
 		}
 	}
-	skipped, perLap := c.want-n-1, uint64(len(seqs)) // index of the last message that the reader doesn't get
-	c.want, c.after = n, skipped/perLap*h.s.Lap()+seqs[skipped%perLap]
+
+	skipped := c.want - n - 1 // index of the last message that the reader doesn't get
+	perLap := uint64(len(seqs))
+	c.want = n
+	c.after = skipped/perLap*h.s.Lap() + seqs[skipped%perLap]
 	return c
 }
 
@@ -113,6 +120,7 @@ func (c *Check) Next(seq uint64, name string, payload []byte) error {
 	if seq <= c.after || seq > c.h.end {
 		return fmt.Errorf("%s: got message %d, want one from %d to %d", c.part, seq, c.after+1, c.h.end)
 	}
+
 	s := c.h.s
 	var id uint32
 	id, c.payload = s.message(c.payload[:0], seq)
@@ -125,6 +133,7 @@ func (c *Check) Next(seq uint64, name string, payload []byte) error {
 	case c.latest && seq != c.h.last[id]:
 		return fmt.Errorf("%s: message %d is not the last one of %s", c.part, seq, name)
 	}
+
 	c.after = seq
 	c.Messages++
 	c.Bytes += uint64(len(name) + len(payload) + 16)

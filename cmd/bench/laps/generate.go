@@ -21,7 +21,8 @@ var words = []string{"orders", "prices", "risk", "fills", "audit", "users", "eu"
 // in bursts to neighbouring topics. Each topic has a message in each lap, and a few topics are very busy. The same
 // arguments always give the same stream.
 func Generate(topics, random int) *Stream {
-	b, rng := newBuilder(random), rand.New(rand.NewPCG(1, 1))
+	b := newBuilder(random)
+	rng := rand.New(rand.NewPCG(1, 1))
 	var ids []uint32
 	growTree(rng, "", topics, 0, func(name string) { ids = append(ids, b.intern(name)) })
 
@@ -32,6 +33,8 @@ func Generate(topics, random int) *Stream {
 		groups = append(groups, ids[:n])
 		ids = ids[n:]
 	}
+
+	// Each group gets one full burst. The other bursts favour a few groups, which makes their topics busy.
 	shuffle(rng, groups)
 	bursts := slices.Clone(groups)
 	for left := (messagesPerTopic - 1) * topics; left > 0; {
@@ -40,6 +43,7 @@ func Generate(topics, random int) *Stream {
 		bursts = append(bursts, burst)
 		left -= len(burst)
 	}
+
 	shuffle(rng, bursts)
 	for _, burst := range bursts {
 		payload := fmt.Sprintf("%012x", rng.Uint64()>>16)

@@ -1,5 +1,7 @@
 // Package laps makes a history of any length, by repeating a stream or by drawing its messages. Each message follows
 // from its seq, so a benchmark can compare what it receives with what was published, without storing the history.
+//
+// A lap is one pass through a repeating stream. With a lap of 1,000 messages, the seqs 7 and 1,007 have the same topic.
 package laps
 
 import (
@@ -27,9 +29,10 @@ type Stream struct {
 	shape  shape    // nil if the stream repeats the following lines
 	lines  []line   // of one lap
 	text   []byte   // the payloads of all lines
-	random int
+	random int      // how many pseudo-random bytes follow the payload of a line
 }
 
+// line is one message of a lap.
 type line struct {
 	topic      uint32 // index in Stream.topics
 	start, end uint32 // of the payload in Stream.text
@@ -67,6 +70,7 @@ func (b *builder) add(id uint32, payload string) {
 func (b *builder) finish() *Stream {
 	s := b.Stream
 	slices.SortFunc(s.topics, topic.Compare)
+
 	renumbered := make([]uint32, len(s.topics))
 	for i, name := range s.topics {
 		renumbered[b.ids[name]] = uint32(i)
@@ -85,6 +89,7 @@ func Read(path string, random int) (*Stream, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	b := newBuilder(random)
 	for l, err := range tsv.Lines(f) {
 		if err != nil {
@@ -95,6 +100,7 @@ func Read(path string, random int) (*Stream, error) {
 		}
 		b.add(b.intern(l.Topic), l.Short)
 	}
+
 	if len(b.lines) == 1 {
 		return nil, fmt.Errorf("%s has no messages", path)
 	}
@@ -123,6 +129,7 @@ func (s *Stream) message(dst []byte, seq uint64) (id uint32, payload []byte) {
 	if s.shape != nil {
 		return s.shape.topic(seq), s.shape.appendPayload(dst, seq)
 	}
+
 	l := s.lines[(seq-1)%s.Lap()]
 	dst = append(dst, s.text[l.start:l.end]...)
 	end := len(dst) + s.random
@@ -145,6 +152,7 @@ func (s *Stream) String() string {
 	if s.shape != nil {
 		return s.shape.String()
 	}
+
 	sum := crc32.ChecksumIEEE(s.text)
 	var b []byte
 	for _, l := range s.lines {
@@ -202,6 +210,7 @@ func (o Source) checkShape() (err error) {
 	if !known {
 		return fmt.Errorf("unknown shape %q: use bursts, accounts, market or article", o.Shape)
 	}
+
 	o.flags.Visit(func(f *flag.Flag) {
 		for _, names := range flagsOfShape {
 			if slices.Contains(names, f.Name) && !slices.Contains(own, f.Name) {
@@ -217,6 +226,7 @@ func (o Source) Open() (*Stream, error) {
 	if err := o.checkShape(); err != nil {
 		return nil, err
 	}
+
 	switch {
 	case o.Level != "second" && o.Level != "middle" && o.Level != "last":
 		return nil, errors.New("-id-level must be second, middle or last")

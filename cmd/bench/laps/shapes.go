@@ -10,6 +10,9 @@ import (
 	"chorale/compactor/layout"
 )
 
+// This file has the streams that never repeat: accounts, market and article. A hash of the seq chooses the topic and
+// the payload, so a reader can compute any message again to check it.
+
 // drawnLap is the length of a lap in a drawn stream. Such a stream never repeats, so its lap is only a sample.
 const drawnLap = 1_000_000
 
@@ -162,6 +165,7 @@ func (k *Keys) Part(keys ...int) Part {
 	if k.level == "last" {
 		anyKind = "*"
 	}
+
 	var filters []string
 	var topics []uint32
 	for _, key := range keys {
@@ -190,6 +194,7 @@ const (
 
 var articlePadding = strings.Repeat(" ", articlePayloadBytes)
 
+// articleShape draws the topics of the example tree in the article about Aria, in proportion to their sizes.
 type articleShape struct{}
 
 func article() *Stream {

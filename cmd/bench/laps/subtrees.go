@@ -10,6 +10,9 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file chooses what the readers of a benchmark ask for, such as a subtree with 1 % of the messages. A stream
+// numbers its topics in tree order, so each subtree is an interval of these numbers.
+
 const (
 	// subtreeLevels is the depth of the deepest subtrees that Subtrees lists.
 	subtreeLevels = 4
@@ -112,14 +115,17 @@ func (s *Stream) Subtrees() BySize {
 	seen := map[string]bool{}
 	add := func(name string) {
 		if !seen[name] {
-			seen[name], parts = true, append(parts, s.Subtree(name))
+			seen[name] = true
+			parts = append(parts, s.Subtree(name))
 		}
 	}
+
 	for _, name := range s.topics {
 		for levels := 1; levels <= min(subtreeLevels, strings.Count(name, "/")); levels++ {
 			add(topic.Head(name, levels))
 		}
 	}
+
 	if len(parts) < fewSubtrees {
 		for _, name := range s.topics {
 			add(name)
@@ -144,6 +150,7 @@ func (l BySize) Disjoint(n int) (out BySize) {
 			out = append(out, p)
 		}
 	}
+
 	for _, p := range slices.Backward(l) {
 		if p.Share <= 0.1/math.Pow(float64(len(out)+1), 1.5) {
 			take(p)
@@ -152,6 +159,7 @@ func (l BySize) Disjoint(n int) (out BySize) {
 	for _, p := range l { // the tree may have too few tiny subtrees
 		take(p)
 	}
+
 	slices.SortStableFunc(out, func(a, b Sized) int { return cmp.Compare(a.Share, b.Share) })
 	return out
 }

@@ -76,6 +76,7 @@ func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 		all.bytes += t.bytes
 		all.latency.counts.Merge(t.latency.counts)
 	}
+
 	seconds := max(took.Seconds(), 1e-9)
 	return &Report{
 		Clients: len(tallies), Messages: all.messages, Bytes: all.bytes, Seconds: took.Seconds(),

@@ -54,6 +54,7 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 		topics[i] = fmt.Sprintf("%s/%02d/%06d", o.Topic, i%subtrees, i)
 	}
 	text := Filler(fillerBytes + o.Size)
+
 	tallies := make([]*tally, o.Publishers)
 	g, ctx := errgroup.WithContext(ctx)
 	begun := time.Now()
@@ -74,6 +75,7 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 		}
 		g.Go(func() error { return p.run(ctx, c) })
 	}
+
 	err := g.Wait()
 	return newReport(tallies, time.Since(begun), "from publish to acknowledgement"), err
 }
@@ -95,13 +97,16 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 	if err != nil {
 		return err
 	}
+
 	var refused error // accessed only by callbacks until out is closed
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
 		err = errors.Join(err, out.Close(ctx), refused)
 	}()
+
 	for n := 0; p.more(n) && ctx.Err() == nil; n++ {
+		// At a fixed rate, latency counts from the schedule. So a stall also counts for the messages that it delays.
 		due := time.Now()
 		if p.interval > 0 {
 			due = p.begun.Add(time.Duration(n) * p.interval)
@@ -109,10 +114,12 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 				return nil
 			}
 		}
+
 		copy(p.payload, p.text[rand.IntN(fillerBytes):])
 		stamp(p.payload, due)
 		m := client.Message{Topic: p.topics[p.next%len(p.topics)], Payload: p.payload}
 		p.next += p.Publishers
+
 		answered := func(_ client.Ack, err error) {
 			if err == nil {
 				p.messages++
@@ -122,6 +129,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 				refused = err
 			}
 		}
+
 		if p.Sync {
 			if ack, err := out.Publish(ctx, m).Wait(ctx); ctx.Err() == nil {
 				answered(ack, err)
@@ -129,6 +137,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 		} else if err := out.PublishFunc(ctx, m, answered); err != nil && ctx.Err() == nil {
 			return err
 		}
+
 		if n%progressEvery == progressEvery-1 {
 			p.Progress(progressEvery)
 		}

@@ -33,6 +33,7 @@ func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Repo
 	outer, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(outer)
+
 	for i := range tallies {
 		tallies[i] = newTally()
 		s, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: o.Filters, From: client.Tip()})
@@ -50,10 +51,12 @@ func Subscribe(ctx context.Context, c *client.Client, o SubscribeOptions) (*Repo
 			})
 		})
 	}
+
 	err := g.Wait()
 	if errors.Is(err, context.Canceled) {
 		err = nil // o.For has elapsed, or the user has interrupted the test
 	}
+
 	took := time.Duration(0)
 	if at := first.Load(); at != 0 {
 		took = time.Since(time.Unix(0, at))
@@ -74,6 +77,7 @@ func receive(
 		if err != nil {
 			return err
 		}
+
 		now := time.Now()
 		for d := range b.All() {
 			t.bytes += int64(len(d.Payload))
@@ -84,6 +88,7 @@ func receive(
 				t.latency.Add(now.Sub(sent))
 			}
 		}
+
 		n := b.Len()
 		t.messages += int64(n)
 		b.Release()
@@ -118,6 +123,7 @@ func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 		defer c.Close()
 		clients[i] = c
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	begun := time.Now()
 	for i, c := range clients {
@@ -131,6 +137,7 @@ func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 			return nil
 		})
 	}
+
 	err := g.Wait()
 	return newReport(tallies, time.Since(begun), "for a client to recover"), err
 }

@@ -17,6 +17,9 @@ import (
 	"chorale/segments"
 )
 
+// This file writes the history as segments, and merges them once for each split. A split chooses cuts: the topic names
+// at which one store ends and the next begins.
+
 var defaults = compactor.DefaultSettings()
 
 // split is a way to divide the topics of some segments among stores.
@@ -117,14 +120,17 @@ func (b *bench) measure(ctx context.Context, s split, classes []class) (result, 
 	if err != nil {
 		return result{}, err
 	}
+
 	r := result{Split: s.name, Runs: len(m.Ranges()), Files: len(m.Files), MergeSeconds: time.Since(begin).Seconds()}
 	for _, f := range m.Files {
 		r.Bytes += f.Bytes
 	}
+
 	files := filepath.Join(b.dir, layout.FilesDir)
 	if m, err = uploaded(m, files); err != nil {
 		return r, err
 	}
+
 	var pace progress
 	for _, c := range classes {
 		for i, p := range c.parts {

@@ -42,6 +42,7 @@ func parse(args []string) (o options, err error) {
 	f.IntVar(&o.readers, "readers", 30, "readers in each size class")
 	f.DurationVar(&o.latency, "latency", 20*time.Millisecond, "added to each request to the object store")
 	f.StringVar(&o.json, "json", "", "write the cost of each reader to this `file`")
+
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -98,6 +99,7 @@ func classes(s *laps.Stream, n int) (out []class) {
 			}
 		}
 	}
+
 	add("topics", s.Singles())
 	add("subtrees", s.Subtrees())
 	return append(out, class{Name: "everything", parts: []laps.Part{s.All()}})
@@ -108,6 +110,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	log.Print("preparing the stream")
 	stream, err := o.Open()
 	if err != nil {
@@ -117,6 +120,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.MkdirTemp("", "splits")
 	if err != nil {
 		return err
@@ -126,6 +130,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err := b.writeSegments(ctx); err != nil {
 		return fmt.Errorf("write the segments: %w", err)
 	}
+
 	var results []result
 	chosen := classes(stream, o.readers)
 	for _, s := range splits {
@@ -135,8 +140,10 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		}
 		results = append(results, r)
 	}
+
 	fmt.Fprintf(out, "%s\n%d messages, %v of latency\n\n", stream, length, o.latency)
 	printResults(out, results)
+
 	if o.json == "" {
 		return nil
 	}
@@ -154,6 +161,7 @@ func printResults(out io.Writer, results []result) {
 		fmt.Fprintf(t, "%s\t%d\t%d\t%.1f\t%.1f\t\n", r.Split, r.Runs, r.Files, float64(r.Bytes)/1e6, r.MergeSeconds)
 	}
 	t.Flush()
+
 	fmt.Fprintln(out, "\nMeans per reader. Each reader starts with empty caches.")
 	fmt.Fprintln(t, "class\treaders\tkB delivered\tsplit\tkB read\tkB fetched\trequests\tfiles\tms\tslowest\t")
 	for i, c := range results[0].Classes {
@@ -164,6 +172,7 @@ func printResults(out io.Writer, results []result) {
 				sum.add(x)
 				slowest = max(slowest, x.Seconds)
 			}
+
 			n := float64(len(c.Readers))
 			mean := func(v int64) float64 { return float64(v) / n }
 			if r.Split == results[0].Split {

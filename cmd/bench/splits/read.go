@@ -22,6 +22,9 @@ import (
 	"chorale/segments/objects/cold"
 )
 
+// This file measures what one reader pays under a split. All files are in a simulated object store, which is a local
+// directory with a delay for each request.
+
 // These are the defaults of a node.
 const (
 	cacheBytes = 1 << 30
@@ -72,6 +75,7 @@ func (b *bucket) Get(ctx context.Context, key string, off, n int64) (io.ReadClos
 	b.bytes += n
 	b.keys[key] = true
 	b.mu.Unlock()
+
 	if time.Now().Before(b.until) && !wait.Sleep(ctx, b.latency) {
 		return nil, ctx.Err()
 	}
@@ -108,16 +112,20 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 		return c, err
 	}
 	defer remote.Close()
+
 	h, err := b.builder.Open(local, m, remote)
 	if err != nil {
 		return c, err
 	}
 	h.RaiseLocalFrom(m.End() + 1)
+
 	filters, err := topic.ParseFilters(p.Filters...)
 	if err != nil {
 		return c, err
 	}
-	selection, check := topic.NewSelection(b.builder.Topics, filters), b.published.First(p)
+	selection := topic.NewSelection(b.builder.Topics, filters)
+	check := b.published.First(p)
+
 	begin := time.Now()
 	store.until = begin.Add(patience)
 	r := h.NewReader(selection, 0)
@@ -125,10 +133,12 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 	if err := b.drain(ctx, r, check); err != nil {
 		return c, err
 	}
+
 	c.Seconds = time.Since(begin).Seconds()
 	c.Delivered = int64(check.Bytes)
 	c.Read = r.BytesRead()
 	c.Late = time.Now().After(store.until)
+
 	store.mu.Lock()
 	defer store.mu.Unlock()
 	c.Fetched = store.bytes
@@ -148,6 +158,7 @@ func (b *bench) drain(ctx context.Context, r *segments.Reader, check *laps.Check
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+
 		if records, at, err = r.Read(records[:0], batchBytes); err != nil {
 			return err
 		}

@@ -23,6 +23,7 @@ func costOf(workers int, work func(worker int) int) cost {
 	var cpu, messages atomic.Int64
 	var wg sync.WaitGroup
 	var before, after runtime.MemStats
+
 	runtime.ReadMemStats(&before)
 	begun := time.Now()
 	for i := range workers {
@@ -35,6 +36,7 @@ func costOf(workers int, work func(worker int) int) cost {
 		})
 	}
 	wg.Wait()
+
 	wall := time.Since(begun)
 	runtime.ReadMemStats(&after)
 	return cost{

@@ -94,6 +94,7 @@ func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
+
 	r := &MergeReport{Chosen: radixSort, Messages: o.Messages, Density: o.Density, Rounds: o.Rounds}
 	for i, k := range o.Sources {
 		o.Progress(int64(i), int64(len(o.Sources)))
@@ -105,6 +106,7 @@ func RunMerge(ctx context.Context, o MergeOptions) (*MergeReport, error) {
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}
+
 			into := m.merge(nil, sources, end) // the first call allocates
 			var rounds []cost
 			for range o.Rounds {
@@ -154,6 +156,7 @@ func mergeByHeap(into []uint32, sources [][]uint64, _ uint32) []uint32 {
 		}
 	}
 	heap.Init(&h)
+
 	for len(h) > 0 {
 		least := &h[0]
 		into = append(into, uint32((*least)[0]))
@@ -179,10 +182,14 @@ func (m *radixMerger) merge(into []uint32, sources [][]uint64, end uint32) []uin
 	for _, s := range sources {
 		messages += len(s)
 	}
+
+	// Widen the window until it has want entries on average. Each window visits all sources, so more sources need more
+	// entries to pay for that.
 	window := uint64(1 << 12)
 	for want := uint64(max(8192, 8*len(sources))); window < uint64(end) && window*uint64(messages) < want*uint64(end); {
 		window *= 2
 	}
+
 	for start := uint64(0); start < uint64(end); start += window {
 		first := len(into)
 		for i, s := range sources {
@@ -192,6 +199,7 @@ func (m *radixMerger) merge(into []uint32, sources [][]uint64, end uint32) []uin
 			}
 			m.next[i] = n
 		}
+
 		sorted := into[first:]
 		if len(sources) > 1 {
 			m.sorter.Sort(sorted, window)

@@ -42,6 +42,7 @@ func newRing(ctx context.Context, o Options, messageBytes, partitions int) (*rin
 		Topics:       o.Topics,
 		Seed:         o.Seed,
 	}
+
 	fill := r.fillRandom
 	if o.Data != "" {
 		fill = r.fillFromFile
@@ -49,6 +50,7 @@ func newRing(ctx context.Context, o Options, messageBytes, partitions int) (*rin
 	if err := fill(ctx); err != nil {
 		return nil, err
 	}
+
 	r.tip.Publish()
 	r.count()
 	return r, nil
@@ -62,6 +64,7 @@ func (r *ring) fillRandom(ctx context.Context) error {
 		}
 	}
 	r.last = make([]uint64, r.table.Len())
+
 	record := message.NewRecord(message.Draft{Payload: make([]byte, r.MessageBytes)}, 0, 1, 0, 1)
 	rnd := rand.New(rand.NewPCG(r.Seed, 1))
 	for left := r.RingBytes + r.RingBytes/10; left > 0 && ctx.Err() == nil; left -= int64(message.Stride(len(record))) {
@@ -86,6 +89,7 @@ func (r *ring) fillFromFile(ctx context.Context) error {
 		return err
 	}
 	defer f.Close()
+
 	var payload []byte
 	for line, err := range tsv.Lines(f) {
 		if err = errors.Join(err, ctx.Err()); err != nil {
@@ -101,22 +105,26 @@ func (r *ring) fillFromFile(ctx context.Context) error {
 	if r.next == 1 {
 		return fmt.Errorf("%s has no messages", r.Data)
 	}
+
 	r.Partitions = int(r.table.Partitions())
 	r.Topics = int(r.table.Len()) / r.Partitions
 	return nil
 }
 
+// count finds how many messages of each topic the tip still has, since filling may have overwritten the oldest.
 func (r *ring) count() {
 	r.counts = make([]int, r.table.Len())
 	everything, _ := topic.ParseFilters("**")
 	reader := r.tip.NewReader(topic.NewSelection(r.table, everything), r.tip.First()-1)
 	buf := make([]byte, 0, 1<<20)
+
 	for {
 		out, p, err := reader.Read(buf, cap(buf))
 		if err != nil || p.Count == 0 {
 			return
 		}
 		r.messages += p.Count
+		// A record begins with its length and its topic's ID, with 4 bytes each.
 		for off := 0; off < len(out); {
 			r.counts[binary.LittleEndian.Uint32(out[off+4:])]++
 			off += message.Stride(int(binary.LittleEndian.Uint32(out[off:])))
@@ -135,6 +143,7 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 		sizes[r.table.Partition(uint32(id))] += n
 	}
 	partition := func(p int) string { return r.table.PartitionName(uint32(p)) + "/**" }
+
 	if share >= 1 { // use one filter per top-level subtree, because the tip has a shortcut for "**"
 		var names []string
 		for p := range sizes {
@@ -145,6 +154,7 @@ func (r *ring) filters(share float64, reader int) (*topic.Filters, error) {
 		names = slices.Compact(names)
 		return topic.ParseFilters(names[:min(len(names), topic.MaxFilters)]...)
 	}
+
 	rnd := rand.New(rand.NewPCG(r.Seed, 1000+uint64(reader)))
 	want := share * float64(r.messages)
 	names := pick(rnd, sizes, want, partition)
@@ -163,7 +173,9 @@ func pick(rnd *rand.Rand, sizes []int, wantCount float64, name func(int) string)
 	for range 20 {
 		sum, names := 0.0, []string(nil)
 		for _, i := range rnd.Perm(len(sizes)) {
-			if sizes[i] > 0 && sum+float64(sizes[i]) <= wantCount*1.05 && sum < wantCount*0.95 && len(names) < topic.MaxFilters {
+			fits := sizes[i] > 0 && sum+float64(sizes[i]) <= wantCount*1.05
+			needsMore := sum < wantCount*0.95
+			if fits && needsMore && len(names) < topic.MaxFilters {
 				sum += float64(sizes[i])
 				names = append(names, name(i))
 			}

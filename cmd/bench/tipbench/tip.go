@@ -110,6 +110,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
+
 	report := &Report{Rounds: o.Rounds}
 	done := 0
 	total := len(o.MessageBytes) * len(o.Partitions) * len(o.Readers) * len(o.Selectivities)
@@ -149,9 +150,11 @@ func (r *ring) measure(ctx context.Context, readers int, share float64, rounds i
 		}
 		buffers[i] = make([]byte, 0, readBytes)
 	}
+
 	recoverAll := func(m tip.Method) cost {
 		return costOf(readers, func(i int) int { return r.recover(filters[i], m, buffers[i]) })
 	}
+
 	var linear, cold, index, merge []cost
 	for n := range rounds {
 		if err := ctx.Err(); err != nil {
@@ -167,6 +170,7 @@ func (r *ring) measure(ctx context.Context, readers int, share float64, rounds i
 			}
 		}
 	}
+
 	stats := r.tip.Stats()
 	out = Result{
 		Scenario: r.Scenario, Delivered: index[0].messages,
@@ -177,6 +181,7 @@ func (r *ring) measure(ctx context.Context, readers int, share float64, rounds i
 		AllocBytes: median(index, func(c cost) float64 { return float64(c.allocBytes) / float64(readers) }),
 		Memory:     Memory{Messages: r.messages, Bytes: stats.Bytes, IndexBytes: int64(stats.Blocks) * blockBytes},
 	}
+
 	out.Readers, out.Selectivity = readers, share
 	out.Ratio = out.LinearCPU / out.IndexCPU
 	out.ColdRatio = out.LinearCPU / out.ColdCPU
@@ -220,6 +225,7 @@ func (r *Report) WriteTable(w io.Writer) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, s := range r.Skipped {
 		fmt.Fprintf(w, "skipped: %s\n", s)
 	}
