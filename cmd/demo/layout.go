@@ -23,6 +23,7 @@ func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err err
 		return nil, err
 	}
 	defer c.Close()
+
 	settled := func() bool {
 		st, err := admin.New(c).Status(ctx, "")
 		h := st.GetHistory()
@@ -43,9 +44,11 @@ func showCompaction(ctx context.Context, c *procs.Cluster) (err error) {
 			return err
 		}
 	}
+
 	top := l.Tiers[0]
 	step(begun, "compaction has merged %s messages into %d sorted runs with %d stores",
 		count(int(top.Size.Messages)), top.Runs, top.Size.Files)
+
 	fmt.Printf("\nEach store has a part of the topic tree. These are the stores of the newest run:\n\n")
 	for _, f := range l.Stores {
 		s := f.Store
@@ -81,6 +84,7 @@ func describeReads(ctx context.Context, c *client.Client, filter string) (string
 		}
 		total = r.Total
 	}
+
 	if skipped == 0 && filter != "**" {
 		return "", errors.New("the recovery skips no store")
 	}

@@ -31,6 +31,7 @@ func main() {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, *limit)
 	defer cancel()
+
 	if err := run(ctx, *binary, *data); err != nil {
 		if errors.Is(ctx.Err(), context.Canceled) {
 			err = errors.New("interrupted; the nodes are stopped and their data is deleted")
@@ -57,11 +58,13 @@ func run(ctx context.Context, binary, data string) (err error) {
 		}
 		c.Stop()
 	}()
+
 	stream, err := load(data)
 	if err != nil {
 		return err
 	}
 	fmt.Printf("Three nodes on this machine, and %s messages: changes in 13 public repositories.\n\n", count(len(stream)))
+
 	if err := c.Start(ctx); err != nil {
 		return err
 	}
@@ -70,10 +73,12 @@ func run(ctx context.Context, binary, data string) (err error) {
 		return err
 	}
 	step(begun, "the nodes have formed a cluster and elected %s", leader.Name)
+
 	killed, err := publishAll(ctx, c, stream)
 	if err != nil {
 		return err
 	}
+
 	restarted := time.Now()
 	for _, n := range c.Nodes {
 		if err := n.AwaitReady(ctx, uint64(len(stream))); err != nil {
@@ -81,6 +86,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 		}
 	}
 	step(restarted, "%s has caught up", killed.Name)
+
 	if err := showCompaction(ctx, c); err != nil {
 		return err
 	}
@@ -93,6 +99,7 @@ func run(ctx context.Context, binary, data string) (err error) {
 			return fmt.Errorf("%s from %s: %w", filter, from.Name, err)
 		}
 	}
+
 	if err := showCrowd(ctx, c, binary, stream); err != nil {
 		return fmt.Errorf("the crowd: %w", err)
 	}
@@ -108,6 +115,7 @@ func step(begun time.Time, format string, args ...any) {
 	fmt.Printf("%6.2f s  %s\n", time.Since(begun).Seconds(), fmt.Sprintf(format, args...))
 }
 
+// count formats a number with separators for the thousands.
 func count(n int) string {
 	if n < 1000 {
 		return fmt.Sprint(n)
@@ -121,6 +129,7 @@ func load(path string) (stream []tsv.Line, err error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	for line, err := range tsv.Lines(f) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)

@@ -46,6 +46,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 		return nil, err
 	}
 	defer all.Close()
+
 	total := len(stream)
 	a := &acks{}
 	begun := time.Now()
@@ -63,6 +64,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 			return err
 		}
 		step(begun, "%s messages acknowledged; the leader, %s, is killed", count(total/2), killed.Name)
+
 		if err := a.await(ctx, total*3/4); err != nil {
 			return err
 		}
@@ -72,6 +74,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
+
 	step(begun, "%s acknowledged, each on the disks of at least two nodes: %s messages/s",
 		count(total), count(int(float64(total)/time.Since(begun).Seconds())))
 	fmt.Printf("          the longest wait between two acknowledgements was %.2f s\n", a.longest.Seconds())
@@ -86,6 +89,7 @@ func publish(ctx context.Context, c *client.Client, stream []tsv.Line, a *acks) 
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	var payload []byte
 	for _, line := range stream {
 		payload = line.Payload(payload[:0], payloadCap)
@@ -100,6 +104,7 @@ func publish(ctx context.Context, c *client.Client, stream []tsv.Line, a *acks) 
 			break
 		}
 	}
+
 	closed := pub.Close(ctx)
 	if cause := context.Cause(ctx); cause != nil {
 		return cause

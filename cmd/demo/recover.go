@@ -20,17 +20,20 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 		return err
 	}
 	want := slices.DeleteFunc(slices.Clone(stream), func(l tsv.Line) bool { return !filters.Match(l.Topic) })
+
 	c, err := procs.Dial(n)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	begun := time.Now()
 	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, Until: client.AtTip()})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
+
 	check := comparison{want: want}
 	for d, err := range sub.Messages(ctx) {
 		if err != nil {
@@ -43,6 +46,7 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 	if err := check.end(); err != nil {
 		return err
 	}
+
 	step(begun, "%-17s  from %s  %7s messages, no difference", filter, n.Name, count(len(want)))
 	reads, err := describeReads(ctx, c, filter)
 	if err != nil {
@@ -52,6 +56,8 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 	return nil
 }
 
+// comparison checks deliveries against the lines of the sample. One publisher has sent the sample to an empty cluster,
+// so a message's seq must be the number of its line.
 type comparison struct {
 	want    []tsv.Line
 	next    int
@@ -62,6 +68,7 @@ func (c *comparison) message(d client.Delivery) error {
 	if c.next == len(c.want) {
 		return fmt.Errorf("seq %d (%s) comes after the last expected message", d.Seq, d.Topic)
 	}
+
 	line := c.want[c.next]
 	c.next++
 	c.payload = line.Payload(c.payload[:0], payloadCap)
