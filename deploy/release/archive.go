@@ -57,6 +57,7 @@ func tarFiles(prefix string, files []file, modified time.Time) ([]byte, error) {
 		if strings.HasSuffix(f.name, "/") {
 			h.Typeflag = tar.TypeDir
 		}
+
 		if err := w.WriteHeader(h); err != nil {
 			return nil, err
 		}
@@ -64,6 +65,7 @@ func tarFiles(prefix string, files []file, modified time.Time) ([]byte, error) {
 			return nil, err
 		}
 	}
+
 	err := w.Close()
 	return buf.Bytes(), err
 }

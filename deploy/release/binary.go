@@ -12,6 +12,8 @@ import (
 	"strings"
 )
 
+// This file compiles the programs, and collects what ships with them: licences, documents, man pages and completions.
+
 const hostTarget = runtime.GOOS + "/" + runtime.GOARCH
 
 // A binary is the program chorale, built for one target.
@@ -34,6 +36,7 @@ func (p *project) compile(target string) (*binary, error) {
 	log.Print("compiling for ", target)
 	b := &binary{path: filepath.Join(p.tmp, target, "chorale")}
 	b.os, b.arch, _ = strings.Cut(target, "/")
+
 	// Without -buildvcs=false, the binary would depend on which tags a clone has fetched.
 	build := []string{
 		"build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false",
@@ -42,11 +45,13 @@ func (p *project) compile(target string) (*binary, error) {
 	if _, err := p.output(goEnv(b.os, b.arch), "go", append(build, b.packages()...)...); err != nil {
 		return nil, err
 	}
+
 	data, info, err := readProgram(b.path)
 	if err != nil {
 		return nil, err
 	}
 	b.data = data
+
 	if b.os == "linux" {
 		data, more, err := readProgram(b.path + "-chaos")
 		if err != nil {
@@ -59,6 +64,7 @@ func (p *project) compile(target string) (*binary, error) {
 			}
 		}
 	}
+
 	b.deps, err = p.dependencies(b, info)
 	return b, err
 }
@@ -100,6 +106,7 @@ func (p *project) manualFiles() ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	env := []string{"TZ=UTC", p.epoch()} // other variables could show up as defaults of flags
 	dir := filepath.Join(p.tmp, "man")
 	if _, err := p.output(env, host.path, "man", dir); err != nil {
@@ -109,6 +116,7 @@ func (p *project) manualFiles() ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var files []file
 	for _, page := range pages {
 		data, err := os.ReadFile(filepath.Join(dir, page.Name()))
@@ -117,6 +125,7 @@ func (p *project) manualFiles() ([]file, error) {
 		}
 		files = append(files, file{name: "man/" + page.Name(), data: data})
 	}
+
 	for _, name := range []string{bashCompletion, zshCompletion, fishCompletion} {
 		data, err := p.output(env, host.path, "completion", filepath.Ext(name)[1:])
 		if err != nil {
@@ -157,6 +166,7 @@ func (p *project) contents(b *binary) ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	files = slices.Concat(files, documents, manuals)
 	if b.chaos != nil {
 		files = append(files, file{name: "chorale-chaos", data: b.chaos, mode: 0o755})

@@ -14,12 +14,14 @@ func chart(p *project) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	i := slices.IndexFunc(files, func(f file) bool { return f.name == "Chart.yaml" })
 	if i < 0 {
 		return file{}, fmt.Errorf("%s has no Chart.yaml", chartDir)
 	}
 	versions := regexp.MustCompile(`(?m)^(version|appVersion):.*$`)
 	files[i].data = versions.ReplaceAll(files[i].data, []byte(`$1: "`+p.version+`"`))
+
 	license, err := p.licenseFile()
 	if err != nil {
 		return file{}, err

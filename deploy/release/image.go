@@ -33,6 +33,7 @@ func image(p *project, b *binary) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	config.Labels = map[string]string{
 		"org.opencontainers.image.title":       "Chorale",
 		"org.opencontainers.image.description": summary,
@@ -55,6 +56,7 @@ func image(p *project, b *binary) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	created := v1.Time{Time: p.time}
 	img, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{
 		OS: b.os, Architecture: b.arch, Created: created, Config: config, RootFS: v1.RootFS{Type: "layers"},
@@ -66,6 +68,7 @@ func image(p *project, b *binary) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	tag, err := name.NewTag("chorale:" + p.version)
 	if err != nil {
 		return file{}, err
@@ -84,6 +87,7 @@ func parseDockerfile(text string, program []byte) (v1.Config, []file, error) {
 		line = strings.TrimSpace(line)
 		instruction, rest, _ := strings.Cut(line, " ")
 		words := strings.Fields(rest)
+
 		var err error
 		switch {
 		case line == "", line[0] == '#', line == "FROM scratch":
@@ -135,6 +139,7 @@ func parseCopy(words []string, program []byte) (file, error) {
 		}
 		words = words[1:]
 	}
+
 	switch {
 	case len(words) == 2 && words[0] == "chorale":
 		f.name, f.data = strings.Trim(words[1], "/"), program
@@ -154,6 +159,7 @@ func parseHealthcheck(text string) (*v1.HealthConfig, error) {
 	flags.DurationVar(&h.Timeout, "timeout", 0, "")
 	flags.DurationVar(&h.StartPeriod, "start-period", 0, "")
 	flags.IntVar(&h.Retries, "retries", 0, "")
+
 	options, command, _ := strings.Cut(text, "CMD ")
 	if err := flags.Parse(strings.Fields(options)); err != nil {
 		return nil, err

@@ -52,6 +52,7 @@ func main() {
 	artifacts := flag.String("artifacts", "", "build only these kinds of files, such as deb,wheel")
 	final := flag.Bool("final", false, "refuse to build a snapshot")
 	flag.Parse()
+
 	if err := run(*root, *out, *version, *targets, *artifacts, *final); err != nil {
 		log.Fatal("release: ", err)
 	}
@@ -66,11 +67,13 @@ func run(root, out, version, targetList, artifactList string, final bool) error 
 	if err != nil {
 		return err
 	}
+
 	p, err := openProject(root, version)
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(p.tmp)
+
 	blockers, err := p.blockers()
 	if err != nil {
 		return err
@@ -79,6 +82,7 @@ func run(root, out, version, targetList, artifactList string, final bool) error 
 	if final && len(blockers) > 0 {
 		return errors.New("this can't be a final release:" + reasons)
 	}
+
 	if err := build(p, out, targets, artifacts); err != nil {
 		return err
 	}
@@ -94,6 +98,7 @@ func choose[T any](what, list string, all []T, name func(T) string) ([]T, error)
 	for _, v := range all {
 		names = append(names, name(v))
 	}
+
 	wanted := strings.Fields(strings.ReplaceAll(list, ",", " "))
 	for _, w := range wanted {
 		if !slices.Contains(names, w) {
@@ -111,6 +116,7 @@ func build(p *project, out string, targets []string, artifacts []artifact) error
 	if len(jobs) == 0 {
 		return errors.New("nothing to build: packages and images exist only for Linux targets")
 	}
+
 	files := make([]file, len(jobs))
 	var group errgroup.Group
 	for i, job := range jobs {
@@ -122,11 +128,13 @@ func build(p *project, out string, targets []string, artifacts []artifact) error
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	slices.SortFunc(files, byName)
 	var sums []byte
 	for _, f := range files {
 		sums = fmt.Appendf(sums, "%x  %s\n", sha256.Sum256(f.data), f.name)
 	}
+
 	if err := removeRelease(out); err != nil {
 		return err
 	}
@@ -171,6 +179,7 @@ func removeRelease(dir string) error {
 	} else if err != nil {
 		return err
 	}
+
 	for line := range strings.Lines(string(list)) {
 		if _, name, ok := strings.Cut(strings.TrimSpace(line), "  "); ok && filepath.IsLocal(name) {
 			if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -14,6 +14,9 @@ import (
 	"strings"
 )
 
+// The licences of other projects require that their texts ship with the binary. This file finds these texts and joins
+// them in THIRD-PARTY-NOTICES. A missing or unknown licence stops the release, so that a person reviews it.
+
 const noticesFile = "THIRD-PARTY-NOTICES"
 
 // stdlib is the name of Go's runtime and standard library in vulnerability databases.
@@ -46,17 +49,20 @@ func (p *project) dependencies(b *binary, info *debug.BuildInfo) ([]*dependency,
 	if err != nil {
 		return nil, err
 	}
+
 	roots, dirs := map[string]string{}, map[string][]string{} // by module
 	for dec := json.NewDecoder(bytes.NewReader(list)); dec.More(); {
 		var pkg listedPackage
 		if err := dec.Decode(&pkg); err != nil {
 			return nil, err
 		}
+
 		module, root := stdlib, pkg.Root
 		if pkg.Module != nil {
 			module, root = pkg.Module.Path, pkg.Module.Dir
 		}
-		roots[module], dirs[module] = root, append(dirs[module], pkg.Dir)
+		roots[module] = root
+		dirs[module] = append(dirs[module], pkg.Dir)
 		for _, name := range pkg.EmbedFiles {
 			dirs[module] = append(dirs[module], filepath.Dir(filepath.Join(pkg.Dir, name)))
 		}
@@ -69,6 +75,7 @@ func (p *project) dependencies(b *binary, info *debug.BuildInfo) ([]*dependency,
 		}
 		deps = append(deps, &dependency{path: m.Path, version: m.Version, sum: m.Sum})
 	}
+
 	for _, d := range deps {
 		d.texts, err = legalTexts(roots[d.path], dirs[d.path])
 		if err != nil {
@@ -113,6 +120,7 @@ func legalTexts(root string, dirs []string) ([]file, error) {
 			all[dir] = true
 		}
 	}
+
 	var texts []file
 	for _, dir := range slices.Sorted(maps.Keys(all)) {
 		entries, err := os.ReadDir(dir)
@@ -124,6 +132,7 @@ func legalTexts(root string, dirs []string) ([]file, error) {
 			if !legal || e.IsDir() || filepath.Ext(e.Name()) == ".go" {
 				continue
 			}
+
 			name := filepath.Join(dir, e.Name())
 			data, err := os.ReadFile(name)
 			if err != nil {
@@ -154,10 +163,13 @@ func identify(texts []file) ([]string, error) {
 		if !licenseName.MatchString(filepath.Base(text.name)) {
 			continue
 		}
-		words, known := notAWord.ReplaceAllString(strings.ToLower(string(text.data)), " "), false
+
+		words := notAWord.ReplaceAllString(strings.ToLower(string(text.data)), " ")
+		known := false
 		for _, l := range knownLicenses {
 			if strings.Contains(words, l.phrase) && (l.unless == "" || !strings.Contains(words, l.unless)) {
-				ids[l.id], known = true, true
+				ids[l.id] = true
+				known = true
 			}
 		}
 		if !known {
@@ -165,6 +177,7 @@ func identify(texts []file) ([]string, error) {
 				"add it to knownLicenses in deploy/release", text.name)
 		}
 	}
+
 	if len(ids) == 0 {
 		return nil, fmt.Errorf("found no licence file, so the code can't be distributed")
 	}
@@ -184,6 +197,7 @@ a module, run: go mod download -json MODULE@VERSION
 	for _, d := range deps {
 		text = fmt.Appendf(text, "%s %s (%s)\n", d.path, d.version, strings.Join(d.licenses, ", "))
 	}
+
 	rule := strings.Repeat("=", 80)
 	for _, d := range deps {
 		for _, t := range d.texts {

@@ -13,6 +13,9 @@ import (
 	"github.com/goreleaser/nfpm/v2/rpm"
 )
 
+// This file builds the Debian and RPM packages with the library nfpm. They have the files of an archive, at the paths
+// that each distribution expects, and those that packagingFile lists.
+
 // packagingFile lists the unit, the configuration and the scripts. Its paths start at the root of the repository.
 const packagingFile = "deploy/packaging/nfpm.yaml"
 
@@ -33,10 +36,13 @@ func linuxPackage(p *project, b *binary, format string, packager nfpm.Packager) 
 		return file{}, err
 	}
 	info.Arch = b.arch
+
 	contents, err := p.contents(b)
 	if err != nil {
 		return file{}, err
 	}
+
+	// nfpm reads the contents of a package from the disk.
 	stage := filepath.Join(p.tmp, format+"-"+b.arch)
 	for _, f := range contents {
 		f, kind := installed(f, format)
@@ -49,6 +55,7 @@ func linuxPackage(p *project, b *binary, format string, packager nfpm.Packager) 
 		})
 	}
 	info.Contents = withDirectories(info.Contents)
+
 	// The version of a release candidate has a tilde, which some download sites change in the name of a file.
 	name := strings.ReplaceAll(packager.ConventionalFileName(nfpm.WithDefaults(info)), "~", "-")
 	var buf bytes.Buffer
@@ -84,11 +91,20 @@ func (p *project) packageInfo(format string) (*nfpm.Info, error) {
 	if err != nil {
 		return nil, err
 	}
-	info.Name, info.Version, info.Prerelease, info.MTime = "chorale", p.version, "", p.time
-	info.Description, info.Section, info.Priority = description, "net", "optional"
-	info.Maintainer, info.Homepage, info.License = p.Maintainer, p.homepage(), p.spdx()
-	info.RPM.Summary, info.RPM.BuildHost = summary, "localhost"
-	info.DisableGlobbing = true // the path of the checkout may have special characters
+
+	info.Name = "chorale"
+	info.Version = p.version
+	info.Prerelease = ""
+	info.MTime = p.time
+	info.Description = description
+	info.Section = "net"
+	info.Priority = "optional"
+	info.Maintainer = p.Maintainer
+	info.Homepage = p.homepage()
+	info.License = p.spdx()
+	info.RPM.Summary = summary
+	info.RPM.BuildHost = "localhost" // the real name would make builds differ
+	info.DisableGlobbing = true      // the path of the checkout may have special characters
 
 	for _, c := range info.Contents {
 		if c.Source == "" || c.Type == files.TypeSymlink {
@@ -100,6 +116,7 @@ func (p *project) packageInfo(format string) (*nfpm.Info, error) {
 		}
 		c.Source = filepath.Join(p.root, c.Source)
 	}
+
 	for _, script := range []*string{
 		&info.Scripts.PreInstall, &info.Scripts.PostInstall, &info.Scripts.PreRemove, &info.Scripts.PostRemove,
 		&info.RPM.Scripts.PreTrans, &info.RPM.Scripts.PostTrans,

@@ -47,16 +47,19 @@ type project struct {
 // versionPattern allows only versions that Go, Debian, RPM and Python all put in the same order.
 var versionPattern = regexp.MustCompile(`^(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-(alpha|beta|rc)\.[1-9]\d*)?$`)
 
+// openProject reads the settings and the commit of a checkout. An empty version means the commit's tag, or else 0.0.0.
 func openProject(root, version string) (*project, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
 		return nil, err
 	}
+
 	p := &project{root: root, binaries: map[string]func() (*binary, error){}}
 	p.manuals = sync.OnceValues(p.manualFiles)
 	for _, target := range append([]string{hostTarget}, allTargets...) {
 		p.binaries[target] = sync.OnceValues(func() (*binary, error) { return p.compile(target) })
 	}
+
 	settings, err := p.read("deploy/release/project.json")
 	if err != nil {
 		return nil, err
@@ -64,6 +67,7 @@ func openProject(root, version string) (*project, error) {
 	if err := json.Unmarshal(settings, p); err != nil {
 		return nil, fmt.Errorf("deploy/release/project.json: %w", err)
 	}
+
 	mod, err := p.read("go.mod")
 	if err != nil {
 		return nil, err
@@ -87,6 +91,7 @@ func openProject(root, version string) (*project, error) {
 	if !versionPattern.MatchString(p.version) {
 		return nil, fmt.Errorf("invalid version %q. Use a form like 0.1.0 or 0.2.0-rc.1 (or alpha, or beta)", version)
 	}
+
 	p.tmp, err = os.MkdirTemp("", "chorale-release-")
 	return p, err
 }
@@ -100,6 +105,7 @@ func (p *project) blockers() ([]string, error) {
 	if !p.public() {
 		list = append(list, "The module has no public path. Its owner runs: make set-module MODULE=...")
 	}
+
 	policy, err := p.read("SECURITY.md")
 	if err != nil {
 		return nil, err
@@ -107,6 +113,7 @@ func (p *project) blockers() ([]string, error) {
 	if bytes.Contains(policy, []byte("TO BE FILLED IN")) {
 		list = append(list, "SECURITY.md has no contact. The project's owner fills it in.")
 	}
+
 	changes, err := p.git("status", "--porcelain")
 	if err != nil {
 		return nil, err
@@ -114,6 +121,7 @@ func (p *project) blockers() ([]string, error) {
 	if changes != "" {
 		list = append(list, "The checkout has changes that aren't committed.")
 	}
+
 	tag, err := p.git("tag", "--points-at", "HEAD", "--list", "v"+p.version)
 	if err != nil {
 		return nil, err
@@ -121,6 +129,7 @@ func (p *project) blockers() ([]string, error) {
 	if tag == "" {
 		list = append(list, "The commit doesn't have the tag v"+p.version+".")
 	}
+
 	py, err := p.pyproject()
 	if err != nil {
 		return nil, err
@@ -170,6 +179,7 @@ func (p *project) tracked(dir string, patterns ...string) ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var files []file
 	for name := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == 0 }) {
 		data, err := p.read(filepath.Join(dir, name))

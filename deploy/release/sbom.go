@@ -35,14 +35,17 @@ func sbom(p *project, b *binary) (file, error) {
 		if d.sum != "" { // it isn't the hash of a file, so it doesn't belong in c.Hashes
 			c.Properties = &[]cdx.Property{{Name: "chorale:go.sum", Value: d.sum}}
 		}
-		components, refs = append(components, c), append(refs, c.BOMRef)
+		components = append(components, c)
+		refs = append(refs, c.BOMRef)
 	}
 
 	bom := cdx.NewBOM()
+	// A random serial number would make two builds of one commit differ.
 	bom.SerialNumber = uuid.NewSHA1(uuid.NameSpaceOID, append(sum[:], p.commit...)).URN()
 	bom.Metadata = &cdx.Metadata{Timestamp: p.time.Format(time.RFC3339), Component: &self}
 	bom.Components = &components
 	bom.Dependencies = &[]cdx.Dependency{{Ref: self.BOMRef, Dependencies: &refs}}
+
 	var buf bytes.Buffer
 	err := cdx.NewBOMEncoder(&buf, cdx.BOMFileFormatJSON).SetPretty(true).EncodeVersion(bom, cdx.SpecVersion1_6)
 	return file{name: p.fileName(b, ".cdx.json"), data: buf.Bytes()}, err

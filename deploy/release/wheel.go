@@ -33,11 +33,13 @@ func (p *project) pyproject() (pyproject, error) {
 	if err != nil {
 		return pyproject{}, err
 	}
+
 	var doc struct{ Project pyproject }
 	meta, err := toml.Decode(string(text), &doc)
 	if err != nil {
 		return pyproject{}, fmt.Errorf("%s: %w", pyprojectFile, err)
 	}
+
 	for _, key := range meta.Undecoded() {
 		if key[0] == "project" {
 			return pyproject{}, fmt.Errorf("%s: the wheel would lack %s. Add it in deploy/release", pyprojectFile, key)
@@ -55,6 +57,7 @@ func wheel(p *project) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	files, err := p.tracked(pythonDir + "/chorale")
 	if err != nil {
 		return file{}, err
@@ -62,6 +65,7 @@ func wheel(p *project) (file, error) {
 	for i := range files {
 		files[i].name = "chorale/" + files[i].name
 	}
+
 	license, err := p.licenseFile()
 	if err != nil {
 		return file{}, err
@@ -70,6 +74,7 @@ func wheel(p *project) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	var entryPoints []byte
 	for _, group := range slices.Sorted(maps.Keys(py.EntryPoints)) {
 		entryPoints = fmt.Appendf(entryPoints, "[%s]\n", group)
@@ -77,6 +82,7 @@ func wheel(p *project) (file, error) {
 			entryPoints = fmt.Appendf(entryPoints, "%s = %s\n", name, py.EntryPoints[group][name])
 		}
 	}
+
 	const format = "Wheel-Version: 1.0\nGenerator: chorale-release\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 	base := notAWord.ReplaceAllString(strings.ToLower(py.Name), "_") + "-" + pythonVersion(p.version)
 	info := base + ".dist-info/"
@@ -86,6 +92,7 @@ func wheel(p *project) (file, error) {
 		file{name: info + "WHEEL", data: []byte(format)},
 		file{name: info + "entry_points.txt", data: entryPoints})
 
+	// RECORD lists each file with its hash and size, and itself without them.
 	var record []byte
 	for _, f := range files {
 		sum := sha256.Sum256(f.data)
@@ -120,6 +127,7 @@ func (p *project) wheelMetadata(py pyproject) ([]byte, error) {
 	if p.public() {
 		text = fmt.Appendf(text, "Project-URL: Homepage, %s\n", p.homepage())
 	}
+
 	readme, err := p.read(pythonDir + "/" + py.Readme)
 	return fmt.Appendf(text, "Description-Content-Type: text/markdown\n\n%s", readme), err
 }

@@ -24,6 +24,7 @@ func main() {
 	file := flag.String("file", "", "the text of the licence; a relative path starts at the root")
 	spdx := flag.String("spdx", "", "the SPDX identifier or expression")
 	flag.Parse()
+
 	if err := setLicense(*root, *file, *spdx); err != nil {
 		log.Fatal("set-license: ", err)
 	}
@@ -39,6 +40,7 @@ func setLicense(root, file, spdx string) error {
 		return fmt.Errorf("%q isn't an SPDX expression. See https://spdx.org/licenses/, "+
 			"or use LicenseRef-NAME for your own licence", spdx)
 	}
+
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(root, file)
 	}
@@ -65,12 +67,14 @@ func setLicense(root, file, spdx string) error {
 				return err
 			}
 		}
+
 		pattern := regexp.MustCompile(e.pattern)
 		if !pattern.Match(files[e.file]) {
 			return fmt.Errorf("nothing in %s matches %s. Update deploy/release/setlicense", e.file, e.pattern)
 		}
 		files[e.file] = pattern.ReplaceAll(files[e.file], []byte(strings.ReplaceAll(e.replacement, "SPDX", spdx)))
 	}
+
 	for name, data := range files {
 		if err := os.WriteFile(filepath.Join(root, name), data, 0o644); err != nil {
 			return err

@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
+// Replacing the module's path as text would corrupt generated protobuf code, so this file decodes and encodes it.
+
 // A generated file describes its .proto file in a protobuf message. That has the path of the Go package, after lengths
 // that depend on it. protoc-gen-go writes the message as a sum of string literals, and ends one after each newline.
 
@@ -23,11 +25,13 @@ func setGoPackage(literals []byte, goPackage string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	file.Options.GoPackage = &goPackage
 	encoded, err := proto.Marshal(file)
 	if err != nil {
 		return nil, err
 	}
+
 	lines := []string{`""`}
 	for line := range strings.Lines(string(encoded)) {
 		lines = append(lines, strconv.Quote(line))
@@ -44,6 +48,7 @@ func parseDescriptor(literals []byte) (*descriptorpb.FileDescriptorProto, error)
 		}
 		encoded = append(encoded, line...)
 	}
+
 	file := new(descriptorpb.FileDescriptorProto)
 	return file, proto.Unmarshal(encoded, file)
 }

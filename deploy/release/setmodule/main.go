@@ -34,6 +34,7 @@ func main() {
 	root := flag.String("root", ".", "the root of the repository")
 	to := flag.String("module", "", "the new path of the module")
 	flag.Parse()
+
 	changed, err := setModule(*root, *to)
 	if err != nil {
 		log.Fatal("set-module: ", err)
@@ -52,6 +53,7 @@ func setModule(root, to string) (int, error) {
 	if _, major, _ := module.SplitPathVersion(to); major != "" {
 		return 0, fmt.Errorf("%s ends with a major version, so it can't have version 0.x. Remove %s", to, major)
 	}
+
 	mod, err := os.ReadFile(filepath.Join(root, "go.mod"))
 	if err != nil {
 		return 0, err
@@ -77,6 +79,7 @@ func setModule(root, to string) (int, error) {
 			changed[name] = after
 		}
 	}
+
 	for name, text := range changed {
 		if err := os.WriteFile(filepath.Join(root, name), text, 0); err != nil { // the file keeps its mode
 			return 0, err
@@ -96,9 +99,11 @@ func newRenamer(from, to string, files []string) *renamer {
 	seen, folders := map[string]bool{}, []string{}
 	for _, name := range files {
 		if top, _, ok := strings.Cut(name, "/"); ok && path.Ext(name) == ".go" && !seen[top] {
-			seen[top], folders = true, append(folders, regexp.QuoteMeta(top))
+			seen[top] = true
+			folders = append(folders, regexp.QuoteMeta(top))
 		}
 	}
+
 	r := &renamer{from: from, to: to}
 	for _, context := range [][2]string{
 		{`^|[^\w./-]`, `/(?:` + strings.Join(folders, "|") + `)(?:$|[^\w-])`}, // a package
@@ -119,13 +124,16 @@ func newRenamer(from, to string, files []string) *renamer {
 
 // rewrite returns the new content of a file.
 func (r *renamer) rewrite(name string, before []byte) ([]byte, error) {
+	// A zero byte marks a binary file.
 	if bytes.IndexByte(before, 0) >= 0 || !bytes.Contains(before, []byte(r.from)) {
 		return before, nil
 	}
+
 	if at := descriptor.FindSubmatchIndex(before); at != nil && strings.HasSuffix(name, ".pb.go") {
 		literals, err := setGoPackage(before[at[2]:at[3]], r.to+"/"+path.Dir(name))
 		return slices.Concat(before[:at[2]], literals, before[at[3]:]), err
 	}
+
 	text := before
 	if path.Ext(name) == ".md" {
 		text = bytes.ReplaceAll(text, []byte(unpublished),
@@ -134,6 +142,7 @@ func (r *renamer) rewrite(name string, before []byte) ([]byte, error) {
 	for _, p := range r.patterns {
 		text = p.ReplaceAll(text, []byte("${1}"+r.to+"${2}"))
 	}
+
 	switch {
 	case bytes.Equal(text, before):
 	case path.Ext(name) == ".go":
