@@ -53,6 +53,7 @@ func Setup(e *testscript.Env, root string) error {
 	if err != nil {
 		return err
 	}
+
 	var pairs []string
 	for i, node := range []string{"PORT", "PORT2", "PORT3"} {
 		for j, suffix := range []string{"", "_HTTP", "_RAFT", "_GOSSIP", "_MQTT"} {
@@ -64,6 +65,7 @@ func Setup(e *testscript.Env, root string) error {
 		}
 	}
 	e.Values[replacements{}] = &pairs
+
 	root, err = filepath.Abs(root)
 	e.Setenv("CHECKOUT", root)
 	return err
@@ -104,6 +106,7 @@ func (b block) under(headings ...string) bool {
 		slices.ContainsFunc(headings, func(h string) bool { return strings.HasPrefix(b.heading, h) })
 }
 
+// blocks returns the fenced code blocks of a Markdown page, each with the nearest heading above it.
 func blocks(page string) (out []block) {
 	heading, inside := "", false
 	for line := range strings.Lines(page) {
@@ -117,7 +120,7 @@ func blocks(page string) (out []block) {
 		case strings.HasPrefix(line, "#"):
 			heading = strings.Trim(line, "# \n")
 		}
-		inside = inside != fence
+		inside = inside != fence // each fence opens or closes a block
 	}
 	return out
 }
@@ -134,12 +137,14 @@ func Shell(page string, headings ...string) string {
 	return commands
 }
 
+// interrupted matches a command that the reader is told to end with Ctrl-C.
 var interrupted = regexp.MustCompile(`(?m)^(\w.*) #.*Ctrl-C.*$`)
 
 func follow(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) == 0 {
 		ts.Fatalf("usage: follow PAGE [HEADING...]")
 	}
+
 	commands := ""
 	for _, b := range blocks(read(ts, args[0])) {
 		switch {
@@ -150,6 +155,7 @@ func follow(ts *testscript.TestScript, neg bool, args []string) {
 			commands += interrupted.ReplaceAllString(b.text, "in_background $1")
 		}
 	}
+
 	if commands == "" {
 		ts.Fatalf("found no commands")
 	}
@@ -163,11 +169,15 @@ const timeout = 10 * time.Minute
 func bash(ts *testscript.TestScript, commands string) {
 	dir, err := os.MkdirTemp(ts.Getenv("TMPDIR"), "follow")
 	ts.Check(err)
+
+	// The environment travels through a file in dir, which bash knows as $0. A first bash saves the script's variables
+	// for the commands. The second one saves them again at its end, so that changes carry over to the script.
 	env := func() []string {
 		return strings.Split(strings.TrimSuffix(ts.ReadFile(filepath.Join(dir, "env")), "\x00"), "\x00")
 	}
 	const saveEnv = `env -0 >"$0/env"`
 	ts.Check(ts.Exec("bash", "-c", saveEnv, dir))
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	// The output goes to files, because background processes would keep pipes open.
@@ -175,10 +185,12 @@ func bash(ts *testscript.TestScript, commands string) {
 	cmd.Dir, cmd.Env = ts.MkAbs("."), env()
 	cmd.Stdin = strings.NewReader(strings.Repeat(cmp.Or(ts.Getenv("ANSWER"), "y")+"\n", 10))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: processGroup(ts)}
+
 	err = cmd.Run()
 	fmt.Fprint(ts.Stdout(), ts.ReadFile(filepath.Join(dir, "stdout")))
 	fmt.Fprint(ts.Stderr(), ts.ReadFile(filepath.Join(dir, "stderr")))
 	ts.Check(errors.Join(err, ctx.Err()))
+
 	for _, v := range env() {
 		if name, value, _ := strings.Cut(v, "="); !strings.HasPrefix(name, "BASH_") {
 			ts.Setenv(name, value)
@@ -189,11 +201,13 @@ func bash(ts *testscript.TestScript, commands string) {
 
 // processGroup returns a new process group, which is killed when the script ends or the test crashes.
 func processGroup(ts *testscript.TestScript) int {
+	// The read returns when the pipe closes, which also happens if this process dies. Then bash kills its own group.
 	leader := exec.Command("bash", "-c", "read; kill -KILL 0")
 	leader.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	stdin, err := leader.StdinPipe()
 	ts.Check(err)
 	ts.Check(leader.Start())
+
 	ts.Defer(func() { stdin.Close(); _ = leader.Wait() })
 	return leader.Process.Pid
 }
