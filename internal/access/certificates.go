@@ -11,6 +11,9 @@ import (
 	"chorale/internal/strictjson"
 )
 
+// This file has the part of the replicated Policy that concerns TLS certificates: the public keys that are revoked, and
+// the keys that each node has used. The second list says which keys to revoke for a node.
+
 const (
 	// MaxRevocations limits the number of revoked keys. The cluster never forgets one by itself, because a renewed
 	// certificate can have the same key.
@@ -23,7 +26,7 @@ const (
 
 // Certificate stands for all certificates with one public key. Only the fingerprint decides anything.
 type Certificate struct {
-	Fingerprint string `json:"fingerprint,omitzero"` // see certs.Fingerprint
+	Fingerprint string `json:"fingerprint,omitzero"` // "key-" and the SHA-256 of the public key, in hex
 	Name        string `json:"name,omitzero"`        // the common name, or "" if it isn't known
 	Expires     int64  `json:"expires,omitzero"`     // ns since 1970 UTC, or 0 if it isn't known
 }
@@ -104,7 +107,7 @@ func (r *Revocations) Version() uint64 {
 
 // Equal reports whether two lists have the same version and the same revocations.
 func (r *Revocations) Equal(other *Revocations) bool {
-	return r == other || r.Version() == other.Version() && slices.Equal(r.List(), other.List())
+	return r == other || (r.Version() == other.Version() && slices.Equal(r.List(), other.List()))
 }
 
 // OrNewer returns the later of two versions of a cluster's list.
@@ -129,6 +132,7 @@ func (r *Revocations) UnmarshalJSON(b []byte) error {
 			return err
 		}
 	}
+
 	*r = *newRevocations(saved.Version, saved.List)
 	return nil
 }
@@ -158,7 +162,7 @@ func (p *Policy) CertificateOf(node string) Certificate {
 // CheckRevoke returns an error unless a token may revoke a key. The operate right is only enough for the keys of nodes.
 func (p *Policy) CheckRevoke(by *Token, fingerprint string) error {
 	ofNode := func(c NodeCertificate) bool { return c.Fingerprint == fingerprint }
-	if by.Operator() || by.Operate && slices.ContainsFunc(p.certificates.Nodes, ofNode) {
+	if by.Operator() || (by.Operate && slices.ContainsFunc(p.certificates.Nodes, ofNode)) {
 		return nil
 	}
 	return fmt.Errorf("%w: token %s may not revoke %s, because it isn't the certificate of a node: "+
@@ -185,15 +189,18 @@ func (p *Policy) changeCertificates(by *Token, c CertificateChange) (_ *Policy, 
 
 func (p *Policy) revokeKeys(by *Token, added []Revocation) (*Revocations, error) {
 	old := p.Revocations()
-	list, seen := slices.Clone(old.List()), map[string]bool{}
+	list := slices.Clone(old.List())
+	seen := map[string]bool{}
 	for _, r := range added {
 		if err := cmp.Or(r.Check(), p.CheckRevoke(by, r.Fingerprint)); err != nil {
 			return nil, err
 		}
 		if !old.Has(r.Fingerprint) && !seen[r.Fingerprint] {
-			list, seen[r.Fingerprint] = append(list, r), true
+			list = append(list, r)
+			seen[r.Fingerprint] = true
 		}
 	}
+
 	if len(list) > MaxRevocations {
 		return nil, fmt.Errorf("%w: too many revoked certificates: the limit is %d: "+
 			"remove expired ones from the list with chorale certs reinstate", ErrInvalid, MaxRevocations)
@@ -209,15 +216,20 @@ func (p *Policy) reinstateKey(fingerprint string) (*Revocations, error) {
 	if !old.Has(fingerprint) {
 		return nil, fmt.Errorf("revoked certificate %w: see chorale certs list", ErrNotFound)
 	}
+
 	list := slices.DeleteFunc(slices.Clone(old.List()), func(r Revocation) bool { return r.Fingerprint == fingerprint })
 	return newRevocations(old.Version()+1, list), nil
 }
 
+// useKey returns the keys of all nodes, with the given one as the newest.
 func (p *Policy) useKey(used NodeCertificate) ([]NodeCertificate, error) {
 	if err := used.Check(); err != nil {
 		return nil, err
 	}
-	list, own := []NodeCertificate{used}, 1
+
+	// Build the list newest first, so that the limits drop the oldest keys.
+	list := []NodeCertificate{used}
+	own := 1 // keys of this node in list
 	for _, c := range slices.Backward(p.certificates.Nodes) {
 		if c.Node == used.Node {
 			if c.Fingerprint == used.Fingerprint || own == keysPerNode {
@@ -227,6 +239,7 @@ func (p *Policy) useKey(used NodeCertificate) ([]NodeCertificate, error) {
 		}
 		list = append(list, c)
 	}
+
 	list = list[:min(len(list), maxNodeKeys)]
 	slices.Reverse(list)
 	return list, nil

@@ -9,6 +9,10 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file applies changes of tokens and quotas. Every node does that in the order of the Raft log, and gets a new
+// immutable Policy. Tokens form a tree, in which each is a child of its creator. A token manages itself and its
+// descendants. An operator (an administrator of **) manages all tokens.
+
 const (
 	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota.
 	maxEntries = 10_000
@@ -77,6 +81,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 	if err := t.prepare(); err != nil {
 		return nil, err
 	}
+
 	if err := by.CheckAdmin(slices.Concat(t.Publish, t.Subscribe, t.Admin)...); err != nil {
 		return nil, err
 	}
@@ -84,13 +89,14 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 		return nil, fmt.Errorf("%w: only the administrator of ** can give rights to a group: "+
 			"ask an operator, or create a token with a secret", ErrDenied)
 	}
-	if t.Hash == "" && !by.Operator() { // the name doesn't say which tenant the holder of the certificate belongs to
+	if t.Hash == "" && !by.Operator() { // the name doesn't say which tenant the owner of the certificate belongs to
 		return nil, fmt.Errorf("%w: only the administrator of ** can give rights to a client certificate: "+
 			"ask an operator, or create a token with a secret", ErrDenied)
 	}
 	if t.Operate && !by.Operator() {
 		return nil, fmt.Errorf("%w: only the administrator of ** can grant the right to operate the cluster", ErrDenied)
 	}
+
 	if p.byName[t.Name] != nil {
 		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
 			ErrInvalid, t.Name)
@@ -103,13 +109,16 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 	if len(p.tokens) >= maxEntries {
 		return nil, tooMany("tokens")
 	}
-	t.ID, t.Parent = id, by.ID
+
+	t.ID = id
+	t.Parent = by.ID
 	if by.Operator() && !t.Operator() { // the token begins a tenant; all other tokens share the quota of their tenant
 		t.Quota = p.defaults
 	}
 	if by.Expires != 0 && (t.Expires == 0 || t.Expires > by.Expires) {
 		t.Expires = by.Expires
 	}
+
 	return p.with(append(slices.Clone(p.tokens), &t), p.subtrees, p.defaults), nil
 }
 
@@ -138,6 +147,7 @@ func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	kept := slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return p.descends(t, &revoked) })
 	return p.with(kept, p.subtrees, p.defaults), nil
 }
@@ -156,6 +166,7 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	case t.Hash == "":
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
 	}
+
 	t.Hash = r.Hash
 	return p.replace(t), nil
 }
@@ -172,6 +183,7 @@ func (p *Policy) limitNewTenants(by *Token, l Limit, remove Quota) (*Policy, err
 	case l.Topics != 0:
 		return nil, errTopicsOfToken
 	}
+
 	defaults, _ := p.defaults.with(l.Quota, remove)
 	return p.with(p.tokens, p.subtrees, defaults), nil
 }
@@ -193,6 +205,8 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 			"%w: token %s shares the stored bytes of its tenant: limit the stored bytes of a subtree instead",
 			ErrInvalid, t.Name)
 	}
+
+	// The highest ancestor that has set the quota owns it. Tokens below the owner may only tighten it.
 	next, loosens := t.Quota.with(l.Quota, remove)
 	switch {
 	case by.Operator():
@@ -204,6 +218,7 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 			fmt.Errorf("%w: an administrator above token %s has set the quota of token %s, so you can only tighten it: "+
 				"ask that administrator", ErrDenied, by.Name, t.Name)
 	}
+
 	t.Quota = next
 	return p.replace(t), nil
 }
@@ -213,6 +228,7 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	if !ok || topic.Validate(root) != nil {
 		return nil, fmt.Errorf("%w: quota for %.200q: want a subtree such as app/orders/**", ErrInvalid, l.Subtree)
 	}
+
 	if err := by.CheckAdmin(l.Subtree); err != nil {
 		return nil, err
 	}
@@ -220,13 +236,16 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree",
 			ErrDenied, by.Name, l.Subtree)
 	}
+
 	old := p.subtrees[root]
 	next, loosens := old.with(l.Quota, remove)
 	owner, err := by.Takeover(l.Subtree, old.Owner, loosens)
 	if err != nil {
 		return nil, err
 	}
-	l.Quota, l.Owner = next, owner
+	l.Quota = next
+	l.Owner = owner
+
 	subtrees := map[string]Limit{}
 	maps.Copy(subtrees, p.subtrees)
 	subtrees[root] = l

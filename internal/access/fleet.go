@@ -11,6 +11,7 @@ import (
 
 // A fleet is a token for many client certificates. Its name is a prefix and a star, such as sensor-*. No caller has the
 // fleet's token itself. Each gets a copy, in whose rights the name of its certificate replaces the placeholder.
+// For example, the right devices/{name}/** lets the certificate sensor-12 use only devices/sensor-12/**.
 
 // placeholder is a level of a fleet's filter.
 const placeholder = "{name}"
@@ -57,6 +58,7 @@ func (t *Token) checkName() error {
 		return fmt.Errorf("%w: token %s is for many certificates, so it can't have admin rights or operate the cluster: "+
 			"grant publish and subscribe instead", ErrInvalid, t.Name)
 	}
+
 	for _, filter := range slices.Concat(t.Publish, t.Subscribe, t.Admin) {
 		for level := range strings.SplitSeq(filter, "/") {
 			switch {
@@ -92,11 +94,12 @@ func fill(filters []string, level string) (filled []string) {
 	return filled
 }
 
-// forName returns the token that a certificate's holder gets. The name must be a validCommonName.
+// forName returns the token that a certificate's owner gets. The name must be a validCommonName.
 func (t *Token) forName(name string) *Token {
 	if t == nil || !t.isFleet() {
 		return t
 	}
+
 	own := *t
 	own.commonName = name
 	own.Rights = Rights{Publish: fill(t.Publish, levelOf(name)), Subscribe: fill(t.Subscribe, levelOf(name))}
@@ -114,6 +117,7 @@ func (p *Policy) forCertificate(name string) *Token {
 	if t := p.byName[name]; t != nil && t.ForCertificate() && !t.isFleet() {
 		return t
 	}
+
 	for end := len(name); end >= 0; end-- {
 		if t := p.fleets[name[:end]]; t != nil {
 			return t
@@ -132,6 +136,7 @@ func (t *Token) Identity() string {
 	if t.person != nil {
 		return t.person.identity
 	}
+
 	id := strconv.FormatUint(uint64(t.ID), 10)
 	if t.commonName == "" {
 		return id
@@ -153,6 +158,7 @@ func (p *Policy) Manages(by *Token) func(identity string) bool {
 	if by.Operator() {
 		return func(string) bool { return true }
 	}
+
 	seen := map[string]bool{by.Identity(): true}
 	for _, t := range p.Tokens(by) {
 		seen[t.Identity()] = true
@@ -160,5 +166,5 @@ func (p *Policy) Manages(by *Token) func(identity string) bool {
 	return func(identity string) bool { return seen[identity] }
 }
 
-// writable returns the filters that any holder of the token may publish to.
+// writable returns the filters that the token may publish to. For a fleet, they cover all its certificates.
 func (t *Token) writable() []string { return fill(slices.Concat(t.Publish, t.Admin), "*") }

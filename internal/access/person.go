@@ -76,12 +76,13 @@ func (t *Token) Parts() []*Token {
 // at the time now, in ns since 1970 UTC. If there are none, ByGroups returns nil and no error.
 //
 // The token has the ID, and so the tenant, of the oldest of these tokens. But an operator's token comes before all
-// others. For quotas, see Part.
+// others. Quotas are those of the token that grants the right in use, which Part returns.
 func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, error) {
 	if !validClaim(subject) {
 		return nil, fmt.Errorf("%w: the subject must have 1 to %d bytes, and no control characters",
 			ErrInvalid, maxClaimBytes)
 	}
+
 	var tokens []*Token
 	for _, group := range slices.Compact(slices.Sorted(slices.Values(groups))) {
 		for _, t := range p.byGroup[group] {
@@ -90,6 +91,7 @@ func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, e
 			}
 		}
 	}
+
 	if len(tokens) == 0 {
 		return nil, nil
 	}
@@ -97,6 +99,7 @@ func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, e
 		return nil, fmt.Errorf("%w: your groups have %d tokens, but one caller can use at most %d: "+
 			"ask an operator for fewer tokens with wider filters", ErrDenied, len(tokens), maxJoined)
 	}
+
 	slices.SortFunc(tokens, func(a, b *Token) int { return cmp.Compare(a.ID, b.ID) })
 	if i := slices.IndexFunc(tokens, (*Token).Operator); i > 0 {
 		tokens[0], tokens[i] = tokens[i], tokens[0]
@@ -108,21 +111,26 @@ func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, e
 func join(subject string, tokens []*Token) (*Token, error) {
 	own := *tokens[0]
 	own.Rights = Rights{}
+
 	var names, ids []string
 	for _, t := range tokens {
 		own.Rights.add(t.Rights)
-		if own.Expires == 0 || t.Expires != 0 && t.Expires < own.Expires {
+		expiresSooner := t.Expires != 0 && t.Expires < own.Expires
+		if own.Expires == 0 || expiresSooner {
 			own.Expires = t.Expires
 		}
 		names = append(names, t.Name)
 		ids = append(ids, strconv.FormatUint(uint64(t.ID), 10))
 	}
+
 	own.Name = strings.Join(names, "+")
 	own.person = &person{
-		subject: subject, tokens: tokens,
+		subject:    subject,
+		tokens:     tokens,
 		credential: strings.Join(ids, "+") + ":" + url.QueryEscape(subject),
 		identity:   "oidc." + HashSecret(subject)[:32],
 	}
+
 	if err := own.compile(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
@@ -150,6 +158,7 @@ func (p *Policy) personOf(c Credential) (subject string, tokens []*Token) {
 	if err != nil || !validClaim(subject) {
 		return "", nil
 	}
+
 	for text := range strings.SplitSeq(ids, "+") {
 		id, err := strconv.ParseUint(text, 10, 64)
 		t := p.byID[ID(id)]
@@ -158,6 +167,7 @@ func (p *Policy) personOf(c Credential) (subject string, tokens []*Token) {
 		}
 		tokens = append(tokens, t)
 	}
+
 	if tokens[0].ID != c.ID {
 		return "", nil
 	}
@@ -172,10 +182,12 @@ func (p *Policy) applyAsPerson(index uint64, by *Token, c Change) (*Policy, erro
 		if len(t.Admin) == 0 {
 			continue
 		}
+
 		next, err := p.applyAs(index, t, c)
 		if err == nil {
 			return next, nil
 		}
+
 		// The tokens of other groups fail with ErrNotFound or ErrDenied, so prefer the errors that say more.
 		if refusal == nil || errors.Is(refusal, ErrNotFound) || errors.Is(err, ErrInvalid) {
 			refusal = err
@@ -218,6 +230,7 @@ func (p *Policy) Remains(c Credential) bool {
 	if !isPerson {
 		return p.ByID(c.ID) != nil
 	}
+
 	return slices.ContainsFunc(strings.Split(ids, "+"), func(text string) bool {
 		id, _ := strconv.ParseUint(text, 10, 64) // no token has the ID of an error
 		return p.byID[ID(id)] != nil

@@ -13,6 +13,10 @@ import (
 
 // Policy holds the tokens, quotas and revoked certificates of a cluster. The zero value has none. A Policy is
 // immutable and safe for concurrent use.
+//
+// A caller gets its token with a secret, a client certificate, or single sign-on. A fleet is one token for all
+// certificates whose names have some prefix. A person is a caller with single sign-on, whose token joins those of the
+// person's groups.
 type Policy struct {
 	tokens   []*Token         // oldest first, so parents come before their children
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
@@ -20,6 +24,7 @@ type Policy struct {
 
 	certificates certificates
 
+	// Indexes of tokens, which newPolicy builds. They aren't saved in snapshots.
 	byID           map[ID]*Token
 	byName, byHash map[string]*Token
 	fleets         map[string]*Token // by the prefix of their certificates' names
@@ -28,10 +33,16 @@ type Policy struct {
 
 func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
 	p := &Policy{
-		tokens: tokens, subtrees: subtrees, defaults: defaults,
-		byID: map[ID]*Token{}, byName: map[string]*Token{}, byHash: map[string]*Token{}, fleets: map[string]*Token{},
-		byGroup: map[string][]*Token{},
+		tokens:   tokens,
+		subtrees: subtrees,
+		defaults: defaults,
+		byID:     map[ID]*Token{},
+		byName:   map[string]*Token{},
+		byHash:   map[string]*Token{},
+		fleets:   map[string]*Token{},
+		byGroup:  map[string][]*Token{},
 	}
+
 	for _, t := range tokens {
 		p.byID[t.ID] = t
 		p.byName[t.Name] = t
@@ -43,7 +54,8 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Poli
 			p.byGroup[t.Group] = append(p.byGroup[t.Group], t)
 		}
 	}
-	delete(p.byHash, "")
+
+	delete(p.byHash, "") // tokens for certificates and groups have no secret
 	return p
 }
 
@@ -99,6 +111,7 @@ func (p *Policy) ByCredential(c Credential) *Token {
 	if !p.Accepts(c) {
 		return nil
 	}
+
 	t := p.ByID(c.ID)
 	if t.Group != "" {
 		joined, _ := join(p.personOf(c)) // nil after an error
@@ -192,6 +205,7 @@ func (p *Policy) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &saved); err != nil {
 		return err
 	}
+
 	for i, t := range saved.Tokens {
 		if t == nil || t.Parent >= t.ID {
 			return fmt.Errorf("%w: token %d is empty or older than its parent", ErrInvalid, i)
@@ -200,6 +214,7 @@ func (p *Policy) UnmarshalJSON(b []byte) error {
 			return err
 		}
 	}
+
 	*p = *newPolicy(saved.Tokens, saved.Subtrees, saved.Defaults)
 	p.certificates = saved.Certificates
 	return nil

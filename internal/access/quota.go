@@ -28,18 +28,22 @@ func (q *Quota) limits() []*uint64 {
 	return []*uint64{&q.Messages, &q.Bytes, &q.ReadBytes, &q.Subscriptions, &q.Topics, &q.StoredBytes}
 }
 
-// with returns q after a change; see Change.Limit. It reports whether the change raises or removes a limit.
+// with returns q after a change. It removes the limits that aren't 0 in remove, and sets those that aren't 0 in set. If
+// both are empty, it removes all limits. It reports whether the change raises or removes a limit.
 func (q Quota) with(set, remove Quota) (next Quota, loosens bool) {
 	if set == (Quota{}) && remove == (Quota{}) {
 		remove = q
 	}
+
 	for i, limit := range q.limits() {
 		old := *limit
 		if *remove.limits()[i] != 0 {
 			*limit = 0
 		}
 		*limit = cmp.Or(*set.limits()[i], *limit)
-		loosens = loosens || old > 0 && (*limit == 0 || *limit > old)
+
+		loosened := old > 0 && (*limit == 0 || *limit > old)
+		loosens = loosens || loosened
 	}
 	return q, loosens
 }
@@ -67,7 +71,7 @@ func (s Scope) String() string {
 type Limit struct {
 	Scope `json:"scope,omitzero"`
 	Quota `json:"quota,omitzero"`
-	// Owner says who may loosen the quota of a subtree; see Token.Takeover. Policy.Apply sets it.
+	// Owner is the admin filter that a token needs to loosen the quota of a subtree. Policy.Apply sets it.
 	Owner string `json:"owner,omitzero"`
 }
 
@@ -113,12 +117,14 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 	if p.defaults != (Quota{}) && by.Operates() {
 		out = append(out, Limit{Scope: Scope{Default: true}, Quota: p.defaults})
 	}
+
 	for _, t := range p.tokens {
 		limited := func(own *Token) bool { return p.descends(own, t) }
 		if t.Quota != (Quota{}) && (by.Operate || p.manages(by, t) || slices.ContainsFunc(by.Parts(), limited)) {
 			out = append(out, Limit{Scope: Scope{Token: t.Name}, Quota: t.Quota})
 		}
 	}
+
 	for _, root := range slices.Sorted(maps.Keys(p.subtrees)) {
 		if l := p.subtrees[root]; by.Concerns(l.Subtree) {
 			out = append(out, l)

@@ -36,7 +36,8 @@ const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
 //
-// A reserved topic needs the right to its topic.Subject. An Operator also has those that are their own subject.
+// The retained MQTT message in _retained/a/b needs the right to a/b, its topic.Subject. Other reserved topics, such as
+// the audit log, need a right that names them, or an Operator.
 type Rights struct {
 	Publish   []string `json:"publish,omitempty"`
 	Subscribe []string `json:"subscribe,omitempty"`
@@ -55,13 +56,16 @@ type Token struct {
 	ID     ID     `json:"id,omitzero"`
 	Parent ID     `json:"parent,omitzero"` // the token that created this one
 	Name   string `json:"name,omitzero"`
+
 	// Hash is the result of HashSecret. If it and Group are "", callers identify themselves with a client certificate
 	// whose common name is Name, or begins like Name if that ends with a star.
 	Hash string `json:"hash,omitzero"`
 	// Group, if not "", gives the rights to the members of this group of the identity provider; see ByGroups.
-	Group   string `json:"group,omitzero"`
-	Expires int64  `json:"expires,omitzero"` // ns since 1970 UTC; 0 means never
+	Group string `json:"group,omitzero"`
+
+	Expires int64 `json:"expires,omitzero"` // ns since 1970 UTC; 0 means never
 	Rights  `json:"rights,omitzero"`
+
 	// Quota limits this token and all its descendants together.
 	Quota Quota `json:"quota,omitzero"`
 	// QuotaOwner is the highest ancestor that has set the quota, or 0 for an operator. Tokens below it can
@@ -69,8 +73,8 @@ type Token struct {
 	QuotaOwner ID `json:"quota_owner,omitzero"`
 
 	publish    *topic.Filters // nil if the token may publish nowhere
-	commonName string         // see CommonName
-	person     *person        // nil unless the token is a person's
+	commonName string         // the name in the caller's certificate, if the token is for many certificates (a fleet)
+	person     *person        // nil unless the caller has used single sign-on
 }
 
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.
@@ -93,11 +97,13 @@ func (t *Token) prepare() error {
 	if err := cmp.Or(t.checkGroup(), t.checkName()); err != nil {
 		return err
 	}
+
 	if all := slices.Concat(t.Publish, t.Subscribe, t.Admin); len(all) > maxFilters ||
 		len(strings.Join(all, "")) > maxFilterBytes {
 		return fmt.Errorf("%w: a token can have at most %d filters with %d bytes in total: use wider filters",
 			ErrInvalid, maxFilters, maxFilterBytes)
 	}
+
 	for _, list := range []*[]string{&t.Publish, &t.Subscribe, &t.Admin} {
 		if len(*list) == 0 {
 			continue
@@ -107,12 +113,14 @@ func (t *Token) prepare() error {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 		*list = parsed.Canonical()
+
 		for _, f := range *list {
 			if subject := topic.Subject(f); subject != f {
 				return fmt.Errorf("%w: %q follows the rights to %q: grant those instead", ErrInvalid, f, subject)
 			}
 		}
 	}
+
 	if t.isFleet() {
 		return t.prepareFleet()
 	}
@@ -130,7 +138,7 @@ func (t *Token) compile() (err error) {
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
 	name = topic.Subject(name)
-	if topic.Reserved(name) && t.Operator() || t == Root || t.publish != nil && t.publish.Match(name) {
+	if (topic.Reserved(name) && t.Operator()) || t == Root || (t.publish != nil && t.publish.Match(name)) {
 		return nil
 	}
 	return t.deny("publish to", name, t.Publish)
@@ -168,6 +176,7 @@ func (t *Token) Authority(filter string) string {
 	if t.Operator() {
 		return everything
 	}
+
 	filter = topic.Subject(filter)
 	if i := slices.IndexFunc(t.Admin, func(own string) bool { return topic.Covers(own, filter) }); i >= 0 {
 		return t.Admin[i]
@@ -182,6 +191,7 @@ func (t *Token) Takeover(filter, owner string, loosens bool) (string, error) {
 	if err := t.CheckAdmin(filter); err != nil {
 		return "", err
 	}
+
 	if wider := t.Authority(cmp.Or(owner, filter)); wider != "" {
 		return wider, nil
 	}
@@ -205,6 +215,7 @@ func (t *Token) Readable() []string {
 	if t.Operator() {
 		return topic.Everything()
 	}
+
 	granted := slices.Concat(t.Subscribe, t.Admin)
 	if all := topic.WithRetained(granted); topic.CheckFilters(all...) == nil {
 		return all
@@ -230,6 +241,7 @@ func (t *Token) deny(verb, filter string, rights []string) error {
 		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token",
 			ErrDenied, t.Name, verb)
 	}
+
 	slices.Sort(rights)
 	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %.300s",
 		ErrDenied, t.Name, verb, filter, verb, strings.Join(slices.Compact(rights), ", "))
