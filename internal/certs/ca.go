@@ -79,6 +79,7 @@ func (ca *CA) Node(name string, validFor time.Duration, hosts ...string) (Pair, 
 			c.DNSNames = append(c.DNSNames, host)
 		}
 	}
+
 	return sign(ca, validFor, c)
 }
 
@@ -93,6 +94,7 @@ func Hosts(cert []byte) []string {
 	if err != nil {
 		return nil
 	}
+
 	hosts := slices.DeleteFunc(c.DNSNames, func(name string) bool { return name == api.NodeName })
 	for _, ip := range c.IPAddresses {
 		hosts = append(hosts, ip.String())
@@ -125,10 +127,12 @@ func sign(ca *CA, validFor time.Duration, c *x509.Certificate) (Pair, error) {
 	if err != nil {
 		return Pair{}, err
 	}
+
 	now := time.Now().UTC().Truncate(time.Second)
 	c.NotBefore = now.Add(-backdate)
 	c.NotAfter = now.Add(validFor)
 	c.BasicConstraintsValid = true
+
 	parent, parentKey := c, any(key)
 	if ca != nil {
 		parent, parentKey = ca.signer.Leaf, ca.signer.PrivateKey
@@ -136,6 +140,7 @@ func sign(ca *CA, validFor time.Duration, c *x509.Certificate) (Pair, error) {
 	if c.NotAfter.After(parent.NotAfter) {
 		c.NotAfter = parent.NotAfter
 	}
+
 	cert, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), parentKey)
 	if err != nil {
 		return Pair{}, err

@@ -42,11 +42,13 @@ func (d Dir) CreateCA(validFor time.Duration) (*CA, error) {
 	if err := cmp.Or(os.MkdirAll(string(d), 0o755), absent(f.Cert, f.Key, g.Cert, g.Key, f.GossipKeys)); err != nil {
 		return nil, err
 	}
+
 	nodes, nodesErr := NewCA(validFor)
 	clients, clientsErr := newCA("Chorale client CA", validFor)
 	if err := cmp.Or(nodesErr, clientsErr); err != nil {
 		return nil, err
 	}
+
 	return nodes, cmp.Or(nodes.write(f), clients.write(g), writeFile(f.GossipKeys, []byte(NewGossipKey()+"\n"), 0o600))
 }
 
@@ -84,6 +86,7 @@ func (d Dir) Save(name string, p Pair, overwrite bool) error {
 	if err := CheckName(name); err != nil {
 		return err
 	}
+
 	f := d.Files(name)
 	if err := absent(f.Cert, f.Key); err != nil && !overwrite {
 		return err
@@ -114,6 +117,7 @@ func writeFile(path string, data []byte, mode fs.FileMode) error {
 		return err
 	}
 	defer os.Remove(f.Name())
+
 	_, err = f.Write(data)
 	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return err

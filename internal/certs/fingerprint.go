@@ -18,7 +18,7 @@ const maxNameBytes = 256
 
 // Fingerprint identifies the public key of a certificate: "key-" and the SHA-256 of its SubjectPublicKeyInfo, in hex.
 //
-// A hash of the whole certificate wouldn't do. Its holder can turn an ECDSA signature into another valid one, and a CA
+// A hash of the whole certificate wouldn't do. Its owner can turn an ECDSA signature into another valid one, and a CA
 // can sign the same key again.
 func Fingerprint(c *x509.Certificate) string {
 	sum := sha256.Sum256(c.RawSubjectPublicKeyInfo)

@@ -45,9 +45,11 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 		}
 		c.RootCAs = cas.pool()
 	}
+
 	if f.Cert == "" && f.Key == "" {
 		return c, nil
 	}
+
 	// Use a callback rather than c.Certificates. If we set that field, Go would silently send no certificate to a node
 	// that doesn't know the certificate's CA.
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -58,7 +60,8 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 		}
 		return f.parsePair(cert, key)
 	}
-	_, err := c.GetClientCertificate(nil)
+
+	_, err := c.GetClientCertificate(nil) // report bad files now, not at the first connection
 	return c, err
 }
 
@@ -72,6 +75,7 @@ func read(what, path string) (string, error) {
 		}
 		return text, nil
 	}
+
 	if _, notKey := parseGossipKeys("", path); notKey == nil || strings.Contains(path, "-----BEGIN") {
 		return "", fmt.Errorf("read the %s file: %w: give the path of the file, not its content", what, errors.Unwrap(err))
 	}
@@ -118,6 +122,7 @@ func parseBundle(path, text string) (cas bundle, _ error) {
 		}
 		cas = append(cas, c)
 	}
+
 	if len(cas) == 0 || len(cas) != strings.Count(text, "-----BEGIN") {
 		return nil, fmt.Errorf("CA file %s: want one or more complete certificates in PEM format", path)
 	}
@@ -139,6 +144,7 @@ func parseGossipKeys(path, text string) (keys [][]byte, err error) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
+
 		key, err := base64.StdEncoding.DecodeString(line)
 		if err != nil || len(key) != gossipKeyBytes {
 			return nil, fmt.Errorf("%s:%d: invalid gossip key: want %d bytes in base64, as printed by chorale certs gossip-key",
@@ -146,6 +152,7 @@ func parseGossipKeys(path, text string) (keys [][]byte, err error) {
 		}
 		keys = append(keys, key)
 	}
+
 	if len(keys) == 0 {
 		return nil, fmt.Errorf(
 			"%s has no gossip key: copy the file from another node, or create a key with chorale certs gossip-key", path)

@@ -15,6 +15,10 @@ import (
 	"chorale/api"
 )
 
+// This file lets a node replace its certificates and gossip keys while it runs. A Store reads the files again and
+// again, and switches to a new Set only if they are valid together. The Set also tells nodes from clients, by the CA
+// and the DNS names of their certificates.
+
 // Set is one consistent version of a node's credentials. It never changes.
 type Set struct {
 	Certificate *tls.Certificate
@@ -47,10 +51,12 @@ func (s *Set) IsNode(paths []Path) bool { return slices.ContainsFunc(paths, s.pr
 func (s *Set) Accept(paths []Path, nodesOnly bool) (until time.Time, err error) {
 	for _, p := range paths {
 		first := slices.MinFunc(p, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-		if (s.provesNode(p) || !nodesOnly && s.provesClient(p)) && first.NotAfter.After(until) {
+		accepted := s.provesNode(p) || (!nodesOnly && s.provesClient(p))
+		if accepted && first.NotAfter.After(until) {
 			until = first.NotAfter
 		}
 	}
+
 	switch {
 	case !until.IsZero():
 		return until, nil
@@ -117,12 +123,18 @@ func (s *Store) Poll() error { return s.reload(false) }
 func (s *Store) reload(force bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c, err := s.files.readAll()
 	settled := c == s.seen
-	s.seen, s.reported = c, s.reported && settled && !force
-	if !settled && !force || c == s.loaded && s.Current() != nil {
+	s.seen = c
+	s.reported = s.reported && settled && !force
+
+	maybeHalfWritten := !settled && !force
+	alreadyLoaded := c == s.loaded && s.Current() != nil
+	if maybeHalfWritten || alreadyLoaded {
 		return nil
 	}
+
 	var set *Set
 	if err == nil {
 		set, err = s.files.parse(c) // retry even unchanged files: the certificate may have become valid
@@ -135,6 +147,7 @@ func (s *Store) reload(force bool) error {
 	case s.reported:
 		return nil
 	}
+
 	s.reported = true
 	return err
 }
@@ -144,7 +157,9 @@ func (f Files) readAll() (contents, error) {
 	cert, certErr := read("certificate", f.Cert)
 	key, keyErr := read("key", f.Key)
 	gossip, gossipErr := read("gossip key", f.GossipKeys)
-	c, err := contents{ca: ca, cert: cert, key: key, gossip: gossip}, cmp.Or(caErr, certErr, keyErr, gossipErr)
+
+	c := contents{ca: ca, cert: cert, key: key, gossip: gossip}
+	err := cmp.Or(caErr, certErr, keyErr, gossipErr)
 	if err == nil && f.ClientCA != "" {
 		c.clientCA, err = read("client CA", f.ClientCA)
 	}
@@ -158,6 +173,7 @@ func (f Files) parse(c contents) (*Set, error) {
 	if err := cmp.Or(caErr, pairErr, keysErr); err != nil {
 		return nil, err
 	}
+
 	if !hasNodeName(pair.Leaf) {
 		return nil, fmt.Errorf(
 			"certificate %s is not for a node, because it lacks the DNS name %s: create one with chorale certs node",
@@ -167,6 +183,7 @@ func (f Files) parse(c contents) (*Set, error) {
 	if err != nil {
 		return nil, fmt.Errorf("certificate %s: %w", f.Cert, err)
 	}
+
 	s := &Set{Certificate: pair, GossipKeys: keys, nodeCAs: cas}
 	if f.ClientCA != "" {
 		s.clientCAs, err = parseBundle(f.ClientCA, c.clientCA)
@@ -179,6 +196,8 @@ func (f Files) parse(c contents) (*Set, error) {
 			"as chorale certs ca creates them", cas[i].Subject, f.CA, f.ClientCA)
 	}
 	s.CAs = slices.Concat(cas, s.clientCAs).pool()
+
+	// A node both accepts connections and dials other nodes, with the same certificate.
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		s.Expires, err = s.Verify(chain, usage, true, time.Now())
 		if err != nil {
