@@ -43,15 +43,18 @@ func (c confined) Create(name string) (file File, err error) {
 				return err
 			}
 		}
+
 		f, err := root.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err
 		}
+
 		if os.Geteuid() == 0 && slices.Contains(c.public, path.Dir(name)) {
 			if dir, err := root.Stat(path.Dir(name)); err == nil {
 				_ = f.Chown(int(dir.Sys().(*syscall.Stat_t).Uid), -1) // some file systems have no owners
 			}
 		}
+
 		file = osFile{f}
 		return nil
 	})
@@ -67,6 +70,7 @@ func (c confined) open(name string, flag int) (file File, err error) {
 		if info, err := root.Lstat(name); err == nil && !info.Mode().IsRegular() {
 			return &fs.PathError{Op: "open", Path: c.os.full(name), Err: ErrIrregular}
 		}
+
 		f, err := root.OpenFile(name, flag|syscall.O_NONBLOCK, 0) // it may have become a pipe just now
 		if err == nil {
 			file = osFile{f}

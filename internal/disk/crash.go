@@ -9,6 +9,10 @@ import (
 	"slices"
 )
 
+// This file simulates power cuts for Mem, the in-memory file system of tests. Each file and directory (an inode) has a
+// current state and a durable one. A crash keeps all that was synced, and a seeded random part of the rest. So code
+// that lacks a sync loses data in a test, and the seed repeats the failure.
+
 // location is a name in a directory. The zero value means nowhere.
 type location struct {
 	dir  *inode
@@ -45,6 +49,7 @@ func (m *Mem) move(n *inode, from, to location) {
 	if to.dir != nil {
 		to.dir.names[to.name] = n
 	}
+
 	m.pending = append(m.pending, &move{node: n, from: from, to: to, fromSynced: from.dir == nil, toSynced: to.dir == nil})
 }
 
@@ -58,6 +63,7 @@ func (m *Mem) syncNames(dir *inode) {
 		mv.fromSynced = mv.fromSynced || mv.from.dir == dir
 		mv.toSynced = mv.toSynced || mv.to.dir == dir
 	}
+
 	for len(m.pending) > 0 && m.pending[0].settled() {
 		m.pending[0].keep()
 		m.pending = m.pending[1:]
@@ -107,6 +113,7 @@ func (m *Mem) crash() {
 	if !m.made {
 		m.root = newDirectory()
 	}
+
 	m.pending = nil
 	m.life++
 	m.release()
@@ -125,7 +132,7 @@ func keepMoves(moves []*move, rng *rand.Rand) {
 	way := rng.IntN(waysToKeep)
 	prefix := rng.IntN(len(moves) + 1)
 	for i, mv := range moves {
-		lucky := way == keepAll || way == keepPrefix && i < prefix || way == keepSome && rng.IntN(2) == 0
+		lucky := way == keepAll || (way == keepPrefix && i < prefix) || (way == keepSome && rng.IntN(2) == 0)
 		if mv.settled() || lucky {
 			mv.keep()
 		}
@@ -142,6 +149,7 @@ func afterCrash(n *inode, rng *rand.Rand) *inode {
 		data = data[:len(data):len(data)]
 		return &inode{data: data, synced: data}
 	}
+
 	out := newDirectory()
 	for _, name := range slices.Sorted(maps.Keys(n.durable)) {
 		c := afterCrash(n.durable[name], rng)
@@ -156,6 +164,7 @@ func tear(n *inode, rng *rand.Rand) []byte {
 	if n.rewritten {
 		sure = 0
 	}
+
 	switch rng.IntN(waysToKeep) {
 	case keepNone:
 		return n.synced
@@ -164,6 +173,8 @@ func tear(n *inode, rng *rand.Rand) []byte {
 	case keepPrefix:
 		return n.data[:sure+rng.IntN(len(n.data)-sure+1)]
 	}
+
+	// keepSome: the device has written some sectors, in any order.
 	out := make([]byte, sure+rng.IntN(len(n.data)-sure+1))
 	copy(out, n.synced)
 	sector := []int{512, 4096}[rng.IntN(2)]
@@ -182,6 +193,7 @@ func tear(n *inode, rng *rand.Rand) []byte {
 func (m *Mem) Unsynced() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	unsynced := make(map[*inode]bool)
 	for _, mv := range m.pending {
 		if !mv.fromSynced {
@@ -191,6 +203,7 @@ func (m *Mem) Unsynced() []string {
 			unsynced[mv.to.dir] = true
 		}
 	}
+
 	var out []string
 	var walk func(name string, n *inode)
 	walk = func(name string, n *inode) {
@@ -204,6 +217,7 @@ func (m *Mem) Unsynced() []string {
 			walk(path.Join(name, c), child)
 		}
 	}
+
 	walk(".", m.root)
 	slices.Sort(out)
 	return out
@@ -225,10 +239,12 @@ func (m *Mem) ReadFile(name string) (b []byte, err error) {
 func (m *Mem) PutFile(name string, data []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	at, err := m.parent("putfile", name)
 	if err != nil {
 		return err
 	}
+
 	n := at.dir.names[at.name]
 	if n == nil {
 		n = &inode{}

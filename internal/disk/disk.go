@@ -111,12 +111,14 @@ func WriteSynced(fsys FS, name string, write func(io.Writer) error) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
+
 	w := writers.Get().(*bufio.Writer)
 	defer func() {
 		w.Reset(nil)
 		writers.Put(w)
 	}()
 	w.Reset(InPieces(f, f.Sync))
+
 	if err := write(w); err != nil {
 		return err
 	}
@@ -146,7 +148,8 @@ func (p *pieceWriter) Write(b []byte) (written int, err error) {
 		written += n
 		p.unsynced += n
 		if p.unsynced == PieceBytes && err == nil {
-			p.unsynced, err = 0, p.sync()
+			err = p.sync()
+			p.unsynced = 0
 		}
 	}
 	return written, err

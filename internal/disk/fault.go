@@ -11,6 +11,9 @@ import (
 	"syscall"
 )
 
+// This file injects faults into Mem, the in-memory file system of tests. Mem.Fault parses a line of text into a rule.
+// Calls of the file system then pass through admit, which applies the rules that match.
+
 // operations are the values of OP in a fault.
 var operations = []string{
 	"any", "create", "append", "open", "read", "write", "sync", "rename", "remove", "mkdir", "list", "syncdir",
@@ -46,7 +49,8 @@ type verdict struct {
 //
 //	on OP GLOB [after N] [times N] [limit BYTES] ACTION
 //
-// DESIGN.md explains the syntax. Examples:
+// GLOB matches the last element of a path, or the whole path if it has a slash. The fault lets the first "after" calls
+// pass, and then affects "times" calls. A sync that lies succeeds, but makes nothing durable. Examples:
 //
 //	on sync "*.seg" after 2 fail EIO
 //	on write "*" limit 1048576 fail ENOSPC
@@ -59,6 +63,7 @@ func (m *Mem) Fault(line string) error {
 	if err != nil {
 		return fmt.Errorf("fault %q: %w", line, err)
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.faults = append(m.faults, r)
@@ -98,14 +103,17 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 		return out, &fs.PathError{Op: op, Path: strings.Join(names, " "), Err: err}
 	}
 	alive := func() bool { return v.always || v.life == v.m.life }
+
 	if !alive() {
 		out.pass = 0
 		return fail(ErrPowerLost)
 	}
+
 	for _, r := range slices.Clone(v.m.faults) { // cloned, because the list can change during a stall
 		if !slices.Contains(v.m.faults, r) || !r.hits(op, names, &out.pass) {
 			continue
 		}
+
 		switch r.action {
 		case "stall":
 			gate := r.gate
@@ -124,6 +132,7 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 			out.hit = true
 			return fail(r.errno)
 		}
+
 		if !alive() {
 			out.pass = 0
 			return fail(ErrPowerLost)
@@ -135,13 +144,15 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 // hits counts a call and reports whether the fault applies. For a failing write, it lowers *pass to
 // the bytes still allowed.
 func (r *rule) hits(op string, names []string, pass *int) bool {
-	if r.op != "any" && r.op != op || r.times == 0 || !slices.ContainsFunc(names, r.matches) {
+	otherOp := r.op != "any" && r.op != op
+	if otherOp || r.times == 0 || !slices.ContainsFunc(names, r.matches) {
 		return false
 	}
 	if r.after > 0 {
 		r.after--
 		return false
 	}
+
 	if r.limit >= 0 {
 		if int64(*pass) <= r.limit {
 			r.limit -= int64(*pass)
@@ -152,6 +163,7 @@ func (r *rule) hits(op string, names []string, pass *int) bool {
 	} else if r.action == "fail" {
 		*pass = 0
 	}
+
 	r.times = max(r.times-1, -1)
 	return true
 }
@@ -168,16 +180,19 @@ func parseRule(w []string) (*rule, error) {
 	if len(w) < 4 || w[0] != "on" {
 		return nil, errors.New("want: on OP GLOB [after N] [times N] [limit BYTES] ACTION")
 	}
+
 	r := &rule{op: w[1], glob: w[2], times: -1, limit: -1}
 	if !slices.Contains(operations, r.op) {
 		return nil, fmt.Errorf("no operation %q, want one of %s", r.op, strings.Join(operations, ", "))
 	}
+
 	if g, err := strconv.Unquote(r.glob); err == nil {
 		r.glob = g
 	}
 	if _, err := path.Match(r.glob, ""); err != nil {
 		return nil, fmt.Errorf("glob %q: %w", r.glob, err)
 	}
+
 	w = w[3:]
 	counts := map[string]*int64{"after": &r.after, "times": &r.times, "limit": &r.limit}
 	for len(w) > 1 && counts[w[0]] != nil {
@@ -185,8 +200,10 @@ func parseRule(w []string) (*rule, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s %q: want a number", w[0], w[1])
 		}
-		*counts[w[0]], w = int64(n), w[2:]
+		*counts[w[0]] = int64(n)
+		w = w[2:]
 	}
+
 	if len(w) == 0 {
 		return nil, errors.New("the action is missing")
 	}
@@ -214,7 +231,9 @@ func (r *rule) parseAction(w []string) error {
 	default:
 		ok = false
 	}
-	if !ok || r.limit >= 0 && (r.op != "write" || r.action != "fail") {
+
+	misplacedLimit := r.limit >= 0 && (r.op != "write" || r.action != "fail")
+	if !ok || misplacedLimit {
 		return fmt.Errorf("impossible action %q for %s: want fail [ERRNO], stall, crash, "+
 			"lie (a sync) or flip bit N (a read); a limit needs write and fail",
 			strings.Join(w, " "), r.op)

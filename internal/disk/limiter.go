@@ -18,6 +18,7 @@ func NewLimiter(perSecond int64) Limiter {
 	if perSecond == 0 {
 		return Limiter{rate.NewLimiter(rate.Inf, 0)}
 	}
+
 	burst := int(max(perSecond/16, minBurst))
 	l := rate.NewLimiter(rate.Limit(perSecond), burst)
 	l.AllowN(time.Now(), burst) // start with no tokens; otherwise a series of short-lived limiters would exceed the rate
@@ -29,6 +30,7 @@ func (l Limiter) Wait(ctx context.Context, bytes int64) error {
 	if l.limit.Limit() == rate.Inf {
 		return ctx.Err()
 	}
+
 	for bytes > 0 {
 		n := min(bytes, int64(l.limit.Burst()))
 		if err := l.limit.WaitN(ctx, int(n)); err != nil {

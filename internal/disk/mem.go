@@ -15,8 +15,9 @@ import (
 // ErrPowerLost is returned by files and mounts that were opened before a crash. It wraps fs.ErrClosed.
 var ErrPowerLost = fmt.Errorf("the power was lost: %w", fs.ErrClosed)
 
-// Mem is a file system in memory that can simulate failures; see Fault, Crash and FlipBit. After a crash, the file
-// systems returned by Mount fail, but Mem itself still works. Safe for concurrent use.
+// Mem is a file system in memory, for tests. It tracks what has been synced, so it can simulate power cuts (Crash),
+// failing calls (Fault) and damage (FlipBit). After a crash, the file systems returned by Mount fail, but Mem itself
+// still works. Safe for concurrent use.
 type Mem struct {
 	FS
 
@@ -25,7 +26,7 @@ type Mem struct {
 	life    uint64 // number of crashes so far
 	root    *inode
 	made    bool    // a MkdirAll has made the root durable; until then a crash loses everything
-	pending []*move // moves that are not durable yet, oldest first; see syncNames
+	pending []*move // creations, renames and removals that are not durable yet, oldest first
 	faults  []*rule
 }
 
@@ -100,8 +101,9 @@ func (m *Mem) parent(op, name string) (location, error) {
 	if err != nil {
 		return location{}, &fs.PathError{Op: op, Path: name, Err: err.(*fs.PathError).Err}
 	}
+
 	at := location{dir: dir, name: path.Base(name)}
-	if n := dir.names[at.name]; name == "." || n != nil && n.isDir() {
+	if n := dir.names[at.name]; name == "." || (n != nil && n.isDir()) {
 		return location{}, notFile(op, name)
 	}
 	return at, nil
@@ -110,8 +112,8 @@ func (m *Mem) parent(op, name string) (location, error) {
 // mount is a Mem as one process sees it.
 type mount struct {
 	m      *Mem
-	life   uint64
-	always bool // the mount keeps working after a crash
+	life   uint64 // Mem.life when it was mounted; a difference means that the process has crashed
+	always bool   // the mount keeps working after a crash
 }
 
 // begin validates the names, locks Mem.mu and applies the faults. If it returns an error, the lock is not held.
@@ -137,10 +139,12 @@ func (v *mount) Create(name string) (File, error) {
 		return nil, err
 	}
 	defer v.m.mu.Unlock()
+
 	at, err := v.m.parent(op, name)
 	if err != nil {
 		return nil, err
 	}
+
 	n := at.dir.names[at.name]
 	if n == nil {
 		n = &inode{}
@@ -162,6 +166,7 @@ func (v *mount) existing(op, name string) (File, error) {
 		return nil, err
 	}
 	defer v.m.mu.Unlock()
+
 	n, err := v.m.findFile(op, name)
 	if err != nil {
 		return nil, err
@@ -175,6 +180,7 @@ func (v *mount) Rename(oldName, newName string) error {
 		return err
 	}
 	defer v.m.mu.Unlock()
+
 	n, err := v.m.findFile(op, oldName)
 	if err != nil {
 		return err
@@ -187,6 +193,7 @@ func (v *mount) Rename(oldName, newName string) error {
 	if err != nil {
 		return err
 	}
+
 	v.m.move(n, from, to)
 	return nil
 }
@@ -197,6 +204,7 @@ func (v *mount) Remove(name string) error {
 		return err
 	}
 	defer v.m.mu.Unlock()
+
 	n, err := v.m.findFile(op, name)
 	if err != nil {
 		return err
@@ -205,6 +213,7 @@ func (v *mount) Remove(name string) error {
 	if err != nil {
 		return err
 	}
+
 	v.m.move(n, from, location{})
 	return nil
 }
@@ -214,10 +223,12 @@ func (v *mount) MkdirAll(dir string) error {
 		return err
 	}
 	defer v.m.mu.Unlock()
+
 	v.m.made = true
 	if dir == "." {
 		return nil
 	}
+
 	n := v.m.root
 	for part := range strings.SplitSeq(dir, "/") {
 		c := n.names[part]
@@ -238,10 +249,12 @@ func (v *mount) List(dir string) ([]fs.FileInfo, error) {
 		return nil, err
 	}
 	defer v.m.mu.Unlock()
+
 	n, err := v.m.findDir("list", dir)
 	if err != nil {
 		return nil, err
 	}
+
 	infos := make([]fs.FileInfo, 0, len(n.names))
 	for _, name := range slices.Sorted(maps.Keys(n.names)) {
 		c := n.names[name]
@@ -257,10 +270,12 @@ func (v *mount) SyncDir(dir string) error {
 	}
 	v.m.mu.Lock()
 	defer v.m.mu.Unlock()
+
 	verdict, err := v.admit(op, 0, dir)
 	if err != nil && !verdict.hit {
 		return err
 	}
+
 	n, missing := v.m.findDir(op, dir)
 	switch {
 	case missing != nil:
@@ -299,6 +314,7 @@ type memFile struct {
 	name     string
 	node     *inode
 	writable bool
+
 	// Guarded by Mem.mu.
 	at     int64 // offset of the next Write
 	closed bool
@@ -324,6 +340,7 @@ func (f *memFile) begin(op string, bytes int) (verdict, error) {
 func (f *memFile) Write(p []byte) (int, error) {
 	v, err := f.begin("write", len(p))
 	defer f.mount.m.mu.Unlock()
+
 	if !f.writable {
 		return 0, f.fail("write", fmt.Errorf("it is open for reading: %w", fs.ErrPermission))
 	}
@@ -335,10 +352,12 @@ func (f *memFile) Write(p []byte) (int, error) {
 }
 
 func (f *memFile) put(p []byte) {
-	n, start := f.node, f.at
+	n := f.node
+	start := f.at
 	if len(p) == 0 {
 		return
 	}
+
 	f.at += int64(len(p))
 	if gap := start - int64(len(n.data)); gap > 0 { // another handle truncated the file
 		n.data = append(n.data, make([]byte, gap)...)
@@ -348,6 +367,7 @@ func (f *memFile) put(p []byte) {
 		n.rewritten = true
 		p = p[copy(n.data[start:], p):]
 	}
+
 	if len(n.data)+len(p) > cap(n.data) {
 		n.data = slices.Grow(n.data, len(n.data)+len(p)) // double it: append grows large slices by only a quarter
 	}
@@ -357,6 +377,7 @@ func (f *memFile) put(p []byte) {
 func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	v, err := f.begin("read", 0)
 	defer f.mount.m.mu.Unlock()
+
 	switch {
 	case err != nil:
 		return 0, err
@@ -365,12 +386,14 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	case len(p) == 0:
 		return 0, nil
 	}
+
 	n := copy(p, f.node.data[min(off, int64(len(f.node.data))):])
 	for _, bit := range v.flips {
 		if i := bit/8 - off; i >= 0 && i < int64(n) {
 			p[i] ^= 1 << (bit % 8)
 		}
 	}
+
 	if n < len(p) {
 		return n, io.EOF
 	}
@@ -380,6 +403,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 func (f *memFile) Sync() error {
 	v, err := f.begin("sync", 0)
 	defer f.mount.m.mu.Unlock()
+
 	n := f.node
 	switch {
 	case err != nil:

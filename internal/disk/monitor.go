@@ -65,7 +65,7 @@ type SpaceMonitor struct {
 
 	mu     sync.Mutex
 	status SpaceStatus
-	failed bool
+	failed bool // the last measurement has failed, and that was logged
 }
 
 // NewSpaceMonitor returns a monitor that calls space to measure the disk. If space is nil, the disk never
@@ -116,9 +116,11 @@ func (m *SpaceMonitor) check() SpaceStatus {
 	m.written.Store(0)
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.space == nil {
 		return m.status
 	}
+
 	space, err := m.space()
 	if err != nil {
 		if !m.failed {
@@ -128,15 +130,18 @@ func (m *SpaceMonitor) check() SpaceStatus {
 		return m.status
 	}
 	m.failed = false
+
 	space.Free = max(space.Free-m.pending(), 0)
 	was := m.status.Low
 	s := SpaceStatus{Space: space, Reserve: m.reserve}
 	if s.Reserve == 0 {
 		s.Reserve = min(space.Total/defaultShare, maxDefault)
 	}
-	short := func(free, reserve int64) bool { return free < reserve || was && free < reserve+reserve/margin }
+
+	short := func(free, reserve int64) bool { return free < reserve || (was && free < reserve+reserve/margin) }
 	s.Low = short(s.Free, s.Reserve) || short(s.FreeFiles, s.reservedFiles())
 	m.status = s
+
 	switch {
 	case s.Low && !was:
 		m.log.Warn("the disk is nearly full: this node takes no new messages until space is freed", "disk", s)

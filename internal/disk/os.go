@@ -54,13 +54,16 @@ func (o osFS) MkdirAll(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	existed := filepath.Dir(root) // the nearest directory above the root that exists
 	for !exists(existed) {
 		existed = filepath.Dir(existed)
 	}
+
 	if err := os.MkdirAll(full, 0o750); err != nil {
 		return err
 	}
+
 	for d := full; d != existed; {
 		d = filepath.Dir(d)
 		err := o.sync(d)
@@ -84,6 +87,7 @@ func (o osFS) List(dir string) ([]fs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	infos := make([]fs.FileInfo, 0, len(entries))
 	for _, e := range entries {
 		info, err := e.Info()

@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// This file tells a temporary lack of space or file descriptors, which a node can wait out, from a failing disk.
+
 // TooManyOpen reports whether a call failed because no file descriptor was free. The disk is fine then, and the call
 // can succeed after files or connections are closed.
 func TooManyOpen(err error) bool {
@@ -25,10 +27,11 @@ func IsShortage(err error) bool {
 	if TooManyOpen(err) {
 		return true
 	}
+
 	var failed *fs.PathError
 	var rename *os.LinkError
-	return (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) &&
-		(errors.As(err, &rename) || errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir")
+	full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	return full && (errors.As(err, &rename) || (errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir"))
 }
 
 // Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. The
@@ -48,6 +51,7 @@ func retry[T any](p *patient, call func() (T, error)) (T, error) {
 			p.short.Store(false)
 			return v, err
 		}
+
 		if !p.short.Swap(true) {
 			p.report(err)
 		}
@@ -91,6 +95,7 @@ func ParseFull(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	m := failedGrowth.FindStringSubmatch(err.Error())
 	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT} {
 		if m != nil && m[3] == full.Error() {

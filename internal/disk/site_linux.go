@@ -8,6 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// These functions return facts that differ between a directory and a copy of it. Site hashes them.
+
 // birth returns when a directory was created, or 0. File systems reuse the numbers of inodes.
 func birth(dir string) int64 {
 	var s unix.Statx_t
@@ -23,6 +25,7 @@ func attachment(device uint64) string {
 	if err != nil {
 		return rand.Text() // each start may then be that of a copy
 	}
+
 	for _, name := range []string{"diskseq", "../diskseq"} { // of a disk or a partition; other devices have neither
 		number, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/%s", unix.Major(device), unix.Minor(device), name))
 		id = append(id, number...)

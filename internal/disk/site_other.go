@@ -4,6 +4,8 @@ package disk
 
 import "os"
 
+// These functions return facts that Site hashes to tell a directory from its copies. Only Linux provides all of them.
+
 func birth(string) int64 { return 0 }
 
 // attachment identifies only the machine on these systems.

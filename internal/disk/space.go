@@ -23,6 +23,7 @@ func SpaceOf(dir string) (Space, error) {
 	if err != nil {
 		return Space{}, err
 	}
+
 	var st unix.Statfs_t
 	for {
 		err = unix.Statfs(path, &st)
@@ -34,6 +35,7 @@ func SpaceOf(dir string) (Space, error) {
 	if err != nil {
 		return Space{}, &fs.PathError{Op: "statfs", Path: path, Err: err}
 	}
+
 	return Space{
 		Free: int64(st.Bavail) * blockSize(&st), Total: int64(st.Blocks) * blockSize(&st),
 		FreeFiles: int64(st.Ffree), Files: int64(st.Files),

@@ -19,6 +19,7 @@ func CheckName(f File) error {
 	if !ok {
 		return nil
 	}
+
 	open, err := o.Stat()
 	if err != nil {
 		return err
@@ -37,16 +38,19 @@ func Undelete(f File) (bool, error) {
 	if err := CheckName(f); !errors.Is(err, fs.ErrNotExist) {
 		return false, err
 	}
+
 	old := f.(osFile)
 	dir, name := filepath.Split(old.Name())
 	fsys := Patient(OS(dir), func(error) {})
 	if err := fsys.MkdirAll("."); err != nil {
 		return false, err
 	}
+
 	size, _ := old.Size() // if Size fails, the copy below fails too
 	if space, err := SpaceOf(dir); err == nil && space.Free < size {
 		return false, &fs.PathError{Op: "restore", Path: old.Name(), Err: unix.ENOSPC} // trying would fill the disk
 	}
+
 	err := WriteFile(fsys, ".", name, func(w io.Writer) error {
 		_, err := io.Copy(w, io.NewSectionReader(old, 0, math.MaxInt64))
 		return err
@@ -54,6 +58,8 @@ func Undelete(f File) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
+	// Dup2 points the old descriptor at the copy, so that the users of f needn't open it again.
 	copied, err := fsys.Append(name)
 	if err != nil {
 		return false, err
