@@ -15,6 +15,8 @@ func Map(size int64) (usable, mapped []byte) {
 		return nil, nil
 	}
 	_ = unix.Madvise(mapped, unix.MADV_HUGEPAGE) // small pages work too
+
+	// The mapping has one huge page to spare, so that the usable part can begin at a multiple of HugePage.
 	return mapped[-uintptr(unsafe.Pointer(unsafe.SliceData(mapped)))%HugePage:], mapped
 }
 
