@@ -45,9 +45,11 @@ type Batch struct {
 	Producer ProducerID
 	Instance uint64
 	Tenant   uint64
-	Topics   [][]byte // topic names; Record.Topic returns an index into this slice
-	Count    int      // number of records
-	Records  []byte   // padded
+
+	Topics  [][]byte // topic names; Record.Topic returns an index into this slice
+	Count   int      // number of records
+	Records []byte   // padded
+
 	// Conditions are copies, in the order of their records; see UnchangedOf. Filters counts their filters.
 	Conditions []Unchanged
 	Filters    FilterCount
@@ -118,12 +120,14 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 	if err := CheckBatchSum(b); err != nil {
 		return Batch{}, err
 	}
+
 	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
 	out.Instance = binary.LittleEndian.Uint64(b[40:])
 	out.Tenant = binary.LittleEndian.Uint64(b[48:])
 	if out.Producer == (ProducerID{}) && out.Instance != 0 {
 		return Batch{}, fmt.Errorf("%w: the batch has an instance, but no producer", ErrCorrupt)
 	}
+
 	topics := int(binary.LittleEndian.Uint32(b[32:]))
 	table := int(binary.LittleEndian.Uint32(b[36:]))
 	if out.Count == 0 || out.Count > MaxBatchMessages {
@@ -133,16 +137,19 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 		return Batch{}, fmt.Errorf("%w: table of %d topics, %d bytes, for %d messages in %d bytes",
 			ErrCorrupt, topics, table, out.Count, len(b))
 	}
+
 	var err error
 	out.Topics, err = parseTable(b[BatchHeadBytes:BatchHeadBytes+table], topics)
 	if err != nil {
 		return Batch{}, err
 	}
+
 	out.Records = b[BatchHeadBytes+table:]
 	rest, conditions, err := out.check(bodies)
 	if err != nil {
 		return Batch{}, err
 	}
+
 	if HasConditions(b) != (conditions > 0) || len(b)%Align != 0 {
 		return Batch{}, fmt.Errorf("%w: a batch of %d bytes starts with %q and has %d conditions",
 			ErrCorrupt, len(b), b[:4], conditions)
@@ -167,6 +174,7 @@ func parseTable(b []byte, count int) ([][]byte, error) {
 		names = append(names, b[2:2+n:2+n])
 		b = b[2+n:]
 	}
+
 	if len(b) >= Align || !allZero(b) {
 		return nil, fmt.Errorf("%w: the topic table is %d bytes too long", ErrCorrupt, len(b))
 	}
@@ -176,9 +184,10 @@ func parseTable(b []byte, count int) ([][]byte, error) {
 // check checks the records. It returns what follows them, and how many of them have a condition on filters.
 func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 	rest = v.Records
-	left := 0
-	number := uint64(0)
-	used := 0
+	left := 0           // messages that the current atomic batch still needs
+	number := uint64(0) // producer number of the previous message
+	used := 0           // topics seen so far; the table must be in the order of first use
+
 	for i := range v.Count {
 		r, tail, err := Split(rest)
 		if err != nil {
@@ -187,17 +196,20 @@ func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 		if !allZero(rest[len(r):Stride(len(r))]) {
 			return nil, 0, fmt.Errorf("%w: message %d of the batch: padding is not zero", ErrCorrupt, i)
 		}
+
 		if n := r.conditionNumber(); n != 0 {
 			if conditions++; n != conditions {
 				return nil, 0, fmt.Errorf("%w: message %d of the batch: condition %d, want %d", ErrCorrupt, i, n, conditions)
 			}
 		}
+
 		topic := int(r.Topic())
 		if topic >= len(v.Topics) || topic > used {
 			return nil, 0, fmt.Errorf("%w: message %d of the batch: topic %d of %d, after %d",
 				ErrCorrupt, i, topic, len(v.Topics), used)
 		}
 		used = max(used, topic+1)
+
 		if bodies {
 			if got, want := Sum(r.Body()), binary.LittleEndian.Uint32(r[32:]); got != want {
 				return nil, 0, fmt.Errorf("%w: message %d of the batch: body checksum %08x, want %08x",
@@ -207,12 +219,17 @@ func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 				return nil, 0, fmt.Errorf("message %d of the batch: %w", i, err)
 			}
 		}
+
 		if err := v.checkAtomicBatch(i, r, left, number); err != nil {
 			return nil, 0, err
 		}
-		rest, left, number = tail, r.LeftInAtomicBatch()-1, r.Number()
+		rest = tail
+		left = r.LeftInAtomicBatch() - 1
+		number = r.Number()
 	}
-	if len(rest) != 0 && conditions == 0 || used != len(v.Topics) {
+
+	extraBytes := len(rest) != 0 && conditions == 0
+	if extraBytes || used != len(v.Topics) {
 		return nil, 0, fmt.Errorf("%w: the batch has %d bytes and %d topics too many",
 			ErrCorrupt, len(rest), len(v.Topics)-used)
 	}
@@ -222,11 +239,15 @@ func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 // checkAtomicBatch checks that message i begins or continues an atomic batch. The argument left says how many more
 // messages the current atomic batch needs. The argument number is the previous message's producer number.
 func (v *Batch) checkAtomicBatch(i int, r Record, left int, number uint64) error {
+	// In a batch, the time field counts the messages that are left in the atomic batch.
 	begins := left == 0
-	if begins && (r.Time() < 1 || r.Time() > int64(v.Count-i)) || !begins && r.LeftInAtomicBatch() != left {
+	badStart := begins && (r.Time() < 1 || r.Time() > int64(v.Count-i))
+	badContinuation := !begins && r.LeftInAtomicBatch() != left
+	if badStart || badContinuation {
 		return fmt.Errorf("%w: message %d of the batch: %d messages left in its atomic batch, want %d",
 			ErrCorrupt, i, r.Time(), left)
 	}
+
 	want := number
 	switch {
 	case v.Producer == ProducerID{}:
@@ -254,7 +275,7 @@ func allZero(b []byte) bool {
 // Builder builds batches. The zero value is ready to use. It is not safe for concurrent use.
 type Builder struct {
 	topics  map[string]uint32
-	unnamed int // how many topics at the start of the table aren't in the map; see Batch.WithWrites
+	unnamed int // how many topics at the start of the table aren't in the map
 	table   []byte
 	records []byte
 	count   int
@@ -280,10 +301,12 @@ func (b *Builder) Add(number uint64, entries ...Entry) {
 	if b.topics == nil {
 		b.topics = make(map[string]uint32)
 	}
+
 	for i, e := range entries {
 		start := len(b.records)
 		b.records = appendRecord(b.records, e.Draft)
 		r := Record(b.records[start:])
+
 		var condition uint64
 		if e.Expected != nil {
 			condition = min(*e.Expected, math.MaxUint64-1) + 1 // avoids overflow; no real seq is this large
@@ -292,6 +315,7 @@ func (b *Builder) Add(number uint64, entries ...Entry) {
 		binary.LittleEndian.PutUint64(r[8:], number)
 		binary.LittleEndian.PutUint64(r[16:], condition)
 		binary.LittleEndian.PutUint64(r[24:], uint64(len(entries)-i))
+
 		if e.Unchanged != nil {
 			b.conditionCount++
 			binary.LittleEndian.PutUint32(r[36:], b.conditionCount)
@@ -342,6 +366,7 @@ func (b *Builder) EncodeInstance(dst []byte, producer ProducerID, instance uint6
 	dst = pad(append(dst, b.table...), len(b.table))
 	dst = append(dst, b.records...)
 	dst = pad(append(dst, b.conditions...), len(b.conditions))
+
 	h := dst[start:]
 	binary.LittleEndian.PutUint32(h, batchMagic)
 	if b.conditionCount > 0 {
@@ -363,5 +388,8 @@ func (b *Builder) Reset() {
 	b.table = b.table[:0]
 	b.records = b.records[:0]
 	b.count = 0
-	b.conditions, b.conditionCount, b.filters = b.conditions[:0], 0, FilterCount{}
+
+	b.conditions = b.conditions[:0]
+	b.conditionCount = 0
+	b.filters = FilterCount{}
 }

@@ -21,8 +21,9 @@ const (
 //	10          filters  for each: uint16 length, text
 const conditionHeadBytes = 10
 
-// Unchanged is the condition that no message or deletion after seq Since matches any of the filters. It is part of a
-// batch, but not of the stored message.
+// Unchanged is the condition that no message or deletion after seq Since matches any of the filters. It gives
+// publishers optimistic concurrency: "store this only if nothing has happened in orders/7/** since I read seq 100". It
+// is part of a batch, but not of the stored message.
 type Unchanged struct {
 	Filters []string
 	Since   uint64
@@ -107,23 +108,28 @@ func parseConditions(b []byte, count uint32) (out []Unchanged, filters FilterCou
 		if len(b) < conditionHeadBytes {
 			return nil, filters, errShort
 		}
-		u, n := Unchanged{Since: binary.LittleEndian.Uint64(b)}, int(binary.LittleEndian.Uint16(b[8:]))
+		u := Unchanged{Since: binary.LittleEndian.Uint64(b)}
+		n := int(binary.LittleEndian.Uint16(b[8:]))
 		if n == 0 {
 			return nil, filters, errors.New("a condition has no filter")
 		}
+
 		for b = b[conditionHeadBytes:]; n > 0; n-- {
 			if len(b) < 2 || int(binary.LittleEndian.Uint16(b)) > len(b)-2 {
 				return nil, filters, errShort
 			}
 			end := 2 + int(binary.LittleEndian.Uint16(b))
-			u.Filters, b = append(u.Filters, string(b[2:end])), b[end:]
+			u.Filters = append(u.Filters, string(b[2:end]))
+			b = b[end:]
 		}
+
 		filters.Add(&u)
 		if err := filters.Check(); err != nil {
 			return nil, filters, err
 		}
 		out = append(out, u)
 	}
+
 	if len(b) >= Align || !allZero(b) {
 		return nil, filters, fmt.Errorf("the conditions are %d bytes too long", len(b))
 	}

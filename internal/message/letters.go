@@ -7,6 +7,10 @@ import (
 	"strings"
 )
 
+// A dead letter is the copy of a message that a consumer group has given up on. A header names the group. Clients must
+// not be able to forge dead letters, so a node renames that header in what they publish. This file calls that
+// disowning.
+
 const (
 	// GroupHeader names the group of a dead letter. In a topic of dead letters, only a node writes it.
 	GroupHeader = "chorale-group"
@@ -37,6 +41,7 @@ func (e *Entry) DisownLetter() {
 	if !hasLetters(e.Topic) {
 		return
 	}
+
 	e.Draft.Headers = slices.Clone(e.Draft.Headers)
 	for i, h := range e.Draft.Headers {
 		if h.Key == GroupHeader {
@@ -51,15 +56,18 @@ func DisownLetters(batch []byte) error {
 	if len(batch) < BatchHeadBytes {
 		return nil
 	}
+
 	table := batch[BatchHeadBytes:]
 	table = table[:min(uint64(binary.LittleEndian.Uint32(batch[36:])), uint64(len(table)))]
 	if !bytes.Contains(table, []byte(lettersLevel)) {
 		return nil
 	}
+
 	v, err := ParseBatch(batch) // new checksums must not hide damage
 	if err != nil {
 		return err
 	}
+
 	for r := range Records(v.Records) {
 		if name := v.Topics[r.Topic()]; IsRegister(name) || !hasLetters(string(name)) {
 			continue
@@ -73,6 +81,7 @@ func DisownLetters(batch []byte) error {
 		}
 		binary.LittleEndian.PutUint32(r[32:], Sum(r.Body()))
 	}
+
 	binary.LittleEndian.PutUint32(batch[4:], Sum(batch[8:]))
 	return nil
 }

@@ -34,8 +34,10 @@ func SplitLink(list []byte, last uint64) (l Link, rest []byte, err error) {
 		if width <= 0 {
 			return Link{}, nil, fmt.Errorf("%w: the link after seq %d is incomplete", ErrCorrupt, last)
 		}
-		numbers[i], list = n, list[width:]
+		numbers[i] = n
+		list = list[width:]
 	}
+
 	seq, topic, back := last+numbers[0], numbers[1], numbers[2]
 	if seq <= last || topic > math.MaxUint32 || back == 0 || back > seq {
 		return Link{}, nil, fmt.Errorf("%w: the link after seq %d is out of range", ErrCorrupt, last)

@@ -37,8 +37,8 @@ const (
 	HeadBytes = 40
 	// Align is the alignment of records.
 	Align = 8
-	// MaxHeaderBytes limits the encoded headers of a message. Those that name its publisher or origin don't count; see
-	// countedBytes. maxStoredHeaderBytes includes them.
+	// MaxHeaderBytes limits the encoded headers of a message. Those that name its publisher or origin don't count, so
+	// the cluster or a mirror can add them to any valid message. maxStoredHeaderBytes includes them.
 	MaxHeaderBytes       = 64 << 10
 	maxStoredHeaderBytes = MaxHeaderBytes + 2*MaxPublisherBytes + maxOriginBytes
 	// MaxHeaderKeyBytes limits the key of a header.
@@ -138,6 +138,7 @@ func Split(b []byte) (r Record, rest []byte, err error) {
 	if len(b) < HeadBytes {
 		return nil, nil, fmt.Errorf("%w: %d bytes are left, but a record's head has %d", ErrCorrupt, len(b), HeadBytes)
 	}
+
 	size := int(binary.LittleEndian.Uint32(b))
 	if size <= HeadBytes || size > MaxRecordBytes || Stride(size) > len(b) {
 		return nil, nil, fmt.Errorf("%w: a record has %d bytes, but %d are left", ErrCorrupt, size, len(b))
@@ -189,6 +190,7 @@ func (d Draft) Validate(maxPayload int) error {
 			return fmt.Errorf("header key of %d bytes: 1 to %d are allowed", len(h.Key), MaxHeaderKeyBytes)
 		}
 	}
+
 	n := headerBytes(d.Headers)
 	if n > MaxHeaderBytes && n <= maxStoredHeaderBytes {
 		n = countedBytes(appendHeaders(nil, d.Headers))
@@ -204,10 +206,12 @@ type Size int64
 
 func (s Size) String() string {
 	exact := fmt.Sprintf("%d bytes", int64(s))
-	rounded, unit := float64(s), -1
+	rounded := float64(s)
+	unit := -1
 	for ; rounded >= 1024 && unit < 3; unit++ {
 		rounded /= 1024
 	}
+
 	if unit < 0 {
 		return exact
 	}
@@ -281,6 +285,7 @@ func checkBody(b []byte) error {
 	if !ok || len(headers) > maxStoredHeaderBytes {
 		return fmt.Errorf("%w: the headers are longer than the body of %d bytes", ErrCorrupt, len(b))
 	}
+
 	all := headers
 	for len(headers) > 0 {
 		key, rest, ok := lengthPrefixed(headers)
@@ -291,6 +296,7 @@ func checkBody(b []byte) error {
 			return fmt.Errorf("%w: the value of header %q is longer than the headers", ErrCorrupt, key)
 		}
 	}
+
 	if len(all) > MaxHeaderBytes && countedBytes(all) > MaxHeaderBytes {
 		return fmt.Errorf("%w: headers of %s: at most %s are allowed", ErrCorrupt, Size(len(all)), Size(MaxHeaderBytes))
 	}

@@ -8,12 +8,16 @@ import (
 	"unsafe"
 )
 
+// A mirror copies messages from one cluster to another, and adds a header that says where each comes from. The header
+// ends with a checksum of the topic and the payload. So if an application passes the headers on to a different message,
+// that one doesn't count as a copy.
+
 const (
 	// OriginHeader marks the copy that a mirror has stored. Its value has the form "CLUSTER,CLUSTER SEQ TIME CHECKSUM".
 	OriginHeader = "chorale-origin"
 	// OriginIDBytes is how much of a cluster's ID the header has.
 	OriginIDBytes = 16
-	// maxOriginBytes is the free room for the header. It is enough for a chain of 25 mirrors.
+	// maxOriginBytes is how much of the header is exempt from MaxHeaderBytes. It is enough for a chain of 25 mirrors.
 	maxOriginBytes = 512
 	// originSumBytes is the size of the checksum, with the space before it.
 	originSumBytes = 9

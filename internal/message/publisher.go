@@ -7,6 +7,9 @@ import (
 	"fmt"
 )
 
+// The leader can add a header to each message that says who has published it. Subscribers can trust that header only if
+// no client can write it. So this file rewrites batches: it renames what a client has sent, and adds the real header.
+
 const (
 	// PublisherHeader names the authenticated caller that has published a message. Only the leader writes it, and it is
 	// always the last header. See docs/decisions/publisher.md.
@@ -51,6 +54,7 @@ func countedBytes(headers []byte) int {
 		}
 		rest = tail
 	}
+
 	return len(headers) - min(publisher, MaxPublisherBytes) - min(claimed, MaxPublisherBytes) - min(origin, maxOriginBytes)
 }
 
@@ -100,6 +104,7 @@ func WithPublisher(batch []byte, publisher string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var stamp []byte
 	if publisher != "" {
 		stamp = appendHeader(nil, PublisherHeader, []byte(publisher))
@@ -107,9 +112,11 @@ func WithPublisher(batch []byte, publisher string) ([]byte, error) {
 	if len(stamp) > MaxPublisherBytes-2*Align { // the padding and the length of the headers can grow, too
 		return nil, fmt.Errorf("the name of the publisher is too long: it has %d bytes", len(publisher))
 	}
+
 	start := BatchHeadBytes + int(binary.LittleEndian.Uint32(batch[36:]))
 	out := make([]byte, 0, min(len(batch)+v.Count*Stride(len(stamp)+1), MaxBatchBytes))
 	out = append(out, batch[:start]...)
+
 	var headers []byte
 	for r := range Records(v.Records) {
 		if IsRegister(v.Topics[r.Topic()]) {
@@ -120,10 +127,13 @@ func WithPublisher(batch []byte, publisher string) ([]byte, error) {
 		out = appendWithHeaders(out, r, headers)
 	}
 	out = append(out, batch[start+len(v.Records):]...) // the conditions
+
 	if len(out) > MaxBatchBytes {
 		return nil, fmt.Errorf("%w: they have %s, but at most %s are allowed: send fewer at a time",
 			ErrNoCapacity, Size(len(out)), Size(MaxBatchBytes))
 	}
+
+	// The batch's head needs the new size and checksum.
 	binary.LittleEndian.PutUint32(out[8:], uint32(len(out)))
 	binary.LittleEndian.PutUint32(out[4:], Sum(out[8:]))
 	return out, nil
@@ -137,7 +147,8 @@ func appendDisowned(dst, headers []byte) []byte {
 		if !IsPublisherHeader(key) {
 			dst = append(dst, headers[:len(headers)-len(rest)]...)
 		} else if !claimed {
-			dst, claimed = appendHeader(dst, ClaimedPublisherHeader, value), true
+			dst = appendHeader(dst, ClaimedPublisherHeader, value)
+			claimed = true
 		}
 		headers = rest
 	}

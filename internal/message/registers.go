@@ -26,8 +26,8 @@ type Write struct {
 	// CheckOnly leaves the register as it is, so that only Expected matters.
 	CheckOnly bool
 
-	undeletedSince *uint64
-	deferred       bool
+	undeletedSince *uint64 // set by UnlessDeleted
+	deferred       bool    // set by AsDeferred
 }
 
 // UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the atomic
@@ -76,6 +76,7 @@ func NamesRegister(batch []byte) bool {
 	if len(batch) < BatchHeadBytes {
 		return false
 	}
+
 	rest := batch[BatchHeadBytes:]
 	for count := binary.LittleEndian.Uint32(batch[32:]); count > 0 && len(rest) >= 2; count-- {
 		end := min(2+int(binary.LittleEndian.Uint16(rest)), len(rest))
@@ -96,6 +97,7 @@ func (v Batch) Writes() (writes []Write, err error) {
 	if v.Producer != (ProducerID{}) || Record(v.Records).LeftInAtomicBatch() != v.Count {
 		return nil, fmt.Errorf("%w: a batch with registers must be one atomic batch without a producer", ErrCorrupt)
 	}
+
 	for r := range Records(v.Records) {
 		name := v.Topics[r.Topic()]
 		if !IsRegister(name) {
@@ -107,6 +109,7 @@ func (v Batch) Writes() (writes []Write, err error) {
 		if err := checkBody(r.Body()); err != nil {
 			return nil, err
 		}
+
 		w := Write{Key: string(name[len(RegisterPrefix):]), Value: r.Payload()}
 		if len(w.Value) > MaxRegisterBytes {
 			return nil, fmt.Errorf("%w: %s has %d bytes: at most %d are allowed",
@@ -115,8 +118,11 @@ func (v Batch) Writes() (writes []Write, err error) {
 		if version, ok := r.Expected(); ok {
 			w.Expected = &version
 		}
+
+		// Only a write with CheckOnly has a header, in which Write.Entry has encoded the other options.
 		r.EachHeader(func(key string, value []byte) bool {
-			w.CheckOnly, w.deferred = true, key == "deferred"
+			w.CheckOnly = true
+			w.deferred = key == "deferred"
 			if seq, n := binary.Uvarint(value); n > 0 {
 				w.undeletedSince = &seq
 			}
