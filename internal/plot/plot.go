@@ -73,10 +73,13 @@ type Curve struct {
 
 // draw draws a curve whose points are in pixels.
 func (p *Picture) draw(c Curve) {
-	width, dashes, path := 1, "none", ""
+	width := 1
+	dashes := "none"
+	path := ""
 	if c.Dashed {
 		dashes = "4 4"
 	}
+
 	for _, at := range c.Points {
 		path += fmt.Sprintf("%.1f,%.1f ", at.X, at.Y)
 		if at.Open {
@@ -86,6 +89,7 @@ func (p *Picture) draw(c Curve) {
 			p.printf(`<circle cx="%.1f" cy="%.1f" r="3" fill="%s"/>`, at.X, at.Y, c.Color)
 		}
 	}
+
 	p.printf(`<polyline points="%s" stroke="%s" stroke-width="%d" stroke-dasharray="%s"><title>%s</title></polyline>`,
 		path, c.Color, width, dashes, html.EscapeString(c.Name))
 }
@@ -127,18 +131,21 @@ type Chart struct {
 func (p *Picture) Chart(c Chart, curves ...Curve) {
 	x := func(v float64) float64 { return c.Left + c.Width*c.X.At(v) }
 	y := func(v float64) float64 { return c.Top + c.Height*(1-c.Y.At(v)) }
+
 	for _, v := range c.X.Ticks {
 		p.printf(`<path class="grid" d="M%.1f %.1fv%.1f"/>`, x(v), c.Top, c.Height)
 		if c.X.Label != nil {
 			p.Text(x(v), c.Top+c.Height+16, Middle, c.X.Label(v))
 		}
 	}
+
 	for _, v := range c.Y.Ticks {
 		p.printf(`<path class="grid" d="M%.1f %.1fh%.1f"/>`, c.Left, y(v), c.Width)
 		if c.Y.Label != nil {
 			p.Text(c.Left-6, y(v)+4, End, c.Y.Label(v))
 		}
 	}
+
 	for _, curve := range curves {
 		var pixels []Point
 		for _, at := range curve.Points {
