@@ -22,6 +22,7 @@ func Reserve(n int) (addrs []string, release func(), err error) {
 		}
 		reserved = nil
 	}
+
 	const ports = lastPort - firstPort + 1
 	start := rand.IntN(ports)
 	for i := 0; len(addrs) < n; i++ {
@@ -29,9 +30,10 @@ func Reserve(n int) (addrs []string, release func(), err error) {
 			release()
 			return nil, nil, fmt.Errorf("no %d consecutive ports between %d and %d are free", n, firstPort, lastPort)
 		}
+
 		port := firstPort + (start+i)%ports
 		free, err := reservePort(port)
-		if err != nil || port == firstPort {
+		if err != nil || port == firstPort { // a busy port or the wrap-around ends the consecutive run: start again
 			release()
 			addrs = nil
 		}

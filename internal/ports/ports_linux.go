@@ -10,6 +10,7 @@ func reservePort(port int) (free func(), err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err = syscall.Bind(fd, &syscall.SockaddrInet4{Port: port}); err == nil {
 		err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 	}
