@@ -16,6 +16,9 @@ const (
 // Ages tracks the age of messages, measured in uptime (how long the cluster has been running). It doesn't use
 // message timestamps, because they come from wall clocks, and a wrong clock could delete data too early.
 //
+// Instead of a time for each message, it keeps a few marks. With marks for seq 100 at 10 s and seq 200 at 12 s, message
+// 150 counts as stored at 12 s. So it can expire late, but never early.
+//
 // The zero value is for an empty stream. Copies are independent of each other.
 type Ages struct {
 	marks []Mark // immutable, ascending
@@ -33,6 +36,7 @@ func (a *Ages) Add(seq uint64, uptime int64) {
 	if seq == a.open.Seq {
 		return
 	}
+
 	if a.open.Seq > 0 && uptime/agesEvery != a.open.Uptime/agesEvery {
 		a.marks = thin(append(slices.Clone(a.marks), a.open), uptime)
 	}
@@ -59,6 +63,7 @@ func (a *Ages) Before(uptime int64) uint64 {
 	if a.open.Uptime < uptime {
 		return a.open.Seq
 	}
+
 	i := sort.Search(len(a.marks), func(i int) bool { return a.marks[i].Uptime >= uptime })
 	if i == 0 {
 		return 0

@@ -6,7 +6,13 @@ import (
 	"chorale/internal/topic"
 )
 
-// Audience decides which tombstones concern a subscriber. It is not safe for concurrent use.
+// Audience decides which tombstones (records of deleted or forgotten topics) concern a subscriber, and narrows them to
+// its filters. If users/** is deleted, a subscriber of */7/mail gets an event for users/7/mail.
+//
+// A masked tombstone has hashes instead of names, because of an erasure. It can only be compared with filters that are
+// hashed in the same way.
+//
+// An Audience is not safe for concurrent use.
 type Audience struct {
 	Filters *topic.Filters
 	// Steps counts the comparisons of filters so far, so that callers can limit their work.
@@ -22,6 +28,7 @@ func (a *Audience) Deleted(n *Tombstone) []string {
 	if topic.Reserved(n.Filter) || !a.Filters.Reaches(topic.RetainedRoot) {
 		return events
 	}
+
 	return append(events, slices.DeleteFunc(a.narrow(topic.Retained(n.Filter), n.Masked()), func(f string) bool {
 		original, _ := topic.Original(f)
 		_, implied := slices.BinarySearch(events, original)
@@ -47,6 +54,7 @@ func (a *Audience) narrow(filter string, masked bool) (out []string) {
 	case root == filter || !a.Filters.Reaches(root):
 		return nil
 	}
+
 	a.Steps += int64(len(own))
 	for i, f := range own {
 		switch {
@@ -56,6 +64,7 @@ func (a *Audience) narrow(filter string, masked bool) (out []string) {
 			out = append(out, topic.Intersect(f, filter))
 		}
 	}
+
 	slices.Sort(out)
 	return slices.DeleteFunc(slices.Compact(out), func(f string) bool { return !a.Filters.Slot().MayHave(f) })
 }

@@ -10,18 +10,22 @@ import (
 	"chorale/internal/strictjson"
 )
 
-// Deletions is the record of the topics that are gone: deleted on request, or forgotten after their messages had
-// expired. It is immutable, and nil is the empty record. Apart from awaited tombstones, its size doesn't grow with the
-// number of such topics. See docs/decisions/deletion.md.
+// Deletions is the record of the topics that were deleted on request, or forgotten after their messages had expired.
+// It hides deleted messages that are still stored, and has the tombstones that tell subscribers what was removed. It is
+// immutable, and nil is the empty record.
 //
-// A deleted topic has a trim point until the cluster forgets it. From then on, topic.View.First says that the messages
-// with its ID are gone.
+// A tombstone is awaited while a reader may still need its exact event. After that it is settled: it can be merged with
+// others, or masked, which replaces erased names with hashes. So the number of settled tombstones is bounded.
+//
+// A deleted topic has a trim point until the cluster forgets it. From then on, topic.View.First hides the old messages
+// with its ID. docs/decisions/deletion.md has the reasons.
 type Deletions struct {
-	count      uint64
-	points     pages
+	count      uint64       // deletions so far
+	points     pages        // trim points by topic ID
 	tombstones []*Tombstone // of deletions, sorted by Seq
-	expired    []*Tombstone // see ExpiredSince
-	ends       *TrimPoints  // derived from expired
+
+	expired []*Tombstone // of forgotten topics whose messages had expired, sorted by Seq
+	ends    *TrimPoints  // an index of expired by name
 
 }
 
@@ -131,8 +135,11 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 	if d == nil {
 		return nil
 	}
+
 	next := *d
 	next.tombstones = slices.Clone(d.tombstones)
+
+	// Go from new to old, so that an erasure masks only its own tombstones and earlier ones.
 	var erasures []*Tombstone
 	for i, old := range slices.Backward(d.tombstones) {
 		n := *old
@@ -142,14 +149,17 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 				erasures = append(erasures, old)
 			}
 		}
+
 		if !n.Awaited && !n.Masked() &&
 			slices.ContainsFunc(erasures, func(e *Tombstone) bool { return e.Overlaps(n.Filter) }) {
 			n.Filter = mask(n.Filter)
 		}
+
 		if n != *old {
 			next.tombstones[i] = new(n)
 		}
 	}
+
 	next.tombstones = bounded(next.tombstones, reservedRoot)
 	return &next
 }
@@ -204,6 +214,7 @@ func (d *Deletions) MarshalJSON() ([]byte, error) {
 		if p == nil {
 			continue
 		}
+
 		seqs := p.seqs() // the result must not depend on how the page stores them
 		s.Blocks = moveBlocks(s.Blocks, uint32(number), &seqs)
 		for i, seq := range seqs {
@@ -223,6 +234,7 @@ func moveBlocks(b []byte, number uint32, seqs *pageSeqs) []byte {
 		if seq == 0 {
 			continue
 		}
+
 		var same Block
 		for i := first; i < pageLen; i++ {
 			if seqs[i] == seq {
@@ -247,13 +259,16 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
+
 	for _, list := range [][]*Tombstone{s.Tombstones, s.Expired} {
 		for i, n := range list {
-			if n == nil || n.Filter == "" || n.Seq == 0 || n.First > n.Last || n.Last > n.Seq || i > 0 && n.Seq < list[i-1].Seq {
+			malformed := n == nil || n.Filter == "" || n.Seq == 0 || n.First > n.Last || n.Last > n.Seq
+			if malformed || (i > 0 && n.Seq < list[i-1].Seq) {
 				return fmt.Errorf("%w: tombstone %d is malformed or out of order", ErrBad, i)
 			}
 		}
 	}
+
 	*d = *(&Deletions{count: s.Count, tombstones: s.Tombstones}).withExpired(s.Expired)
 	points, err := decodePoints(s.Points, d.Before())
 	if err != nil {
@@ -285,8 +300,10 @@ func decodePoints(b []byte, highest uint64) (pages, error) {
 		if id := next + skipped; n <= 0 || m <= 0 || skipped >= seq || id >= min(seq, math.MaxUint32) || seq > highest {
 			return nil, fmt.Errorf("%w: the trim point of deleted topic %d is malformed", ErrBad, id)
 		}
+
 		points = append(points, TopicPoint{uint32(next + skipped), seq})
-		next, b = next+skipped+1, b[n+m:]
+		next += skipped + 1
+		b = b[n+m:]
 	}
 	return pages(nil).with(slices.Values(points)), nil
 }
@@ -304,6 +321,7 @@ func (t *TrimPoints) WithDeletions(d *Deletions) *TrimPoints {
 	if d == t.Deletions() {
 		return t
 	}
+
 	var out TrimPoints
 	if t != nil {
 		out = *t

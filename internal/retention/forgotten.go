@@ -8,6 +8,10 @@ import (
 	"chorale/internal/topic"
 )
 
+// The cluster forgets a topic after all its messages have expired. A subscriber that is behind must still learn that it
+// has missed them. So each such topic leaves a tombstone with its name and its range of seqs. This file keeps these
+// tombstones. If there are too many, old ones are merged into one with a wider filter.
+
 // ExpiredSince returns the tombstones of the forgotten topics that had messages after a seq, sorted by Seq. They cover
 // only messages that have expired. The caller must not change them.
 func (d *Deletions) ExpiredSince(seq uint64) []*Tombstone { return since(d.copy().expired, seq) }
@@ -33,11 +37,13 @@ func (d *Deletions) WithExpired(topics []Deleted, points *TrimPoints) *Deletions
 	if len(topics) == 0 {
 		return d
 	}
+
 	list := slices.Clone(d.copy().expired)
 	for _, t := range topics {
 		// without the clone, the name would pin a page of the topic table
 		list = append(list, &Tombstone{Seq: t.Last, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last})
 	}
+
 	// A tombstone that is wider than its trim point would be a gap in subtrees from which nothing has expired.
 	scope := func(n *Tombstone) string { return reservedRoot(n) + "/" + points.widest(n.Filter, n.Last) }
 	return d.withExpired(bounded(sorted(list), scope))
@@ -59,8 +65,10 @@ func (d *Deletions) withExpired(list []*Tombstone) *Deletions {
 			ends[i].Filter = prefix + "**"
 		}
 	}
+
 	next := d.copy()
-	next.expired, next.ends = list, NewTrimPoints(ends)
+	next.expired = list
+	next.ends = NewTrimPoints(ends)
 	return &next
 }
 

@@ -7,6 +7,10 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file finds the tombstones of the deletions that concern a topic or a filter. Two things complicate that. After
+// an erasure, a tombstone is masked: its levels are hashes, so the other side must be hashed too. And the deletion of
+// a/b also covers its retained MQTT message in _retained/a/b.
+
 // Matching ranges over the tombstones for which Tombstone.Overlaps is true. It is much faster for many masked ones.
 func Matching(list []*Tombstone, filter string) iter.Seq[*Tombstone] {
 	return func(yield func(*Tombstone) bool) {
@@ -58,6 +62,7 @@ func IndexTombstones(list []*Tombstone) TombstoneIndex {
 
 // Any reports whether a wanted tombstone after a seq overlaps a topic.
 func (x TombstoneIndex) Any(name string, after uint64, wanted func(*Tombstone) bool) bool {
+	// The keys to try are "", each level of the name, and the hash of each level.
 	for key := range strings.SplitSeq("/"+name+"/"+mask(name), "/") {
 		for n := range Matching(since(x[key], after), name) {
 			if wanted(n) {

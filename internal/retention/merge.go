@@ -9,6 +9,11 @@ import (
 	"chorale/internal/topic"
 )
 
+// Each deletion and each forgotten topic leaves a tombstone in the replicated state, which must not grow forever. So
+// old tombstones are merged: jobs/1 with the seqs 10 to 20 and jobs/2 with 30 to 40 become jobs/* with 10 to 40. That
+// can cause a false alarm for a subscriber of jobs/3, but never hides a removal. Awaited tombstones, whose exact event
+// a reader may still need, aren't merged.
+
 const (
 	// MaxTombstones limits the tombstones of deletions that aren't awaited, and those of expiries.
 	MaxTombstones = 5000
@@ -23,10 +28,12 @@ func bounded(list []*Tombstone, scope func(*Tombstone) string) []*Tombstone {
 	if len(list) <= MaxTombstones {
 		return list
 	}
+
 	settled := slices.DeleteFunc(slices.Clone(list), func(n *Tombstone) bool { return n.Awaited })
 	if len(settled) <= MaxTombstones {
 		return list
 	}
+
 	older, newest := settled[:len(settled)-newestTombstones], settled[len(settled)-newestTombstones:]
 	awaited := slices.DeleteFunc(slices.Clone(list), func(n *Tombstone) bool { return !n.Awaited })
 	return sorted(slices.Concat(share(groupBy(older, scope), 0, olderTombstones), newest, awaited))
@@ -72,14 +79,18 @@ func widen(list []*Tombstone, levels, limit int) []*Tombstone {
 	if len(list) <= limit {
 		return list
 	}
+
 	children := groupBy(list, func(n *Tombstone) string { return topic.Head(n.Filter, levels+1) })
 	if len(children) <= limit && levels <= topic.MaxLevels {
 		return share(children, levels+1, limit)
 	}
+
 	oldest, rest := list[:len(list)-limit+1], list[len(list)-limit+1:]
 	all := &Tombstone{Filter: oldest[0].Filter, Merged: true}
 	for _, n := range oldest {
-		all.Seq, all.Time, all.Filter = n.Seq, n.Time, Enclose(all.Filter, n.Filter)
+		all.Seq = n.Seq
+		all.Time = n.Time
+		all.Filter = Enclose(all.Filter, n.Filter)
 		all.Erasure = max(all.Erasure, n.Erasure)
 		all.Include(n.First, n.Last)
 	}
@@ -89,7 +100,8 @@ func widen(list []*Tombstone, levels, limit int) []*Tombstone {
 // Include adds a range of messages to a tombstone that is being built. It ignores an empty range.
 func (n *Tombstone) Include(first, last uint64) {
 	if last >= max(first, 1) {
-		n.First, n.Last = min(cmp.Or(n.First, first), first), max(n.Last, last)
+		n.First = min(cmp.Or(n.First, first), first)
+		n.Last = max(n.Last, last)
 	}
 }
 
@@ -99,6 +111,7 @@ func Enclose(f, g string) string {
 	if topic.Covers(f, g) {
 		return f
 	}
+
 	a, b := strings.Split(f, "/"), strings.Split(g, "/")
 	for i := range max(len(a), len(b)) {
 		switch ends := i == len(a) || i == len(b) || a[i] == "**" || b[i] == "**"; {

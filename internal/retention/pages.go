@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// pages is an immutable table of seqs by topic ID. A page without seqs is nil. Versions of a table share the pages that
-// haven't changed.
+// pages is an immutable table of trim points (seqs) by topic ID. A page without seqs is nil. The table is
+// copy-on-write: its versions share the pages that haven't changed, so a change is cheap even with millions of topics.
 type pages []*page
 
 const pageLen = BlockLen
@@ -73,11 +73,13 @@ func (t *pages) slot(number uint32) **page {
 
 // with returns a table that also has the given points. It never lowers a seq.
 func (t pages) with(risen iter.Seq[TopicPoint]) pages {
-	next, copied := slices.Clone(t), map[*page]bool{}
+	next := slices.Clone(t)
+	copied := map[*page]bool{} // no other version has these pages, so they can be changed in place
 	for p := range risen {
 		if p.Seq <= next.of(p.ID) {
 			continue
 		}
+
 		slot := next.slot(p.ID / pageLen)
 		if !copied[*slot] {
 			*slot = &page{own: new((*slot).seqs())}
@@ -90,7 +92,8 @@ func (t pages) with(risen iter.Seq[TopicPoint]) pages {
 
 // raise raises the seqs of some topics in a table that is being built.
 func (t *pages) raise(topics Block, seq uint64) {
-	slot, next := t.slot(topics.Number), &page{sharing: topics, shared: seq}
+	slot := t.slot(topics.Number)
+	next := &page{sharing: topics, shared: seq}
 	if *slot != nil {
 		next.own = new((*slot).seqs())
 	}
@@ -111,6 +114,7 @@ func (t pages) without(ids []uint32) (next pages, changed bool) {
 		next[number] = t[number].without(ids[:n])
 		ids = ids[n:]
 	}
+
 	for n := len(next); n > 0 && next[n-1] == nil; n-- {
 		next = next[:n-1]
 	}

@@ -29,7 +29,7 @@ const (
 // Rule is the retention policy of a subtree or a topic. Messages that exceed any limit may be deleted.
 type Rule struct {
 	Filter string `json:"filter,omitzero"` // a/b/**, or a/b
-	// Age is in nanoseconds of uptime; see Ages. 0 means no limit.
+	// Age is in nanoseconds of the cluster's uptime, so a wrong wall clock can't delete anything. 0 means no limit.
 	Age int64 `json:"age,omitzero"`
 	// Bytes is how many bytes of matching records to keep. This limit never leaves fewer, but may leave more. Once newer
 	// files hold this many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
@@ -47,7 +47,9 @@ func (r Rule) Check() error {
 		return fmt.Errorf("%w for %q: can't keep the last %d messages per topic: want at most %d",
 			ErrBad, r.Filter, r.KeepLast, MaxKeepLast)
 	}
-	if r.Age < 0 || r.Bytes < 0 || r.Age == 0 && r.Bytes == 0 && r.KeepLast == 0 {
+
+	noLimit := r.Age == 0 && r.Bytes == 0 && r.KeepLast == 0
+	if r.Age < 0 || r.Bytes < 0 || noLimit {
 		return fmt.Errorf("%w for %q: age %d ns, %d bytes: want at least one limit above 0, and none below 0",
 			ErrBad, r.Filter, r.Age, r.Bytes)
 	}
@@ -59,6 +61,7 @@ func CheckFilter(filter string) error {
 	if filter == WholeStream {
 		return fmt.Errorf("%w: want a subtree such as a/b/**, or one topic; ** is the whole stream", ErrBad)
 	}
+
 	name, _ := cutSubtree(filter)
 	if strings.Contains(name, "*") || strings.Contains("/"+name+"/", "/+/") { // Validate would advise * for MQTT's +
 		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic", ErrBad, filter)

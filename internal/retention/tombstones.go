@@ -9,7 +9,8 @@ import (
 	"chorale/internal/topic"
 )
 
-// Tombstone says that topics which match Filter are gone. It is immutable.
+// Tombstone says that topics which match Filter were deleted or have expired. It lets a node tell subscribers so, even
+// after the cluster has forgotten the topics. It is immutable.
 //
 // The tombstone of a deletion stands for all matching topics, and for their retained messages. The tombstone of an
 // expiry stands for one forgotten topic, and has only the fields up to Merged.
@@ -21,7 +22,7 @@ type Tombstone struct {
 	First uint64 `json:"first,omitzero"`
 	Last  uint64 `json:"last,omitzero"`
 	// Merged means that the tombstone stands for several. It has the Seq of the newest, and its Filter may also match
-	// topics that aren't gone.
+	// topics that still exist.
 	Merged bool `json:"merged,omitzero"`
 
 	Time    int64  `json:"time,omitzero"`    // in ns since 1970 UTC
@@ -34,7 +35,8 @@ type Tombstone struct {
 // Exact reports whether the tombstone still has its own filter.
 func (n *Tombstone) Exact() bool { return !n.Merged && !n.Masked() }
 
-// Masked reports whether Filter has hashes instead of names; see Deletions.Settle.
+// Masked reports whether Filter has hashes instead of names. An erasure masks tombstones, because it must remove the
+// names of its topics, too.
 func (n *Tombstone) Masked() bool { return strings.Contains(n.Filter, maskMark) }
 
 // Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked tombstone, too.

@@ -57,6 +57,7 @@ func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 		next.pages = t.pages
 	}
 	next.pages = next.pages.with(slices.Values(risen))
+
 	bound := TrimPoint{Filter: filter}
 	for _, p := range risen {
 		bound.Seq = max(bound.Seq, p.Seq)
@@ -104,6 +105,7 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 	if err := Check(s.Bounds); err != nil {
 		return err
 	}
+
 	*t = TopicPoints{version: s.Version, bounds: NewTrimPoints(s.Bounds)}
 	for len(s.Seqs) > 0 {
 		var p pageSeqs
@@ -112,8 +114,10 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 			if n <= 0 || seq > t.bounds.Highest() {
 				return fmt.Errorf("%w: the trim point of topic %d is malformed or above all bounds", ErrBad, len(t.pages)*pageLen+i)
 			}
-			p[i], s.Seqs = seq, s.Seqs[n:]
+			p[i] = seq
+			s.Seqs = s.Seqs[n:]
 		}
+
 		t.pages = append(t.pages, nil)
 		if p != (pageSeqs{}) {
 			t.pages[len(t.pages)-1] = &page{own: &p}
@@ -135,6 +139,7 @@ func (t *TrimPoints) WithPerTopic(p *TopicPoints) *TrimPoints {
 	if p == t.PerTopic() {
 		return t
 	}
+
 	var out TrimPoints
 	if t != nil {
 		out = *t

@@ -22,14 +22,19 @@ func (p TrimPoint) Name() string {
 	return name
 }
 
-// TrimPoints is an immutable set of trim points. nil is the empty set.
+// TrimPoints says which messages count as deleted, even if they are still stored. If several points apply to a topic,
+// the highest wins: with a/** at 100 and a/b at 300, a/b begins at seq 300, and a/c at 100.
+//
+// The set is immutable. nil is the empty set.
 type TrimPoints struct {
-	list      []TrimPoint       // sorted by filter
-	topics    map[string]uint64 // trim points of single topics
-	below     map[string]uint64 // trim points of subtrees, keyed by the subtree's root
-	highest   uint64
-	perTopic  *TopicPoints
-	deletions *Deletions
+	list    []TrimPoint       // sorted by filter
+	topics  map[string]uint64 // trim points of single topics
+	below   map[string]uint64 // trim points of subtrees, keyed by the subtree's root
+	highest uint64            // the highest seq in list
+
+	// These have trim points by topic ID instead of by filter.
+	perTopic  *TopicPoints // from rules with KeepLast
+	deletions *Deletions   // from deletions on request
 }
 
 // NewTrimPoints returns a set of the given trim points. It omits a point if a wider filter has the
@@ -44,6 +49,7 @@ func NewTrimPoints(list []TrimPoint) *TrimPoints {
 		}
 		into[name] = max(into[name], p.Seq)
 	}
+
 	out := &TrimPoints{topics: map[string]uint64{}, below: map[string]uint64{}}
 	for name, seq := range all.topics {
 		if all.above(name) < seq {
@@ -60,10 +66,12 @@ func NewTrimPoints(list []TrimPoint) *TrimPoints {
 			out.list = append(out.list, TrimPoint{name + "/" + WholeStream, seq})
 		}
 	}
+
 	slices.SortFunc(out.list, func(a, b TrimPoint) int { return strings.Compare(a.Filter, b.Filter) })
 	for _, p := range out.list {
 		out.highest = max(out.highest, p.Seq)
 	}
+
 	if len(out.list) == 0 {
 		return nil
 	}
@@ -88,10 +96,12 @@ func (t *TrimPoints) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
+
 	ofStream := func(p TrimPoint) bool { return p.Filter == WholeStream }
 	if err := Check(slices.DeleteFunc(slices.Clone(s.List), ofStream)); err != nil {
 		return err
 	}
+
 	if all := NewTrimPoints(s.List).WithPerTopic(s.PerTopic).WithDeletions(s.Deletions); all != nil {
 		*t = *all
 	}
@@ -199,7 +209,10 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	if t == nil || name == "" {
 		return t.ExpiredBefore()
 	}
+
 	seq = max(t.Of(name), t.perTopic.Bounds().Reach(name))
+
+	// The list is sorted by filter, so the points below the name are adjacent.
 	below := name + "/"
 	at, _ := slices.BinarySearchFunc(t.list, below, func(one TrimPoint, prefix string) int {
 		return strings.Compare(one.Filter, prefix)
@@ -225,6 +238,7 @@ func (t *TrimPoints) Oldest(filters []string) uint64 {
 	if t == nil || len(filters) == 0 {
 		return 0
 	}
+
 	oldest := t.Of(filters[0])
 	for _, other := range filters[1:] {
 		oldest = min(oldest, t.Of(other))
