@@ -26,6 +26,7 @@ func Unmarshal(b []byte, into any) error {
 		}
 		return err
 	}
+
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return errors.New("unexpected data after the value")
 	}
