@@ -30,9 +30,11 @@ var (
 	}
 )
 
+// checkCalls reports the use of clocks, randomness, files and goroutines in folders that must do without them.
 func (t *tree) checkCalls(f file) {
 	restricted := !f.test && !within(f.pkg, objectStore)
 	pure := restricted && within(f.pkg, deterministic...)
+
 	for _, spec := range f.ast.Imports {
 		path, _ := strconv.Unquote(spec.Path.Value)
 		if pure && (strings.HasPrefix(path, "math/rand") || path == "crypto/rand") {
@@ -42,12 +44,13 @@ func (t *tree) checkCalls(f file) {
 			t.report(spec.Pos(), "%s must not import os: use a disk.FS", f.pkg)
 		}
 	}
+
 	// With testing/synctest time is virtual, so Sleep costs nothing.
 	maySleep := !f.test || within(f.pkg, "jepsen", "cmd/bench/mirror") || f.imports("testing/synctest")
 	ast.Inspect(f.ast, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.GoStmt:
-			if pure || restricted && !within(f.pkg, withGoroutines...) {
+			if pure || (restricted && !within(f.pkg, withGoroutines...)) {
 				t.report(n.Pos(), "%s must not start goroutines: offer a blocking Run(ctx) error instead", f.pkg)
 			}
 		case *ast.SelectorExpr:
@@ -56,6 +59,7 @@ func (t *tree) checkCalls(f file) {
 				t.report(n.Pos(), "%s must not call os.%s: use disk.OS(dir).MkdirAll, or a crash can lose the directory",
 					f.pkg, n.Sel.Name)
 			}
+
 			if !ok || !slices.Contains(clock[x.Name], n.Sel.Name) {
 				return true
 			}

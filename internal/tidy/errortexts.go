@@ -27,6 +27,7 @@ func (t *tree) checkErrorTexts(f file) {
 	if f.test || within(f.path, textReaders...) {
 		return
 	}
+
 	ast.Inspect(f.ast, func(n ast.Node) bool {
 		var operands []ast.Expr
 		switch n := n.(type) {
@@ -41,6 +42,7 @@ func (t *tree) checkErrorTexts(f file) {
 				operands = n.Args
 			}
 		}
+
 		if slices.ContainsFunc(operands, isErrorText) {
 			t.report(n.Pos(), "the text of an error may change: give the error a type, and use errors.Is or errors.AsType")
 		}

@@ -148,21 +148,25 @@ func layerOf(pkg string) int {
 	return slices.IndexFunc(layers, func(row []string) bool { return slices.Contains(row, pkg) })
 }
 
+// checkImports reports the imports of a file that break the layers or a ban.
 func (t *tree) checkImports(f file) {
 	if f.test {
 		return
 	}
+
 	layer := layerOf(f.pkg)
 	if layer < 0 {
 		t.reportAt(f.path, "package %s is missing from the layers in internal/tidy/imports.go", f.pkg)
 		return
 	}
+
 	for _, spec := range f.ast.Imports {
 		path, _ := strconv.Unquote(spec.Path.Value)
 		path, own := strings.CutPrefix(path, module)
 		if own && layerOf(path) >= layer {
 			t.report(spec.Pos(), "%s must not import %s: see the layers in internal/tidy/imports.go", f.pkg, path)
 		}
+
 		for _, ban := range bans {
 			applies := within(f.pkg, ban.in...) && !within(f.pkg, ban.except...)
 			if applies && within(path, ban.imports...) && !within(path, ban.allowed...) {

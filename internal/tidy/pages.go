@@ -10,7 +10,7 @@ var (
 	decision = regexp.MustCompile(`\]\([^)]*\bdecisions[/)]|docs/decisions`)
 )
 
-// checkPage checks a Markdown file.
+// checkPage reports a Markdown page for users that refers to a decision record. Those are written for maintainers.
 func (t *tree) checkPage(p, text string) {
 	forUsers := userPage.MatchString(p) && !strings.HasPrefix(p, "docs/decisions/") && !strings.HasSuffix(p, "DESIGN.md")
 	if forUsers && decision.MatchString(text) {

@@ -20,9 +20,10 @@ var public = []string{
 // documentation can't explain it. Only client/admin shows generated names: copies of its reports would fall behind.
 func (t *tree) checkPublic(f file) {
 	example := path.Base(f.path) == "example_test.go"
-	if !slices.Contains(public, f.pkg) || f.test && !example {
+	if !slices.Contains(public, f.pkg) || (f.test && !example) {
 		return
 	}
+
 	strict := within(f.pkg, "client")
 	var internal []string // package names
 	for _, spec := range f.ast.Imports {
@@ -38,10 +39,12 @@ func (t *tree) checkPublic(f file) {
 		}
 		internal = append(internal, path.Base(imported))
 	}
+
 	advice := "other modules can't name %s.%s: export an alias, and use that"
 	if strict {
 		advice = "the client's API must not show %s.%s: declare a type or a value of its own"
 	}
+
 	ast.Inspect(f.ast, func(n ast.Node) bool {
 		exposed, isDeclaration := exposedType(n)
 		if exposed != nil {
@@ -62,6 +65,7 @@ func exposedDefinitions(n ast.Node) (out []ast.Expr) {
 	if !ok {
 		return nil
 	}
+
 	for _, spec := range declaration.Specs {
 		switch spec := spec.(type) {
 		case *ast.TypeSpec:

@@ -1,6 +1,6 @@
 // Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
-// call, how wide lines may be, and how long the guides may be. They also require a comment for
-// each package. The test of this package applies the rules to the whole repository.
+// call, and how wide lines may be. They also require a comment for each package. The test of this package applies the
+// rules to the whole repository.
 package tidy
 
 import (
@@ -26,6 +26,7 @@ func (f file) imports(path string) bool {
 	return slices.ContainsFunc(f.ast.Imports, func(s *ast.ImportSpec) bool { return s.Path.Value == `"`+path+`"` })
 }
 
+// tree is a parsed repository, with the violations that were found so far.
 type tree struct {
 	fsys     fs.FS
 	fset     *token.FileSet
@@ -39,6 +40,7 @@ func check(fsys fs.FS) ([]string, error) {
 	if err := fs.WalkDir(fsys, ".", t.load); err != nil {
 		return nil, err
 	}
+
 	for _, f := range t.files {
 		t.checkImports(f)
 		t.checkCalls(f)
@@ -47,6 +49,7 @@ func check(fsys fs.FS) ([]string, error) {
 		t.checkPublic(f)
 		t.checkReserved(f)
 	}
+
 	t.checkIndependence()
 	t.checkDocs()
 	return t.findings, nil
@@ -60,9 +63,10 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 		return err
 	case d.IsDir() && p != "." && (base == "testdata" || base == "bin" || base[0] == '.' || base[0] == '_'):
 		return fs.SkipDir
-	case d.IsDir() || path.Ext(p) != ".go" && path.Ext(p) != ".md":
+	case d.IsDir() || (path.Ext(p) != ".go" && path.Ext(p) != ".md"):
 		return nil
 	}
+
 	src, err := fs.ReadFile(t.fsys, p)
 	if err != nil {
 		return err
@@ -71,6 +75,7 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 		t.checkPage(p, string(src))
 		return nil
 	}
+
 	parsed, err := parser.ParseFile(t.fset, p, src, parser.ParseComments|parser.SkipObjectResolution)
 	if err == nil && !ast.IsGenerated(parsed) {
 		t.checkWidth(p, string(src), parsed)
@@ -96,6 +101,7 @@ func (t *tree) checkDocs() {
 			documented[f.pkg] = documented[f.pkg] || f.ast.Doc != nil
 		}
 	}
+
 	for _, dir := range slices.Sorted(maps.Keys(documented)) {
 		if !documented[dir] {
 			t.reportAt(dir, "the package has no comment")

@@ -20,6 +20,7 @@ func (t *tree) checkWidth(path, src string, parsed *ast.File) {
 			}
 		}
 	}
+
 	for i, line := range strings.Split(src, "\n") {
 		if n := utf8.RuneCountInString(line); n > maxColumns && !exempt[i+1] {
 			t.reportAt(fmt.Sprintf("%s:%d", path, i+1), "the line has %d columns: wrap it at %d", n, maxColumns)
