@@ -8,16 +8,20 @@ import (
 
 const pageLen = 256
 
-// dictionary maps ids to names, for one writer and any number of readers. Adding a name fills a free entry in place. To
-// remove names, the writer makes a copy without them, called a fork. Readers of the original still
-// see the removed names.
+// dictionary maps ids to names, for one writer and any number of lock-free readers. Each View has one for its topics
+// and one for its partitions.
+//
+// Adding a name fills a free entry in place. To remove names, the writer makes a copy without them, called a fork.
+// Readers of the original still see the removed names.
 type dictionary struct {
 	pages atomic.Pointer[[]atomic.Pointer[page]] // a page without names is nil
 	index *index                                 // shared by all forks; finds only the names in the newest fork
-	bound atomic.Uint32                          // all ids are below this value
+
+	bound atomic.Uint32 // all ids are below this value
 	count atomic.Uint32
 	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
-	free  atomic.Uint32
+	free atomic.Uint32
+
 	order order
 	// generation counts the forks that have removed names.
 	generation uint64
@@ -33,7 +37,7 @@ type page struct {
 type entry struct {
 	first atomic.Uint64 // seq of the first message, or 0 if the entry is free; stored after the other fields
 	name  uint32        // offset in page.text << sizeBits | size
-	value uint32
+	value uint32        // for a topic, the id of its partition; for a partition, its number of topics
 }
 
 const sizeBits = 11 // enough for MaxBytes
@@ -73,11 +77,13 @@ func (p *page) name(i uint32) string {
 }
 
 func newPage(textBytes int) *page {
-	p, text := &page{entries: new([pageLen]entry)}, make([]byte, textBytes)
+	p := &page{entries: new([pageLen]entry)}
+	text := make([]byte, textBytes)
 	p.text.Store(&text)
 	return p
 }
 
+// put fills the free entry i, while readers may be using the page.
 func (p *page) put(i uint32, name string, first uint64, value uint32) {
 	if need := p.used + len(name); need > len(*p.text.Load()) {
 		// Expect the remaining names to be about as long as the earlier ones.
@@ -86,10 +92,14 @@ func (p *page) put(i uint32, name string, first uint64, value uint32) {
 		p.text.Store(&text)
 	}
 	copy((*p.text.Load())[p.used:], name)
+
 	e := &p.entries[i]
-	e.name, e.value = uint32(p.used<<sizeBits|len(name)), value
-	e.first.Store(first)
-	p.used, p.count = p.used+len(name), p.count+1
+	e.name = uint32(p.used<<sizeBits | len(name))
+	e.value = value
+	e.first.Store(first) // last, because it makes the entry visible to readers
+
+	p.used += len(name)
+	p.count++
 }
 
 func (d *dictionary) lookup(name string) (id uint32, ok bool) {
@@ -105,19 +115,22 @@ func (d *dictionary) add(id uint32, name string, first uint64, value uint32, lat
 		}
 		(*d.pages.Load())[id/pageLen].Store(newPage(0))
 	}
+
 	d.page(id).put(id%pageLen, name, first, value)
 	d.bound.Store(max(d.bound.Load(), id+1))
 	d.count.Add(1)
+
 	if later != nil {
 		later.add(d.index.hash(name), id)
 	} else {
 		d.index.insert(name, id, d)
 	}
 	d.order.add(id)
+
 	free := d.free.Load()
 	for d.entry(free) != nil {
 		if d.page(free).count == pageLen {
-			free |= pageLen - 1
+			free |= pageLen - 1 // skip the rest of a full page
 		}
 		free++
 	}
@@ -145,11 +158,13 @@ func (d *dictionary) fork(from *dictionary, without []uint32) {
 	if len(without) > 0 {
 		d.generation++
 	}
+
 	d.order.fork(from, without)
 	d.copyPages(from, 0)
 	d.bound.Store(from.bound.Load())
 	d.count.Store(from.count.Load() - uint32(len(without)))
 	d.free.Store(from.free.Load())
+
 	for len(without) > 0 {
 		d.free.Store(min(d.free.Load(), without[0]))
 		var removed [pageLen]bool
@@ -158,6 +173,7 @@ func (d *dictionary) fork(from *dictionary, without []uint32) {
 			d.index.remove(d.name(without[0]), without[0], d)
 			removed[without[0]%pageLen] = true
 		}
+
 		slot := &(*d.pages.Load())[number]
 		slot.Store(slot.Load().without(&removed))
 	}
@@ -174,6 +190,7 @@ func (p *page) without(removed *[pageLen]bool) *page {
 	if size == 0 {
 		return nil
 	}
+
 	out := newPage(size)
 	for i := range uint32(pageLen) {
 		if name := p.name(i); name != "" && !removed[i] {

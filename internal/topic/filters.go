@@ -30,19 +30,24 @@ const (
 	subtree = "**" // only valid as the last level: a/b/** matches a/b and everything below it
 )
 
-// Filters is a set of filters. It is immutable and safe for concurrent use.
+// Filters is a set of filters such as a/b, a/*/c and a/**, compiled to tries with one edge per level. It is immutable
+// and safe for concurrent use.
 type Filters struct {
 	tries
-	all       bool // see All
-	ordinary  bool // see AllOrdinary
+
+	all       bool // the set matches every topic, including Chorale's own (reserved) ones
+	ordinary  bool // the set matches every topic that isn't reserved
 	wildcards bool // a filter has "*" or "**"
-	canonical []string
-	spans     []Span // see spansOf
+
+	canonical []string // the sorted filters, without redundant ones
+	spans     []Span   // sorted, disjoint intervals of names, outside of which nothing matches
+
 	// partitions lists the partitions that appear by name in the filters. If a filter has a wildcard in its first two
 	// levels, other partitions can match too. The field "anywhere" is then true.
 	partitions []string
 	anywhere   bool
-	slot       Slot // see InSlot
+
+	slot Slot // narrows the set to one slot of a consumer group; the zero value has all topics
 }
 
 // filter is a parsed filter.
@@ -76,6 +81,7 @@ func eachFilter(list []string, take func(filter)) (levels int, err error) {
 	if len(list) > MaxFilters {
 		return 0, fmt.Errorf("%w set: it has %d filters; at most %d are allowed", ErrFilter, len(list), MaxFilters)
 	}
+
 	patterns := map[uint32]bool{}
 	for _, text := range list {
 		f, err := parseFilter(text)
@@ -86,11 +92,13 @@ func eachFilter(list []string, take func(filter)) (levels int, err error) {
 			return 0, fmt.Errorf("%w set: its filters have more than %d levels in total; use fewer or shorter filters",
 				ErrFilter, maxSetLevels)
 		}
+
 		take(f)
 		if f.stars != 0 {
 			patterns[f.stars] = true
 		}
 	}
+
 	if len(patterns) > maxStarPatterns {
 		return 0, fmt.Errorf("%w set: its filters have '*' in %d different combinations of levels; at most %d are allowed",
 			ErrFilter, len(patterns), maxStarPatterns)
@@ -105,10 +113,13 @@ func ParseFilters(list ...string) (*Filters, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if levels > largeSetLevels {
 		buildingLargeSet.Lock()
 		defer buildingLargeSet.Unlock()
 	}
+
+	// The first trie has all filters, and only serves to find the redundant ones: a/b adds nothing to a/**.
 	var given tries
 	for _, f := range parsed {
 		given.trieOf(f.text).add(f)
@@ -124,16 +135,20 @@ func ParseFilters(list ...string) (*Filters, error) {
 		out.trieOf(f.text).add(f)
 		out.canonical = append(out.canonical, f.text)
 		out.wildcards = out.wildcards || f.below || f.stars != 0
+
 		p, ok := f.partition()
 		out.partitions = append(out.partitions, p)
 		out.anywhere = out.anywhere || !ok
 	}
-	out.ordinary, out.spans = out.root.below, spansOf(out.canonical)
+
+	out.ordinary = out.root.below
+	out.spans = spansOf(out.canonical)
 	out.root.compress()
 	out.reserved.compress()
 	out.all = out.ordinary && !slices.ContainsFunc(reservedRoots, func(root string) bool {
 		return out.reserved.extent(root, false) != everything
 	})
+
 	slices.Sort(out.partitions)
 	out.partitions = slices.Compact(out.partitions)
 	return out, nil
@@ -145,6 +160,7 @@ func parseFilter(text string) (filter, error) {
 		f.below = true
 		return f, nil
 	}
+
 	rest, below := strings.CutSuffix(text, "/"+subtree)
 	f.below = below
 	why := misplacedSlash(text) // check the full text: without "/**", an inner slash could look like a trailing slash
@@ -161,6 +177,7 @@ func parseFilter(text string) (filter, error) {
 		return f, invalid(ErrFilter, text, fmt.Sprintf("names that begin with '_' are reserved, and Chorale has no "+
 			"such topics; for those of MQTT clients, write %.90q", ordinary))
 	}
+
 	f.levels = strings.Split(rest, "/")
 	for i, level := range f.levels {
 		switch {
@@ -172,6 +189,7 @@ func parseFilter(text string) (filter, error) {
 			return f, invalid(ErrFilter, text, "'*' must be a whole level, as in a/*/c")
 		}
 	}
+
 	if rest == star && below { // "*/**" equals "**", because every topic has a first level
 		return filter{text: subtree, below: true}, nil
 	}
@@ -221,13 +239,14 @@ func Covers(outer, inner string) bool {
 	if Reserved(outer) != Reserved(inner) {
 		return false
 	}
+
 	for outer != subtree {
 		a, restOuter, _ := strings.Cut(outer, "/")
 		b, restInner, _ := strings.Cut(inner, "/")
 		if a == "" || b == "" {
 			return outer == inner
 		}
-		if b == subtree || a != star && a != b {
+		if b == subtree || (a != star && a != b) {
 			return false
 		}
 		outer, inner = restOuter, restInner
@@ -244,6 +263,7 @@ func Intersect(f, g string) string {
 	if Reserved(f) != Reserved(g) {
 		return ""
 	}
+
 	var levels []string
 	for f != subtree && g != subtree && (f != "" || g != "") {
 		var a, b string
@@ -252,11 +272,13 @@ func Intersect(f, g string) string {
 		if a == star {
 			a, b = b, a
 		}
-		if a == "" || a != b && b != star {
+		if a == "" || (a != b && b != star) {
 			return ""
 		}
 		levels = append(levels, a)
 	}
+
+	// If one filter has reached its "**", the rest of the other one completes the result.
 	if f == subtree {
 		f = g
 	}

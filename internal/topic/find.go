@@ -7,6 +7,10 @@ import (
 	"strings"
 )
 
+// This file finds the topics that match a set of filters, without checking every name. The table keeps its ids in a few
+// lists in tree order, where each subtree is contiguous. A search follows the trie of the filters through each list
+// with binary searches. The newest ids (the tail) aren't sorted yet, so it checks those one by one.
+
 const (
 	// scanSpeedup is about how much faster it is to check names in the order of their ids than in any other order.
 	scanSpeedup = 8
@@ -24,6 +28,7 @@ func (v *View) Find(f *Filters, limit int) (ids []uint32, ok bool) {
 	if f.wildcards {
 		return v.topics.find(f, MaxLevels, limit, func(id uint32) bool { return f.Match(v.Name(id)) })
 	}
+
 	if len(f.canonical) > limit {
 		return nil, false
 	}
@@ -53,6 +58,7 @@ func (v *View) Matching(f *Filters) iter.Seq[uint32] {
 			return slices.Values(ids)
 		}
 	}
+
 	return func(yield func(uint32) bool) {
 		for id := range v.Len() {
 			if name := v.Name(id); name != "" && f.Match(name) && !yield(id) {
@@ -84,6 +90,7 @@ func (d *dictionary) find(f *Filters, levels, limit int, match func(id uint32) b
 	// An outdated list can have free ids. A reused id does no harm, because match checks its current name.
 	wanted := func(id uint32) bool { return d.entry(id) != nil && match(id) }
 	ids = slices.DeleteFunc(slices.Concat(s.candidates...), func(id uint32) bool { return !wanted(id) })
+
 	for _, l := range lists {
 		if l.sorted {
 			continue
@@ -99,6 +106,7 @@ func (d *dictionary) find(f *Filters, levels, limit int, match func(id uint32) b
 			ids = append(ids, id)
 		}
 	}
+
 	slices.Sort(ids)
 	return slices.Compact(ids), true // filters can overlap, and a reused id can be in two lists
 }
@@ -116,16 +124,20 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 	if len(ids) > 0 && n.literal != "" && levels > 0 {
 		path := Head(n.literal, levels)
 		ids = s.subtree(ids, at, path)
-		at, levels = at+len(path)+1, levels-strings.Count(path, "/")-1
+		at += len(path) + 1
+		levels -= strings.Count(path, "/") + 1
 	}
 	if len(ids) == 0 || s.left < 0 || n.empty() {
 		return
 	}
+
+	// Stop narrowing if it can't exclude much, or costs more than checking each id. The caller checks all candidates.
 	allChildren := n.star != nil && n.star.literal == "" && n.star.below
 	if levels == 0 || n.below || allChildren || len(ids) <= probesPerSearch*len(n.words) {
 		s.add(ids)
 		return
 	}
+
 	if s.rest(ids[0], at) == "" { // the root of the subtree is a topic
 		s.add(ids[:1])
 		ids = ids[1:]
@@ -133,6 +145,7 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 	for word, child := range n.words {
 		s.walk(child, s.subtree(ids, at, word), at+len(word)+1, levels-1)
 	}
+
 	for n.star != nil && len(ids) > 0 && s.left >= 0 {
 		word := Head(s.rest(ids[0], at), 1)
 		size := s.leading(ids, at, word)
@@ -142,7 +155,8 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 }
 
 func (s *search) add(ids []uint32) {
-	s.candidates, s.left = append(s.candidates, ids), s.left-len(ids)
+	s.candidates = append(s.candidates, ids)
+	s.left -= len(ids)
 }
 
 // rest returns the name of an id from a byte offset on, or "" if the name is shorter.
@@ -165,8 +179,10 @@ func (s *search) subtree(ids []uint32, at int, path string) []uint32 {
 func (s *search) leading(ids []uint32, at int, path string) int {
 	outside := func(i int) bool {
 		below, ok := strings.CutPrefix(s.rest(ids[i], at), path)
-		return !ok || below != "" && below[0] != '/'
+		return !ok || (below != "" && below[0] != '/')
 	}
+
+	// Exponential search: double the bound until it is outside, and then bisect.
 	low, high := 0, 0 // ids[:low] are inside
 	for high < len(ids) && !outside(high) {
 		low, high = high+1, 2*high+1

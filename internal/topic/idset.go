@@ -38,7 +38,8 @@ func (s *idSet) fork(from *idSet, without []uint32) {
 
 // copyFrom gives s a number of words, starting with all those of another set.
 func (s *idSet) copyFrom(from *idSet, size int) {
-	old, words := from.load(), make([]atomic.Uint64, size)
+	old := from.load()
+	words := make([]atomic.Uint64, size)
 	for i := range old {
 		words[i].Store(old[i].Load())
 	}

@@ -8,8 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// index is a hash table of ids with open addressing, for one writer and any number of readers. It has many shards, so
-// that resizing one of them doesn't stall the writer.
+// index finds the id of a name. It is a hash table with open addressing, for one writer and any number of readers. It
+// stores only ids, and leaves their names to a dictionary. It has many shards, so that resizing one of them doesn't
+// stall the writer.
 type index struct {
 	seed   maphash.Seed
 	shards [shards]shard
@@ -25,6 +26,7 @@ type shard struct {
 	spread      int                             // slots per 256 ids after a resize
 }
 
+// A search stops at an empty slot. So a removed id leaves a vacated slot, or the ids after it couldn't be found.
 const empty, vacated = 0, math.MaxUint32
 
 func newIndex() *index {
@@ -90,7 +92,8 @@ func (x *index) insert(name string, id uint32, d *dictionary) {
 
 func (s *shard) place(hash uint64, id uint32) {
 	probe(*s.slots.Load(), hash, isEmpty).Store(id + 1)
-	s.count, s.used = s.count+1, s.used+1
+	s.count++
+	s.used++
 }
 
 func (x *index) remove(name string, id uint32, d *dictionary) {
@@ -99,6 +102,7 @@ func (x *index) remove(name string, id uint32, d *dictionary) {
 	slots := *s.slots.Load()
 	probe(slots, hash, func(v uint32) bool { return v == id+1 || v == empty }).Store(vacated)
 	s.count--
+
 	if s.count*8 < len(slots) {
 		x.resize(s, s.count, d)
 	}
@@ -120,8 +124,11 @@ func (x *index) insertAll(b *bulk, d *dictionary) error {
 		if len(list) == 0 {
 			continue
 		}
+
 		s := &x.shards[i]
 		x.resize(s, s.count+len(list), d)
+
+		// Sorting makes equal hashes adjacent, and only those can have the same name.
 		slices.Sort(list)
 		for k, e := range list {
 			for j := k - 1; j >= 0 && list[j]>>32 == e>>32; j-- {
@@ -149,6 +156,7 @@ func (x *index) resize(s *shard, n int, d *dictionary) {
 			}
 		}
 	}
+
 	s.used = s.count
 	s.slots.Store(&slots)
 }

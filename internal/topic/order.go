@@ -8,8 +8,9 @@ import (
 // shortTail is the longest tail from which the writer removes ids itself.
 const shortTail = 4 * sortAfter
 
-// order lists the ids of a dictionary in tree order. Each id is either in one of the lists, or in the tail. The writer
-// only appends to the tail. Table.Sort moves ids from there to sorted lists.
+// order lists the ids of a dictionary in tree order, so that a binary search finds a subtree. Each id is either in one
+// of the lists, or in the unsorted tail. The writer only appends to the tail, which keeps new topics cheap. Table.Sort
+// moves ids from there to sorted lists in the background.
 type order struct {
 	mu    sync.Mutex // guards the two slice headers; the elements never change
 	lists []*idList  // after Sort, all are sorted, and each is less than half as long as the one before
@@ -18,9 +19,10 @@ type order struct {
 
 // idList is an immutable part of an order.
 //
-// Removing a few ids from a list of millions would take the writer too long. So the forks of a dictionary share its
-// lists, and Table.Sort removes the ids later. Until then the list is outdated: some of its ids are free, or have other
-// names. A binary search still works, because the list keeps the names that it was made from.
+// To remove names, the writer makes a copy of the dictionary, called a fork. Removing a few ids from a list of millions
+// would take it too long. So the forks share their lists, and Table.Sort removes the ids later. Until then the list is
+// outdated: some of its ids are free, or have other names. A binary search still works, because the list keeps the
+// names that it was made from.
 type idList struct {
 	ids    []uint32
 	sorted bool
@@ -42,6 +44,7 @@ func (l *idList) validIn(d *dictionary, id uint32) bool {
 	if !l.outdatedIn(d) || l.names.page(id) == d.page(id) {
 		return true
 	}
+
 	then, now := l.names.entry(id), d.entry(id)
 	return then != nil && now != nil && then.first.Load() == now.first.Load() && l.names.name(id) == d.name(id)
 }
@@ -120,6 +123,7 @@ func (o *order) replace(old []*idList, with ...*idList) {
 	if i < 0 || !slices.Equal(o.lists[i:min(i+len(old), len(o.lists))], old) {
 		return
 	}
+
 	lists := slices.Concat(o.lists[:i], with, o.lists[i+len(old):])
 	o.lists = slices.DeleteFunc(lists, func(l *idList) bool { return len(l.ids) == 0 })
 }

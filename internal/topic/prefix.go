@@ -1,7 +1,8 @@
 package topic
 
-// Prefixed returns a name or a filter below a prefix, which is empty or a name. A retained copy follows its topic. The
-// result can be too long.
+// Prefixed returns a name or a filter below a prefix, which is empty or a name. The copy of a retained MQTT message
+// follows its topic: with the prefix eu, a/b becomes eu/a/b, and _retained/a/b becomes _retained/eu/a/b. The result can
+// be too long to be valid.
 func Prefixed(prefix, name string) string {
 	if prefix == "" {
 		return name

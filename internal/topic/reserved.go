@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// Chorale keeps some of its own data in topics. Their names begin with an underscore and are called reserved. All other
+// names are ordinary. The rest of the code asks this file instead of spelling such names.
+
 // mark begins all reserved names.
 const mark = '_'
 
@@ -12,7 +15,7 @@ const mark = '_'
 const (
 	Audit        = "_audit"     // the audit log
 	Deletions    = "_deletions" // one record for each deletion, which gives it a seq
-	RetainedRoot = "_retained"  // see Retained
+	RetainedRoot = "_retained"  // _retained/a/b has the retained MQTT message of a/b
 )
 
 // SharedRoot is the first level in the names of the groups of MQTT's shared subscriptions. It has no topics.

@@ -6,11 +6,15 @@ import (
 	"chorale/internal/idmap"
 )
 
-// Selection applies filters to one View of a table for one reader, and caches results within a limit. It is not safe
-// for concurrent use, but another goroutine may add topics to the table.
+// Selection tells one reader which topic ids match its filters. It caches the results within a limit, so the reader
+// compares a name once per topic instead of once per message. It belongs to one View of the table, because an id can
+// mean another topic in the next view.
+//
+// It is not safe for concurrent use, but another goroutine may add topics to the table.
 type Selection struct {
 	view    *View
 	filters *Filters
+
 	results idmap.Cache[*results] // pages, by id/resultsPerPage
 	checked int                   // how many names Match has checked since the cache was empty
 	marked  int                   // how many pages markAll has added to the soft limit
@@ -21,7 +25,7 @@ type Selection struct {
 	missing    []string // partitions that appear in the filters but don't exist yet
 	searched   bool     // Unchecked has tried to find the partitions
 
-	topics matches // see Topics
+	topics matches // the last result of Topics, which the next call extends
 	failed int     // the limit of the last search for the topics that gave up
 }
 
@@ -76,10 +80,12 @@ func (s *Selection) check(id uint32) bool {
 	if name == "" {
 		return false // not cached, because a new topic can get this id
 	}
+
 	s.checked++
 	if s.checked >= firstSearch && s.checked&(s.checked-1) == 0 {
 		s.markAll(min(s.checked, s.view.topics.searchLimit()))
 	}
+
 	if s.filters.Match(name) {
 		s.mark(id, matching)
 		return true
@@ -88,11 +94,12 @@ func (s *Selection) check(id uint32) bool {
 	return false
 }
 
-// markAll marks all matching topics, unless finding them takes more than limit lookups, or the cache has no room.
+// markAll marks all matching topics, unless finding them takes more than limit lookups, or they don't fit the cache.
 func (s *Selection) markAll(limit int) {
 	if limit <= s.failed {
 		return
 	}
+
 	d := &s.view.topics
 	free := d.free.Load() // no new topic will get a lower id
 	ids, ok := d.find(s.filters, MaxLevels, limit, s.matchesName)
@@ -147,17 +154,21 @@ const keptTopics = 4096
 func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 	d, m := &s.view.topics, &s.topics
 	limit = min(limit, max(d.searchLimit(), quickSearch, lookupsPerFilter*len(s.filters.canonical)))
+
 	if from, to, _ := m.unchecked(d); m.begun && int(to-from) <= limit {
 		m.update(d, s.matchesName)
 		ids = m.ids
 		if len(ids) > max(limit, keptTopics) { // a new search would give up, too
-			*m, s.failed = matches{}, max(s.failed, limit)
+			*m = matches{}
+			s.failed = max(s.failed, limit)
 		}
 		return ids, true
 	}
+
 	if limit < 2*s.failed { // so all searches that give up cost at most twice as much as the last one
 		return nil, false
 	}
+
 	m.free = d.free.Load()
 	m.ids, m.begun = s.view.Find(s.filters, limit)
 	if !m.begun {
@@ -177,7 +188,8 @@ func (s *Selection) Partitions() []uint32 {
 		m.begin(d, s.filters, partitionLevels, d.searchLimit(), s.reachesPartition)
 		m.update(d, s.reachesPartition)
 	} else if free := d.free.Load(); free != m.free || !m.begun {
-		m.free, m.begun = free, true
+		m.free = free
+		m.begun = true
 		s.findMissing()
 	}
 	return m.ids
@@ -195,11 +207,13 @@ func (s *Selection) Unchecked() int {
 	if !s.filters.anywhere {
 		return 0
 	}
+
 	d := &s.view.partitions
 	if !s.searched {
 		s.searched = true
 		s.partitions.begin(d, s.filters, partitionLevels, min(quickSearch, d.searchLimit()), s.reachesPartition)
 	}
+
 	from, to, _ := s.partitions.unchecked(d)
 	return int(to - from)
 }
@@ -214,6 +228,7 @@ func (s *Selection) findMissing() {
 			missing = append(missing, name)
 		}
 	}
+
 	s.missing = missing
 	slices.Sort(s.partitions.ids)
 }
@@ -242,15 +257,20 @@ func (m *matches) begin(d *dictionary, f *Filters, levels, limit int, match func
 	}
 }
 
+// update adds the matching ids among those that are new since the last update.
 func (m *matches) update(d *dictionary, match func(id uint32) bool) {
 	from, to, free := m.unchecked(d)
-	m.begun, m.free = true, free
+	m.begun = true
+	m.free = free
+
 	had := len(m.ids)
 	for id := from; id < to; id++ {
 		if d.entry(id) != nil && match(id) {
 			m.ids = append(m.ids, id)
 		}
 	}
+
+	// Reused ids can be lower than those in the list, and the range can include ids that the list has already.
 	if 0 < had && had < len(m.ids) && m.ids[had] <= m.ids[had-1] {
 		slices.Sort(m.ids)
 		m.ids = slices.Compact(m.ids)

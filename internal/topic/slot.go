@@ -12,6 +12,9 @@ const MaxSlots = 256
 
 // Slot is one of Count parts into which the topics are divided by their keys. A topic's key consists of its first
 // KeyLevels levels, or of its whole name if KeyLevels is 0. The zero value has all topics.
+//
+// A consumer group shares its work by slots. With KeyLevels 2, orders/7/paid and orders/7/sent have the key orders/7,
+// so they are in the same slot and keep their order.
 type Slot struct {
 	Number, Count, KeyLevels int
 	union                    *SlotSet // if not nil, it replaces Number

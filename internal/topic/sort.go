@@ -8,6 +8,10 @@ import (
 	"chorale/internal/memory"
 )
 
+// This file sorts the ids of a table by name in the background, so that searches can find a subtree quickly. As in a
+// log-structured merge tree, new ids become a short sorted list, and lists of similar length are merged. Forgetting
+// topics replaces the dictionary of names with a copy (a fork), and leaves it to the sorter to clean the lists.
+
 const (
 	// sortAfter is how many new topics wake KeepSorted. Each search checks the unsorted names one by one.
 	sortAfter = 256
@@ -61,9 +65,10 @@ func (t *Table) sort(ctx context.Context, yield func()) {
 type sorter struct {
 	names  *dictionary
 	newest func() *dictionary // returns the newest fork of names, which gets the results
-	yield  func()
-	steps  int
-	buf    []namedID
+
+	yield func()
+	steps int
+	buf   []namedID
 }
 
 type namedID struct {

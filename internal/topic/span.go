@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// This file compares filters with intervals of names, so that a reader can skip sorted data of which it knows only the
+// first and the last name. In tree order, each topic is directly followed by those below it: a, a/b, a/c, a-b.
+
 // Span is an interval of names in tree order: From <= name < To. Its bounds need not be valid names.
 type Span struct{ From, To string }
 
@@ -33,6 +36,7 @@ func spansOf(filters []string) (union []Span) {
 		all[i] = SpanOf(f)
 	}
 	slices.SortFunc(all, func(a, b Span) int { return Compare(a.From, b.From) })
+
 	for _, s := range all {
 		if n := len(union); n == 0 || Compare(union[n-1].To, s.From) < 0 {
 			union = append(union, s)
@@ -68,6 +72,7 @@ func (f *Filters) Overlaps(first, last string) bool {
 	if next, ok := f.Next(first); !ok || Compare(next, last) > 0 {
 		return false
 	}
+
 	root := f.trieOf(first) // the spans say nothing about the levels after a "*"
 	return CommonLevels(first, last) == 0 || root.between(root.literal, first, last)
 }
@@ -77,9 +82,12 @@ func (f *Filters) CoversAll(first, last string) bool {
 	if first == last {
 		return f.Match(first)
 	}
-	if f.all || f.ordinary && (last < string(mark) || first >= string(mark+1)) {
+
+	// The reserved names, which begin with mark, lie between ordinary ones. The interval must be on one side of them.
+	if f.all || (f.ordinary && (last < string(mark) || first >= string(mark+1))) {
 		return true
 	}
+
 	root := Ancestor(first, last)
 	return f.slot.whole() && root != "" && f.trieOf(root).extent(root, false) == everything
 }
@@ -102,6 +110,8 @@ func CommonLevels(a, b string) (n int) {
 			n++
 		}
 	}
+
+	// The last level counts only if it ends here in both names: a/b and a/bc have one level in common.
 	if i > 0 && (i == len(a) || a[i] == '/') && (i == len(b) || b[i] == '/') {
 		n++
 	}

@@ -6,6 +6,10 @@ import (
 	"strings"
 )
 
+// This file lists and counts the topics of a subtree. The table has its ids in several lists. In a sorted list, the
+// subtree is one range. An unsorted list needs a check of each name. An outdated list, which was made before some
+// topics were forgotten, needs a check that each id still means the same topic.
+
 // Root returns the levels of a filter before its first wildcard, or "" if it begins with one. All topics that the
 // filter matches are Within its root.
 func Root(filter string) string {
@@ -15,13 +19,15 @@ func Root(filter string) string {
 
 // Within reports whether a name is the given root or lies below it. The root "" stands for all topics.
 func Within(name, root string) bool {
-	return root == "" || strings.HasPrefix(name, root) && (len(name) == len(root) || name[len(root)] == '/')
+	return root == "" || (strings.HasPrefix(name, root) && (len(name) == len(root) || name[len(root)] == '/'))
 }
 
 // Subtree returns the ids of the topics that are Within a root, in any order, in the memory of buf. ok is false if and
 // only if there are more than limit. So unlike with Find, only the cost depends on how far the table is sorted.
 func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, ok bool) {
-	d, s := &v.topics, search{left: math.MaxInt}
+	d := &v.topics
+	s := search{left: math.MaxInt}
+
 	ids = buf[:0]
 	for l := range s.around(d, root) {
 		if l.sorted && !l.outdatedIn(d) {
@@ -43,7 +49,9 @@ func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, ok b
 
 // CountWithin returns the number of topics that are Within a root. After Table.Sort, that takes a few binary searches.
 func (v *View) CountWithin(root string) (count int) {
-	d, s := &v.topics, search{left: math.MaxInt}
+	d := &v.topics
+	s := search{left: math.MaxInt}
+
 	for l := range s.around(d, root) {
 		if l.sorted && !l.outdatedIn(d) {
 			count += len(l.ids)

@@ -15,23 +15,48 @@ import (
 // methods are safe for concurrent use, and never wait for more than a few instructions of the writer. These other
 // methods use the current View.
 type Table struct {
-	view     atomic.Pointer[View]
+	view atomic.Pointer[View]
+
 	added    uint64        // counts new topics; only the writer uses it
 	unsorted chan struct{} // wakes KeepSorted
 	sorting  sync.Mutex    // held during Sort
 }
 
-// View is the contents of a table between two calls of Forget. New topics appear in the current view, but a topic is
-// never removed from a view, and its id never gets another name. So a reader can cache what it has learned about an id
-// for as long as it uses the same view.
+// View is the contents of a table between two calls of Forget. It lets readers use ids without a lock, although ids are
+// reused.
 //
-// A message with seq s and topic id i belongs to the topic Name(i) if First(i) <= s <= End(). If s < First(i), its
-// topic was forgotten. If s > End(), the reader needs a newer view.
+// The problem: a stored message has only the id of its topic, and readers cache facts by id, such as "7 matches my
+// filter". But the cluster forgets a topic whose messages have all expired or were deleted, and gives its id to a new
+// topic. That can happen in the middle of a read, and while the old messages are still in memory or in files.
+//
+// The rule: within a view, an id never changes its meaning. New topics appear in the current view, but Forget leaves
+// its names alone, and installs a new view instead. For a message with seq s and topic id i:
+//
+//	s < First(i)             its topic was forgotten, so the message counts as deleted
+//	First(i) <= s <= End()   it belongs to the topic Name(i)
+//	s > End()                the reader must drop its caches, and read again with a newer view
+//
+// The last line takes precedence. A reader checks End after it has read, because the view can end at any moment.
+//
+// An example: jobs/a has id 7, and messages with the seqs 10 and 20. They expire, and Forget runs at seq 100. At seq
+// 105, the new topic pay/b gets id 7.
+//
+//	           Name(7)   First(7)   End()
+//	old view   jobs/a    10         100
+//	new view   pay/b     105        none yet
+//
+// A subscriber of jobs/** with the old view finds message 105, and its cache says that 7 matches. Without End, it would
+// receive a message of pay/b, which it may have no right to read. A subscriber of pay/** with the new view finds
+// message 20. Without First, it would receive that expired message under the name pay/b.
+//
+// The technique is read-copy-update (RCU): views share their unchanged pages, and the garbage collector frees a view
+// after its last reader. docs/decisions/forgetting.md says why ids are reused, and what that means for files.
 type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
 	reserved   idSet      // the topics with reserved names
-	end        atomic.Uint64
+
+	end atomic.Uint64
 }
 
 // Topic is a topic of a table.
@@ -43,9 +68,13 @@ type Topic struct {
 
 // NewTable returns an empty table.
 func NewTable() *Table {
-	t, v := &Table{unsorted: make(chan struct{}, 1)}, new(View)
-	v.topics.index, v.partitions.index = newIndex(), newIndex()
+	t := &Table{unsorted: make(chan struct{}, 1)}
+
+	v := new(View)
+	v.topics.index = newIndex()
+	v.partitions.index = newIndex()
 	v.end.Store(math.MaxUint64)
+
 	t.view.Store(v)
 	return t
 }
@@ -69,10 +98,13 @@ func (t *Table) InternAt(name []byte, seq uint64) (id uint32, fresh bool) {
 	if id, ok := v.Lookup(borrow(name)); ok {
 		return id, false
 	}
+
 	if id = v.topics.free.Load(); id >= MaxTopics {
 		panic(fmt.Sprintf("topic: the table is full with %d topics", id))
 	}
+
 	v.add(Topic{id, borrow(name), seq}, nil)
+
 	t.added++
 	if t.added%sortAfter == 0 {
 		t.wakeSorter()
@@ -92,6 +124,7 @@ func (v *View) add(t Topic, later *bulk) {
 		v.partitions.add(p, Partition(t.Name), t.First, 0, nil)
 	}
 	v.partitions.entry(p).value++
+
 	if Reserved(t.Name) {
 		v.reserved.add(t.ID)
 	}
@@ -108,6 +141,7 @@ func (t *Table) Forget(ids []uint32, seq uint64) { t.replace(t.View().without(id
 // can't be changed any more.
 func (t *Table) Restore(forget []uint32, add iter.Seq[Topic], seq uint64) error {
 	v := t.View().without(forget)
+
 	later := new(bulk)
 	for one := range add {
 		if id, ok := v.Lookup(one.Name); ok {
@@ -118,10 +152,12 @@ func (t *Table) Restore(forget []uint32, add iter.Seq[Topic], seq uint64) error 
 	if err := v.topics.index.insertAll(later, &v.topics); err != nil {
 		return err
 	}
+
 	t.replace(v, seq)
 	return nil
 }
 
+// without returns the next view, which lacks the given topics and the partitions that become empty.
 func (v *View) without(ids []uint32) *View {
 	var emptied []uint32
 	for _, id := range ids {
@@ -133,6 +169,7 @@ func (v *View) without(ids []uint32) *View {
 		}
 	}
 	slices.Sort(emptied)
+
 	next := new(View)
 	next.end.Store(math.MaxUint64)
 	next.reserved.fork(&v.reserved, ids)

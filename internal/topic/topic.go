@@ -73,6 +73,7 @@ func Compare(a, b string) int {
 	for i < n && a[i] == b[i] {
 		i++
 	}
+
 	switch {
 	case i == n:
 		return cmp.Compare(len(a), len(b))
@@ -94,12 +95,14 @@ func violation(s string) string {
 	case !utf8.ValidString(s):
 		return "it is not valid UTF-8"
 	}
+
 	if why := misplacedSlash(s); why != "" {
 		return why
 	}
 	if n := strings.Count(s, "/") + 1; n > MaxLevels {
 		return fmt.Sprintf("it has %d levels; 1 to %d are allowed", n, MaxLevels)
 	}
+
 	if i := strings.IndexFunc(s, unicode.IsControl); i >= 0 {
 		r, _ := utf8.DecodeRuneInString(s[i:])
 		return fmt.Sprintf("it has the control character %U, which is not allowed", r)

@@ -2,6 +2,9 @@ package topic
 
 import "strings"
 
+// A set of filters is stored as a trie with one edge per level. To match a name, follow both the edge of its next level
+// and the edge "*". So the cost depends on the name and on the wildcards, not on the number of filters.
+
 // tries keeps reserved filters apart from ordinary ones, so that no leading wildcard meets a reserved name.
 type tries struct{ root, reserved node }
 
@@ -43,6 +46,7 @@ func (n *node) child(level string) *node {
 		}
 		return n.star
 	}
+
 	c := n.words[level]
 	if c == nil {
 		if n.words == nil {
@@ -66,6 +70,7 @@ func (n *node) covers(levels []string, below, own bool) bool {
 	if last {
 		return n.here && !below && !own
 	}
+
 	if c := n.words[levels[0]]; c != nil && c.covers(levels[1:], below, own) {
 		return true
 	}
@@ -82,6 +87,7 @@ func (n *node) compress() {
 		}
 	}
 	n.literal = strings.Join(literal, "/")
+
 	for _, c := range n.words {
 		c.compress()
 	}
@@ -104,12 +110,14 @@ func (n *node) match(rest string) bool {
 			rest = rest[1:]
 		}
 	}
+
 	if rest == "" {
 		return n.here || n.below
 	}
 	if n.below {
 		return true
 	}
+
 	level, rest, _ := strings.Cut(rest, "/")
 	if c := n.words[level]; c != nil && c.match(rest) {
 		return true
@@ -137,6 +145,7 @@ func (n *node) between(literal, first, last string) bool {
 	case n.star != nil, len(n.words) > maxCompared:
 		return true
 	}
+
 	for level := range n.words {
 		if low <= level && level <= high {
 			return true
@@ -158,18 +167,21 @@ const (
 // path from n to the subtree's root. If alone is true, the topics below that root are ignored.
 func (n *node) extent(rest string, alone bool) extent {
 	if n.literal != "" {
-		if more, ok := strings.CutPrefix(n.literal, rest); ok && (rest == "" || more != "" && more[0] == '/') {
+		// If the subtree's root lies within the literal, the filters match only some topics below it.
+		if more, ok := strings.CutPrefix(n.literal, rest); ok && (rest == "" || (more != "" && more[0] == '/')) {
 			if alone {
 				return nothing
 			}
 			return something
 		}
+
 		var ok bool
-		if rest, ok = strings.CutPrefix(rest, n.literal); !ok || rest != "" && rest[0] != '/' {
+		if rest, ok = strings.CutPrefix(rest, n.literal); !ok || (rest != "" && rest[0] != '/') {
 			return nothing
 		}
 		rest = strings.TrimPrefix(rest, "/")
 	}
+
 	switch {
 	case n.below, rest == "" && alone && n.here:
 		return everything
@@ -178,6 +190,7 @@ func (n *node) extent(rest string, alone bool) extent {
 	case rest == "":
 		return something
 	}
+
 	best := nothing
 	level, rest, _ := strings.Cut(rest, "/")
 	if c := n.words[level]; c != nil {
