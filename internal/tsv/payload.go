@@ -26,11 +26,13 @@ func (l Line) Payload(dst []byte, limit int64) []byte {
 	if len(dst) >= end {
 		return dst
 	}
+
 	seed := fnv.New64a()
 	seed.Write([]byte(l.Topic))
 	seed.Write([]byte{'\t'})
 	seed.Write([]byte(l.Short))
 	state := seed.Sum64()
+
 	for dst = append(dst, '\n'); len(dst) < end; {
 		// Each step of splitmix64 gives four words.
 		state += 0x9e3779b97f4a7c15

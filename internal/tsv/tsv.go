@@ -53,10 +53,11 @@ func Lines(r io.Reader) iter.Seq2[Line, error] {
 			return
 		}
 		defer text.Close()
+
 		in := bufio.NewReaderSize(text, MaxLineBytes)
 		for number := uint64(1); ; number++ {
 			line, err := next(in, number)
-			if err == io.EOF || !yield(line, err) || err != nil && !errors.As(err, new(*LineError)) {
+			if err == io.EOF || !yield(line, err) || (err != nil && !errors.As(err, new(*LineError))) {
 				return
 			}
 		}
@@ -69,6 +70,8 @@ func next(in *bufio.Reader, number uint64) (Line, error) {
 	if len(raw) == 0 && err == io.EOF {
 		return Line{}, io.EOF
 	}
+
+	// Skip the rest of a line that is too long, so that the next call begins at a new line.
 	tooLong := err == bufio.ErrBufferFull
 	for err == bufio.ErrBufferFull {
 		_, err = in.ReadSlice('\n')
@@ -79,10 +82,12 @@ func next(in *bufio.Reader, number uint64) (Line, error) {
 	case tooLong:
 		return Line{}, &LineError{number, fmt.Sprintf("longer than %d bytes", MaxLineBytes)}
 	}
+
 	text, err := bom.Strip(strings.TrimSuffix(strings.TrimSuffix(string(raw), "\n"), "\r"))
 	if err != nil {
 		return Line{}, fmt.Errorf("line %d: %w", number, err)
 	}
+
 	line, reason := parse(text)
 	if reason != "" {
 		return Line{}, &LineError{number, reason}
@@ -97,19 +102,23 @@ func parse(s string) (l Line, reason string) {
 	if len(columns) != 4 {
 		return l, fmt.Sprintf("%d columns, want 4 separated by tabs: seconds, topic, size, payload", len(columns))
 	}
+
 	var err error
 	l.Time, err = strconv.ParseInt(columns[0], 10, 64)
 	if err != nil {
 		return l, fmt.Sprintf("time %q is not a whole number of seconds", columns[0])
 	}
+
 	l.Topic = columns[1]
 	if err := topic.CheckPublishable(l.Topic); err != nil {
 		return l, err.Error()
 	}
+
 	l.Size, err = strconv.ParseInt(columns[2], 10, 64)
 	if err != nil || l.Size < 0 {
 		return l, fmt.Sprintf("size %q is not a number of bytes", columns[2])
 	}
+
 	l.Short = columns[3]
 	return l, ""
 }
@@ -122,6 +131,7 @@ func Decompress(r io.Reader) (io.ReadCloser, error) {
 	if err != nil && err != io.EOF {
 		return nil, err
 	}
+
 	switch {
 	case bytes.HasPrefix(head, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		d, err := zstd.NewReader(in, zstd.WithDecoderConcurrency(1))
