@@ -85,6 +85,7 @@ The data directory must be empty or not exist yet. Run the command as the user t
 node. You can also run it as root if the directory already belongs to that user. If the restore
 is interrupted, run the command again to continue.`
 
+// backupCmd has the flags of "backup", "backup verify" and "restore". Package node/backup does the copying.
 type backupCmd struct {
 	cli.Connection
 	json        bool
@@ -106,15 +107,18 @@ func newBackupCmd() *cobra.Command {
 		RunE: b.Connected(b.run),
 	}
 	b.AddFlags(cmd)
+
 	verify := &cobra.Command{
 		Use: "verify DIR|URL", Short: "Read a backup and check every file", Long: verifyBackupLong,
 		Example: "  chorale backup verify /backup/chorale", RunE: v.verify,
 	}
 	cmd.AddCommand(verify)
+
 	b.addFlags(cmd)
 	v.addFlags(verify)
 	b.keys.addRecipientFlags(cmd)
 	v.keys.addIdentityFlag(verify)
+
 	// If this flag were called object-store, a node's config file or environment could set it by accident.
 	cmd.Flags().StringVar(&b.objectStore, "leave-in", "", "skip files that are in the object store at this `URL`")
 	verify.Flags().StringVar(&v.objectStore, "object-store", "", movedObjectStore)
@@ -132,6 +136,7 @@ func newRestoreCmd() *cobra.Command {
 			"  chorale serve --id n1 --data /var/lib/chorale",
 		RunE: r.restore,
 	}
+
 	r.addFlags(cmd)
 	r.keys.addIdentityFlag(cmd)
 	cmd.Flags().StringVar(&r.objectStore, "object-store", "", movedObjectStore)
@@ -152,6 +157,7 @@ func (b *backupCmd) objectStoreOf(name string) backup.OpenObjectStore {
 			return nil, fmt.Errorf("the backup needs files from %q, and your credentials would go to that server: "+
 				"if you trust it, give the URL with --object-store", recorded)
 		}
+
 		b.objectStore = cmp.Or(b.objectStore, recorded)
 		return openObjectStore(b.objectStore)
 	}
@@ -169,17 +175,20 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
+
 	var store objects.Store
 	if b.objectStore != "" {
 		if store, err = openObjectStore(b.objectStore); err != nil {
 			return err
 		}
 	}
+
 	to, err := openBackup(cmd.Context(), dir, true)
 	if err != nil {
 		return err
 	}
 	defer to.close()
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	taken, err := backup.Take{
 		To: to.files, Source: admin.New(c), ObjectStore: store, Space: to.space,
@@ -189,16 +198,20 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
 	}
+
+	// The backup is complete, so the remaining steps only warn if they fail.
 	a := admin.New(c)
 	if taken.OldPin != "" {
 		if _, err := a.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
 			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed: %v\n", taken.OldPin, err)
 		}
 	}
+
 	record := &api.RecordBackupRequest{Place: to.name, Index: taken.Index, Seq: taken.Seq, Pin: taken.Pin}
 	if err := a.RecordBackup(cmd.Context(), record); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale erasures list won't know about it: %v\n", err)
 	}
+
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			backup.Description
@@ -234,6 +247,7 @@ func describe(w io.Writer, d backup.Description) {
 		messages = fmt.Sprintf("%s to %s, the last at %s",
 			cli.Count(d.OldestSeq), cli.Count(d.Seq), d.Time.Local().Format(time.DateTime))
 	}
+
 	fmt.Fprintf(w, "cluster\t%s, from node %s\n", d.Cluster, d.Node)
 	fmt.Fprintf(w, "messages\t%s\n", messages)
 	fmt.Fprintf(w, "contents\t%s, %s\n", cli.Plural(d.Topics, "topic"), cli.Plural(d.Producers, "producer"))
@@ -243,6 +257,7 @@ func describe(w io.Writer, d backup.Description) {
 		fmt.Fprintf(w, "left out\t%s, %s, in %s\n",
 			cli.Plural(d.LeftOutFiles, "file"), cli.Bytes(uint64(d.LeftOutBytes)), d.ObjectStore)
 	}
+
 	if d.Encryption != nil && d.LeftOutFiles > 0 {
 		fmt.Fprintf(w, "encrypted\tto %s, except for the files that are left out\n", d.Encryption)
 	} else if d.Encryption != nil {
@@ -255,17 +270,20 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	from, err := openBackup(cmd.Context(), args[0], false)
 	if err != nil {
 		return err
 	}
 	defer from.close()
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	d, bad, err := backup.Verify(cmd.Context(), from.files, b.objectStoreOf(args[0]), bar.SetOf, identities...)
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", args[0], err)
 	}
+
 	if err := b.printVerified(cmd.OutOrStdout(), d, bad); err != nil {
 		return err
 	}
@@ -283,6 +301,7 @@ func (b *backupCmd) printVerified(w io.Writer, d backup.Description, bad []backu
 		Last  uint64 `json:"last_seq"`
 		Why   string `json:"why"`
 	}
+
 	files := []file{}
 	for _, f := range bad {
 		why := "missing"
@@ -291,12 +310,14 @@ func (b *backupCmd) printVerified(w io.Writer, d backup.Description, bad []backu
 		}
 		files = append(files, file{f.Name(), f.First, f.Last, why})
 	}
+
 	if b.json {
 		return cli.JSON(w, struct {
 			backup.Description
 			Bad []file `json:"bad_files"`
 		}{d, files})
 	}
+
 	t := cli.Table(w)
 	describe(t, d)
 	fmt.Fprintf(t, "taken\t%s by version %s\n", d.Taken.Local().Format(time.DateTime), d.Version)
@@ -317,11 +338,13 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	from, err := openBackup(cmd.Context(), args[0], false)
 	if err != nil {
 		return err
 	}
 	defer from.close()
+
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	var target *datadir.Restore
 	d, cluster, err := backup.Restore{
@@ -339,6 +362,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return fmt.Errorf("restore %s: %w", args[0], diskFull(err))
 	}
+
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			Node    string `json:"node_id"`
@@ -351,6 +375,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 			Bytes   int64  `json:"bytes"`
 		}{b.id, b.data, fmt.Sprintf("%x", cluster), d.Cluster, d.Seq, target.FirstSeq, d.Files, d.Bytes})
 	}
+
 	t := cli.Table(cmd.OutOrStdout())
 	describe(t, d)
 	fmt.Fprintf(t, "new cluster\t%x, with node %s in %s\n", cluster, b.id, b.data)
@@ -358,6 +383,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "\nStart it with:  chorale serve --id %s --data %s\n"+
 		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n"+
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+

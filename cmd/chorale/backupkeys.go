@@ -39,6 +39,7 @@ func (k *backupKeys) recipients(cmd *cobra.Command) (list []age.Recipient, _ err
 		}
 		list = append(list, r)
 	}
+
 	if k.recipientsFile == "" && !cmd.Flags().Changed("recipients-file") {
 		return list, nil
 	}
@@ -46,6 +47,7 @@ func (k *backupKeys) recipients(cmd *cobra.Command) (list []age.Recipient, _ err
 	if err != nil {
 		return nil, fmt.Errorf("--recipients-file: %w", err)
 	}
+
 	for i, line := range strings.Split(string(text), "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
@@ -56,6 +58,7 @@ func (k *backupKeys) recipients(cmd *cobra.Command) (list []age.Recipient, _ err
 		}
 		list = append(list, r)
 	}
+
 	if len(list) == len(k.publicKeys) {
 		return nil, fmt.Errorf("%s has no public key: add the output of age-keygen -y", k.recipientsFile)
 	}
@@ -70,11 +73,13 @@ func (k *backupKeys) identities() ([]age.Identity, error) {
 	if strings.HasPrefix(strings.ToUpper(k.identityFile), "AGE-SECRET-KEY-") {
 		return nil, cli.Usagef("--identity is a secret key: give the name of a file that has the key")
 	}
+
 	f, err := os.Open(k.identityFile)
 	if err != nil {
 		return nil, fmt.Errorf("--identity: %w", err)
 	}
 	defer f.Close()
+
 	list, err := age.ParseIdentities(f)
 	if err != nil {
 		return nil, fmt.Errorf("--identity: %s isn't a file from age-keygen, with a line that begins with "+

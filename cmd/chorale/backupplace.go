@@ -30,14 +30,16 @@ type backupPlace struct {
 func openBackup(ctx context.Context, name string, write bool) (p backupPlace, err error) {
 	var store objects.Store
 	dir := name
-	if u, bad := url.Parse(name); bad == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) &&
-		u.Path != "" {
+	u, bad := url.Parse(name)
+	plainFileURL := bad == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath})
+	if plainFileURL && u.Path != "" {
 		dir = u.Path
 	} else if cli.IsURL(name) {
 		if store, err = openObjectStore(name); err != nil {
 			return p, err // without the URL, which may contain a secret
 		}
 	}
+
 	if store != nil {
 		p, err = openRemoteBackup(ctx, store, write)
 		p.name = store.String()
@@ -60,8 +62,11 @@ func withHost(dir string) string {
 	return host + ":" + dir
 }
 
+// openRemoteBackup opens a backup in an object store. For writing, it checks that the place can take a backup, and
+// locks it. Each file then passes through a temporary directory, which p.close removes.
 func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p backupPlace, err error) {
-	files, local := backup.OpenRemote(ctx, store), ""
+	files := backup.OpenRemote(ctx, store)
+	local := ""
 	p = backupPlace{files: files, close: func() error {
 		files.Close()
 		return os.RemoveAll(local)
@@ -69,6 +74,7 @@ func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p b
 	if !write {
 		return p, nil
 	}
+
 	if err = backup.Fit(files); err == nil {
 		if local, err = os.MkdirTemp("", "chorale-backup-"); err != nil {
 			err = fmt.Errorf("%w: set TMPDIR to a directory with room for the state and one data file", err)
@@ -87,6 +93,7 @@ func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p b
 func lockBackup(dir string, write bool) (unlock func() error, err error) {
 	l := flock.New(filepath.Join(dir, backup.LockFile),
 		flock.SetFlag(os.O_CREATE|os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK))
+
 	locked := true
 	if write {
 		if err = backup.Fit(disk.Confined(dir)); err == nil {
@@ -102,6 +109,7 @@ func lockBackup(dir string, write bool) (unlock func() error, err error) {
 			locked = locked || unsupported != nil
 		}
 	}
+
 	if err == nil && !locked {
 		err = errors.New("another process is using it: try again later")
 	}

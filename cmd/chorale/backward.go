@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// runBackward runs subscribe --backward.
+// runBackward runs subscribe --backward, which prints the matching messages newest first.
 func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters []string) error {
 	errs := cmd.ErrOrStderr()
 	options := client.BackwardOptions{
@@ -24,8 +24,10 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 	if s.allowGaps {
 		options.OnExpired = printExpired(errs)
 	}
+
 	out := newPromptWriter(cmd.OutOrStdout())
-	write, printed := messagePrinter(s.output.Value), uint64(0)
+	write := messagePrinter(s.output.Value)
+	printed := uint64(0)
 	for d, err := range c.Backward(cmd.Context(), options) {
 		if err == nil {
 			err = out.write(func(w *bufio.Writer) error { return write(w, d) })
@@ -34,6 +36,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 			return cmp.Or(out.flush(), adviseGaps(blameWhere(err)))
 		}
 	}
+
 	if printed == 0 {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
@@ -43,7 +46,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 // promptWriter is a buffered writer that flushes soon after each write. So the user sees a message even if the node
 // takes long to find the next one.
 type promptWriter struct {
-	mu    sync.Mutex
+	mu    sync.Mutex // guards both fields, because the timer flushes on another goroutine
 	w     *bufio.Writer
 	timer *time.Timer // nil while no flush is due
 }
@@ -57,6 +60,7 @@ func newPromptWriter(w io.Writer) *promptWriter {
 func (p *promptWriter) write(print func(*bufio.Writer) error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.timer == nil {
 		p.timer = time.AfterFunc(flushDelay, func() { _ = p.flush() }) // the next call returns the error again
 	}
@@ -66,6 +70,7 @@ func (p *promptWriter) write(print func(*bufio.Writer) error) error {
 func (p *promptWriter) flush() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.timer != nil {
 		p.timer.Stop()
 		p.timer = nil

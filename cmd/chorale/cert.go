@@ -67,12 +67,14 @@ func newCertCmd() *cobra.Command {
 	ca := &certCmd{validFor: 10 * certYear}
 	node := &certCmd{validFor: certYear}
 	client := &certCmd{validFor: certYear}
+
 	nodeCmd := node.leafCommand(&cobra.Command{
 		Use: "node NAME", Short: "Create a certificate for a node", Long: certNodeLong,
 		Example: "  chorale certs node n1 --host n1.example.org,10.0.0.1", RunE: node.node,
 	})
 	nodeCmd.Flags().StringSliceVar(&node.hosts, "host", nil,
 		"host `names` or IP addresses by which clients reach the node")
+
 	cmd := &cobra.Command{
 		Use: "certs", Short: "Create and revoke certificates for TLS", Long: certLong, Example: certExample,
 	}
@@ -120,8 +122,10 @@ func (c *certCmd) command(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
+// leafCommand is like command, for a subcommand that issues a certificate for NAME.
 func (c *certCmd) leafCommand(cmd *cobra.Command) *cobra.Command {
-	cmd.Args, cmd.ValidArgsFunction = cobra.ExactArgs(1), cobra.NoFileCompletions
+	cmd.Args = cobra.ExactArgs(1)
+	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.Flags().BoolVar(&c.overwrite, "overwrite", false, "replace an existing certificate and key")
 	return c.command(cmd)
 }
@@ -133,6 +137,7 @@ func (c *certCmd) ca(cmd *cobra.Command, _ []string) error {
 	} else if err != nil {
 		return err
 	}
+
 	f := c.dir.Files(certs.CAName)
 	return c.report(cmd, f, ca.Expires,
 		fmt.Sprintf("Wrote %s and %s, the CA for clients.\nWrote %s. Keep all keys secret.\n\n"+
@@ -146,17 +151,21 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 			return cli.Usagef("--host: %w", err)
 		}
 	}
+
+	// A renewal keeps the hosts of the old certificate. An editor may have put a byte order mark before it.
 	f := c.dir.Files(args[0])
 	old, _ := os.ReadFile(f.Cert) // a new node has none
 	if !cmd.Flags().Changed("host") {
 		c.hosts = certs.Hosts(bytes.TrimPrefix(old, []byte("\ufeff")))
 	}
+
 	p, err := c.issue(args[0], c.dir.CA, func(ca *certs.CA) (certs.Pair, error) {
 		return ca.Node(args[0], c.validFor, c.hosts...)
 	})
 	if err != nil {
 		return err
 	}
+
 	hosts := "Hosts: " + strings.Join(certs.Hosts(p.Cert), ", ") + "\n"
 	if old != nil {
 		return c.report(cmd, f, p.Expires, hosts+"\nNext, copy both files to the node. It loads them without a restart.")
@@ -174,8 +183,9 @@ func (c *certCmd) client(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	f := c.dir.Files(args[0])
-	f.ClientCA, f.GossipKeys = "", ""
+	f.ClientCA, f.GossipKeys = "", "" // only nodes need them
 	return c.report(cmd, f, p.Expires,
 		fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
 			"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s\n\n"+
@@ -191,6 +201,7 @@ func (c *certCmd) issue(
 	if err := certs.CheckName(name); err != nil {
 		return p, &cli.UsageError{Err: err}
 	}
+
 	ca, err := load()
 	if err != nil {
 		return p, fmt.Errorf("%w: create a CA with chorale certs ca, or name its directory with --dir", err)
@@ -198,6 +209,7 @@ func (c *certCmd) issue(
 	if p, err = sign(ca); err != nil {
 		return p, err
 	}
+
 	if err = c.dir.Save(name, p, c.overwrite); errors.Is(err, fs.ErrExist) {
 		err = fmt.Errorf("%w: choose another name, or use --overwrite to renew the certificate", err)
 	}

@@ -20,6 +20,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// Kubernetes starts and deletes pods without knowing about Raft's majority. The three hooks in this file keep the pods
+// and the cluster's members in step: shrink runs before an upgrade, prepare before a node starts, and pre-stop before
+// it stops. A node's ID is the name of its pod: RELEASE-N for a voter, and RELEASE-reader-N for a non-voter.
+
 const chartLong = `The Helm chart runs these commands, because its image has no shell. They change with the chart.
 
 SERVICE is RELEASE.NAMESPACE.svc.DOMAIN. VOTERS and READERS are the chart's values replicas and
@@ -27,7 +31,7 @@ nonVoters. The commands learn about pods from DNS, so they need no rights in Kub
 
 const (
 	hookEvery     = time.Second      // how often a hook asks again
-	hookTimeout   = 5 * time.Second  // for one question
+	hookTimeout   = 5 * time.Second  // for one request
 	servicePause  = 5 * time.Second  // lets the service stop sending clients to a pod
 	leaderTimeout = 15 * time.Second // after this time without a leader, there is no majority to protect
 	shrinkTimeout = 2 * time.Minute
@@ -37,9 +41,10 @@ const (
 type release struct {
 	name, domain string
 	sizes        map[string]int // the wanted number of pods, by StatefulSet
-	admin        memberAdmin
-	lookup       func(ctx context.Context, host string) ([]string, error)
-	out          io.Writer
+
+	admin  memberAdmin
+	lookup func(ctx context.Context, host string) ([]string, error)
+	out    io.Writer
 }
 
 // memberAdmin is the part of a cluster that the hooks use.
@@ -53,13 +58,16 @@ func newChartCmd() *cobra.Command {
 	var id, dir string
 	shrink := newHookCmd("shrink SERVICE VOTERS READERS", "Remove the members whose pods aren't wanted",
 		func(ctx context.Context, r *release) error { return r.shrink(ctx) })
+
 	prepare := newHookCmd("prepare SERVICE VOTERS READERS", "Empty the volume of a new pod if its node was removed",
 		func(ctx context.Context, r *release) error { return r.prepare(ctx, id, dir) })
 	prepare.Flags().StringVar(&id, "id", "", "`name` of the node")
 	prepare.Flags().StringVar(&dir, "data", "/data", "data `directory`")
+
 	preStop := newHookCmd("pre-stop SERVICE", "Wait until the majority can spare this node",
 		func(ctx context.Context, r *release) error { return r.preStop(ctx, id) })
 	preStop.Flags().StringVar(&id, "id", "", "`name` of the node")
+
 	cmd.AddCommand(shrink, prepare, preStop)
 	return cmd
 }
@@ -69,6 +77,7 @@ func newHookCmd(use, short string, run func(context.Context, *release) error) *c
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.ExactArgs(strings.Count(use, " "))}
 	var connection cli.Connection
 	connection.AddFlags(cmd)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r := &release{lookup: net.DefaultResolver.LookupHost, out: cmd.OutOrStdout()}
 		r.name, r.domain, _ = strings.Cut(args[0], ".")
@@ -80,11 +89,13 @@ func newHookCmd(use, short string, run func(context.Context, *release) error) *c
 			}
 			r.sizes = map[string]int{r.name: voters, r.name + "-reader": readers}
 		}
+
 		c, err := connection.Dial()
 		if err != nil {
 			return err
 		}
 		defer c.Close()
+
 		r.admin = admin.New(c)
 		return run(cmd.Context(), r)
 	}
@@ -138,6 +149,7 @@ func (r *release) shrink(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
+
 		if time.Since(start) > shrinkTimeout || !wait.Sleep(ctx, hookEvery) {
 			return fmt.Errorf("can't remove the nodes whose pods would be deleted: %w\n"+
 				"Repair the cluster, and upgrade again. If you haven't run chorale init yet, upgrade with --no-hooks", err)
@@ -166,18 +178,23 @@ func isRemoved(m *api.Member) bool {
 	return m.Role == api.Member_NONE && m.DesiredRole == api.Member_NONE
 }
 
-// prepare runs once before a pod's node starts. It holds back a pod that the disruption budget doesn't count.
-// It empties the volume only on the word of a working cluster.
+// prepare runs once before a pod's node starts. It refuses a pod beyond the chart's values, because the disruption
+// budget doesn't count that pod.
+//
+// A volume outlives its pod, so a new pod can find the data of a removed node, which the cluster never accepts again.
+// prepare empties such a volume, but only after a cluster with a leader has answered.
 func (r *release) prepare(ctx context.Context, pod, dir string) error {
 	if r.unwanted(pod) {
 		return fmt.Errorf("pod %s can't start, because the chart's values don't include it: "+
 			"raise replicas or nonVoters with helm upgrade, not with kubectl scale", pod)
 	}
+
 	refusal, refused := errors.AsType[*datadir.Refusal](datadir.CheckRefusal(dir))
-	knows := refused && refusal.Reason == datadir.Removed
+	knows := refused && refusal.Reason == datadir.Removed // the node itself has recorded its removal
 	if !knows && r.down(ctx) {
 		return nil
 	}
+
 	list, err := r.members(ctx)
 	if knows && err != nil {
 		return fmt.Errorf("node %s was removed, and keeps its old data until the cluster works: %w", pod, err)
@@ -186,6 +203,7 @@ func (r *release) prepare(ctx context.Context, pod, dir string) error {
 	if !knows && !listed {
 		return nil
 	}
+
 	// If only one side knows of the removal, the cluster may have been restored, and lack messages that this node has.
 	return r.empty(dir, knows && listed && majorityHasFiles(list))
 }
@@ -212,6 +230,7 @@ func (r *release) empty(dir string, redundant bool) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, reset.Close()) }()
+
 	if reset.Empty() {
 		return nil
 	}
@@ -228,7 +247,8 @@ func (r *release) empty(dir string, redundant bool) (err error) {
 // budget doesn't prevent that. preStop doesn't wait if all pods are being deleted.
 func (r *release) preStop(ctx context.Context, id string) error {
 	wait.Sleep(ctx, servicePause)
-	led := time.Now()
+
+	led := time.Now() // when the cluster was last seen with a leader
 	wait.Until(ctx, hookEvery, func() bool {
 		if r.down(ctx) {
 			return true
@@ -255,6 +275,7 @@ func worthWaiting(id string, list []*api.Member) bool {
 		if m.Role != api.Member_VOTER {
 			continue
 		}
+
 		voters++
 		runs := m.Heard && m.Gossip == "alive" // gossip can know of a stop before the leader does
 		if runs {

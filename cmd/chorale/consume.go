@@ -54,6 +54,7 @@ type consumeCmd struct {
 	json      bool
 
 	stop context.CancelFunc // ends the membership
+
 	// mu guards the other fields, and both outputs.
 	mu      sync.Mutex
 	stdout  io.Writer
@@ -61,7 +62,7 @@ type consumeCmd struct {
 	out     *bufio.Writer
 	expired func(client.Gap)
 	printed uint64
-	leases  int // on which this member works
+	leases  int // the number of slots that this member owns
 }
 
 func newConsumeCmd() *cobra.Command {
@@ -72,6 +73,7 @@ func newConsumeCmd() *cobra.Command {
 			"  chorale groups consume shop/billing --limit 1 --json",
 		Args: nameAndFilters(0), ValidArgsFunction: nameThenTopics(&s.Connection), RunE: s.Connected(s.run),
 	}
+
 	s.AddFlags(cmd)
 	s.groupFlags.add(cmd)
 	f := cmd.Flags()
@@ -92,6 +94,7 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	if len(args) == 1 && s.from.IsSet() {
 		return cli.Usagef("--from only applies to a new group, which needs filters. To move a group, use chorale groups seek")
 	}
+
 	ctx, errs := cmd.Context(), cmd.ErrOrStderr()
 	o := s.options(args)
 	o.KeepLayout = true
@@ -99,13 +102,18 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
+
 	ctx, s.stop = context.WithCancel(ctx)
 	defer s.stop()
-	s.stdout, s.out = cmd.OutOrStdout(), bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
-	s.stderr, s.expired = errs, printExpired(errs)
+	s.stdout = cmd.OutOrStdout()
+	s.out = bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	s.stderr = errs
+	s.expired = printExpired(errs)
+
 	var helpers sync.WaitGroup
 	var failed error
 	if s.untilTip {
+		// This subscription only finds the current end of the stream.
 		tip, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: group.Filters, From: client.Tip()})
 		if err != nil {
 			return err
@@ -114,12 +122,15 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 		tip.Close()
 		helpers.Go(func() { failed = s.stopAt(ctx, c, group.Name, end) })
 	}
-	o.Member, o.OnWait = s.member, cli.Waiting(errs)
+
+	o.Member = s.member
+	o.OnWait = cli.Waiting(errs)
 	o.OnJoined = sync.OnceFunc(func() { helpers.Go(func() { s.explainSilence(ctx, c, errs, group) }) })
 	err = c.JoinGroup(ctx, o, s.work)
 	stopped := ctx.Err() != nil
 	s.stop()
 	helpers.Wait()
+
 	switch {
 	case errors.Is(err, client.ErrExpired):
 		return adviseGaps(err)
@@ -149,9 +160,12 @@ func (s *consumeCmd) explainSilence(ctx context.Context, c *client.Client, w io.
 	if !wait.Sleep(ctx, silence) {
 		return
 	}
+
 	s.mu.Lock()
-	standby, silent := s.leases == 0, s.printed == 0
+	standby := s.leases == 0
+	silent := s.printed == 0
 	s.mu.Unlock()
+
 	if standby {
 		fmt.Fprintf(w, "chorale: standing by: other members have all slots of %s\n", group.Name)
 	} else if silent {
@@ -168,11 +182,13 @@ func (s *consumeCmd) stopAt(ctx context.Context, c *client.Client, name string, 
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
-		if !slices.ContainsFunc(group.Slots, func(slot client.GroupSlot) bool {
+
+		unfinished := func(slot client.GroupSlot) bool {
 			l := slot.Lag
 			handled := l != nil && l.Loss != client.LossCertain && (l.Messages.High == 0 || l.OldestSeq > end)
 			return slot.Position.Seq() < end && !handled
-		}) {
+		}
+		if !slices.ContainsFunc(group.Slots, unfinished) {
 			break
 		}
 	}
@@ -183,12 +199,15 @@ func (s *consumeCmd) stopAt(ctx context.Context, c *client.Client, name string, 
 func (s *consumeCmd) work(ctx context.Context, lease *client.Lease) error {
 	s.countLeases(1)
 	defer s.countLeases(-1)
+
+	// In a rebalance, the member must release the slot. That ends only the reading, so the last commit still works.
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
 		wait.For(reading, lease.Releasing())
 		stop()
 	}()
+
 	err := s.follow(ctx, reading, lease)
 	if err == nil { // a member that returns early would leave the group
 		<-reading.Done()
@@ -212,11 +231,13 @@ func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) e
 			next.Interrupt()
 		}
 	}
+
 	sub, err := lease.Subscribe(reading, o)
 	if err != nil {
 		return s.stopSlot(ctx, lease, lease.Position, err)
 	}
 	defer sub.Close()
+
 	for reading.Err() == nil {
 		b, err := sub.NextBatch(next.Context())
 		switch {
@@ -230,6 +251,7 @@ func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) e
 		case err != nil:
 			return s.stopSlot(ctx, lease, sub.Position(), err)
 		}
+
 		p, full, err := s.print(reading, b)
 		b.Release()
 		if err == nil && p.Seq() > 0 {
@@ -238,6 +260,7 @@ func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) e
 		if err != nil {
 			return err
 		}
+
 		if full {
 			s.stop()
 			break // the subscription's position is after messages that weren't written
@@ -251,11 +274,13 @@ func (s *consumeCmd) stopSlot(ctx context.Context, lease *client.Lease, p client
 	if !errors.Is(err, client.ErrExpired) || s.untilTip {
 		return err
 	}
+
 	what := "messages have expired before the group has handled them"
 	f := client.Failure{Seq: p.Seq() + 1, Gap: true, Reason: what}
 	if e, ok := errors.AsType[*client.GapError](err); ok {
 		what = e.Gap.String()
 	}
+
 	s.mu.Lock()
 	fmt.Fprintf(s.stderr, "chorale: slot %d waits: %s. To continue, run chorale groups skip\n", lease.Slot, what)
 	s.mu.Unlock()
@@ -263,12 +288,14 @@ func (s *consumeCmd) stopSlot(ctx context.Context, lease *client.Lease, p client
 }
 
 // print writes a batch up to the limit, and returns the position after the last written message, or the zero value.
+// full reports that --limit is reached.
 func (s *consumeCmd) print(ctx context.Context, b *client.Batch) (p client.Position, full bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ctx.Err() != nil { // the slot may have moved while another one was writing
 		return p, false, nil
 	}
+
 	write := messagePrinter(s.output.Value)
 	var last client.Delivery
 	for d := range b.All() {
@@ -281,6 +308,7 @@ func (s *consumeCmd) print(ctx context.Context, b *client.Batch) (p client.Posit
 		last = d
 		s.printed++
 	}
+
 	if last.Seq > 0 {
 		p, err = last.Position(), cmp.Or(s.out.Flush(), syncFile(s.stdout))
 	}
@@ -292,6 +320,7 @@ func commitWritten(ctx context.Context, lease *client.Lease, p client.Position) 
 	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(lastCommitWait, cancel) })()
+
 	err := lease.Commit(patient, p)
 	if errors.Is(err, context.Canceled) {
 		return fmt.Errorf("the last commit got no answer: the next member may repeat messages of slot %d", lease.Slot)

@@ -52,12 +52,15 @@ func newContextCmd() *cobra.Command {
 		Example: "  chorale contexts create prod --addr n1.example.org:7070,n2.example.org:7070\n" +
 			"  chorale status --context prod\n  chorale contexts use prod",
 	}
-	c, one := contextCmd{flags: cli.ContextFlags()}, cobra.ExactArgs(1)
+
+	c := contextCmd{flags: cli.ContextFlags()}
+	one := cobra.ExactArgs(1)
 	add := &cobra.Command{
 		Use: "create NAME", Short: "Save connection flags under a name", Long: addContextLong, Args: one, RunE: c.add,
 	}
 	add.Flags().AddFlagSet(c.flags)
 	add.Flags().BoolVar(&c.replace, "overwrite", false, "replace the context if it exists")
+
 	cmd.AddCommand(add,
 		&cobra.Command{
 			Use: "use NAME|none", Short: "Choose the context that commands use by default", Args: one, RunE: c.use,
@@ -68,6 +71,7 @@ func newContextCmd() *cobra.Command {
 		},
 		&cobra.Command{Use: "delete NAME", Short: "Delete a context", Args: one, RunE: c.remove},
 	)
+
 	for _, sub := range cmd.Commands() {
 		sub.Flags().BoolVar(&c.json, "json", false, "print a JSON object")
 		sub.ValidArgsFunction = cli.FirstArg(cli.CompleteContexts)
@@ -91,6 +95,7 @@ func (c *contextCmd) add(cmd *cobra.Command, args []string) error {
 	if _, err := os.Stat(c.File(args[0])); err == nil && !c.replace {
 		return cli.Usagef("context %s already exists: use --overwrite to replace it", args[0])
 	}
+
 	if err := c.Save(args[0], c.flags); err != nil {
 		return err
 	}
@@ -135,6 +140,7 @@ func (c *contextCmd) show(cmd *cobra.Command, args []string) error {
 			return errors.New("there is no current context: name one, or see chorale contexts list")
 		}
 	}
+
 	s, err := c.describe(append(args, c.current)[0])
 	if err != nil {
 		return err
@@ -142,6 +148,7 @@ func (c *contextCmd) show(cmd *cobra.Command, args []string) error {
 	if c.json {
 		return cli.JSON(cmd.OutOrStdout(), s)
 	}
+
 	t := cli.Table(cmd.OutOrStdout())
 	fmt.Fprintf(t, "context\t%s\nfile\t%s\n", s.Name, s.File)
 	for _, key := range slices.Sorted(maps.Keys(s.Settings)) {
@@ -157,6 +164,7 @@ func (c *contextCmd) list(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	warnOverridden(cmd)
+
 	all := make([]shownContext, len(names))
 	for i, name := range names {
 		all[i], err = c.describe(name)
@@ -164,6 +172,7 @@ func (c *contextCmd) list(cmd *cobra.Command, _ []string) error {
 			fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\n", err)
 		}
 	}
+
 	if c.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]any{"contexts": all})
 	}

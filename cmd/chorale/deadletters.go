@@ -43,12 +43,14 @@ func newDeadLettersCmd() *cobra.Command {
 		Use: "dead-letters", Short: "List, retry or drop the messages on which a group has given up", Long: deadLettersLong,
 		SuggestFor: []string{"retry"},
 	}
+
 	list := &cobra.Command{
 		Use: "list NAME", Short: "List the waiting dead letters of a group",
 		Long:    "List the waiting dead letters of a group, oldest first. --json adds their headers and payloads.",
 		Example: prefix + "list shop/billing",
 	}
 	list.Flags().UintVarP(&d.limit, "limit", "n", 100, "list at most `N` letters; 0 means all")
+
 	retry := &cobra.Command{
 		Use: "retry NAME", Short: "Have a group handle its dead letters again", Long: retryLettersLong,
 		Example: prefix + "retry shop/billing\n" + prefix + "retry shop/billing --id 1207",
@@ -58,11 +60,13 @@ func newDeadLettersCmd() *cobra.Command {
 		Short: "Give up on the dead letters of a group", Long: dropLettersLong,
 		Example: prefix + "drop shop/billing --id 1207",
 	}
+
 	for _, c := range []*cobra.Command{retry, drop} {
 		c.Flags().Uint64Var(&d.which.ID, "id", 0, "select only the letter with this `ID`")
 		c.Flags().Uint64Var(&d.which.Through, "through", 0, "select only the letters up to this `ID`")
 		cli.AddYes(c)
 	}
+
 	cmd.AddCommand(d.command(list, d.list), d.command(retry, d.retry), d.command(drop, d.drop))
 	for _, c := range cmd.Commands() {
 		c.Args, c.ValidArgsFunction = cobra.ExactArgs(1), cli.FirstArg(completeGroups(&d.Connection))
@@ -73,7 +77,8 @@ func newDeadLettersCmd() *cobra.Command {
 const lettersPerPage = 100
 
 func (d *deadLettersCmd) list(cmd *cobra.Command, c *client.Client, args []string) error {
-	all, q := &api.ListDeadLettersResponse{More: true}, &api.ListDeadLettersRequest{Group: args[0]}
+	all := &api.ListDeadLettersResponse{More: true}
+	q := &api.ListDeadLettersRequest{Group: args[0]}
 	for all.More && (d.limit == 0 || uint(len(all.Letters)) < d.limit) {
 		if d.limit > 0 {
 			q.Limit = uint32(min(d.limit-uint(len(all.Letters)), lettersPerPage))
@@ -83,10 +88,12 @@ func (d *deadLettersCmd) list(cmd *cobra.Command, c *client.Client, args []strin
 			return err
 		}
 		for _, l := range page.Letters {
-			all.Letters, q.After = append(all.Letters, l), l.Id
+			all.Letters = append(all.Letters, l)
+			q.After = l.Id
 		}
 		all.More = page.More
 	}
+
 	switch {
 	case d.json:
 		return printObject(cmd, all)
@@ -97,6 +104,7 @@ func (d *deadLettersCmd) list(cmd *cobra.Command, c *client.Client, args []strin
 	case all.More:
 		defer fmt.Fprintln(cmd.ErrOrStderr(), "There are more. Use --limit 0 to list all.")
 	}
+
 	t := cli.Table(cmd.OutOrStdout())
 	fmt.Fprintln(t, "ID\tFAILED\tSEQ\tTOPIC\tREASON")
 	for _, l := range all.Letters {
@@ -114,30 +122,38 @@ func (d *deadLettersCmd) drop(cmd *cobra.Command, c *client.Client, args []strin
 	return d.change(cmd, c, args[0], groupsStub(c).DropDeadLetters, "Drop %s for good?", "%s has dropped %s.\n")
 }
 
+// change retries or drops the selected letters after a confirmation. question and result are format strings.
 func (d *deadLettersCmd) change(
 	cmd *cobra.Command, c *client.Client, name string,
 	call func(context.Context, *api.DeadLettersRequest, ...grpc.CallOption) (*api.DeadLettersResponse, error),
 	question, result string,
 ) error {
-	if f := cmd.Flags(); f.Changed("id") && d.which.ID == 0 || f.Changed("through") && d.which.Through == 0 {
+	// A request treats 0 as "not set", so a mistaken 0 would select all letters.
+	zeroID := cmd.Flags().Changed("id") && d.which.ID == 0
+	zeroThrough := cmd.Flags().Changed("through") && d.which.Through == 0
+	if zeroID || zeroThrough {
 		return cli.Usagef("no dead letter has the ID 0: see chorale groups dead-letters list")
 	}
+
 	g, err := findGroup(cmd.Context(), c, name)
 	if err != nil {
 		return err
 	}
-	which, what := d.which, cli.Plural(g.DeadLetters.GetWaiting(), "dead letter")
+
+	which := d.which
+	what := cli.Plural(g.DeadLetters.GetWaiting(), "dead letter")
 	switch {
 	case which.ID != 0:
 		what = fmt.Sprint("the dead letter ", which.ID)
 	case which.Through != 0:
 		what = fmt.Sprint("the dead letters up to ", which.Through)
-	default: // not those that arrive while the user decides
+	default: // all that wait now, but not those that arrive while the user decides
 		which.Through = g.DeadLetters.GetEnd()
 	}
 	if err := cli.Confirm(cmd, fmt.Sprintf(question, what+" of "+name)); err != nil {
 		return err
 	}
+
 	done, err := call(cmd.Context(), &api.DeadLettersRequest{Group: name, Id: which.ID, Through: which.Through})
 	if err != nil {
 		return err
@@ -146,6 +162,7 @@ func (d *deadLettersCmd) change(
 		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s of %s can't be found any more. If they have expired, "+
 			"keep them longer: see chorale retention.\n", cli.Count(waiting-done.Letters), cli.Plural(waiting, "dead letter"))
 	}
+
 	if d.json {
 		return printObject(cmd, done)
 	}

@@ -51,7 +51,8 @@ func newDeleteCmd() *cobra.Command {
 }
 
 func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
-	filter, out := topic.Unreserve(args[0]), cmd.OutOrStdout()
+	filter := topic.Unreserve(args[0])
+	out := cmd.OutOrStdout()
 	if filter != args[0] {
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: only MQTT clients have such names; here they are spelled '%s'\n", filter)
 	}
@@ -68,6 +69,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return err
 	}
 	hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filter, due.Topics > 0)
+
 	switch {
 	case d.dryRun && d.json:
 		return printObject(cmd, due)
@@ -76,6 +78,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	case d.erase:
 		return d.runErase(cmd, c, filter, due)
 	}
+
 	done := &api.DeleteResponse{Seq: due.Seq, Warning: due.Warning}
 	if !needless(due) {
 		if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
@@ -88,6 +91,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 			return err
 		}
 	}
+
 	switch {
 	case d.json:
 		return printObject(cmd, done)
@@ -110,6 +114,7 @@ func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionRe
 		_, err := fmt.Fprintf(w, "No topic with messages matches %s%s\n%s", filter, rest, warnings(due.Impacts))
 		return err
 	}
+
 	about := ""
 	if due.Messages.Low != due.Messages.High {
 		about = "about "

@@ -51,6 +51,7 @@ func newDiffCmd() *cobra.Command {
 		Example: diffExample,
 		Args:    cobra.MatchAll(cobra.RangeArgs(2, 3), d.parse),
 	}, d.run)
+
 	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
 	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages have expired")
 	addStopFlag(cmd, &d.stopAtDeleted)
@@ -75,12 +76,14 @@ type jsonChange struct {
 }
 
 func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
-	out, lost := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10), lostValues{w: cmd.ErrOrStderr()}
+	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	lost := lostValues{w: cmd.ErrOrStderr()}
 	options := client.DiffOptions{
 		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,
 		OnDeleted: printDeleted(cmd.ErrOrStderr()), StopAtDeleted: d.stopAtDeleted,
 		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}
+
 	changes := 0
 	for change, err := range c.Diff(cmd.Context(), options) {
 		if err == nil {
@@ -91,6 +94,7 @@ func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error
 		}
 		changes++
 	}
+
 	if changes == 0 && lost.none() {
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args[:1])
 	}

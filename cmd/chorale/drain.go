@@ -80,6 +80,8 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 		return err
 	}
 
+	// Docker or Kubernetes can restart the node between two polls, so its port may never be seen closed. The node has
+	// restarted if it answers and no longer drains, or if gossip shows it alive after it had left.
 	left, restarted := false, false
 	err = poll(ctx, endTimeout, func(ctx context.Context) bool {
 		if direct {
@@ -102,6 +104,7 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
+
 	if restarted {
 		return m.report(cmd, id, "has stopped, and its supervisor has started it again")
 	}
@@ -133,13 +136,15 @@ func isAlive(list *api.ListMembersResponse, id string) bool {
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the
 // audit log records each request.
 func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (gossip string, err error) {
-	ctx, end := cmd.Context(), time.Now().Add(m.wait)
+	ctx := cmd.Context()
+	end := time.Now().Add(m.wait)
 	for first := true; ; first = false {
 		late := !time.Now().Before(end)
 		gossip, err := admin.New(node).Drain(ctx, id)
 		if late || !errors.Is(err, client.ErrRefused) {
 			return gossip, err
 		}
+
 		if first {
 			fmt.Fprintf(cmd.ErrOrStderr(), "%v\nTrying again for up to %v.\n", err, m.wait)
 		}
@@ -154,6 +159,7 @@ func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (goss
 // If both checks time out, nothing is known about the node, so hasEnded returns false.
 func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	const timeout = 2 * time.Second // for each check
+
 	dialCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(dialCtx, "tcp", gossip)
@@ -162,6 +168,7 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 		return false
 	}
 	closed := errors.Is(err, syscall.ECONNREFUSED)
+
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	list, err := admin.New(c).Members(listCtx)

@@ -63,11 +63,13 @@ func (d *deleteCmd) runErase(
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
+
 	done, err := admin.New(c).Erase(cmd.Context(), filter)
 	if err != nil {
 		return err
 	}
 	warnIfMissed(cmd, done.GetWarning())
+
 	if d.json {
 		return printObject(cmd, done)
 	}
@@ -83,8 +85,9 @@ func describeBackup(b *api.BackupRecord) string {
 
 type erasuresCmd struct {
 	adminCmd
-	number    uint64 // 0 for all
-	wait, now bool
+	number uint64 // 0 for all
+	wait   bool
+	now    bool // the command is "erasures begin"
 }
 
 func newErasuresCmd() *cobra.Command {
@@ -102,6 +105,7 @@ func newErasuresCmd() *cobra.Command {
 		Use: "forget-backup PLACE", Short: "Stop naming a backup that you have destroyed", Long: forgetBackupLong,
 		Args: cobra.ExactArgs(1),
 	}
+
 	for _, c := range []*cobra.Command{list, begin} {
 		c.Flags().BoolVar(&e.wait, "wait", false, "wait until the erasures so far are done")
 	}
@@ -119,6 +123,7 @@ func (e *erasuresCmd) parseNumber(cmd *cobra.Command, args []string) (err error)
 	if err := cobra.MaximumNArgs(1)(cmd, args); err != nil || len(args) == 0 {
 		return err
 	}
+
 	e.number, err = strconv.ParseUint(args[0], 10, 64)
 	if err != nil || e.number == 0 {
 		return cli.Usagef("%q is not the number of an erasure: chorale delete --erase prints it", args[0])
@@ -135,6 +140,7 @@ func (e *erasuresCmd) forgetBackup(cmd *cobra.Command, c *client.Client, args []
 	if err != nil {
 		return err
 	}
+
 	if err := admin.New(c).ForgetBackup(cmd.Context(), args[0]); err != nil {
 		return err
 	}
@@ -148,10 +154,12 @@ func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) erro
 			return err
 		}
 	}
+
 	batches, err := e.list(ctx, a)
 	if err == nil && e.wait && len(batches) > 0 {
 		batches, err = e.await(cmd, a, batches)
 	}
+
 	switch {
 	case err != nil:
 		return err
@@ -179,16 +187,21 @@ func (e *erasuresCmd) list(ctx context.Context, a *admin.Admin) ([]*api.ErasureB
 func (e *erasuresCmd) await(
 	cmd *cobra.Command, a *admin.Admin, batches []*api.ErasureBatch,
 ) (_ []*api.ErasureBatch, err error) {
-	ctx, start := cmd.Context(), time.Now()
+	ctx := cmd.Context()
+	start := time.Now()
 	last := slices.MaxFunc(batches, func(a, b *api.ErasureBatch) int { return cmp.Compare(a.Last, b.Last) }).Last
+
 	for said := ""; err == nil; batches, err = e.list(ctx, a) {
 		open := slices.DeleteFunc(slices.Clone(batches), func(b *api.ErasureBatch) bool {
-			return b.First > last || b.State == api.ErasureBatch_DONE ||
-				e.now && b.State == api.ErasureBatch_AWAITING && len(b.Groups) > 0 && time.Since(start) > copiesPatience
+			newer := b.First > last // requested after the wait began
+			awaitsGroups := b.State == api.ErasureBatch_AWAITING && len(b.Groups) > 0
+			givenUp := e.now && awaitsGroups && time.Since(start) > copiesPatience
+			return newer || b.State == api.ErasureBatch_DONE || givenUp
 		})
 		if len(open) == 0 {
 			break
 		}
+
 		if text := describeProgress(open); text != said {
 			said = text
 			fmt.Fprint(cmd.ErrOrStderr(), text)
@@ -201,7 +214,8 @@ func (e *erasuresCmd) await(
 	return batches, err
 }
 
-// describeProgress leaves out the filters, and the steps that end by themselves.
+// describeProgress describes batches for --wait. It leaves out the filters, and names only the nodes that may need an
+// operator: those that are down or wait for the object store.
 func describeProgress(batches []*api.ErasureBatch) (text string) {
 	for _, b := range batches {
 		b = proto.CloneOf(b)
@@ -219,9 +233,11 @@ func describeErasures(batches []*api.ErasureBatch) (text string) {
 	if len(batches) == 0 {
 		return "There have been no erasures. See chorale delete --erase.\n"
 	}
+
 	for _, b := range batches {
 		text += describeBatch(b)
 	}
+
 	var named []*api.BackupRecord
 	for _, b := range slices.Backward(batches) {
 		for _, x := range b.Backups {
@@ -234,6 +250,7 @@ func describeErasures(batches []*api.ErasureBatch) (text string) {
 			text += fmt.Sprintf("  %s: from erasure %d on\n", describeBackup(x), b.First)
 		}
 	}
+
 	if len(named) > 0 {
 		text += "When an erasure is purging or done, run chorale backup to the same places again, or destroy them.\n" +
 			"If one no longer exists, run chorale erasures forget-backup PLACE.\n"
@@ -249,7 +266,10 @@ func describeBatch(b *api.ErasureBatch) string {
 		name = fmt.Sprintf("Erasures %d to %d", b.First, b.Last)
 	}
 	written := fmt.Sprintf("%s (%s)", cli.Plural(b.RewrittenFiles, "file"), cli.Bytes(b.RewrittenBytes))
-	due, begun, done := localTime(b.DueTime.AsTime()), localTime(b.BeginTime.AsTime()), localTime(b.DoneTime.AsTime())
+	due := localTime(b.DueTime.AsTime())
+	begun := localTime(b.BeginTime.AsTime())
+	done := localTime(b.DoneTime.AsTime())
+
 	var lines []string
 	switch {
 	case b.State == api.ErasureBatch_AWAITING:
@@ -267,6 +287,7 @@ func describeBatch(b *api.ErasureBatch) string {
 	default:
 		lines = []string{fmt.Sprintf("%s, after rewriting %s", enumText(b.State), written)}
 	}
+
 	if b.Problem != "" {
 		lines = append(lines, "problem: "+b.Problem)
 	}
@@ -281,6 +302,7 @@ func describeBatch(b *api.ErasureBatch) string {
 	for _, g := range b.Groups {
 		lines = append(lines, describeCopies(g))
 	}
+
 	return name + ": " + strings.Join(slices.Insert(lines, 1, b.Filters...), "\n  ") + "\n"
 }
 

@@ -62,6 +62,7 @@ func newExplainCmd() *cobra.Command {
 		Args:    x.checkArgs,
 		RunE:    x.Connected(x.run),
 	}
+
 	x.AddFlags(cmd)
 	cmd.Flags().Var(&x.from, "from", "where to start: first, tip, SEQ, TIME or -AGE")
 	cmd.Flags().StringVar(&x.resume.path, "resume", "", "start at the position in this `file`")
@@ -69,6 +70,7 @@ func newExplainCmd() *cobra.Command {
 	cmd.Flags().BoolVar(&x.stores, "stores", false, "list the files that the filters overlap")
 	cmd.Flags().BoolVar(&x.layout, "layout", false, "show the node's files, and the waste of a sample of readers")
 	cmd.Flags().Uint64Var(&x.runSeq, "run", 0, "with --layout, show the run that has this `seq`")
+
 	cmd.MarkFlagsMutuallyExclusive("layout", "from", "resume")
 	cmd.MarkFlagsMutuallyExclusive("layout", "stores")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&x.Connection)
@@ -92,6 +94,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 	if x.layout {
 		return x.showLayout(cmd, c)
 	}
+
 	if x.resume.path != "" {
 		if err := x.resume.load(filters, nil, &x.from.Start); err != nil {
 			return err
@@ -101,6 +104,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 		}
 	}
 	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
+
 	var all api.ExplainResponse
 	options := client.SubscribeOptions{Filters: filters, From: x.from.Start}
 	for r, err := range admin.New(c).Explain(cmd.Context(), options) {
@@ -113,6 +117,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 		all.Parts = append(all.Parts, r.Parts...)
 		all.Total = r.Total
 	}
+
 	if x.json {
 		return printObject(cmd, &all)
 	}
@@ -152,6 +157,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		_, err := fmt.Fprintf(w, format, cli.Count(x.Opened.AfterSeq))
 		return err
 	}
+
 	t := cli.Table(w)
 	heading, seqs := seqColumns(x.Opened.GetUntilSeq())
 	fmt.Fprintln(t, heading+"\tIN\tTIER\tFILES\tSKIPPED\tMATCHING\tREAD\tDECODED\tDELIVER\tMESSAGES")
@@ -165,12 +171,14 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 			deliverCells(p.Bytes, p.Messages))
 		parts = parts[n:]
 	}
+
 	total, sum := x.Total, sumOfFiles(x.Parts)
 	label := "total" + strings.Repeat("\t", strings.Count(heading, "\t"))
 	if sum.Files > 0 {
 		fmt.Fprintf(t, "%s\tfiles\t\t%s\t%s\n", label, fileCells(sum, total), deliverCells(sum.Bytes, sum.Messages))
 	}
 	fmt.Fprintf(t, "%s\tall\t%s\t%s\n", label, noFiles, deliverCells(total.Bytes, total.Messages))
+
 	if sum.Files > 0 {
 		fmt.Fprintf(t, "\nThe node would skip %s of %s.",
 			cli.Count(uint64(sum.Files-sum.FilesAsked)), cli.Plural(uint64(sum.Files), "file"))
@@ -180,6 +188,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		}
 		fmt.Fprintln(t)
 	}
+
 	if total.ColdRequests > 0 {
 		fetched := cli.Bytes(total.ColdBytes)
 		if total.SizesHidden {
@@ -211,8 +220,11 @@ func deliverCells(bytes, messages *api.Amount) string {
 // sumOfFiles adds up the parts that are in files.
 func sumOfFiles(parts []*api.ExplainPart) *api.ExplainPart {
 	add := func(sum, a *api.Amount) {
-		sum.Estimate, sum.Low, sum.High = sum.Estimate+a.GetEstimate(), sum.Low+a.GetLow(), sum.High+a.GetHigh()
+		sum.Estimate += a.GetEstimate()
+		sum.Low += a.GetLow()
+		sum.High += a.GetHigh()
 	}
+
 	s := &api.ExplainPart{Bytes: new(api.Amount), Messages: new(api.Amount)}
 	for _, p := range parts {
 		if p.Files > 0 {

@@ -59,7 +59,8 @@ type exportCmd struct {
 	compress      bool
 	json          bool
 
-	clearings []client.Delivery // to be written before the next batch
+	// clearings are empty messages that stand for deleted retained messages. They are written before the next batch.
+	clearings []client.Delivery
 }
 
 func newExportCmd() *cobra.Command {
@@ -72,6 +73,7 @@ func newExportCmd() *cobra.Command {
 		Args:    cli.Filters(1),
 		RunE:    e.Connected(e.run),
 	}
+
 	e.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVarP(&e.file, "file", "f", "", "write to this `file` instead of stdout")
@@ -95,6 +97,7 @@ func (e *exportCmd) check(cmd *cobra.Command) error {
 	if filepath.Ext(e.file) == ".parquet" {
 		e.format.Value = cmp.Or(e.format.Value, formatParquet)
 	}
+
 	info, err := os.Stat(e.file)
 	switch isParquet := e.format.Value == formatParquet; {
 	case e.json && e.file == "":
@@ -130,10 +133,14 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	if err := e.check(cmd); err != nil {
 		return err
 	}
-	errs, bar, begun := cmd.ErrOrStderr(), &cli.Progress{}, time.Now()
+
+	errs := cmd.ErrOrStderr()
+	begun := time.Now()
+	bar := &cli.Progress{}
 	if e.file != "" || !cli.IsTerminal(cmd.OutOrStdout()) {
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
+
 	options := client.SubscribeOptions{
 		Filters: topic.WithRetained(filters), From: e.from.Start, Until: cmp.Or(e.until.Moment, client.AtTip()),
 		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: e.printReplaced(errs),
@@ -147,11 +154,13 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	if e.allowGaps {
 		options.OnExpired = printExpired(errs)
 	}
+
 	sub, err := (&subscribeCmd{timeout: subscribeTimeout}).open(cmd.Context(), c, options)
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
+
 	var result exported
 	err = e.toOutput(cmd, func(out io.Writer) error {
 		w := e.newWriter(out)
@@ -167,11 +176,14 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	if err != nil {
 		return adviseGaps(err)
 	}
+
 	printStale(errs, false, sub.Stale())
 	if result.Messages == 0 {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
-	result.Until, result.Seconds = sub.Position().Seq(), time.Since(begun).Seconds()
+
+	result.Until = sub.Position().Seq()
+	result.Seconds = time.Since(begun).Seconds()
 	if e.json {
 		return cli.JSON(cmd.OutOrStdout(), result)
 	}
@@ -184,7 +196,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 // reports all other deletions.
 func (e *exportCmd) noteClearings(report func(client.Deletion)) func(client.Deletion) {
 	return func(d client.Deletion) {
-		if _, retained := topic.Original(d.Filter); retained && d.Exact && !d.Erased && topic.Validate(d.Filter) == nil {
+		_, retained := topic.Original(d.Filter)
+		if retained && d.Exact && !d.Erased && topic.Validate(d.Filter) == nil {
 			e.clearings = append(e.clearings, client.Delivery{Seq: d.Seq, Time: d.Time, Topic: d.Filter})
 		} else {
 			report(d)
@@ -207,6 +220,7 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 	if e.file == "" {
 		return write(cmd.OutOrStdout())
 	}
+
 	partial := fmt.Sprintf("%s.%d.partial", e.file, os.Getpid())
 	_ = os.Remove(partial) // a leftover, or a link that must not be followed
 	f, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
@@ -214,6 +228,7 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 		return fmt.Errorf("--file %s: %w. Choose a directory that you can write to", e.file, errors.Unwrap(err))
 	}
 	defer os.Remove(partial)
+
 	if err := cmp.Or(write(f), f.Sync(), f.Close()); err != nil {
 		return err
 	}
@@ -231,6 +246,7 @@ func (e *exportCmd) copyMessages(
 		moment, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // the bar moves while nothing matches, too
 		batch, err := sub.NextBatch(moment)
 		cancel()
+
 		if len(e.clearings) > 0 {
 			if err := w.writeBatch(e.clearings); err != nil {
 				return err
@@ -238,6 +254,7 @@ func (e *exportCmd) copyMessages(
 			sum.Messages += uint64(len(e.clearings))
 			e.clearings = nil
 		}
+
 		switch {
 		case err == io.EOF:
 			return nil
@@ -246,6 +263,7 @@ func (e *exportCmd) copyMessages(
 		case err != nil:
 			return err
 		}
+
 		messages = slices.AppendSeq(messages[:0], batch.All())
 		for _, d := range messages {
 			sum.Messages++

@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// This file tells the user of removed messages. It writes only to stderr, so that piped data stays as it is.
+// This file tells the user about messages that a read can't deliver: retention has expired or replaced them (a gap),
+// or their topics were deleted. It writes only to stderr, so that piped data stays as it is.
 
 // mostReports is how many lines of one kind a command prints about the past.
 const mostReports = 10
@@ -31,7 +32,8 @@ func adviseGaps(err error) error {
 	return fmt.Errorf("stopped: %v; to continue without them, add --allow-gaps", gap.Gap)
 }
 
-// printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which look alike.
+// printDeleted returns a function that prints a line for each deletion. An inexact deletion doesn't name its topics,
+// so such lines look alike: it prints each only once, and at most mostReports.
 func printDeleted(w io.Writer) func(client.Deletion) {
 	inexact := map[string]bool{}
 	return func(d client.Deletion) {
@@ -41,6 +43,7 @@ func printDeleted(w io.Writer) func(client.Deletion) {
 			}
 			inexact[d.String()] = true
 		}
+
 		if d.Exact || len(inexact) <= mostReports {
 			fmt.Fprintln(w, "chorale:", d)
 		} else {
@@ -76,6 +79,7 @@ func (l *lostValues) report(e client.Gap) {
 	if e.Cause == client.CauseReplaced {
 		count, what = &l.replaced, "was replaced by a newer one"
 	}
+
 	switch *count++; {
 	case *count == mostReports+1:
 		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")

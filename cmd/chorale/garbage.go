@@ -8,6 +8,8 @@ import (
 	"time"
 )
 
+// This file tunes Go's garbage collector for "chorale serve", so that a node needs little more than its live data.
+
 // minGarbage is the smallest growth in bytes that triggers a collection of a large heap.
 const minGarbage = 32 << 20
 
@@ -15,6 +17,8 @@ const minGarbage = 32 << 20
 // assumes that the cost of a collection is proportional to the live data. But the collector scans only memory that
 // contains pointers. Most of a node's heap consists of messages and the table of topics, which contain no pointers. So
 // a node can afford to collect more often.
+//
+// For example, with 1 GiB of live data of which 20 MiB are scanned, the heap may grow by 12 % instead of 100 %.
 func gcPercent(live, scanned uint64) int {
 	return int(min(100*max(minGarbage, 2*scanned, live/8)/max(live, 1), 100))
 }
@@ -42,11 +46,13 @@ func (t *gcTuner) adjust() {
 		t.percent = next
 		debug.SetGCPercent(next) // stops the world for a moment
 	}
+
 	const heap = "/memory/classes/heap/"
 	retained := readMetric(heap+"objects:bytes") + readMetric(heap+"free:bytes")
 	if t.hasSurplus(time.Now(), readMetric("/gc/heap/goal:bytes"), retained) {
 		debug.FreeOSMemory()
 	}
+
 	runtime.AddCleanup(new(*int), (*gcTuner).adjust, t) // runs after the next collection
 }
 
@@ -57,8 +63,10 @@ func (t *gcTuner) hasSurplus(now time.Time, goal, retained uint64) bool {
 	if now.Sub(t.since) < releaseEvery {
 		return false
 	}
+
 	surplus := retained > t.needed+t.needed/8
-	t.since, t.needed = now, goal
+	t.since = now
+	t.needed = goal
 	return surplus
 }
 

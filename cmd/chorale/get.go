@@ -52,6 +52,7 @@ func newGetCmd() *cobra.Command {
 		Example: getExample,
 		Args:    cli.Filters(1),
 	}, g.run)
+
 	cmd.Flags().VarP(&g.output, "output", "o", "output format")
 	cmd.Flags().Var(&g.at, "at", "print the state at SEQ, TIME or -AGE")
 	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages have expired")
@@ -74,12 +75,14 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	if g.stopAtDeleted && g.at.IsZero() {
 		return cli.Usagef("--stop-at-deleted only applies to an earlier moment: add --at")
 	}
+
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
 	write := messagePrinter(g.output.Value)
 	if oneTopic && g.output.Value == formatRaw && !cli.IsTerminal(cmd.OutOrStdout()) {
 		write = printPayload
 	}
+
 	if oneTopic && g.at.IsZero() {
 		d, err := getMessage(cmd, c, filters[0], g.Stale)
 		if errors.Is(err, client.ErrNoMessage) && !g.Stale { // a listing needs the leader
@@ -90,6 +93,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 		}
 		return cmp.Or(write(out, d), out.Flush())
 	}
+
 	lost := lostValues{w: cmd.ErrOrStderr()}
 	printed, err := g.printState(cmd, c, filters, func(d client.Delivery) error { return write(out, d) }, &lost)
 	switch err = cmp.Or(err, out.Flush()); {
@@ -127,6 +131,7 @@ func (g *getCmd) printState(
 		return 0, err
 	}
 	defer sub.Close()
+
 	for d, err := range sub.Messages(cmd.Context()) {
 		if err == nil {
 			err = write(d)
@@ -136,6 +141,7 @@ func (g *getCmd) printState(
 		}
 		printed++
 	}
+
 	printStale(cmd.ErrOrStderr(), false, sub.Stale())
 	return printed, nil
 }

@@ -98,6 +98,7 @@ func newGroupsCmd() *cobra.Command {
 		Long:  groupsLong,
 	}
 	cmd.SuggestFor = []string{"consumer", "consumers", "lag"}
+
 	var g groupsCmd
 	name := cli.FirstArg(completeGroups(&g.Connection))
 	list := &cobra.Command{
@@ -105,12 +106,14 @@ func newGroupsCmd() *cobra.Command {
 		Args: checkListArgs, ValidArgsFunction: completeGroups(&g.Connection),
 		Example: "  chorale groups list\n  chorale groups list 'shop/**' --json",
 	}
+
 	show := &cobra.Command{
 		Use: "show NAME", Short: "Show the slots, members and lag of a group", Args: cobra.ExactArgs(1),
 		Long: "Show the slots, members and lag of a group, and whether retention deletes messages that it\n" +
 			"hasn't handled. \"chorale groups list --help\" explains the lag and the states.",
 		ValidArgsFunction: name,
 	}
+
 	create := &cobra.Command{
 		Use: "create NAME FILTER...", Short: "Create a group without joining it", Long: createGroupLong,
 		Args: nameAndFilters(1), ValidArgsFunction: nameThenTopics(&g.Connection),
@@ -118,6 +121,7 @@ func newGroupsCmd() *cobra.Command {
 			"  chorale groups create shop/billing 'shop/orders/**' --slots 8 --key-levels 3",
 	}
 	g.groupFlags.add(create)
+
 	seek := &cobra.Command{
 		Use: "seek NAME [POSITION]", Short: "Move a group, or change its filters", Long: seekGroupLong,
 		Args: g.parseSeek, ValidArgsFunction: name,
@@ -131,6 +135,7 @@ func newGroupsCmd() *cobra.Command {
 	cli.CompleteFlag(seek, "from", "first", "latest", "tip")
 	_ = seek.RegisterFlagCompletionFunc("filter", cli.CompleteTopics(&g.Connection)) // the flag exists
 	cli.AddYes(seek)
+
 	remove := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a group with its positions", Args: cobra.ExactArgs(1),
 		Long: "Delete a group with its positions. Its members stop with an error. Its inputs and outputs stay,\n" +
@@ -139,12 +144,14 @@ func newGroupsCmd() *cobra.Command {
 		ValidArgsFunction: name,
 	}
 	cli.AddYes(remove)
+
 	cmd.AddCommand(g.command(list, g.list), g.command(show, g.show), g.command(create, g.create),
 		g.newSkipCmd(), g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
 	cmd.AddCommand(newDeadLettersCmd())
 	return cmd
 }
 
+// parseSeek takes a second argument as the value of --from.
 func (g *groupsCmd) parseSeek(cmd *cobra.Command, args []string) error {
 	if len(args) != 2 || g.from.IsSet() {
 		return cobra.ExactArgs(1)(cmd, args)
@@ -180,6 +187,7 @@ func nameAndFilters(min int) cobra.PositionalArgs {
 		if len(args) == 0 {
 			return cobra.MinimumNArgs(1)(cmd, args)
 		}
+
 		const hint = "See chorale groups --help, or use a longer name or filter, such as tenant/NAME or 'TOPIC/**'"
 		return cmp.Or(refuseVerbs(cmd, args, hint), cli.Filters(0)(cmd, args[1:]))
 	}
@@ -215,6 +223,7 @@ func (g *groupsCmd) list(cmd *cobra.Command, c *client.Client, names []string) e
 		}
 		all = append(all, page.Groups...)
 	}
+
 	if i := slices.IndexFunc(all, func(g *api.Group) bool { return g.Lag == nil }); i >= 0 && !g.json {
 		defer fmt.Fprintf(cmd.ErrOrStderr(), "chorale: the lag of %s is unknown: %s\n", all[i].Name, all[i].LagError)
 	}
@@ -257,6 +266,7 @@ func (g *groupsCmd) create(cmd *cobra.Command, c *client.Client, args []string) 
 	if _, err := c.CreateGroup(cmd.Context(), g.options(args)); err != nil {
 		return err
 	}
+
 	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args[1:])
 	if existed {
 		fmt.Fprintln(cmd.ErrOrStderr(), "The group exists, and keeps its position. To move it, use chorale groups seek.")
@@ -265,18 +275,21 @@ func (g *groupsCmd) create(cmd *cobra.Command, c *client.Client, args []string) 
 }
 
 func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) error {
-	ctx, moves := cmd.Context(), g.from.IsSet()
+	ctx := cmd.Context()
+	moves := g.from.IsSet() // otherwise only the filters change
 	if !moves && len(g.filters) == 0 {
 		return cli.Usagef("missing change: use --from, --filter, or both")
 	}
 	if err := cli.Filters(0)(cmd, g.filters); err != nil {
 		return err
 	}
+
 	group, err := findGroup(ctx, c, args[0])
 	if err != nil {
 		return err
 	}
 	hintFilters(ctx, c, cmd.ErrOrStderr(), g.filters)
+
 	var preview client.SeekPreview
 	if moves { // only package client can encode a start
 		preview, err = c.PreviewSeek(ctx, group.Name, g.from.Start, g.filters...)
@@ -286,6 +299,7 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
+
 	effect := &api.PreviewSeekResponse{Skipped: encodeAmount(preview.Skipped), Repeated: encodeAmount(preview.Repeated)}
 	switch text := describeSeek(group, moves, effect, g.filters); {
 	case g.dryRun && g.json:
@@ -299,6 +313,7 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 	if err := cli.Confirm(cmd, "Change the group?"); err != nil {
 		return err
 	}
+
 	if moves {
 		_, err = c.SeekGroup(ctx, group.Name, g.from.Start, g.filters...)
 	} else {
@@ -328,6 +343,7 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 		fmt.Fprintf(&b, "%s would go back by %s, handle them again, and publish any outputs again.\n", g.Name,
 			messagesText(effect.Repeated))
 	}
+
 	if moves && blockedSlots(g) > 0 {
 		b.WriteString("To pass only what holds it up, use chorale groups skip instead.\n")
 	}
@@ -349,6 +365,7 @@ func (g *groupsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) 
 	if err != nil {
 		return err
 	}
+
 	errs := cmd.ErrOrStderr()
 	if group.Lag != nil && group.Lag.Messages.High > 0 {
 		fmt.Fprintf(errs, "%s hasn't handled %s.\n", group.Name, messagesText(group.Lag.Messages))
@@ -360,6 +377,7 @@ func (g *groupsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) 
 	if err := confirmRemoval(cmd, c, admin.Removal{Group: group.Name}, question); err != nil {
 		return err
 	}
+
 	done, err := groupsStub(c).DeleteGroup(cmd.Context(), &api.DeleteGroupRequest{Name: group.Name})
 	if err := failIfMissed(done.GetWarning(), err); err != nil {
 		return err

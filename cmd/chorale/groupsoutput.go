@@ -11,6 +11,9 @@ import (
 	"chorale/cmd/internal/cli"
 )
 
+// This file formats the text output of "chorale groups list" and "chorale groups show". The lag of a group is the
+// messages that it hasn't handled. The node reports it as an estimate with bounds, which are equal if it is exact.
+
 // lossNotes follow the state in a list.
 var lossNotes = map[api.Lag_Loss]string{
 	api.Lag_SOON:     ", messages expire soon",
@@ -50,7 +53,9 @@ func lagColumns(l *api.Lag) string {
 	if l.Messages.High == 0 {
 		return "0\t-"
 	}
-	count, age := cli.Count(l.Messages.Estimate), roughly(l.Age.AsDuration())
+
+	count := cli.Count(l.Messages.Estimate)
+	age := roughly(l.Age.AsDuration())
 	if l.Messages.Low != l.Messages.High {
 		count = "~" + count
 	}
@@ -81,6 +86,7 @@ func printGroup(w io.Writer, g *api.Group) error {
 	} else if len(g.Slots) > 1 {
 		fmt.Fprintln(t, "key\tthe whole topic")
 	}
+
 	if g.Lag == nil {
 		fmt.Fprintf(t, "lag\tunknown: %s\n", g.LagError)
 	} else {
@@ -93,15 +99,18 @@ func printGroup(w io.Writer, g *api.Group) error {
 		fmt.Fprintf(t, "dead letters\t%s\n", deadLettersText(g.DeadLetters))
 	}
 	printBlockers(t, g)
+
 	names := map[string]string{}
 	for _, m := range g.Members {
 		names[m.Id] = cmp.Or(m.Name, m.Id)
 	}
+
 	fmt.Fprintln(t, "\nSLOT\tMEMBER\tAT SEQ\tMOVED\tLAG\tAGE")
 	for i, s := range g.Slots {
 		fmt.Fprintf(t, "%d\t%s\t%s\t%s ago\t%s\n", i, cmp.Or(names[s.Owner], "-"), cli.Count(s.Seq),
 			roughly(time.Since(s.Moved.AsTime())), lagColumns(s.Lag))
 	}
+
 	if len(g.Members) > 0 {
 		fmt.Fprintln(t, "\nMEMBER\tNODE\tJOINED\tSLOTS")
 	}
@@ -154,6 +163,7 @@ func lagText(l *api.Lag) string {
 	if l.Messages.High == 0 {
 		return "none"
 	}
+
 	text := messagesText(l.Messages)
 	if l.Messages.Low != l.Messages.High {
 		text += fmt.Sprintf(" (%s to %s)", cli.Count(l.Messages.Low), cli.Count(l.Messages.High))
@@ -176,6 +186,7 @@ func retentionLines(l *api.Lag) (lines []string) {
 		lines = append(lines, fmt.Sprintf("WARNING: the policy for %s will soon delete unhandled messages. "+
 			"Let the group catch up, or raise the limit with chorale retention set.", l.Policy))
 	}
+
 	switch {
 	case l.ExpiresIn.AsDuration() > 0:
 		lines = append(lines, "an unhandled message can expire in "+roughly(l.ExpiresIn.AsDuration()))

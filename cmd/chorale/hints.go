@@ -11,6 +11,9 @@ import (
 	"chorale/client"
 )
 
+// A mistyped filter is usually valid, and just matches nothing. The hints in this file explain such an empty result,
+// and suggest what the user may have meant. They never make a command fail.
+
 // meant translates a name whose levels are separated by dots, as in NATS. It returns "" if there is nothing to suggest.
 func meant(name string) string {
 	levels := strings.Split(name, ".")

@@ -12,10 +12,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// This file prints two kinds of warnings that nodes send. An impact says whom a destructive request would affect, such
+// as a group that hasn't handled the messages. The other kind says that a request has probably missed its target.
+
 // warnings returns a line for each impact.
 func warnings(impacts []*api.Impact) (text string) {
-	for _, h := range impacts {
-		text += "WARNING: " + h.Text + ".\n"
+	for _, impact := range impacts {
+		text += "WARNING: " + impact.Text + ".\n"
 	}
 	return text
 }

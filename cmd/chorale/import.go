@@ -22,6 +22,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// An import can be interrupted, and repeating it must not store a line twice. A progress file could disagree with the
+// cluster. So the import derives its producer ID from the hash of the input, and numbers the messages from 1. The
+// cluster remembers the last number of each producer: if that is 700, the next run begins with message 701.
+//
+// A message that the cluster refuses uses up its number too, so the next run would skip it and report success. To
+// prevent that, the import leaves a mark: it uses a number of a second producer, the marker, which later runs check.
+
 const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
 Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
 order, topics, headers and payloads. They get new seqs and times. Retained MQTT messages stay
@@ -73,6 +80,7 @@ func newImportCmd() *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 		RunE:    p.Connected(p.run),
 	}
+
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&p.name, "name", "", "count as another import than those with a different `name`")
@@ -90,11 +98,13 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if cmd.Flags().Changed("cap") && !p.sample {
 		return cli.Usagef("--cap only applies to a sample stream: add --sample")
 	}
+
 	file, err := openText(cmd, args[0])
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	source, err := p.entriesOf(file)
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
@@ -103,6 +113,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
 	}
+
 	before, err := lastNumber(cmd.Context(), c, id)
 	if err != nil {
 		return err
@@ -111,6 +122,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
+
 	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "messages")}
 	pub, err := newPublisher(cmd, c, client.PublisherOptions{
 		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
@@ -121,17 +133,20 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
+
 	run.bar.Add(int(before))
 	begun := time.Now()
 	err = run.publish(cmd.Context(), pub, source)
 	run.bar.Close()
 	reported := run.report(cmd, time.Since(begun)) // after an error, too
+
 	if run.refusedTopic != "" {
 		return errors.Join(err, markIncomplete(cmd.Context(), c, id, run.refusedTopic, p.timeout))
 	}
 	if err != nil || before == 0 {
 		return cmp.Or(err, reported)
 	}
+
 	marks, err := lastNumber(cmd.Context(), c, markerOf(id))
 	if marks > 0 {
 		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run, " +
@@ -155,6 +170,7 @@ func markIncomplete(
 		return err
 	}
 	defer pub.Close(ctx)
+
 	_, err = pub.Publish(ctx, client.Message{Topic: topic, ExpectedLastSeq: new(uint64(1 << 62))}).Wait(ctx)
 	if errors.As(err, new(*client.ConditionError)) {
 		return nil
@@ -176,6 +192,7 @@ func openText(cmd *cobra.Command, name string) (*os.File, error) {
 		defer f.Close()
 		in = f
 	}
+
 	f, err := os.CreateTemp("", "chorale-import-")
 	if err != nil {
 		return nil, err
@@ -208,6 +225,7 @@ func exportEntries(f *os.File) (entries, error) {
 		return nil, err
 	}
 	defer text.Close()
+
 	head, _ := io.ReadAll(io.LimitReader(text, 64)) // the loop reports a damaged file
 	switch {
 	case bytes.HasPrefix(head, []byte(parquetMagic)):
@@ -233,6 +251,7 @@ func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id c
 		return id, 0, err
 	}
 	defer text.Close()
+
 	hash := sha256.New()
 	if p.name != "" {
 		fmt.Fprintf(hash, "%q", p.name)
@@ -241,6 +260,7 @@ func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id c
 		return id, 0, err
 	}
 	copy(id[:], hash.Sum(nil))
+
 	if p.sample {
 		source = sampleEntries(fromStart(f), 0) // counting needs no payloads
 	}
@@ -272,6 +292,7 @@ func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(stri
 	if err != nil || limit == 0 || status.Topics+lines <= limit {
 		return func(string) bool { return true }, err
 	}
+
 	known, count := map[string]bool{}, status.Topics
 	for t, err := range c.Topics(ctx) {
 		if err != nil {
@@ -279,6 +300,7 @@ func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(stri
 		}
 		known[t.Name] = true
 	}
+
 	return func(name string) bool {
 		if !known[name] && count < limit {
 			known[name] = true
@@ -295,7 +317,9 @@ type importRun struct {
 	fits   func(topic string) bool
 	before uint64 // lines that earlier runs have stored
 
-	skipped, reserved uint64 // malformed lines, and messages that stay in their cluster
+	skipped  uint64 // malformed lines
+	reserved uint64 // messages that stay in their cluster, such as those of the audit log
+
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
 	refusedTopic  string // of a line that the cluster has refused, although it has recorded the number
@@ -305,6 +329,7 @@ type importRun struct {
 func (r *importRun) publish(ctx context.Context, pub *publisher, source entries) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	err := r.send(ctx, stop, pub, source)
 	closed := pub.finish(ctx)
 	if cause := context.Cause(ctx); cause != nil {
@@ -330,6 +355,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 			r.reserved++
 			continue
 		}
+
 		number++
 		if number <= r.before {
 			continue
@@ -338,7 +364,11 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line",
 				line.number, client.ErrTooManyTopics)
 		}
-		size, name, place := uint64(len(line.Payload)), line.Topic, line.number // the callback must not keep the payload
+
+		// The callback uses these copies, so that it doesn't keep the payload.
+		size := uint64(len(line.Payload))
+		name := line.Topic
+		place := line.number
 		err = pub.PublishFunc(ctx, line.Message, func(_ client.Ack, err error) {
 			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
 			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
@@ -350,6 +380,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 				stop(fmt.Errorf("line %d: %w", place, err))
 				return
 			}
+
 			r.bytes += size
 			r.stored++
 			r.bar.Add(1)
@@ -372,6 +403,7 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			Reserved uint64  `json:"reserved_messages"`
 		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved})
 	}
+
 	text := cli.Plural(r.stored, "message") + " stored"
 	if r.stored > 0 {
 		text += fmt.Sprintf(" (%s) in %.1f s, %s messages/s",

@@ -44,6 +44,7 @@ func newInitCmd() *cobra.Command {
 			"  chorale init --nodes 3 --tls-ca ca.crt --tls-cert n1.crt --tls-key n1.key",
 		Args: cobra.NoArgs,
 	}
+
 	m := initCmd{wait: time.Minute}
 	cmd.Flags().Int32Var(&m.nodes, "nodes", 0, "the `number` of voters, usually 3")
 	cmd.Flags().Var(cli.PositiveDuration(&m.wait), "wait", "wait this long for the nodes")
@@ -56,11 +57,13 @@ func (m *initCmd) run(cmd *cobra.Command, _ []string) error {
 	if m.nodes < 1 || m.nodes > membership.MaxFounders {
 		return cli.Usagef("--nodes must be the number of voters, 1 to %d", membership.MaxFounders)
 	}
+
 	c, err := m.DialOnly(m.Addrs...)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	voters, err := m.create(cmd.Context(), c, cmd.ErrOrStderr())
 	if err != nil {
 		return err
@@ -69,6 +72,7 @@ func (m *initCmd) run(cmd *cobra.Command, _ []string) error {
 		return errors.New("the cluster was created, but not all nodes vote yet: see chorale status, " +
 			"and check that they reach each other's Raft and API ports")
 	}
+
 	if m.json {
 		return printObject(cmd, &api.InitResponse{NodeIds: voters})
 	}
@@ -80,6 +84,7 @@ func (m *initCmd) run(cmd *cobra.Command, _ []string) error {
 // create repeats the request while nodes are missing, until --wait is over. It prints each new reason for waiting.
 func (m *initCmd) create(ctx context.Context, c *client.Client, progress io.Writer) (voters []string, err error) {
 	printed := map[string]bool{}
+
 	// The end of --wait doesn't cancel a request, because its outcome would be unknown.
 	ended := poll(ctx, m.wait, func(context.Context) bool {
 		voters, err = admin.New(c).Init(ctx, m.nodes)

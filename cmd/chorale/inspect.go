@@ -38,6 +38,7 @@ func newInspectCmd() *cobra.Command {
 			return all
 		},
 	}
+
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print a JSON object")
 	cmd.Flags().BoolVar(&topics, "topics", false, "also list the topics")
 	return cmd

@@ -15,7 +15,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// showLayout runs "chorale explain --layout".
+// showLayout runs "chorale explain --layout", which shows how compaction has arranged one node's files. Tier 0 has the
+// segments. Higher tiers have sorted runs, each split by topic into files called stores. The waste of a reader is the
+// bytes that it decodes but doesn't want.
 func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
 	l, err := admin.New(c).Layout(cmd.Context(), x.runSeq)
 	switch {
@@ -34,6 +36,7 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 		_, err := fmt.Fprintf(w, "Node %s has no data files yet.\n", l.NodeId)
 		return err
 	}
+
 	t := cli.Table(w)
 	fmt.Fprintf(t, "The files of node %s. Backlog: %s.\n", l.NodeId, backlog(l.History.Backlog))
 	fmt.Fprintln(t, "\nTIER\tRUNS\tMESSAGES\t"+sizeColumns)
@@ -41,6 +44,7 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n",
 			tierName(tier.Tier), cli.Count(tier.Runs), cli.Count(tier.Size.Messages), sizeCells(tier.Size))
 	}
+
 	noun := "run"
 	if l.Run.Tier == 0 {
 		noun = "segment"
@@ -52,12 +56,14 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 			localTime(r.FirstTime.AsTime()), r.LastTime.AsTime().Sub(r.FirstTime.AsTime()).Round(time.Second),
 			sizeCells(r.Size))
 	}
+
 	fmt.Fprintf(t, "\nThe files of the %s from seq %s to %s:\n",
 		noun, cli.Count(l.Run.FirstSeq), cli.Count(l.Run.LastSeq))
 	fmt.Fprintln(t, "PLACE\t"+storeColumns)
 	for _, s := range l.Stores {
 		fmt.Fprintf(t, "%s\t%s\n", strings.ToLower(s.Place.String()), storeCells(s.Store, 1))
 	}
+
 	if l.Waste == nil {
 		fmt.Fprintln(t, "\nThe node couldn't measure the waste. Its log says why. Run chorale verify to check its files.")
 		return t.Flush()
@@ -112,9 +118,11 @@ func printWaste(t io.Writer, w *api.Waste, kind string, s *api.WasteSample) {
 		fmt.Fprintf(t, "\nNo %s was measured. The sample covers only the newest files on the node's disk.\n", kind)
 		return
 	}
+
 	fmt.Fprintf(t, "\nA random sample of %s, each read once from seq %s to %s:\n",
 		cli.Plural(uint64(s.Readers), kind), cli.Count(w.AfterSeq+1), cli.Count(w.LastSeq))
 	fmt.Fprintln(t, "MEASURE\tWASTE\tWANTED\tRATIO\tREAD\tFILES OPENED\tFILTER")
+
 	row := func(measure string, c *api.ReaderCost) {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%.2f\t%s\t%s of %s\t%s\n",
 			measure, cli.Bytes(c.WasteBytes), cli.Bytes(c.WantedBytes), c.Ratio,

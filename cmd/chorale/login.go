@@ -31,11 +31,13 @@ token. A copy of the JWT works until it expires.`
 
 type loginCmd struct {
 	cli.Connection
-	contexts    cli.Contexts
-	name        string     // of the context
-	saved       *cli.Login // nil if the context has never had a login
-	given       cli.Login
+	given       cli.Login // the --oidc flags
 	json, print bool
+
+	// Set by open.
+	contexts cli.Contexts
+	name     string     // of the context
+	saved    *cli.Login // nil if the context has never had a login
 }
 
 func newLoginCmd() *cobra.Command {
@@ -71,6 +73,7 @@ func (l *loginCmd) open(cmd *cobra.Command) (err error) {
 	if l.name == cli.NoContext {
 		return cli.Usagef("a login belongs to a context: create one with chorale contexts create, and name it with --context")
 	}
+
 	l.contexts, err = cli.UserContexts()
 	if err == nil {
 		l.saved, err = l.contexts.Login(l.name)
@@ -80,7 +83,8 @@ func (l *loginCmd) open(cmd *cobra.Command) (err error) {
 
 // settings returns the flags, and what the last login has used in place of the missing ones.
 func (l *loginCmd) settings(cmd *cobra.Command) (_ *cli.Login, err error) {
-	next, changed := l.given, cmd.Flags().Changed
+	next := l.given
+	changed := cmd.Flags().Changed
 	if old := l.saved; old != nil && (!changed("oidc-issuer") || next.Issuer == old.Issuer) {
 		next.Issuer = old.Issuer
 		if !changed("oidc-client-id") {
@@ -93,6 +97,7 @@ func (l *loginCmd) settings(cmd *cobra.Command) (_ *cli.Login, err error) {
 			next.CAFile = old.CAFile
 		}
 	}
+
 	if next.Issuer == "" || next.ClientID == "" {
 		return nil, cli.Usagef("missing --oidc-issuer or --oidc-client-id: ask the cluster's operator for both")
 	}
@@ -112,10 +117,12 @@ func (l *loginCmd) login(cmd *cobra.Command, _ []string) error {
 	if l.print {
 		return l.printJWT(cmd)
 	}
+
 	if l.Token != "" || l.TokenFile != "" || l.TLS.Cert != "" {
 		return errors.New("commands would ignore the login, because a token or a client certificate is set: " +
 			"remove it from the context and the environment")
 	}
+
 	next, err := l.settings(cmd)
 	if err != nil {
 		return err
@@ -129,15 +136,19 @@ func (l *loginCmd) login(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
+
 	user := next.User()
 	if next.RefreshToken == "" {
 		fmt.Fprintln(cmd.ErrOrStderr(), "The provider gave no refresh token, so the login ends when its JWT expires.")
 	}
+
+	// Check now that the cluster accepts the login.
 	c, err := l.Connect(cmd.Context())
 	if err != nil {
 		return fmt.Errorf("you are logged in as %s, but can't use the cluster: %w", user.Name(), err)
 	}
 	defer c.Close()
+
 	if l.json {
 		return cli.JSON(cmd.OutOrStdout(),
 			map[string]string{"context": l.name, "person": user.Name(), "subject": user.Subject})
@@ -154,6 +165,7 @@ func (l *loginCmd) printJWT(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
+
 	if l.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]string{"context": l.name, "jwt": jwt})
 	}
@@ -168,14 +180,18 @@ func (l *loginCmd) logout(cmd *cobra.Command, _ []string) error {
 	if l.saved == nil {
 		return fmt.Errorf("context %s has no login", l.name)
 	}
+
+	// Keep the provider's settings, so that the next login needs no flags.
 	settings := *l.saved
 	settings.IDToken, settings.RefreshToken = "", ""
 	if err := l.contexts.SaveLogin(cmd.Context(), l.name, &settings); err != nil {
 		return err
 	}
+
 	if err := l.saved.Revoke(cmd.Context()); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: a copy of the refresh token may still work: %v\n", err)
 	}
+
 	if l.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]string{"context": l.name})
 	}

@@ -20,6 +20,7 @@ type logQueue struct {
 	entries chan logEntry
 	dropped atomic.Int64 // since the last line that was queued
 
+	// Only run uses these fields.
 	notice hclog.Logger // formats the warning about dropped lines into the text buffer
 	text   bytes.Buffer
 	missed int64 // dropped lines that are not reported yet
@@ -55,13 +56,16 @@ func (q *logQueue) Write(line []byte) (int, error) {
 func (q *logQueue) Flush(wait time.Duration) {
 	late := time.NewTimer(wait)
 	defer late.Stop()
-	flushed, dropped := make(chan struct{}), q.dropped.Swap(0)
+
+	flushed := make(chan struct{})
+	dropped := q.dropped.Swap(0)
 	select {
 	case q.entries <- logEntry{flushed: flushed, dropped: dropped}:
 	case <-late.C:
 		q.dropped.Add(dropped)
 		return
 	}
+
 	select {
 	case <-flushed:
 	case <-late.C:
@@ -78,6 +82,7 @@ func (q *logQueue) run() {
 				q.missed = 0
 			}
 		}
+
 		if e.flushed != nil {
 			close(e.flushed)
 		} else if _, err := q.out.Write(e.line); err != nil {

@@ -45,16 +45,21 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	stdout := cli.Watch(out)
 	root.SetOut(stdout)
 	root.SetErr(errs)
+
+	// An error before the command has started comes from parsing its flags and arguments, so it is a usage error.
 	started := false
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		started = true
 		return cli.Apply(cmd)
 	}
+
 	cmd, err := root.ExecuteContextC(ctx)
 	defer flushLog(cmd)
 	if err == nil {
-		started, err = true, stdout.Err()
+		started = true
+		err = stdout.Err() // incomplete output is a failure, even if the command has ignored the error
 	}
+
 	switch {
 	case err == nil:
 		return exitOK
@@ -64,6 +69,7 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	case errors.Is(err, context.Canceled) && ctx.Err() != nil:
 		err = errors.New("interrupted")
 	}
+
 	fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\n", err)
 	if errors.As(err, new(finalError)) {
 		return exitFinal
@@ -110,6 +116,7 @@ func newRootCmd() *cobra.Command {
 	}
 	root.SetVersionTemplate("chorale {{.Version}}\n")
 	root.PersistentFlags().String("config", "", "read settings from this `file`")
+
 	for _, group := range []struct {
 		title        string
 		experimental bool
@@ -141,6 +148,7 @@ func newRootCmd() *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
+
 	root.SetHelpCommandGroupID("Your shell:")
 	root.AddCommand(newChartCmd(), newManCmd())
 	cli.Prepare(root)

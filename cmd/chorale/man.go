@@ -23,6 +23,7 @@ func newManCmd() *cobra.Command {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err
 			}
+
 			root := newRootCmd()
 			root.Long += "\n\n" + rootRules
 			toMarkdown(root)
@@ -37,6 +38,7 @@ var markup = regexp.MustCompile(`[\\*_<>\[\]]`)
 // would lose the stars of filters and the alignment of tables.
 func toMarkdown(cmd *cobra.Command) {
 	escape := func(s string) string { return markup.ReplaceAllString(s, `\$0`) }
+
 	paragraphs := strings.Split(cmd.Long, "\n\n")
 	for i, p := range paragraphs {
 		if strings.Contains(p, "  ") || strings.Contains(p, "\t") {
@@ -45,11 +47,15 @@ func toMarkdown(cmd *cobra.Command) {
 			paragraphs[i] = escape(p)
 		}
 	}
-	cmd.Long, cmd.Short, cmd.DisableAutoGenTag = strings.Join(paragraphs, "\n\n"), escape(cmd.Short), true
+	cmd.Long = strings.Join(paragraphs, "\n\n")
+	cmd.Short = escape(cmd.Short)
+	cmd.DisableAutoGenTag = true
+
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		makePortable(f)
 		f.Usage = escape(f.Usage)
 	})
+
 	for _, sub := range cmd.Commands() {
 		toMarkdown(sub)
 	}

@@ -56,17 +56,20 @@ func newMembersCmd() *cobra.Command {
 		Long:  membersLong,
 	}
 	cmd.SuggestFor = []string{"nodes"}
+
 	var m membersCmd
 	add := func(sub *cobra.Command, run cli.ClientFunc) { cmd.AddCommand(m.nodeCommand(sub, run)) }
 	add(&cobra.Command{
 		Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs,
 	}, m.list)
+
 	remove := &cobra.Command{Use: "delete ID", Short: "Remove a node permanently", Long: removeLong}
 	add(remove, m.remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	remove.Flags().BoolVar(&m.revoke, "revoke", false, "also revoke the node's certificate")
 	remove.Flags().BoolVar(&m.force, "force", false, "remove a stopped node that may have the last copy of a file")
 	cli.AddYes(remove)
+
 	add(&cobra.Command{
 		Use: "promote ID", Short: "Turn a non-voter into a voter",
 		Long: "Turn a non-voter into a voter. It votes as soon as it has caught up.",
@@ -155,7 +158,8 @@ type removal struct {
 
 // removalOf returns the consequences of removing a node. member is false if the node isn't a member.
 func removalOf(id string, list *api.ListMembersResponse) (r removal, member bool) {
-	r.Node, r.Voters = id, []string{}
+	r.Node = id
+	r.Voters = []string{} // [] instead of null in JSON
 	for _, m := range list.Members {
 		switch {
 		case m.NodeId == id:
@@ -198,6 +202,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 			return err
 		}
 	}
+
 	list, err := admin.New(c).Members(cmd.Context())
 	if err != nil {
 		return err
@@ -217,9 +222,11 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 			return err
 		}
 	}
+
 	if err := admin.New(c).ChangeMember(cmd.Context(), args[0], change); err != nil {
 		return maybeDone(err)
 	}
+
 	if !m.revoke {
 		defer adviseRevocation(cmd, c, r.Node)
 		return m.report(cmd, r.Node, "was removed. It can join again only with an empty data directory")
@@ -237,6 +244,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 	if err != nil {
 		return maybeDone(err)
 	}
+
 	// The node was told to start an election. Wait until it leads, so that the next command sees the new leader.
 	err = poll(cmd.Context(), leadTimeout, func(ctx context.Context) bool {
 		list, err := admin.New(c).Members(ctx)
@@ -279,6 +287,7 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, m := range r.Members {
 		if m.Refused != "" {
 			fmt.Fprintf(w, "\n%s is refused: %s.\n", m.NodeId, m.Refused)
@@ -286,6 +295,7 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 			fmt.Fprintf(w, "\n%s %s.\n", m.NodeId, m.Unhealthy)
 		}
 	}
+
 	switch reason := r.FeatureLevel.GetWaitReason(); {
 	case len(r.Members) == 0:
 		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. Run chorale status to see what it is waiting for.\n",
@@ -335,6 +345,7 @@ func healthOf(m *api.Member) string {
 	}
 }
 
+// lagOf fills the column BEHIND. led says whether a leader is known; without one, nobody measures the lag.
 func lagOf(m *api.Member, led bool) string {
 	switch {
 	case m.Role == api.Member_NONE:

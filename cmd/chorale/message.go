@@ -13,6 +13,8 @@ import (
 	"chorale/client"
 )
 
+// This file prints single messages, for all commands that read them.
+
 // The output formats of a message.
 const (
 	formatText = "text"
@@ -53,7 +55,8 @@ func printText(w *bufio.Writer, d client.Delivery) error {
 // printable reports whether a payload can be printed without quotes. A payload that starts with a quote must be
 // quoted, or it would be mistaken for quoted output.
 func printable(b []byte) bool {
-	if len(b) > 0 && b[0] == '"' || !utf8.Valid(b) {
+	startsWithQuote := len(b) > 0 && b[0] == '"'
+	if startsWithQuote || !utf8.Valid(b) {
 		return false
 	}
 	return !bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && r != '\t' })
@@ -108,6 +111,7 @@ func printJSONLine(w *bufio.Writer, v any) error {
 	return e.Encode(v)
 }
 
+// jsonBytes returns b as text if it is valid UTF-8, and otherwise as bytes. The other result is nil.
 func jsonBytes(b []byte) (text *string, other []byte) {
 	if !utf8.Valid(b) {
 		return nil, b

@@ -20,6 +20,9 @@ import (
 	"chorale/internal/tsv"
 )
 
+// This file reads messages from JSON lines and sample streams, for the commands import, publish and split. A sample
+// stream lists only topics, sizes and short payloads, from which test data is generated.
+
 // maxJSONLineBytes limits a message in JSON, where a control character takes six bytes.
 const maxJSONLineBytes = 7 * message.MaxRecordBytes
 
@@ -54,6 +57,7 @@ func parseJSON(text []byte) (m client.Message, err error) {
 	if !utf8.Valid(text) { // encoding/json would replace such bytes
 		return m, errors.New("invalid UTF-8: put a binary payload into payload_base64")
 	}
+
 	var line jsonLine
 	if err = strictjson.Unmarshal(text, &line); err != nil { // other events have other fields
 		var other struct{ Event string }
@@ -63,6 +67,7 @@ func parseJSON(text []byte) (m client.Message, err error) {
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && strings.HasSuffix(wrong.Field, "payload") {
 		err = errors.New("the payload must be a string; jq can convert it with '.payload |= tojson'")
 	}
+
 	switch {
 	case line.Event == "error":
 		return m, errors.New("the subscription that wrote this has failed here, so messages may be missing")
@@ -86,8 +91,10 @@ func (j *jsonMessage) decode() (m client.Message, err error) {
 	for _, h := range j.Headers {
 		key, badKey := eitherForm("key", h.Key, h.KeyBase64)
 		value, badValue := eitherForm("value", h.Value, h.ValueBase64)
-		m.Headers, err = append(m.Headers, client.Header{Key: string(key), Value: value}), cmp.Or(err, badKey, badValue)
+		m.Headers = append(m.Headers, client.Header{Key: string(key), Value: value})
+		err = cmp.Or(err, badKey, badValue)
 	}
+
 	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
 	if !staysInCluster(m.Topic) {
 		err = cmp.Or(topic.CheckPublishable(m.Topic), err)
@@ -124,6 +131,7 @@ func jsonEntries(r io.Reader) entries {
 			return
 		}
 		defer text.Close()
+
 		lines := bufio.NewScanner(text)
 		lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
 		e := entry{}
@@ -139,6 +147,7 @@ func jsonEntries(r io.Reader) entries {
 				return
 			}
 		}
+
 		if err := lines.Err(); err != nil {
 			yield(entry{}, fmt.Errorf("after line %d: %w", e.number, err))
 		}

@@ -84,7 +84,8 @@ func newMirrorCmd() *cobra.Command {
 }
 
 func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
-	m.name, m.options.NeverSplit = args[0], !m.allowSplit
+	m.name = args[0]
+	m.options.NeverSplit = !m.allowSplit
 
 	source, target, err := m.ends.dial()
 	if err != nil {
@@ -102,7 +103,8 @@ func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 		defer stop()
 	}
 
-	ctx, errs := cmd.Context(), &lockedWriter{w: cmd.ErrOrStderr()}
+	ctx := cmd.Context()
+	errs := &lockedWriter{w: cmd.ErrOrStderr()}
 	m.observe(errs, metrics)
 	instance, err := mirror.Open(ctx, source, target, m.name, m.options)
 	if errors.Is(err, client.ErrInvalid) {
@@ -112,6 +114,7 @@ func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 		metrics.watch(instance)
 		err = m.copy(ctx, instance, cmd.OutOrStdout(), errs)
 	}
+
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) && !m.options.UntilTip {
 		return nil // Ctrl-C is the normal end of a mirror that runs forever
 	}
@@ -127,12 +130,14 @@ func (m *mirrorCmd) observe(errs io.Writer, metrics *mirrorMetrics) {
 		}
 	}
 	m.options.OnSourceWait, m.options.OnTargetWait = onWait("source"), onWait("target")
+
 	m.options.OnWarning = func(w mirror.Warning) {
 		if w.Kind != mirror.Deleted { // deletions are routine, and have their own metric
 			metrics.warnings.WithLabelValues(string(w.Kind)).Inc()
 		}
 		fmt.Fprintf(errs, "chorale: warning: %s\n", w.Text)
 	}
+
 	printReplaced := printExpired(errs)
 	m.options.OnReplaced = func(e client.Gap) {
 		metrics.replaced.Inc()
@@ -159,7 +164,10 @@ func (m *mirrorCmd) copy(ctx context.Context, instance *mirror.Mirror, out, errs
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
 		for last := instance.Status(); wait.Sleep(running, mirrorReportEvery); {
-			if now := instance.Status(); now.Messages+now.Deletions != last.Messages+last.Deletions || !now.Oldest.IsZero() {
+			now := instance.Status()
+			moved := now.Messages+now.Deletions != last.Messages+last.Deletions
+			lagging := !now.Oldest.IsZero()
+			if moved || lagging {
 				last = now
 				m.print(progress, "progress", instance)
 			}
@@ -207,6 +215,7 @@ func (m *mirrorCmd) print(w io.Writer, event string, instance *mirror.Mirror) {
 		fmt.Fprintf(w, "started: copying from cluster %s after seq %d\n", s.Position.Cluster(), s.Position.Seq())
 		return
 	}
+
 	text := fmt.Sprintf("%s: copied %s (%s) up to seq %d",
 		event, cli.Plural(s.Messages, "message"), cli.Bytes(s.Bytes), s.Position.Seq())
 	if s.Skipped > 0 {
@@ -237,6 +246,7 @@ func (m *mirrorCmd) advise(err error) error {
 	is := func(kinds ...error) bool {
 		return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
 	}
+
 	if gap, ok := errors.AsType[*client.GapError](err); ok {
 		return finalError{fmt.Errorf("source: %v\nTo continue without these messages, add --allow-gaps", gap.Gap)}
 	}

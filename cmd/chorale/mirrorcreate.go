@@ -91,7 +91,8 @@ func checkMirrorArgs(cmd *cobra.Command, args []string) error {
 
 func (m *createMirrorCmd) run(cmd *cobra.Command, args []string) error {
 	name := args[0]
-	m.config.Filters, m.config.From = args[1:], m.from.Start
+	m.config.Filters = args[1:]
+	m.config.From = m.from.Start
 
 	source, target, err := m.ends.dial()
 	if err != nil {

@@ -29,11 +29,13 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 	labels := prometheus.Labels{"mirror": strings.ToValidUTF8(name, "?")} // mirror.Open refuses an invalid name
 	m.add = promauto.With(prometheus.WrapRegistererWithPrefix("chorale_mirror_",
 		prometheus.WrapRegistererWith(labels, m.registry)))
+
 	m.waiting = m.add.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "waiting", Help: "1 while the mirror waits for the nodes or a quota of this cluster.",
 	}, []string{"end"})
 	m.setWaiting("source", false)
 	m.setWaiting("target", false)
+
 	m.gaps = m.add.NewCounter(prometheus.CounterOpts{
 		Name: "gaps_total", Help: "Gaps that --allow-gaps has accepted: messages had expired in the source.",
 	})
@@ -43,6 +45,8 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
 		Name: "warnings_total", Help: "Messages that were omitted, and atomic batches that were split.",
 	}, []string{"kind"})
+
+	// Export each series from the start, so that Prometheus sees the first warning as an increase.
 	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split}
 	for _, kind := range kinds {
 		m.warnings.WithLabelValues(string(kind))
@@ -68,12 +72,14 @@ func (m *mirrorMetrics) watch(instance *mirror.Mirror) {
 	gauge := func(name, help string, value func(status) float64) {
 		m.add.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return value(instance.Status()) })
 	}
+
 	counter("messages_total", "Copies that the target has stored.", func(s status) uint64 { return s.Messages })
 	counter("bytes_total", "Bytes of their payloads.", func(s status) uint64 { return s.Bytes })
 	counter("skipped_total", "Messages that were left out on purpose, such as those that come from the target.",
 		func(s status) uint64 { return s.Skipped })
 	counter("deletions_total", "Deletions and erasures in the source. The target keeps their copies.",
 		func(s status) uint64 { return s.Deletions })
+
 	gauge("lag_seconds", "Age of the oldest message that was read, but isn't stored in the target yet.",
 		func(s status) float64 { return mirrorLag(s).Seconds() })
 	gauge("seq", "The source is copied up to this seq.", func(s status) float64 { return float64(s.Position.Seq()) })
@@ -87,6 +93,7 @@ func (m *mirrorMetrics) serve(address string) (stop func() error, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("--metrics-addr: %w. Choose a free address, such as 127.0.0.1:7079", err)
 	}
+
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(monitor.MarkExperimental(m.registry), promhttp.HandlerOpts{}))
 	const timeout = time.Minute

@@ -55,6 +55,7 @@ func newMQTTCmd() *cobra.Command {
 		Use: "mqtt", Short: "List MQTT clients, and end their sessions", Long: mqttLong, Example: mqttExample,
 	}
 	var m mqttCmd
+
 	clients := &cobra.Command{
 		Use: "list", Short: "List the MQTT connections and sessions", Long: mqttClientsLong, Args: cobra.NoArgs,
 	}
@@ -63,6 +64,7 @@ func newMQTTCmd() *cobra.Command {
 	f.Uint32VarP(&m.limit, "limit", "n", 100, "list at most this `number` of clients, up to 1000")
 	const awayUsage = "only sessions that have had no connection for this long"
 	f.Var(cli.PositiveDuration(&m.away), "away", awayUsage)
+
 	end := &cobra.Command{
 		Use: "end [CLIENT-ID]", Aliases: deleteVerbs(),
 		Short: "End MQTT sessions", Long: mqttEndLong, Example: mqttEndExample,
@@ -73,6 +75,7 @@ func newMQTTCmd() *cobra.Command {
 	f.Var(cli.PositiveDuration(&m.away), "away", awayUsage)
 	f.BoolVar(&m.dryRun, "dry-run", false, "show what would be ended, and change nothing")
 	cli.AddYes(end)
+
 	cmd.AddCommand(m.command(clients, m.clients), m.command(end, m.end))
 	return cmd
 }
@@ -86,6 +89,7 @@ func (m *mqttCmd) clients(cmd *cobra.Command, c *client.Client, _ []string) erro
 	if m.json {
 		return printObject(cmd, list)
 	}
+
 	w := cli.Table(cmd.OutOrStdout())
 	switch {
 	case !list.Enabled && list.Total == 0:
@@ -111,6 +115,7 @@ func (m *mqttCmd) clients(cmd *cobra.Command, c *client.Client, _ []string) erro
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	if shown := uint64(len(list.Clients)); shown < list.Total {
 		fmt.Fprintf(cmd.ErrOrStderr(), "These are %d of %s. Use --search or --limit to see others.\n",
 			shown, cli.Plural(list.Total, "client"))
@@ -127,6 +132,8 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 	if o == (admin.EndMQTTSessionsOptions{}) {
 		return cli.Usagef("missing sessions: give a client ID, --search or --away")
 	}
+
+	// Always begin with a dry run, so that the question can name the sessions.
 	o.DryRun = true
 	ended, err := admin.New(c).EndMQTTSessions(cmd.Context(), o)
 	if err == nil && ended.Sessions > 0 && !m.dryRun {
@@ -139,6 +146,7 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 	if o.ClientID != "" {
 		err = failIfMissed(ended.GetWarning(), err)
 	}
+
 	switch {
 	case err != nil:
 	case m.json:

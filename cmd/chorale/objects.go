@@ -62,9 +62,11 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		return err
 	}
 	defer c.Close()
+
 	if err := o.confirm(cmd, c); err != nil {
 		return err
 	}
+
 	q := &api.CheckObjectsRequest{TakeOver: o.takeOver, Unpin: o.unpin}
 	r, err := admin.New(c).CheckObjects(cmd.Context(), q)
 	if err == nil && o.deleteOrphans && r.Fenced {
@@ -76,6 +78,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	if err != nil {
 		return err
 	}
+
 	if o.json {
 		err = printObject(cmd, r)
 	} else {
@@ -118,11 +121,13 @@ func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObje
 }
 
 func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
-	t, orphan := cli.Table(w), "orphan"
+	t := cli.Table(w)
+	orphan := "orphan"
 	if o.deleteOrphans {
 		orphan = "deleted"
 	}
 	fmt.Fprintf(t, "store\t%s\nin use\t%s\n", r.Store.Url, objectsSummary(r.Store))
+
 	for _, kind := range []struct {
 		name string
 		list []*api.StoredObject
@@ -131,6 +136,7 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 			fmt.Fprintf(t, "%s\t%s, %s\n", kind.name, x.Key, cli.Bytes(x.Bytes))
 		}
 	}
+
 	for _, p := range r.Pins {
 		fmt.Fprintf(t, "pin\t%s, %s for %q, since %s\n",
 			p.Name, cli.Plural(p.Objects, "object"), p.PinnedBy, localTime(p.PinTime.AsTime()))
@@ -175,6 +181,7 @@ func printObjectStore(t io.Writer, nodes []cli.NodeStatus) {
 	if store == nil {
 		return
 	}
+
 	where := store.Url
 	if !same {
 		where = "warning: the nodes have different URLs, but must use the same store\n\t" + strings.Join(urls, "\n\t")
@@ -238,6 +245,7 @@ func (l *localHistory) Set(s string) error {
 	default:
 		ok = cli.PositiveDuration(&age).Set(s) == nil
 	}
+
 	if !ok {
 		return errors.New("want a size such as 500GiB, an age such as 30d, or all")
 	}

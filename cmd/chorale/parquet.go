@@ -10,6 +10,8 @@ import (
 	"github.com/parquet-go/parquet-go"
 )
 
+// This file writes Parquet for "chorale export", and reads it for "chorale import". A row group here is Parquet's.
+
 const (
 	// parquetMagic begins and ends a Parquet file.
 	parquetMagic = "PAR1"
@@ -65,7 +67,8 @@ func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
 	p.batch = p.batch[:0]
 	for _, d := range messages {
 		row := parquetRow{Seq: int64(d.Seq), Prev: int64(d.Prev), Time: d.Time.UnixNano()}
-		row.Topic, row.Publisher = d.Topic, d.Publisher()
+		row.Topic = d.Topic
+		row.Publisher = d.Publisher()
 		row.Payload, row.PayloadBinary = jsonBytes(d.Payload)
 		for _, h := range d.Headers {
 			var out parquetHeader
@@ -75,8 +78,9 @@ func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
 			p.buffered += len(h.Key) + len(h.Value)
 		}
 		p.batch = append(p.batch, row)
-		p.buffered += 3*8 + len(d.Topic) + len(d.Payload)
+		p.buffered += 3*8 + len(d.Topic) + len(d.Payload) // 3*8 for seq, prev and time
 	}
+
 	if _, err := p.rows.Write(p.batch); err != nil || p.buffered < rowGroupBytes {
 		return err
 	}
@@ -95,12 +99,15 @@ func parquetEntries(r io.ReaderAt, size int64) entries {
 			rows, err = openParquet(r, size)
 			return err
 		})
+
 		for number := uint64(0); err == nil; {
-			batch, n := make([]parquetContent, rowsPerRead), 0
+			batch := make([]parquetContent, rowsPerRead)
+			n := 0
 			err = guarded(func() (err error) {
 				n, err = rows.Read(batch)
 				return err
 			})
+
 			for _, row := range batch[:n] {
 				number++
 				m, bad := row.decode()
@@ -121,13 +128,15 @@ func openParquet(r io.ReaderAt, size int64) (*parquet.GenericReader[parquetConte
 	if err != nil {
 		return nil, err
 	}
+
 	has := func(path ...string) bool {
 		column, ok := file.Schema().Lookup(path...)
 		return ok && column.Node.Type().Kind() == parquet.ByteArray
 	}
-	if !has("topic") || !has("payload") && !has("payload_binary") {
+	if !has("topic") || (!has("payload") && !has("payload_binary")) {
 		return nil, errors.New("it needs the text columns topic and payload: see chorale export --help")
 	}
+
 	hasKeys := has("headers", "list", "element", "key") || has("headers", "list", "element", "key_binary")
 	if file.Root().Column("headers") != nil && !hasKeys { // the library would read them as empty
 		return nil, errors.New("its headers must be a standard list of structs with key and value: " +

@@ -82,6 +82,7 @@ type publishCmd struct {
 	timeout     time.Duration
 	producer    string
 	firstNumber uint64
+
 	// ignored has an element for each line of stdin without a message: the number of messages before it.
 	ignored []int
 }
@@ -97,6 +98,7 @@ func newPublishCmd() *cobra.Command {
 		RunE:    p.run,
 	}
 	cmd.SuggestFor = []string{"produce", "put"}
+
 	f := cmd.Flags()
 	p.AddFlags(cmd)
 	f.StringArrayVarP(&p.header, "header", "H", nil, "add the header `key=value` to each message; can be repeated")
@@ -112,6 +114,7 @@ func newPublishCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")
 	f.StringVar(&p.producer, "producer", "", "publish as the producer with this `name`, and stop its earlier runs")
 	f.Uint64Var(&p.firstNumber, "first-number", 0, "repeat the producer's messages from this `number` on")
+
 	cmd.MarkFlagsMutuallyExclusive("quiet", "json")
 	cmd.MarkFlagsMutuallyExclusive("interval", "atomic")
 	cmd.MarkFlagsMutuallyExclusive("interval", "expect")
@@ -126,8 +129,10 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if len(args) == 1 {
-		p.topic, args = args[0], nil
+		p.topic = args[0]
+		args = nil // from here on, no arguments means that the messages come from stdin
 	}
+
 	options := client.PublisherOptions{GiveUpAfter: p.timeout, StopOnInvalid: true, FirstNumber: p.firstNumber}
 	if cmd.Flags().Changed("producer") {
 		options.Producer, err = client.NamedProducer(p.producer)
@@ -135,12 +140,14 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 			return &cli.UsageError{Err: err}
 		}
 	}
+
 	signal.Ignore(syscall.SIGPIPE) // otherwise SIGPIPE kills the program before it reports what was stored
 	c, err := p.Connect(cmd.Context())
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	if !p.quiet {
 		options.OnWait = cli.Waiting(cmd.ErrOrStderr())
 		name := p.topic
@@ -149,6 +156,7 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 		}
 		hintTopic(cmd.Context(), c, cmd.ErrOrStderr(), name)
 	}
+
 	pub, err := newPublisher(cmd, c, options)
 	if err != nil {
 		return err
@@ -179,6 +187,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 			return nil, cli.Usagef("--unchanged: %v", err)
 		}
 	}
+
 	for _, h := range p.header {
 		key, value, ok := strings.Cut(h, "=")
 		if !ok || strings.Contains(key, ": ") { // as for curl
@@ -190,6 +199,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 		}
 		headers = append(headers, client.Header{Key: key, Value: []byte(value)})
 	}
+
 	if len(args) < 2 && cli.IsTerminal(cmd.InOrStdin()) {
 		line := "topic, tab, payload"
 		if len(args) == 1 {
@@ -226,7 +236,9 @@ func (p *publishCmd) messages(
 		if len(args) > 0 {
 			return
 		}
-		n, lines := 0, cli.Lines(ctx, in)
+
+		n := 0
+		lines := cli.Lines(ctx, in)
 		if p.topic == "" { // a line can be JSON, which is longer than its payload
 			lines = cli.LongLines(ctx, in, maxJSONLineBytes)
 		}
@@ -241,6 +253,7 @@ func (p *publishCmd) messages(
 					err = fmt.Errorf("line %d of stdin: %w", n, err)
 				}
 			}
+
 			m.Headers = append(m.Headers, headers...)
 			if !yield(m, err) || err != nil {
 				return
@@ -254,6 +267,7 @@ func (p *publishCmd) parseLine(line string) (client.Message, error) {
 	if p.topic != "" {
 		return client.Message{Topic: p.topic, Payload: []byte(line)}, nil
 	}
+
 	line = strings.TrimPrefix(line, "\ufeff") // after cat, any line can have a BOM
 	name, payload, hasTab := strings.Cut(line, "\t")
 	switch isObject := strings.HasPrefix(line, "{"); {
@@ -283,11 +297,14 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 	// An error in a callback cancels ctx, so the error is reported at once, even if stdin is an idle pipe.
 	ctx, stop := context.WithCancelCause(cmd.Context())
 	defer stop(nil)
+
 	// stored counts the stored messages, and last is the input position of the last one. Callbacks
 	// update both until Close.
-	stored, last, uncertain := 0, 0, false
+	stored, last := 0, 0
+	uncertain := false // a failed message may be stored nevertheless
 	publish := func() error {
-		n, pace := 0, rate.NewLimiter(rate.Every(p.interval), 1)
+		n := 0
+		pace := rate.NewLimiter(rate.Every(p.interval), 1)
 		for m, err := range p.messages(ctx, cmd.InOrStdin(), args, headers) {
 			if err == nil && p.interval > 0 {
 				err = pace.Wait(ctx)
@@ -295,15 +312,18 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 			if err != nil {
 				return err
 			}
+
 			n++
-			number, place := n, p.placeOf(n, args)
+			number := n
+			place := p.placeOf(n, args)
 			err = pub.PublishFunc(ctx, m, func(a client.Ack, err error) {
 				if err != nil {
 					uncertain = uncertain || errors.Is(err, client.ErrUncertain)
 					stop(fmt.Errorf("%s: %w", place, err))
 					return
 				}
-				stored, last = stored+1, number
+				stored++
+				last = number
 				if err := p.print(cmd.OutOrStdout(), a.Seq, a.Duplicate, m.Topic); err != nil {
 					stop(fmt.Errorf("printing sequence numbers: %w", err))
 				}
@@ -314,6 +334,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 		}
 		return nil
 	}
+
 	err := publish()
 	_ = pub.finish(ctx) // the callbacks report any errors
 	if cause := context.Cause(ctx); cause != nil {
@@ -322,6 +343,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 	if err == nil || p.total(args) == 1 {
 		return p.withRetryHint(pub, err)
 	}
+
 	how := p.howToContinue(stored, last, args, uncertain)
 	if hint := p.retryHint(pub); uncertain && hint != "" && !errors.Is(err, client.ErrForgotten) {
 		how += "\n" + hint
@@ -334,6 +356,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 
 // retryHint says how to repeat the run without storing a message twice. It returns "" if that isn't possible.
 func (p *publishCmd) retryHint(pub *publisher) string {
+	// The context has ended already, so that Open doesn't wait for a cluster that may be down.
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
 	last, err := pub.Open(now)
@@ -344,7 +367,7 @@ func (p *publishCmd) retryHint(pub *publisher) string {
 		cmp.Or(p.firstNumber, last+1))
 }
 
-// withRetryHint adds the hint to an error that leaves the outcome in doubt.
+// withRetryHint adds the hint to an error after which the outcome is unknown.
 func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
 	if hint := p.retryHint(pub); hint != "" && errors.Is(err, client.ErrUncertain) &&
 		!errors.Is(err, client.ErrForgotten) {
@@ -353,6 +376,7 @@ func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
 	return err
 }
 
+// placeOf says where message n is in the input, for an error.
 func (p *publishCmd) placeOf(n int, args []string) string {
 	if len(args) > 0 {
 		return fmt.Sprintf("payload %d of %d", n, p.total(args))
@@ -389,6 +413,7 @@ func (p *publishCmd) publishAtomic(
 		return err
 	}
 	limit := cmp.Or(int(status.Settings.GetPayloadLimit()), message.MaxPayloadBytes)
+
 	var messages []client.Message
 	for m, err := range p.messages(cmd.Context(), cmd.InOrStdin(), args, headers) {
 		if err != nil {
@@ -409,12 +434,14 @@ func (p *publishCmd) publishAtomic(
 	if len(messages) == 0 {
 		return nil
 	}
+
 	if cmd.Flags().Changed("expect") {
 		messages[0].ExpectedLastSeq = &p.expect
 	}
 	if cmd.Flags().Changed("since") {
 		messages[0].Unchanged = &client.Unchanged{Filters: p.unchanged, Since: p.since}
 	}
+
 	result := pub.PublishAtomic(cmd.Context(), messages...)
 	_ = pub.finish(cmd.Context()) // the result has any error
 	ack, err := result.Wait(context.WithoutCancel(cmd.Context()))
@@ -430,6 +457,7 @@ func (p *publishCmd) publishAtomic(
 		return fmt.Errorf("the condition --unchanged failed, so nothing was stored: %s",
 			message.WhyChanged(changed.Seq, changed.TooOld))
 	}
+
 	for i, m := range messages {
 		if err == nil {
 			err = p.print(cmd.OutOrStdout(), ack.Seq+uint64(i), ack.Duplicate, m.Topic)

@@ -29,6 +29,7 @@ func newPublisher(cmd *cobra.Command, c *client.Client, o client.PublisherOption
 			report(w)
 		}
 	}
+
 	p.Publisher, err = c.Publisher(o)
 	return p, err
 }
@@ -39,11 +40,13 @@ func newPublisher(cmd *cobra.Command, c *client.Client, o client.PublisherOption
 func (p *publisher) finish(ctx context.Context) error {
 	patient, giveUp := context.WithCancel(context.WithoutCancel(ctx))
 	defer giveUp()
+
 	defer context.AfterFunc(ctx, func() {
 		for patient.Err() == nil && !p.throttled.Load() {
 			time.Sleep(50 * time.Millisecond)
 		}
 		giveUp()
 	})()
+
 	return p.Close(patient)
 }

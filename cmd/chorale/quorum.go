@@ -58,6 +58,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 		RunE:              c.run,
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
 	}
+
 	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
 	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object, or an array with --inspect")
 	cmd.Flags().Uint64Var(&c.firstSeq, "first-seq", 0, firstSeqUsage)
@@ -73,6 +74,7 @@ func (c *recoverQuorumCmd) run(cmd *cobra.Command, dirs []string) error {
 	case len(dirs) > 1:
 		return cli.Usagef("only one data directory can be recovered. Use --inspect to compare several")
 	}
+
 	s, err := datadir.OpenSurvivor(dirs[0])
 	if err != nil {
 		return err
@@ -92,6 +94,7 @@ func (c *recoverQuorumCmd) compare(cmd *cobra.Command, dirs []string) error {
 		}
 		all = errors.Join(all, err)
 	}
+
 	slices.SortStableFunc(reports, datadir.Compare)
 	if c.json && len(reports) > 0 {
 		return errors.Join(cli.JSON(cmd.OutOrStdout(), map[string]any{"directories": reports}), all)
@@ -116,6 +119,7 @@ func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Survivor) erro
 	if c.json {
 		out = cmd.ErrOrStderr()
 	}
+
 	if err := printReport(out, s.Report); err != nil {
 		return err
 	}
@@ -129,11 +133,13 @@ func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Survivor) erro
 		s.Node); err != nil {
 		return err
 	}
+
 	s.FirstSeq = c.firstSeq
 	cluster, err := s.Run()
 	if err != nil {
 		return err
 	}
+
 	_, err = fmt.Fprintf(out, `
 Node %s is now the only voter of a new cluster, %x.
 Its next message gets seq %d.
@@ -168,10 +174,12 @@ func printReport(w io.Writer, r datadir.Report) error {
 		}
 		missing = strings.Join(names, "\n\t")
 	}
+
 	var cold string
 	if r.Cold > 0 {
 		cold = cli.Plural(r.Cold, "file") + " only in the object store"
 	}
+
 	t := cli.Table(w)
 	for _, row := range [][2]string{
 		{"directory", r.Directory},
@@ -227,6 +235,7 @@ func consequences(r datadir.Report) string {
 			"- If a majority of the old voters starts with its old data, it continues as the old cluster.",
 			"  Messages published there are lost. Empty or move these directories before you start this node.")
 	}
+
 	lines = append(lines,
 		fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
 	if r.LostEntries > 0 {
@@ -241,6 +250,7 @@ func consequences(r datadir.Report) string {
 			"- Messages %s to %s are kept, although some of them may not have been acknowledged.",
 			cli.Count(r.CommittedSeq+1), cli.Count(r.LastSeq)))
 	}
+
 	if len(r.Missing) > 0 {
 		lines = append(lines,
 			"- The messages in missing files can't be read until you copy these files into the data directory.")
@@ -249,6 +259,7 @@ func consequences(r datadir.Report) string {
 		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
 			"  the files that this node lacks from another survivor before you empty its directory.")
 	}
+
 	lines = append(lines, "- New seqs and leases jump ahead, so that none is used twice.")
 	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."),
 		"\n")

@@ -49,6 +49,7 @@ func newQuotaCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "quotas", Short: "Limit what a token or a subtree can use", Long: quotaLong,
 	}
+
 	var q quotaCmd
 	list := &cobra.Command{Use: "list", Short: "Show the quotas", Args: cobra.NoArgs}
 	set := &cobra.Command{
@@ -66,10 +67,12 @@ func newQuotaCmd() *cobra.Command {
 	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
 	set.MarkFlagsOneRequired("messages-per-second", "bytes-per-second", "read-bytes-per-second", "max-subscriptions",
 		"max-topics", "stored-bytes")
+
 	unset := &cobra.Command{
 		Use: "delete TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: q.checkArgs,
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
+
 	for _, c := range []*cobra.Command{set, unset} {
 		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota for new tenants, instead of an existing one")
 	}
@@ -99,18 +102,22 @@ func (q *quotaCmd) emptyQuota(args []string) admin.Quota {
 
 func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
 	quota := q.emptyQuota(args)
+
+	// In the request, 0 leaves a limit as it is. On the command line, 0 removes it.
 	limit := func(flag string, value uint64) uint64 {
 		if cmd.Flags().Changed(flag) && value == 0 {
 			return admin.NoLimit
 		}
 		return value
 	}
+
 	quota.MessagesPerSecond = limit("messages-per-second", q.messages)
 	quota.BytesPerSecond = limit("bytes-per-second", uint64(q.bytes))
 	quota.ReadBytesPerSecond = limit("read-bytes-per-second", uint64(q.readBytes))
 	quota.Subscriptions = limit("max-subscriptions", q.subscriptions)
 	quota.Topics = limit("max-topics", q.topics)
 	quota.StoredBytes = limit("stored-bytes", uint64(q.stored))
+
 	warning, err := changeQuota(cmd, c, quota)
 	if err != nil {
 		return err
@@ -142,12 +149,14 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	if q.json {
 		return printObject(cmd, list)
 	}
+
 	w := cli.Table(cmd.OutOrStdout())
 	if len(list.Quotas) == 0 {
 		fmt.Fprintln(w, "There are no quotas.")
 	} else {
 		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS\tSTORED")
 	}
+
 	limit := func(n uint64, format func(uint64) string) string {
 		if n == 0 {
 			return "-"
@@ -163,6 +172,7 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 			limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes), limit(o.ReadBytesPerSecond, cli.Bytes),
 			limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count), stored)
 	}
+
 	if len(list.Quotas) > 0 {
 		fmt.Fprintln(w, "\n"+perNode)
 	}

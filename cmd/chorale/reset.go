@@ -43,6 +43,7 @@ func newResetCmd() *cobra.Command {
 		RunE:              c.run,
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
 	}
+
 	f := cmd.Flags()
 	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it")
 	f.BoolVar(&c.old, "old", false, "delete only the data that was set aside earlier")
@@ -61,6 +62,7 @@ func (c *resetCmd) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	if c.json {
 		return cli.JSON(cmd.OutOrStdout(), result)
 	}
@@ -77,6 +79,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 	if r.Empty() {
 		return resetResult{Done: "Nothing was changed: " + dir + " has no data."}, nil
 	}
+
 	what := "the data in " + dir
 	if id, _ := datadir.ReadIdentity(dir); id.Node != "" {
 		what = fmt.Sprintf("the data of node %s in %s", id.Node, dir)
@@ -85,6 +88,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 	if refused && refusal.Reason == datadir.Forked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This node may have the last copy of messages that its cluster has lost.")
 	}
+
 	const restart = "\nIf the node is still up, restart it."
 	if c.delete {
 		if err := cli.Confirm(cmd, "Delete "+what+"?"); err != nil {
@@ -92,6 +96,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 		}
 		return resetResult{Changed: true, Done: "Deleted " + what + "." + restart}, r.Delete()
 	}
+
 	if err := cli.Confirm(cmd, "Set "+what+" aside?"); err != nil {
 		return none, err
 	}
@@ -108,10 +113,12 @@ func deleteOldData(cmd *cobra.Command, dir string) (none resetResult, err error)
 	if len(old) == 0 {
 		return resetResult{Done: "Nothing was changed: " + dir + " has no old data."}, nil
 	}
+
 	what := strings.Join(old, " and ")
 	if err := cli.Confirm(cmd, "Delete "+what+"?"); err != nil {
 		return none, err
 	}
+
 	for _, name := range old {
 		err = errors.Join(err, os.RemoveAll(name))
 	}

@@ -34,6 +34,7 @@ func (r *resumeFile) lock() (unlock func() error, err error) {
 	if info, err := os.Lstat(r.path); err == nil && !info.Mode().IsRegular() {
 		return nil, cli.Usagef("--resume %s: want a regular file, or a new name", r.path)
 	}
+
 	l := flock.New(r.path + ".lock")
 	locked, err := l.TryLock()
 	if err != nil {
@@ -54,6 +55,7 @@ func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	if len(text) == 0 {
 		return nil
 	}
+
 	var p client.Position
 	line, err := bom.Strip(string(text))
 	if err == nil {
@@ -62,6 +64,8 @@ func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	if err != nil {
 		return cli.Usagef("--resume %s: %w. To start again, use a new file", r.path, err)
 	}
+
+	// The file has the old filters in the first run with --add-filter, and all filters in later runs.
 	belongsTo := func(list []string) bool {
 		wanted, err := topic.ParseFilters(list...)
 		return err == nil && slices.Equal(p.Filters(), wanted.Canonical())
@@ -71,7 +75,9 @@ func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 			"To continue with other filters, use a new file and --from %d",
 			r.path, p.Filters(), p.Seq()+1)
 	}
-	*start, r.saved = client.Resume(p), p.String()
+
+	*start = client.Resume(p)
+	r.saved = p.String()
 	return nil
 }
 
@@ -91,6 +97,7 @@ func (r *resumeFile) save(p client.Position, out io.Writer) (err error) {
 	if r.path == "" || p.String() == r.saved {
 		return nil
 	}
+
 	if err = syncFile(out); err == nil {
 		err = disk.WriteBytes(disk.OS(filepath.Dir(r.path)), ".", filepath.Base(r.path), []byte(p.String()+"\n"))
 	}

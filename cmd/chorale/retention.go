@@ -80,11 +80,13 @@ func newRetentionCmd() *cobra.Command {
 		Short: "Show and change how long messages are kept",
 		Long:  retentionLong,
 	}
+
 	var r retentionCmd
 	list := &cobra.Command{
 		Use: "list", Short: "Show the policies and what they have deleted", Args: cobra.NoArgs,
 		Long: "Show the policies and what they have deleted. Also show the oldest message and the total file size.",
 	}
+
 	set := &cobra.Command{
 		Use:   "set FILTER",
 		Short: "Set a policy that deletes messages by age, size or count",
@@ -99,6 +101,7 @@ func newRetentionCmd() *cobra.Command {
 	set.Flags().Uint64Var(&r.keepLast, "keep-last", 0, "keep only the newest `N` messages of each topic")
 	set.Flags().BoolVar(&r.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
 	cli.AddYes(set)
+
 	unset := &cobra.Command{
 		Use: "delete FILTER", Short: "Remove a policy, so that it deletes nothing more", Args: cobra.ExactArgs(1),
 		Long: "Remove the policy of a filter. Deleted messages don't come back.\n" +
@@ -113,6 +116,7 @@ func newRetentionCmd() *cobra.Command {
 				return filters, err
 			})),
 	}
+
 	cmd.AddCommand(r.command(list, r.list), r.command(set, r.set), r.command(unset, r.clear))
 	return cmd
 }
@@ -121,6 +125,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	if r.age == 0 && r.bytes.Size == 0 && r.keepLast == 0 {
 		return cli.Usagef("missing limit: use --age, --bytes or --keep-last")
 	}
+
 	policy := admin.RetentionPolicy{
 		Filter: args[0], MaxAge: r.age, MaxBytes: uint64(r.bytes.Size), KeepLast: r.keepLast,
 	}
@@ -129,12 +134,14 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 		return err
 	}
 	warnIfMissed(cmd, due.GetWarning())
+
 	if r.dryRun && r.json {
 		return printObject(cmd, due)
 	}
 	if r.dryRun {
 		return printRetentionPreview(cmd.OutOrStdout(), policy.Filter, due)
 	}
+
 	if due.BeforeSeq > 0 {
 		if err := printRetentionPreview(cmd.ErrOrStderr(), policy.Filter, due); err != nil {
 			return err
@@ -145,15 +152,18 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	} else {
 		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Impacts))
 	}
+
 	if _, err := admin.New(c).SetRetention(cmd.Context(), policy); err != nil {
 		return err
 	}
+
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
 	err = poll(cmd.Context(), 10*time.Second, func(ctx context.Context) bool {
 		kept, err := admin.New(c).Retention(ctx)
-		return due.BeforeSeq == 0 || err == nil && slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool {
+		hasDeleted := func(p *api.RetentionPolicy) bool {
 			return p.Filter == policy.Filter && max(p.DeletedBefore, p.ReplacedBefore) >= due.BeforeSeq
-		})
+		}
+		return due.BeforeSeq == 0 || (err == nil && slices.ContainsFunc(kept.Policies, hasDeleted))
 	})
 	if err != nil && !errors.Is(err, errTimeout) {
 		return err
@@ -200,10 +210,12 @@ func policyRows(kept *api.GetRetentionResponse) []*api.RetentionPolicy {
 	for _, point := range kept.TrimPoints {
 		i := slices.IndexFunc(rows, func(p *api.RetentionPolicy) bool { return p.Filter == point.Filter })
 		if i < 0 {
-			i, rows = len(rows), append(rows, &api.RetentionPolicy{Filter: point.Filter})
+			i = len(rows)
+			rows = append(rows, &api.RetentionPolicy{Filter: point.Filter})
 		}
+
 		switch {
-		case i < len(kept.Policies):
+		case i < len(kept.Policies): // an existing policy reports its own deletions
 		case point.Version == 0:
 			rows[i].DeletedBefore = point.Seq
 		default:
@@ -218,6 +230,7 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 	if len(kept.Policies) == 0 {
 		fmt.Fprintln(t, "There is no policy: all messages are kept.")
 	}
+
 	rows := policyRows(kept)
 	if len(rows) > 0 {
 		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tKEPT")
@@ -240,6 +253,7 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining)
 	}
+
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))
 	if kept.OldestTime != nil {
 		fmt.Fprintf(t, ", %s", localTime(kept.OldestTime.AsTime()))

@@ -62,16 +62,19 @@ func newRevokeCmds() []*cobra.Command {
 	f.BoolVar(&r.revocation.Force, "force", false, "revoke a certificate even if a member or this command uses it")
 	f.BoolVar(&r.revocation.DryRun, "dry-run", false, "show what would be revoked, and change nothing")
 	cli.AddYes(revoke)
+
 	list := &cobra.Command{
 		Use: "list", Short: "Show the certificates that the cluster knows", Long: certListLong, Args: cobra.NoArgs,
 	}
 	list.Flags().StringVar(&r.search, "search", "", "show only names, fingerprints and nodes that contain this `text`")
 	list.Flags().IntVarP(&r.limit, "limit", "n", 100, "show at most this `number` of clients that aren't revoked")
+
 	reinstate := &cobra.Command{
 		Use: "reinstate FINGERPRINT", Short: "Undo the revocation of a certificate", Long: certReinstateLong,
 		Args: cobra.ExactArgs(1), ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	cli.AddYes(reinstate)
+
 	return []*cobra.Command{r.command(list, r.list), r.command(revoke, r.revoke), r.command(reinstate, r.reinstate)}
 }
 
@@ -83,6 +86,7 @@ func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
 	if len(args) == 0 && r.revocation.Node == "" {
 		return cli.Usagef("missing certificate: give its file or fingerprint, or use --node. See chorale certs list")
 	}
+
 	for _, arg := range args {
 		text, err := os.ReadFile(arg)
 		if err != nil && hashLike.MatchString(arg) {
@@ -92,6 +96,7 @@ func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
 			return cli.Usagef("%w: give the file of a certificate, or its fingerprint. "+
 				"To find a fingerprint by name, use chorale certs list --search NAME", err)
 		}
+
 		c, err := certs.ParseLeaf([]byte(strings.TrimPrefix(string(text), "\ufeff")))
 		if err != nil {
 			return cli.Usagef("%s: %w", arg, err)
@@ -108,6 +113,7 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 	if err != nil {
 		return err
 	}
+
 	list := due.Certificates
 	switch {
 	case r.revocation.DryRun && r.json:
@@ -115,6 +121,7 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 	case r.revocation.DryRun:
 		return printCertificates(cmd.OutOrStdout(), list)
 	}
+
 	if err := printCertificates(cmd.ErrOrStderr(), list); err != nil {
 		return err
 	}
@@ -122,6 +129,7 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 	if err := cli.Confirm(cmd, "Revoke "+what+" and end the connections?"); err != nil {
 		return err
 	}
+
 	done, err := admin.New(c).RevokeCertificates(cmd.Context(), r.revocation)
 	if err != nil {
 		return err
@@ -165,6 +173,7 @@ func (r *revokeCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error
 	if r.limit < 1 || r.limit > 1000 {
 		return cli.Usagef("--limit %d: want 1 to 1000", r.limit)
 	}
+
 	list, err := admin.New(c).Certificates(cmd.Context(), r.search, r.limit)
 	if err != nil {
 		return err
@@ -172,6 +181,7 @@ func (r *revokeCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error
 	if r.json {
 		return printObject(cmd, list)
 	}
+
 	if list.More {
 		fmt.Fprintln(cmd.ErrOrStderr(), "There are more clients: use --search or --limit.")
 	}
@@ -230,8 +240,9 @@ func certificateState(c *api.Certificate) string {
 func validCertificatesOf(ctx context.Context, c *client.Client, node string) (valid []*api.Certificate, err error) {
 	list, err := admin.New(c).Certificates(ctx, node, 1)
 	for _, c := range list.GetCertificates() {
-		if c.RevokeTime == nil && api.Time(c.ExpireTime).After(time.Now()) &&
-			(slices.Contains(c.Members, node) || slices.Contains(c.FormerNodes, node)) {
+		works := c.RevokeTime == nil && api.Time(c.ExpireTime).After(time.Now())
+		usedByNode := slices.Contains(c.Members, node) || slices.Contains(c.FormerNodes, node)
+		if works && usedByNode {
 			valid = append(valid, c)
 		}
 	}
@@ -270,6 +281,7 @@ func revokeRemoved(ctx context.Context, c *client.Client, node string) error {
 			return m.NodeId == node && (m.Gossip == "alive" || m.Role != api.Member_NONE)
 		})
 	})
+
 	if _, err := admin.New(c).RevokeCertificates(ctx, admin.Revocation{Node: node}); err != nil {
 		return fmt.Errorf("node %s was removed, but its certificate isn't revoked: %w\n"+
 			"To try again, run chorale certs revoke --node %[1]s", node, err)
@@ -283,6 +295,7 @@ const adviceWait = 3 * time.Second
 func adviseRevocation(cmd *cobra.Command, c *client.Client, node string) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), adviceWait) // the client may know only the removed node
 	defer cancel()
+
 	valid, _ := validCertificatesOf(ctx, c, node) // the removal has succeeded anyway
 	switch others := sharedWith(valid, node); {
 	case len(others) > 0:

@@ -63,6 +63,7 @@ func newServeCmd() *cobra.Command {
 	c.ID, _ = os.Hostname()
 	payload := cli.Size(c.PayloadLimit)
 	var openObjectStore func() error
+
 	cmd := &cobra.Command{
 		Use:     "serve",
 		Short:   "Run a node",
@@ -74,9 +75,11 @@ func newServeCmd() *cobra.Command {
 				return err
 			}
 			c.PayloadLimit = int(payload)
+
 			c.LimitHeap = true
 			limitGarbage()
 			relaxTimers()
+
 			c.LogOutput = queueLog(cmd, c.LogJSON)
 			defer handleSignals(&c)()
 			c.StayUp = true
@@ -84,6 +87,7 @@ func newServeCmd() *cobra.Command {
 			return inUse(configError(node.Run(cmd.Context(), c)), "choose another one")
 		},
 	}
+
 	f := cmd.Flags()
 	f.StringVar(&c.ID, "id", c.ID, "`name` of the node; it can't change later")
 	f.StringVar(&c.Dir, "data", "chorale-data", "data `directory`")
@@ -99,23 +103,28 @@ func newServeCmd() *cobra.Command {
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
 	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a throw-away cluster of this `number` of nodes")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a node that serves clients but doesn't vote")
+
 	addTLSFlags(cmd, &c)
 	addSignInFlags(cmd, &c)
 	openObjectStore = addObjectStoreFlags(cmd, &c)
+
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "uncompressed segment size, for a new cluster")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much Raft log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var(cli.PositiveDuration(&c.ForgetProducers), "producer-expiry",
 		"forget idle producers, for a new cluster")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
+
 	f.BoolVar(&c.Compact, "compact", c.Compact, "schedule compaction if this node leads")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "target size of compacted files")
 	f.Var((*cli.Size)(&c.RunBytes), "run-size", "most data that compaction merges into one run")
 	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "how many segments or runs are merged at a time")
+
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
+
 	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory",
 		"memory for clients' connections; 0 follows the memory limit")
 	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy tenant while others publish")
@@ -123,11 +132,13 @@ func newServeCmd() *cobra.Command {
 		"permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
+
 	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give all rights to clients that have no token")
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to this `URL`; OTEL_* variables work too")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
 	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
+
 	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
 		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime")
 	cli.Tuning(cmd, "compact", "compact-fan-out", "compact-rate", "connection-memory", "disk-reserve",
@@ -191,6 +202,7 @@ func rereadLogLevel() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	cmd.SetErr(io.Discard) // the warnings were printed at the start
 	if err := cmd.ParseFlags(args); err != nil {
 		return "", err
@@ -254,10 +266,12 @@ func newDevCmd() *cobra.Command {
 					"\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, "+
 						"and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
 			}
+
 			d.LogOutput = queueLog(cmd, d.LogJSON)
 			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port")
 		},
 	}
+
 	f := cmd.Flags()
 	f.IntVar(&d.Nodes, "nodes", 3, "`number` of nodes, 1 to 9")
 	f.StringVar(&d.Dir, "dir", "chorale-dev", "`directory` for the data of all nodes")
@@ -277,10 +291,12 @@ func printDev(out io.Writer, list []node.Addresses) {
 		fmt.Fprintf(out, "%-8s  API %s  HTTP %s  MQTT %s\n", a.ID, a.API, a.HTTP, a.MQTT)
 		apis = append(apis, a.API)
 	}
+
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)
 	// If the user has a current context, the commands printed below would go to that context's cluster.
-	if current, _ := cli.CurrentContext(); apis[0] != cli.DefaultAddr || current != cli.NoContext ||
-		os.Getenv(cli.EnvName("context")) != "" {
+	current, _ := cli.CurrentContext()
+	hasContext := current != cli.NoContext || os.Getenv(cli.EnvName("context")) != ""
+	if apis[0] != cli.DefaultAddr || hasContext {
 		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
 	}
 	fmt.Fprintf(out, "  chorale publish app/hello 'first message'\n"+

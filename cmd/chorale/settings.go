@@ -67,6 +67,7 @@ func settingChange(args []string) (admin.Settings, error) {
 		}
 		return admin.Settings{TopicLimit: n}, nil
 	}
+
 	var change admin.Settings
 	durations := map[string]*time.Duration{
 		"erase-interval": &change.EraseInterval, "erase-wait": &change.EraseWait,
@@ -78,12 +79,14 @@ func settingChange(args []string) (admin.Settings, error) {
 		}
 		return change, nil
 	}
+
 	if args[0] == "record-publisher" {
 		if args[1] != "on" && args[1] != "off" {
 			return admin.Settings{}, cli.Usagef("record-publisher = %q: want on or off", args[1])
 		}
 		return admin.Settings{RecordPublisher: admin.Switch(args[1])}, nil
 	}
+
 	var size cli.Size
 	if err := size.Set(args[1]); err != nil {
 		return admin.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
@@ -124,6 +127,7 @@ func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) er
 	if s.json {
 		return printObject(cmd, current)
 	}
+
 	record := "off"
 	if current.RecordPublisher {
 		record = "on"

@@ -34,7 +34,8 @@ func (g *groupsCmd) newSkipCmd() *cobra.Command {
 }
 
 func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) error {
-	name, seq := args[0], uint64(0)
+	name := args[0]
+	seq := uint64(0) // the oldest blocker
 	if len(args) > 1 {
 		n, err := strconv.ParseUint(strings.ReplaceAll(args[1], ",", ""), 10, 64)
 		if err != nil || n == 0 {
@@ -42,19 +43,25 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 		}
 		seq = n
 	}
+
 	s, err := groupsStub(c).PreviewSkip(cmd.Context(), &api.SkipRequest{Name: name, Seq: seq})
 	if err != nil {
 		return err
 	}
-	plan, question, result := "%s would skip %s.\n", "Skip it?", "%s continues without %s.\n"
+
+	plan := "%s would skip %s.\n"
+	question := "Skip it?"
+	result := "%s continues without %s.\n"
 	if s.Skip.Part == api.PartBatch {
-		plan, question = "%s would skip nothing yet, but repeat %s one message at a time.\n", "Repeat it?"
+		plan = "%s would skip nothing yet, but repeat %s one message at a time.\n"
+		question = "Repeat it?"
 		result = "%s repeats %s one message at a time. When one of them hangs, run this command again.\n"
 	}
 	text := fmt.Sprintf(plan, name, skippedText(s))
 	if s.Reason != "" {
 		text += "Reason: " + s.Reason + "\n"
 	}
+
 	switch {
 	case s.Duplicate:
 		text = fmt.Sprintf("%s has already skipped %s.\n", name, skippedText(s))
@@ -63,12 +70,15 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 		if err := cli.Confirm(cmd, question); err != nil {
 			return err
 		}
+
+		// Name exactly what the user has confirmed, because the oldest blocker may be another one by now.
 		q := &api.SkipRequest{Name: name, Seq: s.Skip.Seq, Gap: s.Skip.GapThrough != 0, Part: &s.Skip.Part}
 		if s, err = groupsStub(c).SkipInGroup(cmd.Context(), q); err != nil {
 			return err
 		}
 		text = fmt.Sprintf(result, name, skippedText(s))
 	}
+
 	if g.json {
 		return printObject(cmd, s)
 	}
@@ -86,6 +96,7 @@ func skippedText(s *api.SkipResponse) string {
 	case s.Topic != "":
 		text += " of " + s.Topic
 	}
+
 	if len(s.Slots) == 1 {
 		text += fmt.Sprint(" in slot ", s.Slots[0])
 	} else if len(s.Slots) > 1 {
@@ -111,6 +122,7 @@ func printBlockers(t io.Writer, g *api.Group) {
 		if f == nil {
 			continue
 		}
+
 		what := fmt.Sprint("seq ", f.Seq)
 		if f.Gap {
 			what = "a gap at " + what
@@ -123,6 +135,7 @@ func printBlockers(t io.Writer, g *api.Group) {
 		}
 		fmt.Fprintf(t, "blocked\tslot %d, for %s, by %s\n", i, roughly(time.Since(f.Since.AsTime())), what)
 	}
+
 	if n := len(g.Skips); n > 0 {
 		fmt.Fprintf(t, "skips\t%d, most recently %s\n", n, skippedText(&api.SkipResponse{Skip: g.Skips[n-1]}))
 	}

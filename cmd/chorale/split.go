@@ -201,7 +201,8 @@ func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entri
 	settings := p.settings
 	storesNote := "The adaptive split gets as many stores as on a node; --stores changes that."
 	if p.stores > 0 {
-		settings.StoreBytes, settings.MaxStores = 1, p.stores
+		settings.StoreBytes = 1 // so that only the number of stores limits the split
+		settings.MaxStores = p.stores
 		storesNote = fmt.Sprintf("The adaptive split has a limit of %d stores here; a node sets that by size.", p.stores)
 	}
 	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
@@ -272,6 +273,7 @@ func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, er
 }
 
 // newestCuts returns the cuts of the newest sorted run, and a sentence that tells the user which run that is.
+// A cut is the first topic of a store other than the first one.
 func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
 	for _, r := range slices.Backward(ranges) {
 		if r.Tier == 0 || len(r.Stores) == 0 {

@@ -59,6 +59,7 @@ func newStatusCmd() *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    s.run,
 	}
+
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&s.json, "json", false, "print everything as a JSON object")
@@ -78,11 +79,13 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 	case cmd.Flags().Changed("interval") && !s.watch:
 		return cli.Usagef("--interval needs --watch")
 	}
+
 	c, err := s.Dial()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	switch {
 	case s.ready:
 		return s.awaitReady(cmd.Context(), c)
@@ -91,11 +94,14 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 	case s.watch:
 		return s.repeat(cmd, c)
 	}
+
+	// The nodes learn of a voter a moment after it has become ready. Until then, their count would contradict the table.
 	var nodes []cli.NodeStatus
 	_ = poll(cmd.Context(), countWait, func(context.Context) bool { // after that, show what the nodes say
 		nodes, err = s.ask(cmd.Context(), c)
 		return err != nil || allCounted(nodes)
 	})
+
 	if s.json {
 		return errors.Join(cli.JSON(cmd.OutOrStdout(), statusObject(nodes)), err)
 	}
@@ -116,6 +122,7 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 func printTroubledGroups(ctx context.Context, w io.Writer, c *client.Client) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
+
 	names := map[api.Group_State][]string{}
 	stream, err := api.NewGroupsClient(c.Conn()).ListGroups(ctx, &api.ListGroupsRequest{Lag: true})
 	for err == nil {
@@ -125,6 +132,7 @@ func printTroubledGroups(ctx context.Context, w io.Writer, c *client.Client) {
 			names[g.State] = append(names[g.State], g.Name)
 		}
 	}
+
 	for _, state := range []api.Group_State{api.Group_STUCK, api.Group_STOPPED, api.Group_DEAD_LETTERS} {
 		if n := len(names[state]); n > 0 {
 			what := strings.ToLower(state.String())
@@ -147,6 +155,7 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	if !answered {
 		return nodes, s.Unreachable(nodes)
 	}
+
 	for ; len(others) > 0; others, _ = otherMembers(nodes) { // the first nodes may not know all members
 		rest, err := s.DialOnly(others...)
 		if err != nil {
@@ -160,7 +169,8 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 
 // allCounted reports whether each ready node knows of at least as many healthy voters as this command has found.
 func allCounted(nodes []cli.NodeStatus) bool {
-	healthy, counted := map[string]bool{}, len(nodes)
+	healthy := map[string]bool{}
+	counted := len(nodes) // the lowest count of any ready node
 	for _, n := range nodes {
 		if s := n.Status; n.Err == nil && s.NotReady == "" && s.LeaderId != "" && !s.Disk.GetLow() {
 			counted = min(counted, int(s.Quorum.GetHealthyVoters()))
@@ -179,15 +189,17 @@ func nonVoter(s *api.GetStatusResponse) bool {
 // otherMembers returns the addresses of the members that haven't been asked for their status yet. It also reports
 // whether any node has answered.
 func otherMembers(nodes []cli.NodeStatus) (addresses []string, answered bool) {
-	known := map[string]bool{"": true}
+	known := map[string]bool{"": true} // node IDs and addresses; "" leaves out members without an address
 	var members []*api.MemberStatus
 	for _, n := range nodes {
 		known[n.Address] = true
 		if n.Err == nil {
-			answered, known[n.Status.NodeId] = true, true
+			answered = true
+			known[n.Status.NodeId] = true
 			members = append(members, n.Status.Members...)
 		}
 	}
+
 	for _, m := range members {
 		if !known[m.NodeId] && !known[m.ApiAddress] {
 			known[m.NodeId] = true
@@ -222,24 +234,29 @@ func (s *statusCmd) awaitReady(ctx context.Context, c *client.Client) error {
 // repeat prints the status until it is interrupted. Nodes that don't answer are not an error.
 func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 	tick := time.Tick(s.every)
-	out, terminal := cmd.OutOrStdout(), cli.IsTerminal(cmd.OutOrStdout())
+	out := cmd.OutOrStdout()
+	terminal := cli.IsTerminal(out)
 	var lastSeq uint64
 	var last time.Time
+
 	for {
 		now := time.Now()
 		nodes, err := s.ask(cmd.Context(), c)
 		if cmd.Context().Err() != nil {
 			return nil
 		}
+
 		rate := ""
 		if err == nil {
 			seq := newest(nodes).LastSeq
 			if seq >= lastSeq && !last.IsZero() {
+				// A restore makes the seqs jump ahead, so their difference could be far too large.
 				added := jump.ListOf(newest(nodes).Jumps).Count(lastSeq, seq)
 				rate = fmt.Sprintf(", %s messages/s", cli.Count(uint64(float64(added)/now.Sub(last).Seconds()+0.5)))
 			}
 			lastSeq, last = seq, now
 		}
+
 		var text bytes.Buffer
 		fmt.Fprintf(&text, "%s, every %s%s\n\n", now.Format(time.DateTime), cli.DurationString(s.every), rate)
 		if err != nil {
@@ -251,6 +268,7 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 			// Write over the old text, without flicker: go to the top, and clear the rest of each line and the screen.
 			text = *bytes.NewBufferString("\x1b[H" + strings.ReplaceAll(text.String(), "\n", "\x1b[K\n") + "\x1b[J")
 		}
+
 		if _, err := text.WriteTo(out); err != nil {
 			return err
 		}
@@ -281,11 +299,13 @@ func statusObject(nodes []cli.NodeStatus) any {
 			list = append(list, map[string]any{"address": n.Address, "status": api.Object(n.Status)})
 		}
 	}
+
 	quorum, problems := clusterHealth(nodes)
 	described := []any{}
 	for _, p := range problems {
 		described = append(described, api.Object(p))
 	}
+
 	object := map[string]any{"time": time.Now().UTC(), "nodes": list, "problems": described}
 	if quorum != nil {
 		object["quorum"] = api.Object(quorum)
@@ -311,11 +331,13 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	}
 	printCluster(w, nodes, leader)
 	printRecoveries(w, nodes)
+
 	takesPart := func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.State != string(status.RoleRefused) }
 	if leader == "" && slices.ContainsFunc(nodes, takesPart) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
 			"Until then, clients can't publish, and the nodes may have more messages than they show.")
 	}
+
 	t := cli.Table(w)
 	fmt.Fprintln(t, "\nNODE\tROLE\tHEALTH\tLAST SEQ\tBEHIND\tFILES\tDISK FREE\tAPI")
 	asked := map[string]bool{}
@@ -325,6 +347,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 			fmt.Fprintln(t, nodeRow(n, s))
 		}
 	}
+
 	for _, m := range s.Members {
 		if !asked[m.NodeId] {
 			health := m.Gossip // such as drained or dead
@@ -339,6 +362,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, n := range nodes {
 		if n.Err != nil && !stopped(s, n.Address) {
 			fmt.Fprintf(w, "\n%v\n", n.Err)
@@ -376,6 +400,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		fmt.Fprintln(w, "The cluster's ID, stream and topics are unknown until a node has caught up with a leader.")
 		return
 	}
+
 	t := cli.Table(w)
 	fmt.Fprintf(t, "cluster\t%s\n", s.ClusterId)
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
@@ -383,6 +408,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		fmt.Fprintf(t, "voters\t%d of %d healthy, can lose %s\n",
 			q.HealthyVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
 	}
+
 	stream := "empty"
 	if jump.ListOf(s.Jumps).Count(0, s.LastSeq) > 0 {
 		stream = fmt.Sprintf("seq %s to %s, the last at %s",
@@ -396,6 +422,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		fmt.Fprintf(t, "\tafter seq %s, a restore or recovery has jumped to %s\n",
 			cli.Count(j.AfterSeq), cli.Count(j.LastSeq+1))
 	}
+
 	topics := cli.Count(s.Topics)
 	if s.Topics > 0 {
 		topics += ", including any that have just expired"
@@ -423,7 +450,10 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	if s.State == string(status.RoleRefused) { // it hasn't opened its data, and must not look empty
 		return fmt.Sprintf("%s\t%s\tnot ready\t-\t-\t-\t-\t%s", s.NodeId, s.State, n.Address)
 	}
-	health, role, free := "ready", s.State, "-"
+
+	health := "ready"
+	role := s.State
+	free := "-"
 	if s.NotReady != "" {
 		health = "not ready"
 	}
@@ -433,6 +463,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	if s.Disk.GetTotalBytes() > 0 {
 		free = cli.Bytes(s.Disk.FreeBytes)
 	}
+
 	return strings.Join([]string{
 		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(jump.ListOf(newest.Jumps).Count(s.LastSeq, newest.LastSeq)),
 		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, n.Address,
@@ -459,6 +490,7 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 			}
 		}
 	}
+
 	problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { // don't advise to start a node that runs
 		id, _, _ := strings.Cut(p.Summary, " ")
 		return p.Kind == string(status.KindMemberDown) && answersUnready(nodes, id)
@@ -466,6 +498,7 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 	if led { // a node that sees no majority is only cut off
 		problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindNoMajority) })
 	}
+
 	slices.SortStableFunc(problems, func(a, b *api.Problem) int {
 		return status.Severity(a.Severity).Compare(status.Severity(b.Severity))
 	})
@@ -483,6 +516,7 @@ func answersUnready(nodes []cli.NodeStatus, id string) bool {
 			}
 		}
 	}
+
 	return slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
 		if n.Err != nil {
 			return addresses[n.Address] && errors.Is(n.Err, client.ErrNotReady)

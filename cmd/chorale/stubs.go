@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// groupsStub is for the commands that print the messages of the protocol, which package client hides.
-
+// groupsStub returns the gRPC client for groups. Commands use it to get the messages of the protocol for --json,
+// because package client returns its own types instead.
 func groupsStub(c *client.Client) api.GroupsClient { return api.NewGroupsClient(c.Conn()) }
 
 // printObject prints a message for --json, exactly as the HTTP API answers it.

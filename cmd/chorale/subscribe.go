@@ -91,24 +91,32 @@ const subscribeTimeout = 15 * time.Second
 
 type subscribeCmd struct {
 	cli.Connection
-	from          cli.From
-	where         string
-	added         []string
-	name          string
-	last          uint64
+
+	// What to read.
+	from     cli.From
+	last     uint64
+	resume   resumeFile
+	added    []string // --add-filter
+	where    string
+	backward bool
+
+	// When to stop.
 	untilTip      bool
 	until         cli.Moment
-	backward      bool
-	compress      bool
+	limit         uint64
 	allowGaps     bool
 	stopAtDeleted bool
-	reportLive    bool
-	limit         uint64
-	output        cli.Choice
-	json          bool
-	resume        resumeFile
-	timeout       time.Duration
-	timeoutSet    bool // by the user
+
+	// How to open the subscription.
+	name       string
+	compress   bool
+	timeout    time.Duration
+	timeoutSet bool // by the user
+
+	// What to print.
+	output     cli.Choice
+	json       bool
+	reportLive bool
 }
 
 func newSubscribeCmd() *cobra.Command {
@@ -126,6 +134,7 @@ func newSubscribeCmd() *cobra.Command {
 		RunE:    s.Connected(s.run),
 	}
 	cmd.SuggestFor = []string{"cat", "consume", "find", "grep", "head", "search", "tail", "watch"}
+
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
@@ -148,6 +157,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.StringVar(&s.resume.path, "resume", "", "continue from the position in this `file`, and update it")
 	f.StringArrayVar(&s.added, "add-filter", nil, "one more `filter`, which the file of --resume may lack")
 	f.StringVar(&s.name, "name", "", "`name` of the subscription in the console")
+
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.MarkFlagsMutuallyExclusive("from", "last")
 	cmd.MarkFlagsMutuallyExclusive("until", "until-tip")
@@ -166,6 +176,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if err := api.CheckSubscriptionName(s.name); err != nil {
 		return cli.Usagef("--name: %w", err)
 	}
+
 	s.timeoutSet = cmd.Flags().Changed("timeout")
 	if s.json {
 		s.output.Value = formatJSON
@@ -176,6 +187,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if s.backward {
 		return s.runBackward(cmd, c, filters)
 	}
+
 	if s.resume.path != "" {
 		unlock, err := s.resume.lock()
 		if err != nil {
@@ -186,11 +198,14 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 			return err
 		}
 	}
-	errs, bar := cmd.ErrOrStderr(), &cli.Progress{}
+
+	errs := cmd.ErrOrStderr()
+	bar := &cli.Progress{}
 	ends := s.untilTip || !s.until.IsZero()
 	if s.untilTip && !cli.IsTerminal(cmd.OutOrStdout()) {
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
+
 	options := client.SubscribeOptions{
 		Filters: filters, From: s.from.Start, AllowStale: s.Stale, Compress: s.compress,
 		AddFilters: s.added, Name: s.name, Where: s.where, Until: s.until.Moment,
@@ -208,18 +223,23 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if s.reportLive {
 		options.OnLive = func() { bar.Close(); s.printLive(cmd, sub.Position().Seq()) }
 	}
+
 	sub, err := s.open(cmd.Context(), c, options)
 	if err != nil {
 		return s.resume.advise(err)
 	}
 	defer sub.Close()
+
+	// If nothing arrives, say which filters match no topic: after a while, or at the end if that comes first.
 	hint := time.AfterFunc(silence, func() { hintFilters(cmd.Context(), c, errs, filters) })
 	printed, err := s.print(cmd, sub, bar, hint)
 	bar.Close()
 	if hint.Stop() && printed == 0 && err == nil {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
-	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !ends && s.limit == 0 {
+
+	interrupted := errors.Is(err, context.Canceled) && cmd.Context().Err() != nil
+	if interrupted && !ends && s.limit == 0 {
 		// Ctrl-C is the normal end of a live subscription.
 		position, _ := verify.ParsePosition(sub.Position().String()) // always valid
 		if cli.IsTerminal(errs) && s.resume.path == "" && position.Latest == 0 {
@@ -238,6 +258,7 @@ func (s *subscribeCmd) open(
 	defer cancel(nil)
 	late := time.AfterFunc(s.timeout, func() { cancel(context.DeadlineExceeded) })
 	defer late.Stop()
+
 	report := o.OnWait
 	o.OnWait = func(w client.Wait) {
 		if errors.Is(w.Err, client.ErrThrottled) && !s.timeoutSet && late.Stop() {
@@ -247,6 +268,7 @@ func (s *subscribeCmd) open(
 			report(w)
 		}
 	}
+
 	sub, err := c.Subscribe(ctx, o)
 	if errors.Is(err, context.Canceled) && context.Cause(ctx) == context.DeadlineExceeded {
 		what := client.ErrUnavailable
@@ -298,10 +320,12 @@ func (s *subscribeCmd) print(
 	cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer,
 ) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
-	write, start := messagePrinter(s.output.Value), sub.Position().Seq()
+	write := messagePrinter(s.output.Value)
+	start := sub.Position().Seq()
 	showProgress := func() {
 		bar.SetOf(int64(sub.Distance(start, sub.Position().Seq())), int64(sub.Distance(start, sub.TipSeq())))
 	}
+
 	printBatch := func(messages iter.Seq[client.Delivery]) error {
 		hint.Stop()
 		for d := range messages {
@@ -315,6 +339,9 @@ func (s *subscribeCmd) print(
 		showProgress()
 		return out.Flush()
 	}
+
+	// Each round saves the position before it acts on the error of the previous read, so that an interrupt or a gap
+	// loses no progress. io.EOF means that the end or the limit is reached.
 	for stale := false; ; {
 		stale = printStale(cmd.ErrOrStderr(), stale, sub.Stale())
 		// Flush also returns the errors of earlier writes, so the saved position never passes an unwritten message.
@@ -327,6 +354,7 @@ func (s *subscribeCmd) print(
 		if err = cmp.Or(err, cmd.Context().Err()); err != nil {
 			return n, err
 		}
+
 		err = s.readFor(cmd.Context(), saveEvery, sub, printBatch)
 		if sub.Position().Seq() > start { // a search moves on without messages
 			showProgress()
@@ -340,6 +368,7 @@ func (s *subscribeCmd) readFor(
 ) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, period)
 	defer cancel()
+
 	for err == nil && ctx.Err() == nil {
 		if s.limit > 0 && s.resume.path != "" { // NextBatch could move the position past the limit
 			var d client.Delivery
@@ -348,12 +377,14 @@ func (s *subscribeCmd) readFor(
 			}
 			continue
 		}
+
 		var b *client.Batch
 		if b, err = sub.NextBatch(ctx); err == nil {
 			err = handle(b.All())
 			b.Release()
 		}
 	}
+
 	if errors.Is(err, ctx.Err()) {
 		return nil
 	}

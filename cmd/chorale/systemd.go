@@ -22,6 +22,7 @@ func notifySystemd(log io.Writer, wait time.Duration) (started func()) {
 	if socket == "" {
 		return func() {}
 	}
+
 	started = sync.OnceFunc(func() {
 		conn, err := net.Dial("unixgram", socket)
 		if err == nil {
@@ -32,6 +33,7 @@ func notifySystemd(log io.Writer, wait time.Duration) (started func()) {
 			fmt.Fprintf(log, "chorale: can't tell systemd that the node has started: %v\n", err)
 		}
 	})
+
 	time.AfterFunc(wait, started)
 	return started
 }

@@ -11,7 +11,7 @@ import (
 // relaxTimers does nothing, because late timers could leave cores idle. See docs/decisions/timings.md.
 func relaxTimers() {
 	if runtime.GOMAXPROCS(0) <= 2 {
-		// fails with cgo
+		// The call fails in a binary with cgo. That only costs speed.
 		_, _, _ = syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(2*time.Millisecond), 0)
 	}
 }

@@ -71,6 +71,7 @@ func newTokenCmd() *cobra.Command {
 			"  chorale tokens create 'sensor-*' --certificate --publish 'devices/{name}/**'\n" +
 			"  chorale tokens create analysts --group data-team --subscribe 'app/**'",
 	}
+
 	rights := &t.options.Rights
 	f := create.Flags()
 	f.StringArrayVar(&rights.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
@@ -83,6 +84,7 @@ func newTokenCmd() *cobra.Command {
 	f.StringVar(&t.options.Group, "group", "", "create no secret; give the rights to this OpenID Connect `group`")
 	cli.ExperimentalFlags(create, "group")
 	create.MarkFlagsMutuallyExclusive("certificate", "group")
+
 	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
 	rotate := &cobra.Command{
 		Use:               "rotate NAME",
@@ -97,6 +99,7 @@ func newTokenCmd() *cobra.Command {
 		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),
 		Aliases: deleteVerbs(), ValidArgsFunction: completeTokens(&t.Connection),
 	}
+
 	cli.AddYes(rotate)
 	cli.AddYes(revoke)
 	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate),
@@ -140,6 +143,7 @@ func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) e
 	if cmd.Flags().Changed("group") && t.options.Group == "" {
 		return errors.New("--group is empty: name a group of the OpenID Connect provider")
 	}
+
 	secret, err := admin.New(c).CreateToken(cmd.Context(), args[0], t.options)
 	if err != nil {
 		return maybeChanged(err)
@@ -151,10 +155,12 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 	if _, err := family(cmd.Context(), c, args[0]); err != nil {
 		return err
 	}
+
 	question := fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
+
 	secret, err := admin.New(c).RotateToken(cmd.Context(), args[0])
 	if err != nil {
 		return maybeChanged(err)
@@ -168,6 +174,7 @@ func (t *tokenCmd) printSecret(cmd *cobra.Command, name, secret string) (err err
 	if r := t.options.Rights; len(r.Publish)+len(r.Subscribe)+len(r.Admin) == 0 && !r.Operate {
 		rights = "no rights"
 	}
+
 	switch {
 	case t.json:
 		err = printObject(cmd, &api.TokenSecret{Secret: secret})
@@ -191,11 +198,13 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 	if err != nil {
 		return err
 	}
+
 	what := fmt.Sprintf("%s (%s)", cli.Plural(len(names), "token"), strings.Join(names, ", "))
 	question := "Revoke " + what + " and disconnect the clients?"
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
+
 	done, err := admin.New(c).RevokeToken(cmd.Context(), args[0])
 	if err != nil {
 		return maybeChanged(err)
@@ -215,6 +224,7 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	if t.json {
 		return printObject(cmd, list)
 	}
+
 	w := cli.Table(cmd.OutOrStdout())
 	if len(list.Tokens) == 0 {
 		fmt.Fprintln(w, "There are no tokens. Create one with chorale tokens create.")
@@ -233,6 +243,7 @@ func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		} else if !end.IsZero() {
 			expires = "expired"
 		}
+
 		rights := strings.Join(rightsLines(token.Rights), "\n\t\t\t\t")
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", token.Name, kind, cmp.Or(token.Parent, "-"), expires, cmp.Or(rights, "-"))
 	}
@@ -245,6 +256,7 @@ func rightsLines(r *api.Rights) (lines []string) {
 			lines = append(lines, right+" "+f)
 		}
 	}
+
 	if r.Operate {
 		lines = append(lines, "operate")
 	}

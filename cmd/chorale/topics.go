@@ -44,6 +44,7 @@ func newTopicsCmd() *cobra.Command {
 		RunE:    t.Connected(t.run),
 	}
 	cmd.SuggestFor = []string{"du", "list"}
+
 	t.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&t.depth, "depth", 0, "`levels` to show; 0 means all (default: 2, or 1 below a name)")
@@ -104,10 +105,12 @@ func (t *topicsCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err := checkWords(cmd, c, args); err != nil {
 		return err
 	}
+
 	filters := subtrees(args)
 	if !cmd.Flags().Changed("depth") {
 		t.depth = defaultDepth(filters)
 	}
+
 	err := t.list(cmd, c, filters, args)
 	if errors.Is(err, client.ErrDenied) && !slices.Equal(filters, args) && topic.CheckFilters(args...) == nil {
 		return t.list(cmd, c, args, args) // a token may have the right to a topic, but not to its subtree
@@ -134,6 +137,7 @@ func (t *topicsCmd) list(cmd *cobra.Command, c *client.Client, filters, args []s
 			}
 		}
 	}
+
 	switch {
 	case root.topics == 0 && len(filters) > 0:
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args)
@@ -183,6 +187,7 @@ func (s *subtree) print(out io.Writer, ownPrefix, childPrefix string, depth int,
 	if depth == 0 {
 		return
 	}
+
 	list := slices.SortedFunc(maps.Values(s.below), func(x, y *subtree) int {
 		order := 0
 		switch sort {
@@ -193,6 +198,7 @@ func (s *subtree) print(out io.Writer, ownPrefix, childPrefix string, depth int,
 		}
 		return cmp.Or(order, cmp.Compare(x.level, y.level))
 	})
+
 	for i, sub := range list {
 		if i < len(list)-1 {
 			sub.print(out, childPrefix+"├── ", childPrefix+"│   ", depth-1, sort)

@@ -55,11 +55,13 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	defer c.Close()
+
 	members, err := v.ask(cmd.Context(), c)
 	if err != nil {
 		return err
 	}
 	members = withUnasked(members)
+
 	// A node can be a moment behind the others, especially after it has read all its files. So if there are
 	// differences, ask all nodes again, up to five times.
 	const tries = 5
@@ -80,6 +82,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		if err := cmd.Context().Err(); err != nil {
 			return err
 		}
+
 		differences = compareFiles(nodes)
 		damaged := slices.ContainsFunc(differences, func(d difference) bool { return d.damaged })
 		if len(differences) == 0 || damaged || try == tries { // report damage now, before a repair hides it
@@ -87,6 +90,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		}
 		time.Sleep(time.Second)
 	}
+
 	if err := v.printFiles(cmd.OutOrStdout(), nodes, differences); err != nil {
 		return err
 	}
@@ -110,9 +114,10 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 // nodes don't know the address of a member that is down.
 func withUnasked(nodes []cli.NodeStatus) []cli.NodeStatus {
 	for _, m := range newest(nodes).Members {
-		if !slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
-			return n.Status.GetNodeId() == m.NodeId || n.Status == nil && n.Address == m.ApiAddress
-		}) {
+		isMember := func(n cli.NodeStatus) bool {
+			return n.Status.GetNodeId() == m.NodeId || (n.Status == nil && n.Address == m.ApiAddress)
+		}
+		if !slices.ContainsFunc(nodes, isMember) {
 			nodes = append(nodes, cli.NodeStatus{
 				Status: &api.GetStatusResponse{NodeId: m.NodeId}, Err: errors.New("its address is unknown"),
 			})
@@ -135,6 +140,7 @@ func (v *verifyCmd) filesOf(ctx context.Context, n cli.NodeStatus, deep bool) no
 	if !deep || listed.Err != nil {
 		return listed
 	}
+
 	read := v.listFiles(ctx, n, true, pageTimeout(listed.files))
 	for _, f := range listed.files { // the node reports damage only once, and may have repaired it by now
 		if f.State != api.FileCheck_BAD {
@@ -164,17 +170,20 @@ func (v *verifyCmd) listFiles(ctx context.Context, n cli.NodeStatus, deep bool, 
 	if out.Err != nil {
 		return out
 	}
+
 	c, err := v.DialPatiently(n.Address, timeout)
 	if err != nil {
 		out.Err = err
 		return out
 	}
 	defer c.Close()
+
 	r, err := admin.New(c).VerifyFiles(ctx, deep)
 	if err != nil {
 		out.Err = err
 		return out
 	}
+
 	out.files = r.Files
 	out.oldest, out.end = r.OldestSeq, r.EndSeq
 	return out
@@ -193,18 +202,23 @@ type difference struct {
 // compareFiles compares the nodes that answered. A node may lag behind, or delete old files earlier than the others.
 // So a node isn't expected to have files outside its own range of seqs.
 func compareFiles(nodes []nodeFiles) (out []difference) {
-	named, by := map[string]*api.FileCheck{}, map[string]string{}
+	// The first node that lists a file is the reference for it. Both maps have the file's name as their key.
+	named := map[string]*api.FileCheck{}
+	by := map[string]string{}
 	for _, n := range nodes {
 		for _, f := range n.files {
 			if named[f.Name] == nil {
-				named[f.Name], by[f.Name] = f, n.id
+				named[f.Name] = f
+				by[f.Name] = n.id
 			}
 		}
 	}
+
 	for _, n := range nodes {
 		if n.Err != nil {
 			continue
 		}
+
 		has := map[string]bool{}
 		add := func(f *api.FileCheck, what string) {
 			out = append(out, difference{n.id, f.Name, f.FirstSeq, f.LastSeq, what, f.State == api.FileCheck_BAD})
@@ -220,13 +234,16 @@ func compareFiles(nodes []nodeFiles) (out []difference) {
 				add(f, fmt.Sprintf("has hash %x, on node %s %x", f.Hash, by[f.Name], named[f.Name].Hash))
 			}
 		}
+
 		for name, f := range named {
-			if !has[name] && f.FirstSeq <= n.end && f.LastSeq >= n.oldest {
+			inRange := f.FirstSeq <= n.end && f.LastSeq >= n.oldest
+			if !has[name] && inRange {
 				add(&api.FileCheck{Name: name, FirstSeq: f.FirstSeq, LastSeq: f.LastSeq},
 					"in different files than on node "+by[name])
 			}
 		}
 	}
+
 	slices.SortFunc(out, func(a, b difference) int {
 		return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.File, b.File), cmp.Compare(a.Node, b.Node))
 	})
@@ -249,6 +266,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 		Nodes       []row        `json:"nodes"`
 		Differences []difference `json:"differences"`
 	}{Differences: append([]difference{}, differences...)}
+
 	compared := false
 	for _, n := range nodes {
 		r := row{Node: n.id, Address: n.Address, Files: len(n.files), Oldest: n.oldest, End: n.end}
@@ -271,6 +289,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	if v.json {
 		return cli.JSON(w, out)
 	}
+
 	t := cli.Table(w)
 	fmt.Fprintln(t, "NODE\tFILES\tBYTES\tMESSAGES\tDIFFERENCES\tADDRESS")
 	for _, r := range out.Nodes {
@@ -284,6 +303,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	const most = 20
 	if len(differences) > 0 {
 		fmt.Fprintln(t, "\nNODE\tMESSAGES\tFILE AND DIFFERENCE")
@@ -294,6 +314,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	if n := len(differences) - most; n > 0 {
 		fmt.Fprintf(t, "and %d more: use --json\n", n)
 	}
+
 	if out.UpTo == 0 {
 		fmt.Fprintln(t, "\nNothing was compared: the messages are not in files yet.")
 	} else {
