@@ -40,6 +40,7 @@ func Complete(
 			return nil, cobra.ShellCompDirectiveError
 		}
 		defer c.Close()
+
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
 		names, _ := listNames(ctx, c, word)
@@ -72,6 +73,7 @@ func CompleteTopics(n *Connection) cobra.CompletionFunc {
 		}
 		return nextLevels(names, parent, word), nil
 	})
+
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		names, directive := complete(cmd, args, word)
 		return names, directive | cobra.ShellCompDirectiveNoSpace
@@ -86,13 +88,17 @@ func nextLevels(names iter.Seq[string], parent, word string) []string {
 		if !ok { // the parent is a topic, too
 			continue
 		}
+
 		level, _, deeper := strings.Cut(rest, "/")
 		if deeper {
 			level += "/"
 		}
-		if name = parent + level; !strings.HasPrefix(name, word) || slices.Contains(out[max(len(out)-1, 0):], name) {
+		name = parent + level
+		repeated := len(out) > 0 && out[len(out)-1] == name
+		if !strings.HasPrefix(name, word) || repeated {
 			continue
 		}
+
 		if len(out) == maxCompletions {
 			break
 		}

@@ -28,6 +28,7 @@ type Connection struct {
 	Token string
 	// TokenFile is the path of a token, which counts if Token is "".
 	TokenFile string
+
 	// Stale is the value of --stale, for the commands that have this flag.
 	Stale bool
 	// Timeout points to the value of --timeout, for the commands that have this flag. It also limits Connect.
@@ -45,7 +46,8 @@ func (n *Connection) AddStaleFlag(cmd *cobra.Command) {
 // AddFlags adds --addr and the flags for credentials.
 func (n *Connection) AddFlags(cmd *cobra.Command) {
 	n.Addrs = []string{DefaultAddr}
-	n.context, n.errs = addContextFlag(cmd), cmd.ErrOrStderr
+	n.context = addContextFlag(cmd)
+	n.errs = cmd.ErrOrStderr
 	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
 	n.addCredentialFlags(cmd)
 	moveFlags(cmd, ConnectionFlags, "addr", "context", "tls-ca", "tls-cert", "tls-key", "token", "token-file")
@@ -72,10 +74,12 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	nodes := AskAll(ctx, c, connectTimeout)
 	err = OneCluster(nodes)
+
 	// A node that isn't ready may refuse to show its status, and still serve stale reads.
-	usable := func(s NodeStatus) bool { return s.Err == nil || n.Stale && errors.Is(s.Err, client.ErrNotReady) }
+	usable := func(s NodeStatus) bool { return s.Err == nil || (n.Stale && errors.Is(s.Err, client.ErrNotReady)) }
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
 		if err = n.awaitNode(ctx, c); err != nil {
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
@@ -143,6 +147,7 @@ func (n *Connection) Unreachable(nodes []NodeStatus) error {
 			break
 		}
 	}
+
 	if errors.Is(err, client.ErrTLS) {
 		return fmt.Errorf("%w\nUse --tls-ca or %s for the CA, and --tls-cert and --tls-key for a client certificate.\n"+
 			"If you have saved them in a context, add --context NAME: an address alone uses no context", err, EnvName("tls-ca"))
@@ -165,6 +170,7 @@ type NodeStatus struct {
 func AskAll(ctx context.Context, c *client.Client, timeout time.Duration) []NodeStatus {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	out := make([]NodeStatus, len(c.Addresses()))
 	var g sync.WaitGroup
 	for i, address := range c.Addresses() {

@@ -53,10 +53,12 @@ func CurrentContext() (string, error) {
 	if err != nil {
 		return NoContext, nil // services and containers often have no home directory
 	}
+
 	name, err := os.ReadFile(filepath.Join(string(c), currentFile))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return NoContext, nil
 	}
+
 	var text string
 	if err == nil {
 		text, err = bom.Strip(string(name))
@@ -118,12 +120,14 @@ func (c Contexts) Save(name string, flags *pflag.FlagSet) (err error) {
 			"invalid context name %q: want up to 64 letters, digits, '.', '_' and '-', such as prod-eu. %q is reserved",
 			name, NoContext)
 	}
+
 	var text []byte
 	flags.VisitAll(func(f *pflag.Flag) {
 		value := f.Value.String()
 		if err != nil || !f.Changed || value == "" {
 			return
 		}
+
 		if slices.Contains(pathFlags, f.Name) && value != certs.SystemRoots {
 			if value, err = filepath.Abs(value); err == nil {
 				_, err = os.Stat(value)
@@ -137,6 +141,7 @@ func (c Contexts) Save(name string, flags *pflag.FlagSet) (err error) {
 		}
 		text = fmt.Appendf(text, "%s = \"%s\"\n", f.Name, value)
 	})
+
 	if err == nil {
 		err = c.forgetLogin(name) // the name may stand for another cluster now
 	}
@@ -190,6 +195,7 @@ func (c Contexts) Remove(name string) error {
 	if err := c.check(name); err != nil {
 		return err
 	}
+
 	current, err := CurrentContext()
 	if current == name {
 		err = c.Use(NoContext)
@@ -226,6 +232,7 @@ func chooseContext(cmd *cobra.Command, all sources) (name string, above sources,
 	case f.Changed("addr"):
 		return NoContext, nil, nil
 	}
+
 	for i, source := range all {
 		context, hasContext := source("context")
 		addr, hasAddr := source("addr")
@@ -239,6 +246,7 @@ func chooseContext(cmd *cobra.Command, all sources) (name string, above sources,
 			return NoContext, nil, nil
 		}
 	}
+
 	name, err = CurrentContext()
 	return name, all, err
 }
@@ -249,6 +257,7 @@ func withContext(cmd *cobra.Command, all sources, keys []string) (source, error)
 	if cmd.Flags().Lookup("context") == nil {
 		return all.lookup, nil
 	}
+
 	name, above, err := chooseContext(cmd, all)
 	if err == nil {
 		err = cmd.Flags().Set("context", name)
@@ -256,6 +265,7 @@ func withContext(cmd *cobra.Command, all sources, keys []string) (source, error)
 	if err != nil || name == NoContext {
 		return all.lookup, err
 	}
+
 	c, err := UserContexts()
 	if err != nil {
 		return nil, err

@@ -11,6 +11,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// This file turns the flags of a Connection into a client's credentials. The token comes from the first of these:
+// --token, --token-file, or the login of the context. A client certificate turns the login off.
+
 func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&n.TLS.CA, "tls-ca", "", "use TLS with this CA `file`, or \"system\" for the OS's CAs")
@@ -79,7 +82,9 @@ func (n *Connection) tokenSource() (client.TokenSource, error) {
 		}
 		return source, nil
 	}
-	if n.TLS.Cert != "" || n.context == nil || *n.context == "" || *n.context == NoContext {
+
+	noContext := n.context == nil || *n.context == "" || *n.context == NoContext
+	if n.TLS.Cert != "" || noContext {
 		return nil, nil
 	}
 	contexts, err := UserContexts()
@@ -89,6 +94,7 @@ func (n *Connection) tokenSource() (client.TokenSource, error) {
 	if login, err := contexts.Login(*n.context); err != nil || login == nil {
 		return nil, err
 	}
+
 	source := contexts.LoginSource(*n.context)
 	_, err = source(context.Background())
 	return source, err

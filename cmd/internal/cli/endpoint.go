@@ -20,13 +20,15 @@ type Endpoint struct {
 // AddFlags adds --ROLE and the flags for credentials.
 func (e *Endpoint) AddFlags(cmd *cobra.Command, role, usage string) {
 	e.role = role
-	f, prefix := cmd.Flags(), role+"-"
+	f := cmd.Flags()
+	prefix := role + "-"
 	f.StringVar(&e.cluster, role, "", usage+": a `context`, or host:port,...")
 	f.StringVar(&e.given.TLS.CA, prefix+"tls-ca", "", "use TLS with this CA `file`, or \"system\"")
 	f.StringVar(&e.given.TLS.Cert, prefix+"tls-cert", "", "`file` with the client's certificate")
 	f.StringVar(&e.given.TLS.Key, prefix+"tls-key", "", "`file` with the private key of --"+prefix+"tls-cert")
 	f.StringVar(&e.given.Token, prefix+"token", "", "`secret` of a token ("+EnvName(prefix+"token")+" is safer)")
 	f.StringVar(&e.given.TokenFile, prefix+"token-file", "", "`file` with a token or a JWT")
+
 	if err := cmd.RegisterFlagCompletionFunc(role, CompleteContexts); err != nil {
 		panic(err) // there is no such flag
 	}
@@ -34,17 +36,19 @@ func (e *Endpoint) AddFlags(cmd *cobra.Command, role, usage string) {
 
 // Dial returns a client without contacting a node. The client uses only the given addresses, because those that a
 // distant cluster advertises can mean other machines here.
-// For stallAfter, see client.Options.
+// stallAfter is how long the client waits for a node before it tries another; 0 means the client's default.
 func (e *Endpoint) Dial(stallAfter time.Duration) (*client.Client, error) {
 	if e.cluster == "" {
 		return nil, Usagef("missing --%s: name a context (see chorale contexts list), or give host:port", e.role)
 	}
+
 	n, err := e.connection()
 	var c *client.Client
 	if err == nil {
 		c, err = n.dial(n.Addrs, client.Options{Nodes: client.GivenOnly, StallAfter: stallAfter})
 	}
 	if err != nil {
+		// The error names the ordinary flags, but this command has --source-token instead of --token.
 		text := strings.NewReplacer("--tls-", "--"+e.role+"-tls-", "--token", "--"+e.role+"-token").Replace(err.Error())
 		return nil, Usagef("--%s %s: %s", e.role, e.cluster, text)
 	}
@@ -58,6 +62,7 @@ func (e *Endpoint) connection() (n Connection, err error) {
 		err = (&Addresses{List: &n.Addrs}).Set(e.cluster)
 		return n, err
 	}
+
 	if err := n.load(e.cluster); err != nil {
 		return n, err
 	}
@@ -84,6 +89,7 @@ func (n *Connection) load(context string) error {
 	if err != nil {
 		return err
 	}
+
 	var cmd cobra.Command
 	n.AddFlags(&cmd)
 	*n.context = context

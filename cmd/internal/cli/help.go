@@ -30,7 +30,7 @@ func Experimental(cmd *cobra.Command) *cobra.Command {
 
 // IsExperimental reports whether Experimental has marked a command, or one above it.
 func IsExperimental(cmd *cobra.Command) bool {
-	return strings.HasSuffix(cmd.Short, experimentalMark) || cmd.HasParent() && IsExperimental(cmd.Parent())
+	return strings.HasSuffix(cmd.Short, experimentalMark) || (cmd.HasParent() && IsExperimental(cmd.Parent()))
 }
 
 // Tuning marks flags that few people need. The help lists them apart, and they are experimental.
@@ -54,6 +54,7 @@ func FlagHelp(cmd *cobra.Command, sections ...string) string {
 		var flags pflag.FlagSet
 		flags.SortFlags = true
 		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			// A flag without the annotation belongs to OwnFlags.
 			if slices.Concat(f.Annotations[sectionAnnotation], []string{OwnFlags})[0] == title {
 				flags.AddFlag(f)
 			}

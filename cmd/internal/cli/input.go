@@ -33,6 +33,7 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
 			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
 		})
+
 		n := 1
 		for ; s.Scan(); n++ {
 			line := s.Text()
@@ -47,6 +48,7 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 				return
 			}
 		}
+
 		if err := s.Err(); errors.Is(err, bufio.ErrTooLong) {
 			yield("", fmt.Errorf("line %d of stdin: at most %s are allowed", n, message.Size(limit)))
 		} else if err != nil {
@@ -102,10 +104,12 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
 		return err
 	}
+
 	if name, _ := cmd.Flags().GetString("context"); name != "" && name != NoContext {
 		fmt.Fprintf(cmd.ErrOrStderr(), "You are using context %s (%s).\n", name, cmd.Flag("addr").Value)
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), prompt)
+
 	answer, err := "", errors.New("no answer on stdin: nothing was changed; use --yes to skip the prompt")
 	for line, bad := range Lines(cmd.Context(), cmd.InOrStdin()) {
 		answer, err = strings.TrimSpace(line), bad
@@ -114,6 +118,7 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 	if err != nil || !IsTerminal(cmd.InOrStdin()) {
 		fmt.Fprintln(cmd.ErrOrStderr()) // end the prompt's line, because no terminal echoed a newline
 	}
+
 	if err == nil && !confirms(answer) {
 		return fmt.Errorf("not confirmed, the answer was %.40q: nothing was changed", answer)
 	}

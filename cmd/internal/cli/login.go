@@ -23,6 +23,10 @@ import (
 	"golang.org/x/oauth2"
 )
 
+// This file implements "chorale login" for a context, which is a saved connection to a cluster. The provider issues a
+// short-lived ID token, a JWT that commands send to the nodes, and a refresh token, with which they get the next one.
+// Both are saved in NAME.login, beside the context's file.
+
 const (
 	loginSuffix = ".login"
 	// lockFile keeps two commands from renewing a login at once. Many providers accept a refresh token only once.
@@ -85,6 +89,7 @@ func (l *Login) discover(ctx context.Context) (p *provider, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("--oidc-ca: %w", err)
 	}
+
 	found, err := oidc.NewProvider(p.context(ctx), l.Issuer)
 	var more struct {
 		Revocation string `json:"revocation_endpoint"`
@@ -95,6 +100,7 @@ func (l *Login) discover(ctx context.Context) (p *provider, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("can't get the settings of the provider %s: %.300s", l.Issuer, err)
 	}
+
 	p.revocation = more.Revocation
 	p.Config = &oauth2.Config{
 		ClientID: l.ClientID, Endpoint: found.Endpoint(), Scopes: append([]string{oidc.ScopeOpenID}, l.Scopes...),
@@ -124,11 +130,13 @@ func (l *Login) Begin(ctx context.Context, show func(page, code string)) error {
 	if p.Endpoint.DeviceAuthURL == "" {
 		return errors.New("the provider doesn't offer the device flow: get a JWT with another tool, and use --token-file")
 	}
+
 	request, err := p.DeviceAuth(p.context(ctx))
 	if err != nil {
 		return fmt.Errorf("%.300s\nThe client %s must be public, and must allow the device flow and these scopes: %s",
 			err, l.ClientID, strings.Join(p.Scopes, ", "))
 	}
+
 	show(cmp.Or(request.VerificationURIComplete, request.VerificationURI), request.UserCode)
 	token, err := p.DeviceAccessToken(p.context(ctx), request)
 	if err != nil {
@@ -145,6 +153,7 @@ func (l *Login) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	token, err := p.TokenSource(p.context(ctx), &oauth2.Token{RefreshToken: l.RefreshToken}).Token()
 	if err != nil {
 		return fmt.Errorf("%.300s", err)
@@ -157,6 +166,7 @@ func (l *Login) Revoke(ctx context.Context) error {
 	if l.RefreshToken == "" {
 		return nil
 	}
+
 	p, err := l.discover(ctx)
 	if err != nil {
 		return err
@@ -164,6 +174,7 @@ func (l *Login) Revoke(ctx context.Context) error {
 	if p.revocation == "" {
 		return errors.New("the provider offers no revocation")
 	}
+
 	r, err := p.client.PostForm(p.revocation,
 		url.Values{"client_id": {l.ClientID}, "token": {l.RefreshToken}, "token_type_hint": {"refresh_token"}})
 	if err != nil {
@@ -184,6 +195,7 @@ func (c Contexts) Login(name string) (*Login, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	l := new(Login)
 	if err == nil && json.Unmarshal(content, l) != nil {
 		err = fmt.Errorf("%s is damaged: delete it, and run chorale login", c.loginFile(name))
@@ -228,6 +240,7 @@ func (c Contexts) LoginSource(name string) client.TokenSource {
 		if err == nil && l != nil && l.left() < renewEarly {
 			err = c.withLock(ctx, func() (err error) { l, err = c.renewLogin(ctx, name); return err })
 		}
+
 		if l != nil && l.left() > 0 { // also if the provider is down
 			return l.IDToken, nil
 		}
@@ -242,6 +255,7 @@ func (c Contexts) renewLogin(ctx context.Context, name string) (*Login, error) {
 	if err != nil || l == nil || l.left() >= renewEarly { // another command was faster
 		return l, err
 	}
+
 	// If the caller gave up now, the provider might have replaced the refresh token, and the new one would be lost.
 	old := l.RefreshToken
 	if err = l.renew(context.WithoutCancel(ctx)); err == nil || l.RefreshToken != old {

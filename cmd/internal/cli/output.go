@@ -83,7 +83,7 @@ func IsTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// JSON prints v as an indented object. Convert a protobuf message with Object before you pass it to JSON.
+// JSON prints v as an indented object. Convert a protobuf message with api.Object before you pass it to JSON.
 func JSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)

@@ -11,6 +11,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// This file refuses paths that the operating system would accept, but the user can't have meant. Prepare installs the
+// checks in all commands. The help text tells which flags and arguments are paths.
+
 // remotePath matches the start of a URL, or of a path for scp. A single letter before the colon is a drive on Windows.
 var remotePath = regexp.MustCompile(`^(?:(?i:s3|gs):|[A-Za-z][\w+.-]+:/|[\w.-]+@[\w.-]+:)`)
 
@@ -38,7 +41,8 @@ func checkPath(path string) error {
 func checkPathFlags(cmd *cobra.Command) (err error) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		kind, _ := pflag.UnquoteUsage(f)
-		if path := f.Value.String(); err == nil && path != "" && (kind == "file" || kind == "directory") {
+		takesPath := kind == "file" || kind == "directory"
+		if path := f.Value.String(); err == nil && path != "" && takesPath {
 			if bad := checkPath(path); bad != nil {
 				err = Usagef("--%s: %w", f.Name, bad)
 			}
@@ -56,10 +60,14 @@ func checkPathArgs(cmd *cobra.Command, args []string) error {
 	if forms[0] != "FILE" && forms[0] != "DIR" {
 		return nil
 	}
+
 	for _, path := range args {
-		if path == "-" && slices.Contains(forms, "-") || IsURL(path) && slices.Contains(forms, "URL") {
+		allowedStdin := path == "-" && slices.Contains(forms, "-")
+		allowedURL := IsURL(path) && slices.Contains(forms, "URL")
+		if allowedStdin || allowedURL {
 			continue
 		}
+
 		if err := checkPath(path); err != nil {
 			return Usagef("%s: %w", forms[0], err)
 		}

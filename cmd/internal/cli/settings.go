@@ -48,17 +48,19 @@ func (all sources) lookup(flag string) (setting, bool) {
 }
 
 // Apply fills in the flags that the command line didn't set. It looks in the environment first, then in the config
-// file. Connection flags can also come from a context: see chooseContext.
+// file. Connection flags can also come from a context, which is a saved connection: chooseContext says from which.
 func Apply(cmd *cobra.Command) error {
 	file, err := configFile(cmd)
 	if err != nil {
 		return err
 	}
 	warnUnknown(cmd)
+
 	find, err := withContext(cmd, sources{fromEnv, fromFile(file)}, contextKeys())
 	if err != nil {
 		return err
 	}
+
 	// If --tls-cert is on the command line, use a token only if it is on the command line too. Otherwise a saved token
 	// would override the certificate, because nodes prefer tokens.
 	// In the same way, a saved token would override --token-file.
@@ -86,6 +88,7 @@ func SetBy(cmd *cobra.Command, flag string) string {
 	return s.place
 }
 
+// fill sets each flag that isn't set yet from a source, and then checks which flags exclude or need each other.
 func fill(cmd *cobra.Command, find source) (err error) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		s, ok := find(f.Name)
@@ -97,6 +100,7 @@ func fill(cmd *cobra.Command, find source) (err error) {
 		}
 		f.Changed = true
 	})
+
 	if err == nil {
 		if bad := cmd.ValidateFlagGroups(); bad != nil {
 			err = &UsageError{bad}
@@ -110,7 +114,8 @@ func fill(cmd *cobra.Command, find source) (err error) {
 // --port, so fromEnv ignores it.
 func fromEnv(flag string) (setting, bool) {
 	value := os.Getenv(EnvName(flag))
-	if value != "" && !(strings.HasSuffix(flag, "port") && strings.Contains(value, "://")) {
+	serviceLink := strings.HasSuffix(flag, "port") && strings.Contains(value, "://")
+	if value != "" && !serviceLink {
 		return setting{value, EnvName(flag)}, true
 	}
 	return setting{}, false
@@ -135,6 +140,7 @@ func warnUnknown(cmd *cobra.Command) {
 	for _, name := range flagNames(cmd.Root()) {
 		known = append(known, strings.TrimPrefix(EnvName(name), envPrefix))
 	}
+
 	for _, v := range os.Environ() {
 		name, value, _ := strings.Cut(v, "=")
 		word, ours := strings.CutPrefix(name, envPrefix)
@@ -181,6 +187,7 @@ func flagNames(root *cobra.Command) []string {
 		}
 	}
 	visit(root)
+
 	for _, name := range commandLineOnly {
 		delete(names, name)
 	}
@@ -203,6 +210,7 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
+
 		place := fmt.Sprintf("%s:%d", path, n)
 		key, value, ok := strings.Cut(line, "=")
 		if !ok || !keyShape.MatchString(key) {
@@ -212,6 +220,7 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 		if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
 			value = value[1 : len(value)-1]
 		}
+
 		if !slices.Contains(allowed, key) {
 			return nil, Usagef("%s: unknown key %q%s", place, key, didYouMean(key, allowed, ""))
 		}
@@ -220,6 +229,7 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 		}
 		out[key] = setting{value, place + ": " + key}
 	}
+
 	if err := in.Err(); errors.Is(err, bufio.ErrTooLong) {
 		return nil, Usagef("%s: %w", path, err)
 	}

@@ -43,9 +43,11 @@ func fold(line string) string {
 	if line = strings.TrimRight(line, " "); fits(line) {
 		return line
 	}
+
 	line = string([]rune(line)) // replaces invalid UTF-8, so that head is a prefix
 	head := string([]rune(line)[:Width+1])
 	rest := func(at int) string { return indent + strings.TrimLeft(line[at:], " ") }
+
 	at := strings.LastIndex(head, "  ")
 	if at < 0 || !fits(rest(at)) {
 		at = strings.LastIndex(head, " ")

@@ -73,6 +73,7 @@ func prepare(cmd *cobra.Command) {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
 			return cmp.Or(argsError(cmd, args, check(cmd, args)), checkPathArgs(cmd, args), refuseEmpty(cmd, args))
 		}
+
 		before := cmd.PreRunE
 		cmd.PreRunE = func(cmd *cobra.Command, args []string) error { // by now, Apply has set the flags
 			if err := checkPathFlags(cmd); err != nil || before == nil {
@@ -81,10 +82,12 @@ func prepare(cmd *cobra.Command) {
 			return before(cmd, args)
 		}
 	}
+
 	cmd.Aliases = append(cmd.Aliases, Verbs[cmd.Name()]...)
 	if singular, ok := strings.CutSuffix(cmd.Name(), "s"); ok && cmd.HasSubCommands() {
 		cmd.Aliases = append(cmd.Aliases, singular)
 	}
+
 	if cmd.Use == cmd.Name() {
 		cmd.ValidArgsFunction = cobra.NoFileCompletions
 	}
@@ -93,6 +96,7 @@ func prepare(cmd *cobra.Command) {
 			CompleteFlag(cmd, f.Name, c.Allowed...)
 		}
 	})
+
 	for _, sub := range cmd.Commands() {
 		prepare(sub)
 	}
@@ -113,6 +117,7 @@ func wantSubcommand(cmd *cobra.Command, args []string) error {
 	for _, sub := range cmd.Commands() {
 		names = append(names, sub.Name())
 	}
+
 	if len(args) == 0 {
 		return Usagef("missing command: %s", strings.Join(names, ", "))
 	}
@@ -143,6 +148,7 @@ func RefuseVerb(cmd *cobra.Command, word, escapeHint string) error {
 	for _, sub := range cmd.Commands() {
 		names = append(names, sub.Name())
 	}
+
 	if hint := didYouMean(word, names, ""); hint != "" && !strings.ContainsAny(word, "./") {
 		return Usagef("unknown command %q for %q%s %s", word, cmd.CommandPath(), hint, escapeHint)
 	}
@@ -157,6 +163,7 @@ func argsError(cmd *cobra.Command, args []string, err error) error {
 	if err == nil || errors.As(err, new(*UsageError)) {
 		return err
 	}
+
 	_, want, _ := strings.Cut(cmd.Use, " ")
 	usage := strings.TrimSpace(cmd.CommandPath() + " " + want)
 	if len(args) == 0 {
@@ -186,6 +193,7 @@ func didYouMean(word string, names []string, prefix string) string {
 	if len(word) < 3 {
 		return ""
 	}
+
 	all := cobra.Command{SuggestionsMinimumDistance: 2}
 	for _, name := range names {
 		all.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})

@@ -118,10 +118,12 @@ func parseDuration(s string) (time.Duration, error) {
 	if !ok {
 		return time.ParseDuration(s)
 	}
+
 	n, err := strconv.ParseUint(days, 10, 16)
 	if err != nil || rest == "" {
 		return time.Duration(n) * day, err
 	}
+
 	more, err := time.ParseDuration(rest)
 	if sum := time.Duration(n)*day + more; more >= 0 && sum >= more {
 		return sum, err
@@ -165,6 +167,7 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 	case "tip", "now", "end":
 		return client.Tip(), nil
 	}
+
 	if n, err := strconv.ParseUint(s, 10, 64); err == nil && n > 0 {
 		return client.AfterSeq(n - 1), nil
 	}
@@ -181,6 +184,7 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		}
 		return client.FromTime(t), nil
 	}
+
 	return client.Start{},
 		errors.New("want first, latest, tip, a sequence number from 1, a time such as 2026-01-31T09:00:00Z or 2026-01-31, " +
 			"or an age such as -2h or -3d")
@@ -224,10 +228,12 @@ func (a *Addresses) Set(s string) error {
 		}
 		list = append(list, part)
 	}
+
 	if a.set {
 		list = append(*a.List, list...)
 	}
-	*a.List, a.set = list, true
+	*a.List = list
+	a.set = true
 	return nil
 }
 
