@@ -10,29 +10,35 @@ import (
 	"chorale/jepsen/chaos/traffic"
 )
 
+// A run has client processes that faults can hit: the tool's own consumers, or the user's application (--exec).
+// This file has the steps of Run that start them, and that check the application in the end.
+
 // startPrograms starts the user's application, or else the tool's consumers. python may be nil.
 func (r *run) startPrograms(ctx context.Context, python *traffic.Python) (err error) {
 	switch {
-	case !r.Shared():
+	case !r.Shared(): // the cluster has only the tool's clients
 		work := r.traffic.Work()
 		if r.Alerts != "" {
 			// If inputs expire after a second, the shortest delay of a consumer rightly causes an alert.
 			work.Inputs = slices.DeleteFunc(work.Inputs, r.traffic.Expires)
 		}
 		return r.cluster.StartConsumers(r.rec, work)
-	case r.Application == nil:
+	case r.Application == nil: // an attached cluster gets no consumers
 		return nil
 	}
+
 	client := ""
 	if python != nil {
 		client = python.Dir
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.Settle)
 	defer cancel()
 	r.application, err = r.cluster.StartApplication(ctx, client, r.progress)
 	if err != nil {
 		return err
 	}
+
 	r.progress("waiting for the application's first message")
 	return r.application.AwaitWork(ctx)
 }
@@ -45,6 +51,7 @@ func (r *run) checkApplication(ctx context.Context) {
 		defer cancel()
 		do(ctx)
 	}
+
 	r.progress("waiting for the application to catch up")
 	step(r.application.StopLoad)
 	r.await(ctx, 0, "store the last messages of the load", r.traffic.Probe)
@@ -53,6 +60,7 @@ func (r *run) checkApplication(ctx context.Context) {
 			r.progress("the application hasn't caught up within %v (--settle): %v", r.Settle, err)
 		}
 	})
+
 	r.progress("running the application's check")
 	step(func(ctx context.Context) {
 		result, err := r.application.Check(ctx)

@@ -37,6 +37,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if s.Soak == 0 && c.Alerts != "" {
 		return s, errors.New("--alerts needs a soak, because faults may cause alerts: add --soak")
 	}
+
 	var random []*faults.Fault
 	for _, name := range s.Random {
 		if name == "all" {
@@ -51,6 +52,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		}
 		random = append(random, f)
 	}
+
 	rng := rand.New(rand.NewPCG(s.Seed, 1))
 	drawn := draw(random, s.Duration, c.Application != nil, rng)
 	s.Optional = optional(s, drawn)
@@ -74,7 +76,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 }
 
 // optional returns s.Optional, and the faults that only "random all" has drawn. The user hasn't asked for those by
-// name, and in a long list, one often finds nothing to harm.
+// name, and in a long list, one often finds nothing to break.
 func optional(s scenario.Scenario, drawn []scenario.Event) []string {
 	names := slices.Clone(s.Optional)
 	for _, e := range drawn {
@@ -115,14 +117,16 @@ func draw(list []*faults.Fault, duration time.Duration, application bool, rng *r
 	if application && len(own) > 0 {
 		decks = append(decks, &deck{faults: own})
 	}
+
 	for at := 2 * time.Second; len(list) > 0 && at < duration; at += between(rng, time.Second, 3*time.Second) {
 		round := []*faults.Fault{decks[0].next(rng)}
-		slices.Reverse(decks)
+		slices.Reverse(decks) // the other deck begins the next round
 		for range rng.IntN(3) {
 			if f := pick(rng, list); !f.Alone && !round[0].Alone && !slices.Contains(round, f) {
 				round = append(round, f)
 			}
 		}
+
 		begin := at
 		for _, f := range round {
 			e := scenario.Event{At: begin, For: between(rng, 500*time.Millisecond, f.Longest), Fault: f.Name}
@@ -171,10 +175,13 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 			return e, err
 		}
 	}
+
 	if e.For == 0 {
 		e.For = between(rng, 500*time.Millisecond, f.Longest)
 	}
-	given, known := maps.Clone(e.Options), []string{"for", "progress"}
+
+	given := maps.Clone(e.Options) // what is left in the end is unknown
+	known := []string{"for", "progress"}
 	e.Options = map[string]string{}
 	for _, o := range f.Options {
 		if o.Name == faults.ConsumerOption {
@@ -184,6 +191,7 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 				given[o.Name] = o.Values[i%len(o.Values)]
 			}
 		}
+
 		value := cmp.Or(given[o.Name], pick(rng, o.Values))
 		if o.Check != nil {
 			err = o.Check(value)
@@ -193,10 +201,12 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 		if err != nil {
 			return e, fmt.Errorf("bad option %s=%s: %w", o.Name, value, err)
 		}
+
 		e.Options[o.Name] = value
 		known = append(known, o.Name)
 		delete(given, o.Name)
 	}
+
 	if len(given) > 0 {
 		return e, fmt.Errorf("unknown option %q: want %s",
 			slices.Min(slices.Collect(maps.Keys(given))), strings.Join(known, ", "))

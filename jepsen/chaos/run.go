@@ -55,14 +55,15 @@ type run struct {
 	rec      *traffic.Record
 	cluster  *testbed.Cluster
 	traffic  *traffic.Traffic
-	fleet    *devices.Fleet     // nil without MQTT
-	abort    context.CancelFunc // ends the faults and the backups
-	broken   context.Context    // ends when a node is in a crash loop
-	giveUp   context.CancelFunc // ends r.broken
+	fleet    *devices.Fleet // nil without MQTT
+
+	abort  context.CancelFunc // ends the faults and the backups
+	broken context.Context    // ends when a node is in a crash loop
+	giveUp context.CancelFunc // ends r.broken
 
 	application *testbed.RunningApplication // nil without one
 
-	mu      sync.Mutex
+	mu      sync.Mutex // guards these while faults run, because they overlap
 	out     *report.Run
 	crashes map[string]int // by text
 	trouble error          // a failure of the tool or the machine, not of the cluster
@@ -81,11 +82,13 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	r.out = &report.Run{
 		Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**", Planned: len(s.Events),
 	}
+
 	ctx, r.abort = context.WithCancel(ctx)
 	defer r.abort()
 	r.broken, r.giveUp = context.WithCancel(context.Background())
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
+
 	flags := s.Flags
 	if s.Soak > 0 {
 		flags = append([]string{"--pprof"}, flags...)
@@ -100,6 +103,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
 	r.describe(starting)
+
 	python, err := r.installPython(dir)
 	if err != nil {
 		return nil, fmt.Errorf("install the Python client: %w", err)
@@ -111,6 +115,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if err != nil {
 		return nil, err
 	}
+
 	if err := r.startPrograms(ctx, python); err != nil {
 		return nil, errors.Join(err, r.traffic.Stop(starting))
 	}
@@ -118,6 +123,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		r.fleet = r.rec.StartDevices(s.Seed, s.Devices, r.cluster.Procs()...)
 	}
 	r.progress("%s are ready; publishing to %s", strings.Join(namesOf(r.cluster.Nodes), ", "), r.out.Topics)
+
 	var backups sync.WaitGroup
 	if o.Attach == nil {
 		backups.Go(func() { r.cluster.KeepBackup(ctx) })
@@ -126,6 +132,8 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if s.Soak > 0 {
 		r.soak(ctx, dir)
 	}
+
+	// Collect the evidence even after Ctrl-C: a run that was stopped can still show a failure.
 	r.out.Stopped = ctx.Err() != nil
 	r.abort()
 	backups.Wait()
@@ -133,6 +141,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if r.trouble != nil {
 		return nil, r.trouble
 	}
+
 	r.out.Judge()
 	return r.out, nil
 }
@@ -171,10 +180,12 @@ func (r *run) installPython(dir string) (*traffic.Python, error) {
 		r.progress("only the Go client takes part: %v", why)
 		r.out.Environment = append(r.out.Environment, "only the Go client")
 	}
+
 	if r.Attach != nil {
 		without("the Python client needs the HTTP addresses of the nodes, which an attached cluster doesn't provide")
 		return nil, nil
 	}
+
 	python, err := traffic.InstallPython(filepath.Join(dir, "python"))
 	if errors.Is(err, traffic.ErrNoPython) {
 		without(err)
@@ -215,11 +226,13 @@ func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, 
 }
 
 // await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await
-// records a stall. It returns whether f succeeded.
+// records a stall, which counts against the cluster. Any other error is trouble of the tool, and leaves the run without
+// a verdict. Both end the faults. It returns whether f succeeded.
 func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
 	ctx, cancel := r.limit(ctx, extra)
 	defer cancel()
 	err := f(ctx)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.out.Evidence.Waits++
@@ -293,6 +306,7 @@ func (r *run) finish(ctx context.Context) {
 		})
 	}
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
+
 	if r.application != nil {
 		r.checkApplication(ctx)
 	}
@@ -303,6 +317,7 @@ func (r *run) finish(ctx context.Context) {
 			return errors.Join(r.cluster.StopConsumers(ctx), r.traffic.Probe(ctx))
 		})
 	}
+
 	r.progress("reading everything from each node")
 	ctx, cancel := r.limit(ctx, 0)
 	defer cancel()
@@ -311,6 +326,7 @@ func (r *run) finish(ctx context.Context) {
 	if r.Attach == nil {
 		e.Restored, e.Backups = r.cluster.RestoreBackup(ctx, e.Nodes)
 	}
+
 	e.Samples, e.Exits = r.cluster.Observations()
 	e.History = r.rec.History()
 	e.Errors = r.rec.Errors()

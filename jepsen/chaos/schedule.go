@@ -22,19 +22,24 @@ import (
 	"chorale/jepsen/history"
 )
 
-// schedule injects the events at their times, and returns when all have ended. If an event must run alone
-// (see Fault.Alone), later events wait until it has ended. If an event has to wait (see Fault.Serial),
-// later events are delayed as well.
+// schedule injects the events at their times, and returns when all have ended. Events overlap, with two exceptions.
+// A serial fault waits for the previous serial one. A fault that runs alone waits for all others and for a ready
+// cluster, and nothing else starts until it has ended.
+//
+// A wait shifts the rest of the scenario. If a serial event at 5 s starts 3 s late, the event at 6 s starts at 9 s.
+// Otherwise, all overdue events would start at once.
 func (r *run) schedule(ctx context.Context) {
 	var active, serial sync.WaitGroup
 	defer active.Wait()
+
 	start := time.Now()
-	base := start
+	base := start // the times of events count from here; each wait moves it
 	for _, e := range r.scenario.Events {
 		f, _ := faults.Named(e.Fault) // Plan has checked the name
 		if !wait.Sleep(ctx, time.Until(base.Add(e.At))) {
 			return
 		}
+
 		if f.Serial {
 			serial.Wait()
 			if base = time.Now().Add(-e.At); ctx.Err() == nil {
@@ -43,16 +48,19 @@ func (r *run) schedule(ctx context.Context) {
 			}
 			continue
 		}
+
 		if !f.Alone {
 			active.Go(func() { r.inject(ctx, f, e) })
 			continue
 		}
+
 		active.Wait()
 		if ctx.Err() == nil && r.await(ctx, 0, "recover before "+f.Name, r.cluster.AwaitReady) {
 			r.inject(ctx, f, e)
 		}
 		base = time.Now().Add(-e.At - e.For)
 	}
+
 	wait.Sleep(ctx, time.Until(start.Add(r.scenario.Duration)))
 }
 
@@ -61,12 +69,14 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 	// The random choices depend only on the seed and this event, so they stay the same when Shrink removes other events.
 	rng := rand.New(rand.NewPCG(r.scenario.Seed, uint64(crc32.ChecksumIEEE([]byte(e.String())))))
 	nodes, err := victims(stopCtx, r.cluster, e.Target, rng)
+
 	done := &report.Event{Fault: e.Fault, Line: e.Describe(e.Target), Victims: namesOf(nodes), Began: r.rec.Now()}
 	done.Consumer = e.Options[faults.ConsumerOption]
 	done.Optional = slices.Contains(r.scenario.Optional, e.Fault)
 	r.mu.Lock()
 	r.out.Events = append(r.out.Events, done)
 	r.mu.Unlock()
+
 	notef := func(format string, args ...any) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -80,8 +90,11 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 		note := history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)}
 		r.out.Evidence.Breaches = append(r.out.Evidence.Breaches, judge.Breach{Note: note, Invariant: invariant})
 	}
+
 	line := e.Describe(strings.Join(done.Victims, ","))
 	r.progress("%s", line)
+
+	// Some faults handle their victims one after the other, so allow the duration once for each.
 	r.await(stopCtx, e.For*time.Duration(max(len(nodes), 1)), line, func(ctx context.Context) error {
 		if err != nil {
 			return err
@@ -101,6 +114,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 				return nil
 			},
 		})
+
 		if errors.Is(err, faults.ErrNoEffect) && ctx.Err() == nil {
 			done.NoEffect = true
 			notef("%s had no effect", e.Fault)

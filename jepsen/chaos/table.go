@@ -10,6 +10,9 @@ import (
 	"chorale/jepsen/chaos/faults"
 )
 
+// This file has the scenarios of "chorale-chaos table". That command runs each fault alone with several seeds, and
+// prints the verdicts with a row for each fault and a column for each invariant.
+
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.
 const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
@@ -84,6 +87,7 @@ func Variants() (out []Variant) {
 		out = append(out,
 			expand(Variant{Row: f.Name, Text: rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})...)
 	}
+
 	for _, b := range Builtins() {
 		if slices.Contains(combined, b.Name) {
 			out = append(out, Variant{Row: b.Name, Text: b.Text})
@@ -98,6 +102,7 @@ func expand(v Variant) (out []Variant) {
 	if !found {
 		return []Variant{v}
 	}
+
 	values, after, _ := strings.Cut(rest, "}")
 	for value := range strings.SplitSeq(values, ",") {
 		out = append(out, expand(Variant{v.Row, append(slices.Clone(v.Choices), value), before + value + after})...)

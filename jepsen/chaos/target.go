@@ -17,6 +17,8 @@ import (
 // leaderWait is how long an event waits for a leader. After that, the event uses a random node instead of the leader.
 const leaderWait = 2 * time.Second
 
+// roles are the targets that don't name nodes. They are resolved only when the event starts, because the leader
+// differs from run to run.
 var roles = []string{"leader", "follower", "one", "minority", "majority", "all"}
 
 // named returns the indexes of the names in a target such as "n1,n3".
@@ -43,6 +45,7 @@ func namesOf(nodes []*testbed.Node) (out []string) {
 func victims(ctx context.Context, c *testbed.Cluster, target string, rng *rand.Rand) ([]*testbed.Node, error) {
 	nodes := slices.Clone(c.Nodes)
 	rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+
 	switch target {
 	case "":
 		return nil, nil
@@ -50,6 +53,7 @@ func victims(ctx context.Context, c *testbed.Cluster, target string, rng *rand.R
 		ctx, cancel := context.WithTimeout(ctx, leaderWait)
 		defer cancel()
 		wait.Until(ctx, 10*time.Millisecond, func() bool { return c.Leader() != nil })
+
 		leader := c.Leader()
 		i := slices.IndexFunc(nodes, func(n *testbed.Node) bool { return (n == leader) == (target == "leader") })
 		return []*testbed.Node{nodes[max(i, 0)]}, nil
@@ -62,6 +66,7 @@ func victims(ctx context.Context, c *testbed.Cluster, target string, rng *rand.R
 	case "all":
 		return slices.Clone(c.Nodes), nil
 	}
+
 	indexes, err := named(target, namesOf(c.Nodes))
 	for i, index := range indexes {
 		nodes[i] = c.Nodes[index]

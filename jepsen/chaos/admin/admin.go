@@ -35,6 +35,8 @@ func Eventually(ctx context.Context, try func() error) error {
 	return timeout{last, ctx.Err()}
 }
 
+// timeout prints the last error of the attempts, but unwraps to that of the context. That is how a run tells a stalled
+// cluster from a failure of the tool.
 type timeout struct{ last, cause error }
 
 func (t timeout) Error() string { return "gave up waiting: " + t.last.Error() }
@@ -58,6 +60,7 @@ func LocalMembers(ctx context.Context, c *client.Client) (members []string, err 
 			members = append(members, fmt.Sprintf("%s %v %v", m.NodeId, m.Role, m.DesiredRole))
 		}
 	}
+
 	slices.Sort(members)
 	return members, err
 }
@@ -71,7 +74,8 @@ func Change(
 	uncertain := false
 	return Eventually(ctx, func() error {
 		err := admin.New(c).ChangeMember(ctx, node, change)
-		if uncertain = uncertain || errors.Is(err, client.ErrUncertain); uncertain && errors.Is(err, client.ErrRefused) {
+		uncertain = uncertain || errors.Is(err, client.ErrUncertain)
+		if uncertain && errors.Is(err, client.ErrRefused) {
 			if m, e := member(ctx, c, node); e == nil && m.GetDesiredRole() == role {
 				return nil
 			}
@@ -100,6 +104,7 @@ func member(ctx context.Context, c *client.Client, node string) (*api.Member, er
 	if list.LeaderId != list.NodeId {
 		return nil, fmt.Errorf("%s can't reach a leader", list.NodeId)
 	}
+
 	if i := slices.IndexFunc(list.Members, func(m *api.Member) bool { return m.NodeId == node }); i >= 0 {
 		return list.Members[i], nil
 	}

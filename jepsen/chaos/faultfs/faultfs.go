@@ -48,10 +48,12 @@ type Rule struct {
 	Skip  int           // how many matching calls pass before the rule takes effect
 	Once  bool          // affect only the first call
 
+	// Disk.mu guards the counters.
 	skipped int
 	hits    int
-	hit     chan struct{}
-	removed chan struct{}
+
+	hit     chan struct{} // closed at the first affected call
+	removed chan struct{} // closing it releases the calls that hang
 }
 
 // Disk is a mounted file system. It is safe for concurrent use.
@@ -59,7 +61,7 @@ type Disk struct {
 	dir    string
 	server *fuse.Server
 
-	mu    sync.Mutex
+	mu    sync.Mutex // guards the tree with all its inodes, and the rules
 	tree  *tree
 	rules []*Rule
 }
@@ -72,11 +74,13 @@ func Mount(dir string) (*Disk, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// Package fs briefly opens a file of the mount without O_CLOEXEC. A child process that inherited it would keep the
 	// mount busy. Holding ForkLock keeps child processes from starting. As a result, Mount can't run the helper program
 	// fusermount.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
+
 	cache := time.Minute // all changes come through the kernel
 	d.server, err = fs.Mount(dir, &node{disk: d, inode: d.tree.root}, &fs.Options{
 		EntryTimeout:    &cache,
@@ -102,6 +106,7 @@ func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced Unsynced, err error
 	if err := d.server.Unmount(); err != nil {
 		return unsynced, fmt.Errorf("unmount %s: %w", d.dir, err)
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	unsynced = d.tree.crash(loss, rng)
@@ -113,8 +118,11 @@ func (d *Disk) PowerOff(loss Loss, rng *rand.Rand) (unsynced Unsynced, err error
 func (d *Disk) Add(r *Rule) (hit <-chan struct{}, remove func() int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	r.hit, r.removed = make(chan struct{}), make(chan struct{})
+
+	r.hit = make(chan struct{})
+	r.removed = make(chan struct{})
 	d.rules = append(d.rules, r)
+
 	return r.hit, sync.OnceValue(func() int {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -126,8 +134,10 @@ func (d *Disk) Add(r *Rule) (hit <-chan struct{}, remove func() int) {
 
 func (r *Rule) matches(name string, ops []Op) bool {
 	named, _ := path.Match(r.Glob, name) // a bad pattern matches nothing
-	return (named || r.Glob == "") && !(r.Once && r.hits > 0) &&
-		(len(r.Ops) == 0 || slices.ContainsFunc(ops, func(op Op) bool { return slices.Contains(r.Ops, op) }))
+	spent := r.Once && r.hits > 0
+	coversFile := named || r.Glob == ""
+	coversOp := len(r.Ops) == 0 || slices.ContainsFunc(ops, func(op Op) bool { return slices.Contains(r.Ops, op) })
+	return !spent && coversFile && coversOp
 }
 
 // admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends
@@ -139,11 +149,13 @@ func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno 
 		if i < 0 {
 			return 0
 		}
+
 		r := d.rules[i]
 		if r.skipped < r.Skip {
 			r.skipped++
 			return 0
 		}
+
 		r.hits++
 		if r.hits == 1 {
 			close(r.hit)
@@ -179,6 +191,7 @@ func (t *tree) load(name string) (*inode, error) {
 		n.synced = slices.Clone(n.data)
 		return n, err
 	}
+
 	n := t.newInode(true)
 	for i := 0; i < len(entries) && err == nil; i++ {
 		child := entries[i].Name()

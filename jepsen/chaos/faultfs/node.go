@@ -12,7 +12,11 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// node answers the kernel's requests for an inode. Package fs documents its methods.
+// node answers the kernel's FUSE requests for one file or directory. It has nothing to do with a node of the cluster.
+// Package fs of go-fuse documents the methods.
+//
+// A call that can be made to fail first passes Disk.admit, which applies the active rules: it returns an error,
+// or blocks. Only then does the call change the tree in memory.
 type node struct {
 	fs.Inode
 	disk  *Disk
@@ -112,6 +116,7 @@ func openFlags(name string) uint32 {
 func (n *node) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	defer n.lock()()
 	if n.inode.syncFailed {
+		// The data of the failed sync is only in the page cache. A restarted process must still see it, as on Linux.
 		return nil, fuse.FOPEN_NOFLUSH | fuse.FOPEN_KEEP_CACHE, 0
 	}
 	return nil, openFlags(n.name()), 0
@@ -124,6 +129,7 @@ func (n *node) Read(ctx context.Context, _ fs.FileHandle, dest []byte, off int64
 			return nil, errno
 		}
 	}
+
 	data := n.inode.data
 	return fuse.ReadResultData(dest[:copy(dest, data[min(int(off), len(data)):])]), 0
 }
@@ -141,6 +147,7 @@ func (n *node) change(ctx context.Context, c change) syscall.Errno {
 	if c.off+len(c.data) > len(n.inode.data) {
 		ops = append(ops, Grow)
 	}
+
 	errno := n.disk.admit(ctx, n.name(), ops...)
 	if errno == 0 {
 		n.inode.change(c)
@@ -161,6 +168,7 @@ func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Err
 		cached = n.inode.failSync()
 	}
 	unlock() // the kernel may wait for a read of these pages
+
 	if len(cached) > 0 {
 		_ = n.WriteCache(0, cached) // if it fails, the pages have left the cache early
 	}
@@ -172,6 +180,7 @@ func (n *node) create(ctx context.Context, name string, dir bool, out *fuse.Entr
 	if errno := n.disk.admit(ctx, name, Create, Grow); errno != 0 {
 		return nil, errno
 	}
+
 	c := n.disk.tree.newInode(dir) // the kernel has checked that the name is free
 	n.disk.tree.move(move{node: c, to: location{n.inode, name}})
 	return n.child(ctx, c, out), 0
@@ -209,6 +218,7 @@ func (n *node) move(ctx context.Context, op Op, name string, to location) syscal
 	if errno := n.disk.admit(ctx, name, op); errno != 0 {
 		return errno
 	}
+
 	c := n.inode.names[name]
 	deleted := c
 	if to.dir != nil {
@@ -220,6 +230,7 @@ func (n *node) move(ctx context.Context, op Op, name string, to location) syscal
 	case deleted != nil && len(deleted.names) > 0:
 		return syscall.ENOTEMPTY
 	}
+
 	n.disk.tree.move(move{c, location{n.inode, name}, to})
 	return 0
 }

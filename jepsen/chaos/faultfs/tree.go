@@ -22,6 +22,13 @@ const (
 const sector = 512
 
 // tree is the state of a file system, both as processes see it and as it is on the disk.
+//
+// Killing a process loses no writes, because the kernel still has them. So a kill can't find a missing fsync. The tree
+// therefore keeps two states, and the changes between them. A sync applies changes to the durable state, and a
+// power cut applies only some of the remaining ones.
+//
+// For example, a process writes 1,024 bytes to a.tmp, syncs the file, and renames it to a. If it doesn't sync the
+// directory, a power cut leaves a, a.tmp or neither. Without the sync of the file, each of its two sectors can be lost.
 type tree struct {
 	root   *inode
 	inodes uint64 // how many were created
@@ -31,8 +38,10 @@ type tree struct {
 // inode is a file or a directory.
 type inode struct {
 	number uint64
+
 	// For a directory: the current entries, and the entries on the disk.
 	names, durable map[string]*inode
+
 	// For a file: the current bytes, the bytes on the disk, and the changes that aren't on the disk yet, oldest first.
 	data, synced []byte
 	changes      []change
@@ -76,7 +85,11 @@ func (c change) sectors() (out []change) {
 	return append(out, c)
 }
 
-func (n *inode) change(c change) { n.data, n.changes = c.apply(n.data), append(n.changes, c) }
+// change makes c visible to processes. It isn't durable until the next sync.
+func (n *inode) change(c change) {
+	n.data = c.apply(n.data)
+	n.changes = append(n.changes, c)
+}
 
 // failSync discards the changes that aren't on the disk, except for the file's size. It returns the former contents, or
 // nil if only the size was to be written.
@@ -84,6 +97,7 @@ func (n *inode) failSync() (former []byte) {
 	if !slices.ContainsFunc(n.changes, func(c change) bool { return len(c.data) > 0 }) {
 		return nil
 	}
+
 	former = n.data
 	n.data = slices.Clone(n.synced)
 	n.changes = nil
@@ -120,6 +134,7 @@ func (t *tree) sync(n *inode) {
 		n.synced = c.apply(n.synced)
 	}
 	n.changes = nil
+
 	if n.isDir() {
 		t.settle(func(i int) bool { return t.moves[i].from.dir == n || t.moves[i].to.dir == n })
 	}
@@ -128,13 +143,16 @@ func (t *tree) sync(n *inode) {
 // settle makes the chosen moves durable. Earlier moves that involve the same names become durable too, as in a
 // journaling file system.
 func (t *tree) settle(chosen func(i int) bool) {
-	settled, names := make([]bool, len(t.moves)), map[location]bool{}
+	// Go backwards, so that each chosen move can mark the names that it depends on.
+	settled := make([]bool, len(t.moves))
+	names := map[location]bool{}
 	for i, m := range slices.Backward(t.moves) {
 		settled[i] = chosen(i) || names[m.from] || names[m.to]
 		if settled[i] {
 			names[m.from], names[m.to] = m.from.dir != nil, m.to.dir != nil
 		}
 	}
+
 	var left []move
 	for i, m := range t.moves {
 		if !settled[i] {
@@ -175,11 +193,13 @@ func (t *tree) crash(loss Loss, rng *rand.Rand) (unsynced Unsynced) {
 		unsynced.Names = append(unsynced.Names, cmp.Or(m.to.name, m.from.name))
 	}
 	t.settle(loss.survivors(len(t.moves), rng))
+
 	var walk func(string, *inode)
 	walk = func(name string, n *inode) {
 		if len(n.changes) > 0 {
 			unsynced.Contents = append(unsynced.Contents, name)
 		}
+
 		var sectors []change
 		for _, c := range n.changes {
 			sectors = append(sectors, c.sectors()...)
@@ -190,6 +210,7 @@ func (t *tree) crash(loss Loss, rng *rand.Rand) (unsynced Unsynced) {
 				n.synced = c.apply(n.synced)
 			}
 		}
+
 		for _, name := range slices.Sorted(maps.Keys(n.durable)) {
 			walk(name, n.durable[name])
 		}

@@ -27,10 +27,12 @@ func init() {
 				blocks := (len(b) + blockSize - 1) / blockSize
 				i := e.Rand.IntN(blocks)
 				block := b[i*blockSize : min((i+1)*blockSize, len(b))]
+
 				clear(block)
 				if e.Options["write"] == "misplaced" {
 					copy(block, b[e.Rand.IntN(blocks)*blockSize:])
 				}
+
 				e.Notef("%s: replaced block %d of %s", n.Name, i, name)
 				return b
 			})

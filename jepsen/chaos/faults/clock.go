@@ -39,8 +39,10 @@ func init() {
 			shift := func(by time.Duration) error {
 				return testbed.Each(e.Nodes, func(n *testbed.Node) error { return n.ShiftClock(by) })
 			}
+
 			waited := make(chan error, 1)
 			go func() { waited <- e.Wait() }()
+
 			err := shift(e.duration("by"))
 			for by := e.duration("by"); ; {
 				select {
@@ -48,7 +50,7 @@ func init() {
 					return errors.Join(err, e, shift(0))
 				case <-time.After(strobeEvery):
 					if e.Options["strobe"] == "yes" && err == nil {
-						by = e.duration("by") - by
+						by = e.duration("by") - by // alternates between the offset and 0
 						err = shift(by)
 					}
 				}

@@ -54,6 +54,7 @@ func (e *Event) withClones(ctx context.Context, run func(original, clone *testbe
 		if e.Options[copiedOption.Name] == "stopped" {
 			halt, resume = n.Kill, n.Start
 		}
+
 		err := halt()
 		clone, failed := n.Clone(ctx)
 		if err = errors.Join(err, failed, resume()); err == nil {
@@ -62,6 +63,7 @@ func (e *Event) withClones(ctx context.Context, run func(original, clone *testbe
 		if err == nil {
 			err = run(n, clone)
 		}
+
 		if clone != nil {
 			err = errors.Join(err, clone.Discard())
 		}

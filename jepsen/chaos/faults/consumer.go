@@ -12,8 +12,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
-// ConsumerOption is the option that names the victim of a consumer's fault. Its values depend on the run; see
-// testbed.Config.Programs.
+// ConsumerOption is the option that names the victim of a consumer's fault. Its values are c1 to c3, or app1, app2
+// and so on if the user's application replaces the tool's consumers.
 const ConsumerOption = "consumer"
 
 // muteTime is how long before a crash the packets of a consumer are lost.
@@ -27,6 +27,7 @@ func registerForConsumers(f Fault, inject func(context.Context, *Event, *testbed
 		Help:   fmt.Sprintf("the victim; c1 has the default timeout, and the others have %v", testbed.ShortTimeout),
 		Values: testbed.ConsumerNames,
 	}}
+
 	f.Inject = func(ctx context.Context, e *Event) error {
 		victim := e.Cluster.Program(e.Options[ConsumerOption])
 		if !victim.Runs() {
@@ -50,6 +51,7 @@ func init() {
 		victim.Kill()
 		return e.waitThen(victim.Start, nil)
 	})
+
 	registerForConsumers(Fault{
 		Name:    "consumer-crash",
 		Summary: "kill a member of a consumer group between its work and its commit",
@@ -62,6 +64,7 @@ func init() {
 		victim.Kill()
 		return e.waitThen(func() error { return errors.Join(mend(), victim.Start()) }, err)
 	})
+
 	registerForConsumers(Fault{
 		Name:    "consumer-pause",
 		Summary: "freeze a member of a consumer group with SIGSTOP",
@@ -73,6 +76,7 @@ func init() {
 		defer victim.Pause()()
 		return e.Wait()
 	})
+
 	registerForConsumers(Fault{
 		Name:    "consumer-cut",
 		Summary: "disconnect a member of a consumer group from all nodes",

@@ -33,6 +33,7 @@ func init() {
 		Options: []Option{clientsOption},
 		Inject:  injectCrowd,
 	})
+
 	register(Fault{
 		Name:    "crowd-kill",
 		Summary: "start a crowd, and kill a node, whose clients all move to the others",
@@ -70,6 +71,7 @@ func injectCrowdKill(ctx context.Context, e *Event) error {
 	if 2*len(e.Nodes) >= len(e.Cluster.Nodes) {
 		return errors.New("the crowd needs a majority of the nodes: choose a smaller target")
 	}
+
 	size, err := e.crowdSize()
 	if err != nil {
 		return err

@@ -13,6 +13,9 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// This file has the steps that faults such as flip, truncate and bad-block share: kill a node, change its files,
+// and start it again.
+
 // kinds has patterns for the names of each kind of file in a data directory.
 var kinds = map[string][]string{
 	"data": {"*.seg"}, "log": {"*.wal"}, "vote": {"stable.db"}, "identity": {"identity.json"},
@@ -35,6 +38,7 @@ func filesOf(dir, kind string) (out []string, err error) {
 		if err != nil {
 			return err
 		}
+
 		info, err := d.Info()
 		if err == nil && info.Size() > 0 && slices.ContainsFunc(kinds[kind], func(pattern string) bool {
 			ok, _ := filepath.Match(pattern, d.Name())
@@ -54,6 +58,7 @@ func (e *Event) damage(ctx context.Context, edit func(n *testbed.Node, dir strin
 	for _, n := range e.Nodes {
 		err = errors.Join(err, n.Edit(func(dir string) error { return edit(n, dir) }))
 	}
+
 	return e.waitThen(func() error {
 		return testbed.Each(e.Nodes, func(n *testbed.Node) error {
 			_, err := e.repair(ctx, n)
@@ -62,7 +67,7 @@ func (e *Event) damage(ctx context.Context, edit func(n *testbed.Node, dir strin
 	}, err)
 }
 
-// repair calls Node.Repair, and tells the user what happened.
+// repair starts a damaged node, and resets it if it refuses to run. It tells the user what happened.
 func (e *Event) repair(ctx context.Context, n *testbed.Node) (replaced bool, err error) {
 	switch replaced, err = n.Repair(ctx); {
 	case err != nil:
@@ -82,11 +87,13 @@ func (e *Event) damageFile(ctx context.Context, edit func(n *testbed.Node, name 
 		if err != nil || len(names) == 0 {
 			return errors.Join(err, ErrNoEffect)
 		}
+
 		name := names[e.Rand.IntN(len(names))]
 		return rewrite(filepath.Join(dir, name), func(b []byte) []byte { return edit(n, name, b) })
 	})
 }
 
+// rewrite replaces the contents of a file with the result of edit. A nil result deletes the file.
 func rewrite(file string, edit func([]byte) []byte) error {
 	b, err := os.ReadFile(file)
 	if err != nil {

@@ -48,12 +48,15 @@ func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
 		hits = append(hits, hit)
 		removers = append(removers, remove)
 	}
-	err, calls := e.Wait(), 0
+
+	err := e.Wait()
 	ctx, cancel := context.WithTimeout(ctx, callWait)
 	defer cancel()
 	for _, hit := range hits {
 		wait.For(ctx, hit)
 	}
+
+	calls := 0
 	for _, remove := range removers {
 		calls += remove()
 	}

@@ -23,7 +23,7 @@ func init() {
 			for _, n := range e.Nodes {
 				defer n.AllowExit()()
 			}
-			return e.withRule(ctx, faultfs.Rule{})
+			return e.withRule(ctx, faultfs.Rule{}) // the zero rule makes every call hang
 		},
 	})
 }

@@ -24,23 +24,27 @@ type Fault struct {
 	Name    string
 	Summary string // one line
 	Details string // what the cluster must do, and what may surprise the user
+
 	// Fatal means that the fault destroys every copy of some messages, so no cluster can pass. "random all" and the table
 	// leave such a fault out.
 	Fatal bool
 	Needs testbed.Need
 	// MinNodes is the size of the smallest cluster that can survive the fault, or be affected by it.
 	MinNodes int
+
 	// Targets lists the roles to choose from at random if the scenario names no target. A fault without Targets takes
 	// no target.
 	Targets []string
 	Options []Option
 	// Longest is the maximum duration if the duration is chosen at random. The default is 4 s.
 	Longest time.Duration
+
 	// Alone means that a correct cluster may fail if this fault overlaps with others, for example because the fault
 	// destroys synced data. Such a fault starts only when all nodes are ready, and later faults wait until it has ended.
 	Alone bool
 	// Serial means that the fault doesn't start while a serial fault is active. The rest of the scenario waits, too.
 	Serial bool
+
 	// Inject injects the fault, calls Event.Wait, and undoes the fault, even after an error. If the returned error wraps
 	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except
 	// ErrNoEffect ends the run.
@@ -55,7 +59,7 @@ type Option struct {
 	Check func(value string) error
 }
 
-// ErrNoEffect is returned by a fault that found nothing to harm.
+// ErrNoEffect is returned by a fault that found nothing to break.
 var ErrNoEffect = errors.New("no effect")
 
 // Event is one injection of a fault.
@@ -65,13 +69,15 @@ type Event struct {
 	Nodes   []*testbed.Node // the victims
 	Options map[string]string
 	Rand    *rand.Rand // not safe for concurrent use
+
 	// Wait waits for as long as the fault should last.
 	Wait func() error
 	// Notef tells the user what the fault did. It is safe for concurrent use.
 	Notef func(format string, args ...any)
 	// Foundf reports a broken invariant that only the fault can see. It is safe for concurrent use.
 	Foundf func(invariant, format string, args ...any)
-	// Unconfirmed reports an error of testbed.Effect.Await. The fault then counts as having had no effect.
+	// Unconfirmed reports that the nodes of an attached cluster didn't show the effect of a hook, which is the user's
+	// shell command for a fault. The fault then counts as having had no effect.
 	Unconfirmed func(error)
 }
 
@@ -109,7 +115,7 @@ func (e *Event) waitThen(undo func() error, err error) error {
 	return errors.Join(err, undo())
 }
 
-// downOption is the option of faults that end a process; see Event.restart.
+// downOption is the option of faults that end a process. By default, the process starts again at once.
 var downOption = Option{
 	Name: "down", Help: "yes keeps the node down for the duration", Values: []string{"no"},
 	Check: func(v string) error {
@@ -153,6 +159,7 @@ func (e *Event) rands(nodes []*testbed.Node) map[*testbed.Node]*rand.Rand {
 }
 
 // anyNodes lists the targets for faults that the cluster must survive no matter how many nodes they hit.
+// Here and in Option.Values, a value that is listed twice is drawn twice as often.
 var anyNodes = []string{"leader", "leader", "follower", "minority", "majority", "all"}
 
 // oneNode lists the targets for faults that the cluster must survive only if they hit a single node.

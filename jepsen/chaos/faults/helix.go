@@ -20,12 +20,14 @@ func init() {
 		MinNodes: 3,
 		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
-			nodes, flipped := e.Cluster.Nodes, 0
+			nodes := e.Cluster.Nodes
+			flipped := 0
 			err := testbed.Each(nodes, (*testbed.Node).Kill)
 			for i := 0; i < len(nodes) && err == nil; i++ {
 				err = nodes[i].Edit(func(dir string) error {
 					names, err := filesOf(dir, "data")
 					for _, name := range names {
+						// A file has the same name on all nodes, so its hash selects exactly one copy.
 						if err == nil && crc32.ChecksumIEEE([]byte(name))%uint32(len(nodes)) == uint32(i) {
 							flipped++
 							err = rewrite(filepath.Join(dir, name), func(b []byte) []byte {
@@ -37,10 +39,12 @@ func init() {
 					return err
 				})
 			}
+
 			e.Notef("files damaged: %d", flipped)
 			if err == nil && flipped == 0 {
 				err = ErrNoEffect
 			}
+
 			if err := e.waitThen(func() error { return testbed.Each(nodes, (*testbed.Node).Start) }, err); err != nil {
 				return err
 			}

@@ -46,6 +46,7 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 		if !ok {
 			return ErrNoEffect
 		}
+
 		damaged := bytes.Clone(intact)
 		damaged[at] ^= 1 << rng.IntN(8)
 		e.Notef("%s: flipped a bit in byte %d of %s", n.Name, at, filepath.Base(file))
@@ -55,6 +56,7 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 	if err != nil {
 		return errors.Join(err, n.Start())
 	}
+
 	refusal, err := n.TryStart(ctx)
 	if err != nil {
 		return err
@@ -63,6 +65,7 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 		e.Foundf("durable", "%s didn't notice the damage in its Raft log", n.Name)
 		return nil
 	}
+
 	e.Notef("%s refused to run", n.Name)
 	return errors.Join(n.Kill(), e.Wait(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }),
 		n.Start())
@@ -72,12 +75,15 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 // seals, which have no checksum. It also skips the last frame, because damage there looks like an incomplete write.
 func checkedByte(log []byte, rng *rand.Rand) (at int, ok bool) {
 	const block, seal = 4096, 8 // see package wal
+
+	// A frame begins at a block, with the file's first 8 bytes plus the frame's offset. Find the last one.
 	last := 0
 	for i := block; i+seal <= len(log); i += block {
 		if binary.LittleEndian.Uint64(log[i:]) == binary.LittleEndian.Uint64(log)+uint64(i) {
 			last = i
 		}
 	}
+
 	for last > 0 {
 		if at = rng.IntN(last); at%block >= seal && log[at] != 0 {
 			return at, true

@@ -41,9 +41,11 @@ func init() {
 			deadline, _ := ctx.Deadline()
 			waiting, cancel := context.WithTimeout(ctx, min(stepWait, time.Until(deadline)/2))
 			defer cancel()
+
 			var reached atomic.Bool
 			step := steps[e.Options["step"]]
 			return testbed.Each(e.Nodes, func(n *testbed.Node) error {
+				// The rule blocks the system call, so the node stays at the step until it is killed.
 				hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{step.op}, Glob: step.glob})
 				defer remove()
 				select {
@@ -56,6 +58,7 @@ func init() {
 				if !reached.Load() {
 					return ErrNoEffect
 				}
+
 				err := n.Kill()
 				remove()
 				return e.restart(err, n)

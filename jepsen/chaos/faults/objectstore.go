@@ -15,7 +15,7 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
-// requestWait is how long the fault object-store waits for a request that it can harm.
+// requestWait is how long the fault object-store waits for a request that it can affect.
 const requestWait = 15 * time.Second
 
 func init() {
@@ -36,8 +36,10 @@ func init() {
 			{Name: "how", Help: "the way to fail", Values: []string{"busy", "hang", "mute", "forget", "flip", "whole"}},
 		},
 		Inject: func(ctx context.Context, e *Event) error {
-			how, ended := e.Options["how"], make(chan struct{})
+			how := e.Options["how"]
+			ended := make(chan struct{})
 			defer close(ended)
+
 			var requests atomic.Int64
 			defer e.Cluster.Intercept(func(w http.ResponseWriter, r *http.Request, store http.Handler) {
 				if !harms(how, r) {
@@ -47,9 +49,11 @@ func init() {
 				requests.Add(1)
 				failRequest(how, ended, w, r, store)
 			})()
+
 			if err := e.Wait(); err != nil {
 				return err
 			}
+
 			ctx, cancel := context.WithTimeout(ctx, requestWait)
 			defer cancel()
 			if !wait.Until(ctx, 10*time.Millisecond, func() bool { return requests.Load() > 0 }) {

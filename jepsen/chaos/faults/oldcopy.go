@@ -27,6 +27,8 @@ func init() {
 			if err := e.waitThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
 				return err
 			}
+
+			// The duration has passed already, so damage must not wait again.
 			e.Wait = func() error { return nil }
 			return e.damage(ctx, func(_ *testbed.Node, dir string) error { return restoreCopy(dir) })
 		},

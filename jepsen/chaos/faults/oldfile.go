@@ -30,23 +30,28 @@ func init() {
 	})
 }
 
+// loseWrites copies a node's files, lets the node go on, and then restarts it with the old files of one kind.
 func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) error {
 	old, err := os.MkdirTemp("", "chorale-chaos-copy")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(old)
+
 	err = errors.Join(n.Pause(), n.CopyTo(ctx, old), n.Resume())
 	if kind != "log" { // the vote and the identity change only at a restart
 		err = errors.Join(err, n.Kill(), n.Start())
 	}
+
 	// Let the node store a message of the new term. Until then, it can't notice an old vote, which is a known limitation.
 	if err := e.waitThen(func() error { return errors.Join(e.Traffic.Probe(ctx), n.CatchUp(ctx)) }, err); err != nil {
 		return err
 	}
+
 	if err := errors.Join(n.Kill(), n.Edit(func(dir string) error { return restoreFiles(dir, old, kind) })); err != nil {
 		return errors.Join(err, n.Start())
 	}
+
 	replaced, err := e.repair(ctx, n)
 	if kind == "vote" && !replaced && err == nil {
 		e.Foundf("members", "%s runs with an old vote, so it could vote twice in a term", n.Name)
@@ -66,6 +71,7 @@ func restoreFiles(dir, old, kind string) error {
 			}))
 		}
 	}
+
 	if err == nil && !changed {
 		return ErrNoEffect
 	}

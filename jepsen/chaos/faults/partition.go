@@ -40,6 +40,7 @@ func init() {
 	})
 }
 
+// partitioned returns the links that the event's shape cuts. Each link is one direction between two nodes.
 func partitioned(e *Event) (links []testbed.Link) {
 	all, others := e.Cluster.Nodes, e.Cluster.Others(e.Nodes...)
 	switch e.Options["shape"] {

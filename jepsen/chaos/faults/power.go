@@ -53,9 +53,12 @@ func init() {
 	})
 }
 
+// power blocks the chosen call on the disks of all victims. When the first victim reaches it, all lose power together.
+// A cut at a random moment would often find nothing unsynced.
 func power(ctx context.Context, e *Event) error {
 	waiting, cut := context.WithTimeout(ctx, callWait)
 	defer cut()
+
 	rands := e.rands(e.Nodes)
 	var hadUnsynced atomic.Bool
 	err := e.injectAndUndo(func(n *testbed.Node) error {
@@ -67,6 +70,7 @@ func power(ctx context.Context, e *Event) error {
 		} else if waiting.Err() == context.DeadlineExceeded {
 			e.Notef("%s made no %s call on %s within %v", n.Name, e.Options["before"], e.Options["file"], callWait)
 		}
+
 		unsynced, err := n.PowerOff(faultfs.Loss(e.Options["lose"]), rands[n])
 		e.Notef("%s is off; unsynced contents: %s; unsynced names: %s",
 			n.Name, summarize(unsynced.Contents), summarize(unsynced.Names))
@@ -75,6 +79,7 @@ func power(ctx context.Context, e *Event) error {
 		}
 		return err
 	}, (*testbed.Node).Start)
+
 	if err == nil && !hadUnsynced.Load() { // nothing was unsynced, so this was only a kill
 		return ErrNoEffect
 	}
@@ -92,6 +97,7 @@ func summarize(names []string) string {
 			out = append(out, name)
 		}
 	}
+
 	for _, ext := range slices.Sorted(maps.Keys(numbered)) {
 		out = append(out, fmt.Sprintf("%d *%s", numbered[ext], ext))
 	}

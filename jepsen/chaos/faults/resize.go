@@ -24,16 +24,19 @@ func init() {
 			if err != nil {
 				return err
 			}
+
 			if err := testbed.Each(nodes, func(n *testbed.Node) error { return n.Join(ctx, false) }); err != nil {
 				return err
 			}
 			e.Notef("voters: %d", len(e.Cluster.Nodes)+count)
+
 			if err := e.waitThen(func() error { return removeAll(ctx, nodes) }, nil); err != nil {
 				return err
 			}
 			return testbed.Each(nodes, func(n *testbed.Node) error { return n.Reset(ctx) })
 		},
 	})
+
 	register(Fault{
 		Name:    "shrink",
 		Summary: "remove voters, and add them again",
@@ -50,12 +53,14 @@ func init() {
 	})
 }
 
-// without removes nodes for the duration of the fault. It then empties them, and lets them join; see Node.Join.
+// without removes nodes for the duration of the fault. It then empties them, and lets them join again. With promote,
+// they join without a vote, and are promoted afterwards.
 func (e *Event) without(ctx context.Context, nodes []*testbed.Node, promote bool) error {
 	if err := removeAll(ctx, nodes); err != nil {
 		return err
 	}
 	e.Notef("voters: %d", len(e.Cluster.Nodes)-len(nodes))
+
 	return e.waitThen(func() error {
 		return testbed.Each(nodes, func(n *testbed.Node) error {
 			if err := n.Reset(ctx); err != nil {

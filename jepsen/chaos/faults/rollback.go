@@ -40,6 +40,9 @@ func rollback(ctx context.Context, e *Event) error {
 		nodes := e.Cluster.Nodes
 		return errors.Join(testbed.Each(nodes, (*testbed.Node).Kill), edit(), testbed.Each(nodes, (*testbed.Node).Start))
 	}
+
+	// Copy the directories, and publish the "future": the messages that the rollback will lose. The APIs are hidden
+	// on other ports meanwhile, so that the ordinary traffic never sees those messages.
 	var addresses []string
 	var unhide func() error
 	var position client.Position
@@ -50,12 +53,16 @@ func rollback(ctx context.Context, e *Event) error {
 	if err == nil {
 		position, err = writeFuture(ctx, addresses)
 	}
+
+	// Roll back. The subscriber's position is now beyond the end of the stream.
 	if err = e.waitThen(func() error { return restart(func() error { return e.editAll(restoreCopy) }) }, err); err == nil {
 		err = e.checkPast(ctx, addresses, position)
 	}
 	if err = errors.Join(err, restart(unhide)); err != nil {
 		return err
 	}
+
+	// Let other messages take the lost seqs. The position then looks valid, but must still be refused.
 	err = admin.Eventually(ctx, func() error {
 		end, err := endOf(ctx, e.Cluster.Client)
 		if err == nil && end < position.Seq() {
@@ -76,6 +83,7 @@ func writeFuture(ctx context.Context, addresses []string) (client.Position, erro
 		return client.Position{}, err
 	}
 	defer c.Close()
+
 	p, err := c.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return client.Position{}, err
@@ -86,6 +94,7 @@ func writeFuture(ctx context.Context, addresses []string) (client.Position, erro
 	if err := p.Flush(ctx); err != nil {
 		return client.Position{}, err
 	}
+
 	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{futureTopic}})
 	if err != nil {
 		return client.Position{}, err
@@ -104,6 +113,7 @@ func (e *Event) checkPast(ctx context.Context, addresses []string, position clie
 		return err
 	}
 	defer c.Close()
+
 	end, err := endOf(ctx, c)
 	if err != nil {
 		return err
@@ -111,6 +121,7 @@ func (e *Event) checkPast(ctx context.Context, addresses []string, position clie
 	if end >= position.Seq() { // many publishes had no answer when the nodes were copied
 		return fmt.Errorf("%w: the stream is as long as before", ErrNoEffect)
 	}
+
 	e.Foundf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d",
 		futureMessages, position.Seq(), end)
 	return e.checkRefused(ctx, c, position, "is beyond the end of the stream")

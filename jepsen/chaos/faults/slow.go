@@ -43,6 +43,7 @@ func init() {
 	})
 }
 
+// share parses a percentage: "5%" is 0.05.
 func share(value string) (float64, error) {
 	number, ok := strings.CutSuffix(value, "%")
 	percent, err := strconv.ParseFloat(number, 64)

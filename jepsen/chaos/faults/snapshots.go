@@ -34,10 +34,13 @@ func init() {
 }
 
 func snapshots(ctx context.Context, e *Event) error {
-	all, newest := e.Cluster.Nodes, e.Nodes[0]
+	all := e.Cluster.Nodes
+	newest := e.Nodes[0]
 	snapshot := func(n *testbed.Node) error {
 		return errors.Join(n.Pause(), n.CopyTo(ctx, n.Dir()+copySuffix), n.Resume())
 	}
+
+	// Publish between the snapshots, so that only the newest one has all messages.
 	if err := testbed.Each(e.Cluster.Others(newest), snapshot); err != nil {
 		return err
 	}
@@ -52,6 +55,7 @@ func snapshots(ctx context.Context, e *Event) error {
 		return err
 	}
 
+	// Set the real volumes aside. Hide moves the APIs to ports that the ordinary traffic doesn't know.
 	const realSuffix = ".real"
 	err = testbed.Each(all, (*testbed.Node).Kill)
 	addresses, unhide, failed := e.Cluster.Hide()
@@ -61,10 +65,12 @@ func snapshots(ctx context.Context, e *Event) error {
 	if err != nil {
 		return err
 	}
+
 	err = e.startOldestFirst(ctx, newest)
 	if err == nil {
 		err = e.recoverFrom(ctx, newest, addresses, want)
 	}
+
 	return errors.Join(err, unhide(), e.editAll(func(dir string) error {
 		return errors.Join(os.RemoveAll(dir), os.Rename(dir+realSuffix, dir))
 	}), testbed.Each(all, (*testbed.Node).Start))
@@ -83,6 +89,7 @@ func (e *Event) startOldestFirst(ctx context.Context, newest *testbed.Node) erro
 			return err
 		})
 	}
+
 	err := whileUp(older, func() error {
 		if err := testbed.Each(older, func(n *testbed.Node) error { return n.AwaitReady(ctx) }); err != nil {
 			return err
@@ -92,6 +99,7 @@ func (e *Event) startOldestFirst(ctx context.Context, newest *testbed.Node) erro
 	if err != nil {
 		return err
 	}
+
 	// The refusal must last even if no other node tells it about the fork again.
 	if err := start(); err != nil {
 		return fmt.Errorf("%s has forgotten why it must not run: %w", newest.Name, err)
@@ -114,6 +122,7 @@ func (e *Event) recoverFrom(
 		e.Foundf("recovery", "the snapshots can't be recovered: %v", err)
 		return nil
 	}
+
 	return whileUp(e.Cluster.Nodes, func() error {
 		if err := e.Cluster.AwaitReady(ctx); err != nil {
 			return err
@@ -128,6 +137,7 @@ func (e *Event) recoverFrom(
 			if err != nil {
 				return err
 			}
+
 			name := "the recovered " + e.Cluster.Nodes[i].Name
 			for _, f := range check.Same("the cluster", want, name, got[:min(len(got), len(want))]) {
 				e.Foundf("durable", "%v", f)
@@ -154,6 +164,7 @@ func (e *Event) readKept(ctx context.Context, c *client.Client) (out []history.M
 		return nil, err
 	}
 	defer sub.Close()
+
 	for {
 		d, err := sub.Next(ctx)
 		if errors.Is(err, io.EOF) {

@@ -27,14 +27,17 @@ func init() {
 	})
 }
 
+// stray lets the original n store one more message, cuts it off, and checks that the outdated clone can't replace it.
 func (e *Event) stray(ctx context.Context, n, clone *testbed.Node) error {
 	if err := e.advance(ctx); err != nil {
 		return err
 	}
+
 	mend, err := e.Cluster.Cut(testbed.Between([]*testbed.Node{n}, append(e.Cluster.Others(n), clone)))
 	if err = errors.Join(err, clone.Start()); err == nil {
 		err = e.awaitRefusal(ctx, clone)
 	}
+
 	if err := e.waitThen(mend, err); err != nil {
 		return err
 	}

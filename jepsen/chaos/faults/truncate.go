@@ -30,6 +30,7 @@ func init() {
 				case "part":
 					size = e.Rand.IntN(len(b))
 				}
+
 				e.Notef("%s: cut %s from %d to %d bytes", n.Name, name, len(b), size)
 				return b[:size]
 			})

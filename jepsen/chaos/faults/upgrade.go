@@ -21,6 +21,7 @@ func init() {
 		Targets: []string{"leader", "follower", "majority"},
 		Alone:   true, // two overlapping upgrades could upgrade all nodes, which can't be undone
 		Inject: func(ctx context.Context, e *Event) error {
+			// roll restarts the victims one by one, with the other binary or the original one.
 			roll := func(other bool) (err error) {
 				for i := 0; i < len(e.Nodes) && err == nil; i++ {
 					n := e.Nodes[i]
@@ -35,10 +36,12 @@ func init() {
 				}
 				return err
 			}
+
 			err := roll(true)
-			if err == nil && len(e.Nodes) == 1 {
+			if err == nil && len(e.Nodes) == 1 { // roll waits only at the second node
 				err = e.Wait()
 			}
+
 			if len(e.Nodes) == len(e.Cluster.Nodes) {
 				return err
 			}

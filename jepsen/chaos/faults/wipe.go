@@ -31,6 +31,7 @@ func init() {
 				}
 				return nil
 			}
+
 			return e.injectAndUndo(
 				func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(testbed.Empty)) },
 				func(n *testbed.Node) error { return n.Join(ctx, false) })

@@ -24,6 +24,7 @@ func Enter() (code int, ran bool) {
 		probe()
 		return 0, false
 	}
+
 	runtime.LockOSThread() // the child is killed when the thread that started it ends
 	defer runtime.UnlockOSThread()
 	for _, flags := range namespaces() {
@@ -49,9 +50,11 @@ func runChild(cmd *exec.Cmd) error {
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer close(signals)
 	defer signal.Stop(signals)
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	go func() {
 		for s := range signals {
 			if s == syscall.SIGTERM {
@@ -80,6 +83,7 @@ func restarted(flags uintptr) *exec.Cmd {
 	cmd.Stdin = os.Stdin
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: flags, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL,
 	}
@@ -99,6 +103,7 @@ func probe() {
 	if err := loopback(); err != nil {
 		fatal(err)
 	}
+
 	n := New(fatal)
 	defer n.Close()
 	n.Host()

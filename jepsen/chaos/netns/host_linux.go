@@ -21,15 +21,20 @@ const (
 	upWait = 10 * time.Second
 )
 
+// Host is a simulated machine: a network namespace with one device, which is connected to the network's bridge.
+//
+// Linux ties a namespace to a thread. So each host has a thread of its own, which opens its sockets and starts its
+// processes.
 type Host struct {
 	network  *Network
 	name     string
 	addr     netip.Addr
 	hardware net.HardwareAddr
-	handle   *netlink.Handle // netlink handle for the host's namespace
-	link     netlink.Link
-	port     netlink.Link // the other end of the virtual cable, at the bridge
-	names    *names       // nil until ServeNames
+
+	handle *netlink.Handle // netlink handle for the host's namespace
+	link   netlink.Link
+	port   netlink.Link // the other end of the virtual cable, at the bridge
+	names  *names       // nil until ServeNames
 
 	// calls carries functions to the namespace's thread. It is nil for the clients' host, which uses the
 	// program's namespace.
@@ -48,6 +53,7 @@ func (h *Host) String() string { return h.name }
 func (h *Host) run(ready chan<- error) {
 	defer close(h.ended)
 	runtime.LockOSThread()
+
 	err := func() (err error) {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("create a network namespace: %w", err)
@@ -66,6 +72,7 @@ func (h *Host) run(ready chan<- error) {
 	if err != nil {
 		return
 	}
+
 	for call := range h.calls {
 		call()
 	}
@@ -77,6 +84,7 @@ func (h *Host) Do(call func()) {
 		call()
 		return
 	}
+
 	done := make(chan struct{})
 	h.calls <- func() {
 		defer close(done)
@@ -91,6 +99,7 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+
 	var err error
 	h.Do(func() { err = cmd.Start() })
 	return err
@@ -114,6 +123,7 @@ func (h *Host) Move() {
 	old := *h
 	h.network.assign(h)
 	h.hardware = old.hardware
+
 	h.network.must(h.handle.AddrDel(h.link, address(old.addr)), "remove address %v", old.addr)
 	h.network.must(h.handle.AddrAdd(h.link, address(h.addr)), "add address %v", h.addr)
 	for _, other := range h.network.others(h) {
@@ -152,6 +162,8 @@ func (h *Host) awaitUp(name string) {
 	}
 }
 
+// updateNeighbor chooses where the packets for another host go: nowhere if the link is cut, to the relay if it is slow
+// or lossy, and otherwise straight to that host.
 func (h *Host) updateNeighbor(to *Host) {
 	switch via := detour(h, to); {
 	case h.network.cut[[2]*Host{h, to}]:
@@ -188,6 +200,7 @@ func (h *Host) close() error {
 		<-h.ended
 		unix.Close(h.namespace)
 	}
+
 	if h.names != nil {
 		h.names.Close()
 	}

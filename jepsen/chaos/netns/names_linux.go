@@ -14,6 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Each host can have its own DNS server, so that a fault can break name resolution for one node. The servers need no
+// table, because a name contains its address: ip-10-77-1-2.chaos.test is 10.77.1.2.
+
 const (
 	domain     = ".chaos.test"
 	nameServer = "127.0.0.1:53"
@@ -54,6 +57,7 @@ var useLocalNames = sync.OnceValue(func() error {
 	if os.Getenv(variable) == "" {
 		return errors.New("the program has no mount namespace of its own: call Enter first")
 	}
+
 	f, err := os.CreateTemp("", "chorale-chaos-")
 	if err != nil {
 		return err
@@ -63,10 +67,12 @@ var useLocalNames = sync.OnceValue(func() error {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	err = unix.Mount(f.Name(), "/etc/resolv.conf", "", unix.MS_BIND, "")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // without the file, resolvers ask their own host anyway
 		return err
 	}
+
 	_, err = serveNames()
 	return err
 })
@@ -82,6 +88,7 @@ func serveNames() (*names, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &names{PacketConn: conn}
 	go func() {
 		query := make([]byte, 1500)
@@ -105,9 +112,11 @@ func (s *names) reply(query []byte) []byte {
 	if answer == Silence || m.Unpack(query) != nil || len(m.Questions) != 1 {
 		return nil
 	}
+
 	q := m.Questions[0]
 	digits := strings.TrimPrefix(strings.TrimSuffix(q.Name.String(), domain+"."), "ip-")
 	addr, err := netip.ParseAddr(strings.ReplaceAll(digits, "-", "."))
+
 	m.Header = dnsmessage.Header{ID: m.ID, Response: true, Authoritative: true, RecursionAvailable: true}
 	switch {
 	case answer == Failure:
@@ -119,6 +128,7 @@ func (s *names) reply(query []byte) []byte {
 			Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class}, Body: &dnsmessage.AResource{A: addr.As4()},
 		}}
 	}
+
 	reply, _ := m.Pack() // nil after an error
 	return reply
 }

@@ -13,6 +13,7 @@ import (
 )
 
 const (
+	// prefix is the length of the netmask. A network has the addresses 10.77.NUMBER.0/24.
 	prefix = 24
 	// maxNetworks is the number of distinct network numbers. When all have been used, the numbers are reused.
 	maxNetworks = 250
@@ -44,13 +45,16 @@ type Network struct {
 func New(fatal func(...any)) *Network {
 	number := (networks.Add(1)-1)%maxNetworks + 1
 	n := &Network{fatal: fatal, number: byte(number), cut: map[[2]*Host]bool{}}
+
 	handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	n.must(err, "netlink")
 	n.clients = &Host{network: n, name: "clients", handle: handle}
 	n.assign(n.clients)
 	n.hosts = append(n.hosts, n.clients)
+
 	attrs := netlink.NewLinkAttrs()
-	attrs.Name, attrs.HardwareAddr = n.bridge(), n.clients.hardware
+	attrs.Name = n.bridge()
+	attrs.HardwareAddr = n.clients.hardware
 	n.must(n.clients.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}), "create a bridge")
 	n.clients.attach(n.bridge())
 	return n
@@ -73,10 +77,13 @@ func (n *Network) Host() *Host {
 	h := &Host{network: n, calls: make(chan func()), ended: make(chan struct{})}
 	n.assign(h)
 	h.name = h.addr.String()
+
 	ready := make(chan error)
 	go h.run(ready)
 	n.must(<-ready, "host %s", h)
 	n.hosts = append(n.hosts, h)
+
+	// A veth pair is a virtual cable. One end goes into the bridge, and the other into the host's namespace.
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = fmt.Sprintf("port%d.%d", n.number, n.addresses)
 	attrs.MasterIndex = n.clients.link.Attrs().Index
@@ -88,10 +95,12 @@ func (n *Network) Host() *Host {
 	h.port = n.clients.findLink(attrs.Name)
 	n.must(n.clients.handle.LinkSetUp(h.port), "enable device %s", attrs.Name)
 	h.attach(device)
+
 	for _, other := range n.others(h) {
 		h.updateNeighbor(other)
 		other.updateNeighbor(h)
 	}
+
 	h.awaitUp(device)
 	n.clients.awaitUp(attrs.Name)
 	n.clients.awaitUp(n.bridge())

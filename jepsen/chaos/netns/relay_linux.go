@@ -45,6 +45,7 @@ func (n *Network) Delay(from, to *Host, q Quality) {
 	if n.relay == nil {
 		n.relay = n.newRelay()
 	}
+
 	n.relay.mu.Lock()
 	n.relay.links[detour(from, to)] = link{q, mac(to.hardware)}
 	n.relay.mu.Unlock()
@@ -60,9 +61,11 @@ func (n *Network) newRelay() *relay {
 	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI)
 	n.must(unix.IoctlIfreq(fd, unix.TUNSETIFF, request), "create device %s", name)
 	r := &relay{tap: os.NewFile(uintptr(fd), name), links: map[mac]link{}}
+
 	port := n.clients.findLink(name)
 	n.must(n.clients.handle.LinkSetMaster(port, n.clients.link), "add device %s to the bridge", name)
 	n.must(n.clients.handle.LinkSetUp(port), "enable device %s", name)
+
 	go r.run()
 	return r
 }
@@ -93,10 +96,13 @@ func (r *relay) run() {
 		if err != nil {
 			return
 		}
+
+		// An Ethernet frame begins with its destination, which is the detour, and then has its source.
 		l, ok := r.link(mac(buf))
 		if !ok || rand.Float64() < l.Loss {
 			continue
 		}
+
 		frame := slices.Concat(l.to[:], source[:], buf[2*len(source):n])
 		time.AfterFunc(time.Duration(float64(l.Delay)*(0.9+0.2*rand.Float64())), func() {
 			_, _ = r.tap.Write(frame) // after Close, the frame is lost

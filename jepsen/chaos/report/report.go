@@ -28,19 +28,21 @@ const (
 
 // Run is the result of a run. All times count from its start.
 type Run struct {
-	Scenario    string         `json:"scenario"` // with all random choices filled in
-	Seed        uint64         `json:"seed"`
-	Command     string         `json:"command"` // repeats the run
-	Started     time.Time      `json:"started"`
-	Length      time.Duration  `json:"length"`
-	Topics      string         `json:"topics"` // a filter for everything that the run published
-	Environment []string       `json:"environment"`
-	Planned     int            `json:"planned"` // how many faults the scenario has
-	Stopped     bool           `json:"stopped"` // before the end of the scenario
-	Events      []*Event       `json:"events"`
-	Logs        []Log          `json:"logs"`
-	Evidence    judge.Evidence `json:"evidence"`
-	Judgment    judge.Judgment `json:"-"`
+	Scenario    string        `json:"scenario"` // with all random choices filled in
+	Seed        uint64        `json:"seed"`
+	Command     string        `json:"command"` // repeats the run
+	Started     time.Time     `json:"started"`
+	Length      time.Duration `json:"length"`
+	Topics      string        `json:"topics"` // a filter for everything that the run published
+	Environment []string      `json:"environment"`
+
+	Planned int      `json:"planned"` // how many faults the scenario has
+	Stopped bool     `json:"stopped"` // before the end of the scenario
+	Events  []*Event `json:"events"`
+	Logs    []Log    `json:"logs"`
+
+	Evidence judge.Evidence `json:"evidence"`
+	Judgment judge.Judgment `json:"-"`
 }
 
 // Event is a fault that was injected.
@@ -106,6 +108,7 @@ func Load(dir string) (*Run, error) {
 		return nil, fmt.Errorf("%s isn't the directory of a run: %w", dir, err)
 	}
 	defer f.Close()
+
 	r := &Run{Evidence: judge.Evidence{History: &history.History{}}}
 	z, err := gzip.NewReader(f)
 	if err == nil {
@@ -114,6 +117,7 @@ func Load(dir string) (*Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", f.Name(), err)
 	}
+
 	r.Judge()
 	return r, nil
 }
@@ -135,6 +139,7 @@ func (r *Run) missingEffect() string {
 			return "the hook for " + e.label() + " had no effect"
 		}
 	}
+
 	if len(injected) == 0 {
 		return "no fault had an effect"
 	}
@@ -202,6 +207,7 @@ func (r *Run) Around(finding history.Note) []string {
 		if finding.At < e.Began || finding.At >= e.Ended+shortly {
 			continue
 		}
+
 		text := "after " + e.label()
 		if finding.At <= e.Ended {
 			text = "during " + e.label()
@@ -234,9 +240,11 @@ func (r *Run) WritePage(w io.Writer) error {
 	for _, a := range r.acknowledged() {
 		atomicBatches[a.AtomicBatch] = true
 	}
+
 	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool {
 		return a.Text == b.Text && a.Allowed == b.Allowed
 	})
+
 	return page.Execute(w, struct {
 		*Run
 		Exits        []judge.Exit

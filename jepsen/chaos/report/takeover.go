@@ -9,6 +9,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file measures how quickly a consumer group rebalances when a fault hits one of its members. For each message
+// that they handle (the input), the tool's consumers publish a copy (the output) that names the member and the slot.
+// So the stream itself shows who owned each slot, and when.
+
 // Takeover has the figures for one kind of fault of one consumer. They come from the timestamps in the stream, and
 // cover only the faults that overlapped no other.
 type Takeover struct {
@@ -34,12 +38,14 @@ type output struct {
 func (r *Run) outputs() map[int][]output {
 	stream := r.Judgment.Stream()
 	since := func(m history.Message) time.Duration { return time.Unix(0, m.Time).Sub(r.Started) }
+
 	slots := map[int][]output{}
 	for _, m := range stream {
 		c, ok := m.Copy()
 		if !ok {
 			continue
 		}
+
 		o := output{Copy: c, at: since(m), input: since(m)} // retention may have deleted the input
 		if i, found := slices.BinarySearchFunc(stream, c.Input, func(in history.Message, seq uint64) int {
 			return cmp.Compare(in.Seq, seq)
@@ -67,22 +73,27 @@ func (r *Run) Takeovers() (out []*Takeover) {
 		if e.Consumer == "" || len(slots) == 0 || !r.isolated(e) {
 			continue
 		}
+
 		i := slices.IndexFunc(out, func(t *Takeover) bool { return t.Fault == e.Fault && t.Consumer == e.Consumer })
 		if i < 0 {
-			i, out = len(out), append(out, &Takeover{Fault: e.Fault, Consumer: e.Consumer})
+			i = len(out)
+			out = append(out, &Takeover{Fault: e.Fault, Consumer: e.Consumer})
 		}
 		out[i].Faults++
 		for _, outputs := range slots {
 			out[i].add(e, outputs)
 		}
 	}
+
 	for _, t := range out {
 		t.Moved = len(t.moves)
 		if t.Moved > 0 {
 			slices.Sort(t.moves)
-			t.Median, t.Longest = t.moves[t.Moved/2], t.moves[t.Moved-1]
+			t.Median = t.moves[t.Moved/2]
+			t.Longest = t.moves[t.Moved-1]
 		}
 	}
+
 	slices.SortFunc(out, func(a, b *Takeover) int {
 		return cmp.Or(cmp.Compare(a.Fault, b.Fault), cmp.Compare(a.Consumer, b.Consumer))
 	})
@@ -95,6 +106,8 @@ func (t *Takeover) add(e *Event, outputs []output) {
 	if first <= 0 {
 		return // the slot's owner isn't known
 	}
+
+	// A member's name has the number of its start, as in "c2.3".
 	byVictim := func(o output) bool { return strings.HasPrefix(o.Member, e.Consumer+".") }
 	if !byVictim(outputs[first-1]) {
 		for _, o := range outputs[first:] {
@@ -105,6 +118,7 @@ func (t *Takeover) add(e *Event, outputs []output) {
 		}
 		return
 	}
+
 	next := slices.IndexFunc(outputs[first:], func(o output) bool { return !byVictim(o) })
 	if next < 0 || outputs[first+next].at > e.Ended {
 		t.Stayed++

@@ -22,7 +22,7 @@ const (
 // timeline is a picture of a run, as shapes that the page turns into SVG. All rows share the time axis.
 type timeline struct {
 	length  time.Duration
-	buckets int
+	buckets int // a chart divides the run into this many intervals, with one value each
 
 	Height float64 // so far; the next row starts here
 	Boxes  []box
@@ -45,6 +45,7 @@ type text struct {
 func newTimeline(r *Run) *timeline {
 	t := &timeline{length: max(r.Length, time.Second), Height: 4}
 	t.buckets = min(int(t.length/(250*time.Millisecond)), maxBuckets)
+
 	t.faults(r.Events)
 	top := t.Height
 	t.nodes(r.Evidence)
@@ -52,11 +53,13 @@ func newTimeline(r *Run) *timeline {
 	t.publishes(r)
 	t.lag(r.Evidence)
 	t.resources(r.Evidence.Soak)
+
 	var bands []box // behind everything else
 	for _, e := range r.Events {
 		bands = append(bands, t.span(e.Began, e.Ended, top, t.Height-gap-top, "band", ""))
 	}
 	t.Boxes = append(bands, t.Boxes...)
+
 	for _, v := range r.Judgment.Verdicts {
 		if len(v.Findings) > 0 && v.Findings[0].At > 0 {
 			t.vertical(v.Findings[0].At, "finding", v.Name+": "+v.Findings[0].Text)
@@ -89,6 +92,7 @@ func (t *timeline) vertical(at time.Duration, class, title string) {
 func (t *timeline) faults(events []*Event) {
 	const charWidth, maxLabels = 6.5, 60
 	t.Texts = append(t.Texts, text{0, t.Height + 13, "name", "faults"})
+
 	lanes := []float64{0} // for each lane, the x at which its free space begins
 	for _, e := range events {
 		lane := slices.IndexFunc(lanes, func(free float64) bool { return free <= t.x(e.Began) })
@@ -96,6 +100,7 @@ func (t *timeline) faults(events []*Event) {
 			lane = len(lanes)
 			lanes = append(lanes, 0)
 		}
+
 		class := "fault"
 		if e.NoEffect {
 			class = "fault idle"
@@ -131,7 +136,9 @@ func (t *timeline) nodes(e judge.Evidence) {
 		samples := slices.DeleteFunc(slices.Clone(e.Samples), func(s judge.Sample) bool { return s.Node != n.Name })
 		var since time.Duration
 		for i, s := range samples {
-			if since = cmp.Or(since, s.At); i+1 == len(samples) || stateOf(samples[i+1]) != stateOf(s) {
+			since = cmp.Or(since, s.At)
+			stateEnds := i+1 == len(samples) || stateOf(samples[i+1]) != stateOf(s)
+			if stateEnds {
 				title := fmt.Sprintf("%s from %.1f s to %.1f s: %s, term %d",
 					n.Name, since.Seconds(), s.At.Seconds(), cmp.Or(s.State, "no answer"), s.Term)
 				t.Boxes = append(t.Boxes, t.span(since, s.At, t.Height, laneHeight-4, stateOf(s), title))
@@ -175,26 +182,32 @@ func (t *timeline) publishes(r *Run) {
 	rate := t.newSeries("main", 0)
 	median := t.newSeries("main", math.NaN())
 	longest := t.newSeries("peak", math.NaN())
+
 	for _, a := range r.acknowledged() {
 		rate.values[t.bucket(a.Answered)] += float64(t.buckets) / t.length.Seconds()
 		latencies[t.bucket(a.Sent)] = append(latencies[t.bucket(a.Sent)], (a.Answered-a.Sent).Seconds()*1000)
 	}
+
 	for i, l := range latencies {
 		slices.Sort(l)
 		if len(l) > 0 {
-			median.values[i], longest.values[i] = l[len(l)/2], l[len(l)-1]
+			median.values[i] = l[len(l)/2]
+			longest.values[i] = l[len(l)-1]
 		}
 	}
+
 	t.chart("acknowledged", "per second", false, rate)
 	t.chart("latency in ms", "median, max", true, longest, median)
 }
 
 // lag draws how far the slowest node is behind the fastest, in messages. It ignores nodes that don't answer.
 func (t *timeline) lag(e judge.Evidence) {
-	lag, newest := t.newSeries("main", math.NaN()), uint64(0)
+	lag := t.newSeries("main", math.NaN())
+	newest := uint64(0)
 	for _, s := range e.Samples {
 		if s.State != "" {
 			newest = max(newest, s.LastSeq)
+			// Keep the bucket's maximum. The negation is also true for NaN, which marks an empty bucket.
 			if v := &lag.values[t.bucket(s.At)]; !(*v > float64(newest-s.LastSeq)) {
 				*v = float64(newest - s.LastSeq)
 			}
@@ -226,20 +239,24 @@ func (t *timeline) chart(name, unit string, logarithmic bool, all ...series) {
 	}
 	power := math.Pow(10, math.Floor(math.Log10(top)))
 	top = math.Ceil(top/power) * power
+
 	ticks := []float64{0, top / 2, top}
 	share := func(v float64) float64 { return v / top }
 	if logarithmic {
-		ticks, share = nil, func(v float64) float64 { return math.Log(max(v, 1)) / math.Log(top) }
+		ticks = nil
+		share = func(v float64) float64 { return math.Log(max(v, 1)) / math.Log(top) }
 		for v := 1.0; v <= top; v *= 10 {
 			ticks = append(ticks, v)
 		}
 	}
 	y := func(v float64) float64 { return round(t.Height + chartHeight*(1-share(v))) }
+
 	t.Texts = append(t.Texts, text{0, t.Height + 32, "name", name}, text{0, t.Height + 48, "unit", unit})
 	for _, v := range ticks {
 		t.Lines = append(t.Lines, line{Points: fmt.Sprintf("%d,%v %d,%[2]v", left, y(v), left+plotWidth), Class: "grid"})
 		t.Texts = append(t.Texts, text{left - 6, y(v) + 4, "tick", fmt.Sprintf("%.0f", v)})
 	}
+
 	for _, s := range all {
 		l := line{Class: s.class}
 		for i, v := range s.values {

@@ -130,6 +130,7 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, devices, duration, soak, flags, random, "+
 			"optional, at or repeat", key)
 	}
+
 	if errors.As(err, new(*strconv.NumError)) {
 		return fmt.Errorf("%s %q: want a whole number", key, value)
 	}
@@ -148,6 +149,7 @@ func (s *Scenario) repeat(words []string) error {
 	if len(round) == 0 {
 		return errors.New("nothing to repeat: put this line after the faults")
 	}
+
 	count, err := strconv.Atoi(words[0])
 	if most := max(maxEvents/len(round), 1); err != nil || count < 1 || count > most {
 		return fmt.Errorf("repeat %q: want a whole number from 1 to %d", words[0], most)
@@ -156,11 +158,12 @@ func (s *Scenario) repeat(words []string) error {
 	if err != nil {
 		return err
 	}
+
 	for range count - 1 {
 		round = slices.Clone(round)
 		for i := range round {
 			round[i].At += every
-			if round[i].At < 0 {
+			if round[i].At < 0 { // overflow
 				return fmt.Errorf("bad time %q: it is too long", words[2])
 			}
 		}
@@ -181,11 +184,14 @@ func (e *Event) parse(words []string) (err error) {
 	if len(words) < 2 {
 		return errors.New("missing time or fault: want a line such as \"at 2s kill leader for=3s\"")
 	}
-	e.Fault, e.Options = words[1], map[string]string{}
+
+	e.Fault = words[1]
+	e.Options = map[string]string{}
 	e.At, err = parseDuration(words[0])
 	if err != nil {
 		return err
 	}
+
 	for i, word := range words[2:] {
 		switch key, value, ok := strings.Cut(word, "="); {
 		case !ok && i == 0:
@@ -249,6 +255,7 @@ func (s Scenario) String() string {
 	if len(s.Optional) > 0 {
 		out += "optional " + strings.Join(s.Optional, " ") + "\n"
 	}
+
 	for _, e := range s.Events {
 		out += e.String() + "\n"
 	}

@@ -18,6 +18,7 @@ func Shrink(s Scenario, stillFails func(Scenario) (bool, error)) (Scenario, erro
 		}
 		return ok, err
 	}
+
 	for size := len(s.Events); size > 0; {
 		size = (size + 1) / 2
 		for end := len(s.Events); end > 0; end -= size { // from the last event, so that the run gets shorter
@@ -25,7 +26,7 @@ func Shrink(s Scenario, stillFails func(Scenario) (bool, error)) (Scenario, erro
 			smaller.Duration = 0
 			smaller.Events = slices.Delete(slices.Clone(s.Events), max(end-size, 0), end)
 			if len(smaller.Events) == 0 {
-				smaller.Duration = s.end()
+				smaller.Duration = s.end() // the traffic alone may cause the failure, so give it time
 			}
 			if _, err := try(smaller); err != nil {
 				return s, err
@@ -35,6 +36,7 @@ func Shrink(s Scenario, stillFails func(Scenario) (bool, error)) (Scenario, erro
 			break
 		}
 	}
+
 	if closer := s.withoutPauses(); closer.end() < s.end() && len(s.Events) > 0 {
 		_, err := try(closer)
 		return s, err
@@ -55,6 +57,7 @@ func (s Scenario) end() time.Duration {
 func (s Scenario) withoutPauses() Scenario {
 	s.Duration = 0
 	s.Events = slices.Clone(s.Events)
+
 	var end, saved time.Duration
 	for i, e := range s.Events {
 		saved += max(e.At-end-shortPause, 0)

@@ -81,6 +81,7 @@ func (c *Cluster) StartApplication(
 	a := &RunningApplication{cluster: c, notef: notef}
 	status, err := clientadmin.New(c.Client).Status(ctx, "")
 	a.before = status.GetLastSeq()
+
 	for i, name := range c.config.Programs() {
 		err = errors.Join(err, a.add(name, config.Exec[i]))
 	}
@@ -90,10 +91,12 @@ func (c *Cluster) StartApplication(
 	if err := errors.Join(err, a.add(checkName, config.Check)); err != nil {
 		return nil, err
 	}
+
 	a.env, err = a.environment(python)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, k := range a.commands {
 		if k.Name != checkName {
 			err = errors.Join(err, k.Start())
@@ -128,18 +131,23 @@ func (a *RunningApplication) environment(python string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, bin := filepath.Join(run, "application"), filepath.Join(run, "bin")
+	dir := filepath.Join(run, "application")
+	bin := filepath.Join(run, "bin")
 	if err := os.Mkdir(dir, 0o750); err != nil {
 		return nil, err
 	}
+
 	env := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	set := func(name, separator string, values ...string) {
 		values = slices.DeleteFunc(values, func(v string) bool { return v == "" })
 		env = append(env, name+"="+strings.Join(values, separator))
 	}
+
 	var apis, https, mqtts []string
 	for _, p := range c.Procs() {
-		apis, https, mqtts = append(apis, p.API), append(https, p.HTTP), append(mqtts, p.MQTT)
+		apis = append(apis, p.API)
+		https = append(https, p.HTTP)
+		mqtts = append(mqtts, p.MQTT)
 	}
 	env = append(env, "CHAOS_DIR="+dir, "XDG_CONFIG_HOME="+run, "PYTHONUNBUFFERED=1")
 	set("CHORALE_ADDR", ",", apis...)
@@ -150,6 +158,7 @@ func (a *RunningApplication) environment(python string) ([]string, error) {
 		}
 		env = append(env, "CHAOS_"+strings.ToUpper(k.Name)+"="+address)
 	}
+
 	if python != "" {
 		set("PYTHONPATH", ":", os.Getenv("PYTHONPATH"), python)
 	}
@@ -170,21 +179,26 @@ func (k *command) launchShell() (*process, error) {
 		return nil, err
 	}
 	defer log.Close()
+
+	// Only the tool has the end "alive". If the tool dies, the kernel closes it, and the script kills the command.
 	guard, alive, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer guard.Close()
+
 	life, kill := context.WithCancel(context.Background())
 	p := &process{
 		cmd: exec.CommandContext(life, "sh", "-c", guarded, "sh", k.result.Line), kill: kill, ended: make(chan struct{}),
 	}
 	p.cmd.Env = append(slices.Clone(k.app.env), "CHAOS_NAME="+k.Name)
-	p.cmd.Stdout, p.cmd.Stderr, p.cmd.ExtraFiles = log, log, []*os.File{guard}
+	p.cmd.Stdout, p.cmd.Stderr = log, log
+	p.cmd.ExtraFiles = []*os.File{guard}
 	if err := launch(k.host, p.cmd); err != nil {
 		alive.Close()
 		return nil, err
 	}
+
 	go func() {
 		began := time.Now()
 		err := p.cmd.Wait()
@@ -203,7 +217,8 @@ func (k *command) launchShell() (*process, error) {
 // sample records the phases of the command until ctx ends.
 func (k *command) sample(ctx context.Context) {
 	wait.Until(ctx, sampleEvery, func() bool {
-		state, now := k.state(), k.cluster.options.Now()
+		state := k.state()
+		now := k.cluster.options.Now()
 
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -221,7 +236,9 @@ func (k *command) sample(ctx context.Context) {
 // record notes how a process has ended.
 func (k *command) record(err error, killed bool, lifetime time.Duration) {
 	k.result.Starts++
-	k.result.Ran = k.result.Ran || lifetime >= startTime || err == nil && k.Name == loadName
+	loadFinished := err == nil && k.Name == loadName
+	k.result.Ran = k.result.Ran || lifetime >= startTime || loadFinished
+
 	switch {
 	case killed:
 	case err == nil:
@@ -237,6 +254,7 @@ func (k *command) supervise(life context.Context, p *process, failure error) {
 	if !wait.Sleep(life, restartWait) {
 		return
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
@@ -281,6 +299,7 @@ func (a *RunningApplication) AwaitWork(ctx context.Context) error {
 			}
 		}
 	}
+
 	for _, k := range a.commands {
 		if k.failures.Load() > 0 {
 			return fmt.Errorf("the application has published nothing, and %s has failed: %s", k.Name, k.lastLine())
@@ -295,6 +314,7 @@ func (a *RunningApplication) StopLoad(ctx context.Context) {
 	if k == nil {
 		return
 	}
+
 	k.stopped.Store(true)
 	if p := k.running(); p != nil {
 		p.signal(syscall.SIGTERM)
@@ -325,6 +345,7 @@ func (a *RunningApplication) AwaitGroups(ctx context.Context) error {
 func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, error) {
 	topics, _ := a.countTopics(ctx) // only for the report; the application may also have deleted its topics
 	out := &judge.Application{Topics: max(topics, a.topics)}
+
 	check := a.command(checkName)
 	if err := check.Start(); err != nil {
 		return nil, err
@@ -332,6 +353,7 @@ func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, err
 	if p := check.running(); p != nil {
 		wait.For(ctx, p.ended)
 	}
+
 	for _, k := range a.commands {
 		k.Kill() // nothing changes its result afterwards
 		k.result.Output = k.output()

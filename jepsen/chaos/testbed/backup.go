@@ -20,6 +20,9 @@ import (
 	"chorale/jepsen/check/judge"
 )
 
+// A run also tests backups. It updates and verifies one backup again and again during the faults, and restores it in
+// the end. The judge gets the restored messages.
+
 // backupPause is the time between two backups.
 const backupPause = 2 * time.Second
 
@@ -40,13 +43,16 @@ func (n *Node) binary() string {
 func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, c.Nodes[0].binary(), args...)
 	var errs strings.Builder
-	cmd.Stderr, cmd.SysProcAttr = &errs, ownGroup()
+	cmd.Stderr = &errs
+	cmd.SysProcAttr = ownGroup()
+
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	config, _ := filepath.Abs(c.options.Dir) // if it fails, so does the command
 	cmd.Env = append(cmd.Env, "XDG_CONFIG_HOME="+config)
 	if c.options.Objects {
 		cmd.Env = append(cmd.Env, bucketKeys...)
 	}
+
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("chorale %s: %w: %s", args[0], err, strings.TrimSpace(errs.String()))
@@ -62,9 +68,10 @@ func (c *Cluster) backUp(ctx context.Context) error {
 		addresses = append(addresses, n.proc.API)
 	}
 	_, failed := c.command(ctx, "backup", c.backupDir(), "--addr", strings.Join(addresses, ","))
-	if failed != nil && len(c.backups) == 0 {
+	if failed != nil && len(c.backups) == 0 { // there is nothing to verify yet
 		return failed
 	}
+
 	var b judge.Backup
 	out, err := c.command(context.WithoutCancel(ctx), "backup", "verify", c.backupDir(), "--json")
 	if err == nil {
@@ -76,6 +83,7 @@ func (c *Cluster) backUp(ctx context.Context) error {
 	if err != nil {
 		b.Damage = err.Error()
 	}
+
 	c.backups = append(c.backups, b)
 	return failed
 }
@@ -95,9 +103,11 @@ func (c *Cluster) RestoreBackup(ctx context.Context, nodes []judge.Node) (out ju
 			return judge.Restored{Unchecked: n.Name + " couldn't be inspected"}, c.backups
 		}
 	}
+
 	if err := admin.Eventually(ctx, func() error { return c.backUp(ctx) }); err != nil {
 		return judge.Restored{Unchecked: err.Error()}, c.backups
 	}
+
 	switch err := c.restore(ctx, &out); {
 	case ctx.Err() != nil:
 		out.Unchecked = errors.Join(err, ctx.Err()).Error()
@@ -112,6 +122,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 	if err != nil {
 		return err
 	}
+
 	p := n.proc
 	p.Binary = c.Nodes[0].binary()
 	p.Rejoin()
@@ -119,6 +130,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 	if err != nil {
 		return err
 	}
+
 	if err := p.Start(); err != nil {
 		return err
 	}
@@ -126,6 +138,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 	if err := p.AwaitReady(ctx, 0); err != nil {
 		return err
 	}
+
 	rec := traffic.NewRecord(c.options.Root, traffic.DialPlain)
 	_, err = rec.Session(ctx, rec.FinalReader(1), true, p)
 	for _, r := range rec.History().Reads {

@@ -40,10 +40,12 @@ func (b *bucket) open(ip string) (flags []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b.store = gofakes3.New(objects, gofakes3.WithTimeSkewLimit(0)).Server()
 	b.server.Handler = b
 	b.server.ErrorLog = log.New(io.Discard, "", 0) // it complains about each download that a node abandons
 	go b.server.Serve(listener)
+
 	url := "s3://chaos/history?region=here&endpoint=http://" + listener.Addr().String()
 	return []string{"--object-store", url, "--local-history", "512KiB"}, nil
 }
@@ -53,6 +55,7 @@ func (b *bucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	b.mu.Lock()
 	active := slices.Clone(b.interceptors)
 	b.mu.Unlock()
+
 	if len(active) == 0 {
 		b.store.ServeHTTP(w, r)
 		return

@@ -23,9 +23,11 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	clone.proc.Name = n.ID()
 	clone.proc.Binary = n.binary()
-	clone.fatalFaults = 1
+	clone.fatalFaults = 1 // so that its exits don't count as crashes
+
 	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
 		err = c.adopt(clone)
 	}
@@ -67,6 +69,8 @@ const (
 
 // Hide moves the APIs of all nodes to other ports, which the traffic doesn't know. It returns the new
 // gRPC addresses. The nodes must be down when you call Hide or the returned function, which moves the APIs back.
+//
+// Faults use it while they give the cluster a history that they later discard. The traffic then sees only an outage.
 func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 	flags := map[*Node][]string{}
 	for _, n := range c.Nodes {
@@ -85,6 +89,7 @@ func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 			return err
 		}))
 	}
+
 	return addresses, func() error {
 		return Each(c.Nodes, func(n *Node) error {
 			return n.Edit(func(string) error {

@@ -50,20 +50,22 @@ type Cluster struct {
 	Nodes  []*Node
 	Client *client.Client // for any node
 
-	config    Config
-	options   Options
-	network   network
-	procs     *procs.Cluster // nil if the cluster is attached
+	config  Config
+	options Options
+	network network
+	procs   *procs.Cluster // nil if the cluster is attached
+
 	programs  []*Program
 	consumers []*consumer
 	backups   []judge.Backup
 	bucket    bucket
 	extras    []*Node
-	watch     context.Context // ends when the cluster is closed
-	watching  sync.WaitGroup
-	unwatch   context.CancelFunc
 
-	mu      sync.Mutex
+	watch    context.Context // ends when the cluster is closed
+	watching sync.WaitGroup
+	unwatch  context.CancelFunc
+
+	mu      sync.Mutex // guards what the watching goroutines have observed
 	samples []judge.Sample
 	latest  map[*Node]judge.Sample
 	exits   []judge.Exit
@@ -81,6 +83,7 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	if err != nil {
 		return c, err
 	}
+
 	var addresses []string
 	for _, n := range c.Nodes {
 		addresses = append(addresses, n.proc.API)
@@ -93,17 +96,20 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	if err != nil {
 		return c, err
 	}
+
 	if config.Attach == nil {
 		if err := c.create(ctx); err != nil {
 			return c, err
 		}
 	}
+
 	for _, n := range c.Nodes {
 		if n.hooks == nil {
 			c.watching.Go(func() { n.supervise(c.watch) })
 		}
 		c.watching.Go(func() { c.sample(c.watch, n) })
 	}
+
 	if err := c.AwaitReady(ctx); err != nil {
 		return c, err
 	}
@@ -142,6 +148,7 @@ func (c *Cluster) attach(ctx context.Context) error {
 		return err
 	}
 	defer all.Close()
+
 	for _, address := range a.Addresses {
 		s, err := clientadmin.New(all).Status(ctx, address)
 		for tries := 1; err != nil && tries < attachTries; tries++ {
@@ -168,6 +175,7 @@ func (c *Cluster) launch() error {
 	if err != nil {
 		return err
 	}
+
 	flags := smallFiles
 	if o.FUSE {
 		flags = slices.Concat(flags, slowVotes)
@@ -179,7 +187,9 @@ func (c *Cluster) launch() error {
 		}
 		flags = slices.Concat(flags, more)
 	}
-	if flags = slices.Concat(flags, o.Flags); hosts == nil {
+
+	flags = slices.Concat(flags, o.Flags)
+	if hosts == nil { // without namespaces, the nodes share the loopback device
 		c.procs, err = procs.New(c.config.Binary, o.Dir, o.Nodes, flags...)
 	} else {
 		var at []procs.Host
@@ -194,6 +204,7 @@ func (c *Cluster) launch() error {
 	if o.MQTT {
 		c.procs.ServeMQTT()
 	}
+
 	for i, p := range c.procs.Nodes {
 		n := &Node{Name: p.Name, cluster: c, proc: p}
 		if hosts != nil {
@@ -201,6 +212,7 @@ func (c *Cluster) launch() error {
 		}
 		c.Nodes = append(c.Nodes, n)
 	}
+
 	for _, n := range c.Nodes {
 		if err := errors.Join(n.install(), n.start()); err != nil {
 			return err
@@ -225,6 +237,7 @@ func (n *Node) install() error {
 	if o.Names {
 		n.proc.Flags = append(n.proc.Flags, "--advertise", n.host.DomainName())
 	}
+
 	n.proc.Launch = func(cmd *exec.Cmd) error {
 		if o.Objects {
 			cmd.Env = append(cmd.Env, bucketKeys...)
@@ -269,12 +282,14 @@ func (c *Cluster) Extras(count int) ([]*Node, error) {
 			return nil, err
 		}
 	}
+
 	for _, n := range c.extras {
 		n.UseOther(c.Nodes[0].binary() != c.config.Binary)
 	}
 	return c.extras[:count], nil
 }
 
+// launch starts a process that dies with the tool. If h is nil, it uses the tool's own network.
 func launch(h *netns.Host, cmd *exec.Cmd) error {
 	cmd.SysProcAttr = ownGroup()
 	if h != nil {
@@ -288,6 +303,7 @@ func launch(h *netns.Host, cmd *exec.Cmd) error {
 func (c *Cluster) Close() (err error) {
 	c.unwatch()
 	c.watching.Wait()
+
 	for _, p := range c.programs {
 		p.Kill()
 	}
@@ -341,6 +357,7 @@ func (n *Node) status(ctx context.Context) (*api.GetStatusResponse, error) {
 	if hidden == "" {
 		return clientadmin.New(n.client).Status(ctx, n.proc.API)
 	}
+
 	c, err := n.cluster.config.Dialer()(hidden)
 	if err != nil {
 		return nil, err
@@ -360,11 +377,14 @@ func (n *Node) ready(ctx context.Context) error {
 	return nil
 }
 
+// sample records a node's status until ctx ends. It reports once if the node refuses to run without a reason.
 func (c *Cluster) sample(ctx context.Context, n *Node) {
 	reported := false
 	wait.Until(ctx, sampleEvery, func() bool {
 		limited, cancel := context.WithTimeout(ctx, sampleTimeout)
 		defer cancel()
+
+		// A fault may begin or end during the call, so check mayRefuse both before and after it.
 		allowed := n.mayRefuse.Load()
 		status, err := clientadmin.New(n.client).Status(limited, n.proc.API)
 		if status.GetState() == refused && !allowed && !n.mayRefuse.Load() && !reported {
@@ -372,6 +392,7 @@ func (c *Cluster) sample(ctx context.Context, n *Node) {
 			c.recordExit(fmt.Sprintf("%s refuses to run: %s", n.Name, status.NotReady), false)
 			c.options.Refused()
 		}
+
 		s := judge.Sample{
 			Node: n.Name, State: status.GetState(), Ready: err == nil && status.NotReady == "",
 			Term: status.GetRaftTerm(), LastSeq: status.GetLastSeq(),
@@ -380,7 +401,8 @@ func (c *Cluster) sample(ctx context.Context, n *Node) {
 		defer c.mu.Unlock()
 		s.At = c.options.Now()
 		if ctx.Err() == nil {
-			c.samples, c.latest[n] = append(c.samples, s), s
+			c.samples = append(c.samples, s)
+			c.latest[n] = s
 		}
 		return false
 	})

@@ -81,12 +81,14 @@ const (
 
 // Lacks returns an error that says why the cluster can't meet a need, or nil if the cluster can meet it.
 func (c Config) Lacks(need Need) error {
+	needsNamespaces := need == Cuts || need == Hosts || need == Delays || need == Names
+
 	switch {
 	case need == Nothing, need == Consumers && c.Application != nil:
 		return nil
 	case c.Attach != nil:
 		return c.Attach.Hooks.lack(need)
-	case (need == Cuts || need == Hosts || need == Delays || need == Names) && netns.Missing() != nil:
+	case needsNamespaces && netns.Missing() != nil:
 		return fmt.Errorf("it needs network namespaces: %w", netns.Missing())
 	case need == Delays:
 		f, err := os.OpenFile(netns.TapDevice, os.O_RDWR, 0)
@@ -104,12 +106,14 @@ func (c Config) Lacks(need Need) error {
 	return nil
 }
 
+// probeFUSE tries once whether this process may mount a FUSE file system.
 var probeFUSE = sync.OnceValue(func() error {
 	dir, err := os.MkdirTemp("", "chorale-chaos-")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(dir)
+
 	d, err := faultfs.Mount(dir)
 	if err == nil {
 		_, err = d.PowerOff(faultfs.Keep, nil)
@@ -128,6 +132,7 @@ type Options struct {
 	Names   bool     // the nodes know each other by names
 	Objects bool     // the nodes have an object store
 	Now     func() time.Duration
+
 	// Crashed is called when a node exits although no fault allows it. It must not call methods of a Node.
 	Crashed func(text string)
 	// Refused is called after Crashed if the node has stayed up, but refuses to run.

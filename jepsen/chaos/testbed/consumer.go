@@ -21,6 +21,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// Consumers are processes, so that faults can kill and freeze them. The tool starts its own binary again with
+// consumerVariable set, and init runs the consumer instead of main. Its events come back through a pipe, as JSON.
+
 // ConsumerNames lists the consumers of a cluster. The first has the default timeout for its leases. The others have
 // ShortTimeout, so that short faults outlast it. The last one uses JoinGroup instead of Consume.
 var ConsumerNames = []string{"c1", "c2", "c3"}
@@ -52,27 +55,31 @@ func runConsumer(encoded string) error {
 	if err := json.Unmarshal([]byte(encoded), &job); err != nil {
 		return err
 	}
+
 	c, err := traffic.DialPlain(job.Addresses...)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		stop()
 	}()
+
 	job.Member.Report = func(e consumers.Event) {
 		_ = json.NewEncoder(os.Stdout).Encode(e) // one write; if it fails, the tool has ended
 	}
 	return job.Member.Run(ctx, c)
 }
 
-// consumer is a program that uses a consumer group; see package consumers.
+// consumer controls a process that is a member of a consumer group. Package consumers has the work that it does.
 type consumer struct {
 	*Program
 	rec *traffic.Record
+
 	// These belong to the newest process. They change only when a fault ends.
 	job   consumerJob
 	stdin io.Closer
@@ -90,6 +97,7 @@ func (c *Cluster) StartConsumers(rec *traffic.Record, w history.Work) error {
 		for _, n := range c.Nodes {
 			k.job.Addresses = append(k.job.Addresses, n.proc.API)
 		}
+
 		var err error
 		k.Program, err = c.newProgram(name, k.launchMember)
 		if err != nil {
@@ -111,6 +119,7 @@ func (c *Cluster) AwaitConsumers(ctx context.Context) error {
 			running = append(running, k.job.Member.Name)
 		}
 	}
+
 	first := c.consumers[0]
 	return consumers.Await(ctx, c.Client, &first.rec.Recorder, first.job.Member.Work, running)
 }
@@ -133,12 +142,14 @@ func (k *consumer) launchMember() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	life, kill := context.WithCancel(context.Background())
 	p := &process{cmd: exec.CommandContext(life, "/proc/self/exe"), kill: kill, ended: make(chan struct{})}
 	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	p.cmd.Env = append(p.cmd.Env, consumerVariable+"="+string(encoded))
 	var stderr bytes.Buffer
 	p.cmd.Stderr = &stderr
+
 	k.stdin, err = p.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -147,9 +158,11 @@ func (k *consumer) launchMember() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := launch(k.host, p.cmd); err != nil {
 		return nil, err
 	}
+
 	go func() {
 		defer close(p.ended)
 		for events := json.NewDecoder(stdout); ; {
@@ -159,6 +172,7 @@ func (k *consumer) launchMember() (*process, error) {
 			}
 			e.Record(&k.rec.Recorder)
 		}
+
 		if err := p.cmd.Wait(); err != nil && life.Err() == nil {
 			k.rec.Fail(fmt.Errorf("the consumer %s exited: %w: %.2000s", member, err, strings.TrimSpace(stderr.String())))
 		}

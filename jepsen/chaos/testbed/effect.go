@@ -22,6 +22,8 @@ var ErrIdleHook = errors.New("the hook had no effect")
 // Effect is what the samples of an attached cluster must show after a hook. The hook's exit code proves nothing: a
 // firewall rule in the wrong chain is added without an error. Create the Effect before the hook runs.
 //
+// A hook is the user's shell command for a fault. A sample is a node's answer to the regular request for its status.
+//
 // If the tool injects faults itself, it needs no proof, and the Effect is nil.
 type Effect struct {
 	cluster   *Cluster

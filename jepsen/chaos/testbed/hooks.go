@@ -57,6 +57,7 @@ func ParseHooks(text string) (Hooks, error) {
 	return h, nil
 }
 
+// lack returns an error unless there are hooks both to inject and to undo the faults with this need.
 func (h Hooks) lack(need Need) error {
 	pair, ok := map[Need][2]string{
 		Kills: {"kill", "start"}, Stops: {"stop", "start"}, Pauses: {"pause", "resume"}, Cuts: {"cut", "mend"},
@@ -74,6 +75,7 @@ func (h Hooks) lack(need Need) error {
 func (h Hooks) run(name string, n, from *Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), hookTimeout)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, "sh", "-c", h[name])
 	cmd.SysProcAttr = ownGroup()
 	cmd.WaitDelay = time.Second // a command may leave a process in the background
@@ -81,6 +83,7 @@ func (h Hooks) run(name string, n, from *Node) error {
 	if from != nil {
 		cmd.Env = append(cmd.Env, from.variables("FROM_")...)
 	}
+
 	if out, err := cmd.CombinedOutput(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return fmt.Errorf("the hook %s failed for %s: %v: %s", name, n.Name, err, strings.TrimSpace(string(out)))
 	}

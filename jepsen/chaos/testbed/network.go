@@ -40,10 +40,11 @@ type network struct {
 // failure carries an error out of package netns, whose error handler must not return.
 type failure struct{ error }
 
-// do changes the network.
+// do calls change with n.mu held, and turns a panic with a failure back into an error.
 func (n *network) do(change func() error) (err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	defer func() {
 		if r := recover(); r != nil {
 			f, ok := r.(failure)
@@ -53,6 +54,7 @@ func (n *network) do(change func() error) (err error) {
 			err = f.error
 		}
 	}()
+
 	if n.cuts == nil {
 		n.cuts, n.delays = map[Link]int{}, map[Link]int{}
 	}
@@ -64,6 +66,7 @@ func (n *network) open(nodes int) (hosts []*netns.Host, err error) {
 	if netns.Missing() != nil {
 		return nil, nil
 	}
+
 	err = n.do(func() error {
 		n.net = netns.New(func(why ...any) { panic(failure{errors.New(fmt.Sprint(why...))}) })
 		for range nodes {
@@ -138,8 +141,8 @@ func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
 		for _, l := range links {
 			before := n.cuts[l]
 			switch n.cuts[l] += by; {
-			case before != 0 && n.cuts[l] != 0:
-			case n.net == nil:
+			case before != 0 && n.cuts[l] != 0: // another fault keeps the link cut
+			case n.net == nil: // an attached cluster, which the user's commands control
 				err = errors.Join(err, l.To.hooks.run(hook, l.To, l.From))
 			default:
 				from, to := n.hosts(l)
@@ -148,6 +151,7 @@ func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
 		}
 		return err
 	}
+
 	mend = func() error { return n.do(func() error { return change(-1, "mend", (*netns.Network).Mend) }) }
 	return mend, n.do(func() error { return change(1, "cut", (*netns.Network).Cut) })
 }
@@ -166,6 +170,7 @@ func (c *Cluster) Delay(links []Link, q netns.Quality) (undo func() error, err e
 		}
 		return nil
 	}
+
 	undo = func() error { return n.do(func() error { return change(-1, netns.Quality{}) }) }
 	return undo, n.do(func() error { return change(1, q) })
 }

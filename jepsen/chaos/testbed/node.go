@@ -42,18 +42,26 @@ type Node struct {
 	// mayRefuse is true if a fault has given the node a reason to refuse its data directory. Edit resets it.
 	mayRefuse atomic.Bool
 
-	mu                         sync.Mutex
-	proc                       *procs.Node
-	newID                      string        // see ChangeID
-	disk                       *faultfs.Disk // nil while it isn't mounted
-	downs, pauses, fatalFaults int           // active faults
-	mayExit                    bool          // the current process may exit
-	closed                     bool
-	exits                      int
-	nameFaults                 int
-	hidden                     string   // the address of the API after Cluster.Hide
-	logged                     int64    // the size of the log when the current process started
-	edited                     []string // the data files that the directory had after a call of Edit
+	mu     sync.Mutex // guards the fields below
+	proc   *procs.Node
+	disk   *faultfs.Disk // nil while it isn't mounted
+	newID  string        // replaces Name as the ID after ChangeID
+	hidden string        // the address of the API after Cluster.Hide
+	closed bool
+
+	// The numbers of active faults. An effect lasts until its number is 0 again.
+	downs       int // they keep the process down
+	pauses      int // they freeze it, even after a restart
+	fatalFaults int // they allow it to exit
+	nameFaults  int // they break its name server
+
+	// The current process.
+	mayExit bool  // it stays true after the fault, because the exit can come later
+	logged  int64 // the size of the log when it started
+
+	// The whole run.
+	exits  int      // how often a process has ended by itself
+	edited []string // the data files that the directory had after a call of Edit
 }
 
 // ID returns the ID under which the cluster knows the node.
@@ -133,10 +141,12 @@ func (n *Node) unmount(loss faultfs.Loss, rng *rand.Rand) (unsynced faultfs.Unsy
 func (n *Node) Start() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	n.downs--
 	if n.downs > 0 {
 		return nil
 	}
+
 	if n.hooks != nil {
 		return n.hooks.run("start", n, nil)
 	}
@@ -153,6 +163,7 @@ func (n *Node) start() (err error) {
 	if err != nil {
 		return err
 	}
+
 	if info, err := os.Stat(n.proc.LogFile); err == nil {
 		n.logged = info.Size()
 	}
@@ -172,9 +183,10 @@ func (n *Node) Resume() error { return n.pause(-1, "resume", syscall.SIGCONT) }
 func (n *Node) pause(by int, hook string, s syscall.Signal) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	before := n.pauses
 	switch n.pauses += by; {
-	case before != 0 && n.pauses != 0, n.downs > 0:
+	case before != 0 && n.pauses != 0, n.downs > 0: // another fault keeps it paused, or down
 	case n.hooks != nil:
 		return n.hooks.run(hook, n, nil)
 	case n.proc.Running():
@@ -206,8 +218,8 @@ func (n *Node) forbidExit() {
 	n.mayExit = n.fatalFaults > 0
 }
 
-// Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect
-// if the machine is off.
+// Disk adds a rule that makes calls to the node's disk fail or hang. hit is closed at the first such call, and remove
+// returns their number. A reboot removes the rule. Disk has no effect if the machine is off.
 func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -224,8 +236,10 @@ func (n *Node) Edit(edit func(dir string) error) error {
 	if _, err := n.unmount(faultfs.Keep, nil); err != nil {
 		return err
 	}
+
 	n.mayRefuse.Store(false)
 	err := edit(n.proc.Dir)
+
 	files, _ := fs.Glob(os.DirFS(n.proc.Dir), "*/*.seg") // the pattern is valid
 	for _, name := range files {
 		n.edited = append(n.edited, path.Base(name))
@@ -292,6 +306,7 @@ func (n *Node) supervise(ctx context.Context) {
 }
 
 // reap checks whether the process has exited by itself, and records such an exit. A node may exit to ask for a restart.
+// The caller holds n.mu.
 func (n *Node) reap() {
 	if !n.proc.Running() {
 		return
@@ -343,8 +358,10 @@ func (n *Node) close() (err error) {
 		n.client.Close()
 	}
 	if n.hooks == nil {
+		// An empty edit unmounts the disk.
 		err = errors.Join(n.Kill(), n.Edit(func(string) error { return nil }))
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.closed = true

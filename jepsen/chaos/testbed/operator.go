@@ -22,6 +22,11 @@ import (
 	"chorale/jepsen/check/judge"
 )
 
+// This file does what an operator would do: it repairs, removes, adds and drains nodes for the faults, and inspects
+// them at the end of a run.
+//
+// An exit or a refusal to run normally fails the run. AllowExit and mayRefuse mark the times when they are expected.
+
 // refused is the state of a node that stays up only to say why it must not run.
 const refused = "refused"
 
@@ -31,6 +36,7 @@ func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 	if refusal, err := n.TryStart(ctx); refusal == "" {
 		return false, err
 	}
+
 	if err := n.Reset(ctx); err != nil {
 		return true, err
 	}
@@ -46,6 +52,7 @@ func (n *Node) TryStart(ctx context.Context) (refusal string, err error) {
 	if err := n.Start(); err != nil {
 		return "", err
 	}
+
 	refusal, err = n.awaitRefusalOr(ctx, n.intact)
 	n.mayRefuse.Store(refusal != "")
 	return refusal, err
@@ -67,6 +74,7 @@ func (n *Node) awaitRefusalOr(ctx context.Context, check func(context.Context) e
 		}
 		return check(ctx)
 	})
+
 	if exits := n.Exits() - before; err != nil && exits > 1 {
 		err = fmt.Errorf("%s has exited %d times, instead of staying up with its reason: %w", n.Name, exits, err)
 	}
@@ -82,6 +90,7 @@ func (n *Node) intact(ctx context.Context) error {
 	if err := n.ready(ctx); err != nil {
 		return err
 	}
+
 	files, err := admin.Files(ctx, n.client, true)
 	lacks := func(f *api.FileCheck) bool { return f.State != api.FileCheck_HERE && f.State != api.FileCheck_COLD }
 	if i := slices.IndexFunc(files, lacks); i >= 0 {
@@ -125,15 +134,18 @@ func (n *Node) Join(ctx context.Context, promote bool) error {
 	n.mu.Lock()
 	n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
 	n.mu.Unlock()
+
 	err := n.Start()
 	if err == nil {
 		err = n.AwaitReady(ctx) // until then, the list of members may describe its former data directory
 	}
+
 	if promote && err == nil {
 		if err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_NON_VOTER); err == nil {
 			err = admin.Change(ctx, c.Client, n.ID(), clientadmin.PromoteMember, api.Member_VOTER)
 		}
 	}
+
 	if err == nil {
 		err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
 	}
@@ -146,14 +158,17 @@ func (n *Node) Join(ctx context.Context, promote bool) error {
 // ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function
 // midwayHook, removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
 func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
-	c, old := n.cluster, n.ID()
+	c := n.cluster
+	old := n.ID()
 	defer n.forbidExit()
 	defer n.AllowExit()()
+
 	err := errors.Join(n.Kill(), n.Edit(func(dir string) error {
 		n.newID = fmt.Sprintf("%s-%d", n.Name, c.options.Now().Milliseconds())
 		n.proc.Flags = append(n.proc.Flags, "--non-voter=false", "--id", n.newID)
 		return Empty(dir)
 	}), n.Start())
+
 	if err == nil {
 		err = midwayHook()
 	}
@@ -172,8 +187,10 @@ func (n *Node) Drain(ctx context.Context) (clean bool, err error) {
 	n.mu.Lock()
 	n.downs++ // so that the next process isn't drained, too
 	n.mu.Unlock()
+
 	defer n.forbidExit()
 	defer n.AllowExit()()
+
 	before := n.Exits()
 	err = admin.Eventually(ctx, func() error {
 		if n.Exits() > before {
@@ -208,6 +225,7 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 		})
 	}
 	all.Wait()
+
 	// A change of members may still be spreading. If the nodes never agree, the judge sees their last answers.
 	wait.Until(ctx, sampleEvery, func() bool {
 		answers := map[string]bool{}
@@ -230,11 +248,14 @@ func (n *Node) CatchUp(ctx context.Context) error {
 	if err := n.AwaitReady(ctx); err != nil {
 		return err
 	}
+
+	// The subscription serves only to learn where the stream ends.
 	sub, err := n.client.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"**"}, From: client.Tip()})
 	if err != nil {
 		return err
 	}
 	sub.Close()
+
 	return admin.Eventually(ctx, func() error {
 		s, err := clientadmin.New(n.client).Status(ctx, n.proc.API)
 		if end := sub.Position().Seq(); err == nil && s.LastSeq < end {
@@ -250,14 +271,17 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 		out.Unchecked = err.Error()
 		return out
 	}
+
 	if _, err := rec.Session(ctx, rec.FinalReader(reader), true, n.proc); err != nil {
 		rec.Fail(err)
 	}
+
 	err := admin.Eventually(ctx, func() (err error) {
 		out.Members, err = admin.LocalMembers(ctx, n.client)
 		if err != nil {
 			return err
 		}
+
 		files, err := admin.Files(ctx, n.client, true)
 		for _, f := range files {
 			switch {

@@ -24,9 +24,11 @@ type Program struct {
 	host    *netns.Host              // nil without namespaces
 	launch  func() (*process, error) // called with mu held
 
-	mu            sync.Mutex
-	process       *process // nil while it is down
-	starts        int
+	mu      sync.Mutex // guards the fields below
+	process *process   // nil while it is down
+	starts  int
+
+	// The numbers of active faults. An effect lasts until its number is 0 again.
 	downs, pauses int
 	cuts          [2]int // by direction
 }
@@ -51,6 +53,7 @@ func (c *Cluster) newProgram(name string, launch func() (*process, error)) (*Pro
 	if err != nil {
 		return nil, err
 	}
+
 	p := &Program{Name: name, cluster: c, host: host, launch: launch, downs: 1}
 	c.programs = append(c.programs, p)
 	return p, nil
@@ -174,12 +177,14 @@ func (p *Program) Mute() (mend func() error, err error) {
 func (p *Program) changeCuts(d direction, by int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	n := &p.cluster.network
 	p.cuts[d] += by
 	set := n.net.Mend
 	if p.cuts[d] > 0 {
 		set = n.net.Cut
 	}
+
 	return n.do(func() error {
 		for _, node := range p.cluster.Nodes {
 			if d == outgoing {

@@ -17,8 +17,10 @@ func (r *Record) StartDevices(seed uint64, count int, nodes ...*procs.Node) *dev
 	o := devices.Options{Seed: seed, Devices: count, Pause: devicePause, Recorder: &r.Recorder}
 	addresses := map[string]string{}
 	for _, n := range nodes {
-		o.Nodes, addresses[n.Name] = append(o.Nodes, n.Name), n.MQTT
+		o.Nodes = append(o.Nodes, n.Name)
+		addresses[n.Name] = n.MQTT
 	}
+
 	o.Dial = func(ctx context.Context, node string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", addresses[node])
 	}

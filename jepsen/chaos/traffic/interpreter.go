@@ -19,6 +19,9 @@ import (
 	"chorale/client/python"
 )
 
+// The tool tests the Python client by remote control. It starts the script driver.py, sends it calls as JSON on the
+// standard input, and reads the replies. The workload and the history stay in Go.
+
 //go:embed driver.py
 var driver []byte
 
@@ -49,6 +52,7 @@ var findPython = sync.OnceValues(func() (Python, error) {
 	if err != nil {
 		return Python{}, fmt.Errorf("%w: %w", ErrNoPython, err)
 	}
+
 	version, executable, _ := strings.Cut(lastLine(out), " ")
 	return Python{Version: version, executable: executable}, nil
 })
@@ -65,6 +69,7 @@ func InstallPython(dir string) (*Python, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := os.CopyFS(dir, python.Source); err != nil {
 		return nil, err
 	}
@@ -92,6 +97,7 @@ func (p *Python) start(module string) (*interpreter, error) {
 	in.cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	in.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must not reach it, so that the run can be judged
 	in.cmd.Stderr = &in.stderr
+
 	stdin, err := in.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -100,6 +106,7 @@ func (p *Python) start(module string) (*interpreter, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	in.calls = json.NewEncoder(stdin)
 	in.replies = json.NewDecoder(stdout)
 	in.kill = sync.OnceFunc(func() {
@@ -113,6 +120,7 @@ func (p *Python) start(module string) (*interpreter, error) {
 // process.
 func (in *interpreter) call(ctx context.Context, method string, arguments, result any) error {
 	defer context.AfterFunc(ctx, in.kill)()
+
 	reply := struct {
 		Result    any
 		Exception string
@@ -131,6 +139,7 @@ func (in *interpreter) call(ctx context.Context, method string, arguments, resul
 		}
 		return fmt.Errorf("call %s in Python: %w: %s", method, err, lastLine(in.stderr.Bytes()))
 	}
+
 	if reply.Exception != "" {
 		return fmt.Errorf("call %s in Python: %s", method, reply.Exception)
 	}

@@ -32,7 +32,7 @@ type producerOptions struct {
 	maxPending  int // 0 means the library's default
 }
 
-// producer is a client with a publisher. It returns the errors of package client.
+// producer is a client with a publisher. It returns the errors of package client, even if it uses Python.
 type producer interface {
 	// publish sends one atomic batch, and returns a function that waits for the answer. It blocks while too many atomic
 	// batches are unanswered. If ctx ends meanwhile, the atomic batch isn't sent, and its error wraps
@@ -97,6 +97,7 @@ func (l goLibrary) newProducer(nodes []*procs.Node, o producerOptions) (producer
 	if err != nil {
 		return nil, err
 	}
+
 	sum := sha256.Sum256([]byte(o.Name))
 	p, err := c.Publisher(client.PublisherOptions{
 		Producer:    client.ProducerID(sum[:]),
@@ -141,6 +142,7 @@ func (l goLibrary) subscribe(ctx context.Context, nodes []*procs.Node, o subscri
 	if err != nil {
 		return nil, err
 	}
+
 	options := client.SubscribeOptions{Filters: o.Filters, From: o.From.inGo(), OnExpired: o.onExpired}
 	if o.UntilTip {
 		options.Until = client.AtTip()

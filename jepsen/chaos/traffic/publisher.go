@@ -19,7 +19,8 @@ import (
 // resent is how many acknowledged atomic batches a publisher sends again after a crash.
 const resent = 20
 
-// Publisher publishes with a producer ID. Use it from one goroutine.
+// Publisher publishes with a producer ID, and records each attempt and its answer in the history. It can simulate a
+// crash, after which it sends old messages again to test deduplication. Use it from one goroutine.
 type Publisher struct {
 	// Payload is the number of additional bytes in each payload. They don't compress, unless json is set.
 	Payload int
@@ -30,18 +31,19 @@ type Publisher struct {
 	library        library
 	nodes          []*procs.Node
 	rng            *rand.Rand
-	drawn          int           // number of messages created so far
-	number         uint64        // of the last atomic batch
-	recent         []atomicBatch // what a restart sends again
-	crash          wait.Signal
+
+	drawn  int           // number of messages created so far
+	number uint64        // of the last atomic batch
+	recent []atomicBatch // what a restart sends again
+	crash  wait.Signal   // asks run for a restart
 
 	producer producer
-	pending  sync.WaitGroup
-	answered atomic.Uint64 // all atomic batches up to this number have their final answer
-	crashing atomic.Bool
+	pending  sync.WaitGroup // the goroutines that wait for answers
+	answered atomic.Uint64  // all atomic batches up to this number have their final answer
+	crashing atomic.Bool    // the publisher drops its own connections, so errors aren't findings
 }
 
-// atomicBatch is an atomic batch that was sent.
+// atomicBatch has what the publisher needs to send a batch again.
 type atomicBatch struct {
 	index    int // in the history
 	number   uint64
@@ -91,6 +93,7 @@ func (p *Publisher) fill(b []byte) []byte {
 	if p.json && p.rng.IntN(largeEvery) == 0 {
 		size = largeJSON
 	}
+
 	for len(b) < size {
 		if p.json {
 			b = fmt.Appendf(b, `{"id":%d},`, p.rng.IntN(1e6))
@@ -109,6 +112,7 @@ func (p *Publisher) Draw() client.Message {
 		Payload: fmt.Appendf(nil, "%d#%d %x", p.id, p.drawn, make([]byte, p.rng.IntN(100))),
 	}
 	m.Payload = p.fill(m.Payload)
+
 	switch p.rng.IntN(4) {
 	case 0:
 		m.Topic = p.rec.root + "/shared/by/all"
@@ -129,9 +133,11 @@ func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-c
 			Topic: m.Topic, Body: Body(m.Headers, m.Payload), Expected: m.ExpectedLastSeq,
 		})
 	}
+
 	for len(p.recent) > 0 && p.recent[0].number+resent < p.answered.Load() {
 		p.recent = p.recent[1:]
 	}
+
 	sent := atomicBatch{p.rec.AtomicBatch(ab), p.number, messages}
 	p.recent = append(p.recent, sent)
 	return p.send(ctx, sent)
@@ -141,12 +147,15 @@ func (p *Publisher) send(ctx context.Context, ab atomicBatch) <-chan history.Att
 	attempt := p.rec.Invoke(ab.index, p.library.describe(p.nodes))
 	sent := p.rec.Now()
 	await := p.producer.publish(ctx, ab.messages)
+
 	out := make(chan history.Attempt, 1)
 	p.pending.Go(func() {
 		ack, err := await()
 		a := answer(ack, err)
-		a.Sent, a.Answered = sent, p.rec.Now()
+		a.Sent = sent
+		a.Answered = p.rec.Now()
 		p.rec.Answer(attempt, a)
+
 		switch {
 		case a.Acknowledged() || a.Result == history.Refused:
 			p.rec.Acknowledge(ack.Seq)
@@ -159,6 +168,7 @@ func (p *Publisher) send(ctx context.Context, ab atomicBatch) <-chan history.Att
 	return out
 }
 
+// answer translates a result for the history. Failed means certainly not stored, and Unknown means possibly stored.
 func answer(a client.Ack, err error) history.Attempt {
 	if e, ok := errors.AsType[*client.ConditionError](err); ok {
 		return history.Attempt{Result: history.Refused, Seq: e.LastSeq, Index: uint32(e.Index)}
@@ -180,8 +190,11 @@ func answer(a client.Ack, err error) history.Attempt {
 // A restart goes on until resending ends, which must be after ctx. The restart has dropped the answers to some atomic
 // batches, so their outcomes would stay unknown if it stopped halfway.
 func (p *Publisher) run(ctx, resending context.Context, perSecond float64) error {
-	begin, first := time.Now(), p.drawn
-	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {
+	begin := time.Now()
+	first := p.drawn
+	tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond)))
+
+	for wait.For(ctx, tick) {
 		for due := time.Since(begin).Seconds() * perSecond; float64(p.drawn-first) < due && ctx.Err() == nil; {
 			messages := []client.Message{p.Draw()}
 			if p.rng.IntN(10) == 0 {
@@ -189,6 +202,7 @@ func (p *Publisher) run(ctx, resending context.Context, perSecond float64) error
 			}
 			p.Publish(ctx, messages...)
 		}
+
 		select {
 		case <-p.crash:
 			if err := p.restart(resending); err != nil {
@@ -207,11 +221,13 @@ func (p *Publisher) restart(ctx context.Context) error {
 	if len(p.recent) == 0 {
 		return nil
 	}
+
 	p.abort()
 	p.crashing.Store(false)
 	if err := p.connect(p.recent[0].number); err != nil {
 		return err
 	}
+
 	for _, ab := range slices.Clone(p.recent) {
 		p.send(ctx, ab)
 	}

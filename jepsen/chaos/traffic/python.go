@@ -11,6 +11,9 @@ import (
 	"chorale/jepsen/procs"
 )
 
+// This file gives the Python clients the same interface as the Go client, so that both run the same workload. Each call
+// goes to an interpreter, which is a Python process that runs driver.py.
+
 // The modules of the two Python clients.
 const (
 	blockingModule = "chorale"
@@ -60,6 +63,7 @@ func (l *pythonLibrary) newProducer(nodes []*procs.Node, o producerOptions) (pro
 	if err != nil {
 		return nil, err
 	}
+
 	ctx := context.Background() // neither call waits for the cluster
 	err = dialPython(ctx, in, nodes)
 	if err == nil {
@@ -69,6 +73,7 @@ func (l *pythonLibrary) newProducer(nodes []*procs.Node, o producerOptions) (pro
 		in.kill()
 		return nil, err
 	}
+
 	p := &pythonProducer{
 		in:       in,
 		pending:  make(chan struct{}, cmp.Or(o.maxPending, pythonPending)),
@@ -91,11 +96,14 @@ func (p *pythonProducer) publish(ctx context.Context, messages []client.Message)
 			return client.Ack{}, fmt.Errorf("%w: %w", client.ErrUnpublished, ctx.Err())
 		}
 	}
+
 	var result struct {
 		Ack     client.Ack
 		Refusal *client.ConditionError
 	}
 	var err error
+
+	// Each call waits for the previous one, which keeps the batches in order.
 	previous := p.answered
 	answered := make(chan struct{})
 	p.answered = answered
@@ -105,6 +113,7 @@ func (p *pythonProducer) publish(ctx context.Context, messages []client.Message)
 		<-p.pending
 		close(answered)
 	}()
+
 	return func() (client.Ack, error) {
 		<-answered
 		if result.Refusal != nil {
@@ -114,8 +123,8 @@ func (p *pythonProducer) publish(ctx context.Context, messages []client.Message)
 	}
 }
 
-// reserve waits until there is room for another atomic batch. Once it has returned false for a context, it always does
-// so. Otherwise a later atomic batch could take the number of one that wasn't sent.
+// reserve applies backpressure: it waits until the queue can take another atomic batch. Once it has returned false for
+// a context, it always does so. Otherwise a later batch could take the number of one that wasn't sent.
 func (p *pythonProducer) reserve(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
@@ -150,6 +159,7 @@ func (l *pythonLibrary) subscribe(ctx context.Context, nodes []*procs.Node, o su
 		}
 		l.reader = in
 	}
+
 	if err := dialPython(ctx, l.reader, nodes); err != nil {
 		return nil, err
 	}
@@ -175,6 +185,7 @@ func (s *pythonSubscription) Next(ctx context.Context) (client.Delivery, error) 
 	if err := s.in.call(ctx, "next", nil, &result); err != nil {
 		return client.Delivery{}, err
 	}
+
 	for _, gap := range result.Expired {
 		s.onExpired(gap)
 	}

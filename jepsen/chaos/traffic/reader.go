@@ -26,7 +26,7 @@ const stallCheck = 10 * time.Millisecond
 type Reader struct {
 	ID      int // unique in a record
 	Filters []string
-	Final   bool          // see history.Read
+	Final   bool          // it reads a node's whole stream at the end of the run
 	Limit   int           // the maximum number of messages in a session; 0 means no limit
 	Delay   time.Duration // after each message
 
@@ -36,7 +36,7 @@ type Reader struct {
 	library  library // nil means the Go client
 	from     start   // of the next session
 	fromTime int64   // in Unix ns, until the first message
-	latest   uint64
+	latest   uint64  // Position.Latest of the session that started at the tip or the latest messages
 }
 
 // FinalReader returns a reader for all of the record's messages. Use it with one node only.
@@ -70,6 +70,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		RoundedTimes: l.roundsTimes(),
 	}
 	out.Now = out.Acknowledged
+
 	sub, err := l.subscribe(ctx, nodes, subscribeOptions{
 		Filters: s.Filters, From: s.from, UntilTip: untilTip,
 		onExpired: func(e client.Gap) { out.Expired = append(out.Expired, record.Expired(e)) },
@@ -83,11 +84,14 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		out.After = sub.Position().Seq()
 		out.Latest = s.latest
 		out.History = opened.History.End
+
 		out.Messages, err = r.receive(ctx, s, sub)
-		out.To, out.Ended = sub.Position().Seq(), errors.Is(err, io.EOF)
+		out.To = sub.Position().Seq()
+		out.Ended = errors.Is(err, io.EOF)
 		r.Read(out)
 		s.from = start{Resume: new(sub.Position())}
 	}
+
 	if len(out.Messages) > 0 {
 		s.fromTime = 0 // it only selects the first message
 	}
@@ -97,6 +101,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	return false, fmt.Errorf("reader %d: %w", s.ID, err)
 }
 
+// receive reads until an error or the reader's limit. It pauses while the fault "stall" is active.
 func (r *Record) receive(ctx context.Context, s *Reader, sub subscription) (out []history.Message, err error) {
 	for s.Limit == 0 || len(out) < s.Limit {
 		if r.stalls.Load() > 0 {
@@ -104,10 +109,12 @@ func (r *Record) receive(ctx context.Context, s *Reader, sub subscription) (out 
 			wait.Until(ctx, stallCheck, func() bool { return r.stalls.Load() == 0 })
 			r.stalled.Add(-1)
 		}
+
 		d, err := sub.Next(ctx)
 		if err != nil {
 			return out, err
 		}
+
 		s.reached.Store(d.Seq)
 		body := r.share(d.Seq, Body(d.Headers, d.Payload))
 		out = append(out, history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic, Body: body})

@@ -31,6 +31,7 @@ type Record struct {
 	root      string
 	goLibrary goLibrary
 	start     time.Time
+
 	// Readers wait while stalls is above 0. The field stalled counts the waiting readers.
 	stalls, stalled atomic.Int64
 
@@ -73,7 +74,8 @@ func (r *Record) Errors() []history.Note {
 func (r *Record) Acknowledge(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.oldest, r.newest = cmp.Or(r.oldest, seq), max(r.newest, seq)
+	r.oldest = cmp.Or(r.oldest, seq)
+	r.newest = max(r.newest, seq)
 }
 
 // position returns a random position among the acknowledged messages.
@@ -101,6 +103,7 @@ func (r *Record) Acknowledged() uint64 {
 func (r *Record) share(seq uint64, body []byte) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	first, ok := r.bodies[seq]
 	if !ok {
 		r.bodies[seq] = body

@@ -13,6 +13,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file plays an operator who keeps changing the retention of the topics of publishers 3 and 4. The history records
+// each policy, so that the judge can tell an allowed deletion from a lost message.
+
 // policyTime is the average time for which retention policies stay the same.
 const policyTime = 3 * time.Second
 
@@ -51,16 +54,20 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 		return err
 	}
 	defer c.Close()
+
 	var rules []clientadmin.RetentionPolicy
 	for _, subtree := range t.strictest() {
 		rule := clientadmin.RetentionPolicy{Filter: subtree.Filter}
 		for _, p := range policies {
 			if p.Filter == rule.Filter {
-				rule.MaxAge, rule.KeepLast = p.Age, uint64(p.KeepLast)
+				rule.MaxAge = p.Age
+				rule.KeepLast = uint64(p.KeepLast)
 			}
 		}
 		rules = append(rules, rule)
 	}
+
+	// Record the policies first: a request can take effect even if its answer is lost.
 	confirm := t.rec.Policies(policies)
 	return admin.Eventually(ctx, func() error {
 		for _, rule := range rules {
@@ -81,6 +88,7 @@ func (t *Traffic) endRetention(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
+
 	deleted := func() bool {
 		now, _ := clientadmin.New(c).Retention(ctx)
 		return len(now.GetTrimPoints()) > 0
@@ -90,6 +98,7 @@ func (t *Traffic) endRetention(ctx context.Context) error {
 		defer cancel()
 		wait.Until(limited, thinkTime, deleted)
 	}
+
 	if err := t.setPolicies(ctx, nil); err != nil {
 		return err
 	}

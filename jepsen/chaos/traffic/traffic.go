@@ -59,16 +59,25 @@ type Options struct {
 	Python *Python
 }
 
-// Traffic is a set of running clients. Its methods are safe for concurrent use.
+// Traffic is a set of running clients, which record all that they see. Its methods are safe for concurrent use.
+//
+//   - Publishers send at a fixed rate.
+//   - Contenders compete for a few topics with conditional publishes.
+//   - Followers are readers that stay live. They have nothing to do with Raft's followers.
+//   - Recoverers read from a random position towards the end of the stream, again and again.
+//
+// A probe is one message from a new client. It shows that the cluster can store messages.
 type Traffic struct {
-	rec        *Record
-	seed       uint64
-	retention  bool
-	length     time.Duration
+	rec       *Record
+	seed      uint64
+	retention bool
+	length    time.Duration
+
 	ids        atomic.Int64
 	publishers []*Publisher
 	followers  []*Reader // the readers that get each probe
 	pythons    []*pythonLibrary
+
 	// Publishers stop first, so that readers can still receive their last messages.
 	sending, reading         sync.WaitGroup
 	stopSending, stopReading context.CancelFunc
@@ -108,6 +117,7 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 		}
 		t.run(&t.sending, func() error { return p.run(sending, reading, o.Rate/Publishers) })
 	}
+
 	for range contenders {
 		p, err := t.addPublisher(l, o)
 		if err != nil {
@@ -115,6 +125,7 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 		}
 		t.run(&t.sending, func() error { return p.contend(sending) })
 	}
+
 	follower := &Reader{ID: t.newID(), Filters: t.rec.everything()}
 	t.followers = append(t.followers, follower)
 	for _, s := range []*Reader{
@@ -124,10 +135,12 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 	} {
 		t.run(&t.reading, func() error { return t.follow(reading, s) })
 	}
+
 	for range o.Recoverers {
 		rng := t.rand(t.newID())
 		t.reading.Go(func() { t.recover(reading, l, maxRecovered, rng) })
 	}
+
 	if o.Retention {
 		rng := t.rand(t.newID())
 		t.sending.Go(func() { t.retain(sending, rng) })
@@ -174,6 +187,7 @@ func (t *Traffic) addPublisher(l library, o Options) (*Publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p.Payload = o.Payload
 	p.json = o.JSON
 	p.rng = t.rand(p.id)
@@ -261,11 +275,13 @@ func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.R
 		t.rec.everything(), t.filters("shared/**"), t.filters("p1/**"), t.filters("*/t3"), t.filters("p2/t7", "p3/*"),
 		t.filters("p4/t1"),
 	}
+
 	var pause time.Duration // after each session
 	if t.length > longRun {
 		limit = min(limit, longRecovered)
 		pause = t.length / recoveredPerRun * time.Duration(limit) / 2 // about half of the sessions reach the limit
 	}
+
 	for think(ctx, rng) && wait.Sleep(ctx, pause) {
 		s := &Reader{ID: t.newID(), Filters: filters[rng.IntN(len(filters))], Limit: limit, library: l}
 		switch rng.IntN(7) {
@@ -285,6 +301,7 @@ func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.R
 		default:
 			s.from.After = new(t.rec.position(rng))
 		}
+
 		if _, err := t.rec.Session(ctx, s, true, t.known()...); err != nil {
 			t.rec.Fail(err)
 		}
@@ -309,6 +326,7 @@ func (p *Publisher) contend(ctx context.Context) error {
 			}
 			continue
 		}
+
 		m.ExpectedLastSeq = new(known[m.Topic])
 		select {
 		case a := <-p.Publish(ctx, m):
@@ -322,8 +340,8 @@ func (p *Publisher) contend(ctx context.Context) error {
 	return nil
 }
 
-// Crash makes all publishers with a fixed rate act as if they were killed and started again. A Python publisher really
-// is.
+// Crash makes all publishers with a fixed rate act as if they were killed and started again. The process of a Python
+// publisher is really killed.
 func (t *Traffic) Crash() {
 	for _, p := range t.publishers { // contenders ignore the signal
 		p.crash.Notify()
@@ -346,6 +364,7 @@ func (t *Traffic) Probe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	m := p.Draw()
 	m.Topic = t.rec.root + "/" + probeTopic
 	p.Publish(ctx, m)
@@ -364,9 +383,11 @@ func (t *Traffic) Stop(ctx context.Context) (err error) {
 			err = e
 		}
 	}
+
 	if err == nil && t.retention {
 		err = t.endRetention(ctx)
 	}
+
 	t.stopReading()
 	t.reading.Wait()
 	for _, l := range t.pythons {

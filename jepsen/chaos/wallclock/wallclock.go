@@ -33,12 +33,15 @@ func Shift(pid int, offset time.Duration) error {
 	if err := Unsupported(); err != nil {
 		return err
 	}
+
 	entry, _ := clockEntry()
 	mem, start, end, err := openVDSO(fmt.Sprint(pid), os.O_WRONLY)
 	if err != nil {
 		return err
 	}
 	defer mem.Close()
+
+	// The replacement asks the kernel for the time, and adds the offset if the caller wants the wall clock.
 	code := slices.Concat([]byte{
 		0xb8, 228, 0, 0, 0, // mov eax, SYS_clock_gettime
 		0x0f, 0x05, // syscall
@@ -51,6 +54,8 @@ func Shift(pid int, offset time.Duration) error {
 	at := end - 32 // in the padding of the last page
 	const jumpSize = 5
 	jump := binary.LittleEndian.AppendUint32([]byte{0xe9}, uint32(at-(start+entry+jumpSize)))
+
+	// The process keeps running, so the code must be there before the jump to it.
 	if _, err = mem.WriteAt(code, at); err == nil {
 		_, err = mem.WriteAt(jump, start+entry)
 	}
@@ -64,10 +69,12 @@ var clockEntry = sync.OnceValues(func() (int64, error) {
 		return 0, err
 	}
 	defer mem.Close()
+
 	library, err := elf.NewFile(io.NewSectionReader(mem, start, end-start))
 	if err != nil {
 		return 0, fmt.Errorf("read the vDSO: %w", err)
 	}
+
 	symbols, err := library.DynamicSymbols()
 	for _, s := range symbols {
 		if s.Name == "__vdso_clock_gettime" {
