@@ -30,10 +30,11 @@ func connect(near net.Conn, address string, delay time.Duration) {
 	defer near.Close()
 	far, err := net.Dial("tcp", address)
 	if err != nil {
-		time.Sleep(2 * delay)
+		time.Sleep(2 * delay) // a refusal takes a round trip, too
 		return
 	}
 	defer far.Close()
+
 	var both sync.WaitGroup
 	both.Go(func() { relay(near, far.(*net.TCPConn), delay) })
 	both.Go(func() { relay(far, near.(*net.TCPConn), delay) })
@@ -42,6 +43,7 @@ func connect(near net.Conn, address string, delay time.Duration) {
 
 var linkBuffers = sync.Pool{New: func() any { return new([linkChunkBytes]byte) }}
 
+// relay copies one direction. It keeps reading while earlier chunks wait, so their delays overlap instead of adding up.
 func relay(from net.Conn, to *net.TCPConn, delay time.Duration) {
 	type chunk struct {
 		data   []byte
@@ -49,22 +51,28 @@ func relay(from net.Conn, to *net.TCPConn, delay time.Duration) {
 		due    time.Time
 	}
 	chunks := make(chan chunk, linkChunks)
+
 	go func() {
 		defer close(chunks)
 		buffer := linkBuffers.Get().(*[linkChunkBytes]byte)
 		for {
 			n, err := from.Read(buffer[:])
 			c := chunk{data: buffer[:n], due: time.Now().Add(delay)}
+			// Copy a small read, so that it doesn't occupy a whole buffer while it waits.
 			if n < linkChunkBytes/8 {
 				c.data = append([]byte(nil), c.data...)
 			} else {
-				c.buffer, buffer = buffer, linkBuffers.Get().(*[linkChunkBytes]byte)
+				c.buffer = buffer
+				buffer = linkBuffers.Get().(*[linkChunkBytes]byte)
 			}
-			if chunks <- c; err != nil {
+
+			chunks <- c
+			if err != nil {
 				return
 			}
 		}
 	}()
+
 	for c := range chunks {
 		time.Sleep(time.Until(c.due))
 		to.Write(c.data) // if it fails, the other direction ends, too

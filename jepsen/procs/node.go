@@ -31,8 +31,9 @@ type Node struct {
 	bootstrap int       // initial size of the cluster; 0 for a node that joins later
 	seeds     []string  // gossip addresses
 	certs     certs.Dir // "" for plain text
-	cmd       *exec.Cmd
-	exited    chan struct{} // closed when the process has exited
+
+	cmd    *exec.Cmd
+	exited chan struct{} // closed when the process has exited
 }
 
 // Join makes n contact the given nodes when it starts.
@@ -79,19 +80,23 @@ func (n *Node) PID() int { return n.cmd.Process.Pid }
 // Exited returns a channel that is closed when the node's most recent process has exited.
 func (n *Node) Exited() <-chan struct{} { return n.exited }
 
+// Start starts the process. It doesn't wait until the node is ready.
 func (n *Node) Start() error {
 	if err := n.certify(); err != nil {
 		return err
 	}
+
 	log, err := os.OpenFile(n.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close() // the process has its own file descriptor
+
 	cmd := exec.Command(n.Binary, n.args()...)
 	cmd.Stdout, cmd.Stderr = log, log
 	// Don't let the user's CHORALE_ variables configure this cluster.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
+
 	launch := n.Launch
 	if launch == nil {
 		launch = (*exec.Cmd).Start
@@ -99,8 +104,10 @@ func (n *Node) Start() error {
 	if err := launch(cmd); err != nil {
 		return err
 	}
+
 	exited := make(chan struct{})
-	n.cmd, n.exited = cmd, exited
+	n.cmd = cmd
+	n.exited = exited
 	go func() {
 		_ = cmd.Wait() // the log has the reason
 		close(exited)
@@ -141,6 +148,7 @@ func Stop(nodes ...*Node) {
 		n.Signal(syscall.SIGCONT) // a paused process can't handle a signal
 		n.Signal(syscall.SIGTERM)
 	}
+
 	for _, n := range running {
 		kill := time.AfterFunc(stopTimeout, func() { n.cmd.Process.Kill() })
 		n.wait()
@@ -155,12 +163,14 @@ func (n *Node) AwaitReady(ctx context.Context, seq uint64) error {
 		return err
 	}
 	defer c.Close()
+
 	tick := time.Tick(pollEvery)
 	for {
 		s, err := admin.New(c).Status(ctx, n.API)
 		if err == nil && s.NotReady == "" && s.LastSeq >= seq {
 			return nil
 		}
+
 		select {
 		case <-tick:
 		case <-n.exited:

@@ -46,6 +46,7 @@ func loopback(n int) ([]Host, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var out []Host
 	for p := range slices.Chunk(ports, portsPerNode) {
 		out = append(out, Host{API: p[0], HTTP: p[1], Raft: p[2], Gossip: p[3], MQTT: p[4]})
@@ -53,6 +54,7 @@ func loopback(n int) ([]Host, error) {
 	return out, nil
 }
 
+// Cluster is a set of nodes that start with the same binary and flags, and keep their files in one directory.
 type Cluster struct {
 	Nodes []*Node
 	Certs certs.Dir // set by Secure
@@ -76,12 +78,14 @@ func NewAt(binary, dir string, hosts []Host, flags ...string) (*Cluster, error) 
 	if _, err := os.Stat(binary); err != nil {
 		return nil, fmt.Errorf("%w (run make build first)", err)
 	}
+
 	c := &Cluster{binary: binary, dir: dir, flags: flags}
 	for i, h := range hosts {
 		n := c.NewNodeAt(fmt.Sprintf("n%d", i+1), h)
 		n.bootstrap = len(hosts)
 		c.Nodes = append(c.Nodes, n)
 	}
+
 	if len(hosts) > 1 {
 		for _, n := range c.Nodes {
 			n.Join(c.Nodes...)
@@ -142,11 +146,13 @@ func (c *Cluster) Start(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for _, n := range c.Nodes {
 		if err := n.AwaitReady(ctx, 0); err != nil {
 			return err
 		}
 	}
+
 	_, err := c.Leader(ctx)
 	return err
 }
@@ -161,6 +167,7 @@ func Dial(nodes ...*Node) (_ *client.Client, err error) {
 	}
 	o.Nodes = client.GivenOnly
 	o.ConnectTimeout = -1
+
 	var addrs []string
 	for _, n := range nodes {
 		addrs = append(addrs, n.API)
@@ -175,6 +182,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 		return nil, err
 	}
 	defer all.Close()
+
 	tick := time.Tick(pollEvery)
 	for {
 		for _, n := range c.Nodes {
@@ -200,6 +208,7 @@ func Build(binary, ldflags string) error {
 		return fmt.Errorf("build chorale: %w", err)
 	}
 	defer lock.Unlock()
+
 	const program = "chorale/cmd/chorale"
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w "+ldflags, "-o", binary, program)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

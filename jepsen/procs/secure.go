@@ -37,6 +37,7 @@ func (n *Node) certify() error {
 	if n.certs == "" {
 		return nil
 	}
+
 	ca, err := n.certs.CA()
 	if err != nil {
 		return err
@@ -46,6 +47,7 @@ func (n *Node) certify() error {
 	if err != nil {
 		return err
 	}
+
 	if err := n.certs.Save(n.Name, pair, false); !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -93,6 +95,7 @@ func (c *Cluster) CreateToken(ctx context.Context, filters ...string) (name, sec
 		return "", "", err
 	}
 	defer conn.Close()
+
 	err = wait.Retry(ctx, pollEvery, func() error {
 		name = rand.Text() // use a new name, because an earlier attempt may have created a token
 		secret, err = admin.New(conn).CreateToken(ctx, name, admin.TokenOptions{Rights: admin.Rights{Admin: filters}})

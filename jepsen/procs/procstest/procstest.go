@@ -20,8 +20,8 @@ type Options struct {
 	Binary string       // "" calls Build
 	Nodes  int          // on loopback; 0 means 3
 	Hosts  []procs.Host // if not nil, one node runs on each of them instead
-	Secure bool         // see procs.Cluster.Secure
-	MQTT   bool         // see procs.Cluster.ServeMQTT
+	Secure bool         // the nodes require TLS, with a new CA
+	MQTT   bool         // the nodes accept MQTT clients
 	Flags  []string     // for chorale serve
 }
 
@@ -34,6 +34,7 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 	if o.Binary == "" {
 		o.Binary = Build(t)
 	}
+
 	var c *procs.Cluster
 	var err error
 	if o.Hosts != nil {
@@ -42,18 +43,21 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 		c, err = procs.New(o.Binary, t.TempDir(), cmp.Or(o.Nodes, 3), o.Flags...)
 	}
 	must.OK(t, err)
+
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.PrintLogs(t.Output())
 		}
 		c.Stop()
 	})
+
 	if o.Secure {
 		must.OK(t, c.Secure())
 	}
 	if o.MQTT {
 		c.ServeMQTT()
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
 	must.OK(t, c.Start(ctx))
