@@ -21,13 +21,16 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
+// This file runs the attacks of a siege, in a process of their own. It writes HTTP/2 frames by hand, because a client
+// library wouldn't misbehave in these ways.
+
 // plan is what the attackers know.
 type plan struct {
 	Nodes    []ports
 	Secrets  map[string]string // of the stuckTenants, by name
 	Duration time.Duration
-	Sources  int
-	Only     string
+	Sources  int    // IP addresses for each attack; 0 means the address of the honest clients
+	Only     string // a regular expression for the names of the attacks to run
 }
 
 // ports has the addresses of a node, indexed by the constants below.
@@ -73,15 +76,18 @@ func runAttackers(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
+
 	list := attacks(p)
 	ctx, cancel := context.WithTimeout(ctx, p.Duration)
 	defer cancel()
+
 	var results []*result
 	var all sync.WaitGroup
 	for _, a := range list {
 		if !wanted.MatchString(a.name) {
 			continue
 		}
+
 		r := &result{Name: a.name}
 		results = append(results, r)
 		for i := range a.connections * len(p.Nodes) {
@@ -98,6 +104,7 @@ func runAttackers(ctx context.Context, text string) error {
 			})
 		}
 	}
+
 	all.Wait()
 	return json.NewEncoder(os.Stdout).Encode(results)
 }
@@ -110,8 +117,10 @@ type maneuver struct {
 	run         func(*line)
 }
 
+// once opens one connection, runs the attack on it, and adds the figures to r.
 func (a maneuver) once(ctx context.Context, source net.IP, node ports, r *result) {
-	network, dialer := "tcp", net.Dialer{LocalAddr: &net.TCPAddr{IP: source}}
+	network := "tcp"
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: source}}
 	if a.port == gossipPackets {
 		network = "udp"
 		dialer.LocalAddr = &net.UDPAddr{IP: source}
@@ -123,10 +132,13 @@ func (a maneuver) once(ctx context.Context, source net.IP, node ports, r *result
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		tcp.SetLinger(0) // otherwise closed connections would use up the ports
 	}
+
 	atomic.AddInt64(&r.Connections, 1)
-	start, stop := time.Now(), context.AfterFunc(ctx, func() { conn.Close() })
+	start := time.Now()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	a.run(&line{Conn: conn, ctx: ctx, result: r, stream: 1})
 	conn.Close()
+
 	if stop() {
 		atomic.AddInt64(&r.Ended, 1)
 	}
@@ -180,7 +192,8 @@ func attackerTLS(protocol string) *tls.Config {
 
 func (l *line) secure(protocol string) {
 	conn := tls.Client(l.Conn, attackerTLS(protocol))
-	l.Conn, l.broken = conn, conn.Handshake() != nil
+	l.Conn = conn
+	l.broken = conn.Handshake() != nil
 }
 
 // clientHello returns the first message of a handshake. Replaying it costs a node a key exchange and a signature.
@@ -226,17 +239,19 @@ func (l *line) frame(kind http2.FrameType, flags http2.Flags, id uint32, payload
 	}
 }
 
-// call queues a request, and returns its stream.
+// call queues a request, and returns its stream. Without finish, the node keeps waiting for more of the request.
 func (l *line) call(headers, body []byte, finish bool) uint32 {
 	id := l.stream
-	l.stream += 2
+	l.stream += 2 // a client's streams have odd IDs
 	l.count(1)
+
 	flags := func(last bool, flag http2.Flags) http2.Flags {
 		if last {
 			return flag
 		}
 		return 0
 	}
+
 	kind := http2.FrameHeaders
 	end := flags(finish && body == nil, http2.FlagHeadersEndStream)
 	for len(headers) > 0 {
@@ -246,6 +261,7 @@ func (l *line) call(headers, body []byte, finish bool) uint32 {
 		end = 0
 		headers = headers[n:]
 	}
+
 	for len(body) > 0 && !l.broken {
 		n := min(len(body), frameBytes)
 		l.frame(http2.FrameData, flags(finish && n == len(body), http2.FlagDataEndStream), id, body[:n])
@@ -264,6 +280,7 @@ func headers(method, path, token string, extraFields ...string) []byte {
 		fields = append(fields, "authorization", "Bearer "+token)
 	}
 	fields = append(fields, extraFields...)
+
 	var b bytes.Buffer
 	e := hpack.NewEncoder(&b)
 	for i := 0; i < len(fields); i += 2 {

@@ -16,6 +16,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file has the attacks that need no valid token, and the building blocks of all attacks. A maneuver lists a name,
+// a port, the number of connections to each node, and a function that misuses one connection (a line).
+
 // endless is a number of requests that no attack reaches.
 const endless = 1 << 29
 
@@ -103,8 +106,10 @@ func pipelined(request []byte, read bool) func(*line) {
 }
 
 func unauthenticatedAttacks() (list []maneuver) {
-	hello, garbage := clientHello(), make([]byte, 1<<20)
+	hello := clientHello()
+	garbage := make([]byte, 1<<20)
 	rand.Read(garbage)
+
 	names := ports{apiPort: "API", httpPort: "HTTP", mqttPort: "MQTT", raftPort: "Raft", gossipPort: "gossip"}
 	for port, name := range names {
 		list = append(list,
@@ -117,20 +122,24 @@ func unauthenticatedAttacks() (list []maneuver) {
 				maneuver{name + ": half handshakes", port, 100, func(l *line) { l.send(hello[:len(hello)/2]); l.drain() }})
 		}
 	}
+
 	// An encrypted message of gossip has the type 10, its length, and the version 1.
 	state := append(binary.BigEndian.AppendUint32([]byte{10}, 20<<20), bytes.Repeat([]byte{1}, 20<<20-1)...)
+
 	check := headers("POST", health.Health_Check_FullMethodName, "")
 	watch := headers("POST", health.Health_Watch_FullMethodName, "")
 	empty := encode(&health.HealthCheckRequest{})
 	large := encode(&health.HealthCheckRequest{Service: strings.Repeat("x", 7<<20)})
 	script := headers("GET", "/console/console.css", "")
 	send := headers("POST", api.Messages_Send_FullMethodName, "wrong")
+
 	var many []string
 	var lines strings.Builder
 	for i := range 5000 {
 		many = append(many, fmt.Sprint("h", i), "")
 		fmt.Fprintf(&lines, "h%d: x\r\n", i)
 	}
+
 	return append(list,
 		maneuver{"gossip: large states", gossipPort, 20, func(l *line) { l.send(state); l.drain() }},
 		maneuver{"gossip: packet flood", gossipPackets, 1, func(l *line) {

@@ -16,8 +16,9 @@ import (
 	"chorale/node/mqtt/packet"
 )
 
-// An errand is something that the honest tenant or the operator needs now and then. It depends on the replicated state
-// or on background work, which all tenants share.
+// An errand is something that the operator or the honest tenant, which must be served during the attacks, needs now and
+// then: an MQTT will, a sign-in or an erasure. It depends on the replicated state or on background work, which all
+// tenants share. So an attack could starve it while publishing and reading still work.
 type errand func(context.Context, *procs.Node) error
 
 const (
@@ -36,6 +37,7 @@ func (h *honest) repeat(ctx, attacking context.Context, n *procs.Node, w *waits,
 		if err != nil {
 			return err
 		}
+
 		if attacking.Err() == nil {
 			w.add(start)
 		}
@@ -59,6 +61,7 @@ func (h *honest) leaveWill(ctx context.Context, n *procs.Node) error {
 	id := rand.Text()
 	hello := willOf(h.secret, id, "honest/wills/"+id, []byte("offline"), 1)
 	hello.Properties.SessionExpiry = packet.Some(uint32(errandWait.Seconds()))
+
 	err := h.persist(ctx, func() error {
 		conn, err := (&tls.Dialer{Config: h.tls}).DialContext(ctx, "tcp", n.MQTT)
 		if err != nil {
@@ -71,11 +74,13 @@ func (h *honest) leaveWill(ctx context.Context, n *procs.Node) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := h.dial(h.secret, n)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	s, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{hello.Will.Topic}})
 	if err != nil {
 		return err
@@ -102,6 +107,7 @@ func (h *honest) erase(ctx context.Context, n *procs.Node) error {
 		return err
 	}
 	defer c.Close()
+
 	p, err := c.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return err
@@ -110,6 +116,7 @@ func (h *honest) erase(ctx context.Context, n *procs.Node) error {
 	if _, err := p.Publish(ctx, m).Wait(ctx); err != nil {
 		return err
 	}
+
 	// The client has only one node, so its calls fail during an election.
 	return h.persist(ctx, func() error { return h.awaitErasure(ctx, admin.New(c), m.Topic) })
 }
@@ -122,6 +129,7 @@ func (h *honest) awaitErasure(ctx context.Context, a *admin.Admin, filter string
 	if err := admin.New(h.root).BeginErasures(ctx); err != nil {
 		return err
 	}
+
 	for {
 		batch, err := a.Erasure(ctx, erased.Erasure)
 		if err != nil || batch.State == api.ErasureBatch_DONE {

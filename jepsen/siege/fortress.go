@@ -24,11 +24,11 @@ import (
 // heapShare is the part of its memory that a node gets as GOMEMLIMIT.
 const heapShare = 0.7
 
-// fortress is the cluster under attack.
+// fortress is the cluster under attack. Its nodes require TLS and have a memory limit.
 type fortress struct {
 	*procs.Cluster
-	root    *client.Client
-	tls     *tls.Config // without a client certificate
+	root    *client.Client // has all rights
+	tls     *tls.Config    // without a client certificate
 	cgroups []string
 }
 
@@ -37,6 +37,7 @@ func (f *fortress) start(ctx context.Context) (err error) {
 		return err
 	}
 	f.ServeMQTT()
+
 	for _, n := range f.Nodes {
 		n.Launch = func(cmd *exec.Cmd) error {
 			cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%.0fMiB", heapShare*float64(*memoryMiB)))
@@ -47,12 +48,14 @@ func (f *fortress) start(ctx context.Context) (err error) {
 			return nil
 		}
 	}
+
 	files := f.Certs.Files(f.Nodes[0].Name)
 	files.Cert, files.Key = "", ""
 	f.tls, err = files.ClientConfig()
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := f.Start(ctx); err != nil {
@@ -84,6 +87,7 @@ func (f *fortress) confine(pid int) {
 		if path == nil {
 			continue
 		}
+
 		dir := filepath.Join(version.mount, string(path[1]), fmt.Sprint("siege-", pid))
 		if os.Mkdir(dir, 0o755) != nil {
 			continue
@@ -140,18 +144,21 @@ func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, err
 // stuckBytes is the only quota of the tenant "stuck", per second and node. Without it, the test would fill the disk.
 const stuckBytes = 2 << 20
 
-// plan creates the stuckTenants, and costly messages for them to ask for.
+// plan prepares what the attackers need: tokens for the tenants whose clients misbehave, and costly messages for them
+// to ask for.
 func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 	p = plan{Duration: *duration, Sources: *sources, Only: *only, Secrets: map[string]string{}}
 	for _, n := range f.Nodes {
 		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.MQTT, n.Raft, n.Gossip})
 	}
+
 	for _, tenant := range stuckTenants {
 		p.Secrets[tenant], err = f.token(ctx, tenant, tenant+"/**", costlyFilter)
 		if err != nil {
 			return p, err
 		}
 	}
+
 	publisher, err := f.root.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return p, err
@@ -161,6 +168,7 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 			return p, err
 		}
 	}
+
 	quota := admin.Quota{Token: "stuck", BytesPerSecond: stuckBytes}
 	_, err = admin.New(f.root).SetQuota(ctx, quota)
 	return p, errors.Join(publisher.Close(ctx), err)
@@ -193,6 +201,7 @@ func (f *fortress) reportNode(ctx context.Context, n *procs.Node) error {
 		return errors.New("it has ended")
 	default:
 	}
+
 	process, err := procfs.NewProc(n.PID())
 	if err != nil {
 		return err
@@ -203,11 +212,14 @@ func (f *fortress) reportNode(ctx context.Context, n *procs.Node) error {
 	if err := errors.Join(statusErr, statErr, metricsErr); err != nil {
 		return err
 	}
-	peak, closed := int64(status.VmHWM>>20), ""
+
+	peak := int64(status.VmHWM >> 20)
+	closed := ""
 	for _, m := range closedLine.FindAllStringSubmatch(metrics, -1) {
 		closed += fmt.Sprintf(" %s=%s", m[1], m[2])
 	}
 	fmt.Printf("node %s: peak RSS %d MiB, %.0f s of CPU, connections closed:%s\n", n.Name, peak, stat.CPUTime(), closed)
+
 	switch {
 	case peak > *memoryMiB:
 		return fmt.Errorf("it took %d MiB", peak)
@@ -236,11 +248,13 @@ func request(ctx context.Context, config *tls.Config, token, method, url, conten
 	if token != "" {
 		q.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	r, err := (&http.Transport{TLSClientConfig: config.Clone(), DisableKeepAlives: true}).RoundTrip(q)
 	if err != nil {
 		return "", err
 	}
 	defer r.Body.Close()
+
 	body, err := io.ReadAll(r.Body)
 	if err == nil && r.StatusCode >= http.StatusMultipleChoices {
 		err = fmt.Errorf("%s: %s", r.Status, body)

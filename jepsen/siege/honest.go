@@ -27,10 +27,15 @@ const (
 	finishWait = 2 * time.Minute
 )
 
-// honest is the tenant that must be served.
+// honest is the well-behaved tenant, which must be served during the attacks. It measures how long its clients wait:
+//
+//   - A publisher, a subscriber and a slow subscriber stay connected to each node.
+//   - Newcomers keep opening new connections, which compete with those of the attackers.
+//   - The crowd is many clients that connect and recover at the same moment.
+//   - Errands are occasional tasks: MQTT wills, sign-ins and erasures.
 type honest struct {
 	*fortress
-	secret, operator string // of its token, and of the operator's
+	secret, operator string // the secrets of its own token and of the operator's
 
 	acks, deliveries, newcomers, crowd waits
 	wills, signIns, erasures           waits
@@ -63,6 +68,7 @@ func newHonest(ctx context.Context, f *fortress) (h *honest, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p, err := f.root.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return nil, err
@@ -78,6 +84,7 @@ func (h *honest) run(ctx, attackCtx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(attackCtx, func() { time.AfterFunc(finishWait, cancel) })()
+
 	g, ctx := errgroup.WithContext(ctx)
 	start := func(who string, f func() error) {
 		g.Go(func() error {
@@ -87,8 +94,10 @@ func (h *honest) run(ctx, attackCtx context.Context) error {
 			return nil
 		})
 	}
+
 	for i, n := range h.Nodes {
-		name, next := liveTopic(n), h.Nodes[(i+1)%len(h.Nodes)]
+		name := liveTopic(n)
+		next := h.Nodes[(i+1)%len(h.Nodes)]
 		start("publisher at "+n.Name, func() error { return h.publish(ctx, attackCtx, n, name) })
 		start("subscriber at "+next.Name, func() error { return h.follow(ctx, next, name, h.deliveries.add) })
 		start("slow subscriber at "+n.Name, func() error {
@@ -99,6 +108,7 @@ func (h *honest) run(ctx, attackCtx context.Context) error {
 		start("operator at "+n.Name, func() error { return h.repeat(ctx, attackCtx, n, &h.signIns, h.signIn) })
 	}
 	start("erasure", func() error { return h.repeat(ctx, attackCtx, h.Nodes[0], &h.erasures, h.erase) })
+
 	if wait.Sleep(attackCtx, *duration/3) {
 		h.arriving.Store(int64(*crowdSize))
 		for i := range *crowdSize {
@@ -142,6 +152,7 @@ func (h *honest) publish(ctx, attacking context.Context, n *procs.Node, name str
 	if err != nil {
 		return err
 	}
+
 	for number, last := 0, false; !last; number++ {
 		last = !wait.Sleep(attacking, publishEvery)
 		start := time.Now()
@@ -166,11 +177,13 @@ func (h *honest) follow(ctx context.Context, n *procs.Node, name string, each fu
 		return err
 	}
 	defer s.Close()
+
 	for want, last := 0, false; !last; want++ {
 		m, err := s.Next(ctx)
 		if err != nil {
 			return fmt.Errorf("message %d: %w", want, err)
 		}
+
 		var number int
 		var published int64
 		if _, err := fmt.Sscanf(string(m.Payload), liveFormat, &number, &published, &last); err != nil || number != want {
@@ -189,6 +202,7 @@ func (h *honest) arrive(ctx, attacking context.Context, n *procs.Node) error {
 			return err
 		}
 		done()
+
 		done = h.timeNewcomer()
 		err := h.persist(ctx, func() error {
 			_, err := request(ctx, h.tls, h.secret, "POST", "https://"+n.HTTP+"/v1/messages/honest/web", "")
@@ -205,7 +219,8 @@ func (h *honest) arrive(ctx, attacking context.Context, n *procs.Node) error {
 // timeNewcomer returns a function that records the wait. A newcomer that arrives together with the
 // crowd is a part of it.
 func (h *honest) timeNewcomer() (done func()) {
-	start, crowded := time.Now(), h.arriving.Load() > 0
+	start := time.Now()
+	crowded := h.arriving.Load() > 0
 	return func() {
 		if crowded || h.arriving.Load() > 0 {
 			h.crowd.add(start)
@@ -227,6 +242,7 @@ func (h *honest) recover(ctx context.Context, n *procs.Node) error {
 		return err
 	}
 	defer s.Close()
+
 	for count := 0; ; count++ {
 		if _, err := s.Next(ctx); err == io.EOF && count == historyMessages {
 			return nil
@@ -259,6 +275,7 @@ func (h *honest) report() (failed error) {
 			failed = errors.Join(failed, fmt.Errorf("there were no %s during the attacks", w.what))
 		}
 	}
+
 	fmt.Printf("honest tenant: %d requests had to be repeated\n", h.retries.Load())
 	return failed
 }

@@ -38,6 +38,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	var err error
 	if text := os.Getenv(planVariable); text != "" {
 		err = runAttackers(ctx, text)
@@ -50,6 +51,7 @@ func main() {
 	}
 }
 
+// run carries out the siege. The fortress is the cluster, and the honest tenant is the one that must be served.
 func run(ctx context.Context) (err error) {
 	dir, err := os.MkdirTemp("", "siege-")
 	if err != nil {
@@ -62,6 +64,7 @@ func run(ctx context.Context) (err error) {
 			os.RemoveAll(dir)
 		}
 	}()
+
 	cluster, err := procs.New(*program, dir, 3, flag.Args()...)
 	if err != nil {
 		return err
@@ -71,6 +74,7 @@ func run(ctx context.Context) (err error) {
 	if err := f.start(ctx); err != nil {
 		return err
 	}
+
 	h, err := newHonest(ctx, f)
 	if err != nil {
 		return err
@@ -79,6 +83,7 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	fmt.Printf("attacking for %v; each node has %d MiB (%s)\n", *duration, *memoryMiB, f.enforcement())
 	before := f.term(ctx)
 	served := make(chan error, 1)
@@ -110,6 +115,7 @@ func attack(ctx context.Context, p plan) (results []*result, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	text, _ := json.Marshal(p) // it has only strings and numbers
 	cmd := exec.CommandContext(ctx, "nice", "-n", fmt.Sprint(*niceness), self)
 	cmd.Env = append(os.Environ(), planVariable+"="+string(text))
@@ -118,6 +124,7 @@ func attack(ctx context.Context, p plan) (results []*result, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the attackers: %w", err)
 	}
+
 	if err := json.Unmarshal(out, &results); err != nil {
 		return nil, err
 	}

@@ -19,6 +19,8 @@ import (
 )
 
 // This file has clients with valid tokens that are slow, stuck or buggy. They must not exhaust a node's memory.
+// Each maneuver lists a name, a port, the number of connections to each node, and what it does on one connection
+// (a line). In calls(400, 0, ...), a client makes 400 requests with an HTTP/2 window of 0, so no response can leave.
 
 const (
 	// largeTopic has messages of 1 MiB.
@@ -76,6 +78,7 @@ func stuckClients(p plan) []maneuver {
 		{"stuck: groups", apiPort, 2, unreadMembers(p.Secrets["groups"])},
 		{"stuck: shares", mqttPort, 4, unacknowledgedShares(p.Secrets["shares"])},
 	}
+
 	for i, m := range list {
 		list[i].run = func(l *line) {
 			m.run(l)
@@ -121,10 +124,12 @@ func unacknowledgedShares(secret string) func(*line) {
 			return
 		}
 		go l.drain()
+
 		for i := range uint16(16) {
 			filter := "$share/" + rand.Text() + "/shares/t/#"
 			l.packet(&packet.Subscribe{ID: i + 1, Subscriptions: []packet.Subscription{{Filter: filter, QoS: 1}}})
 		}
+
 		for i := 0; wait.Sleep(l.ctx, 2*time.Second) && !l.broken; i++ {
 			l.packet(&packet.Publish{Topic: fmt.Sprintf("shares/t/%d", i%32), Payload: large})
 		}
@@ -175,6 +180,7 @@ func (f *fortress) checkTraces(ctx context.Context, results []*result) (failed e
 		if !slices.ContainsFunc(results, func(r *result) bool { return r.Name == attack }) {
 			continue
 		}
+
 		groups, groupsErr := count(f.root.Groups(ctx, client.DescribeOptions{}, tenant+"/**"))
 		topics, topicsErr := count(f.root.Topics(ctx, tenant+"/**"))
 		fmt.Printf("%s: has left %d groups and %d topics\n", attack, groups, topics)
