@@ -53,10 +53,10 @@ type summary struct {
 	Command    string         `json:"command"`
 
 	headline string
-	reasons  []string // see explain
+	reasons  []string // why invariants didn't pass, the worst first
 }
 
-// takeover is a report.Takeover, with times in seconds.
+// takeover says how quickly a consumer group rebalanced after one kind of fault of one member. Times are in seconds.
 type takeover struct {
 	Fault    string  `json:"fault"`
 	Consumer string  `json:"consumer"`
@@ -90,6 +90,7 @@ func summarize(r *report.Run, dir string) summary {
 		headline:   r.Headline(),
 		reasons:    explain(r.Judgment),
 	}
+
 	for _, v := range r.Judgment.Verdicts {
 		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, WhyUnknown: v.WhyUnknown}
 		for _, f := range v.Findings {
@@ -97,6 +98,7 @@ func summarize(r *report.Run, dir string) summary {
 		}
 		s.Invariants = append(s.Invariants, out)
 	}
+
 	for _, t := range r.Takeovers() {
 		s.Takeovers = append(s.Takeovers, takeover{
 			t.Fault, t.Consumer, t.Faults, t.Moved, t.Stayed, t.Median.Seconds(), t.Longest.Seconds(), t.Others.Seconds(),
@@ -117,6 +119,7 @@ func explain(j judge.Judgment) (lines []string) {
 		}
 		names[why] = append(names[why], v.Name)
 	}
+
 	for _, why := range reasons {
 		lines = append(lines, strings.Join(names[why], ", ")+": "+why)
 	}
@@ -130,6 +133,7 @@ func (s summary) WriteTable(w io.Writer) error {
 	for _, v := range s.Invariants {
 		fmt.Fprintf(t, "%s\t%s\t%s %s\n", v.Name, v.Outcome, cli.Count(uint64(v.Checked)), v.Unit)
 	}
+
 	if len(s.Takeovers) > 0 {
 		fmt.Fprintln(t, "\nFAULT\tCOUNT\tSLOTS MOVED\tMEDIAN\tLONGEST\tOTHER SLOTS PAUSED")
 	}
@@ -141,6 +145,7 @@ func (s summary) WriteTable(w io.Writer) error {
 		fmt.Fprintf(t, "%s %s\t%d\t%d of %d\t%s\t%.2f s\n",
 			o.Fault, o.Consumer, o.Faults, o.Moved, o.Moved+o.Stayed, times, o.Others)
 	}
+
 	if len(s.Resources) > 0 {
 		fmt.Fprintln(t, "\nRESOURCE\tFIRST QUARTER\tSECOND\tTHIRD\tLAST\tLIMIT")
 	}
@@ -148,6 +153,7 @@ func (s summary) WriteTable(w io.Writer) error {
 		m := r.Medians
 		fmt.Fprintf(t, "%s\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\n", r.Resource, m[0], m[1], m[2], m[3], r.Limit)
 	}
+
 	for _, reason := range s.reasons {
 		fmt.Fprintf(t, "\n%s\n", reason)
 	}

@@ -27,14 +27,17 @@ func newListCmd() *cobra.Command {
 		Example: "  chorale-chaos list power\n  chorale-chaos list part-kill > my.chaos",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// Enter the namespaces as a run does, to find out which faults work on this machine.
 			if err := enter(); err != nil {
 				return err
 			}
+
 			all := catalog{Scenarios: chaos.Builtins(), Invariants: slices.Concat(judge.Invariants, judge.OfMQTT)}
 			all.Invariants = append(all.Invariants, judge.OfApplication, judge.OfLeaks, judge.OfAlerts)
 			for _, f := range faults.All() {
 				all.Faults = append(all.Faults, describe(f))
 			}
+
 			if len(args) == 0 {
 				return cli.Report(cmd.OutOrStdout(), all, asJSON)
 			}
@@ -51,6 +54,7 @@ func newListCmd() *cobra.Command {
 	return cmd
 }
 
+// catalog is what "list" prints without an argument.
 type catalog struct {
 	Faults     []fault           `json:"faults"`
 	Scenarios  []chaos.Builtin   `json:"scenarios"`
@@ -67,14 +71,17 @@ func (c catalog) WriteTable(w io.Writer) error {
 			fmt.Fprintf(t, "\t  can't run here: %s\n", f.Unavailable)
 		}
 	}
+
 	fmt.Fprintln(t, "\nSCENARIO\tWHAT IT DOES")
 	for _, s := range c.Scenarios {
 		fmt.Fprintf(t, "%s\t%s\n", s.Name, s.Summary)
 	}
+
 	fmt.Fprintln(t, "\nINVARIANT\tPROMISE")
 	for _, i := range c.Invariants {
 		fmt.Fprintf(t, "%s\t%s\n", i.Name, i.Promise)
 	}
+
 	fmt.Fprintln(t, "\nUse 'chorale-chaos list NAME' for the options of a fault, or the text of a scenario.")
 	return t.Flush()
 }
@@ -113,6 +120,7 @@ func describe(f *faults.Fault) fault {
 	if err := (testbed.Config{}).Lacks(f.Needs); err != nil {
 		out.Unavailable = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
+
 	add := func(name, help string, values []string, others bool) {
 		out.Options = append(out.Options, option{name, help, slices.Compact(slices.Clone(values)), others})
 	}
@@ -138,6 +146,7 @@ func (f fault) WriteTable(w io.Writer) error {
 	if f.Alone {
 		fmt.Fprintln(t, "It runs alone: it waits until all nodes are ready, and later faults wait for its end.")
 	}
+
 	if len(f.Options) > 0 {
 		fmt.Fprintln(t, "\nOPTION\tRANDOM VALUES\tMEANING")
 	}
@@ -147,6 +156,7 @@ func (f fault) WriteTable(w io.Writer) error {
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\n", o.Name, strings.Join(o.Values, " "), o.Help)
 	}
+
 	if f.Unavailable != "" {
 		fmt.Fprintf(t, "\nIt can't run here: %s\n", f.Unavailable)
 	}

@@ -46,16 +46,21 @@ func run(args []string, out, errs io.Writer) exitCode {
 	defer stop()
 	context.AfterFunc(ctx, stop)
 
-	root, started := newRootCmd(), false
+	root := newRootCmd()
 	root.SetArgs(args)
 	stdout := cli.Watch(out)
 	root.SetOut(stdout)
 	root.SetErr(errs)
+
+	// An error before the command has started comes from its flags or arguments.
+	started := false
 	root.PersistentPreRun = func(*cobra.Command, []string) { started = true }
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil || errors.Is(err, exitCode(0)) {
-		started, err = true, stdout.Err()
+		started = true
+		err = stdout.Err()
 	}
+
 	code, silent := errors.AsType[exitCode](err)
 	switch {
 	case err == nil || silent:

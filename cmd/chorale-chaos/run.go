@@ -51,6 +51,7 @@ func newRunCmd() *cobra.Command {
 		Use: "run [SCENARIO]", Short: "Inject faults, and judge what happened", Long: runLong, Example: runExample,
 		Args: cobra.MaximumNArgs(1), RunE: c.runE,
 	}
+
 	f := cmd.Flags()
 	f.StringSliceVar(&c.flags.Random, "faults", nil,
 		"`names` of the random faults (default: all that a cluster can survive)")
@@ -70,7 +71,8 @@ func newRunCmd() *cobra.Command {
 func (c *runCmd) scenario(cmd *cobra.Command, args []string) (s scenario.Scenario, err error) {
 	set := cmd.Flags().Changed
 	if len(args) == 0 {
-		if s = c.flags; !set("seed") {
+		s = c.flags
+		if !set("seed") {
 			s.Seed = rand.Uint64N(1e6)
 		}
 		if !set("faults") {
@@ -78,6 +80,7 @@ func (c *runCmd) scenario(cmd *cobra.Command, args []string) (s scenario.Scenari
 		}
 		return s, nil
 	}
+
 	if s, err = load(args[0]); err != nil {
 		return s, err
 	}
@@ -110,6 +113,7 @@ func load(name string) (scenario.Scenario, error) {
 		text = []byte(all[i].Text)
 		err = nil
 	}
+
 	plain, encoding := bom.Strip(string(text))
 	s, bad := scenario.Parse(plain)
 	if err = cmp.Or(err, encoding, bad); err != nil {
@@ -134,12 +138,14 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.prepare(cmd); err != nil {
 		return err
 	}
+
 	worst := judge.Passed
 	for i := 0; i < c.count; i, s.Seed = i+1, s.Seed+1 {
 		if cmd.Context().Err() != nil {
 			fmt.Fprintf(cmd.ErrOrStderr(), "Unknown: stopped after %d of %s\n", i, cli.Plural(c.count, "run"))
 			return exitUnknown
 		}
+
 		plan, err := chaos.Plan(s, c.Config)
 		switch {
 		case err != nil:
@@ -152,6 +158,7 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 				return err
 			}
 		}
+
 		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: seed %d, %s\n",
 			i+1, c.count, s.Seed, cli.Plural(len(plan.Events), "fault"))
 		r, dir, err := c.run(cmd, plan)

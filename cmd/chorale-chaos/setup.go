@@ -73,20 +73,24 @@ func refuse(cmd *cobra.Command, why string, flags ...string) error {
 	return nil
 }
 
-// prepare completes the options from the flags.
+// prepare completes the options from the flags. Unless the cluster is attached, it then runs the whole command again in
+// private namespaces. In the original process, it returns the exit code of that run as an error.
 func (s *setup) prepare(cmd *cobra.Command) (err error) {
 	s.Progress = func(at time.Duration, text string) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%7.1f s  %s\n", at.Seconds(), text)
 	}
+
 	if err := cmp.Or(s.prepareApplication(cmd), s.checkAlerts()); err != nil {
 		return err
 	}
+
 	if len(s.attach) > 0 {
 		return cmp.Or(refuse(cmd, "has no effect with --attach", "binary", "other", "nodes"), s.prepareAttach())
 	}
 	if err := refuse(cmd, "needs --attach", "hooks", "tls-ca", "tls-cert", "tls-key"); err != nil {
 		return err
 	}
+
 	if s.Binary == "" {
 		self, _ := os.Executable()
 		s.Binary, err = exec.LookPath(filepath.Join(filepath.Dir(self), "chorale"))
@@ -97,6 +101,7 @@ func (s *setup) prepare(cmd *cobra.Command) (err error) {
 			return cli.Usagef("there is no chorale next to this program or in PATH: use --binary")
 		}
 	}
+
 	for _, binary := range []*string{&s.Binary, &s.Other} {
 		if *binary != "" {
 			*binary, _ = filepath.Abs(*binary) // if it fails, so does LookPath
@@ -129,6 +134,7 @@ func (s *setup) prepareApplication(cmd *cobra.Command) error {
 	case strings.TrimSpace(s.app.Check) == "":
 		return cli.Usagef("--exec needs --check, or the run would prove nothing: see 'chorale-chaos help application'")
 	}
+
 	if len(s.attach) > 0 {
 		for name, value := range map[string]string{
 			"token": os.Getenv(cli.EnvName("token")), "tls-ca": s.tls.CA, "tls-cert": s.tls.Cert, "tls-key": s.tls.Key,
@@ -150,6 +156,7 @@ func (s *setup) prepareAttach() (err error) {
 			return &cli.UsageError{Err: err}
 		}
 	}
+
 	var text []byte
 	if s.hooks != "" {
 		if text, err = os.ReadFile(s.hooks); err != nil {
@@ -164,6 +171,7 @@ func (s *setup) prepareAttach() (err error) {
 	if err != nil {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}
+
 	s.Attach = &testbed.Attachment{
 		Addresses: s.attach, Hooks: hooks, Dial: func(addresses ...string) (*client.Client, error) {
 			return client.Dial(addresses, o)
@@ -190,9 +198,11 @@ func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, 
 	if dir, err = os.MkdirTemp(s.out, time.Now().Format("20060102-150405-")); err != nil {
 		return nil, "", err
 	}
+
 	if r, err = chaos.Run(cmd.Context(), plan, dir, s.Options); err != nil {
 		return nil, dir, fmt.Errorf("%w\nThe logs are in %s", err, dir)
 	}
+
 	r.Command = s.command(cmd, filepath.Join(dir, report.ScenarioFile))
 	if r.Judgment.Outcome == judge.Passed {
 		err = chaos.RemoveData(dir)

@@ -77,6 +77,7 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.prepare(cmd); err != nil {
 		return err
 	}
+
 	dir, _ := filepath.EvalSymlinks(args[0]) // the link "latest" will move; Load reports errors
 	first, err := report.Load(cmp.Or(dir, args[0]))
 	if err != nil {
@@ -88,6 +89,7 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	if first.Evidence.Application != nil && c.Application == nil {
 		return cli.Usagef("the run had an application, so give its commands again. It was: %s", first.Command)
 	}
+
 	s, err := scenario.Parse(first.Scenario)
 	if err == nil {
 		s, err = chaos.Plan(s, c.Config)
@@ -98,6 +100,7 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.confirm(cmd); err != nil {
 		return err
 	}
+
 	c.symptoms = symptoms(first.Judgment)
 	out := shrunk{
 		Invariants: c.symptoms, Before: len(s.Events), Report: filepath.Join(dir, report.PageFile), Command: first.Command,
@@ -107,7 +110,9 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	if cmd.Context().Err() != nil {
 		err = nil
 	}
-	out.After, out.Scenario = len(s.Events), s.String()
+
+	out.After = len(s.Events)
+	out.Scenario = s.String()
 	return cmp.Or(err, cli.Report(cmd.OutOrStdout(), out, c.json)) // after an error, print the smallest scenario so far
 }
 
@@ -133,6 +138,7 @@ func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) 
 	for _, e := range s.Events {
 		names = append(names, e.Fault)
 	}
+
 	for range c.tries {
 		out.Runs++
 		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d with %s. ", out.Runs, cmp.Or(strings.Join(names, ", "), "no faults"))
@@ -141,6 +147,7 @@ func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) 
 			fmt.Fprintln(cmd.ErrOrStderr(), "Not finished")
 			return false, err
 		}
+
 		fmt.Fprintln(cmd.ErrOrStderr(), r.Headline())
 		if broken := c.again(r.Judgment); len(broken) > 0 {
 			out.Invariants = broken
@@ -148,6 +155,8 @@ func (c *shrinkCmd) fails(cmd *cobra.Command, s scenario.Scenario, out *shrunk) 
 			out.Command = r.Command
 			return true, nil
 		}
+
+		// Let "latest" point to the smallest failure again. Keep this run only if it has failed in another way.
 		c.link(filepath.Dir(out.Report))
 		if r.Judgment.Outcome != judge.Failed {
 			if err := os.RemoveAll(dir); err != nil {

@@ -51,6 +51,7 @@ func newTableCmd() *cobra.Command {
 	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each variant")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)
+
 	// the table starts its own clusters, and has no soak
 	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key", "alerts"} {
 		f.Lookup(name).Hidden = true
@@ -62,6 +63,7 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	if c.runs < 1 || c.jobs < 1 {
 		return cli.Usagef("--runs is %d and --jobs is %d: want at least 1", c.runs, c.jobs)
 	}
+
 	variants := chaos.Variants()
 	for _, name := range args {
 		if !slices.ContainsFunc(variants, func(v chaos.Variant) bool { return v.Row == name }) {
@@ -71,6 +73,7 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	variants = slices.DeleteFunc(variants, func(v chaos.Variant) bool {
 		return len(args) > 0 && !slices.Contains(args, v.Row)
 	})
+
 	if err := refuse(cmd, "doesn't work with table, which starts its own clusters", "attach"); err != nil {
 		return err
 	}
@@ -80,16 +83,20 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	if err := c.prepare(cmd); err != nil {
 		return err
 	}
+
 	c.Progress = func(time.Duration, string) {}
 	ctx, cancel := context.WithTimeout(cmd.Context(), c.limit)
 	defer cancel()
 	cmd.SetContext(ctx)
+
 	invariants := judge.Invariants
 	if c.Application != nil {
 		invariants = judge.WithApplication()
 	}
-	t, start := newTable(variants, invariants), time.Now()
-	var mu sync.Mutex
+	t := newTable(variants, invariants)
+	start := time.Now()
+
+	var mu sync.Mutex // guards t
 	var all sync.WaitGroup
 	slots := make(chan struct{}, c.jobs)
 	for i := range c.runs * len(variants) { // run all variants with one seed first, so that --limit affects them equally
@@ -98,6 +105,7 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 			defer func() { <-slots }()
 			v := variants[i%len(variants)]
 			result := c.runVariant(cmd, v, c.seed+uint64(i/len(variants)))
+
 			mu.Lock()
 			defer mu.Unlock()
 			line := t.add(v, result)
@@ -105,6 +113,7 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 		})
 	}
 	all.Wait()
+
 	t.Seconds = time.Since(start).Seconds()
 	return cmp.Or(cli.Report(cmd.OutOrStdout(), t, c.json), exitFor(t.Outcome))
 }
@@ -130,6 +139,7 @@ func (c *tableCmd) runVariant(cmd *cobra.Command, v chaos.Variant, seed uint64) 
 	if err != nil {
 		return rowRun{seed: seed, whyUnknown: err}
 	}
+
 	r, dir, err := c.run(cmd, s)
 	switch {
 	case err != nil:
@@ -186,6 +196,7 @@ func (t *table) row(name string) *row {
 	if i := slices.IndexFunc(t.Rows, func(r *row) bool { return r.Name == name }); i >= 0 {
 		return t.Rows[i]
 	}
+
 	r := &row{Name: name, Verdicts: map[string]map[judge.Outcome]int{}}
 	for _, inv := range t.invariants {
 		r.Verdicts[inv.Name] = map[judge.Outcome]int{}
@@ -203,6 +214,7 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 	if x.whyUnknown != nil {
 		about = append(about, "Unknown: "+strings.ReplaceAll(x.whyUnknown.Error(), "\n", "; "))
 	}
+
 	if x.run != nil {
 		for _, v := range x.run.Judgment.Verdicts {
 			outcomes[v.Name] = v.Outcome
@@ -221,6 +233,8 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 		}
 		about = append(about, fmt.Sprintf("It took %.0f s: %s", x.run.Length.Seconds(), x.dir))
 	}
+
+	// A failure counts even in an incomplete run, but a pass doesn't.
 	for name, counts := range r.Verdicts {
 		o := outcomes[name]
 		if x.whyUnknown != nil && o != judge.Failed {
@@ -229,6 +243,7 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 		counts[o]++
 		worst = judge.Worse(worst, o)
 	}
+
 	line := fmt.Sprintf("%s, seed %d. %s", variant, x.seed, strings.Join(about, ". "))
 	t.Runs++
 	t.Outcome = judge.Worse(t.Outcome, worst)
@@ -248,6 +263,7 @@ func (t *table) WriteTable(w io.Writer) error {
 	}
 	line(header)
 	line(slices.Repeat([]string{"---"}, len(header)))
+
 	injected := 0
 	for _, r := range t.Rows {
 		cells := []string{
@@ -261,6 +277,7 @@ func (t *table) WriteTable(w io.Writer) error {
 		line(cells)
 		injected += r.Injected
 	}
+
 	fmt.Fprintf(&b,
 		"\nEach cell counts the runs that passed / were unknown / failed.\n"+
 			"In total: %s, %s, %s and %.1f minutes of run time. The table took %.1f minutes.\n",
