@@ -56,7 +56,8 @@ func Subtree(h *history.History, stream []history.Message) []Finding {
 	return slices.Concat(out, Readers(h, stream), MQTT(h, stream))
 }
 
-// Readers runs the checkers for subscriptions, looks and consumers. They needn't know who has published the messages.
+// Readers runs the checkers for subscriptions, reads of the past and consumers. They needn't know who has published the
+// messages.
 func Readers(h *history.History, stream []history.Message) []Finding {
 	return slices.Concat(Reads(h.Reads, stream), Fresh(h.Reads), Looks(h.Looks, stream), Work(h, stream))
 }
@@ -84,17 +85,21 @@ func Chain(stream []history.Message) []Finding {
 	last := map[string]uint64{}
 	forgotten := map[string]uint64{}
 	time := int64(0)
+
 	for _, m := range stream {
 		if at := forgotten[m.Topic]; at >= last[m.Topic] && at < m.Seq {
 			delete(last, m.Topic)
 		}
+
 		if m.Prev != last[m.Topic] {
 			f.add("%v: the topic's previous message is %d", m, last[m.Topic])
 		}
 		if m.Time < time && m.Time >= time-farOff {
 			f.add("%v: %d ns before its predecessor", m, time-m.Time)
 		}
-		last[m.Topic], time = m.Seq, m.Time
+
+		last[m.Topic] = m.Seq
+		time = m.Time
 		if m.Forgotten != 0 {
 			forgotten[m.Topic] = m.Forgotten
 		}
@@ -107,10 +112,12 @@ func Chain(stream []history.Message) []Finding {
 func Same(nameA string, a []history.Message, nameB string, b []history.Message) []Finding {
 	a = slices.DeleteFunc(slices.Clone(a), history.Message.Reserved)
 	b = slices.DeleteFunc(slices.Clone(b), history.Message.Reserved)
+
 	f := findings{name: "diverged"}
 	if len(a) != len(b) {
 		f.add("%s has %d messages, %s has %d", nameA, len(a), nameB, len(b))
 	}
+
 	for i := range min(len(a), len(b)) {
 		if !equal(a[i], b[i]) {
 			f.add("position %d: %s has %v, %s has %v", i+1, nameA, a[i], nameB, b[i])

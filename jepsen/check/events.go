@@ -9,8 +9,12 @@ import (
 
 // events checks that a session got each deletion in its range once, between the right messages, and narrowed to its
 // filters. The ranges of a reader's sessions don't overlap, so that also holds across a resume.
+//
+// An event is a deletion as the reader got it. It may be inexact only if an erasure has taken a name out of it.
 func events(f *findings, r history.Read, stream []history.Message) {
-	told, newest := map[uint64][]string{}, r.After+1 // the filters by seq
+	// Each event must be right.
+	told := map[uint64][]string{} // the filters by seq
+	newest := r.After + 1
 	for _, e := range r.Events {
 		problem := ""
 		switch m := model.At(stream, e.Seq); {
@@ -22,7 +26,7 @@ func events(f *findings, r history.Read, stream []history.Message) {
 			problem = "twice"
 		case !model.Covered(r.Filters, e.Filter):
 			problem = "which is wider than its filters"
-		case e.Erased != m.Deletion.Erase || e.Exact && !model.Covered(m.Deletion.Filters, e.Filter):
+		case e.Erased != m.Deletion.Erase || (e.Exact && !model.Covered(m.Deletion.Filters, e.Filter)):
 			problem = "which isn't what was deleted"
 		case !e.Exact && (m.Deletion.Masked == 0 || m.Deletion.Masked > r.Horizon):
 			problem = "which is inexact without an erasure"
@@ -30,8 +34,12 @@ func events(f *findings, r history.Read, stream []history.Message) {
 		if problem != "" {
 			f.add("reader %d on %s %q (%d, %d] got the event %+v, %s", r.Reader, r.Node, r.Filters, r.After, r.To, e, problem)
 		}
-		told[e.Seq], newest = append(told[e.Seq], e.Filter), max(newest, e.Seq)
+
+		told[e.Seq] = append(told[e.Seq], e.Filter)
+		newest = max(newest, e.Seq)
 	}
+
+	// No event may be missing.
 	start := max(r.After, r.Latest)
 	if r.FromTime != 0 { // the session begins with its first message
 		if len(r.Messages) == 0 {
@@ -39,6 +47,7 @@ func events(f *findings, r history.Read, stream []history.Message) {
 		}
 		start = r.Messages[0].Seq
 	}
+
 	for _, m := range model.Between(stream, start, r.To) {
 		if m.Deletion == nil {
 			continue

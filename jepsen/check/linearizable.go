@@ -33,7 +33,7 @@ var register = porcupine.Model{
 	Init: func() any { return uint64(0) },
 	Step: func(state, input, _ any) (bool, any) {
 		op, last := input.(registerOp), state.(uint64)
-		return last == op.before || op.blind && last < op.after, op.after
+		return last == op.before || (op.blind && last < op.after), op.after
 	},
 }
 
@@ -67,10 +67,13 @@ func firstMisfit(ops []porcupine.Operation, limit time.Duration) string {
 			longest = order
 		}
 	}
+
 	ordered, last := map[int]bool{}, uint64(0)
 	for _, i := range longest {
-		ordered[i], last = true, ops[i].Input.(registerOp).after
+		ordered[i] = true
+		last = ops[i].Input.(registerOp).after
 	}
+
 	first := -1
 	for i, op := range ops {
 		if !ordered[i] && (first < 0 || op.Return < ops[first].Return) {
@@ -92,22 +95,27 @@ func (p *Placed) registers() map[string][]porcupine.Operation {
 			Input: op, Call: int64(s.invoke), Return: int64(min(s.answer, math.MaxInt64)),
 		})
 	}
+
 	for _, g := range p.h.Gets {
 		used[g.Topic] = true
 		add(g.Topic, span{g.Invoke, g.Return}, registerOp{before: g.Seq, after: g.Seq})
 	}
+
 	answers := make([]history.Attempt, len(p.seqs))
 	for _, a := range p.h.Attempts {
-		if a.Acknowledged() && a.Seq != 0 || a.Result == history.Refused {
+		if (a.Acknowledged() && a.Seq != 0) || a.Result == history.Refused {
 			answers[a.AtomicBatch] = a
 		}
 	}
+
 	for id, s := range p.spans() {
 		for i, m := range p.h.AtomicBatches[id].Messages {
 			op := registerOp{after: p.seqs[id][i], blind: m.Expected == nil}
 			if m.Expected != nil {
-				op.before, used[m.Topic] = *m.Expected, true
+				op.before = *m.Expected
+				used[m.Topic] = true
 			}
+
 			switch a := answers[id]; {
 			case a.Result == history.Refused && int(a.Index) == i:
 				add(m.Topic, s, registerOp{before: a.Seq, after: a.Seq})
@@ -119,6 +127,7 @@ func (p *Placed) registers() map[string][]porcupine.Operation {
 			}
 		}
 	}
+
 	maps.DeleteFunc(all, func(topic string, _ []porcupine.Operation) bool { return !used[topic] })
 	return all
 }

@@ -8,8 +8,10 @@ import (
 	"chorale/jepsen/history"
 )
 
-// Looks checks the reads of the past. A look leaves out what is deleted, and what it says is replaced. It stops if
-// retention has taken one of its messages, and only if it may have.
+// Looks checks the looks of a history. A look is one complete read of the past, such as a range or the state at a seq.
+//
+// A look may leave out deleted messages, and replaced ones that it reports. If retention has taken one of its messages,
+// it must stop with a gap. Any other gap is a finding, unless the node can't know whether a message is missing.
 func Looks(looks []history.Look, stream []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-read"}, findings{name: "false-gap"}
 	for _, l := range looks {
@@ -24,6 +26,7 @@ func Looks(looks []history.Look, stream []history.Message) []Finding {
 				}
 				continue
 			}
+
 			lost = lost || fate.Lost()
 			told := slices.ContainsFunc(l.Replaced, func(e history.Expired) bool { return covers(e, m) })
 			switch {
@@ -33,6 +36,7 @@ func Looks(looks []history.Look, stream []history.Message) []Finding {
 				f.add("%s lacks %v: %+v", name, m, fate)
 			}
 		}
+
 		if len(got) > 0 {
 			f.add("%s has %v, which is wrong or wasn't asked for", name, got[0])
 		}
@@ -54,9 +58,10 @@ func undecidable(l history.Look, stream []history.Message) bool {
 		if l.Kind == history.Backward { // it reads pages, which can end anywhere
 			end = m.Seq
 		}
+
 		later := model.Select(stream, []string{m.Topic}, end, l.Horizon)
 		fate := m.By(l.Horizon)
-		return fate.Expired != 0 && len(later) > 0 || fate.Deleted != 0 && slices.ContainsFunc(later, lost)
+		return (fate.Expired != 0 && len(later) > 0) || (fate.Deleted != 0 && slices.ContainsFunc(later, lost))
 	})
 }
 

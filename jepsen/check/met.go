@@ -10,6 +10,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file measures coverage, and finds no anomalies. Bugs often hide where two features act on the same message, for
+// example when retention removes the input of a consumer group. The simulation calls Met to learn which such pairs a
+// run has exercised.
+
 // features is a set of the product's features.
 type features uint16
 
@@ -69,6 +73,7 @@ func Met(main, restored Run, mirror history.Mirror, target []history.Message) (p
 	if restored.History != nil {
 		x.readers(restored, restores)
 	}
+
 	placed, _ := Place(main.History, main.Stream)
 	for _, seq := range slices.Concat(placed.seqs...) {
 		x.handled[seq] |= publishing
@@ -77,6 +82,7 @@ func Met(main, restored Run, mirror history.Mirror, target []history.Message) (p
 		x.sets[x.handled[m.Seq]] = true
 		x.sets[x.handled[m.Seq]&(publishing|failures)|removals(m.Fate)] = true
 	}
+
 	for i := range featureNames {
 		for k := range i {
 			for set := range x.sets {
@@ -129,11 +135,13 @@ func (x meetings) readers(r Run, as features) {
 			}
 		}
 	}
+
 	for _, s := range r.History.Reads {
 		if s.Search != "" || as != 0 {
 			note(as, s.Search, model.Select(r.Stream, s.Filters, max(s.After, s.Latest), s.To), s.Messages)
 		}
 	}
+
 	for _, l := range r.History.Looks {
 		got := slices.Clone(l.Messages)
 		if l.Kind == history.Backward {
@@ -157,12 +165,14 @@ func (x meetings) consumers(r Run) {
 		case g.due(in):
 			x.read(groups, in, len(outputs) > 0)
 		}
+
 		if w.Fails(in) && g.failsAgain(in) {
 			x.sets[failures|seeks] = true
 		}
+
 		if n := len(g.Seeks); n > 0 && len(outputs) > 0 {
 			k := g.Seeks[n-1]
-			if len(outputs) > 1 || k.To < in.Seq && outputs[0] <= k.Earliest && k.Latest != ^uint64(0) {
+			if len(outputs) > 1 || (k.To < in.Seq && outputs[0] <= k.Earliest && k.Latest != ^uint64(0)) {
 				x.read(seeks, in, len(outputs) > 1)
 			}
 		}
@@ -190,12 +200,14 @@ func (x meetings) devices(r Run) {
 			x.handled[m.seq] |= mqtt
 		}
 	}
+
 	for _, m := range selectAll(r.Stream, history.RetainedPrefix+"**") {
 		d := model.At(r.Stream, m.Deleted)
 		if d != nil && !m.By(d.Seq-1).Removed() && !strings.HasPrefix(d.Deletion.Announced[0], "_") {
 			x.sets[mqtt|removals(m.By(d.Seq))] = true
 		}
 	}
+
 	filters, newest := map[string][]string{}, map[string]uint64{} // by client
 	for _, c := range t.Connections {
 		if c.Subscription.Invoke != 0 {
@@ -206,6 +218,7 @@ func (x meetings) devices(r Run) {
 			if !c.Persistent || len(seqs) == 0 {
 				continue
 			}
+
 			for _, m := range model.Select(r.Stream, filters[c.Client], cmp.Or(newest[c.Client], seqs[0]-1), seqs[0]) {
 				if len(t.seqs[string(m.Payload())]) == 1 { // a delivery doesn't say which of several copies it is
 					x.read(mqtt, m, m.Seq == seqs[0])
@@ -251,6 +264,7 @@ func (m Meetings) String() string {
 		}
 		b.WriteByte('\n')
 	}
+
 	row("", func(k int) any { return featureNames[k] })
 	row("---", func(int) any { return "--:" })
 	for i := 1; i < len(featureNames); i++ {

@@ -44,6 +44,7 @@ func newTraffic(h *history.History, stream []history.Message) *traffic {
 			t.byPayload[p.Payload] = &t.Publishes[i]
 		}
 	}
+
 	native := map[string]bool{} // by body
 	for _, ab := range h.AtomicBatches {
 		for _, d := range ab.Messages {
@@ -52,6 +53,7 @@ func newTraffic(h *history.History, stream []history.Message) *traffic {
 			}
 		}
 	}
+
 	for _, m := range stream {
 		if m.Deletion != nil {
 			t.deletions = append(t.deletions, m)
@@ -69,7 +71,7 @@ func newTraffic(h *history.History, stream []history.Message) *traffic {
 }
 
 // retains reports whether the message sets or clears the retained message of its topic.
-func (m stored) retains() bool { return m.payload == "" || m.origin != nil && m.origin.Retain }
+func (m stored) retains() bool { return m.payload == "" || (m.origin != nil && m.origin.Retain) }
 
 // publishes checks that each acknowledged message is stored. With QoS 2, it may be stored only once. With QoS 1, it may
 // be stored once for each time that it was sent. Empty messages can't be told apart, so they are only counted.
@@ -85,6 +87,7 @@ func (t *traffic) publishes() []Finding {
 			f.add("seq %d has %q, which no client has published to %s", m.seq, m.payload, m.topic)
 		}
 	}
+
 	for _, p := range t.Publishes {
 		switch seqs := t.seqs[p.Payload]; {
 		case p.Will, p.Payload == "" && p.Return == 0:
@@ -95,7 +98,7 @@ func (t *traffic) publishes() []Finding {
 			}
 		case p.Return != 0 && len(seqs) == 0:
 			f.add("%q was acknowledged with QoS %d, but isn't in the stream", p.Payload, p.QoS)
-		case len(seqs) > len(p.Sends) || p.QoS == 2 && len(seqs) > 1:
+		case len(seqs) > len(p.Sends) || (p.QoS == 2 && len(seqs) > 1):
 			f.add("%q was sent %d times with QoS %d, and has the seqs %v", p.Payload, len(p.Sends), p.QoS, seqs)
 		}
 	}
@@ -110,6 +113,7 @@ func (t *traffic) wills() []Finding {
 			f.add("%q has the seqs %v", p.Payload, seqs)
 		}
 	}
+
 	for _, p := range t.DueWills() {
 		if t.Awaited && len(t.seqs[p.Payload]) == 0 {
 			f.add("%q on %s was never published", p.Payload, t.Connections[p.Sends[0].Connection].Node)
@@ -130,6 +134,7 @@ func (t *traffic) owners() []Finding {
 			next[c.Client] = c.Accepted
 		}
 	}
+
 	oldest := map[string]int{} // by client: the oldest connection that can still be the owner
 	for _, m := range t.stream {
 		if m.origin == nil {
@@ -139,6 +144,7 @@ func (t *traffic) owners() []Finding {
 		if first.Accepted == 0 {
 			continue // a node may handle an abandoned CONNECT at any time, and then publishes its will
 		}
+
 		i := slices.IndexFunc(m.origin.Sends, func(s history.Send) bool {
 			return s.Connection >= oldest[first.Client] && (replaced[s.Connection] == 0 || s.At < replaced[s.Connection])
 		})
@@ -146,6 +152,7 @@ func (t *traffic) owners() []Finding {
 			f.add("%q has seq %d, but its connection had lost the session by then", m.payload, m.seq)
 			continue
 		}
+
 		oldest[first.Client] = m.origin.Sends[i].Connection
 		if m.origin.Will {
 			oldest[first.Client]++

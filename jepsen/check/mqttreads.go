@@ -8,6 +8,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file checks what MQTT clients have received. An MQTT delivery has no seq, so the checkers find it in the stream
+// by its topic and payload. A connection's marker is a message that it publishes to itself, to see where its retained
+// messages end. Its horizon is a seq that no node had passed when the marker came.
+
 // deliveries checks that each session gets the matching messages without a gap, in the order of the stream. It must
 // start no later than with the first message that was sent after its SUBACK. Only QoS 1 messages may come again, and
 // only deleted ones may be missing.
@@ -23,6 +27,7 @@ func (t *traffic) deliveries() []Finding {
 		if c.Subscription.Invoke != 0 {
 			s.subscribe(c.Subscription, t.stream)
 		}
+
 		for _, d := range c.Deliveries {
 			if d.Retained || s.failed {
 				continue
@@ -52,13 +57,17 @@ type subscriber struct {
 
 func (s *subscriber) subscribe(to history.Subscription, stream []stored) {
 	if s.got == nil {
-		s.qos, s.matching, s.got = to.QoS, matching(stream, to.Filters), map[history.Delivery]stored{}
-		s.next, s.copies = []int{0}, map[history.Delivery][]int{}
+		s.qos = to.QoS
+		s.matching = matching(stream, to.Filters)
+		s.next = []int{0}
+		s.got = map[history.Delivery]stored{}
+		s.copies = map[history.Delivery][]int{}
 		for i, m := range s.matching {
 			d := history.Delivery{Topic: m.topic, Payload: m.payload}
 			s.copies[d] = append(s.copies[d], i)
 		}
 	}
+
 	s.due = slices.IndexFunc(s.matching, func(m stored) bool {
 		return to.Return != 0 && m.origin != nil && m.origin.Sends[0].At > to.Return
 	})
@@ -69,11 +78,13 @@ func (s *subscriber) subscribe(to history.Subscription, stream []stored) {
 
 // deliver returns what is wrong with a delivery, or "". The problem refers to the message that deliver returns.
 func (s *subscriber) deliver(d history.Delivery) (problem string, about stored) {
+	// Below QoS 2, the delivery may be a repetition, which leaves the session where it was.
 	var next []int
 	first, again := s.got[d]
 	if again && (s.qos < 2 || first.origin == nil || first.origin.QoS < 2) {
 		next = slices.Clone(s.next)
 	}
+
 	problem = "which isn't in the stream after its newest message"
 	if len(s.next) > 0 && s.next[0] > 0 {
 		about = s.matching[s.next[0]-1]
@@ -86,16 +97,19 @@ func (s *subscriber) deliver(d history.Delivery) (problem string, about stored) 
 			if m, ok := s.missed(from, at); ok {
 				problem, about = "but missed an earlier message", m
 			} else {
-				s.got[d], next = s.matching[at], append(next, at+1)
+				s.got[d] = s.matching[at]
+				next = append(next, at+1)
 			}
 		}
 	}
+
 	switch {
 	case len(next) == 0 && again:
 		return "although it already had it with QoS 2", first
 	case len(next) == 0:
 		return problem, about
 	}
+
 	slices.Sort(next)
 	s.next = slices.Compact(next)
 	return "", stored{}
@@ -129,6 +143,7 @@ func (t *traffic) retained() []Finding {
 		if c.Marker == "" || len(end) == 0 {
 			continue
 		}
+
 		var topics []string
 		stream, got, live := map[string][]stored{}, map[string]string{}, map[string]int{} // by topic
 		for _, m := range matching(t.stream, c.Subscription.Filters) {
@@ -139,6 +154,7 @@ func (t *traffic) retained() []Finding {
 				}
 			}
 		}
+
 		for _, d := range c.Deliveries {
 			switch {
 			case !d.Retained:
@@ -149,6 +165,7 @@ func (t *traffic) retained() []Finding {
 				got[d.Topic] = d.Payload
 			}
 		}
+
 		for _, topic := range topics {
 			if want := t.states(stream[topic], live[topic], c); !slices.Contains(want, got[topic]) {
 				f.add("connection %d on %s got the retained message %q of %s, want one of %q", i, c.Node, got[topic], topic, want)
@@ -168,6 +185,7 @@ func (t *traffic) states(topic []stored, live int, c history.Connection) []strin
 			known = m.seq
 		}
 	}
+
 	for _, m := range slices.Backward(topic) {
 		if !m.By(c.Horizon).Removed() {
 			live--
@@ -177,6 +195,7 @@ func (t *traffic) states(topic []stored, live int, c history.Connection) []strin
 			break
 		}
 	}
+
 	allowed := []string{""}
 	for _, m := range topic {
 		if !m.retains() {
@@ -185,6 +204,7 @@ func (t *traffic) states(topic []stored, live int, c history.Connection) []strin
 		if m.seq <= known {
 			allowed = nil
 		}
+
 		deleted := t.deletionAfter(m)
 		if deleted > known {
 			allowed = append(allowed, m.payload)
@@ -203,11 +223,13 @@ func (t *traffic) overtaken(m stored, horizon uint64) bool {
 	if i < 0 {
 		return false
 	}
+
 	next := t.stream[i].seq
 	copies := model.Select(t.copies, []string{history.RetainedPrefix + m.topic}, m.seq, next)
 	if len(copies) == 0 {
 		return false
 	}
+
 	last := copies[len(copies)-1]
 	return !last.By(next).Removed() && last.By(horizon).Removed()
 }

@@ -9,6 +9,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file checks what publishers were told against the final stream. Each published body is unique, so Place can find
+// its seq without trusting any acknowledgement. The other checkers work on that result.
+
 // Placed is a history plus the position of each atomic batch (see history.AtomicBatch) in the final stream.
 type Placed struct {
 	h         *history.History
@@ -31,6 +34,7 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 		forgotten: map[uint64]uint64{},
 		emptied:   map[uint64]uint64{},
 	}
+
 	type origin struct{ atomicBatch, message int }
 	origins := map[string]origin{}
 	for id, ab := range h.AtomicBatches {
@@ -42,12 +46,14 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 			origins[string(m.Body)] = origin{id, i}
 		}
 	}
+
 	for _, m := range stream {
 		p.topics[m.Topic] = append(p.topics[m.Topic], m.Seq)
 		p.forgotten[m.Seq], p.emptied[m.Seq] = m.Forgotten, m.Expired
 		if p.emptied[m.Prev] >= m.Seq {
 			delete(p.emptied, m.Prev)
 		}
+
 		b, ok := origins[string(m.Body)]
 		switch {
 		case h.Work != nil && strings.HasPrefix(m.Topic, history.WorkRoot): // see Work
@@ -118,6 +124,7 @@ func Resurrected(p *Placed) []Finding {
 			may[a.AtomicBatch] = true
 		}
 	}
+
 	for id, seqs := range p.seqs {
 		if !may[id] && seqs[0] != 0 {
 			f.add(atomicBatchName+": every attempt failed, but it has seq %d", append(p.name(id), seqs[0])...)
@@ -131,7 +138,7 @@ func Torn(p *Placed) []Finding {
 	f := findings{name: "torn-atomic-batch"}
 	for id, seqs := range p.seqs {
 		for i, s := range seqs {
-			if seqs[0] == 0 && s != 0 || seqs[0] != 0 && s != seqs[0]+uint64(i) {
+			if (seqs[0] == 0 && s != 0) || (seqs[0] != 0 && s != seqs[0]+uint64(i)) {
 				f.add(atomicBatchName+": its messages have the seqs %d", append(p.name(id), seqs)...)
 				break
 			}
@@ -149,12 +156,14 @@ func Reordered(p *Placed) []Finding {
 		client int
 		n      uint64
 	}
+
 	used := map[number]bool{}
 	var numbered []int
 	for id, ab := range p.h.AtomicBatches {
 		if ab.Number != 0 {
 			k := number{ab.Client, ab.Number}
-			numbered, used[k] = append(numbered, id), used[k] || p.Stored(id) || conditional(ab) || ab.Limited
+			numbered = append(numbered, id)
+			used[k] = used[k] || p.Stored(id) || conditional(ab) || ab.Limited
 		}
 	}
 	for _, a := range p.h.Attempts {
@@ -162,11 +171,12 @@ func Reordered(p *Placed) []Finding {
 			used[number{ab.Client, ab.Number}] = true
 		}
 	}
+
 	slices.SortStableFunc(numbered, func(a, b int) int {
 		return cmp.Compare(p.h.AtomicBatches[a].Number, p.h.AtomicBatches[b].Number)
 	})
-	last := map[int]uint64{}
-	hole := map[int]int{}
+	last := map[int]uint64{} // by client: its highest seq so far
+	hole := map[int]int{}    // by client: 1 + the index of an atomic batch whose number stayed unused
 	stored := map[number]bool{}
 	for _, id := range numbered {
 		ab, at := p.h.AtomicBatches[id], p.seqs[id][0]
@@ -184,7 +194,9 @@ func Reordered(p *Placed) []Finding {
 			f.add(atomicBatchName+": stored, but the earlier atomic batch %d isn't", append(p.name(id), hole[ab.Client]-1)...)
 			hole[ab.Client] = 0
 		}
-		last[ab.Client], stored[k] = max(last[ab.Client], at), stored[k] || at != 0
+
+		last[ab.Client] = max(last[ab.Client], at)
+		stored[k] = stored[k] || at != 0
 	}
 	return f.list
 }
@@ -199,6 +211,7 @@ func Unfenced(p *Placed) []Finding {
 		}
 	}
 	slices.SortFunc(stored, func(a, b int) int { return cmp.Compare(p.seqs[a][0], p.seqs[b][0]) })
+
 	newest := map[int]int{}
 	for _, id := range stored {
 		ab := p.h.AtomicBatches[id]
@@ -223,15 +236,18 @@ func Answers(p *Placed) []Finding {
 	first := map[int]history.Attempt{}
 	stored := map[int]bool{}
 	for _, a := range p.h.Attempts {
-		if p.h.AtomicBatches[a.AtomicBatch].Number == 0 || !a.Acknowledged() && a.Result != history.Refused {
+		decided := a.Acknowledged() || a.Result == history.Refused
+		if p.h.AtomicBatches[a.AtomicBatch].Number == 0 || !decided {
 			continue
 		}
+
 		if a.Result == history.Stored {
 			if stored[a.AtomicBatch] {
 				f.add(atomicBatchName+": reported as stored twice", p.name(a.AtomicBatch)...)
 			}
 			stored[a.AtomicBatch] = true
 		}
+
 		b, ok := first[a.AtomicBatch]
 		if !ok {
 			first[a.AtomicBatch] = a
@@ -263,6 +279,7 @@ func Conditions(p *Placed) []Finding {
 			}
 		}
 	}
+
 	windows := p.windows()
 	for _, a := range p.h.Attempts {
 		if a.Result == history.Refused {
@@ -272,6 +289,8 @@ func Conditions(p *Placed) []Finding {
 	return f.list
 }
 
+// refusal checks the last seq that a refusal has reported. It must differ from the expected one, and must have been the
+// topic's last seq at some point in the window.
 func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	m := p.h.AtomicBatches[a.AtomicBatch].Messages[min(int(a.Index), len(p.h.AtomicBatches[a.AtomicBatch].Messages)-1)]
 	if m.Expected == nil || *m.Expected == a.Seq {
@@ -279,6 +298,7 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 			append(p.name(a.AtomicBatch), a.Node, a.Index, a.Seq)...)
 		return
 	}
+
 	next, seqs := uint64(math.MaxUint64), p.topics[m.Topic]
 	since := a.Seq // from this position in the stream on, the topic's last seq was a.Seq
 	for _, seq := range seqs {
@@ -292,6 +312,7 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 	if i, _ := slices.BinarySearch(seqs, since+1); i < len(seqs) {
 		next = seqs[i]
 	}
+
 	_, known := slices.BinarySearch(seqs, a.Seq)
 	known = known || a.Seq == 0
 	if !known || a.Seq >= w.before || next <= w.after {
@@ -306,7 +327,8 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 // accepts 0 as well, because the clients of a real cluster can't see when a message expires.
 func (p *Placed) mayEndAt(topic string, below, expected uint64) bool {
 	last := p.lastOf(topic, below)
-	return expected == last || expected == 0 && p.emptied[last] != 0 && p.emptied[last] < below
+	expired := p.emptied[last] != 0 && p.emptied[last] < below
+	return expected == last || (expected == 0 && expired)
 }
 
 // lastOf returns the topic's highest seq that is less than the given seq, or 0 if there is none or the topic

@@ -10,6 +10,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file checks subscriptions. A reader reads in sessions, and each history.Read is one of them. A session's horizon
+// is a seq that no node had passed when the session ended. m.By(r.Horizon) ignores later removals of m, because they
+// can't explain why the session missed it.
+
 // reader is the state that carries over from one session of a reader to the next.
 type reader struct {
 	from    uint64                       // the position at which the first session began
@@ -18,7 +22,7 @@ type reader struct {
 	got     map[uint64]bool              // by seq
 	last    map[string]uint64            // by topic: the seq of the last delivered message
 	warned  []history.Expired            // warnings about forgotten topics
-	history uint64                       // see history.Read
+	history uint64                       // up to this seq, the reader wants only what the cluster still has
 	// the reader started at a timestamp, so expiry warnings may cover messages before its start
 	timed bool
 }
@@ -38,6 +42,7 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 	if len(stream) > 0 {
 		end = stream[len(stream)-1].Seq
 	}
+
 	for _, r := range reads {
 		s := readers[r.Reader]
 		switch {
@@ -54,10 +59,12 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 		case s.to != r.After:
 			f.add("reader %d on %s starts after %d, but stopped at %d", r.Reader, r.Node, r.After, s.to)
 		}
+
 		s.to = r.To
 		if r.To > end {
 			f.add("reader %d on %s read to %d, the stream ends at %d", r.Reader, r.Node, r.To, end)
 		}
+
 		if r.Last > 0 {
 			newest(&f, r, stream)
 		}
@@ -112,7 +119,7 @@ func lastOfEach(all []history.Message) []history.Message {
 // removed, it may be missing without a warning.
 func values(r history.Read, stream []history.Message) []history.Message {
 	return slices.DeleteFunc(lastOfEach(model.Select(stream, r.Filters, r.After, r.Latest)), func(m history.Message) bool {
-		return m.Seq > r.To || m.By(r.Horizon).Removed() && model.At(r.Messages, m.Seq) == nil
+		return m.Seq > r.To || (m.By(r.Horizon).Removed() && model.At(r.Messages, m.Seq) == nil)
 	})
 }
 
@@ -124,6 +131,7 @@ func newest(f *findings, r history.Read, stream []history.Message) {
 			return m.By(r.Horizon).Removed()
 		})))
 	}
+
 	tooFew := r.Ended && uint64(len(model.Select(stream, r.Filters, r.After, r.To))) < r.Last && kept(0, r.After) > 0
 	if tooFew || kept(r.After, r.Now) > r.Last {
 		f.add("reader %d on %s %q asked for the last %d messages at seq %d, but starts after %d",
@@ -137,15 +145,20 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 	if r.FromTime != 0 {
 		early = r.FromTime // the session starts at the first message at or after this time
 	}
+
 	for _, m := range want {
 		seen := m
 		if r.RoundedTimes {
 			seen.Time = history.RoundTime(m.Time)
 		}
+
 		switch {
 		case m.Time < early:
 		case len(got) > 0 && equal(seen, got[0]) && selected(r.Search, m):
-			s.last[m.Topic], s.got[m.Seq], got, early = m.Seq, true, got[1:], math.MinInt64
+			s.last[m.Topic] = m.Seq
+			s.got[m.Seq] = true
+			got = got[1:]
+			early = math.MinInt64 // the start time only selects the first message
 			if m.Deleted != 0 && m.Deleted <= max(r.Latest, r.Shared) {
 				f.add("reader %d on %s got %v, although it began after the deletion %d", r.Reader, r.Node, m, m.Deleted)
 			}
@@ -159,6 +172,8 @@ func (s *reader) session(f *findings, r history.Read, want []history.Message) {
 		f.add("reader %d on %s %q (%d, %d]: delivered %v, which is wrong or not what it asked for",
 			r.Reader, r.Node, r.Filters, r.After, r.To, got[0])
 	}
+
+	// Each warning settles the missed messages that it covers, so a repeated warning finds none.
 	for _, e := range r.Expired {
 		if e.Forgotten {
 			s.warned = append(s.warned, e)
@@ -196,6 +211,7 @@ func (s *reader) gaps(f *findings, r history.Read, stream []history.Message) {
 				r.Reader, r.Node, r.Filters, r.After, r.To, what, e)
 		}
 	}
+
 	for _, e := range r.Expired {
 		if !e.Replaced {
 			check("was told of the gap", e)

@@ -17,6 +17,7 @@ func (p *Placed) spans() []span {
 	for i := range out {
 		out[i] = span{math.MaxUint64, math.MaxUint64}
 	}
+
 	for _, a := range p.h.Attempts {
 		s := &out[a.AtomicBatch]
 		s.invoke = min(s.invoke, a.Invoke)
@@ -29,18 +30,23 @@ func (p *Placed) spans() []span {
 
 // windows returns the window of each atomic batch. A forward pass over all sends and answers finds the highest seq that
 // was acknowledged before the atomic batch was sent. A backward pass finds the window's upper bound.
+//
+// For example, B is sent after seq 7 was acknowledged. C is sent after B's answer, and gets seq 12. Then the cluster
+// has stored or refused B between the seqs 7 and 12.
 func (p *Placed) windows() []window {
 	type moment struct {
 		at          uint64
 		atomicBatch int
 		answer      bool
 	}
+
 	spans := p.spans()
 	var ms []moment
 	for id, s := range spans {
 		ms = append(ms, moment{s.invoke, id, false}, moment{s.answer, id, true})
 	}
 	slices.SortFunc(ms, func(a, b moment) int { return cmp.Compare(a.at, b.at) })
+
 	out := make([]window, len(spans))
 	high := uint64(0)
 	for _, m := range ms {
@@ -50,6 +56,7 @@ func (p *Placed) windows() []window {
 			high = max(high, slices.Max(p.seqs[m.atomicBatch]))
 		}
 	}
+
 	low := uint64(math.MaxUint64)
 	for _, m := range slices.Backward(ms) {
 		if m.answer {

@@ -10,6 +10,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// In a run with real processes, the final stream lacks what retention has deleted. This file rebuilds those messages
+// from what the clients saw, and checks that a policy allowed each deletion. Package judge calls it.
+
 // Expiry says what retention has deleted from a final stream.
 type Expiry struct {
 	Stream  []history.Message // the final stream, with the deleted messages put back
@@ -37,6 +40,7 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 		return x
 	}
 	filters = slices.Compact(slices.Sorted(slices.Values(filters)))
+
 	all := map[uint64]history.Message{}
 	for _, m := range stream {
 		all[m.Seq] = m
@@ -45,9 +49,12 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 		if _, taken := all[m.Seq]; taken || m.Seq > endSeq || !model.Match(filters, m.Topic) {
 			return false
 		}
-		all[m.Seq], x.deleted[m.Seq] = m, true
+		all[m.Seq] = m
+		x.deleted[m.Seq] = true
 		return true
 	}
+
+	// The first source of a message wins, so readers with exact times come first.
 	rounded := map[uint64]bool{} // by seq: no reader knows the message's exact time
 	for _, roundedTimes := range []bool{false, true} {
 		for _, r := range h.Reads {
@@ -58,6 +65,8 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 			}
 		}
 	}
+
+	// An acknowledgement gives the seq of a message that no reader has received.
 	unread, settled, tried := map[uint64]bool{}, map[int]bool{}, map[int]bool{}
 	for _, a := range h.Attempts {
 		stored := a.Result == history.Stored || a.Result == history.Duplicate
@@ -70,15 +79,19 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 			}
 		}
 	}
+
 	for _, m := range retainedCopies(h, stream) {
 		unread[m.Seq] = add(m) || unread[m.Seq]
 	}
 	x.link(all, unread, rounded)
+
+	// A seq that is still missing may belong to a publish that never got a final answer.
 	if uint64(len(all)) < endSeq {
 		p, _ := Place(h, x.Stream)
 		for id, ab := range h.AtomicBatches {
 			for i, d := range ab.Messages {
-				x.Incomplete = x.Incomplete || tried[id] && !settled[id] && p.seqs[id][i] == 0 && model.Match(filters, d.Topic)
+				seqUnknown := tried[id] && !settled[id] && p.seqs[id][i] == 0
+				x.Incomplete = x.Incomplete || (seqUnknown && model.Match(filters, d.Topic))
 			}
 		}
 	}
@@ -118,8 +131,12 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 			}
 			m.Expired = seq // clients can't see when or why
 		}
-		x.Stream, last[m.Topic], now = append(x.Stream, m), seq, m.Time
+
+		x.Stream = append(x.Stream, m)
+		last[m.Topic] = seq
+		now = m.Time
 	}
+
 	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except
 	// that the topic's next message has no predecessor.
 	restarts := map[string]bool{}
@@ -150,10 +167,12 @@ func Kept(x *Expiry) []Finding {
 			sent[string(d.Body)] = a.Sent
 		}
 	}
+
 	topics := map[string][]history.Message{}
 	for _, m := range x.Stream {
 		topics[m.Topic] = append(topics[m.Topic], m)
 	}
+
 	for _, topic := range slices.Sorted(maps.Keys(topics)) {
 		list := topics[topic]
 		for i, m := range list {
@@ -171,6 +190,7 @@ func Kept(x *Expiry) []Finding {
 			}
 		}
 	}
+
 	for _, r := range x.h.Reads {
 		for _, e := range r.Expired {
 			if !e.Forgotten && !x.deleted[e.Last] {

@@ -10,6 +10,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file checks exactly-once processing in a consumer group. For each input, a member commits a copy: a message that
+// names the input, the slot, the lease and the member. Some inputs are bad on purpose: the handler fails, and they
+// become dead letters or wait until an operator skips them. The program's next version has other slots and filters.
+
 // Work runs the checkers for the consumers of a history, if it has any.
 func Work(h *history.History, stream []history.Message) []Finding {
 	if h.Work == nil {
@@ -41,6 +45,7 @@ type output struct{ seq, input uint64 }
 func Copies(h *history.History, stream []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-output"}, findings{name: "false-gap"}
 	g := newGroup(&f, h, stream)
+
 	for _, in := range g.inputs {
 		switch outputs := g.handled[in.Seq]; {
 		case len(outputs) == 0 && g.due(in) && !g.exempt(in):
@@ -49,6 +54,7 @@ func Copies(h *history.History, stream []history.Message) []Finding {
 			f.add("%v was handled, but no member got its deletion at seq %d", in, in.Deleted)
 		}
 	}
+
 	for _, s := range h.Skips {
 		explains := func(in history.Message) bool {
 			if s.GapThrough == 0 {
@@ -71,13 +77,15 @@ func newGroup(f *findings, h *history.History, stream []history.Message) *group 
 		History: h, inputs: selectAll(stream, slices.Concat(w.Inputs, w.Added)...), handled: map[uint64][]uint64{},
 		newest: map[string]output{}, oldestAdded: math.MaxUint64,
 	}
+
 	for _, m := range selectAll(stream, history.CopyPrefix+"*", history.DeadLetters+"/**") {
 		c, isCopy := m.Copy()
 		in := model.At(g.inputs, cmp.Or(m.DeadLetter(), c.Input))
-		if in == nil || isCopy == w.Fails(*in) || isCopy && in.Checksum() != c.Checksum {
+		if in == nil || isCopy == w.Fails(*in) || (isCopy && in.Checksum() != c.Checksum) {
 			f.add("%v is the output of none of the inputs: %q", m, m.Body)
 			continue
 		}
+
 		key := model.Key(in.Topic, w.KeyLevels)
 		switch last := g.newest[key]; {
 		case in.Seq <= last.input && !g.rewound(in.Seq, last.seq, m.Seq):
@@ -86,10 +94,12 @@ func newGroup(f *findings, h *history.History, stream []history.Message) *group 
 			f.add("%v was handled in slot %d, but belongs to slot %d", in, c.Slot, model.Slot(key, w.Slots))
 		case !isCopy && (m.Topic != history.DeadLetters+"/_dead/"+in.Topic || !bytes.Equal(m.Payload(), in.Payload())):
 			f.add("the dead letter %v differs from its input %v", m, in)
-		case !isCopy && (in.Erased != 0 && m.Erased == 0 || in.Deleted > m.Seq && !m.By(in.Deleted).Removed()):
+		case !isCopy && ((in.Erased != 0 && m.Erased == 0) || (in.Deleted > m.Seq && !m.By(in.Deleted).Removed())):
 			f.add("the dead letter %v has outlasted its input %v: %+v", m, in, in.Fate)
 		}
-		g.handled[in.Seq], g.newest[key] = append(g.handled[in.Seq], m.Seq), output{seq: m.Seq, input: in.Seq}
+
+		g.handled[in.Seq] = append(g.handled[in.Seq], m.Seq)
+		g.newest[key] = output{seq: m.Seq, input: in.Seq}
 		if !model.Match(w.Inputs, in.Topic) {
 			g.oldestAdded = min(g.oldestAdded, in.Seq)
 		}
@@ -108,8 +118,9 @@ func (g *group) rewound(input, after, before uint64) bool {
 func (g *group) due(in history.Message) bool {
 	w, done := g.Work, g.Work.Done
 	jumps := func(s history.Seek) bool {
-		return in.Seq <= s.To && (s.From < in.Seq || s.Unverified && in.By(s.Latest).Expired != 0)
+		return in.Seq <= s.To && (s.From < in.Seq || (s.Unverified && in.By(s.Latest).Expired != 0))
 	}
+
 	if !model.Match(w.Inputs, in.Topic) {
 		// After a seek, filters that the group doesn't have at the moment begin anew.
 		if in.Seq < g.oldestAdded || len(g.Seeks) > 0 {
@@ -119,18 +130,21 @@ func (g *group) due(in history.Message) bool {
 			done = 0
 		}
 	}
+
 	return in.Seq <= max(done, g.newest[model.Key(in.Topic, w.KeyLevels)].input) && !slices.ContainsFunc(g.Seeks, jumps)
 }
 
 // exempt reports whether an input needs no output.
 func (g *group) exempt(in history.Message) bool {
-	return in.Deleted != 0 || in.Replaced != 0 || in.Expired != 0 && g.Work.AcceptsGaps || skipped(g.Skips, in)
+	return in.Deleted != 0 || in.Replaced != 0 || (in.Expired != 0 && g.Work.AcceptsGaps) || skipped(g.Skips, in)
 }
 
 // skipped reports whether an operator has let the group continue without a message.
 func skipped(skips []history.Skip, m history.Message) bool {
 	return slices.ContainsFunc(skips, func(s history.Skip) bool {
-		return s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && m.Removed()
+		byItself := s.GapThrough == 0 && s.Seq == m.Seq
+		inGap := m.Seq <= s.GapThrough && m.Removed()
+		return byItself || inGap
 	})
 }
 
@@ -156,6 +170,7 @@ func Leases(leases []history.Lease, stream []history.Message) []Finding {
 		}
 		owners[c] = member
 	}
+
 	ahead := map[int][]history.Lease{} // by slot: the leases that the copies haven't reached yet, the nearest first
 	for _, c := range slices.SortedStableFunc(slices.Values(leases), func(a, b history.Lease) int {
 		return cmp.Or(cmp.Compare(a.Horizon, b.Horizon), cmp.Compare(a.After, b.After))
@@ -163,6 +178,7 @@ func Leases(leases []history.Lease, stream []history.Message) []Finding {
 		own(lease{c.Slot, c.Number}, c.Member)
 		ahead[c.Slot] = append(ahead[c.Slot], c)
 	}
+
 	newest := map[int]uint64{} // by slot
 	for _, m := range stream {
 		c, ok := m.Copy()
@@ -170,11 +186,13 @@ func Leases(leases []history.Lease, stream []history.Message) []Finding {
 			continue
 		}
 		own(lease{c.Slot, c.Lease}, c.Member)
+
 		precedes := func(k history.Lease) bool { return k.Horizon < m.Seq && (k.Horizon != 0 || k.After < c.Input) }
 		for len(ahead[c.Slot]) > 0 && precedes(ahead[c.Slot][0]) {
 			newest[c.Slot] = max(newest[c.Slot], ahead[c.Slot][0].Number)
 			ahead[c.Slot] = ahead[c.Slot][1:]
 		}
+
 		if c.Lease < newest[c.Slot] {
 			f.add("%s committed the copy %d of input %d with lease %d, although slot %d already had lease %d",
 				c.Member, m.Seq, c.Input, c.Lease, c.Slot, newest[c.Slot])

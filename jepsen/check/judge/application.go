@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// With --exec, chorale-chaos runs the user's own commands during the faults, and then the user's own check. This file
+// turns the exit status of that check into a verdict.
+
 // Application is what the user's own application did in a run.
 type Application struct {
 	Commands []Command `json:"commands"` // without the check
@@ -61,12 +64,14 @@ func WithApplication() []Invariant {
 func application(t *trial, v *Verdict) {
 	a := t.Application
 	v.Checked = a.Topics
+
 	for _, c := range a.Commands {
 		if !c.Ran && c.Exit != "" { // the check would only describe the consequences
 			v.WhyUnknown = fmt.Sprintf("%s ended right after its start, with %s", c.Name, c.ending())
 			return
 		}
 	}
+
 	switch {
 	case a.Check.Exit == "":
 		v.WhyUnknown = "the check didn't end in time: raise --settle if it needs longer"

@@ -19,7 +19,9 @@ var ownOnly = []string{"retention", "backups", "crashes"}
 // ofConsumers lists the invariants that aren't checked if the run has no consumers, as on an attached cluster.
 var ofConsumers = []string{"outputs", "leases"}
 
-// Invariants lists what Judge checks.
+// Invariants lists what Judge checks. Each entry has a name, a promise, what is counted, the findings of package check
+// that break the promise, and a function from this file. Many of these functions only count what was checked. That
+// count matters: with 0, the verdict is unknown instead of passed.
 var Invariants = []Invariant{
 	{
 		"durable", "Every acknowledged message is in the stream until it expires.", "acknowledged publishes",
@@ -89,6 +91,7 @@ func durable(t *trial, v *Verdict) {
 			}
 		}
 	}
+
 	v.Checked = len(seen)
 	if len(lost) > 0 {
 		v.add(slices.Min(lost), "%d of %d acknowledged publishes are lost. They were acknowledged between %.2f s and %.2f s.",
@@ -151,6 +154,7 @@ func backups(t *trial, v *Verdict) {
 		}
 		newest = max(newest, b.Seq)
 	}
+
 	switch r := t.Restored; {
 	case r.Unchecked != "":
 		v.WhyUnknown = "the backup wasn't restored: " + r.Unchecked
@@ -171,6 +175,7 @@ func replicas(t *trial, v *Verdict) {
 			v.WhyUnknown = d.Node + " didn't deliver the whole stream after the run"
 			continue
 		}
+
 		v.Checked++
 		if d.SHA256 != t.final.SHA256 {
 			for _, f := range check.Same(t.final.Node, t.final.stream, d.Node, d.stream) {
@@ -217,6 +222,7 @@ func members(t *trial, v *Verdict) {
 		previous[s.Node] = s
 	}
 	v.Checked = len(leaders)
+
 	nodes := t.inspected(v)
 	for _, n := range nodes {
 		if !slices.Equal(n.Members, nodes[0].Members) {

@@ -132,6 +132,7 @@ func Judge(e Evidence) Judgment {
 	if t.final != nil {
 		out.stream = t.final.stream
 	}
+
 	invariants := Invariants
 	if e.History.MQTT != nil {
 		invariants = slices.Concat(invariants, OfMQTT)
@@ -139,12 +140,15 @@ func Judge(e Evidence) Judgment {
 	if e.Application != nil {
 		invariants = WithApplication()
 	}
+
 	for _, inv := range slices.Concat(invariants, e.Soak.invariants()) {
 		v := Verdict{Invariant: inv, Outcome: Passed}
-		if e.Attached && slices.Contains(ownOnly, inv.Name) ||
-			e.History.Work == nil && slices.Contains(ofConsumers, inv.Name) {
+		needsOwnCluster := e.Attached && slices.Contains(ownOnly, inv.Name)
+		lacksConsumers := e.History.Work == nil && slices.Contains(ofConsumers, inv.Name)
+		if needsOwnCluster || lacksConsumers {
 			continue
 		}
+
 		switch {
 		case len(inv.anomalies) > 0 && t.final == nil:
 			v.WhyUnknown = noStream
@@ -153,6 +157,7 @@ func Judge(e Evidence) Judgment {
 		default:
 			inv.judge(t, &v)
 		}
+
 		for _, f := range found {
 			if slices.Contains(inv.anomalies, f.Check) {
 				v.add(0, "%v", f)
@@ -163,19 +168,23 @@ func Judge(e Evidence) Judgment {
 				v.add(b.At, "%s", b.Text)
 			}
 		}
+
 		if v.Checked == 0 && v.WhyUnknown == "" {
 			if e.Attached && inv.Name == "files" && len(v.Findings) == 0 {
 				continue // with files of the usual size, a short run on a young cluster builds none
 			}
 			v.WhyUnknown = "the run had no " + inv.Unit
 		}
+
 		switch {
 		case len(v.Findings) > 0:
 			v.Outcome = Failed
 		case v.WhyUnknown != "":
 			v.Outcome = Unknown
 		}
-		out.Verdicts, out.Outcome = append(out.Verdicts, v), Worse(out.Outcome, v.Outcome)
+
+		out.Verdicts = append(out.Verdicts, v)
+		out.Outcome = Worse(out.Outcome, v.Outcome)
 	}
 	return out
 }
@@ -191,11 +200,13 @@ func digests(e Evidence) (out []Digest) {
 				d.end = r.To
 			}
 		}
+
 		h := sha256.New()
 		for _, m := range d.stream {
 			fmt.Fprintf(h, "%d %d %d %q %q\n", m.Seq, m.Prev, m.Time, m.Topic, m.Body)
 		}
-		d.Messages, d.SHA256 = len(d.stream), fmt.Sprintf("%x", h.Sum(nil))
+		d.Messages = len(d.stream)
+		d.SHA256 = fmt.Sprintf("%x", h.Sum(nil))
 		out = append(out, d)
 	}
 	return out
@@ -211,15 +222,18 @@ func (t *trial) replay() []check.Finding {
 	if t.final == nil {
 		return nil
 	}
+
 	t.expiry = check.Undelete(t.History, t.final.stream, t.final.end)
 	if t.expiry.Incomplete {
 		return nil
 	}
+
 	stream := t.expiry.Stream
 	t.placed, _ = check.Place(t.History, stream)
 	if !t.Attached && t.Application == nil {
 		return append(check.All(t.History, stream), check.Kept(t.expiry)...)
 	}
+
 	// A reader's position also advances over the messages of other clients, so it can be after the last message of the
 	// run. Cap the positions at that message.
 	h, end := *t.History, uint64(0)

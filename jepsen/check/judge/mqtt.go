@@ -3,6 +3,7 @@ package judge
 import "chorale/jepsen/history"
 
 // OfMQTT lists what Judge also checks if the run has MQTT clients.
+// The findings come from check.MQTT. The functions below count what was checked, so that an empty run can't pass.
 var OfMQTT = []Invariant{
 	{
 		"mqtt-qos", "Acknowledged MQTT messages are stored, and only once with QoS 2.", "acknowledged MQTT messages",

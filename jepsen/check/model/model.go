@@ -42,6 +42,7 @@ func Intersect(a, b string) string {
 	if strings.HasPrefix(a, "_") != strings.HasPrefix(b, "_") {
 		return ""
 	}
+
 	var both []string
 	for x, y := strings.Split(a, "/"), strings.Split(b, "/"); len(x)+len(y) > 0; x, y = x[1:], y[1:] {
 		switch {
@@ -49,7 +50,7 @@ func Intersect(a, b string) string {
 			return strings.Join(append(both, y...), "/")
 		case len(y) > 0 && y[0] == "**":
 			return strings.Join(append(both, x...), "/")
-		case len(x) == 0 || len(y) == 0 || x[0] != y[0] && x[0] != "*" && y[0] != "*":
+		case len(x) == 0 || len(y) == 0 || (x[0] != y[0] && x[0] != "*" && y[0] != "*"):
 			return ""
 		case x[0] == "*":
 			both = append(both, y[0])
@@ -159,14 +160,16 @@ type State struct {
 	// the atomic batch.
 	Reserve func(history.AtomicBatch) bool
 
-	clock     Clock
-	sure      int64             // the newest time that a majority agreed on
-	stored    []int64           // the cluster's uptime when each message was stored
+	clock  Clock
+	sure   int64   // the newest time that a majority agreed on
+	stored []int64 // the cluster's uptime when each message was stored
+
 	last      map[string]uint64 // 0 for a topic that is deleted, but not yet forgotten
 	began     map[string]uint64 // the first seq of each topic, or the seq after its deletion
 	ids       []string          // the topic of each ID, or ""
 	traceless map[uint64]bool   // by seq: conditions on filters ignore the message
 	erasures  []uint64          // their seqs
+
 	producers map[int]*producer
 	registers map[string]uint64 // the version of each register that exists
 	version   uint64            // counts the atomic batches that have written registers
@@ -203,12 +206,14 @@ func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[count(s
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)
+
 	switch late := now.Time < before.Time-60e9; {
 	case late && !now.Sure && now.Time < s.sure:
 		s.clock.Time += s.clock.Uptime - before.Uptime
 	case late || now.Time > before.Time:
 		s.clock.Time = now.Time
 	}
+
 	if now.Sure {
 		s.sure = s.clock.Time
 	}
@@ -251,6 +256,7 @@ func (s *State) Batch(now Clock, instance uint64, atomicBatches []history.Atomic
 	if used := uint64(len(p.atomicBatches)); s.Window > 0 && used > s.Window {
 		oldest = used - s.Window + 1
 	}
+
 	refusal := p.refusal(instance, atomicBatches, oldest)
 	for _, ab := range atomicBatches {
 		time, sure, length := s.clock.Time, s.sure, len(s.Stream)
@@ -280,6 +286,7 @@ func (p *producer) refusal(instance uint64, atomicBatches []history.AtomicBatch,
 	case number > next:
 		return Outcome{Result: history.Gap, Seq: next}
 	}
+
 	for i, ab := range atomicBatches {
 		if ab.Number >= oldest && ab.Number < next && !reflect.DeepEqual(ab.Messages, p.atomicBatches[ab.Number-1].Messages) {
 			return Outcome{Result: history.Reused, Seq: next, Index: uint32(i)}
@@ -304,8 +311,10 @@ func (s *State) decide(p *producer, ab history.AtomicBatch, oldest uint64) Outco
 		}
 		return first
 	}
+
 	o := s.store(ab)
-	p.atomicBatches, p.outcomes = append(p.atomicBatches, ab), append(p.outcomes, o)
+	p.atomicBatches = append(p.atomicBatches, ab)
+	p.outcomes = append(p.outcomes, o)
 	return o
 }
 
@@ -317,10 +326,12 @@ func (s *State) write(ab history.AtomicBatch) Outcome {
 	first := slices.IndexFunc(ab.Messages, isRegister)
 	writes := ab.Messages[first:]
 	for i, w := range writes {
-		if w.Expected != nil && *w.Expected != s.registers[w.Topic] || s.overtaken(w, ab.Messages[:first]) {
+		wrongVersion := w.Expected != nil && *w.Expected != s.registers[w.Topic]
+		if wrongVersion || s.overtaken(w, ab.Messages[:first]) {
 			return Outcome{Result: history.Refused, Seq: s.version, Index: uint32(first + i)}
 		}
 	}
+
 	o := Outcome{Result: history.Stored, Seq: s.End + 1}
 	if first > 0 {
 		ab.Messages = ab.Messages[:first]
@@ -328,6 +339,7 @@ func (s *State) write(ab history.AtomicBatch) Outcome {
 			return o
 		}
 	}
+
 	s.version++
 	for _, w := range writes {
 		switch headerBytes := w.Body[0]; {
@@ -355,9 +367,11 @@ func (s *State) store(ab history.AtomicBatch) Outcome {
 			return o
 		}
 	}
+
 	if s.Reserve != nil && !s.Reserve(ab) {
 		return Outcome{Result: history.OverQuota}
 	}
+
 	first := s.End + 1
 	for _, m := range ab.Messages {
 		seq := s.End + 1

@@ -9,6 +9,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file models retention, deletion and erasure. The model never drops a message. It notes in the message's fate
+// (history.Fate) when and why the message was removed, so that checkers can tell whether a reader may have missed it.
+
 // Before calls the function for each matching message before a seq. It may change the message's fate.
 func (s *State) Before(seq uint64, filters []string, f func(*history.Message)) {
 	for i := range count(s.Stream, seq-1) {
@@ -62,6 +65,7 @@ func (s *State) Forget(id uint32) {
 	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) {
 		return
 	}
+
 	for m := range s.chain(s.ids[id]) {
 		m.Forgotten = s.End
 	}
@@ -89,21 +93,26 @@ func (s *State) Delete(q Request) {
 	if s.needless(q, victims) {
 		return
 	}
+
 	for i, f := range q.Filters {
 		if i == 0 || q.Erase || slices.ContainsFunc(victims, func(t string) bool { return match(f, t) }) {
 			d.Announced = append(d.Announced, f)
 		}
 	}
+
 	if q.Clock != (Clock{}) {
 		s.tick(q.Clock)
 	}
 	seq := s.store(history.AtomicBatch{Messages: []history.Draft{{Topic: history.DeletionTopic, Body: []byte{0}}}}).Seq
 	At(s.Stream, seq).Deletion = d
+
 	for _, topic := range victims {
 		for m := range s.chain(topic) {
-			m.Forgotten, s.traceless[m.Seq] = seq, true
+			m.Forgotten = seq
+			s.traceless[m.Seq] = true
 		}
-		s.last[topic], s.began[topic] = 0, seq+1
+		s.last[topic] = 0
+		s.began[topic] = seq + 1
 	}
 	s.Before(seq, WithRetained(d.Announced), func(m *history.Message) {
 		m.Deleted = cmp.Or(m.Deleted, seq)
@@ -111,6 +120,7 @@ func (s *State) Delete(q Request) {
 			m.Erased = cmp.Or(m.Erased, seq)
 		}
 	})
+
 	if q.Erase {
 		s.erasures = append(s.erasures, seq)
 		s.Before(seq+1, []string{history.DeletionTopic}, func(m *history.Message) {
@@ -121,16 +131,21 @@ func (s *State) Delete(q Request) {
 	}
 }
 
+// needless reports whether a request has no effect. The victims are the existing topics that it matches.
 func (s *State) needless(q Request, victims []string) bool {
 	if q.Announce && len(victims) == 0 {
 		return false
 	}
+
 	old := slices.ContainsFunc(victims, func(t string) bool { return s.began[t] <= q.AsOf })
 	changed := slices.ContainsFunc(victims, func(t string) bool { return s.last[t] > q.AsOf })
 	erased := slices.ContainsFunc(s.erasures, func(seq uint64) bool {
 		return seq > q.AsOf && slices.Contains(At(s.Stream, seq).Deletion.Announced, q.Filters[0])
 	})
-	return !old && (erased || !q.Erase) || q.Unchanged && changed
+
+	alreadyDone := !old && (erased || !q.Erase)
+	conditionFailed := q.Unchanged && changed
+	return alreadyDone || conditionFailed
 }
 
 // overtaken reports whether the check of a register names a seq after which a deletion has matched one of the atomic

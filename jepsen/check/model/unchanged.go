@@ -6,16 +6,21 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file models a publish with the condition that no message or deletion after a seq matches a filter. If a topic in
+// the filter's subtree had a later message but was forgotten, the cluster can't decide, and answers "too old".
+
 // unchanged returns why a condition fails, or the zero value. It assumes that there are too few topics to reach a limit
 // of the state machine.
 func (s *State) unchanged(u history.Unchanged) (o Outcome) {
 	if u.Since > s.End {
 		return Outcome{Result: history.Changed}
 	}
+
 	subtree := u.Filter
 	if root, _, wildcard := strings.Cut(u.Filter, "*"); wildcard {
 		subtree = root + "**"
 	}
+
 	for _, m := range Between(s.Stream, u.Since, s.End) {
 		switch {
 		case s.traceless[m.Seq]:
@@ -26,6 +31,7 @@ func (s *State) unchanged(u history.Unchanged) (o Outcome) {
 			o.Result = history.TooOld
 		}
 	}
+
 	if seq := s.firstDeletion(u); seq > 0 && o.Result != history.Changed {
 		return Outcome{Result: history.Changed, Seq: seq}
 	}
