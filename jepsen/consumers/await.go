@@ -74,6 +74,7 @@ func (a *awaiter) publish(ctx context.Context, messages ...client.Message) (uint
 	return ack.Seq, nil
 }
 
+// groupDone returns why the group hasn't caught up, or nil. It publishes new probes if the number of slots has changed.
 func (a *awaiter) groupDone(ctx context.Context) error {
 	g, err := a.client.Group(ctx, Group, client.DescribeOptions{})
 	if err == nil && a.probed != len(g.Slots) {
@@ -82,7 +83,9 @@ func (a *awaiter) groupDone(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.probed, a.work.Upgraded = len(g.Slots), len(g.Filters) > len(a.work.Inputs)
+	a.probed = len(g.Slots)
+	a.work.Upgraded = len(g.Filters) > len(a.work.Inputs)
+
 	names := map[string]string{} // by ID
 	for _, m := range g.Members {
 		names[m.ID] = m.Name

@@ -1,5 +1,6 @@
-// Package consumers is the program that uses consumer groups in the simulation and in chorale-chaos. It does what
-// history.Work describes, and check.Work judges the result.
+// Package consumers is the program that uses consumer groups in the simulation and in chorale-chaos. For each input, it
+// commits a copy: a message that names the input, the slot and the lease. From these copies, check.Work can tell
+// whether each input was handled exactly once. Some inputs are bad on purpose, and make the handler fail.
 package consumers
 
 import (
@@ -31,7 +32,7 @@ type Member struct {
 	Timeout time.Duration // see client.GroupOptions
 	// Manual makes the member use JoinGroup instead of Consume. It then commits even if it knows that its lease is lost.
 	Manual bool
-	// Next makes the member the next version of the program; see history.Work.
+	// Next makes the member the next version of the program, which asks for Work.NextSlots and also for Work.Added.
 	Next bool
 	// DeadLetters lets a member that uses Consume put bad inputs aside. Otherwise they hold up their slot.
 	DeadLetters bool
@@ -81,7 +82,8 @@ func (m Member) options() client.GroupOptions {
 		Member: m.Name, Timeout: m.Timeout, Deletions: true,
 	}
 	if m.Next {
-		o.Filters, o.Slots = slices.Concat(o.Filters, m.Work.Added), m.Work.NextSlots
+		o.Filters = slices.Concat(o.Filters, m.Work.Added)
+		o.Slots = m.Work.NextSlots
 	}
 	return o
 }
@@ -97,6 +99,7 @@ func (m Member) handle(d client.Delivery, slot int, lease uint64) ([]client.Mess
 	if m.Work.Fails(in) {
 		return nil, errBadInput
 	}
+
 	c := history.Copy{Input: d.Seq, Checksum: in.Checksum(), Slot: slot, Lease: lease, Member: m.Name}
 	return []client.Message{{Topic: fmt.Sprint(history.CopyPrefix, slot), Payload: c.Payload()}}, nil
 }
@@ -121,6 +124,7 @@ func (m Member) consume(ctx context.Context, c *client.Client) error {
 	if m.DeadLetters {
 		o.DeadLetter = history.DeadLetters
 	}
+
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
 		if last, _ := leases.Swap(in.Slot, in.Lease); last != in.Lease {
 			m.Report(Event{Lease: &history.Lease{Member: m.Name, Slot: in.Slot, Number: in.Lease, After: in.Seq - 1}})
@@ -135,6 +139,7 @@ func (m Member) join(running context.Context, c *client.Client) error {
 		m.Report(Event{Lease: &history.Lease{
 			Member: m.Name, Slot: lease.Slot, Number: lease.Token, After: lease.Position.Seq(),
 		}})
+
 		reading, stop := context.WithCancel(ctx)
 		defer stop()
 		go func() {
@@ -144,6 +149,7 @@ func (m Member) join(running context.Context, c *client.Client) error {
 			case <-reading.Done():
 			}
 		}()
+
 		err := m.copyAll(reading, running, lease)
 		if reading.Err() != nil && errors.Is(err, context.Canceled) {
 			return nil
@@ -166,15 +172,18 @@ func (m Member) copyAll(reading, committing context.Context, lease *client.Lease
 		return err
 	}
 	defer sub.Close()
+
 	for reading.Err() == nil {
 		b, err := m.gather(next.Context(), sub, lease)
 		if err := cmp.Or(err, reading.Err()); err != nil && len(b.copies) == 0 {
 			return err
 		}
+
 		m.Delay()
 		if err := lease.Commit(committing, b.position, b.copies...); err != nil {
 			return err
 		}
+
 		if b.failure.Seq != 0 {
 			if err := lease.Fail(reading, b.failure); err != nil {
 				return err
@@ -198,14 +207,17 @@ func (m Member) gather(ctx context.Context, sub *client.Subscription, lease *cli
 	d, err := sub.Next(ctx)
 	moment, cancel := context.WithTimeout(ctx, gatherTime)
 	defer cancel()
+
 	for ; err == nil; d, err = sub.Next(moment) {
 		copies, err := m.handle(d, lease.Slot, lease.Token)
 		if err != nil {
 			b.failure = client.Failure{Seq: d.Seq, Topic: d.Topic, Reason: err.Error()}
 			return b, nil
 		}
-		b.copies, b.position = append(b.copies, copies...), sub.Position()
+		b.copies = append(b.copies, copies...)
+		b.position = sub.Position()
 	}
+
 	b.position = sub.Position()
 	switch {
 	case errors.Is(err, client.ErrExpired):
