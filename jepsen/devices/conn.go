@@ -31,10 +31,12 @@ func Connect(ctx context.Context, raw net.Conn, hello *packet.Connect) (_ *Conn,
 			raw.Close()
 		}
 	}()
+
 	c := &Conn{Conn: raw, version: hello.Version, in: bufio.NewReader(raw)}
 	if err := c.Send(hello); err != nil {
 		return nil, nil, err
 	}
+
 	ack, err := Expect[*packet.Connack](c)
 	if err != nil {
 		return nil, nil, err

@@ -46,10 +46,12 @@ func (d *device) run(ctx context.Context) error {
 		if l == nil {
 			continue
 		}
+
 		if old != nil {
 			d.haunt(old)
 			old = nil
 		}
+
 		d.resume(l)
 		d.serve(ctx, l)
 		switch n := d.rng.IntN(4); {
@@ -65,6 +67,7 @@ func (d *device) run(ctx context.Context) error {
 			old = l
 		}
 	}
+
 	if old != nil {
 		old.close()
 	}
@@ -97,8 +100,12 @@ func (d *device) haunt(old *link) {
 // resume sends what the last connection has left unfinished.
 func (d *device) resume(l *link) {
 	if !l.present {
-		d.subscribed, d.inFlight, d.unreleased, d.last = false, nil, map[uint16]bool{}, ""
+		d.subscribed = false
+		d.inFlight = nil
+		d.unreleased = map[uint16]bool{}
+		d.last = ""
 	}
+
 	for _, o := range d.inFlight {
 		if o.received {
 			l.send(&packet.Ack{Kind: packet.TypePubrel, ID: o.ID})
@@ -106,6 +113,7 @@ func (d *device) resume(l *link) {
 			l.publish(o)
 		}
 	}
+
 	if d.persistent && !d.subscribed {
 		l.subscribe(d.qos, dataTopics, willTopics)
 	}
@@ -146,14 +154,18 @@ func (d *device) publish(l *link) {
 	if len(d.inFlight) == maxUnacknowledged || d.last != "" {
 		return
 	}
+
 	o := d.draw()
 	if d.fleet.calm() {
 		if d.persistent && !d.subscribed {
 			return
 		}
-		o.Topic, o.Payload, o.Retain = dataTopics+d.id, fmt.Appendf(nil, "%s#%d, the last", d.id, d.count), false
+		o.Topic = dataTopics + d.id
+		o.Payload = fmt.Appendf(nil, "%s#%d, the last", d.id, d.count)
+		o.Retain = false
 		d.last = string(o.Payload)
 	}
+
 	for o.ID = 1; d.find(o.ID) >= 0; {
 		o.ID++
 	}
@@ -167,7 +179,8 @@ func (d *device) draw() *outgoing {
 	p := packet.Publish{Topic: dataTopics + d.id, QoS: pick[byte](d.rng, 1, 2)}
 	p.Payload = fmt.Appendf(nil, "%s#%d", d.id, d.count)
 	if d.rng.IntN(3) == 0 {
-		p.Topic, p.Retain = fmt.Sprint(stateTopics, d.rng.IntN(stateCount)), d.rng.IntN(4) > 0
+		p.Topic = fmt.Sprint(stateTopics, d.rng.IntN(stateCount))
+		p.Retain = d.rng.IntN(4) > 0
 	}
 	if p.Retain && d.rng.IntN(5) == 0 {
 		p.Payload = nil
@@ -203,12 +216,16 @@ func (d *device) handle(l *link, p packet.Packet) bool {
 func (d *device) receive(l *link, p *packet.Publish) bool {
 	if p.QoS < 2 || !d.unreleased[p.ID] {
 		l.deliver(p)
-		d.ended = d.ended || d.last != "" && string(p.Payload) == d.last
+		isLast := d.last != "" && string(p.Payload) == d.last
+		d.ended = d.ended || isLast
 	}
+
 	answer := &packet.Ack{Kind: packet.TypePuback, ID: p.ID}
 	if p.QoS == 2 {
-		d.unreleased[p.ID], answer.Kind = true, packet.TypePubrec
+		d.unreleased[p.ID] = true
+		answer.Kind = packet.TypePubrec
 	}
+
 	if d.stumbles() {
 		return false
 	}
@@ -222,12 +239,14 @@ func (d *device) handleAck(l *link, ack *packet.Ack) bool {
 		l.send(&packet.Ack{Kind: packet.TypePubcomp, ID: ack.ID})
 		return true
 	}
+
 	i := d.find(ack.ID)
 	// A PUBCOMP may say that the ID is unknown, because an earlier connection has released it.
-	if i < 0 || ack.Kind != d.inFlight[i].awaits() || ack.Reason.Failed() && ack.Kind != packet.TypePubcomp {
+	if i < 0 || ack.Kind != d.inFlight[i].awaits() || (ack.Reason.Failed() && ack.Kind != packet.TypePubcomp) {
 		l.violation("an unexpected %v: %+v", ack.Kind, *ack)
 		return false
 	}
+
 	o := d.inFlight[i]
 	if ack.Kind != packet.TypePubcomp {
 		l.acknowledged(o)

@@ -68,9 +68,11 @@ func Start(o Options) *Fleet {
 	if o.Horizon == nil {
 		o.Horizon = func() uint64 { return 0 }
 	}
+
 	ctx, abort := context.WithCancel(context.Background())
 	f := &Fleet{Options: o, calmed: make(chan struct{}), abort: abort, errs: make([]error, o.Devices+visitors)}
-	o.Recorder.MQTT(func(*history.MQTT, uint64) {})
+	o.Recorder.MQTT(func(*history.MQTT, uint64) {}) // creates the record, even if no client ever connects
+
 	random := func(i int) *rand.Rand { return rand.New(rand.NewPCG(o.Seed, uint64(i))) }
 	for i := range o.Devices {
 		d := f.newDevice(i, random(i))
@@ -102,6 +104,7 @@ func (f *Fleet) calm() bool { return wait.Closed(f.calmed) }
 func (f *Fleet) Finish(ctx context.Context, read Stream) error {
 	defer f.abort()
 	defer context.AfterFunc(ctx, f.abort)()
+
 	close(f.calmed)
 	f.running.Wait()
 	if err := errors.Join(f.errs...); err != nil {
@@ -146,6 +149,7 @@ func (f *Fleet) awaitWills(ctx context.Context, read Stream) error {
 		}
 	})
 	defer f.Recorder.MQTT(func(m *history.MQTT, _ uint64) { m.Awaited = true })
+
 	for {
 		stream, err := read(ctx)
 		for _, m := range stream {

@@ -11,6 +11,9 @@ import (
 	"chorale/node/mqtt/packet"
 )
 
+// This file has the MQTT clients that connect only once. Visitors leave wills, observers read the retained messages,
+// and confidants store a text that an erasure must remove later.
+
 // visit starts one client after the other until the faults end. Each has a will, and never returns after its first
 // connection. So if its node dies, only the cluster can publish the will.
 func (f *Fleet) visit(ctx context.Context, name string, rng *rand.Rand) error {
@@ -19,6 +22,7 @@ func (f *Fleet) visit(ctx context.Context, name string, rng *rand.Rand) error {
 		if p.version == packet.V5 && rng.IntN(2) == 0 {
 			p.persistent, p.willDelay = true, 1
 		}
+
 		var l *link
 		if !wait.Until(ctx, retryEvery, func() bool {
 			l = f.connect(ctx, pick(rng, f.Nodes...), p)
@@ -26,6 +30,7 @@ func (f *Fleet) visit(ctx context.Context, name string, rng *rand.Rand) error {
 		}) {
 			return fmt.Errorf("%s can't connect", p.id)
 		}
+
 		f.idle(l, upTo(rng, longestStay))
 		l.close()
 	}
@@ -70,6 +75,8 @@ func (f *Fleet) look(ctx context.Context, node string, version packet.Version) b
 	}
 	defer l.disconnect()
 	defer context.AfterFunc(ctx, func() { l.conn.Close() })()
+
+	// MQTT doesn't say where the retained messages end. So the client publishes a marker, and reads until that arrives.
 	marker := &outgoing{Publish: packet.Publish{
 		Topic: stateTopics + "marker", QoS: 1, ID: 1, Payload: fmt.Append(nil, "marker ", l.index),
 	}}
@@ -107,6 +114,7 @@ func (f *Fleet) Confide(ctx context.Context, node, topic, text string) bool {
 		return false
 	}
 	defer l.close()
+
 	o := &outgoing{Publish: packet.Publish{Topic: topic, QoS: 1, ID: 1, Retain: true, Payload: []byte(text)}}
 	l.publish(o)
 	ack, ok := (<-l.packets).(*packet.Ack)

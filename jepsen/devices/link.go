@@ -35,8 +35,8 @@ type profile struct {
 type link struct {
 	conn    *Conn
 	rec     *history.Recorder
-	index   int // in history.MQTT.Connections
-	present bool
+	index   int  // in history.MQTT.Connections
+	present bool // the CONNACK said that the session existed
 	// packets has what the node sends. It is closed when the connection ends, or the node is silent for too long.
 	packets chan packet.Packet
 }
@@ -49,12 +49,14 @@ func (f *Fleet) connect(ctx context.Context, node string, p profile) *link {
 	if err != nil {
 		return nil
 	}
+
 	hello := &packet.Connect{Version: p.version, ClientID: p.id, CleanStart: !p.persistent, KeepAlive: keepAlive}
 	hello.Properties.ReceiveMaximum = p.window
 	hello.Will = p.sleeper
 	if p.persistent {
 		hello.Properties.SessionExpiry = packet.Some[uint32](sessionExpiry)
 	}
+
 	l := &link{rec: f.Recorder, packets: make(chan packet.Packet)}
 	l.rec.MQTT(func(m *history.MQTT, now uint64) {
 		l.index = len(m.Connections)
@@ -62,6 +64,7 @@ func (f *Fleet) connect(ctx context.Context, node string, p profile) *link {
 		if p.willQoS == 0 {
 			return
 		}
+
 		will := history.Publish{
 			Topic: willTopics + p.id, Payload: fmt.Sprintf("will of %s in connection %d", p.id, l.index), QoS: p.willQoS,
 			Will: true, Delayed: p.willDelay > 0, Sends: []history.Send{{Connection: l.index, At: now}},
@@ -70,11 +73,13 @@ func (f *Fleet) connect(ctx context.Context, node string, p profile) *link {
 		hello.Will = &packet.Will{Topic: will.Topic, Payload: []byte(will.Payload), QoS: will.QoS}
 		hello.Will.Properties.WillDelay = p.willDelay
 	})
+
 	conn, ack, err := Connect(ctx, raw, hello)
 	if err != nil {
 		l.failed(err)
 		return nil
 	}
+
 	l.conn, l.present = conn, ack.SessionPresent
 	l.record(func(c *history.Connection, now uint64) { c.Accepted, c.Present = now, l.present })
 	go l.read()
@@ -147,7 +152,9 @@ func (l *link) publish(o *outgoing) {
 		p := &m.Publishes[o.index]
 		p.Sends = append(p.Sends, history.Send{Connection: l.index, At: now})
 	})
-	o.Dup, o.sent = o.sent, true
+
+	o.Dup = o.sent
+	o.sent = true
 	l.send(&o.Publish)
 }
 
@@ -164,6 +171,7 @@ func (l *link) subscribe(qos byte, prefixes ...string) {
 		request.Subscriptions = append(request.Subscriptions, packet.Subscription{Filter: prefix + "#", QoS: qos})
 		filters = append(filters, prefix+"**")
 	}
+
 	l.record(func(c *history.Connection, now uint64) {
 		c.Subscription = history.Subscription{Filters: filters, QoS: qos, Invoke: now}
 	})
