@@ -114,16 +114,20 @@ type Read struct {
 	Messages []Message `json:"messages"`
 	Expired  []Expired `json:"expired,omitempty"`
 	Events   []Event   `json:"events,omitempty"`
+
 	// Listens means that the reader has asked for Events.
 	Listens bool `json:"listens,omitempty"`
 	// Stopped is the gap that ended the session, if the reader accepts none.
 	Stopped *Expired `json:"stopped,omitempty"`
 	// Search, if not "", selects the messages whose payload contains this text.
 	Search string `json:"search,omitempty"`
+
 	// Shared is a seq that all nodes had reached when the session began. It must not get what was deleted by then.
 	Shared uint64 `json:"shared,omitempty"`
-	// Horizon, if not 0, is a seq that no node had passed when the session ended. Later removals excuse nothing.
+	// Horizon, if not 0, is a seq that no node had passed when the session ended. A later removal can't explain why the
+	// session has missed a message.
 	Horizon uint64 `json:"horizon,omitempty"`
+
 	// Latest, if not 0, is the seq up to which the reader wants only the last message of each topic.
 	Latest uint64 `json:"latest,omitempty"`
 	// History, if not 0, is the seq up to which the reader wants only the messages that the cluster still has.
@@ -132,12 +136,14 @@ type Read struct {
 	// stream. Now is a lower bound for the seq of that end.
 	Last uint64 `json:"last,omitempty"`
 	Now  uint64 `json:"now,omitempty"`
+
 	// Ended means that the reader came to the end of the stream.
 	Ended bool `json:"ended,omitempty"`
 	// Acknowledged is the highest seq that was acknowledged to any publisher before the session began.
 	Acknowledged uint64 `json:"acknowledged,omitempty"`
 	// FromNow means that the session asked to start at the end of the stream, or at the latest values.
 	FromNow bool `json:"fromNow,omitempty"`
+
 	// Final means that the reader reads everything from one node, so that the nodes can be compared.
 	Final bool `json:"final,omitempty"`
 	// RoundedTimes means that the reader's client rounds the times of messages down to microseconds. See RoundTime.
@@ -173,6 +179,7 @@ type Note struct {
 	Text string        `json:"text"`
 }
 
+// Fault describes an injected fault. Checkers ignore it.
 type Fault struct {
 	At   uint64 `json:"at"`   // logical clock
 	Time int64  `json:"time"` // ns, real or simulated

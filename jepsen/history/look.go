@@ -16,10 +16,10 @@ type Look struct {
 	Filters []string `json:"filters"`
 	Since   uint64   `json:"since"`
 	Until   uint64   `json:"until"`
-	// Search, Horizon and Stopped are as in Read.
-	Search   string    `json:"search,omitempty"`
-	Horizon  uint64    `json:"horizon"`
-	Stopped  *Expired  `json:"stopped,omitempty"`
+
+	Search   string    `json:"search,omitempty"`  // if not "", only payloads with this text are wanted
+	Horizon  uint64    `json:"horizon"`           // a seq that no node had passed when the look ended
+	Stopped  *Expired  `json:"stopped,omitempty"` // the gap that ended the look, if any
 	Messages []Message `json:"messages"`
 	Replaced []Expired `json:"replaced,omitempty"`
 }

@@ -35,7 +35,7 @@ type Connection struct {
 	// Marker, if not "", is the payload of the last delivery. The client has published it after its SUBACK, to know that
 	// it has got all retained messages.
 	Marker string `json:"marker,omitempty"`
-	// Horizon is as in Read, for the moment at which the marker came.
+	// Horizon, if not 0, is a seq that no node had passed when the marker came.
 	Horizon uint64 `json:"horizon,omitempty"`
 	// Postponed means that retained messages may follow the marker, because the node may have given up reading them.
 	Postponed bool `json:"postponed,omitempty"`
@@ -83,12 +83,16 @@ func (m *MQTT) DueWills() (due []Publish) {
 	// A node may handle an abandoned CONNECT at any time, which cancels a delayed will.
 	abandoned := map[string]bool{}
 	for i, c := range m.Connections {
-		last[c.Client], abandoned[c.Client] = i, abandoned[c.Client] || c.Accepted == 0
+		last[c.Client] = i
+		abandoned[c.Client] = abandoned[c.Client] || c.Accepted == 0
 	}
+
 	for _, p := range m.Publishes {
 		i := p.Sends[0].Connection
 		c := m.Connections[i]
-		if p.Will && c.Accepted != 0 && !c.Disconnected && (!p.Delayed || last[c.Client] == i && !abandoned[c.Client]) {
+		dropped := c.Accepted != 0 && !c.Disconnected
+		neverReturned := last[c.Client] == i && !abandoned[c.Client]
+		if p.Will && dropped && (!p.Delayed || neverReturned) {
 			due = append(due, p)
 		}
 	}
@@ -110,6 +114,7 @@ func (m Message) Header(key string) (value string) {
 		n, size := binary.Uvarint(b)
 		return b[size : size+int(n)], b[size+int(n):]
 	}
+
 	for rest, _ := field(m.Body); len(rest) > 0; {
 		var k, v []byte
 		k, rest = field(rest)

@@ -14,6 +14,7 @@ type Recorder struct {
 	h     History
 }
 
+// tick returns a new logical time. The caller must hold r.mu.
 func (r *Recorder) tick() uint64 {
 	r.clock++
 	return r.clock
@@ -44,6 +45,7 @@ func (r *Recorder) Answer(attempt int, a Attempt) {
 	if e.Return != 0 {
 		panic("an attempt was answered twice")
 	}
+
 	a.AtomicBatch = e.AtomicBatch
 	a.Node = e.Node
 	a.Invoke = e.Invoke
@@ -81,6 +83,7 @@ func (r *Recorder) Policies(policies []Policy) (confirm func(at time.Duration)) 
 		p.Until = math.MaxInt64
 		r.h.Policies = append(r.h.Policies, p)
 	}
+
 	return func(at time.Duration) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -136,6 +139,7 @@ func (r *Recorder) Inherit(old *History, end uint64) {
 	r.h.Heard = slices.Clone(old.Heard)
 }
 
+// Fault records an injected fault, with its time in ns.
 func (r *Recorder) Fault(time int64, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -75,7 +75,7 @@ type Lease struct {
 	Slot   int    `json:"slot"`
 	Number uint64 `json:"number"`
 	After  uint64 `json:"after"`
-	// Horizon is as in Read, for the moment at which the member reported the lease. It is needed if positions can fall.
+	// Horizon is a seq that no node had passed when the member reported the lease. It is needed if positions can fall.
 	Horizon uint64 `json:"horizon,omitempty"`
 }
 
