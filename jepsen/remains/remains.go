@@ -26,11 +26,13 @@ func Has(b []byte, markers ...string) bool {
 	if contains(b) {
 		return true
 	}
+
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(1<<30))
 	if err != nil {
 		panic(err) // the options are valid
 	}
 	defer decoder.Close()
+
 	var plain []byte
 	for at := bytes.Index(b, frameMagic); at >= 0; at = bytes.Index(b, frameMagic) {
 		plain, _ = decoder.DecodeAll(b[at:], plain[:0]) // it fails at the bytes after the frame
