@@ -12,6 +12,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file draws the random messages of all simulated publishers, and converts the nodes' answers for the history.
+// Each message has a unique tag, by which the checkers find it in the stream.
+
 // outgoing is an atomic batch that waits to be sent.
 type outgoing struct {
 	index       int // index into History.AtomicBatches
@@ -53,6 +56,7 @@ func (c *cluster) drawFor(rng *rand.Rand, atomicBatch history.AtomicBatch, tag s
 	if tenant, ok := tenantOf(atomicBatch.Client); ok {
 		atomicBatch.Limited = c.plan.quotas[tenant] < noQuota
 	}
+
 	o := outgoing{atomicBatch: atomicBatch}
 	for i := range 1 + rng.IntN(c.plan.maxAtomicBatchMessages) {
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}
@@ -65,18 +69,22 @@ func (c *cluster) drawFor(rng *rand.Rand, atomicBatch history.AtomicBatch, tag s
 		default:
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(c.plan.payload))...)
 		}
+
 		m := history.Draft{Topic: name, Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
 		if rng.IntN(100*(i+1)) < c.plan.conditional {
 			expected := c.expectation(rng, m.Topic)
 			m.Expected = &expected
 		}
-		o.atomicBatch.Messages, o.drafts = append(o.atomicBatch.Messages, m), append(o.drafts, d)
+		o.atomicBatch.Messages = append(o.atomicBatch.Messages, m)
+		o.drafts = append(o.drafts, d)
 	}
+
 	if rng.IntN(200) < c.plan.conditional { // only one filter, so that each batch stays within its limit
 		filter, newest := tenantPrefix(atomicBatch.Client)+pick(rng, pick(rng, filterSets...)...), c.acknowledged()
 		since := newest - min(newest, pick(rng, 0, 0, 0, rng.Uint64N(100), rng.Uint64N(newest+1)))
 		o.atomicBatch.Messages[rng.IntN(len(o.drafts))].Unchanged = history.Unchanged{Filter: filter, Since: since}
 	}
+
 	o.index = c.rec.AtomicBatch(o.atomicBatch)
 	return o
 }
@@ -100,7 +108,8 @@ func (c *cluster) learn(o outgoing, a history.Attempt) {
 	defer c.mu.Unlock()
 	for i, m := range o.atomicBatch.Messages {
 		stored := a.Result == history.Stored || a.Result == history.Duplicate
-		if stored || a.Result == history.Refused && i == int(a.Index) {
+		refusedHere := a.Result == history.Refused && i == int(a.Index)
+		if stored || refusedHere {
 			c.known[m.Topic] = max(c.known[m.Topic], a.Seq)
 		}
 		if stored {
@@ -171,6 +180,7 @@ func answers(atomicBatches []outgoing, outcomes []raftfsm.Outcome, err error) ([
 		}
 		return out, nil
 	}
+
 	for _, o := range outcomes {
 		seq := o.Seq
 		for range o.AtomicBatches {
@@ -183,6 +193,7 @@ func answers(atomicBatches []outgoing, outcomes []raftfsm.Outcome, err error) ([
 			}
 		}
 	}
+
 	if len(out) != len(atomicBatches) {
 		return nil, fmt.Errorf("outcomes %v for a batch of %d atomic batches", outcomes, len(atomicBatches))
 	}

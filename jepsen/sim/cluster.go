@@ -42,6 +42,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file boots, stops and crashes simulated nodes. A world has clusters, a cluster has machines, and a machine runs
+// one process after the other on its disk. The storm is the part of a run in which random faults are injected.
+
 func serverID(name string) raft.ServerID { return raft.ServerID(name) }
 
 // world is what the clusters of a run share.
@@ -64,18 +67,20 @@ type world struct {
 // target of its mirror, and what is restored from its backups, are further clusters with one machine each.
 type cluster struct {
 	*world
-	site     string // where the machines are
-	number   byte   // the first byte of its ID
-	plan     plan
+	site   string // where the machines are
+	number byte   // the first byte of its ID
+	plan   plan
+
 	net      *wire.Network
 	gossip   gossip
 	clients  *wire.Host
 	machines []*machine
 	store    *faulty.Store // only used if plan.stored is set
 	bucket   *disk.Mem     // behind the store
+
 	erasures erasures
 	rec      history.Recorder
-	ledger   *ledger.Ledger
+	ledger   *ledger.Ledger // watches the Raft logs, to work out what the stream must contain
 	stormEnd time.Time
 	applied  uint64 // highest applied index on any node, as of the last call to sameTrimPoints
 
@@ -87,7 +92,7 @@ type cluster struct {
 	boots    atomic.Int64 // counts the starts of processes
 
 	// mu guards these.
-	reached uint64            // see horizon
+	reached uint64            // the highest seq that any node has ever reached
 	known   map[string]uint64 // by topic: the newest seq that was reported to a publisher
 }
 
@@ -179,6 +184,7 @@ func (w *world) cluster(site string, machines int, p plan) *cluster {
 	c.gossip.changed = make(chan struct{})
 	c.bucket = disk.NewMem(w.seed)
 	c.store = &faulty.Store{Store: objects.Dir{FS: c.bucket, URL: "file:///objects"}}
+
 	for i := range machines {
 		m := &machine{
 			c: c, index: i, name: ledger.Name(i), disk: disk.NewMem(w.seed*nodes + uint64(i)), starting: make(chan struct{}, 1),
@@ -222,6 +228,7 @@ func (c *cluster) truth() (*ledger.Truth, bool) {
 			erasures, _ = p.replica.State().Erasures()
 		}
 	}
+
 	t, findings := c.ledger.Replay(applied, erasures)
 	c.report(findings)
 	return t, len(findings) == 0
@@ -349,6 +356,7 @@ func (m *machine) bootNow() {
 		m.c.found("no-start", "%s does not start: %v", m.name, err)
 		return
 	}
+
 	m.c.horizon() // the new process begins further back
 	m.newest.Store(p)
 	m.c.boots.Add(1)
@@ -365,6 +373,7 @@ func (m *machine) openLog(drive *power.Drive) (*raftlog.Store, raft.SnapshotStor
 	if err != nil {
 		return nil, nil, err
 	}
+
 	inner := struct {
 		ledger.Log
 		raft.StableStore
@@ -380,6 +389,7 @@ func (m *machine) openLog(drive *power.Drive) (*raftlog.Store, raft.SnapshotStor
 	if err != nil {
 		return nil, nil, err
 	}
+
 	files, err := power.OpenSnapshots(drive)
 	if err != nil {
 		return nil, nil, err
@@ -395,6 +405,7 @@ func (m *machine) boot() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &process{
 		m: m, start: m.starts, drive: drive, log: log, missed: m.c.erasures.at(rewritten),
 		recheck: wait.NewSignal(), down: make(chan struct{}), ended: make(chan struct{}),
@@ -403,6 +414,7 @@ func (m *machine) boot() (*process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	logger := m.c.logger(m.name)
 	p.connect(logger)
 	settings := m.c.plan.settings(m.name)
@@ -412,6 +424,7 @@ func (m *machine) boot() (*process, error) {
 	settings.Cluster = p.self.Cluster
 	settings.Steady = steady
 	store := m.useStore(&settings)
+
 	p.replica, err = replica.Open(settings, replica.Environment{
 		Files:        drive,
 		Logs:         garblingLog{log, m},
@@ -438,14 +451,17 @@ func (m *machine) boot() (*process, error) {
 		p.disconnect()
 		return nil, err
 	}
+
 	p.opened.Store(p.replica)
 	p.serve(logger)
 	p.announceRestart()
+
 	p.life, p.kill = context.WithCancel(context.Background())
 	p.joiner = joining.New(joining.Options{
 		State: first, Host: p, Replica: p.replica, RaftLog: log, Peers: p.peers, Log: logger,
 		Started: time.Now(), Stopping: p.life.Done(), Recheck: p.recheck,
 	})
+
 	go func() {
 		p.err = p.run(log)
 		p.disconnect()
@@ -469,6 +485,7 @@ func (p *process) run(log *raftlog.Store) error {
 	if p.life.Err() != nil {
 		return nil // the power failed before the node started
 	}
+
 	guarded, done := context.WithCancel(context.Background())
 	defer time.AfterFunc(lingering, done)
 	go func() {
@@ -476,6 +493,7 @@ func (p *process) run(log *raftlog.Store) error {
 		p.kill()
 	}()
 	time.Sleep(time.Microsecond) // let the watchdog start
+
 	err := p.runMember()
 	if cause := log.Err(); cause != nil {
 		return cause
@@ -508,6 +526,7 @@ func (m *machine) handleExit(err error) {
 		m.take()
 		return
 	}
+
 	expected := m.mayExit.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck)
 	if expected && datadir.RefusalOf(err) == nil {
 		m.c.note("%s ended by itself: %v", m.name, err)
@@ -516,6 +535,7 @@ func (m *machine) handleExit(err error) {
 	} else {
 		m.c.found("stopped", "%s stopped by itself: %v", m.name, err)
 	}
+
 	m.take()
 	m.start()
 }
@@ -539,6 +559,7 @@ func (m *machine) crash(power bool) {
 	if p == nil {
 		return
 	}
+
 	p.drive.Off()
 	if power {
 		m.disk.Crash()
@@ -547,6 +568,7 @@ func (m *machine) crash(power bool) {
 	}
 	p.host.Close(power)
 	p.kill()
+
 	if m.c.site == mainSite && !slices.ContainsFunc(m.c.machines, func(m *machine) bool { return m.process() != nil }) {
 		m.c.saw("all machines were down at once")
 	}
@@ -562,11 +584,13 @@ func (m *machine) stop() {
 	if p == nil {
 		return
 	}
+
 	cutOff := time.AfterFunc(shutdownTimeout, p.drive.Off)
 	p.stopMQTT()
 	p.kill()
 	<-p.ended
 	cutOff.Stop()
+
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
 		m.disk.Recover() // see machine.handleExit
 	}

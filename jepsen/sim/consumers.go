@@ -16,7 +16,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// consumer is a machine that runs the program of package consumers. Use it from one goroutine.
+// consumer is a machine that runs a member of the consumer group (package consumers). It kills, restarts, disconnects
+// and pauses that member, which forces rebalances. Use it from one goroutine.
 type consumer struct {
 	c      *cluster
 	name   string
@@ -73,6 +74,7 @@ func (k *consumer) run(ctx context.Context) {
 func (k *consumer) freeze(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 6*time.Second)
 	defer cancel()
+
 	p := &pause{reached: wait.NewSignal(), over: make(chan struct{})}
 	k.pause.Store(p)
 	defer close(p.over)
@@ -80,6 +82,7 @@ func (k *consumer) freeze(ctx context.Context) {
 	if !wait.For(ctx, p.reached) {
 		return
 	}
+
 	k.c.fault("pause %s", k.member)
 	k.host.Unplug(true)
 	defer k.host.Unplug(false)
@@ -95,6 +98,7 @@ func (k *consumer) start() {
 	k.member = fmt.Sprintf("%s.%d", k.name, k.starts)
 	k.host = k.c.net.Clients()
 	k.client = k.c.dialFrom(k.host, k.rng, nil, grpc.WithChainUnaryInterceptor(k.c.lookAtCommit))
+
 	paused := new(atomic.Pointer[pause])
 	// A member that is slow to begin leaves time for a commit of its predecessor.
 	warmUp := pick(k.rng, 0, 50*time.Millisecond, 400*time.Millisecond)
@@ -125,9 +129,12 @@ func (k *consumer) start() {
 			}
 		},
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	cl, host, ended := k.client, k.host, make(chan struct{})
-	k.stop, k.ended, k.pause = stop, ended, paused
+	k.stop = stop
+	k.ended = ended
+	k.pause = paused
 	go func() {
 		defer close(ended)
 		if err := m.Run(ctx, cl); err != nil && !host.Closed() {

@@ -27,16 +27,16 @@ func newWork(rng *rand.Rand) history.Work {
 	}
 }
 
-// consumerSet is the consumers of a cluster, and the person who looks after them.
+// consumerSet is the members of a cluster's consumer group, and an operator who seeks the group and skips its failures.
 type consumerSet struct {
 	c          *cluster
 	client     *client.Client
 	all        []*consumer
-	harm, care sync.WaitGroup
+	harm, care sync.WaitGroup // the goroutines that inject faults and seeks, and the one that skips failures
 	stopCaring context.CancelFunc
 }
 
-// startConsumers starts the consumers, and harms them until ctx ends.
+// startConsumers starts the consumers, and injects faults into them until ctx ends.
 func (c *cluster) startConsumers(ctx context.Context, count int) *consumerSet {
 	c.rec.Work(c.plan.work)
 	caring, stop := context.WithCancel(context.Background())
@@ -49,6 +49,7 @@ func (c *cluster) startConsumers(ctx context.Context, count int) *consumerSet {
 		}
 		t.all = append(t.all, k)
 	}
+
 	for _, k := range t.all {
 		t.harm.Go(func() { k.run(ctx) })
 	}
@@ -70,16 +71,19 @@ func (t *consumerSet) skipFailures(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		note := func(s client.Skip) {
 			t.c.rec.Skip(history.Skip{Seq: s.Seq, GapThrough: s.GapThrough, End: s.End})
 		}
 		for _, s := range g.Skips {
 			note(s)
 		}
+
 		for _, s := range g.Slots {
 			if s.Failure == nil {
 				continue
 			}
+
 			preview, err := t.client.PreviewSkip(ctx, g.Name, 0)
 			if strings.Contains(preview.Reason, "hasn't returned yet") { // a paused member must get on by itself
 				continue
@@ -101,6 +105,7 @@ func (t *consumerSet) seek(ctx context.Context) {
 		if err != nil {
 			continue
 		}
+
 		end := t.c.acknowledged()
 		back := rng.Uint64N(min(end, pick[uint64](rng, 200, 2000)) + 1)
 		s := history.Seek{From: math.MaxUint64, To: end - back, Earliest: end}
@@ -111,6 +116,7 @@ func (t *consumerSet) seek(ctx context.Context) {
 			s.From = min(s.From, slot.Position.Seq())
 			s.Unverified = s.Unverified || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq()
 		}
+
 		_, err = t.client.SeekGroup(ctx, consumers.Group, client.AfterSeq(s.To))
 		t.c.note("seek to %d: %v", s.To, err)
 		t.c.sawIf(err == nil, "a seek ended the leases of a group")
@@ -129,6 +135,7 @@ func (t *consumerSet) await() {
 	for _, k := range t.all {
 		running = append(running, k.member)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	if err := consumers.Await(ctx, t.client, &t.c.rec, t.c.plan.work, running); err != nil {
@@ -141,11 +148,13 @@ func (t *consumerSet) end() {
 	defer t.client.Close()
 	t.stopCaring()
 	t.care.Wait()
+
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	if err := wait.Retry(ctx, operatorPause, func() error { return t.skipFailures(ctx) }); err != nil {
 		t.c.found("stuck", "list the groups: %v", err)
 	}
+
 	for _, k := range t.all {
 		k.end()
 	}
@@ -163,9 +172,11 @@ func (c *cluster) lookAtWork(h *history.History, stream []history.Message) {
 			c.sawIf(owners[output.Slot] != "" && owners[output.Slot] != output.Member, "a member took over a slot")
 			c.sawIf(known && slot != output.Slot, "a topic moved to another slot")
 			c.sawIf(!h.Work.Upgraded && model.Match(h.Work.Added, in.Topic), "the filters of a group were rolled back")
-			owners[output.Slot], slots[in.Topic] = output.Member, output.Slot
+			owners[output.Slot] = output.Member
+			slots[in.Topic] = output.Slot
 		}
 	}
+
 	for _, s := range h.Skips {
 		c.sawIf(s.GapThrough == 0, "a group skipped a message")
 		c.sawIf(s.GapThrough != 0, "a group skipped a gap")

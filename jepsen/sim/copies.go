@@ -21,6 +21,7 @@ func copyOf(to, from *disk.Mem, dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, info := range infos {
 		name := path.Join(dir, info.Name())
 		if info.IsDir() {
@@ -43,10 +44,12 @@ func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return
 	}
+
 	defer c.settle(200)
 	c.setDeadline(time.Now().Add(settleWithin))
 	rng := c.rng("copy", 0)
 	m := c.machines[rng.IntN(nodes)]
+
 	m.stop()
 	twin := &machine{
 		c:        c,
@@ -63,6 +66,8 @@ func (c *cluster) copyDirectory() {
 		c.found("copy", "the disk of %s can't be copied: %v", m.name, err)
 		return
 	}
+
+	// Once the original has registered a new run, the leader can tell that the copy is outdated.
 	m.start()
 	if !c.insist("registration of "+m.name, func(_ context.Context, e *replica.Replica) error {
 		record, _ := e.State().Members().Find(m.name)
@@ -73,12 +78,14 @@ func (c *cluster) copyDirectory() {
 	}) {
 		return
 	}
+
 	c.note("a copy of the data directory of %s is started next to it", m.name)
 	p, err := twin.boot()
 	if err != nil {
 		c.found("copy", "a copy of %s doesn't start: %v", m.name, err)
 		return
 	}
+
 	select {
 	case <-p.ended:
 		if refused, ok := errors.AsType[*membership.NotMemberError](p.err); !ok || refused.Reason != voters.ReasonCopy {

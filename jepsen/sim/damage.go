@@ -15,6 +15,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the faults that hit disks and stored data. The nemesis, which injects random faults, picks among them.
+// A fault that sets mayExit allows the node to exit with an error, which would otherwise be a finding.
+
 // failDisk makes one of the next calls to a machine's disk fail. As on a real disk, a failed sync may lose the unsynced
 // writes. If the node exits, it is restarted with a working disk.
 func (n *nemesis) failDisk() {
@@ -65,16 +68,19 @@ func (n *nemesis) damageFile() {
 			count[name]++
 		}
 	}
+
 	files, err := m.files()
 	if err != nil || len(files) == 0 {
 		return
 	}
+
 	names := slices.Sorted(maps.Keys(files))
 	for range names {
 		file := names[n.rng.IntN(len(names))]
 		if count[file] < nodes || len(files[file]) == 0 || !n.c.markDamaged(file) {
 			continue
 		}
+
 		name, size := path.Join(replica.Dir, file), int64(len(files[file]))
 		m.mayExit.Store(true)
 		m.damaged.Store(true)
@@ -136,6 +142,7 @@ func (l garblingLog) StoreLogs(entries []*raft.Log) error {
 	if !l.m.garbled.Load() || len(entries) == 0 || rand.IntN(4) > 0 {
 		return l.Store.StoreLogs(entries)
 	}
+
 	i := rand.IntN(len(entries))
 	if e := *entries[i]; len(e.Extensions) > 0 && len(e.Data) > 0 {
 		e.Data, entries = slices.Clone(e.Data), slices.Clone(entries)

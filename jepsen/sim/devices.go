@@ -17,6 +17,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// This file gives each simulated node an MQTT port, and runs the MQTT clients of package devices against it.
+
 const (
 	mqttPort = ":1883"
 	// lastPublishers is the first ID of the publishers that show that all nodes work, before one is lost.
@@ -32,12 +34,14 @@ func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func())
 	})
 	listener := p.host.Listen(mqttPort)
 	context.AfterFunc(ctx, func() { listener.Close() })
+
 	serving.Go(func() { _ = broker.Run(ctx) }) // it returns nil
 	serving.Go(func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			serving.Go(func() { broker.Serve(ctx, conn, service.Credentials{Address: conn.RemoteAddr().String()}) })
 		}
 	})
+
 	return func() {
 		cancel()
 		serving.Wait()
@@ -67,6 +71,7 @@ func (c *cluster) startDevices() *devices.Fleet {
 func (c *cluster) finishDevices(fleet *devices.Fleet) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
 	defer cancel()
+
 	back, begin := c.loseNode(c.rng("end of devices", 0)), time.Now()
 	err := fleet.Finish(ctx, func(context.Context) ([]history.Message, error) {
 		truth, _ := c.truth() // unlike a subscription, it has the wills that were removed
@@ -76,6 +81,7 @@ func (c *cluster) finishDevices(fleet *devices.Fleet) {
 		c.sawIf(time.Since(begin) > 6*time.Second, "a will waited for a dead node")
 		back()
 	}
+
 	// While consumers work through a backlog, the node that was lost may catch up only slowly.
 	reading, cancel := context.WithTimeout(context.Background(), 4*settleWithin)
 	defer cancel()
@@ -115,6 +121,7 @@ func (c *cluster) lookAtDevices(h *history.MQTT) {
 			delivered[[2]string{k.Client, d.Payload}] = true
 		}
 	}
+
 	for _, p := range h.Publishes {
 		c.sawIf(p.QoS == 2 && len(p.Sends) > 1, "a QoS 2 message was sent again")
 	}

@@ -22,6 +22,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file checks that an erasure removes the bytes from every disk. It publishes topics with a unique text (a marker)
+// in their names, headers and payloads, erases them, and crashes nodes at the steps of the erasure. It searches the raw
+// files for the marker when the erasure is done, and when a node that has missed the erasure becomes ready.
+
 const (
 	// eraser is the ID of the publisher whose topics are erased.
 	eraser = 40
@@ -67,7 +71,8 @@ func (e *erasures) note(m marker, s stage) {
 	defer e.mu.Unlock()
 	i := slices.IndexFunc(e.markers, func(other marker) bool { return other.text == m.text })
 	if i < 0 {
-		i, e.markers = len(e.markers), append(e.markers, m)
+		i = len(e.markers)
+		e.markers = append(e.markers, m)
 	}
 	e.markers[i].stage = max(e.markers[i].stage, s)
 }
@@ -82,6 +87,7 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	p := c.publisher(eraser, false)
 	cl := c.dialAll()
 	defer cl.Close()
+
 	remove := func(filter string, how func(context.Context, string) (*api.DeleteResponse, error)) (erasure uint64) {
 		ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
 		defer cancel()
@@ -91,6 +97,7 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		return result.GetErasure()
 	}
 	pause := func() bool { return wait.Sleep(ctx, upTo(p.rng, c.plan.deleteEvery)) }
+
 	operator := admin.New(cl)
 	if c.plan.work.Impatient {
 		err := wait.Retry(ctx, operatorPause, func() error {
@@ -99,6 +106,7 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		})
 		c.sawIf(err == nil, "erasures had a short deadline for groups")
 	}
+
 	for n := 0; pause(); n++ {
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
 		text := fmt.Sprintf("QX%dZ-secret-%dJ", n, n)
@@ -109,12 +117,14 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", history.Poison))
 			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && sure
 		}
+
 		remove(pick(p.rng, deletedFilters...), pick(p.rng, operator.Delete, operator.Erase))
 		pause()
 		if p.rng.IntN(3) == 0 {
 			remove(fmt.Sprintf("%s%d/**", secrets, n), operator.Delete) // the audit log keeps the filter of a plain deletion
 			pause()
 		}
+
 		// A publish without an answer may still be on its way.
 		if number := remove(root+"/**", operator.Erase); number > 0 && sure {
 			c.erasures.note(marker{text: text, erasure: number}, requested)
@@ -158,6 +168,7 @@ func (c *cluster) watchErasures(ctx context.Context) {
 			_ = c.pushErasures(ctx, cl) // finishErasures insists
 		}
 	})
+
 	w := erasureWatch{c: c, rng: c.rng("erasures", 0), ready: map[*process]bool{}}
 	for wait.Sleep(ctx, upTo(w.rng, 40*time.Millisecond)) {
 		w.look()
@@ -169,6 +180,7 @@ func (c *cluster) finishErasures() {
 	w := erasureWatch{c: c, ready: map[*process]bool{}}
 	cl := c.dialAll()
 	defer cl.Close()
+
 	c.setDeadline(time.Now().Add(eraseWithin))
 	reveal := time.Tick(operatorWait)
 	c.insist("the end of the erasures", func(ctx context.Context, _ *replica.Replica) error {
@@ -191,11 +203,13 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client) error {
 			return g.State != api.ErasureGroup_KEEPS || g.Name != consumers.Group // a seek can pass the event
 		})
 	}
+
 	batches, err := admin.New(cl).Erasures(ctx)
 	if err != nil {
 		return err
 	}
 	batches = slices.DeleteFunc(batches, done)
+
 	var clean []marker
 	for _, x := range c.erasures.at(requested) {
 		mayHave := func(b *api.ErasureBatch) bool { return b.First <= x.erasure && x.erasure <= b.Last }
@@ -208,29 +222,34 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client) error {
 		}
 	}
 	c.searchAll("after the erasure is done", clean)
+
 	if len(batches) > 0 {
 		return fmt.Errorf("%w: %+v", errNotYet, batches)
 	}
 	return nil
 }
 
+// look advances the markers, and searches the disk of each restarted node that has just become ready.
 func (w *erasureWatch) look() {
 	for _, m := range w.c.machines {
 		p := m.process()
 		if p == nil {
 			continue
 		}
+
 		e, _ := p.replica.State().Erasures()
 		for _, x := range w.c.erasures.at(requested) {
 			if x.stage == requested && isRewritten(p.replica.State(), x.erasure) {
 				w.c.erasures.note(x, rewritten)
 			}
 		}
+
 		if len(p.missed) > 0 && !w.ready[p] && p.replica.CaughtUp() && p.replica.Status().Readiness.Ready() {
 			w.ready[p] = true
 			w.c.search(m.name, m.disk, "when it is ready", p.missed)
 			w.c.sawIf(e.Unfinished().Index != 0, "a node that had missed an erasure became ready")
 		}
+
 		if p.replica.Raft().IsElected() {
 			w.follow(p, e)
 		}
@@ -247,7 +266,7 @@ func isRewritten(state replica.State, number uint64) bool {
 	return !awaited && !queued && e.BatchOf(number).Index != 0
 }
 
-// follow looks at the erasures of a leader.
+// follow looks at the erasures of a leader. At one in three new steps, it crashes a node.
 func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	w.c.sawIf(w.rng != nil && e.Begun().Done != 0, "an erasure was done during faults")
 	var event string
@@ -261,15 +280,18 @@ func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	default:
 		event = "a node crashed while an erasure waited for its files"
 	}
+
 	step := fmt.Sprint(event, e.Begun().Number)
 	if step == w.step {
 		return
 	}
 	w.step = step
+
 	if b := e.Begun(); b.Index == 0 && w.c.plan.stored {
 		stored := func(m marker) bool { return len(remains.Find(w.c.bucket, ".", m.text)) > 0 }
 		w.c.sawIf(slices.ContainsFunc(w.c.erasures.at(requested), stored), "an object was erased")
 	}
+
 	if w.rng.IntN(3) == 0 {
 		victim := pick(w.rng, p.m, w.c.machines[w.rng.IntN(nodes)])
 		w.c.endAfter(time.Duration(w.rng.Int64N(int64(100*time.Millisecond))), func() {
@@ -297,6 +319,7 @@ func (c *cluster) search(name string, files remains.Tree, when string, markers [
 	if len(texts) == 0 || len(remains.Find(files, ".", texts...)) == 0 {
 		return
 	}
+
 	for _, x := range markers {
 		if found := remains.Find(files, ".", x.text); len(found) > 0 {
 			c.found("not-erased", "%s has %+v %s, in %v", name, x, when, found)

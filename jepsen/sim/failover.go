@@ -47,6 +47,7 @@ func (s *interrupted) RecvMsg(m any) error {
 		s.c.saw("a reader failed over among latest values")
 		return status.Error(codes.Unavailable, "the simulation has interrupted the stream")
 	}
+
 	err := s.ClientStream.RecvMsg(m)
 	if f, ok := m.(*api.Frame); ok && err == nil {
 		s.latest = max(s.latest, f.Opened.GetLatestSeq())

@@ -26,9 +26,10 @@ func (g *gossip) announce(r rumour) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m := r.from.m
-	if last := g.records[m.index].from; m.copied || last != nil && last.start > r.from.start {
+	if last := g.records[m.index].from; m.copied || (last != nil && last.start > r.from.start) {
 		return
 	}
+
 	g.records[m.index] = r
 	close(g.changed)
 	g.changed = make(chan struct{})
@@ -55,6 +56,7 @@ func (p *process) Gossip() (membership.GossipView, <-chan struct{}) {
 		if i == p.m.index || r.from == nil {
 			continue
 		}
+
 		m := membership.Member{ID: r.from.m.name, State: "dead", Meta: r.meta}
 		if reachable && r.from.m.process() == r.from {
 			m.State = "alive"
@@ -63,6 +65,7 @@ func (p *process) Gossip() (membership.GossipView, <-chan struct{}) {
 			dead = append(dead, m)
 		}
 	}
+
 	others := append(alive, dead...)
 	return membership.GossipView{Self: membership.Member{Meta: p.meta}, Others: others, Peers: others}, changed
 }

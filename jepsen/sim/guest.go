@@ -45,10 +45,12 @@ func (t *tenant) hostGuests(ctx context.Context) {
 		if !t.c.insist("the token of "+g.name, g.admit) {
 			return
 		}
+
 		time.Sleep(operatorPause) // the other nodes learn of the token
 		guests.Go(g.publish)
 		guests.Go(g.read)
 		wait.Sleep(ctx, time.Duration(rng.Int64N(int64(4*time.Second))))
+
 		change := pick(rng,
 			access.Change{By: t.by, Revoke: g.name},
 			access.Change{By: t.by, Rotate: &access.Rotation{Name: g.name, Hash: access.HashSecret("new " + g.secret)}})
@@ -112,6 +114,7 @@ func (g *guest) publish() {
 		c.found("bad-publisher", "%s: %v", g.name, err)
 		return
 	}
+
 	for number := uint64(1); !g.awaitExpulsion(time.Duration(rng.Int64N(int64(time.Second)))); number++ {
 		if c.expired() {
 			return
@@ -125,6 +128,7 @@ func (g *guest) publish() {
 			c.learn(o, a)
 		})
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
 	defer cancel()
 	ack, err := publisher.PublishAtomic(ctx, client.Message{Topic: g.t.prefix + "sys"}).Wait(ctx)
@@ -158,6 +162,7 @@ func (g *guest) read() {
 		d, err = sub.Next(ctx)
 		newest = max(newest, d.Seq)
 	}
+
 	if !errors.Is(err, client.ErrDenied) {
 		c.found("not-revoked", "the subscription of %s wasn't ended by the loss of its token: %v", g.name, err)
 		return

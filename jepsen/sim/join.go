@@ -35,6 +35,7 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 		Features:   m.version(),
 		NewCluster: raftfsm.ClusterID{m.c.number, byte(m.c.seed), byte(p.start)},
 	}
+
 	if err := p.log.UndoBootstrap(); err != nil {
 		return s, err
 	}
@@ -42,6 +43,7 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	if err != nil {
 		return s, err
 	}
+
 	id, err := p.readIdentity()
 	if err != nil {
 		return s, err
@@ -49,8 +51,10 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	if id.NeedsLog() && !s.HasData {
 		return s, fmt.Errorf("its Raft log seems lost: %+v", id)
 	}
+
 	m.c.sawIf(id.Bootstrapping() && !s.HasData, "an initial member restarted before it had data")
 	m.c.sawIf(id.Joining, "a node restarted while it was joining")
+
 	run := members.Run(1 + 2*(p.start*nodes+m.index)) // real nodes use random numbers
 	if m.copied {
 		run++
@@ -103,6 +107,7 @@ func (p *process) WithSpace(write func() error) error {
 func (p *process) runMember() error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	failed := make(chan error, 1)
 	go func() {
 		if err := p.joiner.Run(ctx); err != nil && p.life.Err() == nil {
@@ -110,11 +115,13 @@ func (p *process) runMember() error {
 			p.kill()
 		}
 	}()
+
 	if wait.For(p.life, p.joiner.Formed()) {
 		if err := p.replica.Run(p.life); err != nil {
 			return err
 		}
 	}
+
 	select {
 	case err := <-failed:
 		return err
@@ -166,12 +173,13 @@ func (m *machine) checkIdentity() error {
 	if p == nil {
 		return errors.New("it is down")
 	}
+
 	id := p.Identity()
 	record, _ := p.replica.State().Members().Find(m.name)
 	registered := record.Run == id.Run() && len(id.Runs) == 1
 	finished := id.Cluster == p.replica.State().Cluster() && !id.Joining && !id.Bootstrapping()
 	joined := id.Incarnation > 1
-	if !registered || !finished || joined && id.JoinIndex == 0 {
+	if !registered || !finished || (joined && id.JoinIndex == 0) {
 		return fmt.Errorf("its identity is %+v, and the member list has %+v", id, record)
 	}
 	return nil
@@ -184,6 +192,7 @@ func (m *machine) wasRemoved(err error) bool {
 	if !removed && !refused {
 		return false
 	}
+
 	// An initial member that is removed before it has data is refused before it starts Raft, so its error has no reason.
 	otherReason := refused && refusal.Reason != voters.ReasonRemoved && refusal.Reason != ""
 	if otherReason || !m.leaving.Load() {

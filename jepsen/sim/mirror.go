@@ -30,6 +30,7 @@ type mirror struct {
 func (c *cluster) startMirror(ctx context.Context) *mirror {
 	m := &mirror{Mirror: c.plan.mirror, c: c, target: c.cluster("target", 1, c.plan.forTarget()), rng: c.rng("mirror", 0)}
 	m.target.machines[0].start()
+
 	calm, stop := context.WithCancel(context.Background())
 	m.stop = stop
 	m.running.Go(func() {
@@ -42,6 +43,8 @@ func (c *cluster) startMirror(ctx context.Context) *mirror {
 			works = m.run(life, m.rng.IntN(3) == 0)
 			kill()
 		}
+
+		// After the faults, instances run undisturbed until finish is called.
 		for calm.Err() == nil && m.run(calm, false) {
 		}
 	})
@@ -68,20 +71,24 @@ func (m *mirror) run(ctx context.Context, untilTip bool) bool {
 	source, target := m.c.dial(m.rng), m.target.dial(m.rng)
 	defer source.Close()
 	defer target.Close()
+
 	o := clientmirror.Options{UntilTip: untilTip, OnWarning: func(clientmirror.Warning) {}}
 	if m.stopped {
 		o.OnExpired = func(e client.Gap) { m.Gaps = append(m.Gaps, record.Expired(e)) }
 		o.OnReplaced = func(client.Gap) {}
 	}
+
 	instance, err := m.open(ctx, source, target, o)
 	if err == nil {
 		err = instance.Run(ctx)
 		m.Done = max(m.Done, instance.Status().Position.Seq())
 	}
+
 	switch gap := record.Gap(err); {
 	case gap != nil && !m.stopped:
 		m.c.saw("a mirror stopped at a gap")
-		m.Gaps, m.stopped = append(m.Gaps, *gap), true
+		m.Gaps = append(m.Gaps, *gap)
+		m.stopped = true
 	case err != nil && ctx.Err() == nil:
 		m.c.found("bad-mirror", "%v", err)
 		return false
@@ -95,6 +102,7 @@ func (m *mirror) run(ctx context.Context, untilTip bool) bool {
 func (m *mirror) finish() {
 	m.stop()
 	m.running.Wait()
+
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	for m.run(ctx, true) && m.stopped {

@@ -42,7 +42,7 @@ func (c *cluster) calm() {
 	}
 }
 
-// strike injects one fault.
+// strike injects one fault. The chance of each kind is proportional to its weight.
 func (n *nemesis) strike() {
 	harms := []struct {
 		weight int
@@ -71,6 +71,7 @@ func (n *nemesis) strike() {
 		{1, n.garbleEntries},
 		{5, n.setClock},
 	}
+
 	total := 0
 	for _, h := range harms {
 		total += h.weight
@@ -115,6 +116,7 @@ func (n *nemesis) someLinks(oneIn int, what string, fault func(from, to int)) {
 	for i, m := range n.c.machines {
 		names[i] = m.name
 	}
+
 	var links []string
 	for i := range names {
 		for j := range names {
@@ -167,6 +169,7 @@ func (n *nemesis) setClock() {
 			})
 		}
 	}
+
 	for _, i := range machines {
 		m := n.c.machines[i]
 		n.c.fault("set the clock of %s %v ahead", m.name, ahead)
@@ -190,6 +193,7 @@ func (n *nemesis) exchange() {
 	i := n.rng.IntN(nodes)
 	k := (i + 1 + n.rng.IntN(nodes-1)) % nodes
 	n.c.fault("%s and %s exchange their addresses", n.c.machines[i].name, n.c.machines[k].name)
+
 	pair := []*machine{n.c.machines[min(i, k)], n.c.machines[max(i, k)]}
 	for _, m := range pair {
 		m.starting <- struct{}{}
@@ -199,6 +203,7 @@ func (n *nemesis) exchange() {
 	for _, m := range pair {
 		<-m.starting
 	}
+
 	for _, m := range pair {
 		pause := time.Duration(n.rng.Int64N(int64(3 * time.Second)))
 		n.c.endAfter(pause, m.start)

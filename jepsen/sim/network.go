@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc"
 )
 
+// This file connects a node's real Raft transport, gRPC server and gRPC clients to the simulated network.
+
 const (
 	apiPort  = ":7070"
 	raftPort = ":7072"
@@ -118,6 +120,7 @@ func (p *process) connect(log hclog.Logger) {
 			return nil
 		},
 	}
+
 	known := directory{m, p.self}
 	p.layer = &handshake.Layer{
 		Listener:  p.host.Listen(raftPort),
@@ -144,9 +147,11 @@ func (p *process) serve(log hclog.Logger) {
 		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: log,
 		Members: p.m.members, Drain: func() {}, Plaintext: true, FairShare: true,
 	})
+
 	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self})
 	listener := p.host.Listen(apiPort)
 	go func() { _ = p.server.Serve(listener) }() // Serve returns when the listener is closed
+
 	ctx, stop := context.WithCancel(context.Background())
 	p.stopService = stop
 	go func() { _ = p.service.Run(ctx) }()

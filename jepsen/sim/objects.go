@@ -20,20 +20,25 @@ import (
 	"chorale/segments/objects/fence"
 )
 
+// This file covers the runs in which old files move to an object store (plan.stored). It injects faults into the store,
+// and checks that a copy of the cluster can't delete the original's objects.
+
 // useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine
 // sometimes starts without the store, as during a rolling restart that adds or removes the flag.
 func (m *machine) useStore(s *replica.Settings) objects.Store {
 	rng := m.c.rng("store of "+m.name, m.starts)
-	if !m.c.plan.stored || m.c.site == mainSite && m.index == 0 && rng.IntN(4) == 0 {
+	if !m.c.plan.stored || (m.c.site == mainSite && m.index == 0 && rng.IntN(4) == 0) {
 		return nil
 	}
+
 	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1},
 		repair.LocalHistory{Bytes: 8 << 10}, repair.LocalHistory{Age: time.Second}, repair.LocalHistory{})
 	s.ObjectCacheBytes = pick(rng, int64(4<<10), 1<<20)
 	s.ListObjectsEvery = 5 * time.Second
 	s.DeleteObjectsAfter = pick(rng, 3*time.Second, 10*time.Second)
 	if m.c.site != mainSite { // it should soon delete whatever it believes that it may
-		s.LocalHistory, s.DeleteObjectsAfter = repair.LocalHistory{Bytes: 1}, time.Millisecond
+		s.LocalHistory = repair.LocalHistory{Bytes: 1}
+		s.DeleteObjectsAfter = time.Millisecond
 	}
 	return storeOf{m.c.store, m}
 }
@@ -64,6 +69,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 			x, _ := p.replica.Repairer().Inventory(ctx, true)
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
 		}
+
 		fault := pick(rng, faulty.Faults...)
 		c.fault("the object store is %s", fault)
 		c.store.Set(fault)
@@ -81,6 +87,7 @@ func (c *cluster) runCopy() error {
 	if err != nil {
 		return err
 	}
+
 	c.store.Set(faulty.Unreachable)
 	defer c.store.Set(faulty.None)
 	ctx, store := context.Background(), cold.Uncached(c.store.Store)
@@ -93,6 +100,7 @@ func (c *cluster) runCopy() error {
 	if err != nil || len(pins) == 0 {
 		return err
 	}
+
 	twin, err := c.restore(a, "copy", raftfsm.ClusterID{}, faulty.None)
 	if err != nil {
 		return err
@@ -100,6 +108,7 @@ func (c *cluster) runCopy() error {
 	if err := twin.eraseAll(); err != nil {
 		return err
 	}
+
 	sizes, err := store.List(ctx, ".")
 	for _, key := range pins[0].Keys {
 		if err == nil && sizes[key] == 0 {
@@ -117,6 +126,7 @@ func (c *cluster) eraseAll() error {
 	defer cancel()
 	cl := c.dialAll()
 	defer cl.Close()
+
 	if _, err := cl.DeleteGroup(ctx, consumers.Group); err != nil {
 		return fmt.Errorf("delete the group of the copy: %w", err)
 	}
@@ -124,12 +134,14 @@ func (c *cluster) eraseAll() error {
 	if err != nil {
 		return fmt.Errorf("erase in the copy: %w", err)
 	}
+
 	node := c.machines[0].newest.Load().replica
 	wait.Until(ctx, time.Second, func() bool {
 		_ = beginErasures(ctx, node)
 		h := node.Health()
 		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, repair.ErrFenced.Error())
 	})
+
 	_, err = node.Repairer().Inventory(context.Background(), true)
 	c.sawIf(errors.Is(err, repair.ErrFenced), "a copy of the cluster was fenced")
 	return nil

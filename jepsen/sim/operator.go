@@ -84,12 +84,14 @@ func has(e *replica.Replica, name string) bool {
 	return slices.ContainsFunc(e.Raft().Servers(), func(s raft.Server) bool { return s.ID == serverID(name) })
 }
 
+// replace removes a node from the cluster, and lets it join again with an empty disk.
 func (o *operator) replace(ctx context.Context, m *machine) {
 	m.leaving.Store(true)
 	defer m.leaving.Store(false)
 	replacing, replaced := context.WithCancel(context.Background())
 	defer replaced()
 	go m.readWhileRemoved(replacing)
+
 	remove := func(ctx context.Context, e *replica.Replica) error { return e.Voters().Remove(ctx, serverID(m.name)) }
 	for err := o.c.lead(remove); err != nil; err = o.c.lead(remove) {
 		if refused, ok := errors.AsType[*voters.Refusal](err); ok && refused.Reason == voters.ReasonRemoved {
@@ -100,6 +102,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 		}
 		time.Sleep(operatorPause)
 	}
+
 	// Even a failed attempt may have been committed, so ask the current leader whether the node was removed.
 	gone := false
 	if !o.c.insist("removal of "+m.name, func(ctx context.Context, e *replica.Replica) error {
@@ -117,6 +120,7 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	if !gone {
 		return
 	}
+
 	o.c.fault("%s is removed and gets an empty disk", m.name)
 	o.wipe(m)
 	o.c.saw("a machine was replaced")
@@ -130,6 +134,7 @@ func (o *operator) loseDisk(m *machine) {
 	}) != nil {
 		return
 	}
+
 	time.Sleep(time.Duration(o.rng.Int64N(int64(2 * time.Second)))) // so that other faults can begin
 	o.c.fault("%s loses its disk", m.name)
 	o.wipe(m)
@@ -148,9 +153,11 @@ func (o *operator) wipe(m *machine) {
 	m.bootNow()
 	m.keptDown.Store(false)
 	<-m.starting
+
 	if o.c.storming() && o.rng.IntN(3) == 0 {
 		o.interruptJoin(m)
 	}
+
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
 	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
@@ -175,6 +182,7 @@ func (m *machine) readWhileRemoved(ctx context.Context) {
 		if self, _ := p.replica.State().Members().Find(m.name); !self.Removed || self.Incarnation != incarnation {
 			continue
 		}
+
 		q := &api.SubscribeRequest{Filters: []string{"**"}, AllowStale: rand.IntN(2) == 0}
 		session, err := p.service.Authenticate(ctx, service.Credentials{}, service.Subscribe)
 		if err == nil {
@@ -211,16 +219,19 @@ func (c *cluster) replaceLeaderOfTwo() {
 			return cmp.Or(e.Voters().SetVoter(ctx, serverID(name), voter), errNotYet)
 		})
 	}
+
 	vote(false)
 	defer vote(true)
 	leader := c.leader(o.rng)
 	if leader == readOnly {
 		return
 	}
+
 	c.note("%s leaves, its answers are lost", c.machines[leader].name)
 	c.net.LoseAnswers(leader, true)
 	lost := time.Duration(o.rng.Int64N(int64(3 * time.Second)))
 	c.endAfter(lost, func() { c.net.LoseAnswers(leader, false) })
+
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
 	o.replace(ctx, c.machines[leader])

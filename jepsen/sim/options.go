@@ -30,45 +30,53 @@ type Options struct {
 // plan holds the parameters of a run. They are derived from the seed before the run starts. Each run uses
 // all features of the product, on the same topics. The plan only says how much, and with which faults.
 type plan struct {
-	tipBytes, segmentBytes                   int64
-	append                                   int           // entries per AppendEntries request
-	trailing, threshold                      uint64        // Raft's TrailingLogs and SnapshotThreshold
-	storm                                    time.Duration // how long faults are injected
-	probes                                   int           // number of goroutines that make short reads; see cluster.probe
-	producers, plain, readers                int           // numbers of clients; "plain" publishers have no producer ID
-	programs                                 int           // number of publishers that use the Go client
-	standbys                                 bool          // instances take over a producer from each other
-	outcomes                                 uint64        // how many outcomes of a producer are remembered
-	tenants                                  int           // number of tenants with their own tokens: 0, or at least 2
-	quotas                                   []uint64      // the stored bytes that each tenant may have
-	guests                                   bool          // tenants give tokens to guests, and take them away again
-	finalCrash                               bool          // all nodes lose power before the final reads
-	finalRestart                             bool          // after the final reads, restart all nodes and repeat the reads
+	tipBytes, segmentBytes int64
+	append                 int    // entries per AppendEntries request
+	trailing, threshold    uint64 // Raft's TrailingLogs and SnapshotThreshold
+
+	storm                     time.Duration // how long faults are injected
+	probes                    int           // number of goroutines that make short reads; see cluster.probe
+	producers, plain, readers int           // numbers of clients; "plain" publishers have no producer ID
+	programs                  int           // number of publishers that use the Go client
+	standbys                  bool          // instances take over a producer from each other
+	outcomes                  uint64        // how many outcomes of a producer are remembered
+	tenants                   int           // number of tenants with their own tokens: 0, or at least 2
+	quotas                    []uint64      // the stored bytes that each tenant may have
+	guests                    bool          // tenants give tokens to guests, and take them away again
+
+	finalCrash   bool // all nodes lose power before the final reads
+	finalRestart bool // after the final reads, restart all nodes and repeat the reads
+
 	meanPause                                time.Duration
 	maxAtomicBatches, maxAtomicBatchMessages int
 	conditional                              int // percentage of atomic batches with a condition
 	payload                                  int // usual maximum size of a message in bytes
-	compact                                  bool
-	compaction                               compactor.Settings
-	compactRate                              int64
-	replaced                                 bool // machines are removed, wiped, and join again
+
+	compact     bool
+	compaction  compactor.Settings
+	compactRate int64
+
+	replaced bool // machines are removed, wiped, and join again
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
-	leaderLeaves   bool
-	copied         bool          // at the end, a process starts on a copy of a data directory
+	leaderLeaves bool
+	copied       bool // at the end, a process starts on a copy of a data directory
+
 	retainEvery    time.Duration // the longest time between two changes of the retention
 	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
 	keepLast       int64         // if not 0, all rules of the operator keep this many messages
 	mirror         history.Mirror
-	forgetEvery    time.Duration        // see replica.Settings
-	topicsPerEntry int                  // see replica.Settings
-	earliest       raftfsm.FeatureLevel // feature level of the version that the machines start with
-	latest         raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
-	clocks         clocks
-	stored         bool // old files move to an object store
-	earlyFaults    bool // the faults begin before the machines have formed a cluster
-	consumers      int  // number of machines that do the work
-	work           history.Work
-	devices        int // number of MQTT clients that publish
+	forgetEvery    time.Duration // see replica.Settings
+	topicsPerEntry int           // see replica.Settings
+
+	earliest    raftfsm.FeatureLevel // feature level of the version that the machines start with
+	latest      raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
+	clocks      clocks
+	stored      bool // old files move to an object store
+	earlyFaults bool // the faults begin before the machines have formed a cluster
+
+	consumers int // number of machines that do the work
+	work      history.Work
+	devices   int // number of MQTT clients that publish
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -137,6 +145,7 @@ func newPlan(rng *rand.Rand) plan {
 			Prefix:  pick(rng, "", "eu/"),
 		},
 	}
+
 	if p.stored { // compaction produces small files, so that many move to the store
 		p.compaction.RangeBytes = pick(rng, int64(3<<10), 12<<10)
 	}
@@ -149,7 +158,9 @@ func newPlan(rng *rand.Rand) plan {
 
 // forTarget returns the plan for the target of the mirror. Its files and its log are larger, which saves time.
 func (p plan) forTarget() plan {
-	p.stored, p.segmentBytes, p.threshold = false, 128<<10, 1024
+	p.stored = false
+	p.segmentBytes = 128 << 10
+	p.threshold = 1024
 	return p
 }
 

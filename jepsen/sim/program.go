@@ -24,7 +24,7 @@ type program struct {
 	rng      *rand.Rand
 	number   uint64
 	token    string // a secret, or ""
-	producer int    // see ledger.ProducerOf
+	producer int    // the number from which its producer ID is made
 }
 
 func (c *cluster) program(id int) *program {
@@ -47,6 +47,7 @@ func (p *program) run(ctx context.Context) {
 func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []outgoing) {
 	cl := p.c.dialWith(p.token, p.rng)
 	defer cl.Close()
+
 	first := p.number + 1 - uint64(len(atomicBatches))
 	publisher, err := cl.Publisher(client.PublisherOptions{
 		Producer: client.ProducerID(ledger.ProducerOf(p.producer)), FirstNumber: first, GiveUpAfter: time.Hour,
@@ -55,6 +56,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 		p.c.found("bad-publisher", "program %d: %v", p.id, err)
 		return nil
 	}
+
 	var answered sync.WaitGroup
 	var answers []*history.Attempt
 	publish := func(o outgoing) {
@@ -72,6 +74,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 			p.c.learn(o, *a)
 		})
 	}
+
 	for _, o := range atomicBatches {
 		publish(o)
 	}
@@ -84,6 +87,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 		publish(atomicBatches[len(atomicBatches)-1])
 		time.Sleep(time.Duration(p.rng.Int64N(int64(p.c.plan.meanPause))))
 	}
+
 	if ctx.Err() != nil || p.rng.IntN(3) > 0 { // no crash
 		done, cancel := context.WithTimeout(context.Background(), settleWithin)
 		defer cancel()
@@ -91,6 +95,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 	}
 	cl.Close()
 	answered.Wait()
+
 	for i, a := range answers {
 		switch {
 		case a.Result == history.Failed || a.Result == history.Unknown:

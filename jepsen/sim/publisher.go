@@ -23,15 +23,17 @@ const (
 
 // publisher sends atomic batches directly to a node's replica. If it has a producer ID, it retries each atomic batch
 // until the answer is final. Use it from one goroutine.
+//
+// It bypasses the Go client, whose automatic retries would hide the answer to each attempt.
 type publisher struct {
 	c        *cluster
 	id       int
 	name     string
 	producer message.ProducerID // if zero, the publisher never retries
 	rng      *rand.Rand
-	number   uint64
-	made     int
-	node     int
+	number   uint64 // the producer's number for its newest atomic batch
+	made     int    // counts its atomic batches, to make their payloads unique
+	node     int    // the index of the machine that it sends to
 	trouble  string // why an atomic batch of the last round has no final answer
 }
 
@@ -62,11 +64,13 @@ func (p *publisher) run(ctx context.Context) {
 				waiting = append(waiting, p.draw()...)
 			}
 		}
+
 		left := p.round(waiting)
 		if len(left) > 0 { // try another node soon
 			p.node = p.rng.IntN(nodes)
 			time.Sleep(time.Duration(p.rng.Int64N(int64(100 * time.Millisecond))))
 		}
+
 		if waiting = left; p.producer == (message.ProducerID{}) {
 			waiting = nil
 		}
@@ -101,8 +105,10 @@ func (p *publisher) round(atomicBatches []outgoing) []outgoing {
 	for rest := atomicBatches; len(rest) > 0; {
 		n := min(1+p.rng.IntN(2*p.c.plan.maxAtomicBatches), len(rest))
 		f := p.send(ctx, rest[:n])
-		sent, rest = append(sent, f), rest[n:]
+		sent = append(sent, f)
+		rest = rest[n:]
 	}
+
 	var left []outgoing
 	for _, f := range sent {
 		<-f.answered
@@ -119,11 +125,13 @@ func (p *publisher) send(ctx context.Context, atomicBatches []outgoing) *flying 
 	for _, ab := range atomicBatches {
 		f.attempts = append(f.attempts, p.c.rec.Invoke(ab.index, m.name))
 	}
+
 	node := m.process()
 	if node == nil {
 		f.answer(nil, fmt.Errorf("%w: %s is down", errRefused, m.name))
 		return f
 	}
+
 	batch := encode(atomicBatches, p.producer)
 	calls, done := context.WithCancel(ctx)
 	go func() {
@@ -154,6 +162,7 @@ func (p *publisher) settle(f *flying) []outgoing {
 		p.c.found("bad-answer", "%s: %v", p.name, bad)
 		return nil
 	}
+
 	var left []outgoing
 	for i, a := range as {
 		ab := f.atomicBatches[i]
@@ -162,7 +171,8 @@ func (p *publisher) settle(f *flying) []outgoing {
 		switch a.Result {
 		case history.Stored, history.Duplicate, history.Refused, history.Changed, history.TooOld, history.Forgotten:
 		default:
-			left, p.trouble = append(left, ab), fmt.Sprintf("%s %s", a.Result, a.Error)
+			left = append(left, ab)
+			p.trouble = fmt.Sprintf("%s %s", a.Result, a.Error)
 		}
 	}
 	return left

@@ -27,6 +27,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file takes backups during the faults. At the end of a run, drill restores one into a new cluster of one node,
+// and checks the readers and consumers of that cluster against the old log up to the backup.
+
 const (
 	// restoredFirstSeq is the first seq that a restored cluster assigns.
 	restoredFirstSeq = 1 << 50
@@ -109,6 +112,7 @@ func (c *cluster) restore(a *archive, site string, id raftfsm.ClusterID, fault f
 	to := c.cluster(site, 1, c.plan)
 	to.ledger = c.ledger.Fork(a.taken.Index, restoredFirstSeq)
 	to.bucket, to.store = c.bucket, &faulty.Store{Store: c.store.Store}
+
 	m := to.machines[0]
 	_, _, err := backup.Restore{
 		From: a.dir, Open: func(string) (backup.Target, error) { return emptyDisk{m: m, id: id}, nil },
@@ -117,6 +121,7 @@ func (c *cluster) restore(a *archive, site string, id raftfsm.ClusterID, fault f
 	if err != nil {
 		return nil, err
 	}
+
 	to.store.Set(fault)
 	m.start()
 	to.setDeadline(time.Now().Add(2 * settleWithin))
@@ -140,10 +145,12 @@ func (d emptyDisk) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
 	if err != nil {
 		return id.Cluster, err
 	}
+
 	log, snapshots, err := d.m.openLog(power.NewDrive(d.m.disk.Mount(), d.m.c.seed))
 	if err != nil {
 		return id.Cluster, err
 	}
+
 	address, transport := raft.NewInmemTransport(raft.ServerAddress(d.m.name))
 	voter := raft.Configuration{Servers: []raft.Server{{ID: serverID(d.m.name), Address: address}}}
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, s.Index, 1, voter, s.Index, transport)
@@ -171,6 +178,7 @@ func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
 	if a.taken.Index == 0 {
 		return restored, nil
 	}
+
 	to, err := c.restore(a, "restored", raftfsm.ClusterID{0xff}, pick(rng, faulty.Faults...))
 	if err != nil {
 		return restored, err
@@ -178,6 +186,7 @@ func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
 	to.rec.Inherit(c.rec.History(), a.taken.Seq)
 	to.resume(a.taken.Seq, m)
 	to.machines[0].stop()
+
 	if truth, ok := to.truth(); ok {
 		restored = check.Run{History: to.rec.History(), Stream: truth.Stream}
 		to.noteStream(truth.Stream)
@@ -185,6 +194,7 @@ func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
 	}
 	c.sawIf(a.taken.LeftOutFiles > 0, "a backup was restored from the object store")
 	c.sawIf(a.store == nil, "a backup from the time of the faults was restored")
+
 	if p := c.machines[nodes-1].process(); p != nil && c.plan.stored {
 		if x, err := p.replica.Repairer().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
 			return restored, fmt.Errorf("the old cluster has lost the objects %v: %v", x.Lost, err)
@@ -199,9 +209,11 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	c.settle(restoredPublisher)
 	c.store.Set(faulty.None)
 	c.endRetention()
+
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
 	defer cancel()
 	m.refuses(ctx, c)
+
 	t := c.traveller()
 	defer t.client.Close()
 	if _, err := admin.New(t.client).Delete(ctx, pick(t.rng, deletedFilters...)); err != nil {
@@ -210,6 +222,7 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	for range 4 {
 		t.look(ctx, end)
 	}
+
 	s := c.subscriber(1, []string{"**", history.RetainedPrefix + "**"})
 	defer s.client.Close()
 	s.from = client.AfterSeq(0)
@@ -219,6 +232,7 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	consumers := c.startConsumers(ctx, 1)
 	consumers.await()
 	consumers.end()
+
 	if c.plan.stored {
 		c.setDeadline(time.Now().Add(2 * settleWithin))
 		c.insist("the copying of the old cluster's objects", ownObjects)

@@ -26,6 +26,7 @@ func (c *cluster) retain(ctx context.Context) {
 				rules[i] = retention.Rule{Filter: r.Filter, KeepLast: c.plan.keepLast}
 			}
 		}
+
 		change := setRules(access.Root.Credential(), ruleFilters, rules)
 		if rng.IntN(5) == 0 {
 			change = setRetention(raftfsm.Retention{
@@ -72,6 +73,7 @@ func randomRules(rng *rand.Rand, filters []string) (out []retention.Rule) {
 		if rng.IntN(3) > 0 {
 			continue
 		}
+
 		r := retention.Rule{
 			Filter: filter,
 			Age:    int64(pick(rng, 0, 300*time.Millisecond, time.Second, 4*time.Second)),
@@ -107,6 +109,7 @@ func (c *cluster) sameTrimPoints() {
 				least, most = min(least, applied), max(most, applied)
 			}
 		}
+
 		if len(known) < 2 && least >= c.applied {
 			c.applied = most
 			return

@@ -10,6 +10,9 @@ import (
 	"chorale/segments"
 )
 
+// A run without findings proves little if its faults never reached the risky code. So the simulation records which
+// notable situations (events) have occurred. The lookAt functions only record events, and never report a finding.
+
 // Each of these events must occur at least once in 100 simulation runs. A missing event means that
 // the faults are too weak.
 var events = []string{
@@ -86,6 +89,7 @@ func (c *cluster) lookAtHistory(h *history.History) {
 			c.saw(event)
 		}
 	}
+
 	for _, r := range h.Reads {
 		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
 		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }),
@@ -95,6 +99,7 @@ func (c *cluster) lookAtHistory(h *history.History) {
 			c.sawIf(!e.Exact, "a reader got an event without its name")
 		}
 	}
+
 	for _, l := range h.Looks {
 		c.sawIf(l.Stopped != nil, "a read of the past stopped at a gap")
 	}
@@ -110,6 +115,7 @@ func (c *cluster) lookAtLog(t *ledger.Truth) {
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
 	c.sawIf(t.Reliefs > 0, "a full quota was counted again")
 	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")
+
 	last := map[string]history.Message{}
 	for _, m := range t.Stream {
 		before, known := last[m.Topic]
@@ -136,6 +142,7 @@ func (c *cluster) lookAtValues(r history.Read) {
 	if len(r.Messages) == 0 || r.Messages[0].Seq > r.Latest {
 		return
 	}
+
 	seq := r.Messages[0].Seq
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {

@@ -53,9 +53,12 @@ func Run(o Options) Report {
 	if !c.plan.earlyFaults {
 		c.awaitFormation()
 	}
+
 	backups := &archive{dir: disk.NewMem(c.seed)}
 	mirror := c.storm(backups)
 	c.copyDirectory()
+
+	// All nodes must deliver the same stream, also after a restart.
 	streams := c.readAll(finals)
 	align(streams)
 	c.checkUsage(longest(streams))
@@ -74,19 +77,24 @@ func Run(o Options) Report {
 		c.report(check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s))
 	}
 	c.searchAll("at the end", c.erasures.at(requested)) // a restore can bring erased bytes back
+
 	restored, err := c.drill(backups, mirror)
 	if err != nil {
 		c.found("restore", "%v", err)
 	}
 	mirror.target.machines[0].stop()
+
 	c.compareFiles()
 	c.checkCompaction()
 	c.checkFeatures()
 	c.checkIdentities()
+
 	views, oldest := c.shutDown()
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// After this sleep, synctest reports any remaining goroutine as a leak.
 	time.Sleep(2 * lingering)
+
+	// Compare what the clients saw with the truth: the model's result for the committed log.
 	c.lookAtHistory(r.History)
 	c.lookAtDevices(r.History.MQTT)
 	truth, ok := c.truth()
@@ -100,6 +108,7 @@ func Run(o Options) Report {
 			truth.CompareTopics(views), check.All(r.History, r.Stream), check.Mirror(mirror.Mirror, r.Stream, target.Stream))
 		r.Met = check.Met(check.Run{History: r.History, Stream: r.Stream}, restored, mirror.Mirror, target.Stream)
 	}
+
 	r.Findings, r.Seen = c.findings, c.sawList()
 	return r
 }
@@ -109,7 +118,8 @@ func (c *cluster) shutDown() (views []raftfsm.View, oldest uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
 			s := p.replica.Status()
-			views, oldest = append(views, s.View), max(oldest, s.History.Oldest, s.View.TrimPoint)
+			views = append(views, s.View)
+			oldest = max(oldest, s.History.Oldest, s.View.TrimPoint)
 			c.sawIf(s.History.Merged > 0, "segments became stores")
 			c.lookAtStore(s)
 			c.lookAtFiles(segments.Manifest{Files: p.replica.Catalog().Files()})
@@ -147,6 +157,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	c.stormEnd = time.Now().Add(c.plan.storm)
 	ctx, cancel := context.WithDeadline(context.Background(), c.stormEnd)
 	defer cancel()
+
 	var clients, harm sync.WaitGroup
 	for i := range c.plan.producers + c.plan.plain {
 		clients.Go(func() { c.publisher(i+1, i < c.plan.producers).run(ctx) })
@@ -167,6 +178,8 @@ func (c *cluster) storm(backups *archive) *mirror {
 	clients.Go(func() { c.traveller().run(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
 	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
+
+	// The faults and the operators' changes overlap with each other and with the traffic.
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
 	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
@@ -178,6 +191,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
 	}
+
 	harm.Wait()
 	c.booting.Wait()
 	if c.plan.finalCrash {
@@ -186,6 +200,8 @@ func (c *cluster) storm(backups *archive) *mirror {
 		}
 		c.booting.Wait()
 	}
+
+	// The random faults are over. From here on, a cluster that makes no progress is a finding.
 	c.calm()
 	c.setDeadline(time.Now().Add(settleWithin))
 	c.operating.Wait()
@@ -196,6 +212,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	if c.expired() {
 		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
+
 	c.finishDevices(fleet)
 	c.settle(100)
 	consumers.await()
@@ -239,6 +256,7 @@ func (c *cluster) readAll(reader int) [][]history.Message {
 		})
 	}
 	all.Wait()
+
 	for _, r := range c.rec.History().Reads {
 		if i := r.Reader - reader; i >= 0 && i < nodes {
 			streams[i] = append(streams[i], r.Messages...)
@@ -273,6 +291,7 @@ func (c *cluster) checkCompaction() {
 	if p == nil || !c.plan.compact {
 		return
 	}
+
 	var s status.Status
 	before, rng := p.replica.Catalog().Files(), c.rng("compaction", 0)
 	for deadline := time.Now().Add(compactWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
@@ -300,6 +319,7 @@ func (c *cluster) difference() string {
 			return err.Error()
 		}
 	}
+
 	for i, m := range c.machines {
 		next := c.machines[(i+1)%nodes]
 		for _, name := range slices.Sorted(maps.Keys(all[i])) {

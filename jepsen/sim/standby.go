@@ -44,7 +44,7 @@ type standby struct {
 	instance  int
 	newest    *atomic.Int64
 	rng       *rand.Rand
-	first     uint64 // see client.PublisherOptions.FirstNumber
+	first     uint64 // the number of its first atomic batch; 0 to continue after the earlier instances
 	inherited uint64 // the last number of the earlier instances
 	client    *client.Client
 	publisher *client.Publisher
@@ -67,6 +67,7 @@ func (s *standby) open(ctx context.Context) bool {
 		s.client.Close()
 		return false
 	}
+
 	s.newest.Store(int64(s.instance))
 	return true
 }
@@ -77,6 +78,7 @@ func (s *standby) run(ctx context.Context) {
 	var ended atomic.Bool
 	defer answered.Wait()
 	defer s.client.Close()
+
 	if s.first == 0 {
 		s.first = s.inherited + 1
 	}
@@ -91,9 +93,11 @@ func (s *standby) run(ctx context.Context) {
 			a := answer(ack, err)
 			s.c.rec.Answer(attempt, a)
 			s.c.learn(o, a)
+
 			s.c.sawIf(errors.Is(err, client.ErrFenced), "an instance of a producer was fenced")
 			s.c.sawIf(errors.Is(err, client.ErrNumberReused), "a reused number was refused")
 			s.c.sawIf(a.Result == history.Forgotten, "an outcome was forgotten")
+
 			final := errors.Is(err, client.ErrFenced) || errors.Is(err, client.ErrNumberReused)
 			switch {
 			case final:

@@ -73,20 +73,22 @@ func where(search string) string {
 
 // subscriber reads in sessions. Each session resumes where the last one ended. Use it from one goroutine.
 type subscriber struct {
-	c        *cluster
-	id       int
-	node     string // the node to read from; "" for any node
-	rng      *rand.Rand
-	client   *client.Client
-	filters  []string
-	search   string // see history.Read
-	from     client.Start
-	time     int64  // start time in Unix ns; 0 unless the reader starts at a time
-	fromNow  bool   // the next session starts at client.Tip or client.Latest
-	latest   uint64 // verify.Position.Latest at the start of the first session
-	last     uint64 // the next session starts at client.Last, if this isn't 0
-	stale    bool   // the next session allows stale reads
-	slow     time.Duration
+	c       *cluster
+	id      int
+	node    string // the node to read from; "" for any node
+	rng     *rand.Rand
+	client  *client.Client
+	filters []string
+	search  string // if not "", the reader wants only payloads with this text
+
+	from    client.Start
+	time    int64  // start time in Unix ns; 0 unless the reader starts at a time
+	fromNow bool   // the next session starts at client.Tip or client.Latest
+	latest  uint64 // verify.Position.Latest at the start of the first session
+	last    uint64 // the next session starts at client.Last, if this isn't 0
+	stale   bool   // the next session allows stale reads
+	slow    time.Duration
+
 	sessions int
 	kept     []client.Delivery // what the session has got
 	ended    bool              // the last session came to the end of the stream
@@ -130,6 +132,7 @@ func (s *subscriber) run(ctx context.Context) {
 	if s.rng.IntN(4) == 0 {
 		s.slow = 300 * time.Millisecond
 	}
+
 	for ctx.Err() == nil {
 		s.stale = s.rng.IntN(4) == 0
 		s.session(ctx, time.Duration(s.rng.Int64N(int64(4*time.Second))), s.rng.IntN(4) == 0)
@@ -174,6 +177,7 @@ func (c *cluster) probe(ctx context.Context, number int) {
 				filters: pick(rng, filterSets...),
 				from:    client.AfterSeq(start),
 			}
+
 			switch {
 			case i%4 == 0 && !p.replica.Readiness().Ready():
 				s.readStale(ctx, p)
@@ -196,7 +200,9 @@ func (c *cluster) probe(ctx context.Context, number int) {
 // readStale reads from a node that has no leader. Later sessions continue on any node.
 func (s *subscriber) readStale(ctx context.Context, p *process) {
 	usual := s.client
-	s.client, s.stale, s.from = s.c.dial(s.rng, s.c.net.Find(nodes, p.m.index)+apiPort), true, client.First()
+	s.client = s.c.dial(s.rng, s.c.net.Find(nodes, p.m.index)+apiPort)
+	s.stale = true
+	s.from = client.First()
 	if s.rng.IntN(2) == 0 {
 		s.from, s.fromNow = client.Latest(), true
 	}
@@ -208,13 +214,16 @@ func (s *subscriber) readStale(ctx context.Context, p *process) {
 }
 
 // session reads for a while, or to the end of the stream if untilTip is set.
+// It records what it got as a history.Read, which check.Reads compares with the stream after the run.
 func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip bool) {
 	ctx, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
+
 	r := history.Read{
 		Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time, Search: s.search, Listens: s.rng.IntN(4) > 0,
 	}
 	acknowledged, shared, boots := s.c.acknowledged(), s.c.shared(), s.c.boots.Load()
+
 	o := client.SubscribeOptions{
 		Filters: s.filters, From: s.from, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 4<<10, 16<<10),
 		Where: where(s.search), OnReplaced: func(e client.Gap) { r.Expired = append(r.Expired, record.Expired(e)) },
@@ -230,6 +239,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if s.sessions%2 == 0 { // the other sessions must stop at a gap, and leave it to the next one
 		o.OnExpired = o.OnReplaced
 	}
+
 	sub, err := s.client.Subscribe(ctx, o)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -238,14 +248,18 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		return
 	}
 	defer sub.Close()
+
 	if sub.Stale() {
 		s.c.saw("a read was stale")
 		acknowledged = 0 // a stale read may miss acknowledged messages
 	}
+
 	opened, _ := verify.ParsePosition(sub.Position().String()) // always valid
 	r.After, r.History = opened.Seq, opened.History.End
 	if s.last > 0 {
-		r.Last, r.Now, s.last = s.last, acknowledged, 0
+		r.Last = s.last
+		r.Now = acknowledged
+		s.last = 0
 	}
 	if s.fromNow {
 		s.latest = opened.Latest
@@ -256,6 +270,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if now := max(r.After, r.Latest); s.fromNow && now < acknowledged {
 		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", now, acknowledged)
 	}
+
 	err = s.read(ctx, sub)
 	if o.OnExpired == nil {
 		r.Stopped = record.Gap(err)
@@ -265,19 +280,25 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if err != nil && !s.ended && r.Stopped == nil && ctx.Err() == nil {
 		s.found("bad-read", "after %d: %v", sub.Position().Seq(), err)
 	}
-	r.To, r.Ended, r.Horizon = sub.Position().Seq(), s.ended, s.c.horizon()
-	if boots == s.c.boots.Load() {
+
+	r.To = sub.Position().Seq()
+	r.Ended = s.ended
+	r.Horizon = s.c.horizon()
+	if boots == s.c.boots.Load() { // a node that has restarted meanwhile may be further back
 		r.Shared = shared
 	}
 	if s.ended && r.To < acknowledged {
 		s.found("wrong-now", "ends at %d, but %d was acknowledged before the call", r.To, acknowledged)
 	}
+
 	r.Messages = slices.Grow(r.Messages, len(s.kept))
 	for _, d := range s.kept { // copy the messages only now, to detect buffers that were reused too early
 		r.Messages = append(r.Messages, record.Message(d))
 	}
 	s.c.rec.Read(r)
 	s.c.lookAtValues(r)
+
+	// Resume from the text of the position, as an application does that has saved it.
 	var resume client.Position
 	if err := resume.UnmarshalText([]byte(sub.Position().String())); err != nil {
 		s.found("bad-position", "%v", err)
@@ -311,6 +332,7 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err er
 		if err != nil {
 			return err
 		}
+
 		if i := s.rng.IntN(len(unreleased) + 1); i < len(unreleased) {
 			unreleased[i].Release() // some batches are released twice, and some are never released
 		}

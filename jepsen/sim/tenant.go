@@ -61,6 +61,7 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 	if !c.insist("the setup of a tenant", t.setUp) {
 		return
 	}
+
 	// A node looks for a new token only in the log before the newest message. A real node writes to
 	// the audit log for that.
 	p := c.publisher(setUps+id-tenants, true)
@@ -71,9 +72,11 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 	if ctx.Err() != nil {
 		return
 	}
+
 	clients.Go(func() {
 		p := c.program(id)
-		p.token, p.producer = t.secret, programs
+		p.token = t.secret
+		p.producer = programs
 		p.run(ctx)
 	})
 	clients.Go(func() {
@@ -85,6 +88,7 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 	if c.plan.guests {
 		clients.Go(func() { t.hostGuests(ctx) })
 	}
+
 	t.retain(ctx)
 }
 
@@ -96,8 +100,10 @@ func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 		!errors.Is(err, access.ErrInvalid) {
 		return err
 	}
+
 	p, _ := e.State().Policy()
 	t.by = p.BySecret(t.secret).Credential()
+
 	bytes := t.c.plan.quotas[t.id-tenants]
 	quota := &access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{StoredBytes: bytes}}
 	if err := e.AsLeader().ChangeAccess(ctx, access.Change{Limit: quota}); err != nil {
@@ -120,6 +126,7 @@ func (t *tenant) retain(ctx context.Context) {
 		if errors.Is(err, access.ErrDenied) || errors.Is(err, replica.ErrInvalid) {
 			t.c.found("not-isolated", "tenant %s can't change its own rules: %v", t.prefix, err)
 		}
+
 		forbidden := pick(rng, retention.Rule{Filter: t.prefix + "**"},
 			retention.Rule{Filter: t.neighbour() + "app/**", Age: 1})
 		err = t.c.lead(setRules(t.by, nil, []retention.Rule{forbidden}))
@@ -158,6 +165,7 @@ func (t *tenant) tryNeighbour(ctx context.Context, cl *client.Client, rng *rand.
 		}
 		return err
 	}
+
 	p, err := cl.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return err
@@ -182,6 +190,7 @@ func (c *cluster) checkUsage(stream []history.Message) {
 	for _, m := range stream {
 		want[ledger.TenantOf(m.Topic)] += ledger.StoredBytes(m.Body)
 	}
+
 	// After a count that a fault has slowed down, the leader rests 30 times as long as that count took.
 	const recountWithin = 10 * time.Minute
 	var wrong string

@@ -14,7 +14,7 @@ import (
 )
 
 // traveller reads the past with default options: ranges in both directions, states, and differences between states.
-// Use it from one goroutine.
+// It records each read as a history.Look, which check.Looks compares with the stream. Use it from one goroutine.
 type traveller struct {
 	c      *cluster
 	rng    *rand.Rand
@@ -39,6 +39,7 @@ func (t *traveller) look(ctx context.Context, end uint64) {
 	before := func(seq uint64) uint64 { return seq - t.rng.Uint64N(min(seq, pick(t.rng, 20, 200, seq))+1) }
 	l := history.Look{Filters: pick(t.rng, filterSets...), Until: before(end), Search: pick(t.rng, searches...)}
 	l.Since = before(l.Until)
+
 	err := pick(t.rng, t.forward, t.backward, t.state, t.diff, t.get, t.load)(ctx, &l)
 	l.Stopped, l.Horizon = record.Gap(err), t.c.horizon()
 	switch {
@@ -107,7 +108,11 @@ func (t *traveller) diff(ctx context.Context, l *history.Look) error {
 }
 
 func (t *traveller) get(ctx context.Context, l *history.Look) error {
-	l.Kind, l.Filters, l.Since, l.Search = history.Values, []string{topic(t.rng)}, 0, ""
+	l.Kind = history.Values
+	l.Filters = []string{topic(t.rng)}
+	l.Since = 0
+	l.Search = ""
+
 	d, err := t.client.Get(ctx, l.Filters[0], client.GetOptions{At: client.AtSeq(l.Until)})
 	switch gap := record.Gap(err); {
 	case err == nil:
@@ -123,7 +128,10 @@ func (t *traveller) get(ctx context.Context, l *history.Look) error {
 // load records a Load as a forward read. It begins with the oldest message that the topic keeps, and must include all
 // that were acknowledged before the call.
 func (t *traveller) load(ctx context.Context, l *history.Look) error {
-	l.Kind, l.Filters, l.Search = history.Forward, []string{topic(t.rng)}, ""
+	l.Kind = history.Forward
+	l.Filters = []string{topic(t.rng)}
+	l.Search = ""
+
 	acknowledged := t.c.acknowledged()
 	e, err := t.client.Load(ctx, l.Filters[0], client.LoadOptions{AllowGaps: true})
 

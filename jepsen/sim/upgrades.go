@@ -9,6 +9,9 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
+// This file simulates rolling upgrades. All machines run the same code, but they differ in the feature level (the
+// version of the log format) that they announce, and in how they compress data files.
+
 // nextVersion is the feature level of a future version. In some runs, the machines start with the current version and
 // are upgraded one by one.
 var nextVersion = raftfsm.NewestFeatures() + 1
@@ -50,6 +53,7 @@ func (m *machine) compressor() segments.Compressor {
 	if m.c.rng("builds", 0).IntN(3) > 0 {
 		return nil
 	}
+
 	build := (m.index + pick(m.c.rng("build", m.starts*nodes+m.index), 0, 0, 0, 0, 1, 2)) % nodes
 	m.c.note("%s has compressor %d", m.name, build)
 	m.c.sawIf(build > 0, "a machine had another compressor")
@@ -63,6 +67,7 @@ func (c *cluster) checkFeatures() {
 	for _, m := range c.machines {
 		want = min(want, raftfsm.FeatureLevel(m.features.Load()))
 	}
+
 	var got raftfsm.FeatureLevel
 	for deadline := time.Now().Add(settleWithin); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		got = want

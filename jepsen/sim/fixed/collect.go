@@ -24,12 +24,14 @@ func Collect() (stop func()) {
 				return
 			case <-time.After(500 * time.Millisecond):
 			}
+
 			synctest.Wait()
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			if m.HeapAlloc <= above {
 				continue
 			}
+
 			runtime.GC()
 			runtime.ReadMemStats(&m)
 			above = max(collectAbove, 2*m.HeapAlloc)

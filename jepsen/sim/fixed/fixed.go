@@ -39,6 +39,7 @@ type Edit struct {
 	Old, New string
 }
 
+// Apply returns the edited text of the file.
 func (e Edit) Apply(text string) (string, error) {
 	if e.Old == "" {
 		return text + e.New, nil
@@ -160,17 +161,20 @@ func Overlay(dir string, edits []Edit) (string, error) {
 			texts[e.File] = string(b)
 			replace[e.File] = filepath.Join(dir, fmt.Sprintf("%d-%s", len(replace), filepath.Base(e.File)))
 		}
+
 		text, err := e.Apply(texts[e.File])
 		if err != nil {
 			return "", err
 		}
 		texts[e.File] = text
 	}
+
 	for file, text := range texts {
 		if err := os.WriteFile(replace[file], []byte(text), 0o600); err != nil {
 			return "", err
 		}
 	}
+
 	b, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
 		return "", err
@@ -208,12 +212,14 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	// The first build recompiles the standard library. Concurrent builds wait for the lock and then use the build cache.
 	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-fixed-build-%d.lock", os.Getuid())))
 	if err := lock.Lock(); err != nil {
 		return "", err
 	}
 	defer lock.Unlock()
+
 	binary := filepath.Join(dir, "fixed.test")
 	args := append([]string{
 		"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary,
@@ -242,6 +248,7 @@ func Run(ctx context.Context, binary string, seed uint64, limit time.Duration, a
 		"GODEBUG=asyncpreemptoff=1,gcstoptheworld=2,adaptivestackstart=0,gcshrinkstackoff=1,memprofilerate=0")
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGQUIT) }
 	c.WaitDelay = 10 * time.Second
+
 	out, err := c.CombinedOutput()
 	if ctx.Err() != nil {
 		err = fmt.Errorf("not finished after %v of real time: %w", limit, err)

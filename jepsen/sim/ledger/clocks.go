@@ -23,8 +23,8 @@ type Clocks struct {
 
 	hasty string        // describes the first entry in which the uptime advanced faster than the true time
 	least time.Duration // the lowest value of (uptime - true time) so far
-	any   bool
-	last  int64
+	any   bool          // least is set
+	last  int64         // the timestamp of the previous message
 }
 
 // note checks the uptime in an entry.

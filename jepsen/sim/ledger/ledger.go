@@ -53,11 +53,13 @@ func (l *Ledger) Fork(index, firstSeq uint64) *Ledger {
 	return fork
 }
 
+// note records that a node has durably stored an entry.
 func (l *Ledger) note(node int, e raft.Log) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e.Data = slices.Clone(e.Data)
 	l.last[node][e.Index] = e
+
 	if e.Type == raft.LogConfiguration {
 		voters := slices.DeleteFunc(raft.DecodeConfiguration(e.Data).Servers, func(s raft.Server) bool {
 			return s.Suffrage != raft.Voter
@@ -71,6 +73,7 @@ func (l *Ledger) note(node int, e raft.Log) {
 			}
 		}
 	}
+
 	if l.sole[node] {
 		l.alone[e.Index] = e
 	}
@@ -104,6 +107,7 @@ func (l *Ledger) committed(index uint64) (raft.Log, bool) {
 	if index <= l.backup.index {
 		return l.backup.of.committed(index)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range l.last {
@@ -118,6 +122,7 @@ func (l *Ledger) committed(index uint64) (raft.Log, bool) {
 			return e, true
 		}
 	}
+
 	e, ok := l.alone[index]
 	return e, ok
 }

@@ -32,6 +32,7 @@ func (t *Truth) reserve(ab history.AtomicBatch) bool {
 	if q == nil {
 		return true
 	}
+
 	var bytes uint64
 	for _, m := range ab.Messages {
 		bytes += StoredBytes(m.Body)
@@ -40,6 +41,7 @@ func (t *Truth) reserve(ab history.AtomicBatch) bool {
 		q.refused = true
 		return false
 	}
+
 	q.used += bytes
 	q.added += bytes
 	return true
@@ -53,6 +55,7 @@ func (t *Truth) recount(c raftfsm.Recount) error {
 	if q == nil || c.Usage.Added > q.added {
 		return fmt.Errorf("a count of bytes that were never stored: %+v", c.Usage)
 	}
+
 	q.used = c.Usage.Bytes + q.added - c.Usage.Added
 	if q.refused {
 		t.Reliefs++

@@ -19,7 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Truth is the expected state, derived from the committed log.
+// Truth is the expected state. It comes from applying the committed Raft log to the reference implementation in package
+// model. The simulation compares the nodes and their answers with it. The counters show what a run has exercised.
 type Truth struct {
 	// State has every message, including removed ones.
 	model.State
@@ -74,6 +75,7 @@ func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []ch
 				{Check: "no-majority", Text: fmt.Sprintf("applied up to %d, no majority holds index %d", applied, index)},
 			}
 		}
+
 		if e.Type == raft.LogCommand {
 			if err := t.step(e, erasures, l.wasRefused); err != nil {
 				return t, []check.Finding{{Check: "bad-entry", Text: fmt.Sprintf("index %d: %v", index, err)}}
@@ -87,11 +89,13 @@ func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []ch
 	return t, nil
 }
 
+// step applies one log entry to the model.
 func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(index uint64, filter string) bool) error {
 	e, err := raftfsm.DecodeEntry(entry.Data)
 	if err != nil {
 		return err
 	}
+
 	t.Surveys.note(entry, e.Command)
 	switch c := e.Command.(type) {
 	case nil:
@@ -149,6 +153,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 			t.ranges[r] = true
 		}
 	}
+
 	before := len(t.Stream)
 	for _, raw := range e.Batches {
 		atomicBatches, instance, err := atomicBatchesOf(bytes.Clone(raw))
@@ -192,11 +197,13 @@ func (t *Truth) expire(x raftfsm.Expire) {
 	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > t.End+1 {
 		return
 	}
+
 	covered := model.Between(t.Stream, t.Oldest-1, x.Oldest-1)
 	young := func(m history.Message) bool { return t.Age(m.Seq) <= t.retention.Age }
 	if t.retention.Bytes == 0 && slices.ContainsFunc(covered, young) {
 		return
 	}
+
 	for i := range covered {
 		t.Expire(&covered[i])
 	}
@@ -208,7 +215,7 @@ func (t *Truth) expire(x raftfsm.Expire) {
 func (t *Truth) rise(x raftfsm.Trim) {
 	for _, f := range x.Points {
 		rule, filters, young := f.Rule, []string{f.Rule.Filter}, false
-		t.Before(f.Seq, filters, func(m *history.Message) { young = young || t.Age(m.Seq) <= rule.Age && !m.Removed() })
+		t.Before(f.Seq, filters, func(m *history.Message) { young = young || (t.Age(m.Seq) <= rule.Age && !m.Removed()) })
 		if !t.rules[rule.Filter].Loosens(rule) && (!young || rule.Bytes > 0) {
 			t.Before(f.Seq, filters, t.Expire)
 			t.Trims++
@@ -250,6 +257,7 @@ func (t *Truth) Compare(h *history.History, oldest uint64) (out []check.Finding)
 			Text:  fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest),
 		})
 	}
+
 	for _, a := range h.Attempts {
 		ab := h.AtomicBatches[a.AtomicBatch]
 		got := model.Outcome{Result: a.Result, Seq: a.Seq, Index: a.Index}
@@ -281,6 +289,7 @@ func atomicBatchesOf(raw []byte) (out []history.AtomicBatch, instance uint64, er
 	if err != nil {
 		return nil, 0, err
 	}
+
 	left := 0
 	for rest := b.Records; len(rest) > 0; {
 		var r message.Record
@@ -288,9 +297,11 @@ func atomicBatchesOf(raw []byte) (out []history.AtomicBatch, instance uint64, er
 			return nil, 0, err
 		}
 		if left == 0 {
-			out, left = append(out, history.AtomicBatch{Client: clientOf(b.Producer), Number: r.Number()}), r.LeftInAtomicBatch()
+			out = append(out, history.AtomicBatch{Client: clientOf(b.Producer), Number: r.Number()})
+			left = r.LeftInAtomicBatch()
 		}
 		left--
+
 		m := history.Draft{Topic: string(b.Topics[r.Topic()]), Body: r.Body()}
 		if expected, ok := r.Expected(); ok {
 			m.Expected = &expected

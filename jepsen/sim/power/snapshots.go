@@ -53,6 +53,7 @@ func (s *Snapshots) delete(selects func(name string) bool) error {
 	if err != nil {
 		return err
 	}
+
 	for _, info := range infos {
 		if !selects(info.Name()) {
 			continue
@@ -81,6 +82,7 @@ func (s *Snapshots) List() (_ []*raft.SnapshotMeta, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var out []*raft.SnapshotMeta
 	for _, info := range slices.Backward(infos) {
 		id, ok := strings.CutSuffix(info.Name(), snapshotSuffix)
@@ -165,6 +167,7 @@ func (k *sink) Close() error {
 		return nil
 	}
 	k.ended = true
+
 	k.meta.Size = int64(k.Len())
 	err := disk.WriteFile(k.store.fsys, snapshotDir, k.meta.ID+snapshotSuffix, func(w io.Writer) error {
 		if err := json.NewEncoder(w).Encode(k.meta); err != nil {
@@ -176,6 +179,7 @@ func (k *sink) Close() error {
 	if err != nil {
 		return err
 	}
+
 	list, err := k.store.List()
 	if err != nil {
 		return err

@@ -58,12 +58,13 @@ func (c *conn) Write(b []byte) (int, error) {
 // send queues a packet from the peer. The packet arrives at c after the link's latency.
 func (c *conn) send(data []byte, end error) {
 	p := packet{at: time.Now().Add(c.host.net.latency(c.peer.host.node, c.host.node)), size: len(data), end: end}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := len(c.incoming); n == 0 {
 		time.AfterFunc(time.Until(p.at), c.arrive)
 	} else if last := c.incoming[n-1].at; last.After(p.at) {
-		p.at = last
+		p.at = last // as in TCP, a packet never overtakes an earlier one
 	}
 	c.incoming = append(c.incoming, p)
 	c.data.Write(data)
@@ -75,9 +76,10 @@ func (c *conn) arrive() {
 	if how == refused {
 		c.peer.fail(syscall.ECONNRESET)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if how == refused || c.err == net.ErrClosed && c.host.life.Err() == nil {
+	if how == refused || (c.err == net.ErrClosed && c.host.life.Err() == nil) {
 		c.incoming = nil
 		c.data.Truncate(c.arrived)
 		return
@@ -86,6 +88,7 @@ func (c *conn) arrive() {
 		time.AfterFunc(resend, c.arrive)
 		return
 	}
+
 	for len(c.incoming) > 0 && !c.incoming[0].at.After(time.Now()) {
 		p := c.incoming[0]
 		c.incoming = c.incoming[1:]
@@ -94,6 +97,7 @@ func (c *conn) arrive() {
 			c.err = p.end
 		}
 	}
+
 	if len(c.incoming) > 0 {
 		time.AfterFunc(time.Until(c.incoming[0].at), c.arrive)
 	}

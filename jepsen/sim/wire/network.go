@@ -158,12 +158,14 @@ func Address(place int) string { return fmt.Sprintf("10.0.0.%d", place+1) }
 // Attach connects a node's process to the network, and disconnects any older process at the same address. A process
 // with a copy of the node's data directory gets an address that no other node knows. There can be only one copy.
 func (w *Network) Attach(node int, isCopy bool) *Host {
+	// Close needs w.mu, so the old host is closed after the unlock.
 	var old *Host
 	defer func() {
 		if old != nil {
 			old.Close(true)
 		}
 	}()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if h := &w.homes[node]; h.next != h.now && !isCopy {
@@ -171,11 +173,13 @@ func (w *Network) Attach(node int, isCopy bool) *Host {
 		h.now = h.next
 		h.since = time.Now()
 	}
+
 	h := newHost(w, node, w.homes[node].now)
 	if isCopy {
 		h.place = len(w.homes)
 	}
-	old, w.places[h.place] = w.places[h.place].host, place{host: h}
+	old = w.places[h.place].host
+	w.places[h.place] = place{host: h}
 	return h
 }
 
@@ -211,6 +215,7 @@ func (h *Host) Close(power bool) {
 		h.net.places[h.place] = place{dark: power}
 	}
 	h.net.mu.Unlock()
+
 	h.end()
 	h.mu.Lock()
 	conns := h.conns
@@ -295,6 +300,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 		if lost {
 			wait = resend
 		}
+
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():
@@ -302,6 +308,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 		case <-h.life.Done():
 			return nil, failed(net.ErrClosed)
 		}
+
 		if lost {
 			continue
 		}
@@ -319,6 +326,7 @@ func (h *Host) Dial(ctx context.Context, address string) (net.Conn, error) {
 func (w *Network) find(from int, address string) (l *listener, lost bool) {
 	ip, port, _ := strings.Cut(address, ":")
 	port = ":" + port
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, p := range w.places {
@@ -338,10 +346,12 @@ func (w *Network) find(from int, address string) (l *listener, lost bool) {
 func (l *listener) connect(from *Host) *conn {
 	caller := newConn(from, addr(from.Address()+":1"))
 	callee := newConn(l.host, l.address)
-	caller.peer, callee.peer, callee.accepted = callee, caller, true
+	caller.peer, callee.peer = callee, caller
+	callee.accepted = true
 	if l.life.Err() != nil || !from.add(caller) || !l.host.add(callee) {
 		return nil
 	}
+
 	select {
 	case l.dialed <- callee:
 		return caller
