@@ -21,7 +21,8 @@ import (
 // This file admits work. Admission is the check of what a call asks for: of its topics against the caller's rights,
 // and of its size against the quotas. Whether the caller may make the call at all is decided earlier, by its rule.
 
-// batchKind says where a batch comes from.
+// batchKind says where a batch comes from. That decides what it may contain, and how it is charged. For example, only
+// the node may add writes to registers, the replicated key-value entries that store groups and sessions.
 type batchKind int
 
 const (
@@ -35,8 +36,8 @@ const (
 
 var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.ErrInvalid, message.RegisterPrefix)
 
-// admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
-// ownProducer.
+// admitBatch checks that the caller may publish a batch, and waits for its quotas. It also changes the batch in place:
+// it sets the tenant that pays for the stored bytes, and a producer ID that only this token can use (see ownProducer).
 func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) error {
 	if (kind == splittable || kind == unsplittable) && message.NamesRegister(batch) {
 		return errRegisterTopic
@@ -46,6 +47,8 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
+
+	// Root has all rights, so its batches usually needn't be decoded here.
 	p := s.policy()
 	if s.token == access.Root && !p.HasSubtreeLimits() && kind != clearing {
 		return nil
@@ -53,10 +56,12 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	if r := s.replica.Readiness(); !r.Ready() { // this node may have missed a revocation
 		return fmt.Errorf("%w: this node is not ready: %s", replica.ErrUnavailable, r.Text)
 	}
+
 	b, err := message.ReadBatch(batch)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+
 	for _, name := range b.Topics {
 		if message.IsRegister(name) {
 			continue
@@ -68,7 +73,9 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	if err := checkConditions(s.token, &b); err != nil {
 		return err
 	}
-	costs, payers := subtreeCosts(p, b), payersOf(s.token, &b)
+
+	costs := subtreeCosts(p, b)
+	payers := payersOf(s.token, &b)
 	for _, l := range p.TokenLimits(payers...) {
 		if message.IsRegister(b.Topics[0]) { // there are no messages
 			costs = groupCosts(costs, l, b.Count, len(batch))
@@ -79,11 +86,14 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			costs = publishCosts(costs, l, b.Count, len(batch))
 		}
 	}
+
+	// The client can split the batch only if it has more than one atomic batch.
 	if kind == splittable && message.Record(b.Records).LeftInAtomicBatch() < b.Count {
 		if err := quota.CheckSize(costs); err != nil {
 			return err
 		}
 	}
+
 	if s.absent {
 		s.meter.Charge(costs)
 	} else if err := s.meter.Admit(ctx, costs); err != nil {
@@ -97,6 +107,8 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	if id := ownProducer(s.token, b.Producer); id != b.Producer || uint64(tenant) != b.Tenant {
 		message.SetProducer(batch, id, uint64(tenant))
 	}
+
+	// The token may have been revoked while the batch waited for a quota.
 	return s.checkValid()
 }
 
@@ -178,12 +190,15 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 	if !p.HasSubtreeLimits() {
 		return nil
 	}
+
 	type volume struct{ messages, bytes int }
-	topics, subtrees := make([]volume, len(b.Topics)), map[access.Limit]volume{}
+	topics := make([]volume, len(b.Topics))
+	subtrees := map[access.Limit]volume{}
 	for r := range message.Records(b.Records) {
 		topics[r.Topic()].messages++
 		topics[r.Topic()].bytes += message.Stride(len(r))
 	}
+
 	for i, v := range topics {
 		if message.IsRegister(b.Topics[i]) {
 			continue
@@ -193,6 +208,7 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 			subtrees[l] = volume{sum.messages + v.messages, sum.bytes + v.bytes + len(b.Topics[i])}
 		}
 	}
+
 	for l, v := range subtrees {
 		costs = publishCosts(costs, l, v.messages, v.bytes)
 	}
@@ -208,12 +224,14 @@ func checkFilters(ctx context.Context, t *access.Token, filters []string) error 
 	if err := t.CheckSubscribe(filters[0]); err != nil { // most refusals needn't parse all filters
 		return err
 	}
+
 	if err := topic.CheckFilters(filters...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	if err := t.CheckSubscribe(filters[1:]...); err != nil {
 		return err
 	}
+
 	return budget.From(ctx).ChargeMemory(delivery.FiltersBytes(filters))
 }
 

@@ -20,6 +20,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file writes the audit log: JSON records in the topic _audit that say who has made which administrative call,
+// and how it ended. Caller.run uses withAudit for each call with the trait audited. The node that the client has
+// called makes the records, and the leader stores them.
+
 const (
 	// maxAuditedBytes limits the size of an administrative request, as JSON. It is large enough for a token
 	// with the longest rights. A larger request is refused rather than shortened, so padding can't hide a
@@ -55,6 +59,7 @@ type auditRecord struct {
 	Protocol   string    `json:"protocol,omitempty"`
 	Time       time.Time `json:"time,omitzero"`
 	Suppressed uint64    `json:"suppressed,omitempty"` // further refusals that have no record
+
 	// These are for messages that were acknowledged, but not stored; see mqttdrops.go.
 	Client  string `json:"client,omitempty"`
 	Dropped []Drop `json:"dropped,omitempty"`
@@ -104,8 +109,10 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+
 	r := s.newRecord(action)
-	r.Request, r.erases = encoded, erases
+	r.Request = encoded
+	r.erases = erases
 	switch err := s.record(ctx, r); {
 	case err == nil:
 	case isKind(err, Unauthenticated):
@@ -117,10 +124,12 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 	default:
 		return s.unavailable("nothing was changed, because the audit log can't be written: " + err.Error())
 	}
+
 	err = s.checkValid()
 	if err == nil {
 		err = s.toError(call(ctx))
 	}
+
 	r.Request = nil
 	s.recordResult(ctx, r, err)
 	return err
@@ -143,6 +152,7 @@ func (s *core) recordResult(ctx context.Context, r auditRecord, result error) {
 			r.Error = fmt.Sprintf("%.500s", e)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	if err := s.asNode().record(ctx, r); err != nil { // the call may have revoked the caller's token
@@ -160,6 +170,7 @@ func encodeRequest(request any) (json.RawMessage, error) {
 	if !ok { // a stream
 		return json.RawMessage("{}"), nil
 	}
+
 	if proto.Size(m) > maxAuditedBytes { // don't even encode it
 		return nil, errTooLargeToAudit
 	}
@@ -167,6 +178,7 @@ func encodeRequest(request any) (json.RawMessage, error) {
 	if len(b) > maxAuditedBytes { // escapes can make a text six times as long
 		return nil, errTooLargeToAudit
 	}
+
 	if secrets.Match(b) {
 		return nil, errors.New("the request contains the secret of a token: use the token's name instead")
 	}
@@ -198,6 +210,7 @@ func (s *Caller) record(ctx context.Context, r auditRecord) error {
 	}
 }
 
+// audit stores a record if this node is the leader. It refuses a dispensable record while the disks are full.
 func (s *core) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
 	if len(q.Record) > message.MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the audit record is too large: %d bytes", replica.ErrInvalid, len(q.Record))
@@ -210,5 +223,6 @@ func (s *core) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditRespon
 			return nil, err
 		}
 	}
+
 	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, q.Record)
 }

@@ -8,6 +8,9 @@ import (
 	"chorale/node/delivery"
 )
 
+// This file connects calls to the node's memory limit. Package budget counts the memory that each call uses. For that,
+// it must learn the size of the responses that wait for a client, and the tenant to which the call belongs.
+
 // publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.
 const publishStreamBytes = 8*maxPending + 8<<10
 

@@ -12,6 +12,10 @@ import (
 	"chorale/node/service/openid"
 )
 
+// This file authenticates callers. It turns what an adapter has seen (a secret, a JWT or a client certificate) into a
+// Caller with a token, which has the rights. Nodes get access.Root, the token with all rights. So do callers without
+// credentials, if the node's options allow them.
+
 // syncEvery limits how often a node asks the leader for new tokens. The node asks when a caller sends an unknown token.
 const syncEvery = 100 * time.Millisecond
 
@@ -48,20 +52,27 @@ type Credentials struct {
 // Caller. It can make any number of calls, also concurrently. They fail once its token has expired or was revoked.
 type Caller struct {
 	*core
+
+	// What the caller has proved. Each call checks again that these are still valid.
 	token    *access.Token
-	who      string // for the audit log
-	address  string
-	person   *person   // nil unless the OpenID Connect provider has vouched for the caller
-	validity *validity // nil unless the caller has a JWT or has signed in
-	protocol string
+	validity *validity          // nil unless the caller has a JWT or has signed in
 	key      access.Certificate // of the connection; zero if the caller has shown none
+
+	// How the audit log describes the caller.
+	who      string
+	person   *person // nil unless the OpenID Connect provider has vouched for the caller
+	address  string
+	protocol string
+
 	// node is true if the caller is another node. If this node accepts connections without TLS, any caller can claim to
 	// be a node.
 	node      bool
 	forwarded bool // another node has forwarded the call to this one
-	sentHello bool
-	shares    bool // see sharing
-	absent    bool // see Backend.StoreFor
+	sentHello bool // the call has the handshake that nodes send to each other
+
+	// These are for MQTT.
+	shares bool // the caller may use the groups of its tenant's shared subscriptions; see sharing
+	absent bool // the node acts for a client that isn't connected; see Backend.StoreFor
 }
 
 const anonymous = "anonymous"
@@ -72,20 +83,25 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	r := first.rules()
 	defer s.finish(&err)
 	defer s.recoverPanic(r.name, &err)
+
 	known := s.unrecognized(c) // for the audit log
 	defer func() { known.noteRefusal(r.name, err) }()
 	if err := known.checkKey(); err != nil {
 		return nil, err
 	}
+
 	caller, err := s.recognize(ctx, c, r)
 	if err != nil {
 		return nil, err
 	}
-	caller.address, caller.protocol, caller.key = known.address, known.protocol, known.key
+	caller.address = known.address
+	caller.protocol = known.protocol
+	caller.key = known.key
 	caller.forwarded = caller.node && c.Forwarded
 	caller.sentHello = c.CheckHello != nil
 	known = caller
 	caller.identify(ctx)
+
 	if err := caller.checkAudience(r); err != nil {
 		return nil, err
 	}
@@ -129,11 +145,14 @@ func unauthenticated(format string, args ...any) error {
 
 // recognize finds out who the caller is. A token takes precedence over a certificate.
 func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, error) {
-	cert, nodeCert := c.certificate(), s.showsNode(c)
+	cert := c.certificate()
+	nodeCert := s.showsNode(c)
 	admitsAnonymous := s.options.Plaintext || s.options.AllowAnonymous
-	if c.Password != "" && (resemblesToken(c.Password) || cert == nil && !admitsAnonymous) {
+	needsToken := cert == nil && !admitsAnonymous
+	if c.Password != "" && (resemblesToken(c.Password) || needsToken) {
 		c.Authorization = "Bearer " + c.Password
 	}
+
 	switch {
 	case c.Authorization != "":
 		scheme, secret, _ := strings.Cut(c.Authorization, " ")
@@ -185,6 +204,7 @@ func (s *core) lookUp(
 	if err := s.checkKnowsTokens(ctx, r); err != nil {
 		return nil, err
 	}
+
 	t := find(s.policy())
 	if t == nil { // the token may be so new that this node hasn't applied it yet
 		if s.syncPolicy(ctx) != nil {
@@ -196,13 +216,14 @@ func (s *core) lookUp(
 	if t == nil {
 		return nil, unauthenticated("%s", ifUnknown)
 	}
+
 	if err := s.checkExpiry(t); err != nil {
 		return nil, expiredToken{err, t}
 	}
 	return &Caller{core: s, token: t, who: whoHas(t)}, nil
 }
 
-// whoHas returns the value of Caller.who for the holder of a token.
+// whoHas returns the value of Caller.who for a caller with this token.
 func whoHas(t *access.Token) string {
 	if t.CommonName() != "" {
 		return "token " + t.Name + " (" + t.CommonName() + ")"
@@ -224,6 +245,7 @@ func (s *core) checkKnowsTokens(ctx context.Context, r *rule) error {
 		defer cancel()
 		knows = s.replica.ServesStale() || s.syncPolicy(ctx) == nil
 	}
+
 	if !knows {
 		text := "this node can't check tokens until it is ready: " + s.replica.Readiness().Text + useNodeCertificate
 		return newError(Unavailable, "UNAVAILABLE", text, nil)
@@ -240,6 +262,7 @@ func (s *core) syncPolicy(ctx context.Context) error {
 		s.syncs.Forget("") // later callers need a later answer
 		return nil, s.replica.Sync(s.life)
 	})
+
 	select {
 	case r := <-result:
 		return r.Err

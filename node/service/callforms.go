@@ -8,7 +8,9 @@ import (
 	"chorale/internal/access"
 )
 
-// This file has the five forms of a call. Handlers aren't exported, so each way to one leads through Caller.run.
+// This file has the four forms of a call: Unary, Streaming, Pipelined and Permit. Each has a Do method for adapters.
+// Handlers aren't exported, and each Do reaches its handler through Caller.run, so no adapter can skip the checks.
+// In the type parameters, Q is the request and R is the response.
 
 // Call is an entry of the table in calls.go.
 type Call interface {
@@ -86,6 +88,7 @@ func (c *Unary[Q, R]) Serve(ctx context.Context, s *Caller, receive, send func(a
 	if err := receive(q); err != nil {
 		return err
 	}
+
 	answer, err := c.Do(ctx, s, q)
 	if err != nil {
 		return err
@@ -146,12 +149,13 @@ func (c *Permit) Do(ctx context.Context, s *Caller, work func(ctx context.Contex
 	})
 }
 
-// run surrounds each handler. It checks the caller, waits for a permit, and writes the audit log. It turns errors and
-// panics into an *Error. The request is nil for a stream.
+// run surrounds each handler. It checks the caller. If the call's rule says so, it catches up with the leader and
+// writes the audit log. It turns errors and panics into an *Error. The request is nil for a stream.
 func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(context.Context) error) (err error) {
 	if s == nil || s.token == nil {
 		return unauthenticated("the call has no caller")
 	}
+
 	recorded := false // by withAudit
 	defer func() {
 		if !recorded {
@@ -160,17 +164,20 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 	}()
 	defer s.finish(&err)
 	defer s.recoverPanic(r.name, &err)
+
 	if err := s.authorize(ctx, r); err != nil {
 		return err
 	}
 	if s.who == anonymous {
 		s.metrics.Anonymous.Inc()
 	}
+
 	if r.has(current) && !s.forwarded { // another node only asks for this node's connections
 		if err := s.catchUp(ctx); err != nil {
 			return err
 		}
 	}
+
 	if s.drainsItself(request) {
 		defer s.stopIfDrained()
 	}
@@ -200,6 +207,7 @@ func (s *Caller) authorize(ctx context.Context, r *rule) error {
 			return err
 		}
 	}
+
 	s.identify(ctx)
 	return s.checkAudience(r)
 }

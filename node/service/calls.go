@@ -9,6 +9,9 @@ import (
 
 // This table has all calls, and says who may make them. A call has the name of its method in package api, where the
 // .proto files describe it.
+//
+// A row has the name, the audience (who may call), the traits (what happens around the handler, or 0), and the handler.
+// The end of this file defines the audiences and traits.
 
 // Calls of applications. Their handlers check the topics.
 var (

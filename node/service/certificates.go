@@ -18,7 +18,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file revokes certificates, and tells operators which ones there are. See docs/decisions/revocation.md.
+// This file revokes certificates, and tells operators which ones there are. A revocation names the fingerprint of the
+// certificate's key, so it also covers a renewed certificate with the same stolen key. The revocations and the
+// certificates of nodes are replicated. Those of clients are known only to the nodes to which they have connected.
+// docs/decisions/revocation.md has the reasons.
 
 // maxRevokedAtOnce keeps a request within maxAuditedBytes.
 const maxRevokedAtOnce = 50
@@ -54,6 +57,7 @@ func (s *Caller) checkKey() error {
 	if !s.isRevoked(s.key.Fingerprint) {
 		return nil
 	}
+
 	kind := Unauthenticated
 	if s.sentHello { // the clients of that node may get this error, and must try another node
 		kind = Unavailable
@@ -70,6 +74,7 @@ func (s *Service) ReportCertificate(ctx context.Context, c *x509.Certificate) er
 	if s.policy().CertificateOf(id) == key {
 		return nil
 	}
+
 	q := &api.RecordCertificateRequest{NodeId: id, Certificate: describeKey(key)}
 	_, err := RecordCertificate.atLeader(ctx, s.asNode(), q)
 	return err
@@ -105,13 +110,17 @@ func (s *Caller) revokeCertificates(
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}
-	p, known := s.policy(), s.knownCertificates()
+
+	p := s.policy()
+	known := s.knownCertificates()
 	keys := namedKeys(p, q)
 	if q.NodeId != "" && p.CertificateOf(q.NodeId) == (access.Certificate{}) {
 		return nil, fmt.Errorf("certificate of node %.70q %w: see chorale certs list, or revoke the certificate's file",
 			q.NodeId, access.ErrNotFound)
 	}
-	out, change := new(api.RevokeCertificatesResponse), access.CertificateChange{}
+
+	out := new(api.RevokeCertificatesResponse)
+	change := access.CertificateChange{}
 	for _, key := range keys {
 		if err := p.CheckRevoke(s.token, key.Fingerprint); err != nil {
 			return nil, err
@@ -122,6 +131,7 @@ func (s *Caller) revokeCertificates(
 				"%s. Give them new certificates or remove them first. To cut them off now, use --force",
 				c.Name, strings.Join(c.Members, ", ")), nil)
 		}
+
 		now := s.replica.Clock().Time().UnixNano()
 		change.Revoke = append(change.Revoke, access.Revocation{Certificate: parseKey(c), Time: now})
 		if !q.DryRun {
@@ -129,6 +139,7 @@ func (s *Caller) revokeCertificates(
 		}
 		out.Certificates = append(out.Certificates, c)
 	}
+
 	if q.DryRun {
 		return out, nil
 	}
@@ -146,6 +157,7 @@ func (s *Caller) checkRevocation(q *api.RevokeCertificatesRequest) error {
 	case q.Force && !s.token.Operator():
 		return fmt.Errorf("%w: only an administrator of ** may force a revocation", access.ErrDenied)
 	}
+
 	for _, key := range namedKeys(s.policy(), q) {
 		if err := key.Check(); err != nil {
 			return err
@@ -165,6 +177,7 @@ func namedKeys(p *access.Policy, q *api.RevokeCertificatesRequest) (keys []acces
 			keys = append(keys, key)
 		}
 	}
+
 	for _, c := range q.Certificates {
 		add(parseKey(c))
 	}
@@ -194,7 +207,9 @@ func (set certificateSet) add(key access.Certificate) *api.Certificate {
 		c = describeKey(key)
 		set[key.Fingerprint] = c
 	}
-	c.Name, c.ExpireTime = cmp.Or(c.Name, key.Name), api.Timestamp(max(api.Nanos(c.ExpireTime), key.Expires))
+
+	c.Name = cmp.Or(c.Name, key.Name)
+	c.ExpireTime = api.Timestamp(max(api.Nanos(c.ExpireTime), key.Expires))
 	return c
 }
 
@@ -207,7 +222,10 @@ func (set certificateSet) addConnection(seen *api.Certificate) {
 
 // knownCertificates returns the certificates of the replicated state, and those that have connected to this node.
 func (s *core) knownCertificates() certificateSet {
-	p, set := s.policy(), certificateSet{}
+	p := s.policy()
+	set := certificateSet{}
+
+	// A member uses only the certificate that it has reported last.
 	newest := map[string]bool{}
 	for _, used := range slices.Backward(p.NodeCertificates()) {
 		c := set.add(used.Certificate)
@@ -220,9 +238,11 @@ func (s *core) knownCertificates() certificateSet {
 		slices.Sort(c.Members)
 		slices.Sort(c.FormerNodes)
 	}
+
 	for _, r := range p.Revocations().List() {
 		set.add(r.Certificate).RevokeTime = api.Timestamp(r.Time)
 	}
+
 	if s.options.Connected != nil {
 		for _, seen := range s.options.Connected() {
 			set.addConnection(seen)
@@ -234,7 +254,7 @@ func (s *core) knownCertificates() certificateSet {
 // isMember also counts a removed node that is still in Raft's configuration, because the others may need its vote.
 func (s *core) isMember(id string) bool {
 	m, listed := s.replica.State().Members().Find(id)
-	return listed && !m.Removed ||
+	return (listed && !m.Removed) ||
 		slices.ContainsFunc(s.replica.Raft().Servers(), func(r raft.Server) bool { return string(r.ID) == id })
 }
 
@@ -246,12 +266,15 @@ func (s *Caller) listCertificates(
 	if err != nil {
 		return nil, err
 	}
+
 	if !s.forwarded { // as in syncPolicy; without a leader, this node shows what it knows
 		limited, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
 		_ = s.replica.Sync(limited)
 	}
-	set, out := s.knownCertificates(), new(api.ListCertificatesResponse)
+
+	set := s.knownCertificates()
+	out := new(api.ListCertificatesResponse)
 	q = &api.ListCertificatesRequest{Search: q.Search, Limit: limit}
 	askOthers(ctx, s, "ListCertificates", q, func(id string, answer *api.ListCertificatesResponse, err error) {
 		if err != nil {
@@ -263,6 +286,7 @@ func (s *Caller) listCertificates(
 		out.More = out.More || answer.More
 	})
 	slices.Sort(out.SilentNodes)
+
 	for _, c := range slices.SortedFunc(maps.Values(set), compareCertificates) {
 		texts := slices.Concat([]string{c.Name, c.Fingerprint}, c.Members, c.FormerNodes)
 		switch {
@@ -280,6 +304,7 @@ func (s *Caller) listCertificates(
 	return out, nil
 }
 
+// rankOfClients puts the valid certificates of clients at the end of a list. Only they count towards its limit.
 const rankOfClients = 3
 
 func certificateRank(c *api.Certificate) int {

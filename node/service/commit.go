@@ -21,10 +21,16 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file handles Commit. With that call, a member of a consumer group stores the position of its slot and its
+// outputs in one atomic batch, so a crash can't store one without the other. Outputs are the messages that the member
+// publishes as its result. An output with a Failure becomes a dead letter: a copy of an input that the member
+// couldn't handle.
+
 func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitResponse, error) {
 	if err := s.admitGroup(q.Group); err != nil {
 		return nil, err
 	}
+
 	outputs, err := s.readOutputs(ctx, q)
 	if err != nil {
 		return nil, err
@@ -33,6 +39,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	if err := budget.From(ctx).ChargeMemory(int64(2*len(q.Messages)) * int64(unsafe.Sizeof(message.Entry{}))); err != nil {
 		return nil, err
 	}
+
 	c := groups.Commit{
 		Group: q.Group, Slot: int(q.Slot), Lease: q.Lease, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
 		Messages: outputs.Entries, Sift: outputs.Sift,
@@ -52,8 +59,10 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		if err != nil {
 			return nil, err
 		}
-		c.Position, outputs.Through = &p, p.Seq
+		c.Position = &p
+		outputs.Through = p.Seq
 	}
+
 	if slices.ContainsFunc(q.Messages, func(m *api.Message) bool { return m.Failure != "" }) {
 		done, err := s.groups.TakeLetterPermit(ctx, q.Group)
 		if err != nil {
@@ -61,6 +70,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		}
 		defer done()
 	}
+
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortWait(ctx), s.writeAtomic, s.mayRead, c)
 	if errors.Is(err, groups.ErrReadAgain) {
@@ -69,10 +79,12 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	if err != nil {
 		return nil, err
 	}
+
 	result.Outcome.Index = outputs.RequestIndex(result.Outcome.Index)
 	if err := refusedOutputs(result.Outcome); err != nil {
 		return nil, err
 	}
+
 	out := &api.CommitResponse{Seq: result.Seq, Duplicate: result.Duplicate}
 	if len(q.Messages) > len(outputs.Omitted) && !result.Duplicate {
 		out.FirstSeq = result.Outcome.Seq
@@ -86,6 +98,7 @@ func (s *Caller) readOutputs(ctx context.Context, q *api.CommitRequest) (*groups
 		return nil, fmt.Errorf("%w: %d messages: at most %d are allowed",
 			replica.ErrInvalid, len(q.Messages), api.MaxCommitMessages)
 	}
+
 	o := &groups.Outputs{Deletions: s.replica.State(), Request: q, Through: q.Letter}
 	o.Entries = make([]message.Entry, len(q.Messages))
 	var box *outbox
@@ -93,6 +106,7 @@ func (s *Caller) readOutputs(ctx context.Context, q *api.CommitRequest) (*groups
 		if message.IsRegister([]byte(m.Topic)) {
 			return nil, errRegisterTopic
 		}
+
 		var err error
 		if m.Failure != "" && box == nil {
 			if box, err = s.openOutbox(ctx, q); err != nil {
@@ -117,8 +131,9 @@ func (s *Caller) readOutputs(ctx context.Context, q *api.CommitRequest) (*groups
 
 // outbox makes the dead letters of a commit.
 type outbox struct {
-	root, group string
-	reads       *topic.Filters
+	root  string // the topic below which the letters are stored
+	group string
+	reads *topic.Filters // the group's inputs; only they can fail
 }
 
 func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox, error) {
@@ -129,10 +144,12 @@ func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox,
 	if err := state.CheckLease(q.Group, int(q.Slot), q.Lease); err != nil { // the filters may have changed
 		return nil, err
 	}
+
 	b, err := s.mailbox(state, q.Group)
 	if err != nil {
 		return nil, err
 	}
+
 	box := &outbox{root: q.DeadLetter, group: q.Group, reads: b.Filters}
 	if box.root == "" && len(b.Roots) > 0 {
 		box.root = b.Roots[len(b.Roots)-1]
@@ -144,6 +161,7 @@ func (b *outbox) letter(m *api.Message) (message.Entry, error) {
 	if topic.Validate(m.Topic) != nil || !b.reads.Match(m.Topic) || m.InputSeq == 0 {
 		return message.Entry{}, fmt.Errorf("a failure needs input_seq, and a topic that %s reads", b.group)
 	}
+
 	// The input's own topic may be one to which nobody can publish.
 	input, err := batchEntry(&api.Message{Topic: b.root, Headers: m.Headers, Payload: m.Payload, Text: m.Text})
 	if err != nil {
@@ -165,6 +183,7 @@ func (s *core) checkPosition(ctx context.Context, text string) (verify.Position,
 	if err != nil {
 		return p, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+
 	return p, s.replica.Stream().CheckPosition(ctx, cluster, p.Epoch, max(p.Seq, p.Latest))
 }
 

@@ -14,6 +14,10 @@ import (
 	"chorale/node/replica"
 )
 
+// This file has the reports of the web console. Package monitor computes the figures of one node. For a report about
+// the cluster, the node that was called asks all others and merges their answers. It names the nodes that don't answer
+// instead of failing, because operators need the reports most during an outage.
+
 const (
 	defaultListed, maxListed = 100, 1000
 	// nodeTimeout limits how long a call waits for the other nodes.
@@ -29,9 +33,11 @@ func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 	if s.forwarded {
 		return &api.Overview{Nodes: []*api.NodeOverview{self}}, nil
 	}
+
 	var listing sync.WaitGroup
 	var list *api.ListMembersResponse
 	listing.Go(func() { list, _ = s.listMembers(ctx, &api.ListMembersRequest{}) })
+
 	nodes := map[string]*api.NodeOverview{own.NodeId: self}
 	// Ask with this node's own credentials. A node that is catching up can't check tokens, yet that is when its status
 	// matters most. This is safe, because every token may see a node's status.
@@ -44,8 +50,9 @@ func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 		}
 	})
 	listing.Wait()
+
 	out := &api.Overview{NodeId: own.NodeId, LeaderId: list.LeaderId}
-	// it hasn't joined yet
+	// A node that hasn't joined yet is no member, but its console must still show it.
 	if !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == own.NodeId }) {
 		list.Members = append(list.Members, &api.Member{NodeId: own.NodeId})
 	}
@@ -76,6 +83,7 @@ func (s *Caller) listSubscriptions(
 	if err != nil {
 		return nil, err
 	}
+
 	sees := s.policy().Oversees(s.token)
 	out := s.console.Subscriptions.List(func(sub *monitor.Subscription) bool {
 		return sees(sub.Identity) && !(q.Plain && sub.InSlot)
@@ -83,6 +91,7 @@ func (s *Caller) listSubscriptions(
 	for _, sub := range out.Subscriptions {
 		sub.NodeId = string(s.replica.ID())
 	}
+
 	q = &api.ListSubscriptionsRequest{Search: q.Search, Limit: limit, Plain: q.Plain}
 	askOthers(ctx, s, "ListSubscriptions", q, func(id string, answer *api.ListSubscriptionsResponse, err error) {
 		if err != nil {
@@ -93,6 +102,7 @@ func (s *Caller) listSubscriptions(
 		out.Total += answer.Total
 		out.Behind += answer.Behind
 	})
+
 	slices.Sort(out.SilentNodes)
 	slices.SortFunc(out.Subscriptions, monitor.ByLag)
 	out.Subscriptions = out.Subscriptions[:min(len(out.Subscriptions), int(limit))]
@@ -106,6 +116,7 @@ func (s *Caller) browseTopics(
 	if err != nil {
 		return nil, err
 	}
+
 	subtree := "**"
 	if q.Prefix != "" {
 		if err := topic.Validate(q.Prefix); err != nil {
@@ -113,11 +124,15 @@ func (s *Caller) browseTopics(
 		}
 		subtree = q.Prefix + "/**"
 	}
-	filters, readable := []string{subtree}, s.token.Readable()
+
+	// A caller that may read only a part of the subtree sees that part, instead of being refused.
+	filters := []string{subtree}
+	readable := s.token.Readable()
 	inside := func(own string) bool { return q.Prefix == "" || topic.Overlap(own, subtree) }
 	if (q.Prefix == "" || s.token.CheckSubscribe(subtree) != nil) && slices.ContainsFunc(readable, inside) {
 		filters = readable
 	}
+
 	allowed, err := s.delivery.Admit(ctx, reading{s}, filters)
 	if err != nil {
 		return nil, err
@@ -126,6 +141,7 @@ func (s *Caller) browseTopics(
 	if err := allowed.Admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
+
 	if err := s.browsing.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
@@ -142,6 +158,7 @@ func (s *core) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Lay
 	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}
+
 	result := s.layouts.DoChan("", func() (_ any, err error) {
 		defer s.recoverPanic("GetLayout", &err)
 		return s.console.Waste()

@@ -15,6 +15,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file lists, retries and drops dead letters. A dead letter is a copy of a message that a consumer group couldn't
+// handle. It is stored below a topic that the member chooses, the root. A mailbox gives access to the letters of one
+// group. Package groups implements it, and this file supplies the caller's rights and quotas.
+
 // admitRoot checks that the caller may store the dead letters of some filters' topics below a root.
 func admitRoot(t *access.Token, root string, filters []string) error {
 	if err := groups.CheckRoot(root, filters); err != nil {
@@ -33,6 +37,7 @@ func (s *Caller) useRoot(ctx context.Context, group, root string, filters []stri
 	if err := admitRoot(s.token, root, filters); err != nil {
 		return err
 	}
+
 	use := groups.RootUse{Group: group, Root: root, Filters: filters, End: s.replica.State().End()}
 	return s.groups.UseRoot(ctx, s.writeAtomic, use)
 }
@@ -50,10 +55,12 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 			Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: after}, UntilSeq: through,
 			AllowGaps: true, Text: true,
 		}
+
 		err := s.asNode().read(ctx, q, counted(ctx, func(r *api.ReadResponse) error {
 			if stopAtLoss && len(r.Expired) > 0 {
 				return errors.New("dead letters have expired")
 			}
+
 			for _, d := range r.Messages {
 				if d.Seq > through {
 					return delivery.ErrEnough
@@ -65,6 +72,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 					return err
 				}
 			}
+
 			if r.ScannedSeq >= through {
 				return delivery.ErrEnough
 			}
@@ -72,6 +80,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 		}))
 		return delivery.UnlessEnough(err)
 	}
+
 	return groups.Reader{Write: s.writeAtomic, Allowed: s.mayRead, Scan: scan, End: s.replica.State().End()}
 }
 
@@ -94,6 +103,7 @@ func (s *Caller) listDeadLetters(
 	if err != nil {
 		return nil, err
 	}
+
 	out, err := b.List(ctx, q, func(name string) bool { return s.token.CheckSubscribe(name) == nil })
 	return out, cmp.Or(err, s.checkValid())
 }
@@ -117,6 +127,7 @@ func (s *Caller) changeLetters(
 	if err != nil {
 		return nil, err
 	}
+
 	if len(b.Roots) > 0 {
 		if err := change(b, ctx, selected); err != nil {
 			return nil, uncertain(err)
@@ -130,6 +141,7 @@ func (s *Caller) changeLetters(
 func (s *Caller) recountLetters(ctx context.Context, deletion uint64) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
+
 	for _, name := range s.groups.State().WaitingIn(s.replica.State().TrimPoints().Deletions().At(deletion)) {
 		if b, err := s.groups.Mailbox(s.groups.State(), name, s.letterReader(true)); err == nil && ctx.Err() == nil {
 			_ = b.Recount(ctx, 0)

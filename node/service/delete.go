@@ -13,6 +13,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file deletes the topics that match a filter, and previews such a deletion. Both run on the leader. Dead letters
+// are copies of messages in other topics, so the command lists them as Copies, and deletes them too.
+
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
 	c := raftfsm.Delete{By: s.token.Credential(), Filter: filter}
@@ -29,6 +32,7 @@ func (s *Caller) previewDeletion(
 	if err != nil {
 		return nil, err
 	}
+
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
 	if err == nil && v.Topics == 0 { // dead letters can outlive their topics
 		c.Copies, err = s.groups.State().LettersOf(c.Filter)
@@ -40,6 +44,7 @@ func (s *Caller) previewDeletion(
 	if err != nil {
 		return nil, err
 	}
+
 	out := &api.PreviewDeletionResponse{
 		Seq: v.End, Topics: v.Topics, Examples: v.Examples,
 		Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes),
@@ -60,11 +65,13 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 	if err != nil {
 		return nil, err
 	}
+
 	c.Erase = q.Erase
 	out, err := s.commitDeletion(ctx, c, q.UnlessDeletedSince)
 	if err != nil {
 		return nil, err
 	}
+
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)
 	if out.Warning == nil && out.Topics == 0 && q.UnlessDeletedSince != nil {
 		out.Warning = s.asOfWarning(q.Filter, *q.UnlessDeletedSince)
@@ -78,17 +85,20 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 	if err != nil {
 		return nil, err
 	}
+
 	c.AsOf = *cmp.Or(asOf, &v.End)
 	if c.AsOf > v.End {
 		return nil, fmt.Errorf("%w: unless_deleted_since is %d, but the stream ends at %d: "+
 			"pass the seq of a preview, or leave it out", replica.ErrInvalid, c.AsOf, v.End)
 	}
+
 	if v.Costly && !s.token.Operator() {
 		if err := s.deleting.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
 		defer s.deleting.Release(1)
 	}
+
 	c.Copies, err = s.groups.State().LettersOf(c.Filter)
 	if err != nil {
 		return nil, err
@@ -96,13 +106,15 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
 		c.Announce = len(s.groups.State().HandlersOf(c.Filter)) > 0
 	}
+
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {
 		return nil, err
 	}
+
 	s.asNode().recountLetters(ctx, removed.End)
 	if c.Erase {
-		_ = s.groups.ForgetRoots(ctx, c.Filter) // that only makes room
+		_ = s.groups.ForgetRoots(ctx, c.Filter) // this only frees capacity, so the erasure doesn't depend on it
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
 }

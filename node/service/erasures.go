@@ -18,6 +18,10 @@ import (
 	"chorale/segments/objects/fence"
 )
 
+// This file reports the progress of erasures. An erasure is a deletion that also removes the bytes from the disks. The
+// cluster handles erasures in batches: it rewrites the files, lets each node purge its old copies, and waits for the
+// consumer groups that keep copies. It can't erase backups, so it records them, and the report names them.
+
 const maxListedFilters, maxListedGroups, maxPlaceBytes = 100, 250, 1024
 
 func (s *Caller) listErasures(ctx context.Context, q *api.ListErasuresRequest) (*api.ListErasuresResponse, error) {
@@ -29,6 +33,7 @@ func (s *Caller) listErasures(ctx context.Context, q *api.ListErasuresRequest) (
 		return nil, newError(NotFound, "NOT_FOUND",
 			fmt.Sprintf("there is no erasure %d: the cluster has had %d so far", q.Number, all.Count), nil)
 	}
+
 	out := &api.ListErasuresResponse{}
 	for _, r := range all.Reports(q.Number) {
 		out.Batches = append(out.Batches, s.erasureBatch(all, r))
@@ -44,6 +49,7 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 		}
 		return text
 	}
+
 	out := &api.ErasureBatch{
 		Seq: b.LastSeq, Filters: s.ownFilters(b.Queued), RewrittenFiles: uint64(b.Files), RewrittenBytes: uint64(b.Bytes),
 		DueTime: api.Timestamp(b.Due), BeginTime: api.Timestamp(b.Begun), DoneTime: api.Timestamp(b.Done),
@@ -56,6 +62,7 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 			})
 		}
 	}
+
 	switch {
 	case b.Number == 0:
 		out.State = api.ErasureBatch_WAITING
@@ -72,6 +79,7 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 	default:
 		out.State = api.ErasureBatch_DONE
 	}
+
 	for _, x := range all.Keeping(b.ErasureBatch) {
 		out.Backups = append(out.Backups,
 			&api.BackupRecord{TakenTime: api.Timestamp(x.Time), Seq: x.Seq, Place: forOperators(x.Place)})
@@ -79,6 +87,8 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 	return out
 }
 
+// ownFilters returns the filters that the caller may see: all for an operator, and otherwise those of its own tenant
+// that it administers.
 func (s *Caller) ownFilters(list []raftfsm.Erasure) (out []string) {
 	p := s.policy()
 	for _, e := range list {
@@ -94,6 +104,8 @@ func (s *Caller) beginErasures(ctx context.Context, _ *api.BeginErasuresRequest)
 	return &api.BeginErasuresResponse{}, s.replica.AsLeader().BeginErasures(ctx)
 }
 
+// recordBackup handles RecordBackup. With an Index of 0, it forgets the backup at that place, and removes the pin that
+// keeps the backup's objects in the object store.
 func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*api.RecordBackupResponse, error) {
 	if q.Place == "" || len(q.Place) > maxPlaceBytes || strings.ContainsFunc(q.Place, unicode.IsControl) {
 		return nil, fmt.Errorf("%w: the place of a backup must have 1 to %d bytes, and no control characters",
@@ -102,6 +114,7 @@ func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*a
 	if q.Pin != "" && !fence.IsPinName(q.Pin) {
 		return nil, fmt.Errorf("%w: %.80q isn't the name of a pin", replica.ErrInvalid, q.Pin)
 	}
+
 	all, err := s.replica.AsLeader().Erasures(ctx)
 	if err != nil {
 		return nil, err
@@ -117,6 +130,7 @@ func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*a
 			return nil, s.objectsError(err)
 		}
 	}
+
 	backup := raftfsm.Backup{Place: q.Place, Index: q.Index, Seq: q.Seq, Pin: q.Pin}
 	return &api.RecordBackupResponse{}, s.replica.AsLeader().RecordBackup(ctx, backup)
 }

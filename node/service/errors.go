@@ -25,6 +25,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file turns the errors of the packages below into one type, Error. So each adapter maps only a few kinds to its
+// status codes, and all protocols agree on which failures a client may retry.
+
 // Kind says what sort of failure an Error is, and so what the caller can do about it. The audit log records the value.
 type Kind string
 
@@ -122,6 +125,7 @@ func (s *core) toError(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	// If a replica error wraps an *Error, that comes from a call to another node, and would mislead the client.
 	own := !errors.Is(err, replica.ErrUnavailable) && !errors.Is(err, replica.ErrUnknown)
 	if e, ok := errors.AsType[*Error](err); ok && own {
@@ -130,6 +134,7 @@ func (s *core) toError(err error) error {
 	if e := cmp.Or(groupError(err), readError(err)); e != nil {
 		return e
 	}
+
 	var beyond *subscription.BeyondEndError
 	var expired *subscription.ExpiredError
 	var refused *voters.Refusal

@@ -16,6 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file gives other nodes, backups and operators access to what this node stores. FetchFile and ReadFile stream a
+// data file, which is named by its hash. VerifyFiles checks the files. ReadState streams a snapshot of the state.
+
 // FetchFile sends fileChunkBytes at a time. It reads fileReadBytes at a time, because each read can be a
 // request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
@@ -28,6 +31,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 	if len(q.Hash) != len(segments.Hash{}) {
 		return fmt.Errorf("%w: hash of %d bytes: want %d", replica.ErrInvalid, len(q.Hash), len(segments.Hash{}))
 	}
+
 	file, meta, err := s.replica.Catalog().OpenFile(segments.Hash(q.Hash))
 	if errors.Is(err, segments.ErrNotHere) {
 		return newError(NotFound, "NOT_FOUND", err.Error(), nil)
@@ -36,6 +40,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 		return err
 	}
 	defer file.Close()
+
 	if q.Offset > uint64(meta.Bytes) {
 		return fmt.Errorf("%w: offset %d of a file of %d bytes", replica.ErrInvalid, q.Offset, meta.Bytes)
 	}
@@ -43,6 +48,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 	if q.Length > 0 && q.Length < end-q.Offset {
 		end = q.Offset + q.Length
 	}
+
 	chunk := make([]byte, min(fileChunkBytes, max(end-q.Offset, 1)))
 	r := bufio.NewReaderSize(io.NewSectionReader(file, int64(q.Offset), int64(end-q.Offset)),
 		int(min(fileReadBytes, end-q.Offset)))
@@ -54,6 +60,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 				return err
 			}
 		}
+
 		switch {
 		case errors.Is(err, io.EOF), offset == end:
 			return nil
@@ -70,19 +77,22 @@ func (s *core) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api
 	if err != nil {
 		return nil, err
 	}
+
 	out := &api.VerifyFilesResponse{
 		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), OldestSeq: s.replica.Status().History.Oldest, More: more,
 	}
 	if files := s.replica.Catalog().Files(); len(files) > 0 {
 		out.EndSeq = files[len(files)-1].Last
 	}
+
 	for _, c := range checks {
 		f := &api.FileCheck{
 			Hash: c.Hash[:], Name: c.Name(), FirstSeq: c.First, LastSeq: c.Last, Bytes: uint64(c.Bytes),
 		}
 		switch {
 		case c.Bad != nil:
-			f.State, f.Why = api.FileCheck_BAD, c.Bad.Error()
+			f.State = api.FileCheck_BAD
+			f.Why = c.Bad.Error()
 		case c.Cold:
 			f.State = api.FileCheck_COLD
 		case !c.Here && c.Stored:
@@ -107,6 +117,7 @@ func (s *core) readState(
 	if err := s.ready(); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
@@ -114,11 +125,13 @@ func (s *core) readState(
 		return err
 	}
 	defer s.reading.Release(1)
+
 	state, err := s.replica.Snapshot(ctx)
 	if err != nil {
 		return s.unavailable(err.Error())
 	}
 	defer state.Release()
+
 	first := &api.ReadStateResponse{
 		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Repairer().HasOtherOwner(ctx),
 	}
@@ -136,8 +149,10 @@ type stateSink struct {
 
 func (s *stateSink) Write(b []byte) (int, error) {
 	// s.send has no timeout, so it runs in a goroutine. The adapter unblocks it when the call ends.
-	sent, data := make(chan error, 1), bytes.Clone(b)
+	sent := make(chan error, 1)
+	data := bytes.Clone(b) // the goroutine can outlive this call, and with it b
 	go func() { sent <- s.send(&api.ReadStateResponse{Data: data}) }()
+
 	select {
 	case err := <-sent:
 		if err != nil {

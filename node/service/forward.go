@@ -15,6 +15,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A client may call any node. This file passes a unary call on to the node that can answer it, usually the leader. A
+// forwarded call is never forwarded again, so two nodes that take each other for the leader can't form a loop.
+
 // Forward makes a unary call at another node with the rights of a token, and decodes the response into answer. The call
 // has the name from the table in calls.go. The other node must get it with Credentials.Forwarded, and with
 // Credentials.OnBehalf unless the token is access.Root. Forward returns that node's refusal as an *Error.
@@ -41,6 +44,7 @@ func (c *Unary[Q, R]) atLeader(ctx context.Context, s *Caller, q *Q) (*R, error)
 		if !errors.Is(err, replica.ErrNotLeader) {
 			return answer, err
 		}
+
 		answer = new(R)
 		err = s.askLeader(ctx, c.name, q, answer)
 		if !missedLeader(err) || !awaitRetry(ctx, deadline) {
@@ -84,6 +88,7 @@ func awaitRetry(ctx context.Context, deadline time.Time) bool {
 func askOthers[R any](ctx context.Context, s *Caller, call string, q any, take func(id string, answer *R, err error)) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
+
 	var calls sync.WaitGroup
 	var mu sync.Mutex
 	for _, server := range s.replica.Raft().Servers() {

@@ -13,6 +13,9 @@ import (
 	"chorale/node/replica"
 )
 
+// This file measures the lag of consumer groups (how much they haven't handled yet), and previews the effect of a seek.
+// Package lag does the counting. That can read stored data, so it is charged to the caller's quotas like a search.
+
 // surveyor measures groups for one call, within the caller's quotas.
 type surveyor struct {
 	*lag.Survey
@@ -48,6 +51,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		out.LagError = err.Error()
 		return nil
 	}
+
 	lags, err := v.Measure(ctx, lag.GroupOf(g, slots), v.admit(ctx, g.Filters))
 	if errors.Is(err, quota.ErrExceeded) {
 		out.LagError = err.Error()
@@ -55,6 +59,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 	} else if err != nil {
 		return err
 	}
+
 	for i, l := range lags {
 		out.Slots[i].Lag = l.Describe()
 	}
@@ -77,6 +82,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err != nil {
 		return nil, err
 	}
+
 	state, err := s.currentGroups(ctx)
 	if err != nil {
 		return nil, err
@@ -88,6 +94,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err := cmp.Or(s.mayRead(g), g.CheckSeek(filters)); err != nil {
 		return nil, err
 	}
+
 	if filters == nil {
 		filters = g.Filters
 	}
@@ -95,6 +102,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err != nil {
 		return nil, err
 	}
+
 	v, err := s.survey(ctx, true)
 	if err != nil {
 		return nil, err

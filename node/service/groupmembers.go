@@ -17,6 +17,10 @@ import (
 	"chorale/node/replica"
 )
 
+// This file handles JoinGroup, the stream that keeps a client in a consumer group. A group divides its topics into
+// slots, and a lease gives one slot to one member. Package groups rebalances the slots when members come and go. The
+// stream tells the client about its leases. If the request says Deliver, it also carries the messages of those slots.
+
 const (
 	// leaseBytes is the memory for watching a slot: two goroutines, and a cursor that waits for the next message.
 	leaseBytes = 32 << 10
@@ -30,6 +34,7 @@ func (s *Caller) joinGroup(
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	defer context.AfterFunc(s.life, func() { end(nil) })()
+
 	join := groups.Join{
 		Group: q.Group.GetName(), ID: q.MemberId, Name: q.MemberName, Leases: map[int]uint64{}, AwaitMessage: s.awaitMessage,
 		Timeout: cmp.Or(q.Timeout.AsDuration().Truncate(time.Millisecond), groups.DefaultTimeout),
@@ -46,11 +51,16 @@ func (s *Caller) joinGroup(
 			join.Leases[int(slot)] = lease
 		}
 	}
+
 	config, err := s.configToJoin(ctx, q)
 	if err != nil {
 		return err
 	}
-	join.Kind, join.Layout, join.KeepLayout, join.Deletions = config.Kind, config.Layout, q.KeepLayout, q.Deletions
+	join.Kind = config.Kind
+	join.Layout = config.Layout
+	join.KeepLayout = q.KeepLayout
+	join.Deletions = q.Deletions
+
 	g, err := s.groups.State().Group(join.Group)
 	if err != nil {
 		return s.unavailable("this node hasn't applied the new group yet")
@@ -68,12 +78,14 @@ func (s *Caller) joinGroup(
 			return err
 		}
 	}
+
 	membership, err := s.groups.Join(ctx, s.writeAtomic, s.mayRead, join)
 	if err != nil {
 		return err
 	}
 	s.metrics.GroupMembers.Add(1)
 	defer s.metrics.GroupMembers.Add(-1)
+
 	m := &member{
 		caller: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
 		leases: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
@@ -83,6 +95,7 @@ func (s *Caller) joinGroup(
 		end(s.guard("JoinGroup", func() error { return membership.Run(ctx) }))
 		membership.Close(ctx, s.life.Err() == nil && s.ready() == nil)
 	})
+
 	end(m.run(ctx, membership))
 	m.tasks.Wait()
 	budget.From(ctx).Release(int64(len(m.leases)) * leaseBytes) // the call of an adapter can go on
@@ -108,13 +121,17 @@ func (s *Caller) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gro
 
 // member sends the responses of a JoinGroup call. Only the handler's goroutine sends.
 type member struct {
-	caller    *Caller
-	request   *api.JoinGroupRequest
-	send      func(*api.JoinGroupResponse) error
-	end       context.CancelCauseFunc
-	tasks     sync.WaitGroup
+	caller  *Caller
+	request *api.JoinGroupRequest
+	send    func(*api.JoinGroupResponse) error
+
+	end   context.CancelCauseFunc // ends the call with an error
+	tasks sync.WaitGroup          // the call's other goroutines
+
+	// delivered has no buffer, so a slow client puts backpressure on the readers of its slots.
 	delivered chan *api.SlotMessages
-	retrier   *groups.Retrier
+	retrier   *groups.Retrier // offers the dead letters that must be tried again
+
 	// leases has an entry for each slot that the member has ever leased. The function ends the delivery.
 	leases map[int]context.CancelFunc
 }
@@ -127,10 +144,12 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 	}}
 	silence := time.NewTimer(delivery.KeepAlive)
 	defer silence.Stop()
+
 	for {
 		if err := m.send(out); err != nil {
 			return err
 		}
+
 		streams := s.metrics.Subscriptions.Load() + s.metrics.GroupMembers.Load()
 		silence.Reset(time.Until(delivery.NextKeepAlive(streams, m.request.StallAfterMillis)))
 		out = &api.JoinGroupResponse{}
@@ -163,6 +182,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	if e.Kind == groups.Renew {
 		return out, nil
 	}
+
 	if stop, known := m.leases[number]; known {
 		stop()
 	} else if err := budget.From(ctx).ChargeMemory(leaseBytes); err != nil {
@@ -172,6 +192,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	if e.Kind != groups.Leased {
 		return out, nil
 	}
+
 	out.Slot.Group, out.Slot.Lease = e.Group.Name, e.Lease
 	m.retrier.Told(number, e.Lease)
 	out.Filters = e.Group.Filters
@@ -192,7 +213,10 @@ func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func(
 		Filters: leased.Filters, Slot: leased.Slot, Start: &api.SubscribeRequest_Position{Position: leased.Position},
 		Text: m.request.Text, AllowGaps: m.request.AllowGaps,
 	}
-	s, call, scanned := m.caller, budget.From(ctx), leased.Seq
+
+	s := m.caller
+	call := budget.From(ctx)
+	scanned := leased.Seq
 	permits := call.NewReader()
 	pass := func(r *api.ReadResponse) error {
 		scanned = r.ScannedSeq
@@ -212,6 +236,7 @@ func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func(
 			}
 		})
 	}
+
 	m.tasks.Go(func() {
 		defer close(done)
 		err := call.While(slotReadBytes, func() error {
@@ -224,6 +249,7 @@ func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func(
 			m.end(err)
 		}
 	})
+
 	return func() {
 		cancel()
 		<-done
@@ -243,7 +269,8 @@ func (m *member) reportBlocked(ctx context.Context, leased *api.SlotEvent, seq u
 	return err
 }
 
-// watermarks returns the value of api.Opened.Watermarks.
+// watermarks returns how far the slot's group had got before its number of slots was changed. The reader skips those
+// messages, so that none is handled twice. It is the value of api.Opened.Watermarks.
 func (s *Caller) watermarks(ctx context.Context, slot *api.Slot) (*api.Watermarks, error) {
 	if slot.GetGroup() == "" {
 		return nil, nil
@@ -251,6 +278,7 @@ func (s *Caller) watermarks(ctx context.Context, slot *api.Slot) (*api.Watermark
 	if err := s.admitGroup(slot.Group); err != nil {
 		return nil, err
 	}
+
 	if err := s.groups.AwaitLease(ctx, slot.Lease); err != nil {
 		return nil, err
 	}

@@ -18,6 +18,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file creates, seeks, deletes and describes consumer groups. Package groups has the logic, but knows no tokens.
+// So the handlers pass it two functions: writeAtomic stores a change within the caller's quotas, and mayRead checks
+// that the caller may subscribe to the group's filters.
+
 func (s *core) newGroups() *groups.Groups {
 	return groups.New(groups.Options{
 		Node:      string(s.replica.ID()),
@@ -54,6 +58,7 @@ func (s *Caller) createGroup(ctx context.Context, q *api.GroupConfig) (*api.Grou
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.ensureGroup(ctx, config, q.Start, true); err != nil {
 		return nil, err
 	}
@@ -65,6 +70,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 	if err := s.admitGroup(q.GetName()); err != nil {
 		return c, err
 	}
+
 	c = groups.Config{Name: q.Name, Kind: api.KindWorkers}
 	if s.shares {
 		c.Kind = api.KindMQTT
@@ -98,6 +104,7 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 	if err != nil {
 		return nil, err
 	}
+
 	var start func(groups.Group) (verify.Position, error)
 	if q.Start != nil {
 		start = func(g groups.Group) (verify.Position, error) {
@@ -107,6 +114,7 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 	if err := s.groups.Seek(ctx, s.writeAtomic, s.mayRead, q.Name, filters, start); err != nil {
 		return nil, uncertain(err)
 	}
+
 	g, err := s.getGroup(ctx, &api.GetGroupRequest{Name: q.Name})
 	if err != nil { // a client would repeat the call after most other errors
 		return nil, unknownOutcome("the group was changed, but can't be described: " + err.Error())
@@ -121,6 +129,7 @@ func (s *Caller) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*a
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
+
 	deleted, err := s.groups.Delete(ctx, s.writeAtomic, s.mayRead, q.Name)
 	if err != nil {
 		return nil, uncertain(err)
@@ -136,6 +145,7 @@ func (s *Caller) getGroup(ctx context.Context, q *api.GetGroupRequest) (*api.Gro
 	if err := s.checkSees(q.Name); err != nil {
 		return nil, err
 	}
+
 	state, err := s.currentGroups(ctx)
 	if err != nil {
 		return nil, err
@@ -172,6 +182,7 @@ func (s *Caller) listGroups(
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+
 	state, err := s.currentGroups(ctx)
 	if err != nil {
 		return err
@@ -182,11 +193,16 @@ func (s *Caller) listGroups(
 	if err := budget.From(ctx).ChargeMemory(int64(len(names)) * delivery.ListedBytes); err != nil {
 		return err
 	}
+
 	v, err := s.survey(ctx, q.Lag)
 	if err != nil {
 		return err
 	}
-	page, size, sent := &api.ListGroupsResponse{}, 0, time.Now()
+
+	// Measuring the lag can be slow. A page is also sent when it is old, so that the stream doesn't look stalled.
+	page := &api.ListGroupsResponse{}
+	size := 0
+	sent := time.Now()
 	for _, name := range names {
 		if name <= q.After {
 			continue
@@ -195,12 +211,15 @@ func (s *Caller) listGroups(
 		if err != nil {
 			return err
 		}
+
 		page.Groups = append(page.Groups, g)
 		if size += proto.Size(g); size >= groups.PageBytes || time.Since(sent) >= delivery.KeepAlive {
 			if err := send(page); err != nil {
 				return err
 			}
-			page, size, sent = &api.ListGroupsResponse{}, 0, time.Now()
+			page = &api.ListGroupsResponse{}
+			size = 0
+			sent = time.Now()
 		}
 	}
 	return send(page)
@@ -212,6 +231,7 @@ func (s *Caller) describeGroup(ctx context.Context, state groups.State, name str
 	if err != nil {
 		return nil, err
 	}
+
 	out, err := state.Describe(g, slots, s.cluster(), s.replica.State().End(), s.mayRead(g) == nil)
 	if err != nil {
 		return nil, err

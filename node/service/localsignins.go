@@ -5,6 +5,9 @@ import (
 	"sync"
 )
 
+// A sign-in is a browser's session, and is normally replicated in a register. That needs a leader, but people need the
+// console most during an outage. A node then keeps the sign-in in its own memory, and only that node accepts it.
+
 // maxLocalSignIns limits the sign-ins that only this node knows.
 const maxLocalSignIns = 1024
 
@@ -26,10 +29,12 @@ type localSignIn struct {
 func (l *localSignIns) add(added localSignIn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.list = append(l.list, added)
 	if len(l.list) <= maxLocalSignIns {
 		return
 	}
+
 	counts, most := map[string]int{}, 0
 	for _, s := range l.list {
 		counts[s.owner]++

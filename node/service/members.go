@@ -19,6 +19,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the calls that create a cluster, and that list and change its nodes. Package voters decides whether a
+// change is safe. To drain a node means to stop it only if the cluster can spare it, after it has handed over the
+// leadership. A drained node remains a member.
+
 // leaderTimeout limits how long ListMembers waits for the leader.
 const leaderTimeout = 2 * time.Second
 
@@ -28,6 +32,7 @@ func (s *Caller) initCluster(ctx context.Context, q *api.InitRequest) (*api.Init
 	if q.Nodes < 1 || q.Nodes > membership.MaxFounders {
 		return nil, fmt.Errorf("%w: %d nodes: want 1 to %d", replica.ErrInvalid, q.Nodes, membership.MaxFounders)
 	}
+
 	d, err := s.options.Init(ctx, int(q.Nodes))
 	switch {
 	case err != nil:
@@ -53,6 +58,7 @@ func (s *core) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*a
 	case q.DryRun && q.Change != api.ChangeMemberRequest_REMOVE:
 		return nil, fmt.Errorf("%w: dry_run is for removals, not for %v", replica.ErrInvalid, q.Change)
 	}
+
 	if err := s.applyMemberChange(ctx, q); err != nil {
 		return nil, uncertain(err)
 	}
@@ -103,6 +109,7 @@ func (s *Caller) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	if !s.drainsItself(q) {
 		return s.drainOther(ctx, q)
 	}
+
 	s.draining.Lock()
 	defer s.draining.Unlock()
 
@@ -164,6 +171,7 @@ func (s *Caller) drainOther(ctx context.Context, q *api.DrainRequest) (*api.Drai
 	if !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == id }) {
 		return nil, fmt.Errorf("%w: node %.70q isn't a member: see chorale members list", access.ErrNotFound, q.NodeId)
 	}
+
 	out := new(api.DrainResponse)
 	return out, s.forward(ctx, id, "Drain", q, out)
 }
@@ -176,6 +184,7 @@ func (s *core) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse,
 	if err := s.sameCluster(q.ClusterId); err != nil {
 		return nil, err
 	}
+
 	registered, err := s.replica.Voters().Join(ctx, r)
 	if err != nil {
 		return nil, err
@@ -204,6 +213,7 @@ func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		s.log.Debug("the leader didn't list the members", "leader", leader, "error", err)
 		leader = ""
 	}
+
 	return &api.ListMembersResponse{
 		Members:  monitor.Members(s.replica, s.options.Members(), leader, local),
 		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: s.replica.Status().FeatureLevel(),

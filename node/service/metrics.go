@@ -12,6 +12,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
+// This file assembles the node's Prometheus metrics. Those of quotas and groups have names of tenants and groups in
+// their labels, so they are collected for each request, according to the caller's rights.
+
 // Metrics returns the node's metrics, to which other parts can add theirs.
 func (s *Service) Metrics() *monitor.Metrics { return s.metrics }
 
@@ -22,10 +25,12 @@ func (s *core) addMetrics() {
 	if o.Budget != nil {
 		m.Registry.MustRegister(monitor.BudgetCollector{Budget: o.Budget})
 	}
+
 	m.AddQueue("publish", s.replica.Share().Batches.Waited)
 	m.AddQueue("condition", s.replica.Share().Conditions.Waited)
 	m.AddAdmission(s.replica.Admission())
 	m.AddProvider(o.Provider)
+
 	m.AddCounter("trace_dropped_spans_total",
 		"Spans that didn't reach the receiver of traces, because it failed or there were too many.", nil, o.Traces.Dropped)
 	m.AddGauge("revoked_certificates", "Certificates that the cluster has revoked.",
@@ -54,9 +59,11 @@ func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, 
 func (s *Caller) groupMetrics() prometheus.Gatherer {
 	registry := prometheus.NewRegistry()
 	visible := func(g groups.Group) bool { return s.seesGroup(g.Name) && s.mayMeasure(g) == nil }
-	if !s.token.Operate && len(s.token.Subscribe)+len(s.token.Admin) == 0 { // as for Prometheus; a refusal takes time
+	// Prometheus usually has a token that may see no group. Don't build an error for each group then.
+	if !s.token.Operate && len(s.token.Subscribe)+len(s.token.Admin) == 0 {
 		visible = func(groups.Group) bool { return false }
 	}
+
 	registry.MustRegister(s.groupWatch.Collector(visible))
 	registry.MustRegister(monitor.DeletionMetrics(s.replica, s.seesConsumer))
 	return registry

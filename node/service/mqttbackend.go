@@ -24,7 +24,8 @@ import (
 )
 
 // This file serves an adapter whose protocol has sessions that outlive a connection. That is package mqtt. The adapter
-// keeps its sessions in registers, and changes them together with messages.
+// keeps its sessions in registers (replicated key-value entries), and changes them atomically together with messages.
+// The first half has the calls that it makes with a client's rights. The second has Backend, for its own work.
 
 const (
 	// adapterGroups begins the names of the groups that JoinShared creates.
@@ -105,6 +106,7 @@ func (m *Post) check(payloadLimit int) error {
 	if topic.Reserved(m.Topic) {
 		return fmt.Errorf("%w: the topic %.80q is reserved: choose another name", replica.ErrInvalid, m.Topic)
 	}
+
 	err := m.Draft.Validate(payloadLimit)
 	if m.Retain {
 		err = cmp.Or(err, topic.Validate(topic.Retained(m.Topic)))
@@ -140,6 +142,7 @@ func (s *Caller) store(ctx context.Context, ab *AtomicBatch) (*struct{}, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	switch o := outcomes[0]; {
 	case o.Kind == raftfsm.Stored:
 		return &struct{}{}, nil
@@ -245,6 +248,7 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	if err != nil {
 		return 0, b.s.unavailable("the leader did not say where the stream ends: " + err.Error())
 	}
+
 	if err := b.s.registers().Await(ctx, answer.RegistersVersion); err != nil {
 		return 0, b.s.toError(err)
 	}
@@ -280,6 +284,7 @@ func (b Backend) StoreFor(ctx context.Context, caller access.Credential, ab *Ato
 			s.token.Expires = 0
 		}
 	}
+
 	_, err := Store.Do(ctx, s, ab)
 	return err
 }
@@ -297,6 +302,7 @@ func (b Backend) Erased(name string, seq uint64) bool {
 		b.s.erased.Store(nil)
 		return false
 	}
+
 	e := b.s.erased.Load()
 	if e == nil || wait.Closed(e.outdated) {
 		e = &erasedCache{raftfsm.ErasedBy(all.Queue), changed}
@@ -305,6 +311,7 @@ func (b Backend) Erased(name string, seq uint64) bool {
 	return seq < e.Before(name)
 }
 
+// erasedCache saves building the set of erased topics for each message. outdated is closed when the erasures change.
 type erasedCache struct {
 	raftfsm.Erased
 	outdated <-chan struct{}
@@ -362,6 +369,8 @@ func (b Backend) Leads() bool { return b.s.leads() }
 // FindDead returns a function that reports whether another node was dead at the time of this call. Only the leader
 // finds dead nodes.
 func (b Backend) FindDead() func(node string) bool {
-	leads, reports, now := b.Leads(), b.s.replica.Voters().Reports(), time.Now()
+	leads := b.Leads()
+	reports := b.s.replica.Voters().Reports()
+	now := time.Now()
 	return func(node string) bool { return leads && !reports[raft.ServerID(node)].Fresh(now) }
 }

@@ -19,6 +19,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file lets administrators list MQTT clients and end their sessions. Only its own node knows a connection, so a
+// list asks all nodes. Sessions are replicated, so the node that was called adds the clients that are away (not
+// connected, but with a session).
+
 const (
 	// One call ends at most maxEnded sessions, so that it answers in time. It works on endedAtOnce of them at a time.
 	maxEnded, endedAtOnce = 1000, 128
@@ -48,11 +52,13 @@ func (s *Caller) listMQTTClients(
 	if err := cmp.Or(err, checkAway(q.Away.AsDuration())); err != nil {
 		return nil, err
 	}
+
 	out := monitor.ListMQTTClients(s.mqttClients(ctx, q.Away.AsDuration(), &err), q.Search, int(limit))
 	if err != nil {
 		return nil, err
 	}
 	out.Enabled = s.options.MQTTClients != nil
+
 	q = &api.ListMQTTClientsRequest{Search: q.Search, Limit: limit, Away: api.Duration(q.Away.AsDuration())}
 	askOthers(ctx, s, "ListMQTTClients", q, func(id string, answer *api.ListMQTTClientsResponse, err error) {
 		if err != nil {
@@ -63,6 +69,7 @@ func (s *Caller) listMQTTClients(
 		out.Total += answer.Total
 		out.Enabled = out.Enabled || answer.Enabled
 	})
+
 	slices.Sort(out.SilentNodes)
 	slices.SortFunc(out.Clients, monitor.ByClientID)
 	out.Clients = out.Clients[:min(len(out.Clients), int(limit))]
@@ -89,6 +96,7 @@ func (s *Caller) mqttClients(ctx context.Context, away time.Duration, failed *er
 				}
 			}
 		}
+
 		if s.forwarded {
 			return
 		}
@@ -105,11 +113,13 @@ func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(st
 	if s.options.MQTTSessions == nil {
 		return nil
 	}
+
 	var tenants []access.ID
 	for _, t := range s.token.Parts() {
 		tenants = append(tenants, s.policy().Tenant(t).ID)
 	}
 	all := s.token.Operates()
+
 	yield, err := s.delivery.Allow(reading{s}, []string{"**"}).Compute(ctx)
 	if err != nil {
 		return err
@@ -118,7 +128,7 @@ func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(st
 		if err := yield(); err != nil {
 			return err
 		}
-		if key <= after || !all && !slices.Contains(tenants, r.Tenant()) {
+		if key <= after || (!all && !slices.Contains(tenants, r.Tenant())) {
 			continue
 		}
 		if m := s.options.MQTTSessions().Describe(r); m != nil && !take(key, m) {
@@ -128,13 +138,14 @@ func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(st
 	return nil
 }
 
-// nameCaller sets the Caller of a session's client, and returns its identity. That is "" if the caller was shut out.
+// nameCaller sets the Caller of a session's client, and returns its identity. That is "" if its token was revoked.
 func (s *core) nameCaller(m *MQTTSession) (identity string) {
 	p := s.policy()
 	t := p.ByCredential(m.Caller)
 	if own := p.ByID(m.Caller.ID); own != nil && own.Hash != "" { // a session survives a rotation
 		t = own
 	}
+
 	switch {
 	case t == nil:
 		m.Client.Caller = "revoked"
@@ -161,6 +172,7 @@ func (s *Caller) endMQTTSessions(
 	if err := checkAway(away); err != nil {
 		return nil, err
 	}
+
 	if err := s.registers().Sync(ctx); err != nil {
 		return nil, err
 	}
@@ -170,7 +182,9 @@ func (s *Caller) endMQTTSessions(
 		return (q.ClientId == "" || c.ClientId == q.ClientId) && c.Away.AsDuration() >= away && manages(s.nameCaller(m)) &&
 			(strings.Contains(c.ClientId, q.Search) || strings.Contains(c.Caller, q.Search))
 	}
-	out, found := new(api.EndMQTTSessionsResponse), map[string]*api.MQTTClient{}
+
+	out := new(api.EndMQTTSessionsResponse)
+	found := map[string]*api.MQTTClient{} // by the key of the session's register
 	var mu sync.Mutex
 	count := func(c *api.MQTTClient) {
 		mu.Lock()
@@ -183,6 +197,7 @@ func (s *Caller) endMQTTSessions(
 			out.Connected++
 		}
 	}
+
 	err := s.eachMQTTSession(ctx, q.After, func(key string, m *MQTTSession) bool {
 		switch {
 		case !wanted(m):
@@ -199,6 +214,7 @@ func (s *Caller) endMQTTSessions(
 	if err != nil {
 		return nil, err
 	}
+
 	// The wills are stored for other tokens, so the work must not belong to the caller's connection.
 	own, cancel := context.WithCancel(s.life)
 	defer cancel()
@@ -216,6 +232,7 @@ func (s *Caller) endMQTTSessions(
 		})
 	}
 	err = tasks.Wait()
+
 	slices.Sort(out.ClientIds)
 	out.Warning = warnUnless(out.Sessions > 0 || q.After != "" || out.Next != "",
 		"no session matches that your token may end: see chorale mqtt list")

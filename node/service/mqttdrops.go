@@ -23,7 +23,7 @@ type Drops struct {
 	Client string
 	Error  string // why the first message was refused
 	topics []Drop
-	others uint64 // messages whose topics have no room
+	others uint64 // messages whose topics exceed maxDropTopics
 }
 
 // Drop counts the messages of one topic that were dropped for one reason.
@@ -61,8 +61,14 @@ func (d *Drops) Messages() uint64 {
 // recordDrops writes even in a cluster that keeps no audit log otherwise.
 func (s *Caller) recordDrops(ctx context.Context, d *Drops) (*struct{}, error) {
 	r := s.newRecord("Drop")
-	r.Refused, r.Error, r.Protocol, r.Time = true, Excerpt(d.Error), s.protocol, time.Now().UTC()
-	r.Client, r.Dropped, r.Suppressed = Excerpt(d.Client), d.topics, d.others
+	r.Refused = true
+	r.Error = Excerpt(d.Error)
+	r.Protocol = s.protocol
+	r.Time = time.Now().UTC()
+	r.Client = Excerpt(d.Client)
+	r.Dropped = d.topics
+	r.Suppressed = d.others
+
 	encoded, err := json.Marshal(r)
 	if err != nil {
 		return nil, err
@@ -72,5 +78,6 @@ func (s *Caller) recordDrops(ctx context.Context, d *Drops) (*struct{}, error) {
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}
+
 	return &struct{}{}, s.record(ctx, r)
 }

@@ -9,6 +9,9 @@ import (
 	"chorale/node/admission/quota"
 )
 
+// In MQTT, a retained message is the last value of a topic, which each new subscriber gets. The cluster stores a copy
+// of it in a reserved topic, and an empty payload clears it. This file has the checks that the call Store makes.
+
 // retainedLimit limits the bytes of all retained messages of a cluster. Retention doesn't bound them: the leader stores
 // them again before they expire.
 const retainedLimit = 1 << 30

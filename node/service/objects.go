@@ -10,6 +10,9 @@ import (
 	"chorale/node/replica/repair"
 )
 
+// checkObjects handles CheckObjects, which compares the object store with the objects that the cluster expects there.
+// Three options can lead to deleted objects, so they need an administrator of **. DeleteOrphans deletes the objects
+// that nothing refers to. TakeOver makes this cluster the store's owner. Unpin stops keeping the objects of a backup.
 func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
 	if q.DeleteOrphans || q.TakeOver || q.Unpin != "" {
 		if err := s.token.CheckAdmin("**"); err != nil {
@@ -19,6 +22,7 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
+
 	repairer := s.replica.Repairer()
 	if q.TakeOver {
 		if err := repairer.TakeOver(ctx); err != nil {
@@ -30,10 +34,12 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 			return nil, s.objectsError(err)
 		}
 	}
+
 	x, err := repairer.Inventory(ctx, q.DeleteOrphans)
 	if err != nil {
 		return nil, s.objectsError(err)
 	}
+
 	out := &api.CheckObjectsResponse{
 		Store:   s.replica.Status().ObjectStore(),
 		Lost:    objectList(x.Lost),

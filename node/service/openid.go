@@ -12,6 +12,10 @@ import (
 	"chorale/node/service/openid"
 )
 
+// This file authenticates a person by a JWT from an OpenID Connect provider. Package openid checks the signature. The
+// person gets the rights of the tokens that were created for the JWT's groups. Those are groups of users at the
+// provider, not consumer groups.
+
 const (
 	// verifyCost is about the processor time for checking a signature, and jwtByteCost that for parsing a byte of the
 	// worst JWT. Only unauthenticated callers pay them.
@@ -44,11 +48,13 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 		return nil, unauthenticated("the token is a JWT, but this node has no OpenID Connect provider: " +
 			"start all nodes with --oidc-issuer, or use a token from chorale tokens create")
 	}
+
 	cost := verifyCost + time.Duration(len(jwt))*jwtByteCost
 	claims, err := provider.Verify(ctx, jwt, func() error { return budget.ThrottleUnauthenticated(ctx, cost) })
 	if err != nil {
 		return nil, ProviderError(err)
 	}
+
 	who := &person{Issuer: provider.Issuer(), Subject: claims.Subject, Name: claims.Name}
 	caller, err := s.admitClaims(ctx, r, claims)
 	if err != nil {
@@ -60,7 +66,8 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 
 // admitClaims checks the times and the groups of a genuine JWT.
 func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) (*Caller, error) {
-	until, now := &validity{ends: claims.Expires}, s.replica.Clock().Time()
+	until := &validity{ends: claims.Expires}
+	now := s.replica.Clock().Time()
 	if err := s.checkValidity(until); err != nil {
 		return nil, err
 	}
@@ -68,6 +75,7 @@ func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) 
 		return nil, s.byClock("UNAUTHENTICATED", "the JWT is valid only from "+claims.NotBefore.UTC().Format(time.RFC3339),
 			"check the provider's clock")
 	}
+
 	var refusal error
 	caller, err := s.lookUp(ctx, r, func(p *access.Policy) (t *access.Token) {
 		t, refusal = p.ByGroups(claims.Subject, claims.Groups, now.UnixNano())
@@ -80,6 +88,7 @@ func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) 
 	if err != nil {
 		return nil, err
 	}
+
 	caller.validity = until
 	return caller, nil
 }

@@ -12,6 +12,10 @@ import (
 	"chorale/node/service/preview"
 )
 
+// This file tells a user beforehand which consumer groups and backups a destructive change would affect. Each such
+// effect is an impact. The change can remove messages, a group, or the pin that keeps a backup's objects in the object
+// store. Package preview finds the impacts, and this file says which names the caller may see.
+
 // newPreview returns an empty list of impacts for the caller.
 func (s *Caller) newPreview() *preview.Preview {
 	erasures, _ := s.replica.State().Erasures()
@@ -27,6 +31,7 @@ func (s *Caller) impactsOf(ctx context.Context, r preview.Removal) ([]*api.Impac
 	if err != nil {
 		return nil, err
 	}
+
 	out := s.newPreview()
 	err = out.AddRemoval(ctx, r, v.Survey, v.admit)
 	return out.List(), err
@@ -48,6 +53,7 @@ func (s *Caller) previewRemoval(
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
+
 	out := s.newPreview()
 	err := s.addRemoved(out, q)
 	if err != nil && !errors.Is(err, groups.ErrNotFound) {

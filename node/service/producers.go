@@ -13,6 +13,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A producer numbers its messages, so that the cluster can drop retries. An instance is one run of a producer, like a
+// producer epoch in Kafka. GetProducer returns the last number and instance. OpenProducer begins a higher instance,
+// which fences the earlier ones: the cluster refuses their batches from then on.
+
 func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*api.GetProducerResponse, error) {
 	id, err := producerID(s.token, q.ProducerId, q.Producer)
 	if err != nil {
@@ -22,6 +26,7 @@ func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*a
 	if err != nil {
 		return nil, err
 	}
+
 	// The caller chooses its instance above this one, so it outbids those that a restore has lost.
 	instance := max(p.Instance, s.replica.State().Registers().Floor())
 	return &api.GetProducerResponse{LastNumber: p.Last, Instance: instance}, nil
@@ -39,6 +44,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish",
 			access.ErrDenied, s.token.Name)
 	}
+
 	if q.Instance == 0 { // choose before forwarding, so that a request that reaches the leader late fences no successor
 		now, err := GetProducer.Do(ctx, s, &api.GetProducerRequest{ProducerId: q.ProducerId, Producer: q.Producer})
 		if err != nil {
@@ -46,6 +52,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 		}
 		q.Instance = api.NextInstance(now.Instance)
 	}
+
 	if !s.leads() { // only the leader charges the quota
 		return nil, replica.ErrNotLeader
 	}
@@ -56,6 +63,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}
+
 	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.tenant(), q.Instance)
 	if errors.Is(err, raftfsm.ErrFenced) {
 		return nil, errFenced
@@ -74,6 +82,7 @@ func producerID(t *access.Token, id []byte, name string) (message.ProducerID, er
 		named, err := namedProducer(name)
 		return ownProducer(t, named), err
 	}
+
 	if name != "" {
 		return message.ProducerID{}, fmt.Errorf("%w: the request has a producer's ID and a name: set one", replica.ErrInvalid)
 	}

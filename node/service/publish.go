@@ -16,7 +16,13 @@ import (
 	"chorale/raftfsm"
 )
 
-// maxPending limits how many batches of one stream can wait for a result. The replica limits their total size.
+// This file handles Publish, a stream of batches. Waiting for each commit would allow only one batch per round trip, so
+// the call is pipelined. One goroutine receives and submits the batches, and queues a channel for the result of each.
+// The handler takes these channels in order. If batch 2 is refused at once while batch 1 is still being replicated,
+// the client nevertheless gets result 1 first.
+
+// maxPending limits how many batches of one stream can wait for a result. The node then stops receiving, which puts
+// backpressure on the client. The replica limits their total size.
 const maxPending = 4096
 
 // Pipeline is an adapter's side of a Publish call. Receive and Send are called from different goroutines.
@@ -38,6 +44,7 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 	receiving := quota.WithShortWait(ctx)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
+
 	if err := pipeline.Accepted(s.cluster()); err != nil {
 		return err
 	}
@@ -46,9 +53,10 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 	if err := call.ChargeMemory(publishStreamBytes); err != nil {
 		return err
 	}
+
 	// Receive in another goroutine: if the client sends nothing, Receive blocks until the call has ended.
 	pending := make(chan chan *api.PublishResponse, maxPending)
-	var last error
+	var last error // why receiving has ended; read it only after pending is closed
 	go func() {
 		defer close(pending)
 		var bug error
@@ -61,7 +69,9 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 		defer s.recoverPanic("Publish", &bug)
 		last = s.receive(receiving, pipeline, pending)
 	}()
+
 	for {
+		// Pending batches take precedence over a shutdown. Otherwise clients would resend batches that are stored.
 		var result chan *api.PublishResponse
 		more := true
 		select {
@@ -81,6 +91,7 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 			}
 			return last
 		}
+
 		select {
 		case r := <-result:
 			if err := send(r); err != nil {
@@ -105,6 +116,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 			frame.Release()
 			return err
 		}
+
 		result := make(chan *api.PublishResponse, 1)
 		select {
 		case pending <- result:
@@ -112,10 +124,12 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 			frame.Release()
 			return ctx.Err()
 		}
+
 		start := time.Now()
 		id, batch := frame.ID, frame.BatchBytes()
 		// The adapter counts the batch only until the next Receive. If the connection is closed, the handler ends.
-		call, charged := budget.From(ctx), int64(0)
+		call := budget.From(ctx)
+		charged := int64(0)
 		_ = call.Resize(&charged, int64(cap(batch)))
 		done := func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
@@ -127,6 +141,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 			_ = call.Resize(&charged, resultBytes(r))
 			result <- r
 		}
+
 		if s.forwarded { // the other node has admitted the batch
 			by := replica.Publisher{ID: access.ID(frame.TokenID), Hash: frame.TokenHash}
 			s.replica.SubmitLocal(ctx, by, batch, s.options.Traces.Publish("commit", batch, done))
@@ -142,7 +157,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 	traced := s.options.Traces.Publish("publish", batch, done)
 	if err := s.admitBatch(ctx, batch, kind); err != nil {
 		s.countRefusal(s.toError(err))
-		// trace only this refusal: it implies that the caller may publish to these topics
+		// Trace only this refusal: it implies that the caller may publish to these topics.
 		if errors.Is(err, quota.ErrExceeded) {
 			done = traced
 		}
@@ -150,6 +165,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 		_, throttled = errors.AsType[*quota.Throttled](err)
 		return throttled
 	}
+
 	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare && !s.absent)
 	if err != nil {
 		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for a permit: %w",
@@ -167,6 +183,7 @@ func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.Publ
 	if err != nil {
 		return &api.PublishResponse{Id: id, Error: publishError(err)}
 	}
+
 	r := &api.PublishResponse{Id: id, Outcomes: make([]*api.Outcome, len(outcomes))}
 	for i, o := range outcomes {
 		r.Outcomes[i] = &api.Outcome{
@@ -187,6 +204,7 @@ func publishError(err error) *api.PublishError {
 	case errors.Is(err, replica.ErrUnavailable), errors.Is(err, quota.ErrExceeded):
 		out.Kind = api.PublishError_UNAVAILABLE
 	}
+
 	if t, ok := errors.AsType[*quota.Throttled](err); ok {
 		out.Kind = api.PublishError_THROTTLED
 		out.RetryAfterMillis = uint64(t.RetryAfter.Milliseconds() + 1)

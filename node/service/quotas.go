@@ -9,6 +9,8 @@ import (
 	"chorale/node/replica"
 )
 
+// This file sets and lists quotas, on the leader. A quota limits a token or a subtree, or is the default.
+
 func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaResponse, error) {
 	c := access.Change{Limit: &access.Limit{
 		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree, Default: q.Default},
@@ -17,6 +19,8 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 			Subscriptions: q.Subscriptions, Topics: q.Topics, StoredBytes: q.StoredBytes,
 		},
 	}}
+
+	// c.Remove is a mask: a field that isn't 0 removes that limit.
 	r := &c.Remove
 	limits := map[string]*uint64{
 		"messages_per_second": &r.Messages, "bytes_per_second": &r.Bytes, "read_bytes_per_second": &r.ReadBytes,
@@ -29,6 +33,7 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 		}
 		*limits[name] = 1
 	}
+
 	warning := s.quotaWarning(c)
 	if err := s.changeAccess(ctx, c); err != nil {
 		return nil, err
@@ -45,10 +50,12 @@ func (s *Caller) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api
 
 // quotas returns the quotas that the caller may see.
 func (s *Caller) quotas() (out []*api.Quota) {
-	p, used := s.policy(), map[access.Scope]uint64{}
+	p := s.policy()
+	used := map[access.Scope]uint64{}
 	for _, u := range s.replica.State().Usage() {
 		used[u.Scope] = u.Bytes
 	}
+
 	for _, l := range p.Limits(s.token) {
 		q := &api.Quota{
 			Token: l.Token, Subtree: l.Subtree, Default: l.Default, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,

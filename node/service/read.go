@@ -15,6 +15,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file passes the calls that read messages to package delivery, which calls back to check the caller's rights.
+// Subscribe sends encoded frames, which the client decodes. Read sends decoded messages, for simpler clients.
+
 // reading is a Caller as package delivery sees it. It is a type of its own, because a Caller must export nothing.
 type reading struct{ s *Caller }
 
@@ -92,6 +95,7 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 	if err != nil {
 		return nil, errNoSubscription
 	}
+
 	owner := raft.ServerID(node)
 	if owner == s.replica.ID() {
 		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
@@ -100,9 +104,11 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		}
 		return &api.ReportHandledResponse{ReportEvery: api.Duration(interval)}, nil
 	}
+
 	if s.forwarded || !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == owner }) {
 		return nil, errNoSubscription
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	answer := new(api.ReportHandledResponse)

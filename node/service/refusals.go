@@ -22,7 +22,8 @@ import (
 )
 
 // This file writes refused calls to the audit log. A refusal only adds to a queue in memory, and one goroutine writes
-// the queues at a limited rate. See docs/decisions/refusals.md.
+// each queue at a limited rate. Otherwise an unauthenticated caller could start a Raft commit with each request.
+// A refusal that gets no record of its own is counted in another record. docs/decisions/refusals.md has the reasons.
 
 const (
 	// A node writes refusalBurst records of each queue at once, and then one per refusalEvery.
@@ -58,8 +59,11 @@ type refusalQueue struct {
 func (q *refusalQueue) add(r refusal) (suppressed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	var last, others *refusal
-	tenant, own := q.byTenant[r.tenant], 0
+
+	var last *refusal   // the caller's newest record
+	var others *refusal // counts for the tenant's callers that have no record
+	own := 0            // how many records the caller has
+	tenant := q.byTenant[r.tenant]
 	for _, w := range tenant {
 		switch {
 		case w.caller == "":
@@ -69,10 +73,14 @@ func (q *refusalQueue) add(r refusal) (suppressed bool) {
 			w.Suppressed++
 			return true
 		default:
-			last, own = w, own+1
+			last = w
+			own++
 		}
 	}
-	full := len(tenant) >= refusalsPerTenant || len(q.waiting) >= maxRefusals && len(tenant) > 0
+
+	tenantFull := len(tenant) >= refusalsPerTenant
+	queueFull := len(q.waiting) >= maxRefusals
+	full := tenantFull || (queueFull && len(tenant) > 0)
 	switch {
 	case own >= refusalsPerCaller, full && last != nil:
 		last.Suppressed++
@@ -102,6 +110,7 @@ func (q *refusalQueue) take() *refusal {
 	if len(q.waiting) == 0 {
 		return nil
 	}
+
 	r := q.waiting[0]
 	q.waiting = slices.Delete(q.waiting, 0, 1)
 	q.byTenant[r.tenant] = q.byTenant[r.tenant][1:]
@@ -131,37 +140,50 @@ func (s *Caller) noteRefusal(action string, err error) {
 	if err == nil || s.address == "" || !s.keepsAudit() {
 		return
 	}
+
 	e := s.toError(err).(*Error)
 	revoked := e.Reason == api.ReasonRevoked
-	if !revoked && (s.forwarded || e.Kind != Unauthenticated && e.Kind != Denied) {
+	aboutAccess := e.Kind == Unauthenticated || e.Kind == Denied
+	if !revoked && (s.forwarded || !aboutAccess) {
 		return
 	}
 	if s.token != nil && e.Reason == api.ReasonTokenExpired { // all long streams end like this, and their clients go on
 		return
 	}
+
 	r := refusal{token: s.token, auditRecord: auditRecord{
 		Action: action, By: s.who, Person: s.person, Certificate: s.key.Fingerprint, From: s.address,
 		Protocol: s.protocol, Time: time.Now(), Result: string(e.Kind), Error: e.Message,
 	}}
 	if expired, ok := errors.AsType[expiredToken](err); ok {
-		r.token, r.By = expired.token, "token "+expired.token.Name
+		r.token = expired.token
+		r.By = "token " + expired.token.Name
 	}
 	if revoked {
 		r.Result = string(Unauthenticated)
 	}
+
 	queue := &s.refusedKnown
 	switch known, isPerson := errors.AsType[refusedPerson](err); {
 	case isPerson: // anybody with an account at the provider can cause this
-		queue, r.By, r.Person, r.caller = &s.refusedUnauthenticated, known.who(), known.person, "oidc:"+known.Subject
+		queue = &s.refusedUnauthenticated
+		r.By = known.who()
+		r.Person = known.person
+		r.caller = "oidc:" + known.Subject
 	case r.token != nil:
 		r.tenant = strconv.FormatUint(uint64(s.policy().Tenant(r.token).ID), 10)
 		r.caller = r.token.Identity() + " " + r.Certificate
 	case r.Certificate != "":
-		r.By, r.tenant, r.caller = "certificate "+s.key.Name, "certificates", r.Certificate
+		r.By = "certificate " + s.key.Name
+		r.tenant = "certificates"
+		r.caller = r.Certificate
 	default:
 		host, _, _ := net.SplitHostPort(s.address)
-		queue, r.By, r.caller = &s.refusedUnauthenticated, "unauthenticated", cmp.Or(host, s.address)
+		queue = &s.refusedUnauthenticated
+		r.By = "unauthenticated"
+		r.caller = cmp.Or(host, s.address)
 	}
+
 	if queue.add(r) {
 		s.metrics.Suppressed.Inc()
 	}
@@ -195,7 +217,8 @@ func (s *core) writeRefusals(ctx context.Context, q *refusalQueue) {
 	for wait.Sleep(ctx, refusalPoll) {
 		for n := q.len(); (next != nil || n > 0) && limit.Allow(); {
 			if next == nil {
-				next, n = q.take(), n-1
+				next = q.take()
+				n--
 			}
 			if s.writeRefusal(ctx, next) != nil {
 				break
@@ -203,6 +226,7 @@ func (s *core) writeRefusals(ctx context.Context, q *refusalQueue) {
 			next = nil
 		}
 	}
+
 	lost := q.len()
 	if next != nil {
 		lost++
@@ -214,7 +238,10 @@ func (s *core) writeRefusals(ctx context.Context, q *refusalQueue) {
 
 func (s *core) writeRefusal(ctx context.Context, r *refusal) error {
 	if r.ID == "" { // a repeated record keeps its ID
-		r.ID, r.Node, r.Refused, r.Time = rand.Text(), string(s.replica.ID()), true, r.Time.UTC()
+		r.ID = rand.Text()
+		r.Node = string(s.replica.ID())
+		r.Refused = true
+		r.Time = r.Time.UTC()
 		r.Error = Excerpt(r.Error)
 		if r.token != nil && r.caller == "" {
 			r.token = s.policy().Tenant(r.token)
@@ -223,6 +250,7 @@ func (s *core) writeRefusal(ctx context.Context, r *refusal) error {
 			r.Tokens = auditTokens(s.policy(), r.token)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
 	defer cancel()
 	return s.asNode().record(ctx, r.auditRecord)

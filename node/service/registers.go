@@ -11,6 +11,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A register is a small, versioned value under a key in the replicated state. Consumer groups, MQTT sessions and
+// sign-ins are stored in registers. A write is an entry of an ordinary batch, so it can be atomic with messages. A read
+// is local; to be current, the node first waits until it has the leader's version of the registers.
+
 // whyRegistersFull explains the outcome raftfsm.RegistersFull.
 const whyRegistersFull = "sessions and groups have used up their part of the cluster's memory: " +
 	"remove unused ones with chorale mqtt end and chorale groups delete"
@@ -50,6 +54,7 @@ func (s *Caller) writeAtomic(ctx context.Context, entries []message.Entry) (raft
 	if err != nil {
 		return raftfsm.Outcome{}, err
 	}
+
 	outcomes, err := s.submitAndWait(ctx, batch, fromGroups)
 	if err != nil {
 		return raftfsm.Outcome{}, err

@@ -19,13 +19,16 @@ import (
 	"chorale/raftfsm"
 )
 
-// The calls in this file need the leader. Other nodes forward them.
+// This file lists, previews and sets retention policies. The policy for the whole stream (**) deletes the oldest files.
+// A policy for a subtree is called a rule. It moves a trim point, the seq before which its topics' messages are
+// deleted. The calls need the leader, and other nodes forward them.
 
 func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
 	k, err := s.replica.AsLeader().Retention(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	out := &api.GetRetentionResponse{
 		OldestSeq: k.Oldest, OldestTime: api.Timestamp(k.OldestTime), Bytes: uint64(k.Bytes), Version: k.Version,
 	}
@@ -35,7 +38,10 @@ func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (
 			DeletedBefore: k.Oldest,
 		}}
 	}
-	by, points, perTopic := s.token, k.Subtrees.TrimPoints, k.Subtrees.TrimPoints.PerTopic()
+
+	by := s.token
+	points := k.Subtrees.TrimPoints
+	perTopic := points.PerTopic()
 	for _, r := range k.Subtrees.Rules {
 		if by.Concerns(r.Filter) {
 			out.Policies = append(out.Policies, &api.RetentionPolicy{
@@ -44,6 +50,7 @@ func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (
 			})
 		}
 	}
+
 	out.TrimPoints = append(delivery.TrimPoints(by, points.List(), 0),
 		delivery.TrimPoints(by, perTopic.Bounds().List(), perTopic.Version())...)
 	return out, nil
@@ -65,10 +72,12 @@ func (s *Caller) previewRetention(
 	if err := s.token.CheckAdmin(rule.Filter); err != nil {
 		return nil, err
 	}
+
 	d, err := s.preview(ctx, rule)
 	if err != nil {
 		return nil, err
 	}
+
 	out := &api.PreviewRetentionResponse{
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
@@ -84,6 +93,7 @@ func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 	if rule.KeepLast == 0 {
 		return s.replica.AsLeader().Preview(ctx, rule)
 	}
+
 	allowed, err := s.delivery.Admit(ctx, reading{s}, []string{rule.Filter})
 	if err != nil {
 		return expiry.Deletion{}, err
@@ -93,6 +103,7 @@ func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 	if err != nil {
 		return expiry.Deletion{}, err
 	}
+
 	if err := s.previewing.Acquire(ctx, 1); err != nil {
 		done(0)
 		return expiry.Deletion{}, err
@@ -108,12 +119,14 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 	if err != nil {
 		return nil, err
 	}
+
 	id := changeID(s.token, q.ChangeId)
 	out := &api.SetRetentionResponse{Warning: s.policyWarning(rule, id)}
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
 		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}, Version: q.Version}
 		return out, s.replica.AsLeader().SetRules(ctx, change)
 	}
+
 	if err := s.token.CheckAdmin(retention.WholeStream); err != nil {
 		return nil, err
 	}
@@ -147,6 +160,7 @@ func retentionRule(p *api.RetentionPolicy) (retention.Rule, error) {
 		return retention.Rule{}, fmt.Errorf(
 			"%w: a policy for ** can't keep the last messages per topic: use a subtree such as a/**", replica.ErrInvalid)
 	}
+
 	return retention.Rule{
 		Filter: p.GetFilter(), Age: int64(age), Bytes: int64(p.GetMaxBytes()), KeepLast: int64(p.GetKeepLast()),
 	}, nil

@@ -10,7 +10,9 @@ import (
 	"chorale/node/replica/erasure"
 )
 
-// This file says who may use and see groups. Their names have the rights of topics.
+// This file says who may use and see consumer groups. A group's name is checked as if it were a topic: to change the
+// group shop/billing, a token must be allowed to publish to shop/billing. To get the group's messages, it must also be
+// allowed to subscribe to the group's filters.
 
 // admitGroup checks a name, and that the caller may change the group with this name.
 func (s *Caller) admitGroup(name string) error {

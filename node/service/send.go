@@ -14,11 +14,15 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file handles Send, the unary way to publish. Its clients, such as those of the HTTP API, don't know the binary
+// format of a batch. So the node encodes their messages, submits the batch as Publish does, and waits for the result.
+
 func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendResponse, error) {
 	batch, err := encodeBatch(q)
 	if err != nil {
 		return nil, err
 	}
+
 	outcomes, err := s.submitAndWait(ctx, batch, unsplittable)
 	switch {
 	case errors.Is(err, replica.ErrUnknown):
@@ -32,12 +36,14 @@ func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 // submitAndWait is like submit, but returns the result.
 func (s *Caller) submitAndWait(ctx context.Context, batch []byte, kind batchKind) (_ []raftfsm.Outcome, err error) {
 	var outcomes []raftfsm.Outcome
-	start, done := time.Now(), make(chan error, 1)
+	start := time.Now()
+	done := make(chan error, 1)
 	s.submit(ctx, batch, kind, func(result []raftfsm.Outcome, err error) {
 		outcomes = result
 		s.metrics.Published(len(batch), time.Since(start), publishResponse(0, nil, err).Error)
 		done <- err
 	})
+
 	select {
 	case err = <-done:
 	case <-ctx.Done():
@@ -54,12 +60,15 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 	if n := len(q.Messages); n == 0 || n > message.MaxBatchMessages {
 		return nil, fmt.Errorf("%w: %d messages: 1 to %d are allowed", replica.ErrInvalid, n, message.MaxBatchMessages)
 	}
-	if (q.Producer == "") != (q.Number == 0) || q.Number+uint64(len(q.Messages)) < q.Number {
+	onlyOneGiven := (q.Producer == "") != (q.Number == 0)
+	overflows := q.Number+uint64(len(q.Messages)) < q.Number
+	if onlyOneGiven || overflows {
 		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither", replica.ErrInvalid)
 	}
 	if q.Producer == "" && q.Instance != 0 {
 		return nil, fmt.Errorf("%w: an instance needs the producer that it belongs to", replica.ErrInvalid)
 	}
+
 	var producer message.ProducerID
 	var step uint64 // without a producer, all numbers are 0
 	if q.Producer != "" {
@@ -68,6 +77,7 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 		}
 		step = 1
 	}
+
 	entries := make([]message.Entry, len(q.Messages))
 	for i, m := range q.Messages {
 		if m.InputTopic != "" || m.InputSeq != 0 || m.Failure != "" {
@@ -78,6 +88,7 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
 		}
 	}
+
 	var b message.Builder
 	if err := b.FiltersWith(entries...).Check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -104,6 +115,7 @@ func checkBatchBytes(b *message.Builder) error {
 	return TooLarge(text, message.MaxBatchBytes)
 }
 
+// batchEntry checks and converts a message. Its payload, header keys and header values can each be text or bytes.
 func batchEntry(m *api.Message) (message.Entry, error) {
 	var both bool
 	either := func(text string, b []byte) []byte {
@@ -113,6 +125,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 		both = both || len(b) > 0
 		return []byte(text)
 	}
+
 	e := message.Entry{
 		Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)},
 	}
@@ -124,6 +137,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	if both {
 		return e, errors.New("a payload, key or value is given both as text and as bytes: leave out one of them")
 	}
+
 	if u := m.Unchanged; u != nil {
 		if err := topic.CheckFilters(u.Filters...); err != nil {
 			return e, fmt.Errorf("condition: %w", err)
@@ -133,9 +147,8 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	return e, errors.Join(topic.CheckPublishable(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
 }
 
-// acknowledge turns the outcomes of a batch into one Ack per atomic batch, which is one or more messages that are
-// stored atomically. The batch must come from encodeBatch, which puts either all messages into one atomic batch, or
-// each message into its own.
+// acknowledge turns the outcomes of a batch into one Ack per atomic batch. The batch must come from encodeBatch, which
+// puts either all messages into one atomic batch, or each message into its own.
 func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {

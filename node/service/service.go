@@ -42,6 +42,7 @@ type Options struct {
 	Version string
 	// Budget, if not nil, appears in the metrics. The listeners add connections to it.
 	Budget *budget.Budget
+
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
 	// Init tries to create a cluster; see joining.Joiner.Init.
@@ -51,10 +52,12 @@ type Options struct {
 	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if
 	// the node has stopped.
 	GossipAddress string
+
 	// FairShare slows down a busy tenant while others publish; see quota.Share.
 	FairShare bool
 	// ElectionTimeout is Raft's election timeout.
 	ElectionTimeout time.Duration
+
 	// AllowAnonymous gives callers without credentials the rights of an operator.
 	AllowAnonymous bool
 	// Provider verifies JWTs. It is nil if the node has no OpenID Connect provider.
@@ -63,10 +66,12 @@ type Options struct {
 	SessionLifetime time.Duration
 	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
 	Plaintext bool
+
 	// MQTTClients ranges over this node's MQTT clients whose identity is visible. It is nil if the node has no MQTT port.
 	MQTTClients func(visible func(identity string) bool) iter.Seq[*api.MQTTClient]
 	// MQTTSessions returns the node's adapter for MQTT, which is created after the service. It can be nil.
 	MQTTSessions func() MQTTSessions
+
 	// SavedRevocations is the list that the node had before it was restarted, or nil. See
 	// replica.Replica.Revocations.
 	SavedRevocations *access.Revocations
@@ -74,6 +79,7 @@ type Options struct {
 	IsNode func(*tls.ConnectionState) bool
 	// Connected returns the certificates with which clients have connected to this node. It is nil without TLS.
 	Connected func() []*api.Certificate
+
 	// Traces is nil if tracing is off.
 	Traces *traces.Exporter
 	// RetainedLimit, if not 0, replaces the constant retainedLimit, for tests.
@@ -85,35 +91,42 @@ type Service struct{ *core }
 
 // core is what a Service and its callers share. It exports nothing, so adapters can't reach the replica through it.
 type core struct {
-	options    Options
-	replica    *replica.Replica
-	log        hclog.Logger
-	metrics    *monitor.Metrics
+	options Options
+	replica *replica.Replica
+	log     hclog.Logger
+	metrics *monitor.Metrics
+
+	// These parts do the work of the handlers.
 	delivery   *delivery.Node
 	meter      quota.Meter
-	syncs      singleflight.Group // see syncPolicy
-	watching   sync.Mutex         // guards watches
-	watches    map[watched]*tokenWatch
 	console    *monitor.Console
 	groups     *groups.Groups
 	lag        *lag.Measurer
 	groupWatch *monitor.GroupWatch
 
+	syncs singleflight.Group // callers with unknown tokens share a request to the leader; see syncPolicy
+
+	watching sync.Mutex              // guards watches, and their counts of streams
+	watches  map[watched]*tokenWatch // has only the credentials that have open streams
+
 	localSignIns localSignIns
 	// Unauthenticated callers have a queue of their own, so they can't delay the records of other callers.
 	refusedKnown, refusedUnauthenticated refusalQueue
+
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
 	end  context.CancelFunc
+
 	// reading allows only one ReadState call at a time.
 	reading *semaphore.Weighted
 	// browsing allows one scan of the topics at a time, as monitor.Console.Browse requires.
 	browsing *semaphore.Weighted
-	layouts  singleflight.Group // see getLayout
+	layouts  singleflight.Group // concurrent calls of GetLayout share a measurement
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *semaphore.Weighted
 	// deleting allows one costly deletion of a tenant at a time, so that a publish never waits behind many of them.
 	deleting *semaphore.Weighted
+
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
 	drained  atomic.Bool // the drain was accepted
@@ -136,6 +149,7 @@ func New(o Options) *Service {
 		deleting:   semaphore.NewWeighted(1),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
+
 	s.groups = s.newGroups()
 	s.lag = lag.New(lag.Options{State: o.Replica.State(), Source: o.Replica.Stream().Source(), Now: o.Replica.Clock().Now})
 	s.groupWatch = &monitor.GroupWatch{
@@ -144,6 +158,7 @@ func New(o Options) *Service {
 	}
 	s.console = &monitor.Console{Replica: o.Replica, Life: s.life}
 	s.delivery = s.newDelivery()
+
 	s.addMetrics()
 	return s
 }

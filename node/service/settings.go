@@ -12,6 +12,8 @@ import (
 	"chorale/raftfsm"
 )
 
+// changeSettings changes the replicated settings of the cluster, on the leader. A field that isn't set keeps its value.
+// The operate right is enough, except for two changes whose effects can't be undone.
 func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
 	change := raftfsm.Settings{
 		SegmentBytes:  int64(min(q.SegmentSize, math.MaxInt64)),
@@ -21,10 +23,12 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 		EraseWait:     int64(q.EraseWait.AsDuration()),
 		SessionExpiry: int64(q.SessionExpiry.AsDuration()),
 	}
+
 	if n := change.SessionExpiry; n > 0 && n < s.replica.State().Settings().SessionsLast() && !s.token.Operator() {
 		return nil, fmt.Errorf("%w: token %s may not lower session-expiry, because that ends the sessions of all tenants: "+
 			"use a token with --admin '**'", access.ErrDenied, s.token.Name)
 	}
+
 	if q.GetRecordPublisher() {
 		change.RecordPublisher = raftfsm.On
 	} else if q.RecordPublisher != nil {
@@ -34,10 +38,12 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 		}
 		change.RecordPublisher = raftfsm.Off
 	}
+
 	if n := change.SegmentBytes; n > 0 && n < raftfsm.MinSegmentBytes {
 		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s",
 			replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
 	}
+
 	settings, err := s.replica.AsLeader().ChangeSettings(ctx, change)
 	if err != nil {
 		return nil, err

@@ -85,6 +85,7 @@ func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Ca
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.checkValidity(until); err != nil {
 		return nil, err
 	}
@@ -103,6 +104,7 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 	if s.validity != nil && s.validity.signIn != "" { // a sign-out wouldn't end the copy
 		return nil, fmt.Errorf("%w: a session can't begin another one: sign in with a token", replica.ErrInvalid)
 	}
+
 	ends := s.replica.Clock().Time().Add(cmp.Or(s.options.SessionLifetime, DefaultSessionLifetime))
 	if s.validity != nil && !q.Login && s.validity.ends.Before(ends) {
 		ends = s.validity.ends
@@ -110,6 +112,7 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 	secret := signInPrefix + ends.UTC().Format(endFormat) + "_" + rand.Text()
 	key := parseSignIn(secret).signIn
 	value := registers.Encode(signInRecord{s.token.Credential(), s.person})
+
 	err := s.ready()
 	if err == nil {
 		err = s.run(ctx, &auditedSignIn, nil, func(ctx context.Context) error {
@@ -136,6 +139,7 @@ func (s *Caller) surplusSignIns() (own []message.Write) {
 	if s.person == nil {
 		return nil
 	}
+
 	field := append([]byte(`"subject":`), registers.Encode(s.person.Subject)...)
 	for key, r := range s.replica.State().Registers().Below(registers.SignIns) {
 		if bytes.Contains(r.Value, field) { // decoding all values would be slow, and quotes in other fields are escaped
@@ -150,10 +154,12 @@ func (s *Caller) signOut(ctx context.Context, _ *struct{}) (*struct{}, error) {
 	if s.validity == nil || s.validity.signIn == "" {
 		return &struct{}{}, nil
 	}
+
 	s.localSignIns.remove(s.validity.signIn)
 	if s.signInValue(s.validity.signIn) == nil { // a local sign-in has a register, too, if its write was only slow
 		return &struct{}{}, nil
 	}
+
 	err := s.withAudit(ctx, "SignOut", nil, func(ctx context.Context) error {
 		return s.asNode().writeSignIns(ctx, message.Write{Key: s.validity.signIn})
 	})
@@ -173,6 +179,7 @@ func (s *Caller) writeSignIns(ctx context.Context, writes ...message.Write) erro
 	if err != nil {
 		return err
 	}
+
 	outcomes, err := s.submitAndWait(ctx, batch, withRegisters)
 	if err == nil && outcomes[0].Kind != raftfsm.Stored {
 		return s.unavailable(whyRegistersFull) // signIn then uses a local one
@@ -199,6 +206,7 @@ func (s *core) deleteEndedSignIns(ctx context.Context) {
 		}
 		ended = append(ended, message.Write{Key: key})
 	}
+
 	for atomicBatch := range slices.Chunk(ended, signInsPerBatch) {
 		if s.asNode().writeSignIns(ctx, atomicBatch...) != nil {
 			return

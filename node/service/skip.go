@@ -9,10 +9,15 @@ import (
 	"chorale/node/replica"
 )
 
+// This file lets a stuck consumer group continue. A blocker is what a slot can't get past, such as a message whose
+// handler fails, or a gap that retention has left. PreviewSkip describes it. SkipInGroup needs the seq from that
+// preview, so it skips only what the user has seen.
+
 func (s *Caller) previewSkip(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
 	if err := s.admitGroup(q.Name); err != nil {
 		return nil, err
 	}
+
 	state, err := s.currentGroups(ctx)
 	if err != nil {
 		return nil, err
@@ -31,6 +36,7 @@ func (s *Caller) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.Skip
 	if q.Seq == 0 {
 		return nil, fmt.Errorf("%w: missing seq: take it from the preview", replica.ErrInvalid)
 	}
+
 	if err := s.groups.Sync(ctx); err != nil { // a gap must be passed in all slots that have reported it
 		return nil, err
 	}
@@ -44,6 +50,7 @@ func describeBlocker(o groups.Blocker, err error) (*api.SkipResponse, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := &api.SkipResponse{Skip: o.Skip.Describe(), Topic: o.Topic, Reason: o.Reason, Duplicate: o.Duplicate}
 	for _, number := range o.Slots {
 		out.Slots = append(out.Slots, uint32(number))
@@ -57,6 +64,7 @@ func (s *Caller) findBlocker(
 	if err := s.mayRead(g); err != nil {
 		return groups.Blocker{}, err
 	}
+
 	v, err := s.survey(ctx, true)
 	if err != nil {
 		return groups.Blocker{}, err

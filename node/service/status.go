@@ -12,22 +12,27 @@ import (
 	"chorale/node/status"
 )
 
+// getEnd tells another node how far the leader has got. That node waits until it has applied as much, and then has all
+// that was acknowledged before its request. This is Raft's read index.
 func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
 	if err := s.replica.Raft().CheckLeader(); err != nil {
 		return nil, err
 	}
+
 	state := s.replica.State()
 	arrival := state.End()
 	end, err := s.replica.AsLeader().End(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	return &api.GetEndResponse{
 		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Last(),
 		ArrivalSeq: arrival, Index: state.View().Index,
 	}, nil
 }
 
+// getHealth answers the leader's health request. The field Clock has the whole request, as JSON.
 func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
 	var leader voters.HealthRequest
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
@@ -36,6 +41,7 @@ func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHe
 	if s.replica.Raft().Passive() { // the leader must not count on the files or the vote of a possible copy
 		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.replica.Readiness().Text)
 	}
+
 	h := s.replica.ReportHealth(leader)
 	h.Ends = h.Ends || s.stopping.Load()
 	b, err := json.Marshal(h)
@@ -55,9 +61,13 @@ func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.Get
 			NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members(),
 		}, nil
 	}
+
 	out := s.replica.Status().Describe()
-	out.ClusterId, out.Version, out.Members = s.cluster(), s.options.Version, s.options.Members()
-	out.Jumps, out.Settings = s.delivery.Jumps(), clusterSettings(s.replica.State().Settings())
+	out.ClusterId = s.cluster()
+	out.Version = s.options.Version
+	out.Members = s.options.Members()
+	out.Jumps = s.delivery.Jumps()
+	out.Settings = clusterSettings(s.replica.State().Settings())
 
 	waiting, _ := s.replica.Admission().Stats(admission.Recovery)
 	out.Recovering = uint64(s.metrics.Recovering.Load())

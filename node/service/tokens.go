@@ -15,7 +15,9 @@ import (
 	"chorale/node/service/openid"
 )
 
-// The calls in this file need the leader. Other nodes forward them.
+// This file creates, rotates, revokes and lists tokens. The cluster stores only the hash of a secret, so the caller
+// sees the secret once. A token is a child of the one that has created it, and is revoked with its parent. All calls
+// but GetCaller need the leader, and other nodes forward them.
 
 // secretPrefix lets people and secret scanners recognize a secret.
 const secretPrefix = "chorale_"
@@ -50,6 +52,7 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 			Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin(), Operate: r.GetOperate(),
 		},
 	}
+
 	ttl := int64(q.Ttl.AsDuration())
 	if ttl < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
@@ -57,6 +60,7 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	if now := s.replica.Clock().Time().UnixNano(); ttl > 0 {
 		t.Expires = now + min(ttl, math.MaxInt64-now)
 	}
+
 	out := new(api.TokenSecret)
 	if q.Certificate && q.Group != "" {
 		return nil, fmt.Errorf("%w: a token is for a certificate or for a group, not for both", replica.ErrInvalid)
@@ -65,6 +69,7 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	if !q.Certificate && q.Group == "" {
 		out.Secret, t.Hash = newSecret()
 	}
+
 	if err := s.changeAccess(ctx, access.Change{Create: &t}); err != nil {
 		return nil, uncertain(err)
 	}
@@ -80,7 +85,8 @@ func (s *Caller) rotateToken(ctx context.Context, q *api.TokenName) (*api.TokenS
 }
 
 func (s *Caller) revokeToken(ctx context.Context, q *api.TokenName) (*api.RevokeTokenResponse, error) {
-	out, family := new(api.RevokeTokenResponse), map[access.ID]bool{}
+	out := new(api.RevokeTokenResponse)
+	family := map[access.ID]bool{}
 	for _, t := range s.policy().Tokens(s.token) { // parents come first
 		if t.Name == q.Name || family[t.Parent] {
 			family[t.ID] = true
@@ -94,7 +100,9 @@ func (s *Caller) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}
-	p, out := s.policy(), new(api.ListTokensResponse)
+
+	p := s.policy()
+	out := new(api.ListTokensResponse)
 	for _, t := range p.Tokens(s.token) {
 		out.Tokens = append(out.Tokens, describeToken(p, t))
 	}

@@ -9,8 +9,11 @@ import (
 	"chorale/internal/access"
 )
 
-// This file ends what a token does once it has expired, or was revoked or rotated. It does the same for a
-// revoked certificate.
+// A stream can stay open for days, so checking its caller once isn't enough. This file ends a caller's calls when its
+// token has expired or was revoked or rotated, its certificate was revoked, or its JWT or sign-in has ended.
+//
+// There are two mechanisms. guarded checks before each response, so nothing is sent after this node has applied a
+// revocation. whileValid cancels the stream's context, so that an idle stream ends, too.
 
 // expiryCheck is how often an open stream's token is compared with the cluster's time, which can jump.
 const expiryCheck = time.Second
@@ -93,6 +96,7 @@ func (s *core) awaitInvalid(ctx context.Context, t *access.Token, fingerprint st
 		if ctx.Err() != nil || s.checkToken(p, t) != nil || s.isRevoked(fingerprint) {
 			return
 		}
+
 		var expired <-chan time.Time
 		if t.Expires != 0 {
 			expired = time.After(min(time.Unix(0, t.Expires).Sub(s.replica.Clock().Time()), expiryCheck))
@@ -116,6 +120,7 @@ type tokenWatch struct {
 func (s *core) onInvalid(t watched, f func()) (stop func()) {
 	s.watching.Lock()
 	defer s.watching.Unlock()
+
 	w := s.watches[t]
 	if w == nil {
 		w = &tokenWatch{}
@@ -126,6 +131,7 @@ func (s *core) onInvalid(t watched, f func()) (stop func()) {
 			s.awaitInvalid(w.valid, t.token, t.fingerprint)
 		}()
 	}
+
 	w.streams++
 	unhook := context.AfterFunc(w.valid, f)
 	return func() {
@@ -156,6 +162,7 @@ func (s *Caller) whileValid(ctx context.Context, handle func(context.Context) er
 			s.onValidityEnd(ctx, s.validity, cancel)
 		}
 	}
+
 	if err := handle(ctx); err != nil {
 		return cmp.Or(s.checkValid(), err)
 	}

@@ -26,9 +26,10 @@ func (s *Caller) deletionWarning(filter string, topics uint64) *string {
 	if topics > 0 {
 		return nil
 	}
+
 	gone := s.replica.State().TrimPoints().Deletions()
 	for _, n := range gone.Since(0) {
-		if n.Last > 0 && (n.Has(filter) || n.Exact() && topic.Covers(filter, n.Filter)) {
+		if n.Last > 0 && (n.Has(filter) || (n.Exact() && topic.Covers(filter, n.Filter))) {
 			return nil
 		}
 	}
@@ -48,10 +49,13 @@ func (s *Caller) asOfWarning(filter string, asOf uint64) *string {
 // policyWarning judges a change of a retention policy. Call it before the change. The ID can be zero.
 func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string {
 	same := func(r raftfsm.OwnedRule) bool { return r.Filter == rule.Filter }
-	state, whole := s.replica.State(), rule.Filter == retention.WholeStream
+	state := s.replica.State()
+	whole := rule.Filter == retention.WholeStream
+
 	switch _, repeated := state.Producer(id); {
-	case rule.Age == 0 && rule.Bytes == 0 && rule.KeepLast == 0:
-		found := slices.ContainsFunc(state.Subtrees().Rules, same) || whole && state.View().Retention != raftfsm.Retention{}
+	case rule.Age == 0 && rule.Bytes == 0 && rule.KeepLast == 0: // this removes the policy
+		found := slices.ContainsFunc(state.Subtrees().Rules, same) ||
+			(whole && state.View().Retention != raftfsm.Retention{})
 		return warnUnless(found || repeated, "there is no policy for %q: see chorale retention list", rule.Filter)
 	case whole:
 		return s.overridden(rule)
@@ -114,7 +118,7 @@ func (s *Caller) quotaWarning(c access.Change) *string {
 	return new("there is no such quota: see chorale quotas list")
 }
 
-// warnUnless judges a request for things that it names exactly.
+// warnUnless returns a warning unless the request has found what it names.
 func warnUnless(found bool, format string, args ...any) *string {
 	if found {
 		return nil
@@ -128,6 +132,7 @@ func (s *Caller) inUse(filter string) bool {
 	if err != nil || s.token.CheckAdmin(filter) != nil {
 		return false
 	}
+
 	state := s.replica.State()
 	topics := state.Topics()
 	for id := range topics.Matching(wanted) {
@@ -147,6 +152,7 @@ func (s *Caller) unmatched(filter string) *string {
 	for range s.replica.State().Topics().Matching(wanted) {
 		return nil
 	}
+
 	advice := "check its spelling"
 	switch {
 	case strings.Contains(filter, " "):

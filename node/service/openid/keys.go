@@ -20,8 +20,8 @@ import (
 )
 
 // This file keeps the provider's keys. The oidc.RemoteKeySet of the library doesn't fit. It asks the provider after
-// each wrong signature, which any unauthenticated caller can send. And it trusts a withdrawn key until somebody sends
-// such a one.
+// each wrong signature, which any unauthenticated caller can send. And it trusts a withdrawn key until a wrong
+// signature happens to arrive. Here, one goroutine fetches the keys regularly, and on demand at a limited rate.
 
 const (
 	// fetchPause is the least time between two fetches, however many unknown keys callers name.
@@ -64,6 +64,7 @@ func (p *Provider) Run(ctx context.Context) error {
 		case err == nil && failing:
 			p.log.Info("the OpenID Connect provider answers again", "issuer", p.config.Issuer)
 		}
+
 		due := fetchEvery
 		if failing = err != nil; failing {
 			due = retryEvery
@@ -87,6 +88,7 @@ func (p *Provider) fetchNext(ctx context.Context) error {
 	default:
 	}
 	p.mu.Unlock()
+
 	defer close(f.done)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -95,6 +97,7 @@ func (p *Provider) fetchNext(ctx context.Context) error {
 		p.Counts.FailedFetches.Add(1)
 		return f.err
 	}
+
 	p.known.Store(f.found)
 	p.Counts.Fetches.Add(1)
 	p.Counts.LastFetch.Store(time.Now().Unix())
@@ -111,6 +114,7 @@ func (p *Provider) awaitFetch(ctx context.Context) (*knowledge, error) {
 	default:
 	}
 	p.mu.Unlock()
+
 	limit, cancel := context.WithTimeout(ctx, fetchPause+requestTimeout)
 	defer cancel()
 	if wait.For(limit, f.done) && f.err == nil {
@@ -135,11 +139,13 @@ func (p *Provider) discover(ctx context.Context) (*knowledge, error) {
 	if err := provider.Claims(&settings); err != nil {
 		return nil, err
 	}
+
 	k := &knowledge{endpoint: provider.Endpoint()}
 	k.keys, err = p.getKeys(ctx, settings.Keys)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", settings.Keys, err)
 	}
+
 	if old := p.known.Load(); old != nil && k.hasKeysOf(old) {
 		k.verified = old.verified // otherwise unauthenticated callers could empty the cache by causing a fetch
 		return k, nil
@@ -163,6 +169,7 @@ func (p *Provider) getKeys(ctx context.Context, address string) (keys []jose.JSO
 	if r.StatusCode != http.StatusOK {
 		return nil, errors.New(r.Status)
 	}
+
 	var set struct{ Keys []json.RawMessage }
 	if err := json.NewDecoder(r.Body).Decode(&set); err != nil {
 		return nil, err
@@ -170,6 +177,7 @@ func (p *Provider) getKeys(ctx context.Context, address string) (keys []jose.JSO
 	if set.Keys == nil {
 		return nil, errors.New("the response is no set of keys")
 	}
+
 	for _, raw := range set.Keys {
 		var key jose.JSONWebKey
 		if json.Unmarshal(raw, &key) == nil && key.IsPublic() && (key.Use == "" || key.Use == "sig") {

@@ -42,6 +42,7 @@ func (p *Provider) admitLogin(from string) bool {
 	address, _ := netip.ParseAddrPort(from) // all malformed addresses count as one network
 	host := address.Addr().Unmap()
 	network, _ := host.Prefix(min(host.BitLen(), 64)) // with IPv6, a host can choose the other bits
+
 	limit := rate.NewLimiter(networkRate, networkBurst)
 	if known, ok, _ := p.networks.PeekOrAdd(network, limit); ok {
 		limit = known
@@ -49,16 +50,17 @@ func (p *Provider) admitLogin(from string) bool {
 	return limit.Allow() && p.logins.Allow()
 }
 
-// derive returns a value that only the holder of the secret can make, and that doesn't reveal the secret.
+// derive returns a value that can only be made with the secret, and that doesn't reveal the secret.
 func (l Login) derive(purpose string) string {
 	sum := sha256.Sum256([]byte(purpose + " " + l.Secret))
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
 func (p *Provider) flow(ctx context.Context, redirectURI string) (*oauth2.Config, error) {
-	if u, err := url.Parse(redirectURI); err != nil || u.Host == "" || u.Scheme != "https" && u.Scheme != "http" {
+	if u, err := url.Parse(redirectURI); err != nil || u.Host == "" || (u.Scheme != "https" && u.Scheme != "http") {
 		return nil, refuse("the redirect URI must be the URL of the page that begins the login")
 	}
+
 	k, err := p.knowledge(ctx)
 	if err != nil {
 		return nil, err
@@ -66,6 +68,7 @@ func (p *Provider) flow(ctx context.Context, redirectURI string) (*oauth2.Config
 	if CheckURL(k.endpoint.AuthURL) != nil { // a page navigates to it, so it must not be a script
 		return nil, refuse("the provider has no login page with HTTPS: sign in with a token")
 	}
+
 	others := slices.DeleteFunc(slices.Clone(p.config.Scopes), func(s string) bool { return s == oidc.ScopeOpenID })
 	return &oauth2.Config{
 		ClientID: p.config.ClientID, Endpoint: k.endpoint, RedirectURL: redirectURI,
@@ -88,6 +91,7 @@ func (p *Provider) FinishLogin(ctx context.Context, l Login, state, code string)
 	if l.Secret == "" || state != l.derive("state") {
 		return "", refuse("this browser hasn't begun the login, or has taken too long: log in again")
 	}
+
 	flow, err := p.flow(ctx, l.RedirectURI)
 	if err != nil {
 		return "", err
@@ -98,6 +102,7 @@ func (p *Provider) FinishLogin(ctx context.Context, l Login, state, code string)
 	if idToken, err = p.exchange(ctx, flow, l, code); err != nil {
 		return "", err
 	}
+
 	c, err := p.verify(ctx, idToken, func() error { return nil })
 	if err != nil {
 		return "", err
@@ -118,6 +123,7 @@ func (p *Provider) exchange(ctx context.Context, flow *oauth2.Config, l Login, c
 	if flow.ClientSecret == "" {
 		flow.Endpoint.AuthStyle = oauth2.AuthStyleInParams
 	}
+
 	token, err := flow.Exchange(oidc.ClientContext(ctx, p.client), code, oauth2.VerifierOption(l.Secret))
 	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.Response.StatusCode < 500 &&
 		e.Response.StatusCode != http.StatusTooManyRequests {
@@ -128,6 +134,7 @@ func (p *Provider) exchange(ctx context.Context, flow *oauth2.Config, l Login, c
 		p.log.Debug("can't finish a login", "error", fmt.Sprintf("%.300s", err))
 		return "", fmt.Errorf("%w: this node can't finish the login: try again later", ErrUnavailable)
 	}
+
 	idToken, _ := token.Extra("id_token").(string)
 	if idToken == "" {
 		return "", refuse("the provider sent no ID token: ask an operator to allow the scope openid")

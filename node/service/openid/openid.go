@@ -75,6 +75,7 @@ func (c Config) Check() error {
 		}
 		return nil
 	}
+
 	if err := CheckURL(c.Issuer); err != nil {
 		return &SettingError{"oidc-issuer", c.Issuer, err.Error()}
 	}
@@ -93,6 +94,7 @@ func (c Config) clientSecret() (string, error) {
 	if c.ClientSecretFile == "" {
 		return "", nil
 	}
+
 	content, err := os.ReadFile(c.ClientSecretFile)
 	secret := strings.TrimSpace(string(content))
 	if err == nil && secret == "" {
@@ -106,7 +108,7 @@ func CheckURL(address string) error {
 	u, err := url.Parse(address)
 	if err == nil && u.Host != "" && u.User == nil {
 		local := u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
-		if u.Scheme == "https" || u.Scheme == "http" && local {
+		if u.Scheme == "https" || (u.Scheme == "http" && local) {
 			return nil
 		}
 	}
@@ -157,8 +159,8 @@ type Provider struct {
 	wake  chan struct{}             // asks Run for a fetch
 	pause time.Duration             // between two fetches, at least
 
-	mu   sync.Mutex
-	next *fetch // hasn't begun yet
+	mu   sync.Mutex // guards next
+	next *fetch     // hasn't begun yet
 
 	// Counts has the numbers for the node's metrics.
 	Counts struct {
@@ -176,6 +178,7 @@ func New(c Config, log hclog.Logger) (*Provider, error) {
 	if _, err := c.clientSecret(); err != nil {
 		return nil, &SettingError{"oidc-secret-file", c.ClientSecretFile, err.Error()}
 	}
+
 	client, err := NewClient(c.CAFile)
 	if err != nil {
 		return nil, &SettingError{"oidc-ca", c.CAFile, err.Error()}
@@ -184,6 +187,7 @@ func New(c Config, log hclog.Logger) (*Provider, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Provider{
 		config: c, client: client, log: log, logins: rate.NewLimiter(loginRate, loginBurst), networks: networks,
 		wake: make(chan struct{}, 1), pause: fetchPause, next: newFetch(),

@@ -70,12 +70,15 @@ func (p *Provider) verify(ctx context.Context, raw string, pay func() error) (*C
 		return nil, refuse("the JWT has %d bytes, but the limit is %d: let the provider list fewer groups",
 			len(raw), MaxJWTBytes)
 	}
-	hash, k := sha256.Sum256([]byte(raw)), p.known.Load()
+
+	hash := sha256.Sum256([]byte(raw))
+	k := p.known.Load()
 	if k != nil {
 		if c, ok := k.verified.Get(hash); ok {
 			return c, nil
 		}
 	}
+
 	if err := pay(); err != nil {
 		return nil, err
 	}
@@ -83,11 +86,14 @@ func (p *Provider) verify(ctx context.Context, raw string, pay func() error) (*C
 	if err != nil {
 		return nil, refuse("the JWT is malformed, or isn't signed with RSA, ECDSA or EdDSA")
 	}
+
 	// Check the claims first. A foreign JWT then causes no fetch, and gets a clear answer while the provider is down.
 	c, err := p.parseClaims(signed.UnsafePayloadWithoutVerification())
 	if err != nil {
 		return nil, err
 	}
+
+	// If the known keys don't fit, the provider may have a new one. But a fetch can't help if the JWT names a known key.
 	id := signed.Signatures[0].Header.KeyID
 	if k == nil || !p.signedBy(ctx, raw, k.keysWithID(id)) {
 		if k != nil && id != "" && k.keysWithID(id) != nil {
@@ -100,6 +106,7 @@ func (p *Provider) verify(ctx context.Context, raw string, pay func() error) (*C
 			return nil, errSignature
 		}
 	}
+
 	k.verified.Add(hash, c)
 	return c, nil
 }
@@ -112,6 +119,7 @@ func (p *Provider) signedBy(ctx context.Context, raw string, keys []jose.JSONWeb
 	for _, key := range keys {
 		set.PublicKeys = append(set.PublicKeys, key.Key)
 	}
+
 	// The library knows only one audience, and not the cluster's time.
 	config := &oidc.Config{SkipClientIDCheck: true, SkipExpiryCheck: true}
 	for _, a := range algorithms {
@@ -129,6 +137,7 @@ func (p *Provider) parseClaims(payload []byte) (*Claims, error) {
 	if json.Unmarshal(payload, &all) != nil || josejson.Unmarshal(payload, &standard) != nil {
 		return nil, refuse("the claims of the JWT are malformed")
 	}
+
 	ours := func(audience string) bool {
 		return audience != "" && (audience == p.config.ClientID || slices.Contains(p.config.Audiences, audience))
 	}
@@ -144,6 +153,7 @@ func (p *Provider) parseClaims(payload []byte) (*Claims, error) {
 	case all["events"] != nil: // see OpenID Connect Back-Channel Logout
 		return nil, refuse("the JWT reports an event, such as a logout: use an access token or an ID token")
 	}
+
 	if verified, ok := all["email_verified"]; ok && verified != true && verified != "true" {
 		delete(all, "email")
 	}

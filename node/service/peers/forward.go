@@ -18,12 +18,14 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// forwardStream forwards batches to the leader. It sends each batch without waiting for earlier results.
+// forwardStream forwards the batches that clients publish at a follower to the leader. All clients share one stream.
+// It sends each batch without waiting for earlier results. The leader answers in order, so a result always belongs to
+// the oldest pending batch.
 type forwardStream struct {
 	grpc.BidiStreamingClient[api.PublishRequest, api.PublishResponse]
 	cancel context.CancelFunc
 
-	mu      sync.Mutex
+	mu      sync.Mutex // guards the fields below
 	lastID  uint64
 	pending []pendingBatch // batches without a result yet, sorted by ID
 	err     error          // why the stream has ended
@@ -43,15 +45,18 @@ func (p *Peers) Submit(
 		done(nil, err)
 		return
 	}
+
 	if err := n.sending.Acquire(ctx, 1); err != nil {
 		done(nil, fmt.Errorf("%w: %w", replica.ErrUnavailable, err))
 		return
 	}
 	defer n.sending.Release(1)
+
 	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller
 	// then reuses the batch.
 	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
 	defer frame.Release()
+
 	s, ok := n.stream, false
 	frame.ID, ok = s.add(done)
 	if !ok {
@@ -64,6 +69,7 @@ func (p *Peers) Submit(
 			return
 		}
 	}
+
 	if err := s.SendMsg(frame); err != nil {
 		// The goroutine in s.receive will see the error and fail all pending batches, including this one.
 		s.cancel()
@@ -80,6 +86,7 @@ func (p *Peers) openStream(n *peer) (*forwardStream, error) {
 		return nil, err
 	}
 	s := &forwardStream{BidiStreamingClient: stream, cancel: cancel}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.life.Err(); err != nil { // Close may already be waiting for the receivers
@@ -116,6 +123,7 @@ func (s *forwardStream) receive() error {
 		if err != nil {
 			return err
 		}
+
 		s.mu.Lock()
 		if len(s.pending) == 0 || s.pending[0].id != r.Id {
 			s.mu.Unlock()
@@ -124,6 +132,7 @@ func (s *forwardStream) receive() error {
 		b := s.pending[0]
 		s.pending = s.pending[1:]
 		s.mu.Unlock()
+
 		b.done(publishResult(r))
 	}
 }
@@ -135,6 +144,7 @@ func (s *forwardStream) fail(cause error) {
 	s.pending = nil
 	s.err = cause
 	s.mu.Unlock()
+
 	for _, b := range pending {
 		b.done(nil, fmt.Errorf("%w: the connection to the leader failed: %w", replica.ErrUnknown, cause))
 	}
@@ -158,6 +168,7 @@ func publishResult(r *api.PublishResponse) ([]raftfsm.Outcome, error) {
 		}
 		return nil, fmt.Errorf("%w: %w", kind, cause)
 	}
+
 	outcomes := make([]raftfsm.Outcome, len(r.Outcomes))
 	for i, o := range r.Outcomes {
 		outcomes[i] = raftfsm.Outcome{

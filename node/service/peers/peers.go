@@ -59,11 +59,12 @@ var dialKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 
 type Peers struct {
 	directory Directory
 	options   []grpc.DialOption
-	life      context.Context
-	end       context.CancelFunc
-	running   sync.WaitGroup // receivers, and connections that are closing
 
-	mu    sync.Mutex
+	life    context.Context
+	end     context.CancelFunc
+	running sync.WaitGroup // receivers, and connections that are closing
+
+	mu    sync.Mutex // guards the maps
 	peers map[raft.ServerID]*peer
 	turns map[raft.ServerID]int // how far a node's addresses are rotated
 }
@@ -72,8 +73,9 @@ type Peers struct {
 type peer struct {
 	address string
 	conn    *grpc.ClientConn
-	// sending is a lock that is held while a batch is forwarded. It keeps batches in order, and makes senders wait if the
-	// other node stops reading.
+
+	// sending is a lock that guards stream, and is held while a batch is forwarded. It keeps batches in order, and puts
+	// backpressure on the senders if the other node stops reading.
 	sending *semaphore.Weighted
 	stream  *forwardStream // nil before the first batch and after a failure
 }
@@ -106,6 +108,7 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w: the address of node %s is unknown", replica.ErrUnavailable, id)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.life.Err() != nil {
@@ -117,16 +120,19 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 		}
 		p.drop(old)
 	}
+
 	options := append(handshake.DialOptions(id, p.directory.Hello), api.DialOptions()...)
 	options = append(options, grpc.WithConnectParams(dialBackoff), grpc.WithKeepaliveParams(dialKeepalive),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	options = append(options, p.options...)
+
 	addresses := strings.Split(address, ",")
 	first := p.turns[id] % len(addresses)
 	conn, err := dial(slices.Concat(addresses[first:], addresses[:first]), options)
 	if err != nil {
 		return nil, fmt.Errorf("%w: node %s at %s: %w", replica.ErrUnavailable, id, address, err)
 	}
+
 	n := &peer{address: address, conn: conn, sending: semaphore.NewWeighted(1)}
 	p.peers[id] = n
 	return n, nil
@@ -207,6 +213,7 @@ func (p *Peers) Health(
 	if err != nil {
 		return h, err
 	}
+
 	var trailer metadata.MD
 	r, err := api.NewPeerClient(n.conn).GetHealth(ctx, &api.GetHealthRequest{Clock: clock}, grpc.Trailer(&trailer))
 	if handshake.Refused(trailer) && strings.Contains(n.address, ",") {
@@ -242,6 +249,7 @@ func (p *Peers) Fetch(
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := api.NewPeerClient(n.conn).FetchFile(ctx,
@@ -249,6 +257,7 @@ func (p *Peers) Fetch(
 	if err != nil {
 		return err
 	}
+
 	for written := int64(0); ; {
 		r, err := stream.Recv()
 		switch {
@@ -263,6 +272,7 @@ func (p *Peers) Fetch(
 		case err != nil:
 			return err
 		}
+
 		got, err := w.Write(r.Data)
 		written += int64(got)
 		if err != nil {

@@ -1,5 +1,8 @@
 // Package preview finds whom a deletion or a retention policy would affect: groups and backups.
 // Package service checks the caller's rights, and says whom the caller may know of.
+//
+// An impact is one sentence for the user who must confirm the change, such as "the group billing hasn't handled 12 of
+// them".
 package preview
 
 import (
@@ -35,7 +38,7 @@ type Preview struct {
 	SeesGroup   func(name string) bool
 
 	named  []*api.Impact
-	others [api.Impact_BACKUP + 1]int
+	others [api.Impact_BACKUP + 1]int // how many impacts of each kind aren't named
 }
 
 // party is a group or a backup.
@@ -53,6 +56,7 @@ func (v *Preview) add(p party, effect string, messages *api.Amount) {
 		v.others[p.kind]++
 		return
 	}
+
 	text := fmt.Sprintf("the %s %s %s", strings.ToLower(p.kind.String()), p.name, effect)
 	v.named = append(v.named, &api.Impact{Kind: p.kind, Name: p.name, Text: text, Messages: messages})
 }
@@ -101,6 +105,7 @@ type assessment struct {
 func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey, admit lag.Admitter) error {
 	limited, cancel := context.WithTimeout(ctx, countWait)
 	defer cancel()
+
 	a := assessment{v, r, survey, admit}
 	for _, name := range v.Groups.Names(func(string) bool { return true }) {
 		g, slots, err := v.Groups.WithSlots(name)
@@ -111,6 +116,7 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of them")
 		a.addLetters(limited, p, g)
 	}
+
 	if r.Erases {
 		v.addBackups(func(b raftfsm.Backup) bool { return b.Pin != "" }, "may need objects that the erasure "+
 			"deletes. Take it again when the erasure is purging. After --keep-old-objects, it can't be restored")
@@ -131,10 +137,13 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 	if a.Through == 0 || !a.concerns(g.Filters) {
 		return false
 	}
-	within, until := a.Filter, slices.Repeat([]uint64{a.Through}, len(g.Slots))
+
+	within := a.Filter
+	until := slices.Repeat([]uint64{a.Through}, len(g.Slots))
 	if a.dropsFiles() {
 		within = ""
 	}
+
 	n, err := a.survey.Count(ctx, g, within, until, a.admit(ctx, []string{a.Filter}))
 	switch {
 	case err != nil:
@@ -158,6 +167,7 @@ func (a *assessment) addLetters(ctx context.Context, p party, g groups.Group) {
 	if err != nil || l.Waiting == 0 {
 		return
 	}
+
 	waiting := lag.Group{
 		Filters: groups.LetterFilters(g.Filters, l.Roots...),
 		Slots:   []lag.Slot{{Position: verify.Position{Seq: l.ClosedThrough}}},
@@ -177,7 +187,8 @@ func (v *Preview) addBackups(affected func(raftfsm.Backup) bool, effect string) 
 
 // AddUnpinned adds the backup that has a pin. The pin can also be named by the backup's place.
 func (v *Preview) AddUnpinned(pin string) {
-	v.addBackups(func(b raftfsm.Backup) bool { return b.Pin == pin || b.Pin != "" && b.Place == pin }, "becomes unusable")
+	hasPin := func(b raftfsm.Backup) bool { return b.Pin == pin || (b.Pin != "" && b.Place == pin) }
+	v.addBackups(hasPin, "becomes unusable")
 }
 
 // AddDeletedGroup adds a group that would be deleted.

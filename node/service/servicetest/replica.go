@@ -103,6 +103,7 @@ func start(
 	config.HeartbeatTimeout = 50 * time.Millisecond
 	config.ElectionTimeout = 50 * time.Millisecond
 	config.LeaderLeaseTimeout = 50 * time.Millisecond
+
 	settings := replica.Settings{
 		ID:     raft.ServerID(transport.LocalAddr()),
 		Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30},
@@ -110,11 +111,13 @@ func start(
 	}
 	settings.RegistersLimit = v.registersLimit
 	if v.bucket != nil {
-		settings.Compact, settings.LocalHistory.Bytes = true, 1
+		settings.Compact = true
+		settings.LocalHistory.Bytes = 1
 		settings.Compaction = compactor.Settings{
 			FanOut: 2, RangeBytes: 2 * settings.SegmentBytes, StoreBytes: 1 << 20, MaxStores: 3, MaxBacklog: 100,
 		}
 	}
+
 	n := &Node{t: t, Files: disk.NewMem(1)}
 	store := raft.NewInmemStore()
 	var err error
@@ -134,11 +137,13 @@ func start(
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if len(servers) > 0 {
 		if err := n.Raft().Bootstrap(raft.Configuration{Servers: servers}); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(ctx) }()

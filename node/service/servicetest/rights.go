@@ -6,6 +6,9 @@ import (
 	"chorale/api"
 )
 
+// This file says who may make each call, independently of the service's own table. Tests make each call as each
+// caller, and compare. For example, "noa" allows only a node, an administrator of ** and an administrator of a/**.
+
 // Each caller has a letter. The requests in the table below are about the subtree a/**.
 //
 //	n  node certificate   o  admin **       a  admin a/**          b  admin b/**

@@ -60,7 +60,9 @@ func Start(t testing.TB) *Provider {
 	p.Rotate()
 	server := httptest.NewTLSServer(http.HandlerFunc(p.serve))
 	t.Cleanup(server.Close)
-	p.Config.Issuer, p.Config.ClientID = server.URL, ClientID
+
+	p.Config.Issuer = server.URL
+	p.Config.ClientID = ClientID
 	p.Config.CAFile = filepath.Join(t.TempDir(), "provider.crt")
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 	p.check(os.WriteFile(p.Config.CAFile, ca, 0o600))
@@ -97,6 +99,7 @@ func (p *Provider) sign(algorithm jose.SignatureAlgorithm, key *jose.JSONWebKey,
 	maps.DeleteFunc(all, func(_ string, value any) bool { return value == nil })
 	payload, err := json.Marshal(all)
 	p.check(err)
+
 	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: algorithm, Key: key}, nil)
 	p.check(err)
 	signed, err := signer.Sign(payload)
@@ -115,7 +118,8 @@ type Invalid struct {
 // Invalid returns expired, forged and foreign JWTs for a member of a group. None of them names an unknown key.
 func (p *Provider) Invalid(group string) []Invalid {
 	with := func(name string, value any) Claims { return Claims{"groups": []string{group}, name: value} }
-	valid, key := with("jti", "1"), p.key.Load()
+	valid := with("jti", "1")
+	key := p.key.Load()
 	public, err := x509.MarshalPKIXPublicKey(key.Public().Key)
 	p.check(err)
 	publicAsSecret := &jose.JSONWebKey{
@@ -123,6 +127,7 @@ func (p *Provider) Invalid(group string) []Invalid {
 	}
 	parts, other := strings.Split(p.Sign(valid), "."), strings.Split(p.JWT("another group"), ".")
 	unsigned := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + "."
+
 	return []Invalid{
 		{"expired", p.Sign(with("exp", time.Now().Add(-time.Minute).Unix())), "expired at"},
 		{"expired in 1970", p.Sign(with("exp", 0)), "expired at"},
@@ -177,11 +182,14 @@ func (p *Provider) serve(w http.ResponseWriter, r *http.Request) {
 func (p *Provider) redeem(w http.ResponseWriter, r *http.Request) Claims {
 	found, _ := p.grants.LoadAndDelete(cmp.Or(r.FormValue("code"), r.FormValue("refresh_token")))
 	g, ok := found.(grant)
-	if !ok || r.FormValue("code") != "" && g.challenge != oauth2.S256ChallengeFromVerifier(r.FormValue("code_verifier")) {
+	hasCode := r.FormValue("code") != ""
+	if !ok || (hasCode && g.challenge != oauth2.S256ChallengeFromVerifier(r.FormValue("code_verifier"))) {
 		w.WriteHeader(http.StatusBadRequest)
 		return Claims{"error": "invalid_grant"}
 	}
-	idToken, refresh := p.Sign(g.claims), rand.Text()
+
+	idToken := p.Sign(g.claims)
+	refresh := rand.Text()
 	delete(g.claims, "exp") // later tokens are valid for an hour
 	p.grants.Store(refresh, g)
 	return Claims{"access_token": "opaque", "token_type": "Bearer", "id_token": idToken, "refresh_token": refresh}
