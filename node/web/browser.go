@@ -11,6 +11,9 @@ import (
 	"strings"
 )
 
+// Any page that a user opens can make the browser send requests to a node, from inside the user's network. This file
+// refuses them. The check of the Origin header stops cross-site request forgery, and that of Host stops DNS rebinding.
+
 // Site says how browsers and proxies reach the API. The zero value allows only the node's own pages and names.
 type Site struct {
 	// Origins lists the web sites whose pages may use the API. Each must pass CheckOrigin.
@@ -26,7 +29,7 @@ type Site struct {
 // CheckOrigin returns an error unless origin has the form that browsers send in the Origin header.
 func CheckOrigin(origin string) error {
 	u, err := url.Parse(origin)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || strings.Contains(origin, "*") ||
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || strings.Contains(origin, "*") ||
 		origin != strings.ToLower(u.Scheme+"://"+u.Host) {
 		return errors.New("want an origin such as https://app.example.org, in lower case and without a path or wildcard")
 	}
@@ -49,16 +52,19 @@ func (x *exchange) guard() (answered bool, err error) {
 			"the Host header %.100q doesn't name this machine: add the name to --http-hosts, use an IP address, "+
 				"or connect with TLS", x.r.Host)
 	}
-	origin, h := x.r.Header.Get("Origin"), x.w.Header()
+
+	origin := x.r.Header.Get("Origin")
+	h := x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
 	if !x.allowsOrigin(origin) {
-		if preflight || http.NewCrossOriginProtection().Check(x.r) != nil && !x.originIsProxy() {
+		if preflight || (http.NewCrossOriginProtection().Check(x.r) != nil && !x.originIsProxy()) {
 			return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
 				"the request comes from another web site: to allow it, add its origin to --http-origins")
 		}
 		return false, nil
 	}
+
 	h.Set("Access-Control-Allow-Origin", origin)
 	h.Set("Access-Control-Allow-Credentials", "true")
 	h.Set("Access-Control-Expose-Headers", "Retry-After, Chorale-Cluster")
@@ -110,14 +116,19 @@ func (x *exchange) foreignHost() bool {
 	if x.r.TLS != nil || !ok {
 		return false
 	}
+
 	host := hostname(x.r.Host)
 	if isLocalhost(host) || net.ParseIP(host) != nil || host == hostname(x.Address) || slices.Contains(x.Hosts, host) {
 		return false
 	}
+
 	port := cmp.Or((&url.URL{Host: x.r.Host}).Port(), "80")
 	relayed := port != strconv.Itoa(local.Port) // by a proxy, a tunnel or a container's published port
-	if !strings.Contains(host, ".") {           // the name of a container or of an upstream, which no web site can have
-		return local.IP.IsLoopback() && !relayed // but a neighbour in the network could claim it
+
+	// No web site has a name without a dot: it is that of a container or of a proxy's upstream. But another machine in
+	// the local network could take such a name, and point it at the loopback address.
+	if !strings.Contains(host, ".") {
+		return local.IP.IsLoopback() && !relayed
 	}
 	return !relayed || mayBeBrowser(x.r.Header)
 }

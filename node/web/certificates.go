@@ -8,11 +8,15 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves /v1/certificates and /v1/revocations, which list TLS certificates, revoke them, and undo that.
+// Fingerprints are made valid UTF-8, because protobuf couldn't otherwise encode the request for the leader.
+
 func (x *exchange) certificates() error {
 	limit, err := x.number("limit", 1, maxListed)
 	if err != nil {
 		return err
 	}
+
 	q := &api.ListCertificatesRequest{Search: x.text("search"), Limit: uint32(limit)}
 	return x.replyObject(unary(x, service.ListCertificates, q))
 }
@@ -23,6 +27,7 @@ func (x *exchange) revokeCertificates() error {
 	if err := cmp.Or(forceErr, dryRunErr); err != nil {
 		return err
 	}
+
 	q := &api.RevokeCertificatesRequest{NodeId: x.text("node"), Force: force, DryRun: dryRun}
 	for _, fingerprint := range x.query["fingerprint"] {
 		q.Certificates = append(q.Certificates, &api.Certificate{Fingerprint: strings.ToValidUTF8(fingerprint, "?")})

@@ -10,7 +10,8 @@ import (
 	"chorale/node/service"
 )
 
-// This file has the operations that the console needs beyond publishing and reading.
+// This file has the operations that the console needs beyond publishing and reading: reports, members, settings and
+// retention. Each handler parses the query, makes a call of package service, and replies with the result as JSON.
 
 // maxListed is the largest number of entries that a client can request in a list of the console.
 const maxListed = 1000
@@ -27,6 +28,7 @@ func (x *exchange) overview() error {
 	if err != nil {
 		return err
 	}
+
 	q := &api.GetOverviewRequest{MaxAge: api.Duration(time.Duration(seconds) * time.Second)}
 	return x.replyObject(unary(x, service.GetOverview, q))
 }
@@ -37,6 +39,7 @@ func (x *exchange) subscriptions() error {
 	if err := cmp.Or(err, plainErr); err != nil {
 		return err
 	}
+
 	q := &api.ListSubscriptionsRequest{Limit: uint32(limit), Search: x.text("search"), Plain: plain}
 	return x.replyObject(unary(x, service.ListSubscriptions, q))
 }
@@ -47,6 +50,7 @@ func (x *exchange) mqttClients() error {
 	if err := cmp.Or(err, awayErr); err != nil {
 		return err
 	}
+
 	q := &api.ListMQTTClientsRequest{Limit: uint32(limit), Search: x.text("search"), Away: api.Duration(away)}
 	return x.replyObject(unary(x, service.ListMQTTClients, q))
 }
@@ -57,6 +61,7 @@ func (x *exchange) endMQTTSessions() error {
 	if err := cmp.Or(err, dryRunErr); err != nil {
 		return err
 	}
+
 	return x.replyObject(unary(x, service.EndMQTTSessions, &api.EndMQTTSessionsRequest{
 		ClientId: x.text("client_id"), Search: x.text("search"), Away: api.Duration(away), DryRun: dryRun,
 		After: x.text("after"),
@@ -69,6 +74,7 @@ func (x *exchange) tree() error {
 	if err := cmp.Or(err, areasErr); err != nil {
 		return err
 	}
+
 	q := &api.BrowseTopicsRequest{
 		Prefix: x.query.Get("prefix"), Search: x.text("search"), Order: x.text("order"), Limit: uint32(limit),
 		First: x.text("first"), Last: x.text("last"), Areas: uint32(areas),
@@ -93,6 +99,7 @@ func (x *exchange) changeMember() error {
 	if err != nil {
 		return err
 	}
+
 	id := strings.ToValidUTF8(x.name, "?")
 	switch change := x.query.Get("change"); {
 	case dryRun && change != "remove":
@@ -134,6 +141,7 @@ func (x *exchange) changeSettings() error {
 		return invalid("the request changes nothing: " +
 			"add erase_interval, erase_wait, payload_limit, record_publisher, segment_size, session_expiry or topic_limit")
 	}
+
 	q := &api.ChangeSettingsRequest{
 		PayloadLimit: payload, SegmentSize: segment, TopicLimit: topics, EraseInterval: api.Duration(interval),
 		EraseWait: api.Duration(deadline), SessionExpiry: api.Duration(expiry),
@@ -196,7 +204,8 @@ func (x *exchange) deleteRetention() error {
 	return x.setPolicy(&api.RetentionPolicy{Filter: filter})
 }
 
-// setPolicy reads the version itself if the request has none. That covers a delay on the way to the leader.
+// setPolicy sets a policy, or removes it if it has no limit. It always sends the version of the policies, so that a
+// request which reaches the leader late can't overwrite a newer change. If the client gave none, it reads the version.
 func (x *exchange) setPolicy(p *api.RetentionPolicy) error {
 	version, err := x.number("version", 1, unlimited)
 	if err != nil {
@@ -209,6 +218,7 @@ func (x *exchange) setPolicy(p *api.RetentionPolicy) error {
 		}
 		version = now.Version
 	}
+
 	q := &api.SetRetentionRequest{Policy: p, Version: version}
 	return x.replyObject(unary(x, service.SetRetention, q))
 }

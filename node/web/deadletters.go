@@ -8,12 +8,16 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves /v1/dead-letters and /v1/retry. A dead letter is a copy of a message that a consumer group couldn't
+// handle. The path ends with the group's name, which is in x.name.
+
 func (x *exchange) deadLetters() error {
 	after, afterErr := x.number("after", 0, unlimited)
 	limit, err := x.number("limit", 1, math.MaxUint32)
 	if err = cmp.Or(err, afterErr); err != nil {
 		return err
 	}
+
 	q := &api.ListDeadLettersRequest{Group: x.name, After: after, Limit: uint32(limit)}
 	return x.replyObject(unary(x, service.ListDeadLetters, q))
 }
@@ -31,6 +35,7 @@ func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api
 	return x.replyObject(unary(x, call, &api.DeadLettersRequest{Group: x.name, Id: id, Through: through}))
 }
 
+// addRetry adds the event that asks a member of the group to handle a dead letter again.
 func (f *feed) addRetry(r *api.Retry) {
 	fields := map[string]any{"letter": r.Letter, "input": r.Input.JSON()}
 	f.addObject("retry", ofLease{Slot: r.Slot, Lease: r.Lease}.with(fields))

@@ -7,6 +7,9 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves /v1/deletions, /v1/erasures and /v1/removals. A deletion makes topics unreadable, and an erasure
+// also removes their bytes from the disks. A preview changes nothing, and can list the impacts on groups and backups.
+
 func (x *exchange) previewDeletion() error {
 	filter, filterErr := x.onlyFilter()
 	impacts, impactsErr := x.flag("impacts")
@@ -14,6 +17,7 @@ func (x *exchange) previewDeletion() error {
 	if err := cmp.Or(filterErr, impactsErr, eraseErr); err != nil {
 		return err
 	}
+
 	q := &api.PreviewDeletionRequest{Filter: filter, Impacts: impacts, Erase: erase}
 	return x.replyObject(unary(x, service.PreviewDeletion, q))
 }
@@ -30,6 +34,7 @@ func (x *exchange) delete() error {
 	if err := cmp.Or(filterErr, sinceErr, eraseErr); err != nil {
 		return err
 	}
+
 	q := &api.DeleteRequest{Filter: filter, Erase: erase}
 	if x.query.Has("unless_deleted_since") {
 		q.UnlessDeletedSince = &since

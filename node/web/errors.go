@@ -14,20 +14,25 @@ import (
 	"chorale/node/service"
 )
 
-// problem is an error as the client sees it.
+// problem is an error as the client sees it: an HTTP status and a JSON body. In a stream that has begun, the status
+// can't change any more, so the body is sent as the event "error".
 type problem struct {
-	status     int
-	Event      string  `json:"event,omitempty"`
-	Code       string  `json:"code"`
-	Message    string  `json:"message"`
+	status int
+
+	Event   string `json:"event,omitempty"`
+	Code    string `json:"code"`
+	Message string `json:"message"`
+
 	Index      *uint32 `json:"index,omitempty"`
 	LastSeq    *uint64 `json:"last_seq,omitempty"`
 	Number     *uint64 `json:"number,omitempty"`
 	NextNumber *uint64 `json:"next_number,omitempty"`
 	Limit      *uint64 `json:"limit,omitempty"`
 	Seq        *uint64 `json:"seq,omitempty"`
+
 	Retry      bool    `json:"retry,omitempty"`
 	RetryAfter float64 `json:"retry_after,omitempty"` // seconds
+
 	// These fields describe the gap of the code EXPIRED.
 	Topic     string  `json:"topic,omitempty"`
 	After     *uint64 `json:"after,omitempty"`
@@ -66,6 +71,7 @@ func toProblem(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
+
 	e, ok := errors.AsType[*service.Error](err)
 	if !ok {
 		e = &service.Error{Kind: service.Internal, Message: err.Error()}
@@ -73,6 +79,7 @@ func toProblem(err error) *problem {
 	p := cmp.Or(problems[e.Kind], problem{status: http.StatusInternalServerError, Code: "INTERNAL", Retry: true})
 	p.Code = cmp.Or(e.Reason, p.Code)
 	p.Message = strings.TrimPrefix(e.Message, "invalid: ") // without e.Advice, which has addresses for gRPC
+
 	p.LastSeq = detail(e, "end")
 	p.Limit = detail(e, "limit")
 	p.Seq = detail(e, "seq")
@@ -86,9 +93,11 @@ func toProblem(err error) *problem {
 		p.Cause = e.Details["cause"]
 		p.After, p.Last = detail(e, "after"), detail(e, "last")
 	}
+
 	if index := detail(e, "index"); index != nil { // the condition of a commit's message has failed
 		p.status = http.StatusPreconditionFailed
-		p.Index, p.LastSeq = new(uint32(*index)), detail(e, "last_seq")
+		p.Index = new(uint32(*index))
+		p.LastSeq = detail(e, "last_seq")
 	}
 	if p.Code == api.ReasonTooLarge {
 		p.status = http.StatusRequestEntityTooLarge

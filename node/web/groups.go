@@ -12,6 +12,9 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves consumer groups. A member keeps a request to /v1/join open. Its events say which slots (shares of
+// the group's topics) the member has leased, and carry their messages. The member reports its progress to /v1/commit.
+//
 // A group's name contains slashes, so it must end the path. That is why the paths are /v1/join/NAME and so on.
 
 // startParameters lists the parameters that say where a group starts.
@@ -29,7 +32,9 @@ func (x *exchange) groups() error {
 	if err = cmp.Or(err, lagErr); err != nil {
 		return err
 	}
-	size, last := int(cmp.Or(limit, defaultPage)), x.query.Get("after")
+
+	size := int(cmp.Or(limit, defaultPage))
+	last := x.query.Get("after")
 	page := &api.ListGroupsResponse{}
 	q := &api.ListGroupsRequest{Names: x.query["name"], Lag: lag, After: last}
 	err = stream(x, service.ListGroups, q, func(r *api.ListGroupsResponse) bool {
@@ -38,7 +43,8 @@ func (x *exchange) groups() error {
 				page.Next = &last
 				return false
 			}
-			page.Groups, last = append(page.Groups, keptObject(x, g)), g.Name
+			page.Groups = append(page.Groups, keptObject(x, g))
+			last = g.Name
 		}
 		return true
 	})
@@ -73,6 +79,7 @@ func (x *exchange) seekGroup() error {
 	if c.Start == nil && len(c.Filters) == 0 {
 		return invalid("the request changes nothing: add a start such as from=first, or filters")
 	}
+
 	q := &api.SeekGroupRequest{Name: c.Name, Start: c.Start, Filters: c.Filters}
 	return x.replyObject(unary(x, service.SeekGroup, q))
 }
@@ -96,6 +103,7 @@ func (x *exchange) askSkip(call *service.Unary[api.SkipRequest, api.SkipResponse
 	if err := cmp.Or(seqErr, gapErr); err != nil {
 		return err
 	}
+
 	q := &api.SkipRequest{Name: x.name, Seq: seq, Gap: gap}
 	if x.query.Has("part") {
 		q.Part = new(x.text("part"))
@@ -125,6 +133,7 @@ func (x *exchange) groupStart() (*api.GroupStart, error) {
 		}
 		given = key
 	}
+
 	switch given {
 	case "position":
 		return &api.GroupStart{Start: &api.GroupStart_Position{Position: x.query.Get(given)}}, nil
@@ -166,6 +175,7 @@ func (x *exchange) slot() (*api.Slot, error) {
 	if !x.query.Has("slot") || !x.query.Has("slots") {
 		return nil, invalid("the slot is incomplete: give both slot and slots, as in the event leased")
 	}
+
 	number, numberErr := x.number("slot", 0, math.MaxUint32)
 	count, countErr := x.number("slots", 1, math.MaxUint32)
 	levels, levelsErr := x.number("key_levels", 0, math.MaxUint32)
@@ -173,6 +183,7 @@ func (x *exchange) slot() (*api.Slot, error) {
 	if x.query.Has("group") != x.query.Has("lease") {
 		return nil, invalid("the slot is incomplete: give both group and lease")
 	}
+
 	s := &api.Slot{
 		Number: uint32(number), Count: uint32(count), KeyLevels: uint32(levels), Group: x.text("group"), Lease: lease,
 	}
@@ -187,6 +198,7 @@ func (x *exchange) failure() (*api.Failure, error) {
 		}
 		return nil, nil
 	}
+
 	seq, seqErr := x.number("failed", 0, unlimited)
 	gap, gapErr := x.flag("gap")
 	f := &api.Failure{Seq: seq, Topic: x.text("topic"), Reason: x.text("reason"), Gap: gap, Part: x.text("part")}
@@ -197,6 +209,7 @@ func (x *exchange) commit() error {
 	if !x.query.Has("slot") || !x.query.Has("lease") {
 		return invalid("missing slot or lease: copy both from the event leased")
 	}
+
 	slot, slotErr := x.number("slot", 0, math.MaxUint32)
 	lease, leaseErr := x.number("lease", 1, unlimited)
 	after, afterErr := x.number("after", 0, unlimited)
@@ -206,10 +219,12 @@ func (x *exchange) commit() error {
 	if err := cmp.Or(slotErr, leaseErr, afterErr, releaseErr, failureErr, letterErr); err != nil {
 		return err
 	}
+
 	messages, err := x.batch(service.Commit)
 	if err != nil {
 		return err
 	}
+
 	q := &api.CommitRequest{
 		Group: x.name, Slot: uint32(slot), Lease: lease, Position: x.query.Get("position"), Messages: messages,
 		Release: release, Failure: failure, DeadLetter: x.query.Get("dead_letter"), Letter: letter,
@@ -227,6 +242,7 @@ func (x *exchange) join() error {
 	if err != nil {
 		return err
 	}
+
 	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType)}
 	f.gzip, err = x.compressor()
 	if err != nil {
@@ -241,13 +257,16 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if x.query.Has("deliver") {
 		q.Deliver, err = x.flag("deliver")
 		if err != nil {
 			return nil, err
 		}
 	}
-	q.Text, q.DeadLetter = q.Deliver, x.query.Get("dead_letter")
+	q.Text = q.Deliver
+	q.DeadLetter = x.query.Get("dead_letter")
+
 	var errs [4]error
 	q.AllowGaps, errs[0] = x.flag("allow_gaps")
 	q.Deletions, errs[1] = x.flag("deletions")
@@ -259,6 +278,7 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 	if q.AllowGaps && !q.Deliver {
 		return nil, invalid("allow_gaps has no effect with deliver=false: add it to your subscriptions")
 	}
+
 	timeout := parseDuration(x.query.Get("timeout"))
 	if timeout < time.Millisecond && x.query.Has("timeout") {
 		return nil, invalid("timeout = %.40q: want a duration such as 30s", x.query.Get("timeout"))
@@ -273,6 +293,7 @@ func parseLeases(text string) (map[uint32]uint64, error) {
 	if text == "" {
 		return nil, nil
 	}
+
 	leases := map[uint32]uint64{}
 	for pair := range strings.SplitSeq(text, ",") {
 		left, right, _ := strings.Cut(pair, ":")
@@ -303,7 +324,8 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	case r.Joined != nil:
 		f.addObject("joined", api.Object(r.Joined))
 	case r.Event != nil:
-		e, fields := r.Event, map[string]any{}
+		e := r.Event
+		fields := map[string]any{}
 		if e.Kind == api.SlotEvent_LEASED {
 			fields = map[string]any{
 				"slots": e.Slot.GetCount(), "key_levels": e.Slot.GetKeyLevels(),
@@ -321,18 +343,21 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	default:
 		f.addObject("alive", map[string]any{})
 	}
+
 	f.flush(false)
 	return !f.broken
 }
 
 // addDelivered adds the gaps, deletions and messages of a lease, and how far the node has read.
 func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
-	pending, seq := reports{gaps: r.Expired, deletions: r.Deletions}, uint64(0)
+	pending := reports{gaps: r.Expired, deletions: r.Deletions}
+	seq := uint64(0) // of the last message
 	addEvents := func(until uint64) {
 		for event, fields, _ := pending.next(until); fields != nil; event, fields, _ = pending.next(until) {
 			f.addObject(event, c.with(fields))
 		}
 	}
+
 	for _, m := range r.Messages {
 		seq = m.Seq
 		addEvents(seq)
@@ -342,6 +367,7 @@ func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
 		}{messageEvent{"message", m.JSON()}, c})
 	}
 	addEvents(math.MaxUint64)
+
 	if len(r.Messages) == 0 || r.ScannedSeq > seq {
 		f.add("progress", struct {
 			progress

@@ -8,12 +8,16 @@ import (
 	"chorale/api"
 )
 
-// setEnd parses the parameters that say where a read ends. q must already have its direction.
+// A moment is a point in the stream's history, given as a seq or a time. The empty api.Moment is the present end.
+
+// setEnd parses the parameters that say where a read ends. With until, it ends at a moment. With diff, it has the
+// latest values that have changed since a moment. q must already have its direction.
 func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
 	q.Since, err = x.moment("diff")
 	if err != nil {
 		return err
 	}
+
 	extend, err := x.flag("extend")
 	otherStart := x.query.Has("after") || x.query.Has("last") || cmp.Or(x.query.Get("from"), "latest") != "latest"
 	switch {
@@ -29,6 +33,7 @@ func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
 	case !q.UntilTip:
 		q.Until, err = x.moment("until")
 	}
+
 	if q.Since != nil {
 		q.Until = cmp.Or(q.Until, &api.Moment{})
 	}
@@ -40,6 +45,7 @@ func (x *exchange) moment(key string) (*api.Moment, error) {
 	if !x.query.Has(key) {
 		return nil, nil
 	}
+
 	text := x.query.Get(key)
 	if text == "tip" {
 		return &api.Moment{}, nil

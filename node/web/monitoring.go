@@ -27,6 +27,7 @@ func Monitoring(s *service.Service, pprof bool) http.Handler {
 			fmt.Fprintln(w, "warning:", warning)
 		}
 	})
+
 	mux.Handle("GET /metrics", page(s, service.GetMetrics, serveMetrics))
 	if pprof {
 		mux.Handle("GET /debug/pprof/", page(s, service.Profile, serveProfile))
@@ -62,6 +63,7 @@ func page(
 		if err == nil {
 			return
 		}
+
 		status := toProblem(err).status
 		if status == http.StatusUnauthorized {
 			w.Header().Set("WWW-Authenticate", "Bearer")

@@ -12,6 +12,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
+// openapi.json is more than documentation: the node reads from it which query parameters each route accepts. So the
+// description can't differ from the code, and a simple option of a subscription needs no code in this package.
+
 //go:embed openapi.json
 var openAPI []byte
 

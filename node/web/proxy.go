@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// This file lets the API and the console work behind a reverse proxy. Such a proxy may serve them under a path prefix,
+// terminate TLS, replace the Host header, or ask for a password of its own.
+
 var prefixForm = regexp.MustCompile(`^(/[\w~-][\w.~-]*)*$`)
 
 // CheckPrefix returns an error unless prefix can be used as Site.Prefix. The empty prefix is valid.
@@ -33,6 +36,7 @@ func (x *exchange) stripPrefix() (answered bool) {
 		x.w.WriteHeader(http.StatusTemporaryRedirect)
 		return true
 	}
+
 	if strings.HasPrefix(x.r.URL.Path, x.Prefix+"/") {
 		x.r = x.r.Clone(x.r.Context())
 		x.r.URL.Path = x.r.URL.Path[len(x.Prefix):]

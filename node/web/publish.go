@@ -18,10 +18,15 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves POST /v1/messages. With a topic in the path, the body is the payload of one message. Without one,
+// the body has a JSON object for each message. Both become a call of service.Send. The headers below name a producer
+// and number its messages, so that the cluster can recognize a retry.
+
 const (
 	producerHeader = "Chorale-Producer"
 	numberHeader   = "Chorale-Number"
 	instanceHeader = "Chorale-Instance"
+
 	// A decoded header can need far more memory than its JSON. These limits bound the memory for a batch.
 	maxHeadersJSON  = 1 << 20 // bytes per message
 	maxBatchHeaders = 1 << 18
@@ -37,6 +42,7 @@ func (x *exchange) publish() error {
 	if x.query.Has("expect") {
 		m.ExpectedLastSeq = &expect
 	}
+
 	var since *uint64
 	if seq, err := x.number("since", 0, unlimited); err != nil {
 		return err
@@ -47,6 +53,7 @@ func (x *exchange) publish() error {
 	if err != nil {
 		return invalid("%v", err)
 	}
+
 	for _, h := range x.query["header"] {
 		key, value, ok := strings.Cut(h, "=")
 		if !ok {
@@ -54,6 +61,7 @@ func (x *exchange) publish() error {
 		}
 		m.Headers = append(m.Headers, &api.Header{BinaryKey: []byte(key), Value: []byte(value)})
 	}
+
 	m.Payload, err = x.publisherBody(service.Send, message.MaxPayloadBytes)
 	if err != nil {
 		return err
@@ -86,6 +94,7 @@ func (x *exchange) batch(call publishing) (messages []*api.Message, err error) {
 		return nil, invalid("the body has %s, which is only half of a character: use payload_base64 for binary payloads",
 			half)
 	}
+
 	headers, filters := 0, 0
 	for d := strictDecoder(body); ; {
 		m, err := decodeMessage(d)
@@ -95,6 +104,7 @@ func (x *exchange) batch(call publishing) (messages []*api.Message, err error) {
 			return nil, invalid(`message %d: %.200v; send lines such as {"topic":"a/b","payload":"text"}`,
 				len(messages), err)
 		}
+
 		messages = append(messages, m)
 		if filters += len(m.Unchanged.GetFilters()); filters > message.MaxBatchFilters {
 			return nil, invalid("the conditions have more than %d filters: send fewer at a time", message.MaxBatchFilters)
@@ -147,18 +157,23 @@ func decodeMessage(d *json.Decoder) (*api.Message, error) {
 	if err := d.Decode(&in); err != nil {
 		return nil, explainMismatch(err)
 	}
+
 	var headers []api.HeaderJSON
 	if len(in.Headers) > maxHeadersJSON || strictDecoder(in.Headers).Decode(&headers) != nil {
 		return nil, fmt.Errorf(`headers: want a list such as [{"key":"k","value":"v"}] of at most %s`,
 			message.Size(message.MaxHeaderBytes))
 	}
+
 	m := &api.Message{Topic: in.Topic, Text: in.Payload, Payload: in.PayloadBase64, ExpectedLastSeq: in.Expect}
-	m.InputTopic, m.InputSeq, m.Failure = in.InputTopic, in.InputSeq, in.Failure
+	m.InputTopic = in.InputTopic
+	m.InputSeq = in.InputSeq
+	m.Failure = in.Failure
 	var err error
 	m.Unchanged, err = unchanged(in.Unchanged, in.Since)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, h := range headers {
 		out := &api.Header{Key: h.Key, BinaryKey: h.KeyBase64, Value: h.ValueBase64}
 		if h.Value != nil {
@@ -209,6 +224,7 @@ func (x *exchange) body(limit int) ([]byte, error) {
 	if x.r.Header.Get("Content-Encoding") != "" {
 		return nil, invalid("Content-Encoding isn't supported: send the body uncompressed")
 	}
+
 	if x.r.ContentLength <= int64(limit) {
 		b, err := io.ReadAll(http.MaxBytesReader(x.w, x.r.Body, int64(limit)))
 		if err == nil {
@@ -237,6 +253,7 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 			return err
 		}
 	}
+
 	answer, err := unary(x, service.Send, q)
 	if err != nil {
 		return err
@@ -244,7 +261,10 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 	if q.Atomic {
 		return x.replyJSON(outcome(answer.Acks[0], q.Messages))
 	}
-	status, lines := http.StatusOK, []byte(nil)
+
+	// The highest status wins: 200 if all are duplicates, 201 if one was stored, and 207 if one was refused.
+	status := http.StatusOK
+	var lines []byte
 	for i, a := range answer.Acks {
 		one, v := outcome(a, q.Messages[i:i+1])
 		if one >= http.StatusBadRequest {
@@ -274,7 +294,7 @@ func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 			"the message may or may not be stored: the cluster has forgotten the outcome of its number; "+
 				"read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
-		// a reused number gets the outcome of an earlier atomic batch, which can be longer
+		// A reused number gets the outcome of an earlier atomic batch, which can be longer.
 		m := messages[min(int(a.Index), len(messages)-1)]
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(),
 			"the condition of message %d failed: the version (last seq) of topic %q is %d, not %d; read the topic again",

@@ -13,6 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file serves short requests with one JSON answer: a topic's latest message (get), its messages and version
+// (load), producers, the node's status, the cost of a read (explain), and the list of topics.
+
 // The number of entries in a page of topics.
 const defaultPage, maxPage = 1000, 10_000
 
@@ -25,6 +28,7 @@ func (x *exchange) get() error {
 	if err != nil {
 		return err
 	}
+
 	m, err := unary(x, service.Get, &api.GetRequest{Topic: x.name, Text: true, AllowStale: stale, At: at})
 	if err != nil {
 		return err
@@ -87,6 +91,7 @@ func (x *exchange) explain() error {
 	if q.GetFromLatest() {
 		return invalid("from = latest can't be explained: use first, tip, a seq or a time")
 	}
+
 	all := &api.ExplainResponse{}
 	return x.replyObject(all, stream(x, service.Explain, q, func(r *api.ExplainResponse) bool {
 		proto.Merge(all, kept(x, r))
@@ -101,12 +106,15 @@ func (x *exchange) replyObject(m proto.Message, err error) error {
 	return x.replyJSON(http.StatusOK, api.Object(m))
 }
 
+// topics lists a page of topics. With a depth, it sums up those that share that many levels: at depth 1, a/x and a/y
+// become the entry a.
 func (x *exchange) topics() error {
 	depth, depthErr := x.number("depth", 1, topic.MaxLevels)
 	limit, limitErr := x.number("limit", 1, maxPage)
 	if err := cmp.Or(depthErr, limitErr); err != nil {
 		return err
 	}
+
 	size := int(cmp.Or(limit, defaultPage))
 	after := x.query.Get("after")
 	sums := map[string]*api.TopicStats{}
@@ -124,14 +132,19 @@ func (x *exchange) topics() error {
 				addTopic(sums[name], t)
 			}
 		}
-		return depth > 0 || len(sums) <= size // with a depth, read all topics, because groups interleave: "a" < "a-b" < "a/b"
+
+		// With a depth, read all topics, because those of one sum needn't be adjacent: "a" < "a-b" < "a/b".
+		return depth > 0 || len(sums) <= size
 	})
 	if err != nil {
 		return err
 	}
-	page, names := &api.ListTopicsResponse{}, slices.Sorted(maps.Keys(sums))
+
+	page := &api.ListTopicsResponse{}
+	names := slices.Sorted(maps.Keys(sums))
 	if len(names) > size {
-		names, page.Next = names[:size], &names[size-1]
+		names = names[:size]
+		page.Next = &names[size-1]
 	}
 	for _, name := range names {
 		page.Topics = append(page.Topics, keptObject(x, sums[name]))

@@ -5,7 +5,10 @@ import (
 	"chorale/node/service"
 )
 
-// quotaLimits lists the parameters that set the limits of a quota.
+// This file serves /v1/quotas. A POST changes only the limits that it names, and the value 0 removes a limit. A DELETE
+// sends a quota without any limit, which removes the whole quota.
+
+// quotaLimits lists the parameters that set the limits of a quota, in the order of the fields in setQuota.
 var quotaLimits = []string{
 	"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes",
 }
@@ -20,6 +23,7 @@ func (x *exchange) emptyQuota() (*api.Quota, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	q := &api.Quota{Token: x.text("token"), Subtree: x.text("subtree"), Default: isDefault}
 	if q.Token == "" && q.Subtree == "" && !q.Default {
 		return nil, invalid("say whose quota to change: add token, subtree or default=true")
@@ -32,6 +36,7 @@ func (x *exchange) setQuota() error {
 	if err != nil {
 		return err
 	}
+
 	named := false
 	for i, limit := range []*uint64{
 		&q.MessagesPerSecond, &q.BytesPerSecond, &q.ReadBytesPerSecond, &q.Subscriptions, &q.Topics, &q.StoredBytes,
@@ -52,6 +57,7 @@ func (x *exchange) setQuota() error {
 	if !named {
 		return invalid("the request has no limit: add one, such as stored_bytes")
 	}
+
 	return x.replyObject(unary(x, service.SetQuota, q))
 }
 

@@ -9,7 +9,8 @@ import (
 	"chorale/node/service/openid"
 )
 
-// This file gives browsers their sessions, because EventSource can't send an Authorization header.
+// This file gives browsers their sessions, in a cookie, because EventSource can't send an Authorization header. To sign
+// in, a page exchanges a token for a session. To log in, the user first gets that token at an OpenID Connect provider.
 
 const (
 	// cookieName is the cookie with the secret of a session. Programs behind a proxy put a token into it instead.
@@ -52,12 +53,14 @@ func (x *exchange) signIn() error {
 func (x *exchange) beginSession(token string, q *service.SignInRequest) (err error) {
 	ctx, cancel := context.WithTimeout(x.context(), callLimit)
 	defer cancel()
+
 	credentials := credentialsOf(x.r)
 	credentials.Authorization = "Bearer " + token
 	x.caller, err = x.Service.Authenticate(ctx, credentials, service.SignIn)
 	if err != nil {
 		return err
 	}
+
 	signedIn, err := service.SignIn.Do(ctx, x.caller, q)
 	if err != nil {
 		return err
@@ -72,6 +75,7 @@ func (x *exchange) signOut() error {
 	if _, err := x.r.Cookie(cookieName); err != nil {
 		return x.done(nil, nil)
 	}
+
 	x.r = x.r.Clone(x.r.Context())
 	x.r.Header.Del("Authorization") // it would take precedence over the cookie
 	_, err := unary(x, service.SignOut, &struct{}{})
@@ -99,6 +103,7 @@ func (x *exchange) login() error {
 		return refuse(http.StatusNotFound, "NOT_FOUND",
 			"this node has no OpenID Connect provider: sign in with a token, or start the node with --oidc-issuer")
 	}
+
 	var in struct {
 		RedirectURI string `json:"redirect_uri"`
 		Code, State string
@@ -111,6 +116,7 @@ func (x *exchange) login() error {
 	if in.Code == "" {
 		return x.beginLogin(in.RedirectURI)
 	}
+
 	login := openid.Login{RedirectURI: in.RedirectURI, From: x.r.RemoteAddr}
 	if cookie, err := x.r.Cookie(loginCookie); err == nil {
 		login.Secret = cookie.Value
@@ -119,6 +125,7 @@ func (x *exchange) login() error {
 	if err != nil {
 		return service.ProviderError(err)
 	}
+
 	http.SetCookie(x.w, x.cookie(loginCookie, ""))
 	return x.beginSession(idToken, &service.SignInRequest{Login: true})
 }
@@ -128,6 +135,7 @@ func (x *exchange) beginLogin(redirectURI string) error {
 	if err != nil {
 		return service.ProviderError(err)
 	}
+
 	cookie := x.cookie(loginCookie, login.Secret)
 	cookie.MaxAge = int(loginLimit.Seconds())
 	http.SetCookie(x.w, cookie)

@@ -18,6 +18,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file serves GET /v1/messages. It turns the responses of service.Read into events, and writes them as lines of
+// JSON (NDJSON) or as server-sent events. The ID of a server-sent event is the position after it. A browser sends the
+// last ID back when it reconnects, so the subscription resumes without any code in the page.
+
 // endID is the ID of the last server-sent event. A browser's EventSource reconnects even after a subscription has ended
 // normally. If it reconnects with this ID, the node replies with status 204, which stops further attempts.
 const endID = "end"
@@ -59,6 +63,8 @@ func (x *exchange) subscribe() error {
 	if err != nil {
 		return err
 	}
+
+	// The ID with which a client reconnects takes precedence over the start in its URL.
 	if f.id == endID {
 		x.w.WriteHeader(http.StatusNoContent)
 		return nil
@@ -81,6 +87,7 @@ func (x *exchange) subscribe() error {
 		}
 		q.Start = &api.SubscribeRequest_Position{Position: f.id}
 	}
+
 	return f.finish(stream(x, service.Read, q, f.take))
 }
 
@@ -112,6 +119,7 @@ func acceptsGzip(values []string) bool {
 		weight, err := strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(parameter), "q="), 64)
 		accepted[strings.TrimSpace(name)] = err != nil || weight > 0
 	}
+
 	if ok, listed := accepted[compression.Name]; listed {
 		return ok
 	}
@@ -205,12 +213,14 @@ type feed struct {
 	// gzip is nil unless the response is compressed.
 	gzip *compression.Stream
 
-	id      string // the position, which is also the ID of the next server-sent event
-	seq     uint64 // of the position
-	epoch   uint64 // the last one that the client was told
-	count   uint64
-	active  time.Time // when the feed opened or had its last message
-	tip     uint64    // the end of the stream at the time f.active; f.wait applies only after the feed reaches this seq
+	id    string // the position, which is also the ID of the next server-sent event
+	seq   uint64 // of the position
+	epoch uint64 // the last one that the client was told
+	count uint64
+
+	active time.Time // when the feed opened or had its last message
+	tip    uint64    // the end of the stream at the time f.active; f.wait applies only after the feed reaches this seq
+
 	buffer  []byte
 	started bool
 	broken  bool // a write has failed
@@ -238,12 +248,14 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		if len(r.Opened.Jumps) == 0 {
 			delete(opened, "jumps")
 		}
-		opened["epoch"], opened["position"] = r.Epoch, r.Position
+		opened["epoch"] = r.Epoch
+		opened["position"] = r.Position
 		f.addObject("opened", opened)
 	} else if r.Epoch != f.epoch {
 		f.addObject("epoch", map[string]any{"epoch": r.Epoch})
 	}
 	f.epoch = r.Epoch
+
 	for _, t := range r.Trimmed {
 		f.addObject("trimmed", api.Object(t))
 	}
@@ -262,7 +274,10 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		}
 	}
 	f.addReports(&pending, math.MaxUint64)
-	if len(f.buffer) == 0 || r.ScannedSeq > f.seq || f.backward && r.ScannedSeq < f.seq || r.Warning != "" {
+
+	// A response without any event still becomes one, which shows the client that the stream is alive.
+	scannedFurther := r.ScannedSeq > f.seq || (f.backward && r.ScannedSeq < f.seq)
+	if len(f.buffer) == 0 || scannedFurther || r.Warning != "" {
 		f.moveTo(r.ScannedSeq, r.Position)
 		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled, r.Warning})
 	}
@@ -270,12 +285,14 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		f.add("live", progress{Event: "live", Seq: f.seq, Stale: r.Stale, Position: f.id})
 	}
 	f.flush(false)
+
 	if r.Opened != nil || len(r.Messages) > 0 {
 		f.active = time.Now()
 		f.tip = r.TipSeq
 		return !f.broken
 	}
-	return !f.broken && (f.wait == 0 || f.seq < f.tip || r.Throttled != "" || time.Since(f.active) < f.wait)
+	behind := f.seq < f.tip || r.Throttled != ""
+	return !f.broken && (f.wait == 0 || behind || time.Since(f.active) < f.wait)
 }
 
 // moveTo sets the position. A backward read has only its seq.
@@ -299,13 +316,16 @@ func (r *reports) next(seq uint64) (event string, fields map[string]any, d *api.
 		d = r.deletions[0]
 		seq = d.Seq
 	}
+
 	switch {
 	case len(r.gaps) > 0 && r.gaps[0].At <= seq:
-		fields, r.gaps = api.Object(r.gaps[0]), r.gaps[1:]
+		fields = api.Object(r.gaps[0])
+		r.gaps = r.gaps[1:]
 		delete(fields, "at")
 		return "expired", fields, nil
 	case d != nil:
-		fields, r.deletions = api.Object(d), r.deletions[1:]
+		fields = api.Object(d)
+		r.deletions = r.deletions[1:]
 	}
 	return "deleted", fields, d
 }
@@ -330,6 +350,7 @@ func (f *feed) finish(err error) error {
 	if f.broken {
 		return nil
 	}
+
 	if err == nil {
 		end := progress{Event: "end", Seq: f.seq, Position: f.id}
 		if f.backward {
@@ -340,11 +361,13 @@ func (f *feed) finish(err error) error {
 		f.flush(true)
 		return nil
 	}
+
 	// On any status but 200, EventSource gives up and hides the reason from the page.
 	p := toProblem(err)
 	if !f.started && (!f.sse || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
 		return err
 	}
+
 	p.Event = "error"
 	if !p.Retry {
 		f.id = endID
@@ -364,6 +387,7 @@ func (f *feed) add(event string, body any) {
 		f.buffer = appendJSON(f.buffer, body)
 		return
 	}
+
 	if !f.started && len(f.buffer) == 0 {
 		if f.padded {
 			f.buffer = fmt.Appendf(f.buffer, ":%*s\n", paddingBytes, "")
@@ -376,7 +400,8 @@ func (f *feed) add(event string, body any) {
 
 // flush sends the events that were added. If last is true, they are the end of the response.
 func (f *feed) flush(last bool) {
-	w, control := f.x.w, http.NewResponseController(f.x.w)
+	w := f.x.w
+	control := http.NewResponseController(w)
 	if !f.started {
 		f.started = true
 		w.Header().Set("X-Accel-Buffering", "no")                 // for nginx
@@ -390,12 +415,14 @@ func (f *feed) flush(last bool) {
 			w.Header().Add("Vary", "Accept-Encoding")
 		}
 	}
+
 	if f.gzip != nil {
 		f.buffer = f.gzip.Append(nil, f.buffer)
 		if last {
 			f.buffer = f.gzip.End(f.buffer)
 		}
 	}
+
 	f.x.limitWrite()
 	_, err := w.Write(f.buffer)
 	f.buffer = nil

@@ -11,6 +11,7 @@ import (
 
 // This file sums up consumer groups for the console, and lists those with problems first.
 
+// summaryFilters is how many of a group's filters its summary shows.
 const summaryFilters = 3
 
 func summarize(g *api.Group) *api.GroupSummary {
@@ -18,6 +19,7 @@ func summarize(g *api.Group) *api.GroupSummary {
 		Name: g.Name, Filters: g.Filters[:min(len(g.Filters), summaryFilters)], FilterCount: uint32(len(g.Filters)),
 		State: g.State, Slots: uint32(len(g.Slots)), Members: uint32(len(g.Members)), Lag: g.Lag,
 	}
+
 	for _, slot := range g.Slots {
 		if slot.State == api.Group_STUCK {
 			s.StuckSlots++
@@ -51,6 +53,7 @@ func (x *exchange) groupSummaries() error {
 	if text != "" && state == api.Group_STATE_UNSPECIFIED {
 		return invalid("state = %.40q: want stuck, stopped, dead_letters, behind, unknown, idle or ok", text)
 	}
+
 	list := &api.GroupSummaries{States: map[string]uint64{}}
 	err = x.searchGroups(x.text("search"), func(g *api.Group) {
 		list.Total++
@@ -62,6 +65,7 @@ func (x *exchange) groupSummaries() error {
 			list.Groups = append(list.Groups, kept(x, summarize(g)))
 		}
 	})
+
 	slices.SortFunc(list.Groups, byUrgency)
 	list.Groups = list.Groups[:min(len(list.Groups), cmp.Or(int(limit), 100))]
 	return x.replyObject(list, err)
@@ -78,6 +82,7 @@ func (x *exchange) searchGroups(text string, take func(*api.Group)) error {
 			return true
 		})
 	}
+
 	q := &api.ListGroupsRequest{Lag: true}
 	if text != "" {
 		text = strings.ToLower(text)

@@ -10,6 +10,8 @@ import (
 	"chorale/node/service"
 )
 
+// This file serves /v1/tokens and /v1/rotate. Only the response to a creation or a rotation has the token's secret.
+
 // rightParameters lists the parameters that grant rights to a token. Each is a list of filters.
 var rightParameters = []string{"publish", "subscribe", "admin"}
 
@@ -17,7 +19,7 @@ func (x *exchange) tokens() error {
 	return x.replyObject(unary(x, service.ListTokens, &api.ListTokensRequest{}))
 }
 
-// tokenName returns the name in the path. It is valid UTF-8, for the same reason as in the method text.
+// tokenName returns the name in the path. It is valid UTF-8, so that protobuf can encode it for the leader.
 func (x *exchange) tokenName() *api.TokenName {
 	return &api.TokenName{Name: strings.ToValidUTF8(x.name, "?")}
 }
@@ -39,6 +41,7 @@ func (x *exchange) createToken() error {
 			}
 		}
 	}
+
 	secret, err := unary(x, service.CreateToken, &api.CreateTokenRequest{
 		Name: x.tokenName().Name, Ttl: api.Duration(ttl), Certificate: certificate, Group: x.text("group"),
 		Rights: &api.Rights{

@@ -134,13 +134,15 @@ func (r route) readsBody() bool { return r.method == "POST" && slices.Contains(w
 // exchange is a request and its response.
 type exchange struct {
 	*Handler
-	w         http.ResponseWriter
-	r         *http.Request
+	w http.ResponseWriter
+	r *http.Request
+
 	name      string // the part of the path that matches the route's {name}
 	operation operation
 	query     url.Values
-	caller    *service.Caller // nil until the first call
-	full      error           // see kept
+
+	caller *service.Caller // nil until the first call
+	full   error           // set once the request has exceeded the memory budget; see kept
 }
 
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic
@@ -151,6 +153,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
 	}
 	defer x.limitWrite() // the server writes the end of the response after ServeHTTP returns
+
 	if x.stripPrefix() {
 		return
 	}
@@ -161,6 +164,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.Next.ServeHTTP(w, r)
 		return
 	}
+
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	if r.ProtoMajor == 1 && !endless(r) {
@@ -204,17 +208,19 @@ func (x *exchange) dispatch() error {
 	if answered, err := x.guard(); answered || err != nil {
 		return err
 	}
+
 	var allowed []string
 	for _, r := range routes {
 		prefix, _, named := strings.Cut(r.path, "{")
 		rest, ok := strings.CutPrefix(x.r.URL.Path, prefix)
-		if !ok || !named && rest != "" {
+		if !ok || (!named && rest != "") {
 			continue
 		}
 		if r.method != x.r.Method {
 			allowed = append(allowed, r.method)
 			continue
 		}
+
 		x.name = rest
 		x.operation = r.operation()
 		if err := x.parseQuery(x.operation.parameters); err != nil {
@@ -225,6 +231,7 @@ func (x *exchange) dispatch() error {
 		}
 		return r.serve(x)
 	}
+
 	if allowed == nil {
 		return refuse(http.StatusNotFound, "UNKNOWN_PATH", "unknown path: /v1/openapi.json lists all paths")
 	}
@@ -239,14 +246,16 @@ func (x *exchange) hasBody() bool {
 		return false
 	}
 	start, err := io.ReadAll(io.LimitReader(x.r.Body, 3))
-	return err != nil || len(start) > 0 && string(start) != "{}"
+	return err != nil || (len(start) > 0 && string(start) != "{}")
 }
 
 func (x *exchange) parseQuery(known []string) (err error) {
 	x.query, err = url.ParseQuery(x.r.URL.RawQuery)
-	if err != nil || len(x.query) == 0 && (x.r.URL.ForceQuery || x.r.URL.RawQuery != "") {
+	hasQuery := x.r.URL.ForceQuery || x.r.URL.RawQuery != ""
+	if err != nil || (hasQuery && len(x.query) == 0) {
 		return invalid("the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
 	}
+
 	for key, values := range x.query {
 		switch {
 		case key == "_": // jQuery and others add it to get past caches
@@ -283,7 +292,7 @@ func checkPluses(query string) error {
 // repeatable reports whether a parameter is a list.
 func (x *exchange) repeatable(key string) bool {
 	return slices.Contains([]string{"filter", "add_filter", "header", "unchanged", "fingerprint"}, key) ||
-		slices.Contains(rightParameters, key) || key == "name" && x.r.URL.Path == "/v1/groups"
+		slices.Contains(rightParameters, key) || (key == "name" && x.r.URL.Path == "/v1/groups")
 }
 
 // number returns a parameter that must be between low and high, or 0 if it's missing.
@@ -327,6 +336,7 @@ func parseNumber(key, text string, low, high uint64) (uint64, error) {
 	if err == nil && n >= low && n <= high {
 		return n, nil
 	}
+
 	want := fmt.Sprint("a number from ", low)
 	if high != unlimited {
 		want += fmt.Sprint(" to ", high)
@@ -380,6 +390,7 @@ func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 	if err := x.authenticate(ctx, call); err != nil {
 		return nil, err
 	}
+
 	// The call counts the body, but its decoded form can be far larger.
 	if err := budget.From(ctx).ChargeMemory(max(budget.Size(q)-x.r.ContentLength, 0)); err != nil {
 		return nil, err
@@ -387,8 +398,8 @@ func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 	return call.Do(ctx, x.caller, q)
 }
 
-// kept counts a value until the request ends, and returns it. If that closes the connection, the next response of a
-// stream fails.
+// kept charges a value to the node's memory budget until the request ends, and returns it. If the budget then closes
+// the connection, the next response of a stream fails.
 func kept[T any](x *exchange, v T) T {
 	x.full = cmp.Or(x.full, budget.From(x.r.Context()).ChargeMemory(budget.Size(v)))
 	return v
@@ -406,6 +417,7 @@ func stream[Q, R any](x *exchange, call *service.Streaming[Q, R], q *Q, take fun
 	if err := x.authenticate(ctx, call); err != nil {
 		return err
 	}
+
 	more := true
 	err := call.Do(ctx, x.caller, q, func(response *R) error {
 		if err := cmp.Or(x.full, ctx.Err()); err != nil {
@@ -431,7 +443,7 @@ func (x *exchange) limitWrite() {
 func (x *exchange) reply(status int, contentType string, body []byte) error {
 	x.limitWrite()
 	x.w.Header().Set("Content-Type", contentType)
-	// otherwise an HTTP/1.0 proxy can't detect a truncated body
+	// Without the length, an HTTP/1.0 proxy can't detect a truncated body.
 	x.w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	x.w.WriteHeader(status)
 	x.w.Write(body)

@@ -51,6 +51,7 @@ func serve(w http.ResponseWriter, r *http.Request, name string) {
 		http.NotFound(w, r)
 		return
 	}
+
 	h := w.Header()
 	h.Set("Content-Type", contentTypes[path.Ext(name)])
 	h.Set("Content-Security-Policy", policy)
@@ -59,6 +60,7 @@ func serve(w http.ResponseWriter, r *http.Request, name string) {
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cache-Control", "no-cache") // an upgrade changes the files, but not their names
 	h.Set("ETag", f.tag)
+
 	r.Header.Del("Range") // a small request could ask for thousands of ranges
 	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(f.content))
 }
@@ -111,6 +113,7 @@ func WriteSplits(w io.Writer, c layout.Comparison) error {
 	if err != nil {
 		return err
 	}
+
 	var script []byte
 	for _, name := range splitModules {
 		module, err := read(name)
@@ -120,6 +123,7 @@ func WriteSplits(w io.Writer, c layout.Comparison) error {
 		script = append(script, importLine.ReplaceAll(module, nil)...)
 	}
 	script = fmt.Appendf(script, "showSplitsPage(%s);\n", data)
+
 	style, err := read("console.css")
 	if err != nil {
 		return err
