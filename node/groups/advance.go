@@ -7,19 +7,25 @@ import (
 	"chorale/node/replica/registers"
 )
 
-// Advance moves slots forward to a seq, up to which they have nothing to handle. It leaves out those that have changed
-// since the caller has read them. Their owners needn't know: a commit continues from the previous commit.
+// Advance moves slots forward to a seq, up to which they have nothing to handle. A member commits only after a message,
+// so the position of an idle slot would otherwise fall behind retention. The leader calls Advance after it has measured
+// the group's lag.
+//
+// Advance leaves out the slots that have changed since the caller read them. The owners aren't told: their next commit
+// is checked against their previous one, and not against the advanced position.
 func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until uint64) error {
 	_, err := gs.update(ctx, gs.o.Write, func(s State) (registers.Change, error) {
 		g, err := s.Group(seen.Name)
 		if err != nil || g.Generation != seen.Generation || g.Deletions != seen.Deletions {
 			return registers.Change{}, err
 		}
+
 		var writes []message.Write
 		for _, slot := range idle {
 			if s.Changed(g, []Slot{slot}) {
 				continue
 			}
+
 			if seq := slot.Failure.Seq; seq > slot.Position.Seq && seq <= until {
 				slot.Failure, slot.owner = Failure{}, "" // its cause is gone, so the member must start over
 			}
@@ -27,6 +33,7 @@ func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until ui
 			slot.Position = slot.Position.At(until)
 			writes = append(writes, slot.write(g.Name))
 		}
+
 		if writes == nil {
 			return registers.Change{}, nil
 		}

@@ -12,6 +12,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A member commits to say how far it has handled a slot. The commit can carry outputs: messages that the member has
+// derived from its inputs. The position and the outputs are stored together, and only under the slot's newest lease.
+// So each output is stored exactly once, even if the member retries, or another member has taken over.
+
 // Refusals of a commit. Nothing was stored.
 var (
 	// ErrLeaseLost means that the lease has ended.
@@ -26,7 +30,7 @@ type Commit struct {
 	Slot     int
 	Lease    uint64
 	Position *verify.Position // nil only keeps or releases the lease
-	After    *uint64
+	After    *uint64          // if not nil, the position moves only if the previous commit was at this seq
 	Messages []message.Entry
 	Release  bool
 	Failure  *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
@@ -55,11 +59,13 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 	if err := c.check(); err != nil {
 		return result, err
 	}
+
 	outcome, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, slot, err := c.find(s, allowed)
 		if err != nil {
 			return registers.Change{}, err
 		}
+
 		at := slot.committed
 		moves := c.Position != nil && c.Position.Seq > at
 		result = Committed{Seq: at, Duplicate: c.Position != nil && !moves}
@@ -70,6 +76,7 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 			return registers.Change{}, fmt.Errorf("%w: slot %d of %s was released or leased again, or the group was moved: "+
 				"drop what isn't committed", ErrLeaseLost, c.Slot, c.Group)
 		}
+
 		if moves {
 			if err := c.checkMove(g, at); err != nil {
 				return registers.Change{}, err
@@ -85,6 +92,7 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 		}
 		return gs.atomicBatch(s, c, g, slot, moves)
 	})
+
 	result.Outcome = outcome
 	return result, err
 }
@@ -96,6 +104,7 @@ func (gs *Groups) atomicBatch(
 	if withMessages {
 		next.Messages = c.Messages
 	}
+
 	unchanged, letters := g.unchanged(), 0
 	if len(next.Messages) > 0 || slot.Failure.Topic != "" {
 		unchanged = unchanged.UnlessDeleted(gs.lastDeletion())
@@ -107,11 +116,13 @@ func (gs *Groups) atomicBatch(
 			return registers.Change{}, err
 		}
 	}
+
 	// Even a write that changes nothing gives the register a new version. That renews the lease.
 	next.Writes = []message.Write{slot.write(g.Name), unchanged}
 	if letters == 0 && c.Letter == 0 {
 		return next, nil
 	}
+
 	l, err := s.Letters(g.Name)
 	l.commit(c.Letter, letters)
 	next.Writes = append(next.Writes, l.write(g.Name))
@@ -141,6 +152,7 @@ func (c Commit) find(s State, allowed Allowed) (Group, Slot, error) {
 	if c.Slot >= g.Slots() && g.Generation > 0 { // a former layout may have had the slot
 		return g, Slot{}, nil
 	}
+
 	if err := g.Topics(c.Slot).Check(); err != nil {
 		return Group{}, Slot{}, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}

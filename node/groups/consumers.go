@@ -14,7 +14,9 @@ import (
 // and the limit bounds the memory for the result.
 const enoughGroups = 250
 
-// Consumers tells deletions and erasures what they need to know about groups.
+// Consumers tells deletions and erasures what they need to know about groups. A group can keep copies of messages, for
+// example in a database. If it handles deletions, each slot gets an event for the deleted topics. The deletion is
+// pending for the group until all those slots have committed a position at or after the event.
 type Consumers struct{}
 
 // Behind implements erasure.Consumers. It can take long, because it compares each group that handles deletions with
@@ -93,6 +95,7 @@ func (g Group) pendingAmong(
 		if n.Seq <= passed {
 			continue
 		}
+
 		tombstones := deletions.At(n.Seq)
 		waitsFor := func(slot Slot) bool {
 			return slot.Position.Seq < n.Seq &&

@@ -13,6 +13,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A dead letter is the copy of a message on which a member has given up, so that its slot can continue. Messages can't
+// be changed, so the state of the letters is in one register per group. A letter first waits. An operator drops it, or
+// makes it due for a retry. The member that retries it closes it in the commit that stores its outputs.
+
 const (
 	// maxRoots limits the dead-letter topics in which the letters of one group wait.
 	maxRoots = 8
@@ -29,9 +33,11 @@ type Letters struct {
 	Total uint64   `json:"total,omitzero"`  // how many were ever stored
 	// Waiting counts the letters that weren't retried, dropped or deleted. That includes expired ones.
 	Waiting uint64 `json:"waiting,omitzero"`
+
 	// All letters up to ClosedThrough are closed, and so are those in Closed.
 	ClosedThrough uint64   `json:"closed_through,omitzero"`
 	Closed        []uint64 `json:"closed,omitempty"`
+
 	// The members must retry the waiting letters up to DueThrough, oldest first, and those in Due.
 	DueThrough uint64   `json:"due_through,omitzero"`
 	Due        []uint64 `json:"due,omitempty"`
@@ -124,6 +130,7 @@ func (gs *Groups) changeLetters(ctx context.Context, write Write, group string, 
 		if err = cmp.Or(groupErr, err); err != nil {
 			return registers.Change{}, err
 		}
+
 		before := registers.Encode(l)
 		if err := edit(&l); err != nil || slices.Equal(before, registers.Encode(l)) {
 			return registers.Change{}, err
@@ -142,6 +149,7 @@ func (l *Letters) addRoot(root string, end uint64) error {
 	if slices.Contains(l.Roots, root) {
 		return nil
 	}
+
 	if len(l.Roots) == 0 { // older letters belong to a deleted group with the same name
 		l.ClosedThrough = end
 	}
@@ -152,6 +160,7 @@ func (l *Letters) addRoot(root string, end uint64) error {
 		}
 		l.Roots = l.Roots[1:]
 	}
+
 	l.Roots = append(l.Roots, root)
 	return nil
 }
@@ -176,6 +185,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 	if c.Position != nil || c.Release || c.Failure != nil {
 		return Committed{}, fmt.Errorf("%w: the commit of a dead letter can have only messages", failure.ErrInvalid)
 	}
+
 	var at uint64
 	outcome, err := gs.update(ctx, write, func(s State) (next registers.Change, _ error) {
 		g, slot, err := c.find(s, allowed)
@@ -185,6 +195,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 		if !g.honors(slot, c.Lease) {
 			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrLeaseLost, c.Slot)
 		}
+
 		at = slot.committed
 		if l, err := s.Letters(g.Name); err != nil || !l.isDue(c.Letter) {
 			return next, err

@@ -15,7 +15,11 @@ import (
 	"chorale/node/status/failure"
 )
 
-// This file records where dead letters are, so that a deletion finds them. The records outlive their groups.
+// A dead letter is a copy of a failed message, so deleting a topic must also delete its letters. A group stores them
+// below its dead-letter topic, the root: with the root "failed", those of orders/7 are in failed/_dead/orders/7.
+//
+// This file keeps one register per root, with the filters of all groups that have used it. The registers outlive the
+// groups, because the letters do.
 
 // maxClusterRoots limits the dead-letter topics of a cluster, because LettersOf can compare each with all others.
 // Concurrent calls can exceed it by one each.
@@ -60,6 +64,7 @@ func CheckRoot(root string, filters []string) error {
 		return fmt.Errorf("%w: the dead-letter topic must have at most %d bytes, and must not begin with _",
 			failure.ErrInvalid, MaxNameBytes)
 	}
+
 	letters := LetterFilters(filters, root)
 	for _, f := range filters {
 		if topic.Overlap(f, root+"/**") && slices.ContainsFunc(letters, func(l string) bool { return topic.Overlap(f, l) }) {
@@ -84,14 +89,17 @@ func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
 			return err
 		}
 	}
+
 	if l, err := gs.State().Letters(u.Group); err != nil || slices.Contains(l.Roots, u.Root) {
 		return err
 	}
 	return gs.changeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
 }
 
+// record returns the change that adds the group's filters to the root's register. It is empty if they are there.
 func (u RootUse) record(s State) (none registers.Change, _ error) {
-	key, known := registers.DeadRoots+url.PathEscape(u.Root), deadRoot{Root: u.Root}
+	key := registers.DeadRoots + url.PathEscape(u.Root)
+	known := deadRoot{Root: u.Root}
 	r, _ := s.registers.Get(key)
 	if r.Version != 0 {
 		if err := registers.Decode(r.Value, &known); err != nil {
@@ -104,7 +112,7 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 
 	all := slices.Concat(known.Filters, u.Filters)
 	filters, err := Canonical(all)
-	if err != nil { // there are too many
+	if err != nil { // there are too many, so widen each to its first level
 		for i, f := range all {
 			all[i] = strings.TrimPrefix(topic.Head(f, 1)+"/**", "**/")
 		}
@@ -114,6 +122,7 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 	if err != nil || slices.Equal(filters, known.Filters) {
 		return none, err
 	}
+
 	known.Filters = filters
 	return registers.Change{Writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
 }
@@ -136,8 +145,10 @@ func (s State) LettersOf(filter string) ([]string, error) {
 		}
 		roots = append(roots, root)
 	}
+
 	const maxPerRoot = 4 // groups can read each other's letters in a circle
-	all, found := topic.WithRetained([]string{filter}), make([]int, len(roots))
+	all := topic.WithRetained([]string{filter})
+	found := make([]int, len(roots))
 	own := len(all)
 	for next := 0; next < len(all); next++ {
 		for i, root := range roots {

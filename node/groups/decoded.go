@@ -35,6 +35,7 @@ func (d decodedGroups) get(name string, r raftfsm.Register) (Group, error) {
 	if len(r.Value) < decodedMinBytes {
 		return decodeGroup(name, r)
 	}
+
 	g, ok := d.cache.Get(name)
 	if !ok || g.version != r.Version {
 		g = &decodedGroup{r.Version, sync.OnceValues(func() (Group, error) { return decodeGroup(name, r) })}

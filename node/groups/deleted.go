@@ -18,8 +18,9 @@ import (
 	"chorale/raftfsm"
 )
 
-// This file removes the failures of deleted messages. They have the topic's name, and their reasons may quote the
-// payload. A member that retries such a message from its memory would also hold up its slot for nothing.
+// If a member can't handle a message, its slot stores a failure. That has the topic's name, and its reason may quote
+// the payload, so it must not outlive a deletion of the message. This file removes such failures. It also ends the
+// slot's lease, because the member would keep retrying the message from its memory.
 
 // Deletions tells which messages were deleted; see raftfsm.FSM.
 type Deletions interface {
@@ -30,7 +31,9 @@ type Deletions interface {
 
 func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }
 
-// forgetDeleted reports whether it has changed the slot. A gap still holds it up.
+// forgetDeleted removes the failure of a deleted message, and reports whether it has changed the slot. The failure for
+// a gap only loses its texts, because the gap still blocks the slot.
+//
 // The slot must not grow: erasures wait for this change, so it has to succeed when the registers are full.
 func (s *Slot) forgetDeleted(d Deletions) bool {
 	switch {
@@ -52,6 +55,7 @@ func deletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint6
 			if !bytes.Contains(r.Value, []byte(`"topic"`)) || registers.Decode(r.Value, &s) != nil {
 				continue
 			}
+
 			escaped, digits, _ := strings.Cut(strings.TrimPrefix(key, registers.Slots), "/")
 			name, _ := url.PathUnescape(escaped) // slotKey has made both
 			number, _ := strconv.Atoi(digits)
@@ -69,9 +73,11 @@ func (gs *Groups) ForgetFailures(ctx context.Context, leads func() bool) {
 	var doneAt time.Time // the result of Deleted can also change by expiry
 	for wait.Sleep(ctx, time.Second) {
 		last := gs.lastDeletion()
-		if last == done && time.Since(doneAt) < time.Minute || !leads() {
+		upToDate := last == done && time.Since(doneAt) < time.Minute
+		if upToDate || !leads() {
 			continue
 		}
+
 		var err error
 		for name, number := range deletedFailures(gs.State().registers, d.Deleted) {
 			forget := func(_ Group, s *Slot) bool { return s.forgetDeleted(d) }
@@ -90,6 +96,7 @@ func (gs *Groups) changeSlot(ctx context.Context, w Write, name string, n int, e
 		if err != nil {
 			return registers.Change{}, err
 		}
+
 		slot, err := s.Slot(name, n)
 		if err != nil || !edit(g, &slot) {
 			return registers.Change{}, err

@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file turns a stored group into its description in the API, and judges its state for operators.
+
 // PageBytes is the size at which a listing of groups or dead letters ends a response.
 const PageBytes = 256 << 10
 
@@ -19,6 +21,7 @@ func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, reada
 	for _, skip := range g.Skips {
 		out.Skips = append(out.Skips, skip.Describe())
 	}
+
 	assigned := map[string][]uint32{}
 	for number, id := range g.Assigned {
 		slot := slots[number]
@@ -34,12 +37,14 @@ func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, reada
 		})
 		assigned[id] = append(assigned[id], uint32(number))
 	}
+
 	for _, m := range g.Members {
 		out.Members = append(out.Members, &api.GroupMember{
 			Id: m.ID, Name: m.Name, NodeId: m.Node, Joined: timestamppb.New(time.Unix(0, m.Joined)), Slots: assigned[m.ID],
 			Differs: g.Differs(m),
 		})
 	}
+
 	l, err := s.Letters(g.Name)
 	if len(l.Roots) > 0 { // a member has named a dead-letter topic
 		out.DeadLetters = &api.DeadLetterCounts{
@@ -53,6 +58,7 @@ func (f Failure) describe(readable bool) *api.Failure {
 	if f.Seq == 0 {
 		return nil
 	}
+
 	out := &api.Failure{Seq: f.Seq, Gap: f.Gap, Since: timestamppb.New(time.Unix(0, f.Since))}
 	if readable {
 		out.Topic, out.Reason, out.Part = f.Topic, f.Reason, f.Part

@@ -1,6 +1,9 @@
 // Package groups implements consumer groups on top of registers: it stores their positions, assigns their slots to
-// members, and commits positions together with messages. Package service checks the callers' rights. DESIGN.md
-// explains the protocol.
+// members, and commits positions together with messages. Package service checks the callers' rights.
+//
+// A group divides its topics into slots by a hash of their names. Each slot has a position, and at most one member has
+// a lease on it. There is no coordinator: any node reads the registers, and writes them on the condition that they
+// haven't changed. DESIGN.md has an overview.
 package groups
 
 import (
@@ -83,7 +86,7 @@ func (gs *Groups) AwaitLease(ctx context.Context, lease uint64) error {
 	return gs.o.Registers.Await(ctx, lease)
 }
 
-// update is like registers.Table.Update.
+// update stores the change that decide returns. If another write comes first, it calls decide again with a newer state.
 func (gs *Groups) update(
 	ctx context.Context, write Write, decide func(State) (registers.Change, error),
 ) (raftfsm.Outcome, error) {
@@ -117,6 +120,7 @@ func Canonical(filters []string) ([]string, error) {
 		return nil, fmt.Errorf("%w: the filters of a group can have at most %s in total: use wider filters",
 			failure.ErrInvalid, message.Size(MaxFiltersBytes))
 	}
+
 	set, err := topic.ParseFilters(filters...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
@@ -170,6 +174,7 @@ func (gs *Groups) Ensure(
 		if !errors.Is(err, ErrNotFound) || c.Filters == nil {
 			return registers.Change{}, err
 		}
+
 		p, err := start()
 		if err != nil {
 			return registers.Change{}, err
@@ -230,12 +235,14 @@ func (gs *Groups) Seek(
 		if err := cmp.Or(allowed(g), g.CheckSeek(filters)); err != nil {
 			return registers.Change{}, err
 		}
+
 		g.Generation++
 		next := g.layout().with(Layout{Filters: filters})
 		if start == nil {
 			g, err = gs.plan(ctx, s, g, next)
 			return registers.Change{Writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
+
 		old := g
 		g.Filters, g.Watermarks, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
@@ -243,6 +250,7 @@ func (gs *Groups) Seek(
 		if g.Next != nil {
 			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())
 		}
+
 		g.rebalance()
 		writes := append([]message.Write{g.write()}, gs.resetSlots(g, p)...)
 		return registers.Change{Writes: writes}, cmp.Or(err, g.checkSize())
@@ -250,6 +258,8 @@ func (gs *Groups) Seek(
 	if err != nil || start != nil {
 		return err
 	}
+
+	// Without a start, the new filters are an ordinary change of the layout, which keeps the progress.
 	return gs.changeLayout(ctx, write, name)
 }
 
@@ -260,6 +270,7 @@ func (gs *Groups) Delete(ctx context.Context, write Write, allowed Allowed, name
 		if errors.Is(err, ErrNotFound) {
 			return registers.Change{}, nil
 		}
+
 		writes := []message.Write{{Key: groupKey(name), Expected: &g.version}}
 		for number := range g.Slots() {
 			writes = append(writes, message.Write{Key: slotKey(name, number)})

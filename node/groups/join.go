@@ -20,6 +20,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file adds members to a group and removes them. Each such change also rebalances the slots, in the same write.
+// A session is one call of a member. A member that joins again with its ID gets a new session, and keeps its slots.
+
 // Limits of Join.Timeout, and its default.
 const (
 	MinTimeout     = time.Second
@@ -42,13 +45,15 @@ type Join struct {
 	Group    string
 	ID, Name string
 	Timeout  time.Duration
-	Leases   map[int]uint64
+	Leases   map[int]uint64 // by slot: those that a returning member still works on
 	Kind     string
+
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
 	KeepLayout bool
 	Deletions  bool
 	Deliver    bool // its events wait behind its messages
+
 	// AwaitMessage returns once a slot of the group has something to handle after the position.
 	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error
 }
@@ -81,7 +86,8 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 	if me.ID == "" {
 		me.ID = me.Session
 	}
-	gs.setServed(me.Session, true)
+
+	gs.setServed(me.Session, true) // before the write, so that Sweep never sees the member without a call
 	var joined Group
 	// The write outlives a caller that hangs up. Otherwise nobody would know whether there is a member to remove.
 	finish := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
@@ -92,6 +98,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		defer cancel()
 		return write(ctx, entries)
 	}
+
 	err := gs.changeMembers(ctx, finish, queue{group: j.Group}, func(s State) (registers.Change, error) {
 		g, err := s.Group(j.Group)
 		if err != nil {
@@ -103,11 +110,12 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		if err = cmp.Or(err, g.checkKind(j.Kind)); err != nil {
 			return registers.Change{}, err
 		}
+
 		index := registers.Encode(memberIndex{Node: me.Node, Group: g.Name, Member: me.ID})
 		sessions := []message.Write{{Key: registers.Members + me.Session, Value: index}}
 		g.Members = slices.Clone(g.Members)
 		switch i := g.indexOf(me.ID); {
-		case i >= 0:
+		case i >= 0: // a returning member
 			sessions = append(sessions, message.Write{Key: registers.Members + g.Members[i].Session})
 			me.Joined = g.Members[i].Joined
 			g.Members[i] = me
@@ -116,6 +124,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		default:
 			g.Members = append(g.Members, me)
 		}
+
 		g.addRequestedLayout(requested)
 		wanted := g.followMembers()
 		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
@@ -128,6 +137,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		gs.setServed(me.Session, false) // if the member was stored after all, Sweep removes it
 		return nil, err
 	}
+
 	return newMembership(gs, joined, me, j, write), nil
 }
 
@@ -159,6 +169,7 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 		if i < 0 {
 			return registers.Change{}, err
 		}
+
 		g.Members = slices.Delete(slices.Clone(g.Members), i, i+1)
 		wanted := g.followMembers()
 		next, err := gs.plan(ctx, s, g, wanted)
@@ -201,6 +212,7 @@ func (gs *Groups) takePermit(ctx context.Context, q queue) (done func(), err err
 			gs.permits[q] = permit
 		}
 		gs.mu.Unlock()
+
 		if !taken {
 			return func() {
 				gs.mu.Lock()
@@ -209,6 +221,7 @@ func (gs *Groups) takePermit(ctx context.Context, q queue) (done func(), err err
 				close(permit)
 			}, nil
 		}
+
 		if !wait.For(ctx, permit) {
 			return nil, ctx.Err()
 		}

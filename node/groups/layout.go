@@ -15,7 +15,16 @@ import (
 	"chorale/node/replica/registers"
 )
 
-// This file decides which layout a group has, and changes it. watermarks.go carries the positions over.
+// This file decides which layout a group has, and changes it. A layout is the filters, the number of slots, and how
+// many levels of a topic's name choose its slot.
+//
+// During a deployment, old and new versions of a program can ask for different layouts. The group takes the one that
+// appeared last, among those that a current member asks for. If version 1 asks for 4 slots and version 2 for 8, the
+// group changes to 8 when the first member of version 2 joins. A restart of version 1 changes nothing. If the last join
+// won instead, the layout would flip with each restart.
+//
+// A change has three steps. First, plan sets Group.Next and unassigns all slots. Then the members commit and release
+// their leases, or time out. At last, changeLayout records the positions in a watermark, and replaces the slots.
 
 const (
 	// maxRequestedLayouts is how many requested layouts a group remembers, unless its members have more.
@@ -61,6 +70,7 @@ func (l Layout) check(g Group) error {
 	if l.KeyLevels != 0 && l.KeyLevels != g.KeyLevels {
 		differences = append(differences, fmt.Sprintf("%d key levels, not %d", g.KeyLevels, l.KeyLevels))
 	}
+
 	if differences == nil {
 		return nil
 	}
@@ -114,14 +124,16 @@ func (g Group) Differs(m Member) bool {
 
 // followMembers updates what depends on the list of members, and returns the layout that they ask for.
 func (g *Group) followMembers() Layout {
-	wanted, surplus := g.layout(), len(g.RequestedLayouts)-maxRequestedLayouts
+	wanted := g.layout()
+	surplus := len(g.RequestedLayouts) - maxRequestedLayouts
 	var kept []RequestedLayout
 	for _, r := range g.RequestedLayouts {
 		switch used := slices.ContainsFunc(g.Members, func(m Member) bool { return m.LayoutSum == r.Sum }); {
 		case used && r.Passive:
 			kept = append(kept, r)
 		case used:
-			kept, wanted = append(kept, r), wanted.with(r.Layout)
+			kept = append(kept, r)
+			wanted = wanted.with(r.Layout)
 		case r.Passive || surplus > 0:
 			surplus--
 		default:
@@ -129,6 +141,8 @@ func (g *Group) followMembers() Layout {
 		}
 	}
 	g.RequestedLayouts = kept
+
+	// A group without members, or with only passive ones, keeps the flag. So deletions wait for a stopped program.
 	if slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions || !g.requestedBy(m).Passive }) {
 		g.Deletions = slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions })
 	}
@@ -149,7 +163,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 	switch {
 	case next.equal(g.layout()):
 		g.Next = nil
-	case g.Next != nil && next.equal(*g.Next):
+	case g.Next != nil && next.equal(*g.Next): // already planned
 	default:
 		_, slots, err := s.WithSlots(g.Name)
 		if err != nil {
@@ -164,6 +178,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 		}
 		g.Next = &next
 	}
+
 	g.rebalance()
 	return g, nil
 }
@@ -192,6 +207,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 			if err != nil || g.Next == nil {
 				return registers.Change{}, err
 			}
+
 			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Lease) })
 			g.Generation++
 			if again {
@@ -214,6 +230,7 @@ func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
 	g.Assigned = make([]string, next.Slots)
 	g.rebalance()
+
 	writes := []message.Write{g.write()}
 	writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
 	for number := next.Slots; number < len(slots); number++ {

@@ -18,6 +18,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// A dead letter is the copy of a message, its input, on which a group has given up. The letter is a message itself, and
+// its seq is its ID. A register says which letters still wait, which are due for a retry, and which are closed.
+// A Mailbox combines that register with a scan of the letters' topics, to list, retry and drop them.
+
 const (
 	defaultListedLetters, maxListedLetters = 100, 1000
 	// checkedLetters is how many letters a retry or a drop looks at.
@@ -44,11 +48,13 @@ func NewLetter(root, group string, input message.Entry, seq uint64, reason strin
 		name, input = message.Letters(root), message.Entry{}
 		reason = "see the member's log: the topic's name is too long for a copy"
 	}
+
 	reason = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "")
 	var headers []message.Header
 	for i, value := range []string{reason, group, input.Topic, strconv.FormatUint(seq, 10)} {
 		headers = append(headers, message.Header{Key: letterHeaders[i], Value: []byte(value)})
 	}
+
 	d := message.Draft{Headers: append(headers, input.Draft.Headers...), Payload: input.Draft.Payload}
 	for d.Validate(message.MaxPayloadBytes) != nil {
 		d.Headers = d.Headers[:len(d.Headers)-1-len(d.Headers)/64] // there can be thousands
@@ -65,11 +71,13 @@ func parseLetter(d *api.Delivery) (_ *api.DeadLetter, group string) {
 		}
 		values = append(values, strings.ToValidUTF8(d.Headers[i].Text+string(d.Headers[i].Value), ""))
 	}
+
 	reason, group, name := values[0], values[1], values[2]
 	seq, err := strconv.ParseUint(values[3], 10, 64)
-	if err != nil || seq == 0 || seq >= d.Seq || name != "" && !strings.HasSuffix(d.Topic, "/"+name) {
+	if err != nil || seq == 0 || seq >= d.Seq || (name != "" && !strings.HasSuffix(d.Topic, "/"+name)) {
 		return nil, ""
 	}
+
 	// The publisher of a letter is the member, and not that of the input.
 	headers := slices.DeleteFunc(slices.Clone(d.Headers[len(letterHeaders):]), func(h *api.Header) bool {
 		return h.Key == message.PublisherHeader
@@ -106,6 +114,7 @@ func (gs *Groups) Mailbox(state State, name string, r Reader) (b Mailbox, err er
 	if err := r.Allowed(b.Group); err != nil {
 		return b, err
 	}
+
 	b.Filters, err = topic.ParseFilters(b.Group.Filters...)
 	if err != nil {
 		return b, err
@@ -177,6 +186,7 @@ func (b Mailbox) Recount(ctx context.Context, through uint64) error {
 	if err != nil {
 		return err
 	}
+
 	return b.change(ctx, func(l *Letters) {
 		l.close(Selection{Seq: through})
 		added := l.Total - min(b.Total, l.Total)
@@ -194,6 +204,7 @@ func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
 	if err != nil {
 		return err
 	}
+
 	return b.change(ctx, func(l *Letters) {
 		if l.waits(id) {
 			l.Waiting -= min(l.Waiting, 1)
@@ -229,6 +240,8 @@ func (b Mailbox) List(
 		size += proto.Size(l)
 		return budget.From(ctx).ChargeMemory(budget.Size(l))
 	})
+
+	// A letter without a copy gets its input from the stream. That enlarges the page, so it is measured again.
 	size = 0
 	for i, l := range out.Letters {
 		if size >= PageBytes {
@@ -248,6 +261,7 @@ func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selecti
 	if q.Id != 0 && q.Through != 0 {
 		return Selection{}, 0, fmt.Errorf("%w: both id and through are given: leave out one", failure.ErrInvalid)
 	}
+
 	if q.Id == 0 {
 		through := min(cmp.Or(q.Through, b.reader.End), b.reader.End)
 		kept := uint64(0) // b.Waiting also counts those that have expired
@@ -261,9 +275,12 @@ func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selecti
 		if err != nil || kept < checkedLetters {
 			return Selection{Seq: through}, kept, err
 		}
+
+		// There are too many to scan, so rely on the stored count.
 		later, err := b.count(ctx, through, b.reader.End)
 		return Selection{Seq: through}, b.Waiting - min(later, b.Waiting), err
 	}
+
 	n, err := b.count(ctx, q.Id-1, q.Id)
 	if err == nil && n == 0 {
 		err = fmt.Errorf("%w with the ID %d waits in %s: see chorale groups dead-letters list", ErrNoLetter, q.Id, q.Group)
@@ -295,6 +312,7 @@ func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
 	if err != nil {
 		return err
 	}
+
 	return b.change(ctx, func(l *Letters) {
 		l.close(closed)
 		l.retry(selected)
@@ -307,14 +325,16 @@ func (b Mailbox) Drop(ctx context.Context, selected Selection) error {
 	if err != nil {
 		return err
 	}
+
 	if selected.Only {
 		err = b.dropOne(ctx, selected.Seq)
 	} else {
 		err = b.Recount(ctx, selected.Seq)
 	}
-	if err != nil || current == nil || current.Id > selected.Seq || selected.Only && current.Id != selected.Seq {
+	if err != nil || current == nil || current.Id > selected.Seq || (selected.Only && current.Id != selected.Seq) {
 		return err
 	}
+
 	slot, err := b.slotOf(b.groups.State(), current)
 	if err != nil {
 		return err
@@ -333,6 +353,7 @@ func (b Mailbox) nextDue(ctx context.Context) (*api.DeadLetter, error) {
 			next = l
 			return errEnough
 		})
+
 		if err == nil && next != nil && next.Input.Topic == "" {
 			err = b.restore(ctx, next)
 		}

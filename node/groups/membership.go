@@ -23,12 +23,12 @@ var ErrRemoved = fmt.Errorf("%w: the member was removed from its group", failure
 // EventKind says what a member must do about a slot. The values are those of api.SlotEvent_Kind.
 type EventKind int
 
-// The kinds; api.SlotEvent explains each.
+// The kinds of events.
 const (
-	Leased EventKind = iota + 1
-	Release
-	Renew
-	Lost
+	Leased  EventKind = iota + 1 // the member may work on the slot
+	Release                      // it must commit and give up the slot, because of a rebalance
+	Renew                        // it must commit to show that it is alive
+	Lost                         // the lease has ended, and can't commit any more
 )
 
 // Event tells a member about one of its leases.
@@ -50,8 +50,8 @@ type Membership struct {
 	// lastCommit is when this node last saw a commit for any of the member's slots, or nil.
 	lastCommit atomic.Pointer[time.Time]
 
-	mu      sync.Mutex
-	decoded Group // saves each slot from decoding the same register
+	mu      sync.Mutex // guards the fields below
+	decoded Group      // saves each slot from decoding the same register
 	events  []Event
 	slots   int // the most that the group has had
 }
@@ -72,6 +72,7 @@ func (m *Membership) NextEvent() (e Event, ok bool) {
 	if len(m.events) == 0 {
 		return e, false
 	}
+
 	e, m.events = m.events[0], m.events[1:]
 	if len(m.events) > 0 {
 		m.told.Notify()
@@ -84,6 +85,7 @@ func (m *Membership) tell(e Event) error {
 	const eventsPerSlot = 8
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.slots = max(m.slots, e.Group.Slots(), len(m.join.Leases))
 	switch limit := eventsPerSlot * m.slots; {
 	case e.Kind == Renew && len(m.events) >= limit/2: // a member that reads slowly must renew without being asked
@@ -102,10 +104,12 @@ func (m *Membership) Run(ctx context.Context) error {
 	if err := m.awaitJoin(ctx); err != nil {
 		return err
 	}
+
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+
 	var watched [topic.MaxSlots]bool
 	var planned time.Time // since when the group has had a next layout
 	for first := true; ; first = false {
@@ -113,14 +117,16 @@ func (m *Membership) Run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		for number := range watched {
 			lease := m.join.Leases[number]
-			if !watched[number] && (g.assigns(number, m.ID) || lease != 0 || first && m.ownedBefore(g, number)) {
+			if !watched[number] && (g.assigns(number, m.ID) || lease != 0 || (first && m.ownedBefore(g, number))) {
 				watched[number] = true
 				w := &slotWatcher{m: m, number: number, lease: lease}
 				watchers.Go(func() { stop(w.run(ctx)) })
 			}
 		}
+
 		if g.Next == nil {
 			planned = time.Time{}
 		} else {
@@ -129,6 +135,7 @@ func (m *Membership) Run(ctx context.Context) error {
 				return err
 			}
 		}
+
 		if !wait.For(ctx, changed) {
 			return context.Cause(ctx)
 		}
@@ -177,6 +184,7 @@ func (m *Membership) group(s State) (Group, <-chan struct{}, error) {
 	if r.Version != 0 && r.Version == m.decoded.version {
 		return m.decoded, changed, nil
 	}
+
 	g, err := s.Group(m.join.Group)
 	if errors.Is(err, ErrNotFound) {
 		return Group{}, nil, fmt.Errorf("%w: %s was deleted", ErrNotFound, m.join.Group)
@@ -186,6 +194,7 @@ func (m *Membership) group(s State) (Group, <-chan struct{}, error) {
 	if now, _ := g.Member(m.ID); now.Session != m.Session {
 		return Group{}, nil, ErrRemoved
 	}
+
 	m.decoded = g
 	return g, changed, nil
 }

@@ -10,13 +10,16 @@ import (
 	"chorale/internal/retention"
 )
 
-// ErrReadAgain ends a lease if only an inexact tombstone says that outputs must be left out. They may be innocent, and
-// the next lease gets exactly the inputs that are left.
+// ErrReadAgain ends a lease if only an inexact tombstone says that outputs must be left out. Their inputs may not have
+// been deleted at all, so dropping them could lose data. The next lease reads exactly the inputs that are left.
 var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
 	ErrLeaseLost)
 
 // Outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
 // message. So it is the commit that keeps erased data from coming back.
+//
+// For example, a member reads users/7 at seq 100. Then users/7 and profiles/7 are erased at seq 120. If the member now
+// commits an output for profiles/7 that names that input, the position moves, but the output is left out.
 type Outputs struct {
 	Deletions Deletions
 	Request   *api.CommitRequest
@@ -29,16 +32,21 @@ type Outputs struct {
 	reads      map[*retention.Tombstone]bool // whether a deletion overlaps the filters of the group
 }
 
-// Sift implements Commit.Sift.
+// Sift implements Commit.Sift: it returns the messages to store, and how many of them are dead letters. The argument
+// deletion is the seq of the last deletion before the lease.
 func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters int, err error) {
-	o.group, o.reads = g, map[*retention.Tombstone]bool{}
-	kept, o.Omitted = o.Entries[:0:0], nil
+	o.group = g
+	o.reads = map[*retention.Tombstone]bool{}
+	o.Omitted = nil
+	kept = o.Entries[:0:0]
+
 	tombstones := o.Deletions.TrimPoints().Deletions()
 	oldest := tombstones.Last()
 	for _, m := range o.Request.Messages {
 		oldest = min(oldest, cmp.Or(m.InputSeq, o.Through))
 	}
 	o.tombstones = retention.IndexTombstones(tombstones.Since(max(oldest, deletion)))
+
 	for i, m := range o.Request.Messages {
 		seq := cmp.Or(m.InputSeq, o.Through)
 		if max(seq, deletion) < tombstones.Last() && o.bringsBack(m, seq, false) {
@@ -48,7 +56,8 @@ func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters 
 			o.Omitted = append(o.Omitted, uint32(i))
 			continue
 		}
-		if o.Omitted == nil {
+
+		if o.Omitted == nil { // no copy is needed until a message is left out
 			kept = o.Entries[: i+1 : i+1]
 		} else {
 			kept = append(kept, o.Entries[i])
@@ -60,18 +69,21 @@ func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters 
 	return kept, letters, nil
 }
 
-// bringsBack reports whether later tombstones forbid a message whose input has this seq; see api.Message.InputTopic.
+// bringsBack reports whether later tombstones forbid a message whose input has this seq. A dead letter (a message with
+// a Failure) is forbidden if its input was deleted. For another output, its own topic must also have been erased.
 func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 	if m.Failure == "" && !o.tombstones.Any(m.Topic, seq, func(n *retention.Tombstone) bool { return n.Erasure > 0 }) {
 		return false
 	}
+
 	input := m.InputTopic
 	if m.Failure != "" {
 		input = m.Topic
 	}
-	if onlyExact && input != "" && o.Deletions.SurelyDeleted(input, seq) { // then the message isn't innocent
+	if onlyExact && input != "" && o.Deletions.SurelyDeleted(input, seq) { // reading again wouldn't return the input
 		onlyExact = false
 	}
+
 	counts := func(n *retention.Tombstone) bool { return !onlyExact || n.Exact() }
 	deleted := o.Deletions.Deleted(input, seq) && o.tombstones.Any(input, seq, counts)
 	switch {
@@ -80,9 +92,11 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 	case !deleted && input != "":
 		return false
 	}
+
+	// If the output names no input, it is enough that the erasure may have covered any input of this commit.
 	return o.tombstones.Any(m.Topic, seq, func(n *retention.Tombstone) bool {
 		suspect := n.Last > o.Request.GetAfterSeq()
-		return n.Erasure > 0 && counts(n) && (deleted || suspect && n.First <= seq && o.groupReads(n))
+		return n.Erasure > 0 && counts(n) && (deleted || (suspect && n.First <= seq && o.groupReads(n)))
 	})
 }
 

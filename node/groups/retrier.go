@@ -52,6 +52,7 @@ func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
 			}
 			again = time.After(retryCheck)
 		}
+
 		select {
 		case <-state.lettersChanged(r.group):
 		case <-again:
@@ -67,6 +68,7 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 	if err != nil || !slices.Contains(b.Group.Assigned, r.member) {
 		return err
 	}
+
 	l, err := b.nextDue(ctx)
 	if err != nil {
 		return err
@@ -82,6 +84,8 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 	if !b.reads(l) { // the commit of a later letter would close this one
 		return b.change(ctx, func(all *Letters) { all.postpone(l.Id) })
 	}
+
+	// Only the owner of the letter's slot gets the offer, and only once per lease.
 	slot, err := b.slotOf(state, l)
 	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Lease {
 		return err
@@ -89,6 +93,7 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 	if l.Id == r.letter && slot.Lease == r.lease {
 		return nil
 	}
+
 	if err := b.restore(ctx, l); err != nil {
 		return err
 	}

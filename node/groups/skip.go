@@ -17,6 +17,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// A slot handles its messages in order, so one message that always fails blocks it. So does a gap. The member reports
+// that as a failure, and an operator can skip it. The group stores the skip, and its subscriptions leave that out.
+
 // A group keeps keptSkips for its operators, and up to maxSkips that it still needs.
 const keptSkips, maxSkips = 100, 1000
 
@@ -83,22 +86,27 @@ func (gs *Groups) Skip(
 		if o, err = find(g, slots); err != nil || o.Duplicate {
 			return registers.Change{}, err
 		}
+
 		if o.Skip.Part == api.PartBatch {
 			slot := slots[o.Slots[0]]
 			slot.owner = ""
 			return registers.Change{Writes: []message.Write{slot.write(name), g.unchanged()}}, nil
 		}
+
 		if err := g.addSkip(o.Skip, slots); err != nil {
 			return registers.Change{}, err
 		}
 		if o.Skip.GapThrough == 0 {
 			g.Missed = gs.missed(g, slots, o.Skip.Seq-1, o.Skip.Seq)
 		}
+
 		writes := []message.Write{g.write()}
 		for _, number := range o.Slots {
 			slot := slots[number]
-			slot.owner, slot.Moved = "", gs.o.Now().UnixNano()
-			if slot.Failure.Seq == o.Skip.Seq || slot.Failure.Gap && o.Skip.GapThrough != 0 {
+			slot.owner = ""
+			slot.Moved = gs.o.Now().UnixNano()
+			gapSkipped := slot.Failure.Gap && o.Skip.GapThrough != 0
+			if slot.Failure.Seq == o.Skip.Seq || gapSkipped {
 				slot.Failure = Failure{}
 			}
 			writes = append(writes, slot.write(name))
@@ -127,6 +135,7 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 			kept = append(kept, s)
 		}
 	}
+
 	if len(kept) >= maxSkips {
 		return fmt.Errorf("%w: %s has %d skips, and more aren't allowed: let its program handle such messages",
 			ErrFull, g.Name, maxSkips)

@@ -17,6 +17,9 @@ import (
 )
 
 // This file has the registers of groups. Their values are JSON, and docs/reference/formats.md describes them.
+//
+// One register has a group's layout and members. Each slot has its own, so that commits of different slots don't
+// conflict. A decoded value remembers the version of its register, which is the condition for writing it back.
 
 func groupKey(name string) string { return registers.Groups + url.PathEscape(name) }
 
@@ -30,6 +33,7 @@ type Group struct {
 	Filters   []string `json:"filters"` // canonical
 	KeyLevels int      `json:"key_levels,omitzero"`
 	Kind      string   `json:"kind,omitzero"` // one of the kinds in package api
+
 	// Generation counts the seeks and the changes of the layout. A lease from an earlier generation is invalid.
 	Generation uint64   `json:"generation,omitzero"`
 	Members    []Member `json:"members,omitempty"` // in the order in which they have joined
@@ -134,7 +138,7 @@ type Slot struct {
 	committed  uint64
 	owner      string // ID of the member that has taken the lease; "" after a release
 	generation uint64 // of the group, at the time of the lease
-	deletion   uint64 // the seq of the last one before the lease
+	deletion   uint64 // the seq of the last deletion before the lease
 	version    uint64 // of the register
 }
 
@@ -153,6 +157,7 @@ func (s *Slot) moveTo(p verify.Position, now time.Time) {
 	if p.Seq >= s.Failure.Seq {
 		s.Failure = Failure{}
 	}
+
 	if p.Seq < s.Position.Seq {
 		return
 	}
@@ -163,6 +168,7 @@ func (s *Slot) moveTo(p verify.Position, now time.Time) {
 	s.Position = p
 }
 
+// storedSlot is the form of a Slot in its register.
 type storedSlot struct {
 	Owner      string  `json:"owner,omitzero"`
 	Lease      uint64  `json:"lease,omitzero"`
@@ -182,6 +188,7 @@ func (s Slot) write(group string) message.Write {
 	p := s.Position
 	p.Cluster = omitted
 	p.FiltersSum = omitted
+
 	value := registers.Encode(storedSlot{
 		Owner: s.owner, Lease: s.Lease, Generation: s.generation, Deletion: s.deletion, Position: p.String(),
 		Committed: s.committed, Moved: s.Moved, Failure: s.Failure,
@@ -235,9 +242,12 @@ func (s State) Slot(group string, number int) (Slot, error) {
 	if err != nil {
 		return Slot{}, fmt.Errorf("the register of slot %d of group %s is invalid: %w", number, group, err)
 	}
+
 	p.Cluster = ""
 	p.FiltersSum = ""
-	if r.Version < s.registers.Floor() { // the old cluster may have given the slot to a later lease
+
+	// The register is from before a restore or a lost quorum. The old cluster may have leased the slot again since.
+	if r.Version < s.registers.Floor() {
 		v.Owner = ""
 	}
 	return Slot{

@@ -33,7 +33,8 @@ type memberWatch struct {
 func (gs *Groups) Sweep(ctx context.Context, findDead func() func(node string) bool) {
 	known := map[string]*memberWatch{}
 	for round := 0; wait.Sleep(ctx, sweepEvery); round++ {
-		now, dead := time.Now(), findDead()
+		now := time.Now()
+		dead := findDead()
 		var due []string
 		for id, r := range gs.State().sessions() {
 			o := known[id]
@@ -45,6 +46,7 @@ func (gs *Groups) Sweep(ctx context.Context, findDead func() func(node string) b
 				known[id] = o
 			}
 			o.round = round
+
 			switch own := o.Node == gs.o.Node; {
 			case own && gs.serves(id), !own && !dead(o.Node):
 				o.since = time.Time{}
@@ -54,6 +56,7 @@ func (gs *Groups) Sweep(ctx context.Context, findDead func() func(node string) b
 				due = append(due, id)
 			}
 		}
+
 		gs.removeAll(ctx, due, known)
 		for id, o := range known {
 			if o.round != round {

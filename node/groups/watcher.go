@@ -13,16 +13,33 @@ import (
 // retryWait is the pause after a lease couldn't be written.
 const retryWait = 200 * time.Millisecond
 
-// slotWatcher acts for a member on one slot.
+// slotWatcher acts for a member on one slot: it takes the lease, asks the member to renew or release it, and ends the
+// membership if the member blocks the slot. It runs on the member's node.
+//
+// The problem: a rebalance moves a slot to another member, but the former owner may still be working on it. No node can
+// tell a dead member from one that is paused, and will wake up and commit.
+//
+// The rule: the assignment only says who should have a slot. To commit, a member needs a lease, which is a number in
+// the slot's register. The assigned member takes a higher one once the owner has released the slot, has left, or has
+// used up its timeout. A commit is stored only if its lease is still the newest. So clocks decide when a slot moves,
+// but never whether a commit is valid.
+//
+// For example, A has lease 40 at seq 100. It handles the messages up to 120, and pauses. B is assigned the slot, waits
+// for A's timeout of 10 s, takes lease 57, and continues after 100. A's late commit names lease 40, and is refused.
+// Without the number, A could store outputs and move the position while B works on the same messages.
+//
+// The number is a fencing token, as in Martin Kleppmann's "How to do distributed locking" (2016).
 type slotWatcher struct {
 	m      *Membership
 	number int
 	lease  uint64 // the one that the member knows of, or 0
 	// releasing is the last lease that the member was asked to release.
 	releasing uint64
+
 	// awaited is another member's lease that is in the way, and takeAt is when this member may override it.
 	awaited uint64
 	takeAt  time.Time
+
 	// unhandledAfter, if not nil, is a seq after which the slot is known to have a message.
 	unhandledAfter *uint64
 	// quiet is the slot as it was when the member was last heard from, and quietSince is that time.
@@ -40,6 +57,7 @@ func (w *slotWatcher) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		slot := Slot{Number: w.number}
 		if w.number < g.Slots() { // otherwise it belongs to a former layout
 			slot, err = s.Slot(g.Name, w.number)
@@ -47,6 +65,7 @@ func (w *slotWatcher) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		_, slotChanged := s.registers.Get(slotKey(g.Name, w.number))
 		if w.lease == 0 && !g.assigns(w.number, w.m.ID) && slot.owner != w.m.ID {
 			slotChanged = nil // the commits of other members don't matter
@@ -80,6 +99,7 @@ func (w *slotWatcher) step(ctx, untilChange context.Context, g Group, slot Slot)
 	assigned := g.assigns(w.number, w.m.ID)
 	owner, owned := g.Owner(slot)
 	mine := owned && owner.ID == w.m.ID
+
 	switch {
 	case w.lease != 0 && (!mine || slot.Lease != w.lease):
 		err := w.tell(Lost, g, slot)
@@ -91,6 +111,7 @@ func (w *slotWatcher) step(ctx, untilChange context.Context, g Group, slot Slot)
 	case w.lease != 0:
 		return w.checkProgress(untilChange, g, slot)
 	case assigned && owned && !mine && !w.outwait(untilChange, slot.Lease, owner.Timeout):
+		// The slot or the group has changed during the wait, so look again.
 	case assigned:
 		return w.take(ctx, g, slot)
 	case mine: // a lease from an earlier session, on which the member no longer works
@@ -120,9 +141,11 @@ func (w *slotWatcher) take(ctx context.Context, g Group, slot Slot) error {
 	slot.committed = slot.Position.Seq
 	slot.deletion = w.m.groups.lastDeletion() // first, so that AwaitLease waits for it
 	slot.Lease = w.m.groups.State().registers.Version() + 1
+
 	if !w.write(ctx, g, slot) {
 		return nil
 	}
+
 	w.lease = slot.Lease
 	w.unhandledAfter = nil // the filters may have changed
 	return w.tell(Leased, g, slot)
@@ -137,6 +160,7 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 	if err == nil && o.Kind == raftfsm.Stored && gs.o.Registers.AwaitWrite(ctx, write) == nil {
 		return true
 	}
+
 	if err != nil || o.Kind != raftfsm.ConditionFailed || gs.o.Registers.Await(ctx, o.Seq) != nil {
 		wait.Sleep(ctx, retryWait)
 	}
@@ -155,6 +179,8 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 		w.quietSince = time.Now()
 		w.evictAt = time.Time{}
 	}
+
+	// After a fifth of its timeout, the member is asked to renew. It has the rest of the timeout to do so.
 	patience := w.m.Timeout / 5
 	if w.evictAt.IsZero() {
 		if !wait.Sleep(ctx, time.Until(w.quietSince.Add(patience))) {
@@ -168,9 +194,11 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 		w.evictAt = time.Now().Add(w.m.Timeout - patience)
 		return w.tell(Renew, g, slot)
 	}
+
 	if !wait.Sleep(ctx, time.Until(w.evictAt)) {
 		return nil
 	}
+
 	// The member may have been unable to commit because the cluster was down, or this node may have missed the commit.
 	if w.m.groups.Sync(ctx) != nil {
 		w.evictAt = time.Time{}
@@ -180,6 +208,7 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 	if r, _ := w.m.groups.State().registers.Get(slotKey(g.Name, w.number)); r.Version != slot.version {
 		return nil
 	}
+
 	// A member that works through the messages of its other slots may not even have read that it has this one.
 	if last := w.m.lastCommit.Load(); w.m.join.Deliver && last != nil && time.Since(*last) < w.m.Timeout {
 		w.evictAt = last.Add(w.m.Timeout)

@@ -22,11 +22,23 @@ const (
 	keepDropped = 7 * 24 * time.Hour
 )
 
-// Watermark says how far a group has got with one layout; see api.Watermark.
+// Watermark keeps the positions that the slots had under one layout (filters, number of slots and key levels).
+//
+// The problem: a new layout moves topics between slots, so a new slot has topics that were handled up to different
+// seqs. Starting at the highest of them would lose messages. Starting at the lowest would repeat messages, and store
+// their outputs twice.
+//
+// The rule: all new slots start at the lowest position. Their subscriptions leave out a message if a watermark shows
+// that its topic's former slot had passed it.
+//
+// For example, two slots are at 100 and 900, and the group changes to four. All four start at 100. They deliver the
+// first old slot's topics from 101 on, and the second one's from 901 on.
+//
+// docs/decisions/groups.md says why the group doesn't wait for its slots to reach one seq instead.
 type Watermark struct {
 	Layout     Layout            `json:"layout"`
-	Since      uint64            `json:"since,omitzero"`
-	Seqs       []uint64          `json:"seqs"`
+	Since      uint64            `json:"since,omitzero"` // topics that are new in the layout begin after this seq
+	Seqs       []uint64          `json:"seqs"`           // the position of each slot
 	Unverified []UnverifiedRange `json:"unverified,omitempty"`
 	Used       time.Duration     `json:"used"` // the cluster's uptime when the group last had or planned the layout
 }
@@ -79,6 +91,8 @@ func (g *Group) useWatermark(l Layout, since uint64, now time.Duration) *Waterma
 func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
 	w := g.useWatermark(g.layout(), 0, now)
 	w.Seqs = slices.Clone(w.Seqs)
+
+	// An unverified range stays until its slots have checked all of it.
 	w.Unverified = slices.DeleteFunc(slices.Clone(w.Unverified), func(u UnverifiedRange) bool {
 		concerned := slots
 		if u.Slot != nil {
@@ -86,6 +100,7 @@ func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
 		}
 		return !slices.ContainsFunc(concerned, func(s Slot) bool { return s.Position.Checked() < u.Last })
 	})
+
 	for i, s := range slots {
 		for _, span := range s.Position.UnverifiedRanges() {
 			if after := max(span.After, w.Seqs[i]); after < span.Last {
@@ -95,6 +110,7 @@ func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
 		}
 		w.Seqs[i] = max(w.Seqs[i], s.Position.Seq)
 	}
+
 	if len(registers.Encode(w.Unverified)) > maxUnverifiedBytes {
 		w.Unverified = []UnverifiedRange{merge(w.Unverified)}
 	}
@@ -121,12 +137,14 @@ func (g *Group) dropWatermarks(current Watermark, now time.Duration) {
 	if current.Since > low || slices.ContainsFunc(g.Watermarks, above) {
 		return
 	}
+
 	dropped := func(filter string) bool {
 		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
 	}
 	g.Watermarks = slices.DeleteFunc(g.Watermarks, func(w Watermark) bool {
 		return former(w) && !slices.ContainsFunc(w.Layout.Filters, dropped)
 	})
+
 	recent := func(w Watermark) bool { return former(w) && now-w.Used < keepDropped }
 	if len(g.Watermarks) >= maxWatermarks || !slices.ContainsFunc(g.Watermarks, recent) {
 		g.Watermarks = []Watermark{current}
@@ -140,6 +158,7 @@ func (g Group) startAfter(former []Slot) verify.Position {
 	for _, filter := range g.Filters {
 		seq = min(seq, watermarks.Checked(filter))
 	}
+
 	p := slices.MinFunc(former, func(a, b Slot) int { return cmp.Compare(a.Position.Seq, b.Position.Seq) }).Position
 	p.Spans = nil // the slots find them again
 	return p.At(seq)
@@ -163,15 +182,17 @@ func (g Group) WatermarksAfter(slots ...Slot) *api.Watermarks {
 	for _, s := range slots {
 		after = min(after, s.Position.Checked())
 	}
+
 	var out api.Watermarks
 	if slices.ContainsFunc(g.Watermarks, func(w Watermark) bool { return w.highest() > after }) {
 		out.Watermarks = g.describeWatermarks()
 	}
 	for _, s := range g.Skips {
-		if s.GapThrough > after || s.GapThrough == 0 && s.Seq > after {
+		if s.GapThrough > after || (s.GapThrough == 0 && s.Seq > after) {
 			out.Skips = append(out.Skips, s.Describe())
 		}
 	}
+
 	if out.Watermarks == nil && out.Skips == nil {
 		return nil
 	}

@@ -12,6 +12,9 @@ import (
 	"chorale/node/groups"
 )
 
+// An operator who asks to skip needn't name a seq. This file finds the blocker that the request means: a failure that a
+// member has reported, a gap, or an unhandled message or deletion. It changes nothing; groups.Groups.Skip does.
+
 // namedSuspects limits the seqs in an error.
 const namedSuspects = 8
 
@@ -37,6 +40,7 @@ func (s *Survey) FindBlocker(
 	if err != nil {
 		return o, err
 	}
+
 	o, err = in.find()
 	o.Skip.End = cmp.Or(o.Skip.End, in.end)
 	return o, err
@@ -54,6 +58,8 @@ func (in inquiry) find() (groups.Blocker, error) {
 	if q.Seq == 0 {
 		return in.unreported()
 	}
+
+	// The request may repeat one that has succeeded.
 	for _, skip := range slices.Backward(in.group.Skips) {
 		if in.means(skip.Seq, skip.GapThrough != 0, skip.Part) {
 			return groups.Blocker{Skip: skip, Duplicate: true}, nil
@@ -76,7 +82,10 @@ func (in inquiry) means(seq uint64, gap bool, part string) bool {
 	if q.Part != nil {
 		return q.Seq == seq && q.Gap == gap && *q.Part == part
 	}
-	return (q.Seq == 0 || q.Seq == seq && part != api.PartBatch) && (gap || !q.Gap)
+
+	seqMatches := q.Seq == 0 || (q.Seq == seq && part != api.PartBatch)
+	kindMatches := gap || !q.Gap
+	return seqMatches && kindMatches
 }
 
 // reported returns the oldest failure that the request refers to.
@@ -88,6 +97,7 @@ func (in inquiry) reported() (o groups.Blocker, ok bool) {
 			oldest, ok = f, true
 		}
 	}
+
 	switch {
 	case !ok:
 		return o, false
@@ -108,9 +118,11 @@ func (in inquiry) slotsAt(seq uint64) (numbers []int) {
 	for i, slot := range in.slots {
 		ahead.Slots[i].Position.Seq = max(slot.Position.Seq, seq-1)
 	}
+
 	events, _ := in.measurer.NextDeletions(ahead)
 	for i, slot := range in.slots {
-		if events[i] == seq || slot.Failure.Seq == seq && !slot.Failure.Gap {
+		failedHere := slot.Failure.Seq == seq && !slot.Failure.Gap
+		if events[i] == seq || failedHere {
 			numbers = append(numbers, i)
 		}
 	}
@@ -142,6 +154,7 @@ func (in inquiry) unreported() (groups.Blocker, error) {
 	if len(waiting) == 0 {
 		return in.nothing("isn't blocked")
 	}
+
 	slices.Sort(waiting)
 	return in.nothing("has reported no failure. To skip a message anyway, name its seq; the next ones of its slots are %v",
 		waiting[:min(len(waiting), namedSuspects)])
@@ -152,11 +165,13 @@ func (in inquiry) unhandled(seq uint64) (o groups.Blocker, err error) {
 	if seq > in.end {
 		return in.nothing("has no message with seq %d: the stream ends at %d", seq, in.end)
 	}
+
 	o.Skip.Seq = seq
 	o.Topic, err = in.topicOf(seq)
 	if err != nil {
 		return o, err
 	}
+
 	number := topic.SlotOf(o.Topic, len(in.slots), in.group.KeyLevels)
 	switch {
 	case o.Topic == "":

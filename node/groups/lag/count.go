@@ -17,6 +17,14 @@ import (
 	"chorale/segments/scan"
 )
 
+// This file counts the unhandled messages of a group. Reading them all could take hours, so it has three steps:
+//
+//  1. tally derives a lower and an upper bound from the statistics of the topics.
+//  2. read counts the first messages one by one, until the bounds answer the question or a limit is reached.
+//  3. refine asks the indexes of the files about later messages, and estimates the rest.
+//
+// The steps also look for losses: messages that retention deleted before the group had handled them.
+
 const (
 	noEnd = math.MaxUint64
 	// readBytes is the size of one read for each slot, up to maxReadBytes.
@@ -73,12 +81,14 @@ func (j *job) count(f *topic.Filters, parts []part) (end uint64) {
 			open = append(open, p)
 		}
 	}
+
 	// The oldest messages matter most, so they get the limited work first.
 	slices.SortStableFunc(open, func(a, b *part) int { return cmp.Compare(a.first, b.first) })
 	j.read(f, slices.Clone(open), len(parts), points)
 	for _, p := range open {
 		j.refine(f.InSlot(topic.Slot{Number: p.slot, Count: len(parts), KeyLevels: j.group.KeyLevels}), p, points)
 	}
+
 	for i := range parts {
 		p := &parts[i]
 		if p.values.High > 0 {
@@ -98,6 +108,7 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	for _, p := range parts {
 		after = min(after, p.after)
 	}
+
 	points = j.o.Source.TrimPoints()
 	topics, end := j.changed(f, after)
 	gone := j.o.State.TrimPoints().Deletions() // after the statistics, which each deletion resets
@@ -105,8 +116,11 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	for i := range parts {
 		p := &parts[i]
 		p.watermarks = watermarks
-		p.until, p.first, p.firstValue, p.unread = min(p.until, end), noEnd, noEnd, p.position.History.Unread()
+		p.until = min(p.until, end)
+		p.first, p.firstValue = noEnd, noEnd
+		p.unread = p.position.History.Unread()
 	}
+
 	jumps := j.o.Source.History.Jumps()
 	for t := range topics {
 		if p := &parts[topic.SlotOf(t.name, len(parts), j.group.KeyLevels)]; t.LastSeq > p.after {
@@ -136,17 +150,21 @@ func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoin
 	if t.first < deleted && deleted <= t.LastSeq {
 		t.first, atFirst = deleted, 0 // the name is used again, and the statistics count only the new messages
 	}
+
+	// A loss is certain if the topic's first or last message was wanted, and is before the trim point.
 	from := max(p.after+1, p.lowest, t.first, p.watermarks.Handled(t.name)+1)
 	if points.Highest() > p.after+1 {
 		from = max(from, points.OfTopic(t.id, t.name))
 		switch owed, trim := p.owedAfter(t.name), points.Of(t.name); {
 		case trim <= max(owed+1, t.first) || t.LastSeq <= owed:
-		case t.LastSeq < trim || t.first > owed && atFirst > 0:
+		case t.LastSeq < trim || (t.first > owed && atFirst > 0):
 			p.loss = CertainLoss
 		default:
 			p.atRisk++
 		}
 	}
+
+	// Up to position.Latest, the group wants only one message per topic.
 	if latest := p.position.Latest; from <= min(latest, t.LastSeq, p.until) {
 		if t.LastSeq <= min(latest, p.until) {
 			p.values, p.firstValue = p.values.Plus(scan.Exactly(1)), min(p.firstValue, t.LastSeq)
@@ -154,22 +172,30 @@ func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoin
 			p.values, p.firstValue = p.values.Plus(segments.Amount{Estimate: 1, High: 1}), min(p.firstValue, from)
 		}
 	}
+
 	from = jumps.Forward(max(from-1, p.start()), 1)
 	to := min(t.LastSeq, p.until)
 	seqs := jumps.Count(from-1, to)
 	if seqs == 0 {
 		return
 	}
+
 	p.unseen++
 	p.first, p.last = min(p.first, from), max(p.last, to)
+
 	// The topic's last seq has a message. Each other seq has at most one.
 	earlier, later := jumps.Count(t.first-1, from-1), jumps.Count(to, t.LastSeq)
-	low, high := t.Messages-min(t.Messages, earlier+later), min(t.Messages-min(earlier, atFirst)-min(later, 1), seqs)
-	if earlier == 0 && atFirst > 0 || later == 0 {
+	low := t.Messages - min(t.Messages, earlier+later)
+	high := min(t.Messages-min(earlier, atFirst)-min(later, 1), seqs)
+	hasFirst := earlier == 0 && atFirst > 0
+	hasLast := later == 0
+	if hasFirst || hasLast {
 		low = max(low, 1)
 	}
 	even := float64(t.Messages) * float64(seqs) / float64(earlier+seqs+later)
-	p.low, p.high, p.estimate = p.low+low, p.high+high, p.estimate+min(max(even, float64(low)), float64(high))
+	p.low += low
+	p.high += high
+	p.estimate += min(max(even, float64(low)), float64(high))
 }
 
 // addForgotten notes the losses in topics that the cluster has forgotten. For some of them, it only knows a subtree.
@@ -179,6 +205,7 @@ func (j *job) addForgotten(f *topic.Filters, parts []part, after uint64) {
 		if len(audience.Expired(n)) == 0 {
 			continue
 		}
+
 		affected, loss := parts, PossibleLoss
 		if !strings.Contains(n.Filter, "*") {
 			affected, loss = parts[topic.SlotOf(n.Filter, len(parts), j.group.KeyLevels):][:1], CertainLoss
@@ -196,6 +223,7 @@ func (j *job) prepare(p *part) {
 	jumps := j.o.Source.History.Jumps()
 	p.high = min(p.high, jumps.Count(p.first-1, p.last))
 	p.low -= min(p.low, p.watermarks.Skipped(p.first, p.last))
+
 	p.at = p.first - 1
 	if p.first < j.o.Source.Tip.First() {
 		p.at = min(max(p.at, j.survey.coldEnd()), p.last)
@@ -222,11 +250,13 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 		p.messages = scan.Exactly(p.low)
 		return
 	}
+
 	mayBeHandled := at < p.watermarks.Highest()
 	indexed, at := j.explain(f, points, at, p.last)
 	if mayBeHandled {
 		indexed.Low = 0
 	}
+
 	rest := skipped + jumps.Count(at, p.last)
 	share := float64(rest) / float64(seqs)
 	m := indexed.Plus(scan.Exactly(count)).Plus(segments.Amount{Estimate: uint64(p.estimate * share), High: rest})
@@ -247,9 +277,10 @@ func (j *job) read(f *topic.Filters, open []*part, slots int, points *retention.
 		if len(open) == 0 {
 			return
 		}
+
 		slices.SortStableFunc(open, func(a, b *part) int { return cmp.Compare(a.at, b.at) })
 		from, tip := open[0].at, j.o.Source.Tip.First()-1
-		far := func(p *part) bool { return p.at > from+nearSeqs || from < tip && tip <= p.at }
+		far := func(p *part) bool { return p.at > from+nearSeqs || (from < tip && tip <= p.at) }
 		j.readTogether(f, slices.DeleteFunc(slices.Clone(open), far), slots, points)
 	}
 }
@@ -261,9 +292,10 @@ func (j *job) finished(p *part) bool {
 	slots, inTip := int64(len(j.group.Slots)), j.inTip(p.at)
 	searching := p.wantsOldest && p.count == 0
 	answered := p.low == p.high && p.atRisk == 0 && !(p.skipped > 0 && p.unseen > 0)
-	spent := p.counted >= j.limits.countBytes/slots || !inTip && p.examined >= j.limits.fileBytes/slots
+	spent := p.counted >= j.limits.countBytes/slots || (!inTip && p.examined >= j.limits.fileBytes/slots)
+
 	return p.at >= p.last || p.failed || j.ctx.Err() != nil ||
-		!searching && (answered || spent) || !inTip && !j.mayReadFiles()
+		(!searching && (answered || spent)) || (!inTip && !j.mayReadFiles())
 }
 
 // readTogether reads sorted parts with one cursor, until so few are left that a narrower cursor is cheaper.
@@ -274,6 +306,7 @@ func (j *job) readTogether(f *topic.Filters, open []*part, slots int, points *re
 		set.Add(p.slot)
 		last = max(last, p.last)
 	}
+
 	c := recovery.NewCursor(j.o.Source, f.InSlot(set.Union(slots, j.group.KeyLevels)), open[0].at)
 	defer c.Close()
 	c.EndAt(min(open[len(open)-1].at+probeSeqs*uint64(len(open)), last))
@@ -288,6 +321,7 @@ func (j *job) readTogether(f *topic.Filters, open []*part, slots int, points *re
 			j.fromTip, examined = j.fromTip+examined, 0
 		}
 		j.examined += examined
+
 		var bySlot [topic.MaxSlots]*part
 		for _, p := range open {
 			bySlot[p.slot] = p
@@ -302,6 +336,7 @@ func (j *job) readTogether(f *topic.Filters, open []*part, slots int, points *re
 				p.addMessage(r, names, points)
 			}
 		}
+
 		for _, p := range open {
 			p.failed = err != nil && p.at <= c.Position()
 			p.at = min(max(p.at, c.Position()), p.last)
@@ -320,13 +355,15 @@ func (p *part) addMessage(r message.Record, names *topic.View, points *retention
 	if r.Seq() <= p.watermarks.Highest() && p.watermarks.Has(names.Name(r.Topic()), r.Seq()) {
 		return
 	}
+
 	p.count++
 	if p.count == 1 {
 		p.oldest, p.found, p.time = r.Seq(), true, r.Time()
 	}
 }
 
-// note learns from the link of a message to the previous one of its topic.
+// note uses the link of a message to the previous one of its topic. The link shows whether this is the topic's first
+// message in the part, and whether retention has deleted a wanted message just before it.
 func (p *part) note(r message.Record, names *topic.View, points *retention.TrimPoints) {
 	start := p.start()
 	if p.watermarks != nil {
@@ -335,6 +372,7 @@ func (p *part) note(r message.Record, names *topic.View, points *retention.TrimP
 	if r.Prev() <= start && r.Seq() > start {
 		p.unseen--
 	}
+
 	if p.atRisk == 0 || r.Prev() == 0 || r.Prev() >= points.Highest() {
 		return
 	}
@@ -358,6 +396,7 @@ func (j *job) explain(
 	if at = min(max(after, history.Oldest()-1), until); at == until || !j.mayReadFiles() {
 		return sum, at
 	}
+
 	sel := topic.NewSelection(j.o.Source.Topics, f)
 	trims := segments.TrimPoints{
 		Highest: points.Highest(), Of: func(id uint32) uint64 { return points.OfID(sel.View(), id) },

@@ -8,6 +8,9 @@ import (
 	"chorale/internal/verify"
 )
 
+// This file tells what retention and deletions have done after a group's positions. The leader needs that to advance
+// idle slots, and a skip needs it to find the end of a gap.
+
 // Since returns how long ago a moment of the cluster's time was.
 func (mt *Measurer) Since(nanos int64) time.Duration { return time.Duration(mt.o.Now().Time - nanos) }
 
@@ -26,6 +29,7 @@ func (mt *Measurer) lastForgotten(g Group, seq uint64) uint64 {
 	if len(tombstones) == 0 {
 		return seq
 	}
+
 	audience := retention.Audience{Filters: parse(g.Filters)}
 	for _, n := range tombstones {
 		if n.Last > seq && (audience.Steps > tombstoneSteps || len(audience.Expired(n)) > 0) {
@@ -58,12 +62,15 @@ func (mt *Measurer) NextDeletions(g Group) (next []uint64, last uint64) {
 	if len(tombstones) == 0 {
 		return next, 0
 	}
-	audience, watermarks := retention.Audience{Filters: parse(g.Filters)}, verify.NewWatermarks(g.Watermarks)
+
+	audience := retention.Audience{Filters: parse(g.Filters)}
+	watermarks := verify.NewWatermarks(g.Watermarks)
 	for _, n := range tombstones {
 		events := []string{"**"}
 		if audience.Steps <= tombstoneSteps {
 			events = audience.Deleted(n)
 		}
+
 		for _, filter := range events {
 			last = n.Seq
 			if watermarks.Has(filter, n.Seq) {

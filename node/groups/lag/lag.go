@@ -97,7 +97,8 @@ func (l Lag) olderThan(other Lag) bool {
 // addRisk keeps the worse values of Expires, ExpiresIn, Soon and Policy.
 func (l *Lag) addRisk(other Lag) {
 	earlier := other.Expires && (!l.Expires || other.ExpiresIn < l.ExpiresIn)
-	if other.Soon && !l.Soon || earlier && other.Soon == l.Soon {
+	becomesSoon := other.Soon && !l.Soon
+	if becomesSoon || (earlier && other.Soon == l.Soon) {
 		l.Policy = other.Policy
 	}
 	if earlier {
@@ -116,6 +117,7 @@ func (l Lag) Describe() *api.Lag {
 	if l.Expires {
 		out.ExpiresIn = millis(l.ExpiresIn)
 	}
+
 	switch {
 	case l.Loss == CertainLoss:
 		out.Loss = api.Lag_CERTAIN
@@ -153,22 +155,27 @@ func (s *Survey) Measure(ctx context.Context, g Group, admit Admit) ([]Lag, erro
 	if err != nil {
 		return nil, err
 	}
+
 	lags := make([]Lag, len(g.Slots))
 	if idle, err := s.isIdle(ctx, g); idle || err != nil {
 		return lags, err
 	}
+
 	j, err := s.begin(ctx, g, admit) // without the group's lock, so that nobody waits for this caller's quota
 	if err != nil {
 		return nil, err
 	}
 	defer j.end()
+
 	m, err := s.measurer.lock(ctx, g)
 	if err != nil {
 		return nil, err
 	}
 	defer m.unlock()
+
 	m.follow(g, s.measurer.o.Source.TrimPoints, s.end)
 	s.update(j, m)
+
 	now := s.measurer.o.Now()
 	for i, b := range m.slots {
 		l := Lag{Messages: b.messages, Loss: b.loss}
@@ -182,6 +189,7 @@ func (s *Survey) Measure(ctx context.Context, g Group, admit Admit) ([]Lag, erro
 		l.Stalled = min(l.Age, time.Duration(max(now.Time-g.Slots[i].Moved, 0)))
 		lags[i] = l
 	}
+
 	j.assess(m.slots, lags, now.Uptime)
 	return lags, ctx.Err()
 }
@@ -194,12 +202,14 @@ func (s *Survey) skipEarly(g Group, admit Admit) (Group, error) {
 	if first < 0 {
 		return g, nil
 	}
+
 	start, history := g.Slots[first].Position.NotBefore, s.measurer.o.Source.History
 	for _, f := range history.Files() {
 		if f.Stored && !f.Here && f.LastTime >= start { // a measurement doesn't read the object store
 			return g, nil
 		}
 	}
+
 	done, err := admit.call()
 	if err != nil {
 		return g, err
@@ -209,6 +219,7 @@ func (s *Survey) skipEarly(g Group, admit Admit) (Group, error) {
 	if err != nil || start <= history.Manifest().ExpiredTime { // the times are unknown, so all messages count
 		return g, nil
 	}
+
 	g.Slots = slices.Clone(g.Slots)
 	for i, slot := range g.Slots {
 		if slot.Position.NotBefore == start {
@@ -240,8 +251,10 @@ func (s *Survey) update(j *job, m *memory) {
 	if !slices.ContainsFunc(parts, func(p part) bool { return p.after < s.end }) {
 		return
 	}
+
 	s.measurer.watch(m, j.filters) // before the count, because a watcher knows nothing about earlier messages
-	end, quiet := j.count(j.filters, parts), true
+	end := j.count(j.filters, parts)
+	quiet := true
 	for i, p := range parts {
 		m.slots[i].add(p, end)
 		quiet = quiet && p.topics == 0
@@ -267,11 +280,13 @@ func (s *Survey) Count(
 	if len(g.Filters) == 0 || !slices.ContainsFunc(parts, func(p part) bool { return p.after < p.until }) {
 		return sum, nil
 	}
+
 	j, err := s.begin(ctx, g, admit)
 	if err != nil {
 		return sum, err
 	}
 	defer j.end()
+
 	j.count(j.filters, parts)
 	for _, p := range parts {
 		sum = sum.Plus(p.messages)
@@ -294,13 +309,17 @@ func (s *Survey) PreviewSeek(
 	ctx context.Context, before Group, filters []string, start verify.Position, admit Admitter,
 ) (*api.PreviewSeekResponse, error) {
 	after := before
-	after.Filters, after.Watermarks, after.Slots = filters, nil, slices.Clone(before.Slots)
+	after.Filters = filters
+	after.Watermarks = nil
+	after.Slots = slices.Clone(before.Slots)
 	highest := verify.NewWatermarks(before.Watermarks).Highest()
 	var old, next []uint64
 	for i, slot := range before.Slots {
 		after.Slots[i].Position = start
-		old, next = append(old, max(slot.Position.Seq, highest)), append(next, max(start.Seq, start.Latest))
+		old = append(old, max(slot.Position.Seq, highest))
+		next = append(next, max(start.Seq, start.Latest))
 	}
+
 	skipped, err := s.Count(ctx, before, "", next, admit(ctx, before.Filters))
 	if err != nil {
 		return nil, err
@@ -308,6 +327,7 @@ func (s *Survey) PreviewSeek(
 	if start.Latest > 0 { // the latest values among them are still delivered
 		skipped.Low = 0
 	}
+
 	repeated, err := s.Count(ctx, after, "", old, admit(ctx, after.Filters))
 	if err != nil {
 		return nil, err

@@ -70,13 +70,15 @@ func New(o Options) *Measurer {
 type memory struct {
 	used time.Time // guarded by Measurer.mu
 
-	// free has a signal unless the rest is locked. The holder may read files, so others must be able to give up.
+	// free is the lock of the fields below: it has a signal while they are unlocked. It is no mutex, because a
+	// measurement may read files meanwhile, and callers that wait must be able to give up.
 	free       wait.Signal
 	dropped    bool // by Sweep
 	filters    []string
 	keyLevels  int
 	watermarks *api.Watermarks
 	slots      []backlog
+
 	// watcher is nil unless the group is quiet. It tells whether a message after the seq "checked" matches.
 	watcher *tip.Watcher
 	checked uint64
@@ -124,6 +126,7 @@ func (mt *Measurer) lock(ctx context.Context, g Group) (*memory, error) {
 		}
 		m.used = time.Now()
 		mt.mu.Unlock()
+
 		if !wait.For(ctx, m.free) {
 			return nil, ctx.Err()
 		}
@@ -131,11 +134,15 @@ func (mt *Measurer) lock(ctx context.Context, g Group) (*memory, error) {
 			m.unlock()
 			continue
 		}
+
+		// The counts are only valid for the layout and the watermarks with which they were made.
 		if !slices.Equal(m.filters, g.Filters) || m.keyLevels != g.KeyLevels || len(m.slots) != len(g.Slots) ||
 			!proto.Equal(m.watermarks, g.Watermarks) {
 			mt.unwatch(m)
 			m.watermarks = g.Watermarks
-			m.filters, m.keyLevels, m.slots = g.Filters, g.KeyLevels, make([]backlog, len(g.Slots))
+			m.filters = g.Filters
+			m.keyLevels = g.KeyLevels
+			m.slots = make([]backlog, len(g.Slots))
 		}
 		return m, nil
 	}
@@ -158,6 +165,7 @@ func (mt *Measurer) Sweep() {
 		mt.sizes, mt.swept = map[subtreeRange]int64{}, time.Now()
 	}
 	mt.mu.Unlock()
+
 	for _, m := range unused {
 		<-m.free
 		m.dropped = true
@@ -173,6 +181,7 @@ func (mt *Measurer) watch(m *memory, f *topic.Filters) {
 	if m.watcher != nil || levels > groupLevels {
 		return
 	}
+
 	mt.mu.Lock()
 	fits := mt.levels+levels <= allLevels
 	if fits {
@@ -209,6 +218,7 @@ func (m *memory) follow(g Group, trimPoints func() *retention.TrimPoints, end ui
 	if m.watcher != nil {
 		skip, _ = m.watcher.Wait(ended, m.checked)
 	}
+
 	idle = true
 	deletions := trimPoints().Deletions().Count()
 	for i := range m.slots {
@@ -217,6 +227,7 @@ func (m *memory) follow(g Group, trimPoints func() *retention.TrimPoints, end ui
 		if b.through >= m.checked {
 			b.through = max(b.through, skip)
 		}
+
 		switch {
 		case b.empty():
 			b.since = b.through
@@ -226,6 +237,7 @@ func (m *memory) follow(g Group, trimPoints func() *retention.TrimPoints, end ui
 		}
 		idle = idle && b.empty() && b.through >= end
 	}
+
 	m.checked, m.deletions = skip, deletions
 	return idle
 }

@@ -9,6 +9,9 @@ import (
 	"chorale/segments"
 )
 
+// This file warns before retention deletes what a group hasn't handled. It compares each slot's oldest unhandled
+// message with each policy. With a limit of 8 days, the deletion is "soon" once that message is 6 days old.
+
 const (
 	// soon is the share of a limit by age or size from which on a deletion is near.
 	soon = 0.75
@@ -30,6 +33,7 @@ func (j *job) assess(slots []backlog, lags []Lag, uptime int64) {
 	if slices.Max(oldest) == 0 {
 		return
 	}
+
 	narrowed := 0
 	for _, r := range j.rules() {
 		affected := oldest
@@ -38,6 +42,7 @@ func (j *job) assess(slots []backlog, lags []Lag, uptime int64) {
 			narrowed++
 			affected = j.oldestWithin(r.Filter, oldest)
 		}
+
 		full := j.nearlyFullBefore(r, affected)
 		for i, seq := range affected {
 			if seq == 0 {
@@ -61,7 +66,8 @@ func (j *job) rules() (rules []retention.Rule) {
 	}
 	for _, r := range j.o.State.Subtrees().Rules {
 		name := retention.TrimPoint{Filter: r.Filter}.Name()
-		if (r.Age > 0 || r.Bytes > 0) && (j.filters.Match(name) || name != r.Filter && j.filters.Reaches(name)) {
+		limited := r.Age > 0 || r.Bytes > 0
+		if limited && (j.filters.Match(name) || (name != r.Filter && j.filters.Reaches(name))) {
 			rules = append(rules, r.Rule)
 		}
 	}
@@ -79,6 +85,7 @@ func (j *job) oldestWithin(filter string, oldest []uint64) []uint64 {
 		}
 	}
 	j.tally(parse(intersect(j.group.Filters, filter)), parts)
+
 	within := make([]uint64, len(oldest))
 	for i, p := range parts {
 		if p.high+p.values.High > 0 {
@@ -101,6 +108,7 @@ func (j *job) nearlyFullBefore(r retention.Rule, seqs []uint64) uint64 {
 	if r.Bytes == 0 || oldest > m.End() {
 		return 0
 	}
+
 	m.Files = m.Files[m.Find(max(oldest, m.Oldest())):]
 	room := soon * float64(r.Bytes)
 	for _, x := range slices.Backward(m.Ranges()) {
@@ -128,6 +136,7 @@ func (j *job) size(filter string, x segments.Range) (n int64) {
 		}
 		return n
 	}
+
 	mt, key := j.survey.measurer, subtreeRange{filter, x.First, x.Last}
 	mt.mu.Lock()
 	n, known := mt.sizes[key]
@@ -135,13 +144,16 @@ func (j *job) size(filter string, x segments.Range) (n int64) {
 	if known || j.examined >= 2*j.limits.fileBytes || j.ctx.Err() != nil { // counting may have used up fileBytes
 		return n
 	}
+
 	sel := topic.NewSelection(j.o.Source.Topics, parse([]string{filter}))
 	if j.o.Source.History.Explain(sel, segments.TrimPoints{}, x.First-1, x.Last, func(p segments.Plan) error {
-		n, j.examined = n+int64(p.Bytes.Estimate), j.examined+int64(p.IndexBytes)
+		n += int64(p.Bytes.Estimate)
+		j.examined += int64(p.IndexBytes)
 		return nil
 	}) != nil {
 		return 0
 	}
+
 	mt.mu.Lock()
 	defer mt.mu.Unlock()
 	mt.sizes[key] = n

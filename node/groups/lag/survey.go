@@ -76,6 +76,7 @@ func (s *Survey) begin(ctx context.Context, g Group, admit Admit) (*job, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, s.measurer.limits.time)
 	j := &job{survey: s, o: &s.measurer.o, limits: s.measurer.limits, ctx: ctx, group: g, filters: parse(g.Filters)}
 	j.end = func() {
@@ -110,6 +111,7 @@ type topicStats struct {
 func (j *job) changed(f *topic.Filters, after uint64) (topics iter.Seq[topicStats], end uint64) {
 	end = j.o.State.End()
 	view := j.o.Source.Topics.View()
+
 	var stats []raftfsm.TopicStats
 	ids, few := view.Find(f, j.limits.lookups)
 	if few {
@@ -125,6 +127,8 @@ func (j *job) changed(f *topic.Filters, after uint64) (topics iter.Seq[topicStat
 			}
 		}, end
 	}
+
+	// The group has too many topics to look them up. All such groups of the survey share one census.
 	if j.survey.census == nil {
 		j.survey.census = takeCensus(j.o)
 		j.checked += int64(j.survey.census.stats.Len())
@@ -162,6 +166,7 @@ func takeCensus(o *Options) *census {
 	c := new(census)
 	c.stats, c.end = o.State.AllTopicStats()
 	c.view = o.Source.Topics.View()
+
 	c.newest = make([]uint64, c.stats.Len()/blockIDs+1)
 	for id := range c.stats.Len() {
 		c.newest[id/blockIDs] = max(c.newest[id/blockIDs], c.stats.At(id).LastSeq)
@@ -178,6 +183,7 @@ func (c *census) candidates(f *topic.Filters, after uint64) iter.Seq[uint32] {
 			blocks = append(blocks, uint32(i))
 		}
 	}
+
 	if ids, ok := c.view.Find(f, len(blocks)*blockIDs/lookupCost); ok {
 		return slices.Values(ids)
 	}
