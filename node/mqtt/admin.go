@@ -12,7 +12,7 @@ import (
 
 // This file lets administrators see and end sessions. Package service checks their rights.
 
-// Describe implements service.MQTTSessions.
+// Describe returns the session in a register, or nil if there is none that this node can read.
 func (b *Broker) Describe(r service.Register) *service.MQTTSession {
 	s, _ := decodeSession(r)
 	if s == nil {
@@ -38,6 +38,7 @@ func (s *session) describe(now moment) *service.MQTTSession {
 func (b *Broker) End(ctx context.Context, key string, wanted func(*service.MQTTSession) bool) (ended bool, err error) {
 	var s *session
 	store := func(ctx context.Context, ab *service.AtomicBatch) error { return b.backend.StoreFor(ctx, s.Caller, ab) }
+
 	err = b.update(ctx, strings.TrimPrefix(key, registers.MQTTSessions), store, func(r service.Register) (*change, error) {
 		if s, _ = decodeSession(r); s == nil { // after an unknown outcome, this call may have ended it
 			return nil, nil

@@ -17,7 +17,7 @@ import (
 // would wait. A bridge isn't even refused once: its messages aren't its own, and it sends the retained ones anew at
 // each connect.
 func mayDrop(v packet.Version, bridge, repeated bool) bool {
-	return bridge || repeated && v != packet.V5
+	return bridge || (repeated && v != packet.V5)
 }
 
 // drop notes a message that conn.flush must record before it sends the acknowledgement.

@@ -62,6 +62,7 @@ func New(o Options) *Broker {
 func (b *Broker) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
+
 	watching.Go(func() { b.watchReadiness(ctx) })
 	watching.Go(func() { // a tenant can leave many shared subscriptions, and wills must not wait for them
 		for wait.Sleep(ctx, sweepSharesEvery) {
@@ -70,6 +71,7 @@ func (b *Broker) Run(ctx context.Context) error {
 			}
 		}
 	})
+
 	b.sweep(ctx)
 	return nil
 }
@@ -167,6 +169,7 @@ func (b *Broker) Stats() Stats {
 		Takeovers: n.takeovers.Load(), Dropped: n.dropped.Load(),
 		Wills: n.wills.Load(), Expired: n.expired.Load(), Gaps: n.gaps.Load(), Skipped: n.skipped.Load(),
 	}
+
 	for cause := range s.Refused {
 		s.Refused[cause] = n.refused[cause].Load()
 	}

@@ -36,6 +36,7 @@ type conn struct {
 	id      string // unique in the cluster
 	address string // of the client
 	name    string // of the session
+
 	// stop ends the connection. Any goroutine may call it.
 	stop    context.CancelCauseFunc
 	removed chan struct{} // closed by Broker.remove
@@ -69,7 +70,7 @@ type conn struct {
 	described      atomic.Pointer[Client]
 	received, sent atomic.Uint64
 	inFlight       atomic.Int64
-	// landed counts the flights that have ended.
+	// landed counts the messages to the client that no longer wait for an acknowledgement.
 	landed atomic.Uint64
 }
 
@@ -109,6 +110,7 @@ func (c *conn) run(ctx context.Context) error {
 			c.startShare(ctx, s)
 		}
 	}
+
 	for {
 		if err := c.step(ctx); err != nil {
 			if ctx.Err() != nil {
@@ -134,12 +136,15 @@ func (c *conn) step(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := c.deliver(ctx); err != nil {
 		return err
 	}
 	if err := c.flush(ctx); err != nil {
 		return err
 	}
+
+	// Backpressure: the readers of the stream block until the loop has finished its current batch.
 	batches := c.batches
 	if c.batch != nil || c.broken {
 		batches = nil
@@ -176,6 +181,7 @@ func (c *conn) handleInput(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := c.storeArrivals(ctx); err != nil {
 		return err
 	}
@@ -195,6 +201,8 @@ func (c *conn) handle(ctx context.Context, p packet.Packet) error {
 		c.acknowledged(p)
 		return nil
 	}
+
+	// The remaining packets must take effect after the messages that came before them.
 	if err := c.storeArrivals(ctx); err != nil {
 		return err
 	}
@@ -220,10 +228,12 @@ func (c *conn) send(p packet.Packet) bool {
 	if c.out == nil {
 		c.out = outputs.Get().(*[]byte)
 	}
+
 	longer, err := packet.Append(*c.out, p, c.version)
-	if err != nil || c.maxPacket != 0 && len(longer)-len(*c.out) > c.maxPacket {
+	if err != nil || (c.maxPacket != 0 && len(longer)-len(*c.out) > c.maxPacket) {
 		return false
 	}
+
 	*c.out = longer
 	if cap(longer) > writeBytes { // the socket counts one write
 		_ = c.call.Resize(&c.charged, int64(cap(longer))) // if the connection is closed, its next read fails
@@ -258,6 +268,7 @@ func (c *conn) flush(ctx context.Context) error {
 			return err
 		}
 	}
+
 	// After most errors, the socket still has packets that the client sent before it left, such as a DISCONNECT.
 	if err := c.write(); errors.Is(err, os.ErrDeadlineExceeded) {
 		return errNotReading

@@ -16,7 +16,9 @@ import (
 	"chorale/node/service"
 )
 
-// This file has the beginning and the end of a connection.
+// This file has the beginning and the end of a connection. The node authenticates the CONNECT, takes over the session
+// from any earlier connection, and runs the loop. At the end, it releases the session. That publishes the will, the
+// message that a client leaves for the case that it vanishes, unless the will has a delay.
 
 const (
 	// An unauthenticated caller has connectWait to send a CONNECT of at most maxConnectBytes. The node then has as long to
@@ -35,14 +37,17 @@ const (
 // serve runs a connection from its CONNECT to its end, and returns why it has ended.
 func (c *conn) serve(parent context.Context, credentials service.Credentials) error {
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(parent))
-	c.stop, c.address = stop, credentials.Address
+	c.stop = stop
+	c.address = credentials.Address
 	defer stop(nil)
 	defer context.AfterFunc(parent, func() { stop(errShuttingDown) })()
 	defer context.AfterFunc(ctx, c.hurry)()
+
 	p, err := c.authenticate(ctx, credentials)
 	if err != nil {
 		return c.refuse(err)
 	}
+
 	attached := false
 	failure := service.Attach.Do(ctx, c.caller, func(ctx context.Context, _ func() error) error {
 		attached = true
@@ -69,6 +74,7 @@ func (c *conn) authenticate(ctx context.Context, credentials service.Credentials
 	if h.Type != packet.TypeConnect {
 		return nil, packet.Errorf(packet.ProtocolError, "the first packet is a %v instead of a CONNECT", h.Type)
 	}
+
 	first, err := packet.ReadBody(c.in.buffer, h, 0, maxConnectBytes)
 	if err != nil {
 		if e, ok := errors.AsType[*packet.Error](err); ok && e.Reason == packet.UnsupportedVersion {
@@ -76,14 +82,18 @@ func (c *conn) authenticate(ctx context.Context, credentials service.Credentials
 		}
 		return nil, err
 	}
+
 	p := first.(*packet.Connect)
-	c.version, c.bridge, c.session.ClientID = p.Version, p.Bridge, p.ClientID
+	c.version = p.Version
+	c.bridge = p.Bridge
+	c.session.ClientID = p.ClientID
 	c.maxPacket = int(min(cmp.Or(p.Properties.MaximumPacketSize, math.MaxInt32), math.MaxInt32))
 	c.wantsReasons = p.Properties.RequestProblemInfo.Or(true)
 	if p.Properties.AuthMethod != "" {
 		return nil, packet.Errorf(packet.BadAuthMethod,
 			"authentication methods are not supported: send a token as the password, or use a client certificate")
 	}
+
 	credentials.Protocol, credentials.Password = "mqtt", string(p.Password)
 	ctx, cancel := context.WithTimeout(ctx, connectWait)
 	defer cancel()
@@ -113,6 +123,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect) error {
 	if err := c.prepare(ctx, p); err != nil {
 		return c.refuse(err)
 	}
+
 	b := c.broker
 	previous := b.add(c)
 	defer b.remove(c)
@@ -120,6 +131,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect) error {
 	if err := c.open(ctx, p, previous); err != nil {
 		return c.refuse(err) // if the takeover is stored after all, Broker.sweep releases it
 	}
+
 	b.counts.connects.Add(1)
 	b.counts.connections.Add(1)
 	defer b.counts.connections.Add(-1)
@@ -127,6 +139,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect) error {
 		ID: c.session.ClientID, Version: c.version.String(), Address: c.address, Who: c.identity.Who,
 		Identity: c.identity.Owner, Connected: time.Now(), Persistent: c.persistent(),
 	})
+
 	*p = packet.Connect{} // the budget no longer counts it, but the callers still refer to it
 	err := c.run(ctx)
 	c.close(err)
@@ -139,8 +152,11 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	if err != nil {
 		return err
 	}
+
 	s := &c.session
-	s.Connection, s.Node, s.Caller = c.id, c.broker.node, c.identity.Credential
+	s.Connection = c.id
+	s.Node = c.broker.node
+	s.Caller = c.identity.Credential
 	s.Floor = c.broker.backend.Floor()
 	s.ClientID = cmp.Or(p.ClientID, rand.Text()[:23]) // all servers accept 23 characters
 	s.Expiry = p.Properties.SessionExpiry.Or(0)
@@ -152,12 +168,14 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	case c.version != packet.V5 && !p.CleanStart:
 		s.Expiry = never
 	}
+
 	c.name = digest(c.identity.Owner, s.ClientID)
 	c.window = min(int(cmp.Or(p.Properties.ReceiveMaximum, maxWindow)), maxWindow)
 	c.maxAliases = min(int(p.Properties.TopicAliasMaximum), maxAliases)
 	c.in.patience = time.Duration(p.KeepAlive) * time.Second * 3 / 2
 	c.in.maxPacket = packetLimit(c.broker.backend)
 	c.in.bridge = c.bridge
+
 	if p.Will == nil {
 		return nil
 	}
@@ -175,6 +193,7 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	w := &will{
 		Topic: name, Headers: headers(p.QoS, p.Retain, &p.Properties), Payload: p.Payload, Retain: p.Retain,
 		Delay: p.Properties.WillDelay, Since: c.broker.backend.End() + 1, Certificate: c.identity.Certificate,
@@ -182,10 +201,12 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if p.Properties.MessageExpiry.Set {
 		w.Expiry = new(p.Properties.MessageExpiry.Value)
 	}
+
 	intent := &service.Intent{Publish: new(w.post(c.broker.backend.Now()))}
 	if _, err := service.CheckIntent.Do(ctx, c.caller, intent); err != nil {
 		return nil, err
 	}
+
 	bytes := len(registers.Encode(w))
 	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64
 		return nil, packet.Errorf(packet.PacketTooLarge, "the will is too large: about %d bytes are allowed", maxWillBytes)
@@ -197,11 +218,13 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 func (c *conn) open(ctx context.Context, p *packet.Connect, previous *conn) error {
 	ctx, cancel := context.WithTimeout(ctx, connectWait)
 	defer cancel()
+
 	c.awaitRelease(ctx, previous)
 	resumed, err := c.takeSession(ctx, c.storeAsCaller, p.CleanStart)
 	if err != nil {
 		return err
 	}
+
 	answer := &packet.Connack{SessionPresent: resumed, Properties: packet.Properties{
 		ReceiveMaximum: receiveMaximum, TopicAliasMaximum: maxAliases, MaximumPacketSize: uint32(c.in.maxPacket),
 	}}
@@ -211,6 +234,7 @@ func (c *conn) open(ctx context.Context, p *packet.Connect, previous *conn) erro
 	if p.ClientID == "" {
 		answer.Properties.AssignedClientID = c.session.ClientID
 	}
+
 	c.send(answer)
 	c.resume()
 	return nil
@@ -230,6 +254,8 @@ func (c *conn) awaitRelease(ctx context.Context, previous *conn) {
 		wait.For(longer, previous.removed)
 		return
 	}
+
+	// If the last connection is on another node, only the register shows its end.
 	for {
 		r, changed := c.broker.backend.Register(registers.MQTTSessions + c.name)
 		s, _ := decodeSession(r) // the takeover reports an error
@@ -244,6 +270,8 @@ func (c *conn) close(why error) {
 	c.stop(why)
 	c.described.Store(nil)
 	c.reportEnd(closedConnection, why)
+
+	// The queued packets must not confirm what was never stored.
 	if c.mustSave || c.inboxChanged || c.drops != nil {
 		c.discard()
 	}
@@ -256,12 +284,14 @@ func (c *conn) close(why error) {
 	if e == errTakenOver {
 		c.broker.counts.takeovers.Add(1)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), releaseWait)
 	defer cancel()
 	if err := c.release(ctx); err != nil {
 		c.broker.log.Debug("an MQTT session was not released", "client", c.session.ClientID, "error", err)
 	}
 	_ = c.recordDrops(ctx) // they weren't acknowledged, but the bridge won't repeat those with QoS 0
+
 	if e != nil && c.version == packet.V5 && blamesClient(e.Reason) {
 		c.linger()
 	}

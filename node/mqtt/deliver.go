@@ -15,7 +15,11 @@ import (
 	"chorale/node/service"
 )
 
-// This file sends messages to the client.
+// This file sends messages to the client. They come in batches from the feed, which is the connection's read of the
+// stream, or from a shared subscription. Only the loop of the connection calls these functions.
+//
+// A message with QoS 1 is a flight until its PUBACK arrives. One with QoS 2 goes through PUBREC, PUBREL and PUBCOMP.
+// The window limits the flights. While it is full, the batch waits, and that backpressure stops the read.
 
 // These limit the flights of a connection, so that they fit into the session's register. See flight.bytes.
 const maxWindow, maxWindowBytes = 256, 40 << 10
@@ -50,7 +54,7 @@ func (f *flight) lost() bool { return f.Seq == 0 }
 func (f *flight) add(s *subscription, e *envelope) {
 	f.Filter = s.Filter
 	f.QoS = max(f.QoS, min(s.QoS, e.qos))
-	f.Retain = f.Retain || s.RetainAsPublished && e.retain
+	f.Retain = f.Retain || (s.RetainAsPublished && e.retain)
 	f.Replay = f.Replay || s.replays()
 	if s.ID != 0 {
 		f.SubscriptionIDs = append(f.SubscriptionIDs, s.ID)
@@ -65,10 +69,12 @@ type sender struct {
 	postponement
 	batches chan *batch
 	batch   *batch // that the loop is working on, or nil
+
 	// watcher is nil, or has the filters of all subscriptions that aren't shared. They are at watchedAfter, or beyond it.
 	watcher      service.Watcher
 	watchedAfter uint64
 	lastBusy     time.Time // when the feed of these subscriptions last had messages
+
 	// offlineUntil is the last seq from before the connection. Older messages with QoS 0 aren't sent.
 	offlineUntil uint64
 	missed       bool // the next message must tell the client about a gap
@@ -89,6 +95,7 @@ func (c *conn) resume() {
 			s.After = max(s.After, c.offlineUntil)
 		}
 	}
+
 	for _, f := range c.session.Flights {
 		c.lastID[f.QoS] = f.ID
 		if f.Released {
@@ -107,6 +114,7 @@ func (c *conn) releaseLost() {
 		!slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.QoS == 2 }) {
 		return
 	}
+
 	c.releasedLost = true
 	for id := uint16(1); id <= maxWindow; id++ {
 		if c.findFlight(id) < 0 {
@@ -122,6 +130,7 @@ func (c *conn) deliver(ctx context.Context) error {
 	if b := c.batch; b != nil && b.lease != nil && (b.lease.subscription.Share.stop == nil || b.lease.lost.Load()) {
 		c.dropBatch() // another member gets the rest
 	}
+
 	if b := c.batch; b != nil {
 		c.noteGaps(b.gaps)
 		b.gaps = nil
@@ -137,6 +146,7 @@ func (c *conn) deliver(ctx context.Context) error {
 			}
 		}
 	}
+
 	if c.needsFeed && c.feed == nil {
 		c.startFeed(ctx, 0)
 	}
@@ -165,6 +175,7 @@ func (c *conn) endBatch(ctx context.Context, b *batch) error {
 		}
 		return nil
 	}
+
 	if b.err != nil && !refused(b.err) && throttledFor(b.err) == 0 && c.canPostpone() {
 		c.retryOrPostpone(ctx)
 		return nil
@@ -172,6 +183,7 @@ func (c *conn) endBatch(ctx context.Context, b *batch) error {
 	if b.err == nil && c.canPostpone() {
 		c.failingSince = time.Time{}
 	}
+
 	c.stopFeed()
 	switch {
 	case b.err != nil:
@@ -197,6 +209,7 @@ func (c *conn) noteGaps(gaps []verify.Gap) {
 	if len(gaps) == 0 || c.feed.flight != nil || c.feed.retained != nil {
 		return
 	}
+
 	for _, g := range gaps {
 		concerns := func(s *subscription) bool {
 			return g.Last > max(s.After, s.Since) && topic.Overlap(s.Filter, g.Topic) && !names.Hidden(s.Filter, g.Topic)
@@ -220,11 +233,13 @@ func (c *conn) offer(b *batch) bool {
 	if b.lease == nil && c.feed.flight != nil {
 		return c.resend(c.feed.flight, m, &e)
 	}
+
 	f := flight{Seq: m.seq, lease: b.lease}
 	wanted := c.route(&f, m, &e)
 	if wanted && f.QoS > 0 && c.windowFull() {
 		return false
 	}
+
 	switch {
 	case b.lease != nil:
 	case c.feed.retained != nil:
@@ -234,6 +249,7 @@ func (c *conn) offer(b *batch) bool {
 	default:
 		wanted = c.feed.advance(m.seq) && wanted
 	}
+
 	sent := wanted && c.start(f, m, &e)
 	if b.lease != nil {
 		b.lease.advance(m.seq, b.positions[b.next], sent && f.QoS > 0)
@@ -247,16 +263,18 @@ func (c *conn) route(f *flight, m *stored, e *envelope) (wanted bool) {
 		f.add(f.lease.subscription, e)
 		return m.topic != "" && f.lease.subscription.matches(m.topic)
 	}
+
 	if s := c.feed.retained; s != nil { // an empty payload has cleared the retained message
 		f.add(s, e)
 		f.Copy, f.Retain = true, true
 		// A later copy counts if the leader has stored it again. If a client has stored it, its original follows anyway.
-		current := m.seq <= s.RetainedAt || m.succeeds && !e.retain
+		current := m.seq <= s.RetainedAt || (m.succeeds && !e.retain)
 		// A bridge subscribes at each connect. Its own copy would echo, and could replace a newer value on its side.
 		original, _ := topic.Original(m.topic)
 		echo := c.bridge && e.sentBy(c.name, original)
 		return current && !echo && len(m.payload) > 0 && s.matches(original)
 	}
+
 	own := c.noLocal && e.sentBy(c.name, m.topic)
 	for _, list := range [][]*subscription{c.feed.exact[m.topic], c.feed.wild} {
 		for _, s := range list {
@@ -278,10 +296,13 @@ func (c *conn) start(f flight, m *stored, e *envelope) bool {
 	if f.QoS > 0 {
 		f.ID = c.freeID(f.QoS)
 	}
-	if e.expires != 0 && e.secondsLeft(c.broker.backend.Now()) == 0 || !c.publish(&f, m, e, false) {
+
+	expired := e.expires != 0 && e.secondsLeft(c.broker.backend.Now()) == 0
+	if expired || !c.publish(&f, m, e, false) {
 		c.broker.counts.skipped.Add(1)
 		return false
 	}
+
 	if f.QoS > 0 {
 		kept := new(f)
 		c.session.Flights = append(c.session.Flights, kept)
@@ -327,6 +348,7 @@ func (c *conn) freeID(qos byte) uint16 {
 	if qos == 2 {
 		lowest, highest = 1, uint16(max(maxWindow, len(c.session.Flights)+1))
 	}
+
 	for {
 		c.lastID[qos] = max(c.lastID[qos]%highest+1, lowest)
 		if c.findFlight(c.lastID[qos]) < 0 {
@@ -358,11 +380,13 @@ func (c *conn) publish(f *flight, m *stored, e *envelope, again bool) bool {
 		Dup: again, QoS: f.QoS, Retain: f.Retain, Topic: names.MQTT(name), ID: f.ID, Properties: e.properties,
 		Payload: m.payload,
 	}
+
 	with := &p.Properties
 	with.SubscriptionIDs = f.SubscriptionIDs
 	if e.expires != 0 {
 		with.MessageExpiry = packet.Some(e.secondsLeft(c.broker.backend.Now()))
 	}
+
 	disown(with.User, "missed")
 	if f.Replay {
 		disown(with.User, "seq")
@@ -373,11 +397,13 @@ func (c *conn) publish(f *flight, m *stored, e *envelope, again bool) bool {
 	if c.missed {
 		with.User = append(with.User, packet.UserProperty{Key: "missed", Value: "true"})
 	}
+
 	if !c.sendWithAlias(p) {
 		c.report(skippedMessage, names.MQTT(name),
 			packet.Errorf(packet.PacketTooLarge, "the message exceeds the client's Maximum Packet Size"))
 		return false
 	}
+
 	c.missed = false
 	c.sent.Add(1)
 	c.broker.counts.sent[f.QoS].Add(1)
@@ -399,6 +425,7 @@ func (c *conn) sendWithAlias(p *packet.Publish) bool {
 		p.Topic, p.Properties.TopicAlias = "", alias
 		return c.send(p)
 	}
+
 	if len(c.ourAliases) < c.maxAliases {
 		p.Properties.TopicAlias = uint16(len(c.ourAliases) + 1)
 		if c.send(p) {
@@ -424,10 +451,11 @@ func (c *conn) acknowledged(p *packet.Ack) {
 		}
 		return
 	}
+
 	switch f := c.session.Flights[at]; {
 	case p.Kind == packet.TypePuback && f.QoS == 1, p.Kind == packet.TypePubcomp && f.Released:
 		c.endFlight(at)
-	case p.Kind != packet.TypePubrec || f.QoS != 2:
+	case p.Kind != packet.TypePubrec || f.QoS != 2: // it doesn't fit the flight's state, and is ignored
 	case p.Reason.Failed():
 		c.endFlight(at)
 	default:
@@ -452,6 +480,7 @@ func (c *conn) endFlight(at int) {
 		c.inFlight.Add(-1)
 		c.windowBytes -= f.bytes()
 	}
+
 	c.landed.Add(1)
 	if f.lease != nil {
 		f.lease.acknowledged(f.Seq)

@@ -12,6 +12,9 @@ import (
 	"chorale/node/service"
 )
 
+// This file classifies the errors of package service: whether a connection repeats the call, and which reason code its
+// client gets.
+
 const (
 	// retryWait is the pause before a call is repeated. It grows to maxRetryWait, so that the retries of thousands of
 	// connections leave the node time for an election.
@@ -81,12 +84,14 @@ func (r *retries) pause(err error) time.Duration {
 	if d := throttledFor(err); d > 0 {
 		return d
 	}
+
 	if r.deadline.IsZero() {
 		r.deadline = time.Now().Add(retryFor)
 	}
 	if !outage(err) || time.Now().After(r.deadline) {
 		return 0
 	}
+
 	failing := retryFor - time.Until(r.deadline)
 	return min(max(failing/2, retryWait), maxRetryWait)
 }
@@ -106,6 +111,7 @@ func explain(err error, in packet.Type) *packet.Error {
 	if !ok {
 		return nil
 	}
+
 	reason := packet.ImplementationError
 	switch {
 	case e.Kind == service.Unauthenticated && in == packet.TypeConnack:

@@ -18,7 +18,9 @@ import (
 	"chorale/node/service"
 )
 
-// This file reads the stream for a connection.
+// This file reads the stream for a connection, in a goroutine that passes batches to the connection's loop.
+// A flight is a message that the client has yet to acknowledge. A replay is a subscription that starts in the past
+// ($from/...). A copy is the retained message of a topic, which is stored under a reserved name.
 
 const (
 	// batchBytes limits the messages that a feed passes to the loop at a time.
@@ -35,6 +37,7 @@ const (
 type feed struct {
 	stop context.CancelFunc
 	done chan struct{}
+
 	// If one of these is set, the feed reads only that flight, or the retained messages of that subscription.
 	flight   *flight
 	retained *subscription
@@ -42,6 +45,7 @@ type feed struct {
 	// Otherwise these have the subscriptions: by their filter if it has no wildcard.
 	exact map[string][]*subscription
 	wild  []*subscription
+
 	// passed is the seq up to which the loop has handled the messages of the subscriptions.
 	passed uint64
 	// until, if not 0, is where a feed that only catches up ends. Retention can make its read go further.
@@ -55,9 +59,11 @@ type batch struct {
 	messages []stored
 	next     int   // the index of the first message that the loop hasn't handled
 	bytes    int64 // its memory; the call counts that while the loop has the batch
+
 	// A batch of a shared subscription has a lease, and the position after each message.
 	lease     *lease
 	positions []string
+
 	// The feed sets the remaining fields.
 	gaps    []verify.Gap
 	scanned uint64
@@ -82,10 +88,14 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 	if q == nil {
 		return
 	}
-	q.MaxBatchBytes, q.StallAfterMillis, q.Name = batchBytes, idleMillis, c.subscriptionName()
+
+	q.MaxBatchBytes = batchBytes
+	q.StallAfterMillis = idleMillis
+	q.Name = c.subscriptionName()
 	if f.flight == nil && f.retained == nil && f.until == 0 && !c.watch(f, q) {
 		return
 	}
+
 	ctx, f.stop = context.WithCancel(ctx)
 	c.feed = f
 	c.spawn(func() error {
@@ -117,10 +127,12 @@ func (c *conn) plan(f *feed) *api.SubscribeRequest {
 		}
 		return request([]string{filter}, f.flight.Seq-1, f.flight.Seq)
 	}
+
 	s := c.nextRetained()
 	if s == nil {
 		return f.follow(c.session.Subscriptions)
 	}
+
 	// Older messages of the same topics go first. Otherwise the client could take one of them for the current state.
 	behind := func(other *subscription) bool {
 		return other.After < s.RetainedAt && other.Share == nil && !other.replays() && topic.Overlap(other.Filter, s.Filter)
@@ -131,6 +143,7 @@ func (c *conn) plan(f *feed) *api.SubscribeRequest {
 		q.UntilSeq = f.until
 		return q
 	}
+
 	f.retained = s
 	start := &api.SubscribeRequest_Resume{Resume: &api.ResumePosition{Seq: s.RetainedAfter, LatestSeq: s.RetainedAt}}
 	return &api.SubscribeRequest{Filters: []string{topic.RetainedPrefix + s.Filter}, Start: start, UntilSeq: s.RetainedAt}
@@ -164,12 +177,14 @@ func (f *feed) follow(subscriptions []*subscription) *api.SubscribeRequest {
 		if s.Share != nil {
 			continue
 		}
-		all, afterAll = append(all, s.Filter), min(afterAll, s.After)
+		all = append(all, s.Filter)
+		afterAll = min(afterAll, s.After)
 		if s.replays() {
 			replays = append(replays, s.Filter)
 		} else {
 			afterOthers = min(afterOthers, s.After)
 		}
+
 		if s.wild() {
 			f.wild = append(f.wild, s)
 		} else if f.exact == nil {
@@ -178,6 +193,7 @@ func (f *feed) follow(subscriptions []*subscription) *api.SubscribeRequest {
 			f.exact[s.Filter] = append(f.exact[s.Filter], s)
 		}
 	}
+
 	switch {
 	case len(all) == 0:
 		return nil
@@ -204,6 +220,7 @@ func (c *conn) stopFeed() {
 	if c.feed == nil {
 		return
 	}
+
 	c.notePositions()
 	c.feed.stop()
 	<-c.feed.done
@@ -258,6 +275,7 @@ func (r *reader) read(ctx context.Context, endsIfIdle bool) error {
 		}
 		return err
 	})
+
 	if idle {
 		return nil
 	}
@@ -273,7 +291,7 @@ type reader struct {
 	request  *api.SubscribeRequest
 	verifier *verify.Verifier
 	seen     idmap.Set // the IDs of the topics that a read of latest values has had messages of
-	charged  int64     // the bytes that the call holds for the topics
+	charged  int64     // the memory that is charged to the call for the topics
 }
 
 // decode returns no batch if the frame has no news.
@@ -285,17 +303,20 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 		}
 		return nil, err
 	}
+
 	v := r.verifier
 	before := v.Scanned()
 	records, count, bad := v.Accept(f)
 	if bad != nil {
 		return nil, &service.Error{Kind: service.Damaged, Message: "this node read wrong data: " + bad.Reason}
 	}
+
 	topics := v.Topics()
 	b := &batch{messages: make([]stored, 0, count), gaps: v.Gaps(), scanned: v.Scanned()}
 	if b.scanned == before && len(b.gaps) == 0 {
 		return nil, nil
 	}
+
 	for record := range message.Records(bytes.Clone(records)) {
 		m := stored{seq: record.Seq(), prev: record.Prev(), topic: topics.Name(record.Topic()), payload: record.Payload()}
 		record.EachHeader(func(key string, value []byte) bool {
@@ -307,6 +328,7 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 		}
 		b.messages = append(b.messages, m)
 	}
+
 	b.bytes = int64(len(records)) + b.structBytes()
 	if err := r.conn.call.Resize(&r.charged, v.Bytes()+r.seen.Bytes()); err != nil {
 		return nil, err

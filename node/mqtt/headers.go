@@ -9,6 +9,8 @@ import (
 	"chorale/node/mqtt/packet"
 )
 
+// This file translates between the properties of an MQTT message and the headers of a stored message.
+
 // A user property is a header with the same key. These headers hold the rest of a PUBLISH. A message without them has
 // QoS 1, so the usual message needs none.
 const (
@@ -36,12 +38,14 @@ func headers(qos byte, retain bool, p *packet.Properties) (list []message.Header
 			list = append(list, message.Header{Key: key, Value: []byte(value)})
 		}
 	}
+
 	add(qos != 1, headerQoS, strconv.Itoa(int(qos)))
 	add(retain, headerRetain, "1")
 	add(p.PayloadFormat.Set, headerPayloadFormat, strconv.Itoa(int(p.PayloadFormat.Value)))
 	add(p.ContentType != "", headerContentType, p.ContentType)
 	add(p.ResponseTopic != "", headerResponseTopic, p.ResponseTopic)
 	add(p.CorrelationData != nil, headerCorrelationData, string(p.CorrelationData))
+
 	for _, u := range p.User {
 		if u.Key == "" || len(u.Key) > message.MaxHeaderKeyBytes || u.Key == headerContentType ||
 			strings.HasPrefix(u.Key, headerPrefix) {

@@ -7,8 +7,9 @@ import (
 	"chorale/internal/topic"
 )
 
-// Most clients get messages rarely, and a feed takes as much memory as the rest of a connection. So the feed of an idle
-// connection ends, and a watcher starts the next one.
+// Most clients get messages rarely, and a feed (a connection's read of the stream) takes as much memory as the rest of
+// the connection. So the feed of an idle connection ends. A watcher of the tip wakes the connection when a message
+// matches, and that starts the next feed.
 
 const (
 	// maxWatched limits the filters of a connection that has a watcher. With more, starting a feed would cost too much.
@@ -23,6 +24,7 @@ func (c *conn) watch(f *feed, q *api.SubscribeRequest) bool {
 	if len(q.Filters) > maxWatched {
 		return true
 	}
+
 	first := c.watcher == nil
 	if first {
 		filters, err := topic.ParseFilters(q.Filters...)
@@ -31,10 +33,12 @@ func (c *conn) watch(f *feed, q *api.SubscribeRequest) bool {
 		}
 		c.watcher = c.broker.backend.Watch(filters)
 	}
+
 	c.watchedAfter = q.GetAfterSeq()
 	if !c.skipIdle() && !first {
 		return false
 	}
+
 	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: c.watchedAfter}
 	q.StallAfterMillis = 0 // a frame without messages then comes after a second
 	f.endsIfIdle = true

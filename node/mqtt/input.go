@@ -28,6 +28,7 @@ const (
 )
 
 // input reads the packets of a connection ahead, so that those that arrive during a commit form the next one.
+// That is group commit: a client that sends 100 messages without waiting needs far fewer than 100 commits.
 type input struct {
 	socket    net.Conn
 	buffer    *bufio.Reader
@@ -41,7 +42,7 @@ type input struct {
 
 	mu      sync.Mutex
 	packets []packet.Packet
-	bytes   int64 // that the call holds for them
+	bytes   int64 // charged to the call for them
 	ended   error // follows the last packet
 }
 
@@ -70,6 +71,7 @@ func (in *input) run(ctx context.Context, v packet.Version) error {
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return packet.Errorf(packet.KeepAliveTimeout, "the client has sent nothing for %v", in.patience)
 		}
+
 		in.mu.Lock()
 		in.ended = err
 		if err == nil {
@@ -81,6 +83,8 @@ func (in *input) run(ctx context.Context, v packet.Version) error {
 		if err != nil {
 			return nil
 		}
+
+		// Backpressure: while the socket isn't read, TCP slows the client down.
 		for in.full() {
 			if !wait.For(ctx, in.taken) {
 				return nil
@@ -89,12 +93,13 @@ func (in *input) run(ctx context.Context, v packet.Version) error {
 	}
 }
 
-// next reads a packet, and returns how many bytes the call holds for it.
+// next reads a packet, and returns how many bytes it has charged to the call.
 func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	h, err := packet.ReadHeader(in.buffer)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	size := h.Size()
 	if size > in.maxPacket {
 		in.maxPacket = packetLimit(in.backend) // an operator may have raised it
@@ -102,6 +107,7 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	if size > in.maxPacket {
 		size = skipBytes
 	}
+
 	bytes := int64(size + packetBytes)
 	if err := in.call.ChargeMemory(bytes); err != nil {
 		return nil, bytes, err
@@ -110,6 +116,7 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	if err != nil {
 		return nil, bytes, err
 	}
+
 	lists := int64(listEntries(p) * budget.ListEntryBytes)
 	if lists > 0 {
 		err = in.call.ChargeMemory(lists)
@@ -126,10 +133,12 @@ type oversized struct {
 
 // body reads the rest of a packet. If a message may be dropped, neither its topic nor its size ends the connection.
 func (in *input) body(h packet.Header, v packet.Version) (packet.Packet, error) {
-	fits, lenient := h.Size() <= in.maxPacket, mayDrop(v, in.bridge, h.Dup())
-	if h.Type != packet.TypePublish || fits && !lenient {
+	fits := h.Size() <= in.maxPacket
+	lenient := mayDrop(v, in.bridge, h.Dup())
+	if h.Type != packet.TypePublish || (fits && !lenient) {
 		return packet.ReadBody(in.buffer, h, v, in.maxPacket)
 	}
+
 	p, unread, err := packet.ReadUnchecked(in.buffer, h, in.maxPacket)
 	if err != nil || fits {
 		return p, err
@@ -171,7 +180,7 @@ func (in *input) closed() bool {
 	return in.ended != nil
 }
 
-// take returns the packets that have arrived, the bytes that the call holds for them, and the error that follows them.
+// take returns the packets that have arrived, the bytes that are charged for them, and the error that follows them.
 func (in *input) take() (packets []packet.Packet, bytes int64, ended error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

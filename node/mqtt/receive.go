@@ -12,7 +12,11 @@ import (
 	"chorale/node/service"
 )
 
-// This file stores the messages of a client.
+// This file stores the messages of a client. Those that arrive together form one atomic batch, and are acknowledged
+// once that is stored.
+//
+// With QoS 2, a client repeats a PUBLISH until it gets the PUBREC, and then releases the packet's ID with a PUBREL.
+// A persistent session stores the ID together with the message, so any node can recognize a repeat.
 
 const (
 	// receiveMaximum limits the messages with QoS 2 that a client has sent, but not released. A client of version 3.1.1
@@ -24,8 +28,7 @@ const (
 
 // inbox is the value of a session's second register, which each atomic batch of messages rewrites.
 type inbox struct {
-	// atomicBatches counts the atomic batches that were stored. It tells a connection what became of an atomic batch
-	// without an answer.
+	// atomicBatches counts those that were stored. If a write gets no answer, the count shows whether it has succeeded.
 	atomicBatches uint64
 	// unreleased has the IDs of the stored messages with QoS 2 whose PUBREL hasn't come.
 	unreleased map[uint16]struct{}
@@ -94,11 +97,13 @@ func (c *conn) receive(ctx context.Context, p *packet.Publish) error {
 			return err
 		}
 	}
+
 	a := newArrival(p, len(p.Payload))
 	name, invalid := names.Topic(p.Topic)
 	if invalid != nil {
 		return c.rejectInOrder(ctx, a, invalid)
 	}
+
 	draft := message.Draft{Headers: headers(p.QoS, p.Retain, &p.Properties), Payload: p.Payload}
 	if expiry := p.Properties.MessageExpiry; expiry.Set {
 		draft.Headers = append(draft.Headers, expiryHeader(c.broker.backend.Now(), expiry.Value))
@@ -106,6 +111,7 @@ func (c *conn) receive(ctx context.Context, p *packet.Publish) error {
 	if c.noLocal || c.bridge {
 		draft.Headers = append(draft.Headers, senderHeader(c.name, name))
 	}
+
 	a.post = service.Post{Topic: name, Draft: draft, Retain: p.Retain}
 	c.arrivals = append(c.arrivals, a)
 	return nil
@@ -142,12 +148,15 @@ func (c *conn) admitID(ctx context.Context, id uint16) (isNew bool, err error) {
 	if c.version != packet.V5 {
 		limit = receiveMaximum311
 	}
+
+	// The inbox only knows stored messages. So store those that wait, if they can affect the answer or its order.
 	if c.inbox.has(id) || len(c.inbox.unreleased)+len(c.arrivals) >= limit ||
 		slices.ContainsFunc(c.arrivals, func(a arrival) bool { return a.id == id }) {
 		if err := c.storeArrivals(ctx); err != nil {
 			return false, err
 		}
 	}
+
 	switch {
 	case c.inbox.has(id):
 		c.send(&packet.Ack{Kind: packet.TypePubrec, ID: id})
@@ -166,6 +175,7 @@ func (c *conn) complete(ctx context.Context, id uint16) error {
 			return err
 		}
 	}
+
 	answer := &packet.Ack{Kind: packet.TypePubcomp, ID: id, Reason: packet.PacketIDNotFound}
 	if c.inbox.has(id) {
 		delete(c.inbox.unreleased, id)
@@ -188,6 +198,7 @@ func (c *conn) storeAll(ctx context.Context, arrivals []arrival) error {
 	if len(arrivals) == 0 {
 		return nil
 	}
+
 	switch err := c.store(ctx, arrivals); {
 	case err == nil:
 	case !refused(err) || kindOf(err) == service.Unauthenticated:
@@ -200,6 +211,7 @@ func (c *conn) storeAll(ctx context.Context, arrivals []arrival) error {
 		}
 		return c.storeAll(ctx, arrivals[len(arrivals)/2:])
 	}
+
 	c.received.Add(uint64(len(arrivals)))
 	for _, a := range arrivals {
 		c.broker.counts.received[a.qos].Add(1)
@@ -242,6 +254,7 @@ func (c *conn) reject(a arrival, why error) error {
 	default:
 		c.report(refusedMessage, a.topic, why)
 	}
+
 	if a.qos > 0 {
 		answer, e := a.ack(), explain(why, packet.TypePuback)
 		answer.Reason = e.Reason
@@ -259,6 +272,7 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 	for i, a := range arrivals {
 		ab.Messages[i] = a.post
 	}
+
 	for retry := (retries{}); ; {
 		err := c.storeAsCaller(ctx, ab)
 		if hasReason(err, service.ReasonConflict) {
@@ -273,6 +287,7 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 		if throttledFor(err) > 0 {
 			continue
 		}
+
 		// The atomic batch may be stored, or still be on its way. After a save it can't be stored any more, and this node has
 		// applied it if it was.
 		if failure := c.save(ctx, nil); refused(failure) {
@@ -280,6 +295,7 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 		} else if failure != nil {
 			return failure
 		}
+
 		r, _ := c.broker.backend.Register(registers.MQTTInboxes + c.name)
 		if decodeInbox(r.Value).atomicBatches > c.inbox.atomicBatches {
 			if err := c.checkOwner(); err != nil { // otherwise the inbox may be that of the next connection
@@ -288,6 +304,7 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 			break
 		}
 	}
+
 	c.inbox.atomicBatches++
 	c.inboxChanged = false
 	return nil

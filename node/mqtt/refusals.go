@@ -54,6 +54,7 @@ func causeOf(err error) Cause {
 	case errors.Is(err, errEvicted), errors.Is(err, errNotReading):
 		return causeEvicted
 	}
+
 	switch kindOf(err) {
 	case service.Unauthenticated:
 		return causeCredentials
@@ -64,6 +65,7 @@ func causeOf(err error) Cause {
 	case service.Exhausted:
 		return causeQuota
 	}
+
 	e, ok := errors.AsType[*packet.Error](err)
 	if !ok {
 		return causeUnavailable
@@ -126,6 +128,7 @@ func (b *Broker) report(r refusal) {
 	if !b.logged.admit(r) {
 		return
 	}
+
 	fields := []any{"reason", r.cause.String()}
 	for _, f := range [][2]string{
 		{"client", r.client}, {"topic", r.topic}, {"caller", r.who}, {"address", r.address}, {"error", r.err.Error()},
@@ -195,12 +198,14 @@ func (l *logLimit) admit(r refusal) bool {
 	if l.lines == nil || time.Since(l.since) >= logPeriod {
 		l.since, l.lines = time.Now(), map[tenant][]logLine{}
 	}
+
 	lines, own := l.lines[r.tenant], 0
 	for _, earlier := range lines {
 		if earlier.client == line.client {
 			own++
 		}
 	}
+
 	if len(lines) >= linesPerTenant || own >= linesPerClient || slices.Contains(lines, line) {
 		return false
 	}

@@ -9,6 +9,9 @@ import (
 // A retained message that rarely changes is in an old file, which can be damaged, or in an object store that doesn't
 // answer. A connection then postpones the retained messages of the subscription, so that live messages don't depend on
 // that file.
+//
+// The feed is the connection's current read of the stream. A flight is a message that the client has yet to
+// acknowledge, and a copy is the stored form of a retained message.
 
 const (
 	// A read of retained messages is given up if it makes no progress for minPatience. That time doubles with each
@@ -29,7 +32,7 @@ type postponement struct {
 // canPostpone reports whether the feed reads retained messages, for the first time or for a flight.
 func (c *conn) canPostpone() bool {
 	f := c.feed
-	return f != nil && (f.retained != nil || f.flight != nil && f.flight.Copy)
+	return f != nil && (f.retained != nil || (f.flight != nil && f.flight.Copy))
 }
 
 // stalled returns a channel that gets a value if the feed waits too long for retained messages, or nil. Only an object
@@ -39,6 +42,7 @@ func (c *conn) stalled() <-chan time.Time {
 	if c.batch != nil || !c.canPostpone() || !c.broker.backend.HasObjects() {
 		return nil
 	}
+
 	if f.stalled == nil {
 		f.stalled = time.After(max(c.patience, minPatience))
 	}
@@ -56,6 +60,7 @@ func (c *conn) retryOrPostpone(ctx context.Context) {
 		c.postpone()
 		return
 	}
+
 	c.stopFeed()
 	c.startFeed(ctx, min(max(failing, retryWait), minPatience-failing))
 }
@@ -72,6 +77,7 @@ func (c *conn) postpone() {
 		c.postponeFlights()
 	}
 	c.stopFeed()
+
 	if c.retryDue == nil {
 		c.patience = max(c.patience, minPatience)
 		c.retryDue = time.After(postponeFactor * c.patience)
@@ -85,6 +91,7 @@ func (c *conn) postponeFlights() {
 		if f.sent || !f.Copy {
 			continue
 		}
+
 		c.abandon(f)
 		for _, s := range c.session.Subscriptions {
 			if s.gotRetained(f) {
@@ -124,6 +131,7 @@ func (c *conn) retryPostponed() {
 	for _, s := range c.session.Subscriptions {
 		s.postponed = false
 	}
-	c.patience, c.retryDue = min(2*c.patience, maxPatience), nil
+	c.patience = min(2*c.patience, maxPatience)
+	c.retryDue = nil
 	c.needsFeed = true
 }

@@ -17,6 +17,12 @@ import (
 	"chorale/node/service"
 )
 
+// A session is what MQTT remembers of a client: its subscriptions, its will, and its flights (the messages that it has
+// yet to acknowledge). It is a register, so the client can resume on any node.
+//
+// One connection owns the session. All its writes have the register's version as their condition. A new connection
+// takes over by rewriting the register, so the old one can store nothing more, even if its node hasn't noticed.
+
 // never is the expiry interval of a client that wants its session to last for ever.
 const never = math.MaxUint32
 
@@ -28,6 +34,7 @@ type session struct {
 	Node       string            `json:"node,omitzero"` // that serves the connection
 	ClientID   string            `json:"client_id"`
 	Caller     access.Credential `json:"caller,omitzero"`
+
 	// Writes counts the takeovers and saves, so that a writer can recognize its own value.
 	Writes        uint64          `json:"writes"`
 	Expiry        uint32          `json:"expiry,omitzero"` // in seconds
@@ -35,11 +42,12 @@ type session struct {
 	Will          *will           `json:"will,omitzero"`
 	Subscriptions []*subscription `json:"subscriptions,omitempty"`
 	Flights       []*flight       `json:"flights,omitempty"` // in the order in which they were first sent
-	// Floor is the Backend.Floor of the last cluster whose flights had all IDs that the client holds; see
-	// conn.releaseLost.
+	// Floor differs from Backend.Floor after a restore or a lost quorum. The client may then know packet IDs that Flights
+	// lacks. It is updated once conn.releaseLost has freed them all.
 	Floor uint64 `json:"floor,omitzero"`
 }
 
+// will is the message that the cluster publishes for a client whose connection ends without a normal DISCONNECT.
 type will struct {
 	Topic   string           `json:"topic"`
 	Headers []message.Header `json:"headers,omitempty"`
@@ -134,6 +142,7 @@ func (s *session) age(now moment) *change {
 	if s.Expiry == 0 || s.expired(now) {
 		return &change{will: s.Will}
 	}
+
 	c := &change{next: s}
 	if s.Will != nil && s.waited(s.Will.Delay, now) {
 		c.will, s.Will = s.Will, nil
@@ -158,10 +167,12 @@ func (b *Broker) update(
 		if c == nil {
 			return err
 		}
+
 		ab := c.atomicBatch(name, r.Version)
 		if bytes.Equal(ab.Writes[0].Value, r.Value) {
 			return nil
 		}
+
 		known := b.backend.End() // an erasure of the will that this node hasn't applied yet causes a conflict
 		if c.will != nil && !willRefused && !b.erased(c.will) && !b.backend.CertificateRevoked(c.will.Certificate) {
 			post := c.will.post(b.backend.Now())
@@ -172,6 +183,7 @@ func (b *Broker) update(
 			check := message.Write{Key: ab.Writes[0].Key, CheckOnly: true}
 			ab.Writes = append(ab.Writes, check.UnlessDeleted(known).AsDeferred())
 		}
+
 		switch err := store(ctx, ab); {
 		case err == nil:
 			b.counts.wills.Add(uint64(len(ab.Messages)))
@@ -226,6 +238,7 @@ func (c *conn) checkOwner() error {
 		}
 		return errTakenOver
 	}
+
 	c.stored, c.changed = r.Version, changed
 	return nil
 }
@@ -243,6 +256,7 @@ func (c *conn) takeSession(ctx context.Context, store storeFunc, clean bool) (re
 		}
 		return err
 	}
+
 	err = b.update(ctx, c.name, once, func(r service.Register) (*change, error) {
 		old, err := decodeSession(r)
 		if err != nil {
@@ -258,6 +272,7 @@ func (c *conn) takeSession(ctx context.Context, store storeFunc, clean bool) (re
 	if err != nil {
 		return false, err
 	}
+
 	inbox, _ := b.backend.Register(registers.MQTTInboxes + c.name)
 	r, changed := b.backend.Register(registers.MQTTSessions + c.name)
 	if !c.owns(r) {
@@ -267,6 +282,7 @@ func (c *conn) takeSession(ctx context.Context, store storeFunc, clean bool) (re
 	if err != nil {
 		return false, err
 	}
+
 	c.session = *taken
 	c.inbox = decodeInbox(inbox.Value)
 	if inbox.Version < b.backend.Floor() { // the client may have released these IDs in the old cluster
@@ -283,12 +299,14 @@ func takeOver(old *session, next session, clean bool, now moment) *change {
 	if old == nil {
 		return c
 	}
+
 	if old.Connection != "" {
 		old.Connection, old.Left = "", now.uptime
 	}
 	if old.Caller != next.Caller { // whoever had the token's old secret must not publish with the new one
 		old.Will = nil
 	}
+
 	aged := old.age(now)
 	c.will = aged.will
 	switch {
@@ -299,7 +317,9 @@ func takeOver(old *session, next session, clean bool, now moment) *change {
 		}
 	default:
 		c.fresh = false
-		next.Writes, next.Subscriptions, next.Flights = old.Writes+1, old.Subscriptions, old.Flights
+		next.Writes = old.Writes + 1
+		next.Subscriptions = old.Subscriptions
+		next.Flights = old.Flights
 		next.Floor = old.Floor
 	}
 	return c
@@ -312,6 +332,7 @@ func (c *conn) snapshot() *session {
 	if c.releasedLost && !slices.ContainsFunc(s.Flights, (*flight).lost) {
 		s.Floor = c.broker.backend.Floor()
 	}
+
 	s.Flights = slices.DeleteFunc(slices.Clone(s.Flights), func(f *flight) bool {
 		return f.lease != nil || f.lost() || !c.persistent()
 	})
@@ -329,6 +350,7 @@ func (c *conn) save(ctx context.Context, also func() ([]message.Write, error)) e
 		if !c.owns(r) {
 			return nil, errTakenOver
 		}
+
 		var writes []message.Write
 		if also != nil {
 			if writes, err = also(); err != nil {
@@ -340,6 +362,7 @@ func (c *conn) save(ctx context.Context, also func() ([]message.Write, error)) e
 	if err != nil {
 		return err
 	}
+
 	c.mustSave, c.saveDue = false, nil
 	return c.checkOwner()
 }
@@ -365,15 +388,18 @@ func (c *conn) release(ctx context.Context) error {
 		s.Connection, s.Node, s.Left = "", "", b.backend.Uptime().Milliseconds()
 		return s.Expiry != 0 && len(registers.Encode(s)) > len(r.Value)
 	}
+
 	if r, _ := b.backend.Register(registers.MQTTSessions + c.name); c.owns(r) && grows(r) {
 		briefly, cancel := context.WithTimeout(ctx, releaseWait/2)
 		defer cancel()
 		_ = c.save(briefly, nil) // the register shows whether it has worked
 	}
+
 	return b.update(ctx, c.name, b.storeFor(c.session.Caller), func(r service.Register) (*change, error) {
 		if !c.owns(r) {
 			return nil, nil
 		}
+
 		s := c.snapshot()
 		if grows(r) {
 			saved, err := decodeSession(r)

@@ -22,6 +22,10 @@ import (
 )
 
 // This file has shared subscriptions (section 4.8.2). Each is a consumer group, whose members are the connections.
+//
+// MQTT acknowledges single messages, but a group commits one position per slot. So a member commits only up to its
+// oldest flight (unacknowledged message). If it has sent 10, 11 and 12, and the client has acknowledged 10 and 12, it
+// commits 10. After a crash, the next member gets 11 and 12.
 
 const (
 	// shareSlots is how many members of a shared subscription can get messages at the same time.
@@ -73,6 +77,7 @@ func (c *conn) enterShare(s *subscription, end uint64) ([]message.Write, error) 
 	if err := decode(r, &next); err != nil {
 		return nil, err
 	}
+
 	next.Sessions = slices.DeleteFunc(next.Sessions, func(name string) bool {
 		return name == c.name || !b.hasShare(name, s.Share.Name)
 	})
@@ -82,6 +87,7 @@ func (c *conn) enterShare(s *subscription, end uint64) ([]message.Write, error) 
 	case maxSharers:
 		return nil, packet.Errorf(packet.QuotaExceeded, "a shared subscription can have %d sessions", maxSharers)
 	}
+
 	next.Sessions = append(next.Sessions, c.name)
 	s.Share.Start = next.Start
 	return []message.Write{{Key: key, Value: registers.Encode(next), Expected: &r.Version}}, nil
@@ -169,6 +175,7 @@ func (k *lease) acknowledged(seq uint64) {
 func (k *lease) due() *api.CommitRequest {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	q := &api.CommitRequest{
 		Group: k.request.Group.Name, Slot: k.slot, Lease: k.number, Position: k.handled,
 		Release: k.mustRelease && k.queued+len(k.open) == 0,
@@ -176,7 +183,9 @@ func (k *lease) due() *api.CommitRequest {
 	if len(k.open) > 0 {
 		q.Position = k.open[0].before
 	}
-	if q.Position == k.committed && !q.Release && !k.mustRenew || k.lost.Load() {
+
+	nothingNew := q.Position == k.committed && !q.Release && !k.mustRenew
+	if nothingNew || k.lost.Load() {
 		return nil
 	}
 	return q
@@ -205,6 +214,7 @@ func (m *member) join(ctx context.Context) (err error) {
 	m.mu.Lock()
 	m.leases, m.served = map[uint32]*lease{}, false
 	m.mu.Unlock()
+
 	go func() {
 		defer close(ended)
 		ended <- service.JoinShared.Do(inCall, m.conn.caller, m.request, func(r *api.JoinGroupResponse) error {
@@ -214,12 +224,14 @@ func (m *member) join(ctx context.Context) (err error) {
 			return nil
 		})
 	}()
+
 	err = m.commitAll(ctx, ended)
 	if ctx.Err() != nil {
 		last, cancel := context.WithTimeout(inCall, commitWait)
 		defer cancel()
 		_ = m.commit(last) // otherwise the next member repeats the messages
 	}
+
 	leave()
 	<-ended
 	for _, k := range m.owned() {
@@ -235,12 +247,14 @@ func (m *member) join(ctx context.Context) (err error) {
 func (m *member) handle(r *api.JoinGroupResponse) *batch {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.served = r.Joined == nil
 	if d := r.Delivered; d != nil {
 		if k := m.leases[d.Slot]; k != nil && k.number == d.Lease && !k.lost.Load() {
 			return k.take(d.Read)
 		}
 	}
+
 	if r.Event == nil {
 		return nil
 	}
@@ -265,13 +279,16 @@ func (k *lease) take(r *api.ReadResponse) *batch {
 	if slices.ContainsFunc(r.Expired, func(e *api.Expired) bool { return e.Cause != api.CauseReplaced }) {
 		k.conn.broker.counts.gaps.Add(1)
 	}
+
 	b := &batch{lease: k}
 	for _, d := range r.Messages {
-		b.messages, b.positions = append(b.messages, fromDelivery(d)), append(b.positions, d.Position)
+		b.messages = append(b.messages, fromDelivery(d))
+		b.positions = append(b.positions, d.Position)
 	}
 	if len(b.messages) == 0 { // the loop skips a message without a topic, but notes its position
 		b.messages, b.positions = []stored{{}}, []string{r.Position}
 	}
+
 	b.bytes = int64(proto.Size(r)) + b.structBytes()
 	k.queued += len(b.messages)
 	return b
@@ -309,6 +326,7 @@ func (m *member) commitAll(ctx context.Context, ended <-chan error) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		if err := m.commit(ctx); err != nil {
 			return err
 		}
@@ -321,11 +339,12 @@ type progress struct {
 	landed, sent uint64
 }
 
-// progress also has the old leases of a busy member renewed. While the window is full, the member doesn't see the
-// events that ask for that.
+// progress returns the client's progress. It also marks the old leases of a busy member for renewal, because the member
+// doesn't see the events that ask for that while the client's window is full.
 func (m *member) progress() progress {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	p := progress{landed: m.conn.landed.Load(), sent: m.conn.sent.Load()}
 	for _, k := range m.leases {
 		if !k.lost.Load() && k.queued+len(k.open) > 0 {
@@ -335,8 +354,9 @@ func (m *member) progress() progress {
 			}
 		}
 	}
+
 	for _, k := range m.leases {
-		k.mustRenew = k.mustRenew || p.busy && time.Since(k.renewed) >= 2*renewEvery
+		k.mustRenew = k.mustRenew || (p.busy && time.Since(k.renewed) >= 2*renewEvery)
 	}
 	return p
 }
@@ -348,12 +368,16 @@ func (m *member) commit(ctx context.Context) error {
 		if q == nil {
 			continue
 		}
+
 		lost, err := m.tryCommit(ctx, q)
 		if err != nil {
 			return err
 		}
+
 		m.mu.Lock()
-		k.committed, k.renewed, k.mustRenew = q.Position, time.Now(), false
+		k.committed = q.Position
+		k.renewed = time.Now()
+		k.mustRenew = false
 		m.mu.Unlock()
 		if lost || q.Release {
 			k.lost.Store(true)

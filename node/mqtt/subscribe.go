@@ -16,6 +16,10 @@ import (
 	"chorale/node/service"
 )
 
+// This file handles SUBSCRIBE and UNSUBSCRIBE. An ordinary filter gets the retained messages, and then new ones.
+// A replay, $from/START/FILTER, begins in the past. A shared subscription, $share/NAME/FILTER, divides the messages
+// among its clients.
+
 const (
 	replayPrefix = "$from/"
 	sharePrefix  = "$share/"
@@ -35,6 +39,7 @@ type subscription struct {
 	NoLocal           bool   `json:"no_local,omitzero"`
 	RetainAsPublished bool   `json:"as_published,omitzero"`
 	ID                uint32 `json:"id,omitzero"`
+
 	// After is the seq up to which its messages were sent, or are flights. See conn.notePositions.
 	After uint64 `json:"after,omitzero"`
 	// Since is the seq up to which deleted messages are no gap.
@@ -70,6 +75,7 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 			return err
 		}
 	}
+
 	c.stopReading()
 	answer, text := &packet.Suback{ID: p.ID}, ""
 	for _, wanted := range p.Subscriptions {
@@ -85,6 +91,7 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 			return topicError{err, wanted.Filter}
 		}
 	}
+
 	c.saveFirst() // only now, because a shared subscription saves the session
 	c.sendExplained(answer, &answer.Properties, text)
 	c.subscriptionsChanged()
@@ -99,19 +106,25 @@ func (c *conn) subscribeOne(
 	if shared && wanted.NoLocal {
 		return nil, packet.Errorf(packet.ProtocolError, "a shared subscription must not have the option No Local")
 	}
+
 	at := c.find(wanted.Filter)
 	if at >= 0 {
 		s = c.session.Subscriptions[at]
 	} else if s, err = c.newSubscription(ctx, wanted.Filter, end); err != nil {
 		return nil, err
 	}
-	s.QoS, s.NoLocal, s.RetainAsPublished, s.ID = wanted.QoS, wanted.NoLocal, wanted.RetainAsPublished, 0
+
+	s.QoS = wanted.QoS
+	s.NoLocal = wanted.NoLocal
+	s.RetainAsPublished = wanted.RetainAsPublished
+	s.ID = 0
 	if c.bridge {
 		s.NoLocal, s.RetainAsPublished = !shared, true
 	}
 	if len(ids) > 0 {
 		s.ID = ids[0]
 	}
+
 	switch handling := wanted.RetainHandling; {
 	case shared: // another member may have to repeat a message
 		s.QoS = min(s.QoS, 1)
@@ -122,6 +135,7 @@ func (c *conn) subscribeOne(
 	if at >= 0 {
 		return s, nil
 	}
+
 	c.session.Subscriptions = append(c.session.Subscriptions, s)
 	if shared {
 		if err := c.save(ctx, func() ([]message.Write, error) { return c.enterShare(s, end) }); err != nil {
@@ -145,13 +159,15 @@ func (c *conn) newSubscription(ctx context.Context, text string, end uint64) (s 
 	for _, prefix := range []string{replayPrefix, sharePrefix} {
 		if rest, ok := strings.CutPrefix(text, prefix); ok {
 			argument, filter, _ = strings.Cut(rest, "/")
-			if argument == "" || filter == "" || strings.HasPrefix(filter, replayPrefix) ||
-				strings.HasPrefix(filter, sharePrefix) || prefix == sharePrefix && strings.ContainsAny(argument, "+#") {
+			nested := strings.HasPrefix(filter, replayPrefix) || strings.HasPrefix(filter, sharePrefix)
+			wildName := prefix == sharePrefix && strings.ContainsAny(argument, "+#")
+			if argument == "" || filter == "" || nested || wildName {
 				return nil, packet.Errorf(packet.TopicFilterInvalid,
 					"invalid filter %.80q: want either $share/NAME/FILTER or $from/START/FILTER", text)
 			}
 		}
 	}
+
 	s.Filter, err = names.Filter(filter)
 	if err != nil {
 		return nil, err
@@ -159,6 +175,7 @@ func (c *conn) newSubscription(ctx context.Context, text string, end uint64) (s 
 	if _, err := service.CheckIntent.Do(ctx, c.caller, &service.Intent{Subscribe: s.Filter}); err != nil {
 		return nil, err
 	}
+
 	if strings.HasPrefix(text, sharePrefix) {
 		s.Share = &membership{Name: c.identity.Groups(s.Filter) + digest(argument, s.Filter)}
 	}
@@ -180,6 +197,7 @@ func (c *conn) checkCapacity(added *subscription) error {
 	if !c.persistent() && added.Share == nil && !added.wild() {
 		return nil
 	}
+
 	bytes, shares, wild := 0, 0, 0
 	for _, s := range append(slices.Clip(all), added) {
 		if s.wild() {
@@ -192,6 +210,7 @@ func (c *conn) checkCapacity(added *subscription) error {
 			bytes += storedBytes + encodedBytes(s.Text) + encodedBytes(s.Filter)
 		}
 	}
+
 	switch {
 	case wild > maxWild:
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d filters with wildcards: use wider ones", maxWild)
@@ -217,6 +236,7 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 		}
 		return nil
 	}
+
 	q := &api.SubscribeRequest{Filters: []string{s.Filter}}
 	if start == "first" {
 		s.Since = end
@@ -226,6 +246,7 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 		return packet.Errorf(packet.TopicFilterInvalid, "invalid start %.40q: want first, a seq, "+
 			"a time in the past such as 2026-01-31T12:00:00Z, or a duration such as -2h or -7d", start)
 	}
+
 	opened := false
 	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
 		s.After, opened = min(f.Opened.AfterSeq, end), true
@@ -250,6 +271,7 @@ func parseTime(text string, now time.Time) (_ time.Time, ok bool) {
 		}
 		t = now.Add(-d)
 	}
+
 	if t.Before(time.Unix(0, 0)) { // UnixNano could overflow
 		t = time.Unix(0, 0)
 	}
@@ -266,6 +288,7 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 			answer.Reasons = append(answer.Reasons, packet.NoSubscriptionExisted)
 			continue
 		}
+
 		s := c.session.Subscriptions[at]
 		c.session.Subscriptions = slices.Delete(c.session.Subscriptions, at, at+1)
 		c.call.Release(s.chargedBytes())
@@ -276,6 +299,7 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 		}
 		answer.Reasons = append(answer.Reasons, packet.Success)
 	}
+
 	c.send(answer)
 	c.subscriptionsChanged()
 	return nil

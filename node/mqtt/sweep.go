@@ -56,6 +56,7 @@ func (b *Broker) sweep(ctx context.Context) {
 func (b *Broker) sweepSome(ctx context.Context, due []*watch) (more bool) {
 	tasks, ctx := errgroup.WithContext(ctx) // after a failure, the next round checks the others again
 	tasks.SetLimit(sweepers)
+
 	begin := time.Now()
 	for _, w := range due {
 		if more = time.Since(begin) > sweepEvery; more || ctx.Err() != nil {
@@ -68,7 +69,10 @@ func (b *Broker) sweepSome(ctx context.Context, due []*watch) (more bool) {
 
 // findDue brings known up to date, and returns the sessions that must change. The tenants take turns in that list.
 func (b *Broker) findDue(known map[string]*watch, round int) (due []*watch) {
-	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.now()
+	leads := b.backend.Leads()
+	dead := b.backend.FindDead()
+	now := b.now()
+
 	turns := map[access.ID]int{}
 	for key, r := range b.backend.Registers(registers.MQTTSessions) {
 		name := strings.TrimPrefix(key, registers.MQTTSessions)
@@ -78,13 +82,15 @@ func (b *Broker) findDue(known map[string]*watch, round int) (due []*watch) {
 			known[name] = w
 		}
 		w.round = round
+
 		var isDue bool
 		switch s := w.session; {
 		case s == nil: // a node that can read it must decide
 		case leads && b.erased(s.Will):
 			isDue = true
 		case s.Connection == "":
-			isDue = leads && (s.expired(now) || s.Will != nil && s.waited(s.Will.Delay, now) || b.backend.Revoked(s.Caller))
+			willDue := s.Will != nil && s.waited(s.Will.Delay, now)
+			isDue = leads && (s.expired(now) || willDue || b.backend.Revoked(s.Caller))
 		case s.Node == b.node:
 			isDue = !b.serves(s.Connection)
 		case !dead(s.Node):
@@ -94,11 +100,14 @@ func (b *Broker) findDue(known map[string]*watch, round int) (due []*watch) {
 		default:
 			isDue = time.Since(w.since) >= orphanWait
 		}
+
 		if isDue {
-			w.turn, due = turns[r.Tenant()], append(due, w)
+			w.turn = turns[r.Tenant()]
+			due = append(due, w)
 			turns[r.Tenant()]++
 		}
 	}
+
 	for name, w := range known {
 		if w.round != round {
 			delete(known, name)
@@ -115,6 +124,7 @@ func summarize(r service.Register) *session {
 	if err != nil {
 		return nil
 	}
+
 	s.ClientID, s.Subscriptions, s.Flights = "", nil, nil
 	if s.Will != nil {
 		s.Will = &will{Topic: s.Will.Topic, Since: s.Will.Since, Delay: s.Will.Delay}
@@ -149,6 +159,7 @@ func (b *Broker) sweepOne(ctx context.Context, w *watch) error {
 		expires = s.expired(now)
 		return s.age(now), nil
 	})
+
 	if err == nil && expires {
 		b.counts.expired.Add(1)
 	}
@@ -170,6 +181,7 @@ func (b *Broker) sweepShares(ctx context.Context) {
 			}
 		}
 	}
+
 	for _, group := range b.backend.SharedGroups() {
 		name := shareOfGroup(group)
 		r, _ := b.backend.Register(registers.MQTTShares + name)

@@ -39,6 +39,7 @@ func Topic(name string) (string, error) {
 		return "", packet.Errorf(packet.TopicNameInvalid,
 			"invalid topic %.80q: it has '+' or '#', which are only allowed in filters", name)
 	}
+
 	if !plain(name) {
 		name = eachLevel(name, levelFromMQTT)
 	}
@@ -55,6 +56,7 @@ func Filter(filter string) (string, error) {
 	if err := check(filter); err != nil {
 		return "", packet.Errorf(packet.TopicFilterInvalid, "invalid filter %.80q: %v", filter, err)
 	}
+
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {
 		switch {
@@ -69,6 +71,7 @@ func Filter(filter string) (string, error) {
 			levels[i] = levelFromMQTT(level)
 		}
 	}
+
 	filter = escapeMark(strings.Join(levels, "/"))
 	if err := topic.CheckFilters(filter); err != nil {
 		return "", packet.Errorf(packet.TopicFilterInvalid, "%v", err)
@@ -114,7 +117,7 @@ func likeMark(s string) bool {
 // wildcard doesn't match a topic that starts with '$' (section 4.7.2). No filter matches "%", because a client would
 // disconnect when it gets an empty name. Both arguments are in Chorale's form.
 func Hidden(filter, name string) bool {
-	return name == "%" || strings.HasPrefix(filter, "*") && strings.HasPrefix(name, "$")
+	return name == "%" || (strings.HasPrefix(filter, "*") && strings.HasPrefix(name, "$"))
 }
 
 // maxBytes is the longest MQTT name that can stand for a topic: one in which each byte is escaped.
@@ -136,7 +139,7 @@ func plain(name string) bool {
 	last := byte('/')
 	for i := range len(name) {
 		c := name[i]
-		if c == '%' || c == '*' || c == '+' || c == '#' || c == '>' || c >= 0xEF || c == '/' && last == '/' {
+		if c == '%' || c == '*' || c == '+' || c == '#' || c == '>' || c >= 0xEF || (c == '/' && last == '/') {
 			return false
 		}
 		last = c
@@ -179,7 +182,7 @@ func levelToMQTT(level string) string {
 func cutWildcard(level string) (rest, wildcard string) {
 	at := strings.LastIndexByte(level, '.') + 1
 	digits, escaped := strings.CutPrefix(level[at:], "%")
-	if level[at:] == ">" || escaped && slices.Contains([]string{"23", "2B", "3E"}, skip25(digits)) {
+	if level[at:] == ">" || (escaped && slices.Contains([]string{"23", "2B", "3E"}, skip25(digits))) {
 		return level[:at], level[at:]
 	}
 	return level, ""
@@ -242,6 +245,7 @@ func translate(level string, lacks, gains []escape) string {
 			}
 			continue
 		}
+
 		digits := skip25(level[i+1:])
 		follows := func(e escape) bool { return strings.HasPrefix(digits, e.digits) }
 		switch at := slices.IndexFunc(gains, follows); {

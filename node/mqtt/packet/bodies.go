@@ -22,6 +22,7 @@ func (p *Connect) encode(e *encoder) {
 	e.version = p.Version
 	e.string(p.Version.protocol())
 	e.byte(byte(p.Version) | bit(p.Bridge, bridge))
+
 	flags := bit(p.CleanStart, cleanStart) | bit(p.Password != nil, hasPassword) | bit(p.Username.Set, hasUsername)
 	if p.Will != nil {
 		flags |= hasWill | p.Will.QoS<<willQoSShift | bit(p.Will.Retain, willRetain)
@@ -29,6 +30,7 @@ func (p *Connect) encode(e *encoder) {
 	e.byte(flags)
 	e.uint16(p.KeepAlive)
 	e.properties(&p.Properties)
+
 	e.string(p.ClientID)
 	if p.Will != nil {
 		e.properties(&p.Will.Properties)
@@ -53,6 +55,7 @@ func (p *Connect) decode(d *decoder) {
 	case name != p.Version.protocol(), p.Version < V31, p.Version > V5, p.Version == V5 && p.Bridge:
 		d.fail(UnsupportedVersion, "protocol level %d is not supported; use MQTT 3.1.1 or 5", level)
 	}
+
 	flags := d.byte()
 	willQoS := flags >> willQoSShift & 3
 	switch {
@@ -65,6 +68,7 @@ func (p *Connect) decode(d *decoder) {
 	case p.Version != V5 && flags&(hasUsername|hasPassword) == hasPassword:
 		d.fail(MalformedPacket, "in MQTT 3.1.1, a password needs a user name; send any name")
 	}
+
 	p.CleanStart = flags&cleanStart != 0
 	p.KeepAlive = d.uint16()
 	d.properties(&p.Properties, inConnect)
@@ -78,6 +82,7 @@ func (p *Connect) decode(d *decoder) {
 		}
 		p.Will.Payload = d.bytes()
 	}
+
 	// In version 3.1, the packet can end before the fields that its flags announce.
 	if flags&hasUsername != 0 && (d.more() || p.Version != V31) {
 		p.Username = Some(d.string())
@@ -129,7 +134,10 @@ func (p *Publish) encode(e *encoder) {
 
 func (p *Publish) decodeFlags(d *decoder) {
 	flags := d.header.Flags
-	p.Dup, p.QoS, p.Retain = flags&dup != 0, flags>>qosShift&3, flags&retain != 0
+	p.Dup = flags&dup != 0
+	p.QoS = flags >> qosShift & 3
+	p.Retain = flags&retain != 0
+
 	switch {
 	case p.QoS == 3:
 		d.fail(MalformedPacket, "it has QoS 3")
@@ -195,7 +203,7 @@ func (p *Subscribe) decode(d *decoder) {
 			RetainHandling:    options >> retainHandlingShift & 3,
 		}
 		switch {
-		case options>>6 != 0 || d.version != V5 && options > 2:
+		case options>>6 != 0 || (d.version != V5 && options > 2):
 			d.fail(MalformedPacket, "the options of %.40q have reserved bits", filter)
 		case s.QoS == 3 || s.RetainHandling == 3:
 			d.fail(ProtocolError, "the QoS or the retain handling of %.40q is 3", filter)
@@ -286,6 +294,7 @@ func (e *encoder) outcome(reason Reason, p *Properties) {
 	if e.version != V5 {
 		return
 	}
+
 	start := len(e.out)
 	e.byte(byte(reason))
 	e.properties(p)

@@ -48,11 +48,15 @@ func ReadHeader(r io.ByteReader) (Header, error) {
 	if err != nil {
 		return Header{}, err
 	}
+
 	h := Header{Type: Type(first >> 4), Flags: first & 0xF}
 	repeated := h.Type.flags() != 0 && h.Flags == h.Type.flags()|dup // ReadBody checks the version
-	if h.Type == 0 || h.Type != TypePublish && h.Flags != h.Type.flags() && !repeated {
+	wrongFlags := h.Type != TypePublish && h.Flags != h.Type.flags() && !repeated
+	if h.Type == 0 || wrongFlags {
 		return h, Errorf(MalformedPacket, "no MQTT packet starts with the byte 0x%02X; check the port and TLS", first)
 	}
+
+	// The length has 7 bits per byte, lowest first. The top bit says that another byte follows.
 	for i := range 4 {
 		b, err := r.ReadByte()
 		if err != nil {
@@ -74,10 +78,12 @@ func ReadBody(r io.Reader, h Header, v Version, maxSize int) (Packet, error) {
 	if h.Type != TypePublish && h.Dup() && v != V31 {
 		return nil, Errorf(MalformedPacket, "invalid %v: it has the DUP flag, which only MQTT 3.1 allows", h.Type)
 	}
+
 	body, err := readBytes(r, h.Remaining)
 	if err != nil {
 		return nil, err
 	}
+
 	p, d := newPacket(h.Type), decoder{header: h, version: v, rest: body}
 	p.decode(&d)
 	if d.more() {
@@ -102,6 +108,7 @@ func ReadUnchecked(r io.Reader, h Header, maxSize int) (p *Publish, unread int, 
 		}
 		return &d
 	}
+
 	p.decodeFlags(&d)
 	size := int(next(2).uint16())
 	p.Topic = string(next(size).take(size))
@@ -111,6 +118,7 @@ func ReadUnchecked(r io.Reader, h Header, maxSize int) (p *Publish, unread int, 
 	if d.err == nil && h.Size() <= maxSize {
 		p.Payload = next(unread).rest
 	}
+
 	if err == nil && d.err != nil {
 		err = d.err
 	}
@@ -177,6 +185,7 @@ func Append(buf []byte, p Packet, v Version) ([]byte, error) {
 	if publish, ok := p.(*Publish); ok {
 		flags = publish.flags()
 	}
+
 	e.byte(byte(p.Type())<<4 | flags)
 	start := e.begin()
 	p.encode(&e)

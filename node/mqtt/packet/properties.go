@@ -126,12 +126,14 @@ func (d *decoder) properties(p *Properties, in place) {
 	if d.version != V5 {
 		return
 	}
+
+	// The decoder is limited to the list meanwhile, so that no property can reach beyond it.
 	list := d.take(int(d.varint()))
 	after := d.rest
 	var seen [len(allowed)]bool
 	for d.rest = list; d.more(); {
 		id := d.byte()
-		switch repeats := id == idUser || id == idSubscriptionID && in == inPublish; {
+		switch repeats := id == idUser || (id == idSubscriptionID && in == inPublish); {
 		case int(id) >= len(allowed) || allowed[id]&in == 0:
 			d.fail(MalformedPacket, "it must not have the property 0x%02X", id)
 		case seen[id] && !repeats:
@@ -141,6 +143,7 @@ func (d *decoder) properties(p *Properties, in place) {
 			d.property(p, id)
 		}
 	}
+
 	if p.AuthData != nil && p.AuthMethod == "" {
 		d.fail(ProtocolError, "it has authentication data, but no method")
 	}
@@ -221,6 +224,7 @@ func (e *encoder) properties(p *Properties) {
 	if e.version != V5 {
 		return
 	}
+
 	start := e.begin()
 	putOptional(e, idPayloadFormat, p.PayloadFormat, e.byte)
 	putOptional(e, idMessageExpiry, p.MessageExpiry, e.uint32)

@@ -19,7 +19,7 @@ func ValidString(s string) bool {
 		return false
 	}
 	for _, r := range s {
-		if unicode.IsControl(r) || r >= 0xFDD0 && unicode.Is(unicode.Noncharacter_Code_Point, r) {
+		if unicode.IsControl(r) || (r >= 0xFDD0 && unicode.Is(unicode.Noncharacter_Code_Point, r)) {
 			return false
 		}
 	}
@@ -133,6 +133,7 @@ func (e *encoder) end(start int) {
 		e.err = Errorf(PacketTooLarge, "a packet has %d bytes; MQTT allows at most 256 MiB", n)
 		return
 	}
+
 	if extra := varintSize(n) - 1; extra > 0 {
 		e.out = append(e.out, make([]byte, extra)...)
 		copy(e.out[start+extra:], e.out[start:])
