@@ -57,6 +57,7 @@ func (s *sample) topics() []sampled {
 	if len(list) < s.best.limit {
 		return list
 	}
+
 	list, cut := list[:len(list)-1], list[len(list)-1].priority
 	for i := range list {
 		list[i].weight = max(list[i].weight, cut)
@@ -92,13 +93,15 @@ func (a *area) divide(topics []sampled, least float64, depth int) {
 		child, _ := childOf(a.name, t.name)
 		entries[child] = append(entries[child], t)
 	}
+
 	a.large = map[string]*area{}
 	var small []string
 	var smallWeight float64
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		weight := weightOf(entries[name])
 		if weight < least {
-			small, smallWeight = append(small, name), smallWeight+weight
+			small = append(small, name)
+			smallWeight += weight
 			continue
 		}
 		a.large[name] = &area{branch: branch{name: name}}
@@ -107,6 +110,8 @@ func (a *area) divide(topics []sampled, least float64, depth int) {
 			a.large[name].divide(entries[name], least, depth-1)
 		}
 	}
+
+	// The small entries form ranges of about equal weight.
 	a.ranges = []nameRange{{}}
 	step, before := smallWeight/math.Ceil(smallWeight/(rangeSize*least)), 0.0
 	for _, name := range small {
@@ -124,11 +129,13 @@ func (a *area) count(topic branch) {
 	if len(a.ranges) == 0 {
 		return
 	}
+
 	child, _ := childOf(a.name, topic.name)
 	if part := a.large[child]; part != nil {
 		part.count(topic)
 		return
 	}
+
 	r := &a.ranges[sort.Search(len(a.ranges), func(i int) bool { return a.ranges[i].start > child })-1]
 	r.add(topic)
 	r.subtree = r.subtree || len(child) < len(topic.name)

@@ -51,6 +51,7 @@ func (c *Console) Sample(ctx context.Context, m *Metrics) {
 		if !c.Replica.CaughtUp() { // replaying the log isn't publishing
 			continue
 		}
+
 		r := m.Reading()
 		r.Time = time.Now()
 		r.LastSeq = c.Replica.State().End()
@@ -73,6 +74,7 @@ func (c *Console) Browse(
 	if err != nil {
 		return nil, err
 	}
+
 	topics, err := c.Replica.Catalog().TopicList(filters...)
 	if err != nil {
 		return nil, err
@@ -94,6 +96,7 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 	if p.ctx.Err() != nil {
 		return replica.Topic{}, false
 	}
+
 	p.calls++
 	if p.calls == 0 {
 		p.yield()

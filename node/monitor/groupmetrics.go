@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
+// This file turns the leader's last measurements of consumer groups into metrics. A scrape measures nothing itself.
+
 const (
 	// namedGroups is how many groups have their own series in one scrape.
 	namedGroups = 200
@@ -87,16 +89,21 @@ func (c groupCollector) Collect(out chan<- prometheus.Metric) {
 	if !c.watch.Leads() {
 		return
 	}
+
 	var reports []groupReport
 	if p := c.watch.reports.Load(); p != nil {
 		reports = *p
 	}
+
 	var delay time.Duration
-	named, others, now := 0, make([]float64, len(groupMetrics)), time.Now()
+	named := 0
+	others := make([]float64, len(groupMetrics))
+	now := time.Now()
 	for _, r := range reports {
 		if delay = max(delay, now.Sub(r.measured)); !r.known {
 			continue
 		}
+
 		own := named < namedGroups && c.visible(*r.group)
 		named += toInt(own)
 		for i, m := range groupMetrics {
@@ -110,6 +117,7 @@ func (c groupCollector) Collect(out chan<- prometheus.Metric) {
 			}
 		}
 	}
+
 	for i, m := range groupMetrics {
 		out <- prometheus.MustNewConstMetric(m.desc, prometheus.GaugeValue, others[i], otherGroups)
 	}

@@ -77,11 +77,13 @@ func (w *GroupWatch) Run(ctx context.Context) {
 			w.Measurer.Sweep()
 			swept = time.Now()
 		}
+
 		if w.Leads() {
 			pause = min(max(roundRest*w.round(ctx), minRoundPause), maxRoundPause)
 			w.advance(ctx)
 		} else {
-			pause, w.watched = minRoundPause, nil
+			pause = minRoundPause
+			w.watched = nil
 			w.reports.Store(nil)
 		}
 	}
@@ -95,11 +97,13 @@ func (w *GroupWatch) round(ctx context.Context) (worked time.Duration) {
 		if worked >= roundWork || ctx.Err() != nil {
 			break
 		}
+
 		yield()
 		start := time.Now()
 		if start.Sub(begun) > minRoundPause {
 			survey, begun = w.Measurer.Survey(), start
 		}
+
 		g := w.watched[name]
 		if err := w.measure(ctx, survey, name, g); err != nil { // usually the group was just deleted
 			delete(w.watched, name)
@@ -107,6 +111,7 @@ func (w *GroupWatch) round(ctx context.Context) (worked time.Duration) {
 		g.work = time.Since(start)
 		worked += g.work
 	}
+
 	reports := make([]groupReport, 0, len(w.watched))
 	for _, g := range w.watched {
 		reports = append(reports, g.groupReport)
@@ -124,6 +129,7 @@ func (w *GroupWatch) due() (names []string) {
 		name     string
 		priority float64
 	}
+
 	var due []candidate
 	before, now := w.watched, time.Now()
 	w.watched = make(map[string]*watchedGroup, len(before))
@@ -137,6 +143,7 @@ func (w *GroupWatch) due() (names []string) {
 			due = append(due, candidate{name, float64(waited+maxRoundPause) / float64(max(g.work, assumedWork))})
 		}
 	}
+
 	slices.SortFunc(due, func(a, b candidate) int { return cmp.Compare(b.priority, a.priority) })
 	for _, c := range due {
 		names = append(names, c.name)
@@ -159,12 +166,15 @@ func (w *GroupWatch) measure(ctx context.Context, survey *lag.Survey, name strin
 	if letters, err := w.Groups().Letters(name); err == nil {
 		g.letters = letters
 	}
+
 	measured := lag.GroupOf(*g.group, g.slots)
 	lags, err := survey.Measure(ctx, measured, nil)
 	if err == nil {
 		g.idle, g.idleUntil = w.findIdle(g, measured, lags, survey.End()), survey.End()
 	}
-	g.lag, g.measured, g.known = lag.Total(lags), time.Now(), true
+	g.lag = lag.Total(lags)
+	g.measured = time.Now()
+	g.known = true
 	return err
 }
 
@@ -207,6 +217,7 @@ func (w *GroupWatch) warn(reports []groupReport) {
 	if now.Sub(w.warned) < warnEvery {
 		return
 	}
+
 	var news []groupReport
 	for _, r := range reports {
 		text := r.warning()
@@ -221,6 +232,7 @@ func (w *GroupWatch) warn(reports []groupReport) {
 	if len(news) == 0 {
 		return
 	}
+
 	r := news[0]
 	fields := []any{"group", r.group.Name, "members", len(r.group.Members), "lag", r.lag.Age.Round(time.Second)}
 	if r.lag.Soon {

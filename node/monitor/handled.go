@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// The node only knows what it has sent, and a hung program can have all of that in its buffers. So clients report the
+// last seq that their program has handled. This file decides from those reports whether a program is behind or stuck.
+
 const (
 	// A client reports every minReportInterval, or less often if the node would get more than reportsPerSecond.
 	minReportInterval = 2 * time.Second
@@ -28,9 +31,10 @@ type handling struct {
 	handled  uint64
 	last     uint64    // seq of the last message that was sent
 	moved    time.Time // when handled last rose, or when messages began to wait
-	timed    uint64    // seq of the message that is being timed
-	since    time.Time // when that timing began
-	slow     bool      // the previous timed message was confirmed too late
+
+	timed uint64    // seq of the message that is being timed
+	since time.Time // when that timing began
+	slow  bool      // the previous timed message was confirmed too late
 }
 
 func (h *handling) waiting() bool { return h.handled < h.last }
@@ -43,6 +47,7 @@ func (h *handling) overdue(since, now time.Time) bool {
 func (h *handling) send(first, last uint64, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if !h.waiting() {
 		h.handled, h.moved = first-1, now
 		h.timed, h.since = last, now
@@ -54,6 +59,7 @@ func (h *handling) send(first, last uint64, now time.Time) {
 func (h *handling) report(seq uint64, interval time.Duration, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if !h.waiting() || seq > h.handled {
 		h.moved = now
 	}
@@ -61,6 +67,7 @@ func (h *handling) report(seq uint64, interval time.Duration, now time.Time) {
 		h.slow = h.waiting() && seq < h.last && h.overdue(h.since, now)
 		h.timed, h.since = h.last, now
 	}
+
 	h.handled = seq
 	h.interval = interval
 }
@@ -69,6 +76,7 @@ func (h *handling) report(seq uint64, interval time.Duration, now time.Time) {
 func (h *handling) state(sent uint64, now time.Time) (handled uint64, behind bool, stuck time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	if !h.waiting() {
 		return sent, false, 0
 	}

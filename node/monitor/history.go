@@ -41,11 +41,13 @@ type History struct {
 func (h *History) Add(r Reading) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	before := h.last
 	h.last = r
 	if before.Time.IsZero() {
 		return
 	}
+
 	seconds := r.Time.Sub(before.Time).Seconds()
 	h.samples = append(h.samples[max(0, len(h.samples)+1-kept):], &api.Sample{
 		EndTime:            timestamppb.New(r.Time.Round(Interval)), // the same on all nodes
@@ -72,6 +74,7 @@ func latency(before, after *dto.Histogram) *api.Latency {
 	if count == 0 {
 		return nil
 	}
+
 	quantile := func(q float64) float64 {
 		var low, below float64 // the previous bucket's bound and cumulative count
 		for i, b := range after.Bucket {
@@ -84,6 +87,7 @@ func latency(before, after *dto.Histogram) *api.Latency {
 		}
 		return low // the quantile is beyond the last bucket
 	}
+
 	return &api.Latency{Median: api.Duration(int64(1e9 * quantile(0.5))), P99: api.Duration(int64(1e9 * quantile(0.99)))}
 }
 

@@ -30,21 +30,28 @@ func (w *GroupWatch) findIdle(g *watchedGroup, measured lag.Group, lags []lag.La
 	for _, s := range g.slots {
 		newest = max(newest, s.Position.Seq)
 	}
+
 	events, lastEvent := make([]uint64, len(g.slots)), uint64(0)
 	if g.group.Deletions { // after the measurement, which doesn't count deleted messages
 		events, lastEvent = w.Measurer.NextDeletions(measured)
 	}
-	awaited, leftBehind, oldest := false, false, end
+
+	awaited := false    // an idle slot has yet to pass a failure, a deletion, a watermark or a skip
+	leftBehind := false // another slot is ahead of one that hasn't moved for a while
+	oldest := end
 	for i, s := range g.slots {
 		if lags[i].Messages.High > 0 || lags[i].Loss != lag.NoLoss || events[i] != 0 || s.Position.Seq >= end {
 			continue
 		}
+
 		idle = append(idle, s)
 		oldest = min(oldest, s.Position.Checked())
 		awaited = awaited || max(s.Failure.Seq, lastEvent) > s.Position.Seq || g.group.WatermarksAfter(s) != nil
-		leftBehind = leftBehind || s.Position.Seq < newest && w.Measurer.Since(s.Moved) >= advanceEvery
+		leftBehind = leftBehind || (s.Position.Seq < newest && w.Measurer.Since(s.Moved) >= advanceEvery)
 	}
-	if awaited || time.Since(g.advanced) >= advanceEvery && (leftBehind || w.Measurer.Overtaken(measured, oldest)) {
+
+	rested := time.Since(g.advanced) >= advanceEvery
+	if awaited || (rested && (leftBehind || w.Measurer.Overtaken(measured, oldest))) {
 		return idle
 	}
 	return nil
@@ -61,6 +68,7 @@ func (w *GroupWatch) advance(ctx context.Context) {
 	slices.SortFunc(due, func(a, b *watchedGroup) int {
 		return cmp.Or(a.advanced.Compare(b.advanced), cmp.Compare(a.group.Name, b.group.Name))
 	})
+
 	ctx, cancel := context.WithTimeout(ctx, advanceWait)
 	defer cancel()
 	var tasks errgroup.Group

@@ -8,6 +8,9 @@ import (
 	"chorale/segments"
 )
 
+// This file describes the data files for the console. A run is the files that cover one range of seqs, and each of
+// them, a store, has a part of the topics. The tier of a run says how often its messages were merged.
+
 // listedRuns limits the runs in a layout.
 const listedRuns = 32
 
@@ -18,15 +21,18 @@ func Layout(files []segments.FileState, seq uint64) *api.Layout {
 	if len(runs) == 0 {
 		return out
 	}
+
 	out.Tiers = tiers(runs)
 	has := func(r *api.SortedRun) bool { return r.FirstSeq <= seq && seq <= r.LastSeq }
 	if !slices.ContainsFunc(runs, has) {
 		seq = out.Tiers[0].LastSeq
 	}
 	out.Run = runs[slices.IndexFunc(runs, has)]
+
 	runs = slices.DeleteFunc(runs, func(r *api.SortedRun) bool { return r.Tier != out.Run.Tier })
 	from := max(min(slices.Index(runs, out.Run)-listedRuns/2, len(runs)-listedRuns), 0)
 	out.Runs = runs[from:min(from+listedRuns, len(runs))]
+
 	for _, f := range files {
 		if f.First == out.Run.FirstSeq {
 			out.Stores = append(out.Stores, &api.StoreFile{Store: Store(f.FileMeta), Place: place(f)})
@@ -92,6 +98,7 @@ func tiers(runs []*api.SortedRun) (out []*api.Tier) {
 			i = len(out)
 			out = append(out, &api.Tier{Tier: r.Tier, Size: new(api.FilesSize)})
 		}
+
 		t, size := out[i], out[i].Size
 		t.Runs++
 		t.LastSeq = r.LastSeq
@@ -101,6 +108,7 @@ func tiers(runs []*api.SortedRun) (out []*api.Tier) {
 		size.LocalBytes += r.Size.LocalBytes
 		size.ObjectBytes += r.Size.ObjectBytes
 	}
+
 	slices.SortFunc(out, func(a, b *api.Tier) int { return cmp.Compare(b.Tier, a.Tier) })
 	return out
 }

@@ -37,12 +37,14 @@ func memberList(node *replica.Replica, gossip []*api.MemberStatus, leader raft.S
 		}
 		return list[id]
 	}
+
 	for _, c := range node.Raft().Servers() {
 		m := get(string(c.ID))
 		m.Role = memberRole(c.Suffrage == raft.Voter)
 		m.DesiredRole = api.Member_VOTER
 		m.Leader = c.ID == leader
 	}
+
 	for _, r := range node.State().Members() {
 		m := get(r.ID)
 		m.DesiredRole = memberRole(r.Voter)
@@ -50,6 +52,7 @@ func memberList(node *replica.Replica, gossip []*api.MemberStatus, leader raft.S
 			m.DesiredRole = api.Member_NONE
 		}
 	}
+
 	for _, g := range gossip {
 		if m := list[g.NodeId]; m != nil {
 			m.Gossip = g.Gossip
@@ -70,6 +73,7 @@ func addReports(list map[string]*api.Member, reports map[raft.ServerID]voters.Re
 		if m == nil || r.Heard.IsZero() {
 			continue
 		}
+
 		m.HeardTime = api.Timestamp(r.Heard.UnixNano())
 		m.LastSeq = r.LastSeq
 		if r.Fresh(time.Now()) {

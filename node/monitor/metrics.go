@@ -28,6 +28,7 @@ type statusMetric struct {
 	value func(stats) float64
 }
 
+// number returns a gauge, or a counter if the name ends with _total.
 func number[T uint32 | uint64 | int | int64](name, help string, value func(stats) T) statusMetric {
 	kind := prometheus.GaugeValue
 	if strings.HasSuffix(name, "_total") {
@@ -219,6 +220,7 @@ func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
 		s.voters += toInt(m.Voter)
 		s.votersAlive += toInt(m.Voter && m.Gossip == "alive")
 	}
+
 	for _, m := range statusMetrics {
 		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(s))
 	}
@@ -246,6 +248,7 @@ func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(Namespace+"_"+name, help, nil, labels), kind, value)
 	}
 	gauge := func(name, help string, value int64) { emit(prometheus.GaugeValue, name, help, float64(value), nil) }
+
 	gauge("connections", "Open connections of clients, authenticated or not. Those of other nodes don't count.",
 		int64(s.Open))
 	gauge("connections_limit", "How many connections the open file limit allows.", int64(s.Connections))
@@ -255,6 +258,7 @@ func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 		s.ChargedBytes)
 	gauge("connection_memory_limit_bytes", "The limit of chorale_connection_memory_bytes; see --connection-memory.",
 		s.Bytes)
+
 	emit(prometheus.CounterValue, "connection_wait_seconds_total",
 		"Time that unauthenticated callers have waited for processor time, and calls for memory.", s.Waited.Seconds(), nil)
 	for reason, n := range s.Closed {

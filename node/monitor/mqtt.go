@@ -15,6 +15,7 @@ func ListMQTTClients(all iter.Seq[*api.MQTTClient], search string, limit int) *a
 	has := func(field string) bool { return strings.Contains(field, search) }
 	out := new(api.ListMQTTClientsResponse)
 	first := ranking[*api.MQTTClient]{limit: limit, compare: ByClientID}
+
 	for c := range all {
 		if has(c.ClientId) || has(c.Caller) || has(c.Address) || slices.ContainsFunc(c.Filters, has) {
 			c.FilterCount = uint32(len(c.Filters))
@@ -23,6 +24,7 @@ func ListMQTTClients(all iter.Seq[*api.MQTTClient], search string, limit int) *a
 			out.Total++
 		}
 	}
+
 	out.Clients = first.sorted()
 	return out
 }

@@ -15,6 +15,7 @@ func (r *ranking[T]) add(item T) {
 	if r.cut && r.compare(item, r.items[r.limit-1]) >= 0 {
 		return
 	}
+
 	r.items = append(r.items, item)
 	if len(r.items) == 2*r.limit {
 		r.items = r.sorted()

@@ -43,6 +43,7 @@ func NewMetrics(node, version string) *Metrics {
 			Namespace: Namespace, Name: name, Help: help, Buckets: prometheus.ExponentialBuckets(0.0005, 2, 14),
 		})
 	}
+
 	m := &Metrics{
 		Registry: prometheus.NewRegistry(),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -70,6 +71,7 @@ func NewMetrics(node, version string) *Metrics {
 			"Refused calls that the audit log only counts, because they repeat a record or exceed its rate."),
 		Panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
+
 	m.Registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes,
 		m.Panics, m.SearchCost, m.Anonymous, m.Refused, m.Suppressed,
 		// Unlike the default metrics, the live heap has no garbage in it. So it shows a leak early.
@@ -83,11 +85,13 @@ func NewMetrics(node, version string) *Metrics {
 			ConstLabels: prometheus.Labels{"node_id": node, "version": version},
 		}, func() float64 { return 1 }))
 	RegisterCompression(m.Registry)
+
 	m.AddGauge("subscriptions", "Open subscriptions on this node.",
 		func() float64 { return float64(m.Subscriptions.Load()) })
 	m.AddGauge("subscriptions_recovering",
 		"Subscriptions on this node that are far behind the newest message and are catching up.",
 		func() float64 { return float64(m.Recovering.Load()) })
+
 	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus
 	// would miss that increase.
 	for _, outcome := range []string{"ok", "invalid", "denied", "throttled", "unavailable", "unknown"} {
@@ -177,11 +181,13 @@ func (m *Metrics) AddProvider(p *openid.Provider) {
 	if p == nil {
 		p = new(openid.Provider)
 	}
+
 	const (
 		checks = "JWTs that this node has checked, apart from their times and groups, by outcome: ok, refused, or " +
 			"unavailable if the provider's keys were missing."
 		fetches = "Attempts to get the keys of the OpenID Connect provider, by outcome: ok or failed."
 	)
+
 	outcome := func(value string) map[string]string { return map[string]string{"outcome": value} }
 	m.AddCounter("oidc_checks_total", checks, outcome("ok"), p.Counts.Accepted.Load)
 	m.AddCounter("oidc_checks_total", checks, outcome("refused"), p.Counts.Refused.Load)

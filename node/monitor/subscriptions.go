@@ -16,6 +16,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file tracks the open subscriptions of a node, so that operators can see which are behind, and why. Delivery
+// records the progress. The console's sampler calls Measure, which derives rates from it.
+
 const (
 	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure.
 	// An idle subscription is behind only if its program is; see handling.
@@ -104,6 +107,7 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		Activity: api.SubscriptionStatus_Activity(s.activity.Load()),
 		Position: s.position.Load(), Messages: s.messages.Load(), Rate: s.trend.rate,
 	}
+
 	// The position of an idle subscription trails the stream, because messages of other topics don't wake it.
 	lag := s.Jumps.Count(out.Position, s.end(streamEnd))
 	var stuck time.Duration
@@ -111,14 +115,18 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		stuck = s.trend.stuck
 	}
 	behind := out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || stuck > 0)
+
+	// What was sent, but not yet handled, is lag too.
 	if s.Reports {
 		handled, slow, silent := s.handling.state(out.Position, time.Now())
 		if handled < out.Position {
-			lag, stuck = lag+s.Jumps.Count(handled, out.Position), silent
+			lag += s.Jumps.Count(handled, out.Position)
+			stuck = silent
 		}
 		behind = behind || slow
 		out.Handled, out.Lag = &handled, new(uint64(0))
 	}
+
 	if behind {
 		out.Lag = &lag
 		out.Stuck = api.Duration(stuck)
@@ -145,6 +153,7 @@ type Subscriptions struct {
 // between two reports.
 func (all *Subscriptions) Add(s *Subscription, streamEnd uint64) (id uint64, interval time.Duration) {
 	s.measure(s.Opened, streamEnd)
+
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if all.open == nil {
@@ -153,6 +162,7 @@ func (all *Subscriptions) Add(s *Subscription, streamEnd uint64) (id uint64, int
 	all.lastID = max(all.lastID+1, uint64(s.Opened.UnixNano())) // so that a restarted node doesn't repeat IDs
 	s.id = all.lastID
 	all.open[s.id] = s
+
 	start := s.position.Load()
 	s.handling = handling{interval: reportInterval(len(all.open)), handled: start, last: start}
 	return s.id, s.handling.interval
@@ -167,6 +177,7 @@ func (all *Subscriptions) Report(identity string, id, seq uint64) (interval time
 	if s == nil || s.Identity != identity || !s.Reports {
 		return 0, false
 	}
+
 	interval = reportInterval(len(all.open))
 	s.handling.report(seq, interval, time.Now())
 	return interval, true
@@ -200,12 +211,14 @@ func (all *Subscriptions) List(
 	all.mu.Lock()
 	open := slices.Collect(maps.Values(all.open))
 	all.mu.Unlock()
+
 	out := &api.ListSubscriptionsResponse{}
 	first := ranking[*api.SubscriptionStatus]{limit: limit, compare: ByLag}
 	for _, s := range open {
 		if !visible(s) || !s.contains(search) {
 			continue
 		}
+
 		all.mu.Lock()
 		status := s.status(streamEnd)
 		all.mu.Unlock()

@@ -24,6 +24,7 @@ func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
 	}
 	used := gauge("quota_stored_bytes", "Bytes that count toward the quota --stored-bytes of a token or a subtree.")
 	limit := gauge("quota_stored_limit_bytes", "The quota --stored-bytes of a token or a subtree.")
+
 	for _, q := range quotas {
 		if q.StoredBytes > 0 && !q.Default {
 			used.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytesUsed))

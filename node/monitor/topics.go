@@ -18,6 +18,9 @@ import (
 	"chorale/node/replica"
 )
 
+// This file serves the console's topic browser. It sums up the topics below a prefix, by the next level of their names:
+// for the prefix "shop", the topics shop/orders/1 and shop/orders/2 both count for the child shop/orders.
+
 const (
 	// Rates are computed from the newest messages. These constants limit the age, the number and the total size of those
 	// messages. The window is short, so that the rates agree with the newest sample of History soon after a burst.
@@ -43,6 +46,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 	if tip.Bytes == 0 {
 		return traffic, nil
 	}
+
 	inTip := tip.Head - tip.First + 1
 	count := min(inTip, rateMessages, 1+rateBytes*inTip/uint64(tip.Bytes))
 	traffic.After = tip.Head - count
@@ -51,6 +55,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 		return traffic, err
 	}
 	defer sub.Close()
+
 	records, oldest := make([]byte, 0, 256<<10), time.Duration(0)
 	for ; sub.Position() < tip.Head; yield() {
 		if records, _, err = sub.Next(ctx, records[:0], cap(records)); err != nil {
@@ -66,6 +71,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 			}
 		}
 	}
+
 	if count < tip.Head { // if the whole stream was counted, the full window applies
 		traffic.Window = min(max(oldest, time.Millisecond), rateWindow)
 	}
@@ -132,6 +138,7 @@ func browse(
 	if q.Areas > MaxAreas {
 		return nil, fmt.Errorf("%w: %d areas: want at most %d", replica.ErrInvalid, q.Areas, MaxAreas)
 	}
+
 	entries := rankBranches(order, int(q.Limit))
 	fastest := rankBranches(orders["rate"], fastestTopics)
 	total := branch{name: q.Prefix, subtree: true}
@@ -140,6 +147,7 @@ func browse(
 	if q.Order == "messages" || q.Order == "topics" {
 		weight = order
 	}
+
 	children, seed := level{index: map[string]int{}}, maphash.MakeSeed()
 	var passOf []uint8 // by position; 0 if the first pass has dealt with the topic
 	for id := range topics.Len() {
@@ -148,6 +156,7 @@ func browse(
 		if !exists || !inside {
 			continue
 		}
+
 		b := traffic.branchOf(t)
 		total.add(b)
 		if q.Areas > 0 {
@@ -165,6 +174,8 @@ func browse(
 			passOf[id] = uint8(1 + maphash.String(seed, child)%math.MaxUint8)
 		}
 	}
+
+	// All topics of a child have the same pass, so its sum is complete when that pass ends.
 	count := children.flush(entries)
 	for pass := uint8(math.MaxUint8); pass > 0; pass-- {
 		for id := range indexesOf(pass, passOf) {
@@ -174,6 +185,8 @@ func browse(
 		}
 		count += children.flush(entries)
 	}
+
+	// The sample chooses the areas of the map, and one more pass computes their exact sums.
 	whole := area{branch: branch{name: q.Prefix}}
 	if q.Areas > 0 && weight(total) > 0 {
 		whole.divide(picked.topics(), float64(weight(total))/float64(q.Areas), maxMapDepth)
@@ -184,6 +197,7 @@ func browse(
 			}
 		}
 	}
+
 	return &api.BrowseTopicsResponse{
 		Map:        whole.parts(traffic),
 		Total:      traffic.describe(total)[0],

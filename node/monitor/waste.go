@@ -15,6 +15,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// Waste is the bytes that a reader must decode although it doesn't want them, because its topics share blocks with
+// others. The console shows it as a measure of how well the files are sorted by topic.
+
 // These constants bound the work of MeasureWaste. Each applies once to the topics, and once to the subtrees.
 const (
 	// sampleReaders is the size of a sample. Up to sampleTries topics are drawn to find that many readers.
@@ -44,6 +47,7 @@ func MeasureWaste(ctx context.Context, files Files, topics Topics, yield func())
 			m.after = f.Last
 		}
 	}
+
 	out := &api.Waste{MeasureTime: timestamppb.Now(), AfterSeq: m.after, LastSeq: m.until}
 	names, subtrees := drawFilters(topics)
 	var err error
@@ -68,6 +72,7 @@ func drawFilters(topics Topics) (names, subtrees []string) {
 			*list = append(*list, filter)
 		}
 	}
+
 	for _, position := range drawPositions(random, int(topics.Len())) {
 		if t, exists := topics.At(uint32(position)); exists {
 			add(&names, t.Name)
@@ -109,6 +114,7 @@ func (m measurer) sample(filters []string) (*api.WasteSample, error) {
 		if len(readers) == sampleReaders || spent >= sampleIndexBytes {
 			break
 		}
+
 		cost, err := m.measure(filter)
 		spent += cost.IndexBytes
 		switch {
@@ -121,6 +127,7 @@ func (m measurer) sample(filters []string) (*api.WasteSample, error) {
 			addCost(out.Total, cost)
 		}
 	}
+
 	out.Readers = uint32(len(readers))
 	if len(readers) == 0 {
 		return out, nil
@@ -142,6 +149,7 @@ func (m measurer) measure(filter string) (*api.ReaderCost, error) {
 				DecodedBytes: p.Decoded, WantedBytes: min(p.Bytes.Estimate, p.Decoded),
 			})
 		}
+
 		m.yield()
 		if cost.IndexBytes > readerIndexBytes {
 			return errTooCostly

@@ -52,7 +52,7 @@ type Exporter struct {
 
 // CheckEndpoint returns an error if endpoint can't be the URL of a receiver.
 func CheckEndpoint(endpoint string) error {
-	if u, err := url.Parse(endpoint); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+	if u, err := url.Parse(endpoint); err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 		return errors.New("want the URL of an OTLP receiver, such as http://localhost:4318")
 	}
 	return nil
@@ -64,18 +64,21 @@ func New(o Options) *Exporter {
 	if !o.on() {
 		return nil
 	}
+
 	to, err := connect(o.Endpoint)
 	if err != nil {
 		o.Log.Warn("tracing is off: correct the OTEL_EXPORTER_OTLP variables, and restart the node", "error", err)
 		return nil
 	}
 	o.Log.Info("tracing is on")
+
 	source, err := resource.New(context.Background(), resource.WithAttributes(attribute.String("service.name", "chorale"),
 		attribute.String("service.instance.id", o.Node), attribute.String("service.version", o.Version)),
 		resource.WithFromEnv())
 	if err != nil {
 		o.Log.Warn("the spans lack some of OTEL_RESOURCE_ATTRIBUTES", "error", err)
 	}
+
 	sampler := choice("OTEL_TRACES_SAMPLER")
 	e := &Exporter{followsParent: sampler == "" || strings.HasPrefix(sampler, "parentbased_")}
 	// The SDK's queue has room to spare. So it drops no span without our count, and no full batch is sent early.
@@ -93,7 +96,7 @@ func (o Options) on() bool {
 	if onlyOthers || choice("OTEL_SDK_DISABLED") == "true" {
 		return false
 	}
-	return o.Endpoint != "" || o.FromEnvironment && cmp.Or(exporters, otlp("ENDPOINT")) != ""
+	return o.Endpoint != "" || (o.FromEnvironment && cmp.Or(exporters, otlp("ENDPOINT")) != "")
 }
 
 // choice returns a variable whose case and spaces don't count.
@@ -162,6 +165,7 @@ func (s *sender) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) erro
 	if err != nil {
 		s.exporter.dropped.Add(uint64(len(spans)))
 	}
+
 	if err != nil && !s.failing {
 		s.log.Warn("dropping spans until the receiver accepts them: "+
 			"check --otlp-endpoint and the OTEL_EXPORTER_OTLP variables", "error", err)

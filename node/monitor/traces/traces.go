@@ -36,6 +36,7 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	if e == nil || !bytes.Contains(batch, []byte(header)) {
 		return done
 	}
+
 	start := time.Now()
 	messages := e.tracedMessages(batch)
 	return func(outcomes []raftfsm.Outcome, err error) {
@@ -44,6 +45,7 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 			for len(rest) > 0 && first+rest[0].AtomicBatches <= m.atomicBatch {
 				rest, first = rest[1:], first+rest[0].AtomicBatches
 			}
+
 			e.record(m.parent, name, trace.SpanKindServer, start, m.topic, func(s trace.Span) {
 				if err != nil {
 					s.SetStatus(codes.Error, validText(err.Error()))
@@ -68,6 +70,7 @@ func (e *Exporter) tracedMessages(batch []byte) (out []traced) {
 	if err != nil {
 		return nil
 	}
+
 	names := make([]string, len(b.Topics))
 	for i, name := range b.Topics {
 		names[i] = string(name)
@@ -75,6 +78,7 @@ func (e *Exporter) tracedMessages(batch []byte) (out []traced) {
 			return nil
 		}
 	}
+
 	atomicBatch := uint32(0)
 	for r := range message.Records(b.Records) {
 		if p, ok := e.parentOf(r); ok {
@@ -92,6 +96,7 @@ func (e *Exporter) Deliver(records []byte, topicName func(id uint32) string) {
 	if e == nil {
 		return
 	}
+
 	oldest := time.Now().Add(-maxAge).UnixNano()
 	for r := range message.Records(records) {
 		if r.Time() < oldest {
@@ -126,10 +131,12 @@ func (e *Exporter) record(
 		e.dropped.Add(1)
 		return
 	}
+
 	_, s := e.tracer.Start(parent, name, trace.WithSpanKind(kind), trace.WithTimestamp(start))
 	if !s.IsRecording() {
 		return
 	}
+
 	s.SetAttributes(attribute.String("messaging.system", "chorale"),
 		attribute.String("messaging.destination.name", validText(topic)))
 	describe(s)
