@@ -83,19 +83,28 @@ func (x *exchange) searchGroups(text string, take func(*api.Group)) error {
 		})
 	}
 
-	q := &api.ListGroupsRequest{Lag: true}
-	if text != "" {
-		text = strings.ToLower(text)
-		has := func(field string) bool { return strings.Contains(strings.ToLower(field), text) }
-		named := func(m *api.GroupMember) bool { return has(m.Name) }
-		err := each(&api.ListGroupsRequest{}, func(g *api.Group) {
-			if has(g.Name) || slices.ContainsFunc(g.Filters, has) || slices.ContainsFunc(g.Members, named) {
-				q.Names = append(q.Names, g.Name)
-			}
-		})
-		if err != nil || len(q.Names) == 0 {
+	if text == "" {
+		return each(&api.ListGroupsRequest{Lag: true}, take)
+	}
+
+	text = strings.ToLower(text)
+	has := func(field string) bool { return strings.Contains(strings.ToLower(field), text) }
+	named := func(m *api.GroupMember) bool { return has(m.Name) }
+	var names []string
+	err := each(&api.ListGroupsRequest{}, func(g *api.Group) {
+		if has(g.Name) || slices.ContainsFunc(g.Filters, has) || slices.ContainsFunc(g.Members, named) {
+			names = append(names, g.Name)
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	const namesPerCall = 100 // ListGroups refuses more
+	for some := range slices.Chunk(names, namesPerCall) {
+		if err := each(&api.ListGroupsRequest{Names: some, Lag: true}, take); err != nil {
 			return err
 		}
 	}
-	return each(q, take)
+	return nil
 }
