@@ -26,7 +26,8 @@ func checkMonitoring(t *testing.T, metrics string) {
 			t.Errorf("%s names no metric", file)
 		}
 		for _, m := range found {
-			if !regexp.MustCompile(`\n`+m[0]+`[ {]`).MatchString(metrics) && (m[1] != "process" || runtime.GOOS == "linux") {
+			exported := regexp.MustCompile(`\n` + m[0] + `(_bucket)?[ {]`).MatchString(metrics)
+			if !exported && (m[1] != "process" || runtime.GOOS == "linux") {
 				t.Errorf("%s names the metric %s, which the node doesn't have", file, m[0])
 			}
 		}

@@ -34,7 +34,7 @@ Use --keep-last for topics that hold a state, such as a price. Each topic then k
 messages. When a newer message replaces an older one, the older one stays for a few more seconds,
 so that live subscribers still get it.
 
-A size limit can keep more than you asked for. That for ** deletes whole files, and never the newest.
+A size limit can keep more than you asked for. That for ** deletes whole files, never the newest.
 With other policies, a message can outlive --age by 1/32 of that time, and its disk space may be
 freed later. A message ages only while the cluster runs.`
 

@@ -101,6 +101,7 @@ func publish(ctx context.Context, c *client.Client, stream []tsv.Line, a *acks) 
 			a.add()
 		})
 		if err != nil {
+			fail(fmt.Errorf("line %d: %w", line.Number, err))
 			break
 		}
 	}

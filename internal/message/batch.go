@@ -275,7 +275,6 @@ func allZero(b []byte) bool {
 // Builder builds batches. The zero value is ready to use. It is not safe for concurrent use.
 type Builder struct {
 	topics  map[string]uint32
-	unnamed int // how many topics at the start of the table aren't in the map
 	table   []byte
 	records []byte
 	count   int
@@ -329,7 +328,7 @@ func (b *Builder) Add(number uint64, entries ...Entry) {
 func (b *Builder) topic(name string) uint32 {
 	id, ok := b.topics[name]
 	if !ok {
-		id = uint32(b.unnamed + len(b.topics))
+		id = uint32(len(b.topics))
 		b.topics[name] = id
 		b.table = binary.LittleEndian.AppendUint16(b.table, uint16(len(name)))
 		b.table = append(b.table, name...)
@@ -375,7 +374,7 @@ func (b *Builder) EncodeInstance(dst []byte, producer ProducerID, instance uint6
 	binary.LittleEndian.PutUint32(h[8:], uint32(len(h)))
 	binary.LittleEndian.PutUint32(h[12:], uint32(b.count))
 	copy(h[16:32], producer[:])
-	binary.LittleEndian.PutUint32(h[32:], uint32(b.unnamed+len(b.topics)))
+	binary.LittleEndian.PutUint32(h[32:], uint32(len(b.topics)))
 	binary.LittleEndian.PutUint32(h[36:], uint32(Stride(len(b.table))))
 	binary.LittleEndian.PutUint64(h[40:], instance)
 	binary.LittleEndian.PutUint32(h[4:], Sum(h[8:]))

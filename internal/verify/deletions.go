@@ -9,6 +9,7 @@ import (
 
 // This file handles topics that were deleted on request. A subscriber gets an event at the seq of each deletion. The
 // removed messages are a gap only if the subscriber has set StopAtDeleted.
+
 // acceptDeletions verifies the events of a frame. A program may delete its own data because of one, so the event must
 // lie within the frame and within the subscription's filters.
 func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {

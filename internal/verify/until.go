@@ -9,6 +9,7 @@ import (
 // topic's next message has shown whether something has expired. An exact read can't, so it reports what may be missing.
 //
 // A span is a deleted range that the read has passed. A topic's value is its last message as of the end.
+
 // EndExactly makes the subscription end at a seq, whatever is deleted; see api.SubscribeRequest.Until.
 func (v *Verifier) EndExactly(seq uint64) {
 	v.until = seq

@@ -21,6 +21,7 @@ import (
 // This file reads the stream from new to old. Cursors only read forwards, so it reads a page (a range of seqs) into
 // memory, sends that in reverse, and continues with the page before. Nobody knows in advance how many bytes a range
 // has. So a page that gets too large is read again with fewer seqs, and a small one makes the next page longer.
+
 const (
 	// A backward read holds one page in memory. The first page is small, so that the first messages come quickly. The
 	// limit doubles with each page. A page of one seq may exceed it.

@@ -19,6 +19,7 @@ import (
 // This file answers Explain, which estimates the cost of a read without delivering messages. Package recovery describes
 // the stream in parts: a range of files, or of memory. This file charges the read quota for that work, hides what the
 // caller may not know about other tenants, and adds up the parts.
+
 // Explain sends a response when it has collected explainEntries parts and stores, or when explainInterval has passed.
 const (
 	explainEntries  = 256

@@ -17,6 +17,7 @@ import (
 
 // This file completes the frames of a subscription before they are sent. Records carry only topic IDs, so a frame must
 // bring the names that the client lacks. It also has trim points and deleted topics that explain missing messages.
+
 // maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
 // This keeps a response with names, records and trim points below api.MaxMessageBytes.
 const maxNamesBytes, nameHeadBytes = 8 << 20, 16

@@ -10,6 +10,7 @@ import (
 
 // This file estimates the memory of a read's filters and responses. A client controls their size, so they are charged
 // to its call in the budget of the connections.
+
 const (
 	// A set of filters holds about this much memory for each filter and level.
 	filterBytes, levelBytes = 512, 64

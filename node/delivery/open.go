@@ -16,6 +16,7 @@ import (
 
 // This file opens a subscription. It checks rights and quotas, translates the request for package subscription, and
 // sends the first frame, which tells the client where the read starts. Then stream.run delivers the messages.
+
 // Subscribe sends the frames of a subscription until it ends. A frame is valid until send returns.
 func (n *Node) Subscribe(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 	ctx, cancel := n.whileAlive(ctx)

@@ -15,6 +15,7 @@ import (
 // This file runs a search: a subscription with a predicate. It reads a batch as usual, and then tests the records in
 // turns of bounded work. For a record that doesn't match, it sends only a link (topic, seq and prev), so the client
 // can still prove that nothing is missing.
+
 const (
 	// searchTurnCost is the work after which a search sends what it has found, and lets the tenant's other
 	// searches go first. It is in bytes examined, and takes about 10 ms. A turn always finishes its message.

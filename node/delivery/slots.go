@@ -14,6 +14,7 @@ import (
 
 // This file reads for the slots of a consumer group. ReadSlot delivers a slot's messages to its member. AwaitMessage
 // is a watcher: it delivers nothing, and only finds out whether a slot has work.
+
 const (
 	// The slots of a member share memberBatchBytes, if the node delivers their messages in the member's call.
 	memberBatchBytes = 256 << 10

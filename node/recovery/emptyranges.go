@@ -11,6 +11,7 @@ import (
 
 // This file lets a cursor skip the parts of the stream in which none of its topics existed. If the only matching topic
 // has its messages between the seqs 5,000,000 and 5,000,100, the cursor opens no file before or after them.
+
 // Lifetime holds the seqs of a topic's first and last message.
 type Lifetime struct{ First, Last uint64 }
 

@@ -17,6 +17,7 @@ import (
 //
 // A feed has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function says
 // otherwise, its caller holds sharedScan.mu.
+
 const (
 	// A feed reads feedBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
 	feedBytes, fillBytes = 128 << 10, 16 << 20

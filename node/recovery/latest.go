@@ -10,6 +10,7 @@ import (
 // This file lets a cursor start with each topic's value: its last message at or before a chosen seq. The cursor first
 // finds the seqs of the values (findValues). It then reads only the parts of the stream that have one (readLatest).
 // After the chosen seq, it is an ordinary cursor. Its ledger, if it has one, tracks the values that are deleted.
+
 // LastSeqs is an immutable list of each topic's last seq, taken at one point of the stream.
 type LastSeqs struct {
 	Topics uint32                 // the IDs are 0 to Topics-1

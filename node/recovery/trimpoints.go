@@ -10,6 +10,7 @@ import (
 // This file makes a cursor leave out deleted messages. A topic's trim point is the first seq that the cluster keeps of
 // it. Files can still have earlier messages, until they are rewritten. So the cursor filters what it has read, and
 // tells its caller the trim points that explain the missing messages.
+
 // trimmer removes deleted messages from what was read. It is not safe for concurrent use.
 type trimmer struct {
 	topics *topic.View

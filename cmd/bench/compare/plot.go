@@ -34,7 +34,7 @@ func (c crowd) writePlot(r *results) error {
 	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
 	p := plot.New(title, plotWidth, plotTop+len(systems)*barStep+10)
 	p.Text(20, 32, plot.Title, title)
-	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, nobody publishes.")
+	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, while publishing goes on.")
 
 	for i, s := range systems {
 		y := float64(plotTop + i*barStep)

@@ -7,6 +7,7 @@ import (
 
 // This file applies backpressure to responses. A tenant may have only a share of the node's memory in responses that
 // its clients haven't taken yet. A handler calls TryReserve or Reserve before each read, and waits while that is full.
+
 // A handler learns the size of a response only after it has allocated it, and thousands of handlers can be at
 // that point at once. So each reserves as much as its tenant's largest recent response. Responses up to
 // smallBytes need no reservation: a handler can wait long for the disk, and a crowd of such reservations would

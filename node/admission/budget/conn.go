@@ -12,6 +12,7 @@ import (
 // This file accounts for one connection. Its memory is charged to the account of its owner. Until it shows credentials,
 // it also pays for processor time: each handshake, byte and refused call lowers its credit. If the credit
 // is negative, Read waits until a throttle grants the debt. So a flood gets only a small share of the processors.
+
 // maxUnauthenticatedWait is how long an unauthenticated connection waits for processor time before it is closed.
 const maxUnauthenticatedWait = 10 * time.Second
 

@@ -10,6 +10,7 @@ import (
 // This file closes connections to protect the node. If memory or descriptors run out, evictMost takes them from the
 // tenant that uses most, so that one tenant's flood doesn't disconnect the others. Once per second, Sweep also closes
 // the connections that are stalled, or whose credentials were revoked.
+
 // Reason says why the budget has closed a connection.
 type Reason string
 

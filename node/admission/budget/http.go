@@ -10,6 +10,7 @@ import (
 
 // This file charges the memory of HTTP requests to the budget. Each request is a Call. Wrappers around its body and its
 // ResponseWriter count the bytes that the handler reads and writes.
+
 const (
 	// An HTTP handler has a body, its decoded form and its encoded form in memory at the same time.
 	copies = 3

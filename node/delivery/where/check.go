@@ -19,6 +19,7 @@ import (
 
 // This file has the checks that Compile adds to those of CEL. checkShape refuses a predicate whose cost couldn't be
 // bounded while it runs. checkTypes refuses one that would silently match nothing.
+
 // These limits apply to all regular expressions of a predicate together.
 const (
 	maxPatternBytes = 512

@@ -17,6 +17,7 @@ import (
 // after each read, noteDeleted lists the emptied topics that ended in the range which the read has passed.
 //
 // If a topic had the seqs 10 and 20, and its trim point is 50, the read that passes seq 20 reports it with Last = 20.
+
 // Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast.
 // Last is the seq of its last deleted message.
 type Deleted struct {

@@ -15,6 +15,7 @@ import (
 // This file serves reads of the past. It turns the moments of a request into seqs, and refuses those that are in the
 // future or have expired. Such a read can ask for each topic's value, which is its last message as of the end. A diff
 // asks only for the values that have changed since an earlier moment.
+
 // Moment is a point of the stream: after the message with a seq, or after the last message at or before a time. If both
 // fields are nil, it is after the last message that was acknowledged before the call.
 type Moment struct {
