@@ -52,9 +52,9 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 // wait must end even if a node is frozen.
 func (c *Client) mayConnect(waited time.Duration) bool {
 	switch known := c.nodes.contact(); {
-	case known.queued, known.connected:
+	case known.queued, known.connected: // a node has accepted the connection, so its address is right
 		return waited < handshakeTimeout
-	case known.silent:
+	case known.silent: // no answer: the address is wrong, or the node's listen backlog is full
 		return waited < dialTimeout || (!known.reached && waited < c.silence)
 	}
 	return false

@@ -14,7 +14,8 @@ func (a *Admin) Erasures(ctx context.Context) ([]*api.ErasureBatch, error) {
 	return list.GetBatches(), err
 }
 
-// Erasure returns the batch of an erasure, given the number from Erase. The error is ErrRefused for an unknown number.
+// Erasure returns the newest batch of an erasure: one that had to wait for a group can be in several. The number is
+// that of the erasure, from Erase, and not that of a batch. The error is ErrRefused for an unknown number.
 func (a *Admin) Erasure(ctx context.Context, number uint64) (*api.ErasureBatch, error) {
 	list, err := a.stub.ListErasures(ctx, &api.ListErasuresRequest{Number: number})
 	if err != nil {

@@ -41,7 +41,8 @@ func (n *Node) CommitIndex() uint64 { return n.Progress().Commit }
 // can be far beyond the end of this node's log.
 func (n *Node) LeaderCommit() uint64 { return n.leaderCommit.index.Load() }
 
-// Elected returns the node that Raft takes for the leader, or "". Unlike Leader, it doesn't wait for a takeover.
+// Elected returns the node that Raft takes for the leader, or "". Unlike Leader, it names this node as soon as that
+// wins the election, before it has applied the entries of earlier leaders and run Term.TakeOver.
 func (n *Node) Elected() raft.ServerID {
 	r := n.running()
 	if r == nil {

@@ -33,7 +33,10 @@ func (n *Node) Propose(ctx context.Context, command any) error {
 }
 
 // Commit commits an encoded command after all earlier proposals, and returns its result. If the command is nil, it
-// commits a barrier. The error is that of ctx, or wraps failure.ErrUnavailable or failure.ErrUnknown.
+// commits a barrier: an empty entry that is applied after all earlier ones.
+//
+// An error that wraps failure.ErrUnavailable means that nothing was stored. After failure.ErrUnknown or the error of
+// ctx, the command may still be applied.
 func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, error) {
 	type answer struct {
 		result raftfsm.Result

@@ -20,6 +20,7 @@ import (
 
 // This file admits work. Admission is the check of what a call asks for: of its topics against the caller's rights,
 // and of its size against the quotas. Whether the caller may make the call at all is decided earlier, by its rule.
+// The queue for processors, package admission, is a different thing.
 
 // batchKind says where a batch comes from. That decides what it may contain, and how it is charged. For example, only
 // the node may add writes to registers, the replicated key-value entries that store groups and sessions.
@@ -42,7 +43,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	if (kind == splittable || kind == unsplittable) && message.NamesRegister(batch) {
 		return errRegisterTopic
 	}
-	if kind != fromGroups {
+	if kind != fromGroups { // a client's message must not pass as a dead letter
 		if err := message.DisownLetters(batch); err != nil {
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
@@ -94,7 +95,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 		}
 	}
 
-	if s.absent {
+	if s.absent { // the node acts for a disconnected MQTT client, in shared work that must not wait
 		s.meter.Charge(costs)
 	} else if err := s.meter.Admit(ctx, costs); err != nil {
 		return err
@@ -112,7 +113,8 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	return s.checkValid()
 }
 
-// payersOf returns the tokens whose quotas apply to a batch. Only a person can have several; see access.Token.Part.
+// payersOf returns the tokens whose quotas apply to a batch. Only a person (a caller for whom an identity provider
+// vouches) can have several: those of their groups at the provider. See access.Token.Part.
 func payersOf(t *access.Token, b *message.Batch) []access.ID {
 	var ids []access.ID
 	if t.Subject() != "" {

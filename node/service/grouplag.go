@@ -64,7 +64,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		out.Slots[i].Lag = l.Describe()
 	}
 	out.Lag = lag.Total(lags).Describe()
-	if len(out.Members) == 0 {
+	if len(out.Members) == 0 { // such a group counts as stopped, not as idle, if deletions wait for it
 		deletions := v.caller.replica.State().TrimPoints().Deletions()
 		out.Lag.Deletions = uint64(len(g.PendingDeletions(slots, deletions)))
 	}

@@ -11,6 +11,8 @@ import (
 
 // This file decides whether a request that exceeds a rate waits on the node, or is refused with a time to retry.
 // A short wait is backpressure. A long one would look like an outage to the client.
+//
+// A request of any size passes if none of its rates is in debt. Later requests wait until the debt it leaves is paid.
 
 // How long Admit lets a request wait.
 const (

@@ -67,7 +67,7 @@ func (tl *tally) CallCost(function, _ string, args []ref.Val, result ref.Val) *u
 	case function == operators.NotStrictlyFalse: // once in each iteration of "all" and "exists"
 		tl.spend(tl.pass)
 	case function == operators.Add && result.Type() == types.ListType: // hidden from checkTypes by dyn()
-		tl.spend(MaxCost)
+		tl.spend(MaxCost) // joining lists is forbidden, because it can build huge values
 	case isTimeGetter(function) && len(args) == 2:
 		tl.spend(zoneCost)
 	}
