@@ -334,3 +334,19 @@ func TestTiers(t *testing.T) {
 }
 
 func keepAll(uint32, string) uint64 { return 0 }
+
+// TestPlanIsCanceled checks that Plan looks at its context while it goes through many topics.
+func TestPlanIsCanceled(t *testing.T) {
+	h := newHistory(t, 1)
+	for i := range 5000 {
+		h.append(fmt.Sprintf("p/t%d", i), nil, 1)
+	}
+	h.cut()
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err := Plan(ctx, h.log, Ranges(h.log.Manifest()), Task{From: 0, To: 1, Stores: 2}, Retention{})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want %v", err, context.Canceled)
+	}
+}

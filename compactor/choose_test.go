@@ -151,3 +151,30 @@ func TestBounds(t *testing.T) {
 		}
 	})
 }
+
+// TestValidate tries each setting on both sides of its limit.
+func TestValidate(t *testing.T) {
+	const mostStores = segments.MaxStores - 2*MaxApart
+	for _, c := range []struct {
+		set            func(s *Settings, n int)
+		valid, invalid int
+	}{
+		{func(s *Settings, n int) { s.FanOut = n }, 2, 1},
+		{func(s *Settings, n int) { s.RangeBytes = int64(n) }, 1, 0},
+		{func(s *Settings, n int) { s.StoreBytes = int64(n) }, 1, 0},
+		{func(s *Settings, n int) { s.MaxBacklog = s.FanOut + n }, 0, -1},
+		{func(s *Settings, n int) { s.MaxStores = n }, 1, 0},
+		{func(s *Settings, n int) { s.MaxStores = n }, mostStores, mostStores + 1},
+	} {
+		s := DefaultSettings()
+		c.set(&s, c.valid)
+		if err := s.Validate(); err != nil {
+			t.Errorf("%+v is refused: %v", s, err)
+		}
+
+		c.set(&s, c.invalid)
+		if s.Validate() == nil {
+			t.Errorf("%+v is accepted", s)
+		}
+	}
+}

@@ -127,3 +127,20 @@ func TestForgetReused(t *testing.T) {
 		}
 	}
 }
+
+// TestAdvertisedAddress checks that an IPv4 address is advertised in 4 bytes, and an IPv6 address in 16.
+func TestAdvertisedAddress(t *testing.T) {
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	tr := &transport{tcp: listener}
+	for ip, size := range map[string]int{"192.0.2.1": net.IPv4len, "2001:db8::1": net.IPv6len} {
+		got, port, err := tr.FinalAdvertiseAddr(ip, 7000)
+		if err != nil || got.String() != ip || len(got) != size || port != 7000 {
+			t.Errorf("%s: got %v in %d bytes, port %d, error %v", ip, got, len(got), port, err)
+		}
+	}
+}

@@ -276,3 +276,24 @@ func TestLostPartIsFree(t *testing.T) {
 	}
 	r.finish(t, "**", 0)
 }
+
+// TestEverySecondLoadCounts checks that a reader can't evade a read quota by losing its window again and again.
+func TestEverySecondLoadCounts(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		r := s.slowReader(t, "**")
+		r.step(t)
+		first := r.BytesExamined()
+
+		for i, want := range []bool{false, true, false, true} {
+			before := r.BytesExamined()
+			s.log.DetachReaders()
+			r.step(t)
+
+			added := r.BytesExamined() - before
+			if counts := added > first/10; counts != want {
+				t.Errorf("load %d counted %d bytes, and the first %d; should count: %t", i+2, added, first, want)
+			}
+		}
+		r.finish(t, "**", 0)
+	})
+}

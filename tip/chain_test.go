@@ -59,3 +59,27 @@ func TestCostOfAnAccount(t *testing.T) {
 		}
 	}
 }
+
+// TestTooManyTopicsToFollow checks that a reader misses nothing if the search for its topics gives up.
+func TestTooManyTopicsToFollow(t *testing.T) {
+	const messages, selectedEvery = 20_000, 1000
+	table, tip := topic.NewTable(), New(4<<20)
+	for seq := range uint64(messages) {
+		id, _ := table.Intern(fmt.Appendf(nil, "bank/accounts/eu/%d/%d", seq, seq%selectedEvery))
+		tip.Append(table.Partition(id), message.NewRecord(message.Draft{}, id, seq+1, 0, 1), false)
+	}
+	tip.Publish()
+	table.Sort(t.Context())
+
+	r, got := tip.NewReader(selection(t, table, "bank/accounts/eu/*/7"), 0), 0
+	for r.scanned < messages {
+		_, p, err := r.Read(nil, 1<<20)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got += p.Count
+	}
+	if want := messages / selectedEvery; got != want {
+		t.Errorf("read %d messages, want %d", got, want)
+	}
+}

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/disk"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -216,5 +218,33 @@ func TestStartSaysWhySnapshotFailed(t *testing.T) {
 	n := newNodes(t, 1, func(o *Options) { o.Snapshots = unreadableSnapshots{} })[0]
 	if err := n.Start(); !errors.Is(err, syscall.EIO) {
 		t.Errorf("got %v, want %v", err, syscall.EIO)
+	}
+}
+
+// TestSnapshotNeedsSpace checks that a node skips a snapshot only if it knows that the disk is too full for it.
+func TestSnapshotNeedsSpace(t *testing.T) {
+	const stateBytes = 1 << 20
+	for _, c := range []struct {
+		total, free int64
+		want        int
+	}{
+		{1 << 30, stateBytes, 1},
+		{1 << 30, stateBytes - 1, 0},
+		{0, 0, 1}, // the size of the disk is unknown
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var space disk.SpaceStatus
+			space.Total, space.Free = c.total, c.free
+			n := startNodes(t, 1, func(o *Options) {
+				o.StateBytes = func() int64 { return stateBytes }
+				o.Space = func() disk.SpaceStatus { return space }
+			})[0]
+
+			n.publish(testSnapshotBytes)
+			time.Sleep(3 * snapshotCheck)
+			if got := n.snapshotCount(); got != c.want {
+				t.Errorf("%d of %d bytes are free: got %d snapshots, want %d", c.free, c.total, got, c.want)
+			}
+		})
 	}
 }

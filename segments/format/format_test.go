@@ -108,3 +108,24 @@ func TestTreeOrderKeepsSubtreesTogether(t *testing.T) {
 		}
 	}
 }
+
+// TestHeaderBounds decodes headers whose checksum is right. Each corrupt one breaks a single rule.
+func TestHeaderBounds(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		header Header
+		want   error
+	}{
+		{"one message", Header{First: 1, Last: 1}, nil},
+		{"most messages", Header{First: 1, Last: MaxMessages, LastTime: 1}, nil},
+		{"long jump", Header{First: 1, Last: MaxMessages + 1}, nil},
+		{"too many messages", Header{First: 1, Last: MaxMessages + 1, LastTime: 1}, ErrCorrupt},
+		{"seq 0", Header{Last: 1}, ErrCorrupt},
+		{"seqs descend", Header{First: 2, Last: 1}, ErrCorrupt},
+		{"times descend", Header{First: 1, Last: 2, FirstTime: 2, LastTime: 1}, ErrCorrupt},
+	} {
+		if _, err := DecodeHeader(c.header.Encode()); !errors.Is(err, c.want) {
+			t.Errorf("%s: got %v, want %v", c.name, err, c.want)
+		}
+	}
+}

@@ -61,3 +61,23 @@ func TestMayLackForgotten(t *testing.T) {
 		}
 	}
 }
+
+// TestEmptiedTopics checks that a subscription finds all its emptied topics, with its own list and with the shared one.
+func TestEmptiedTopics(t *testing.T) {
+	for _, topics := range []int{3, 2 * fewTopics} {
+		f := newFollower(t)
+		for i := range topics {
+			f.publish(1, fmt.Sprint("a/", i))
+		}
+		f.source.Topics.Sort(t.Context())
+
+		points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: f.state.End() + 1}})
+		s := f.open(Request{})
+		if got := len(s.emptiedBy(f.topicsAt(points), points)); got != topics {
+			t.Errorf("got %d emptied topics, want %d", got, topics)
+		}
+		if shared := s.emptied.tooMany; shared != (topics > fewTopics) {
+			t.Errorf("%d topics: uses the shared list: %t", topics, shared)
+		}
+	}
+}

@@ -226,3 +226,15 @@ func TestManyDeletions(t *testing.T) {
 	must.Equal(t, f.read(s), []uint64{f.state.End()})
 	must.Equal(t, len(s.Deletions()), 1)
 }
+
+// TestEndBeforeFirstMessage checks that no moment counts as expired while the history is complete.
+func TestEndBeforeFirstMessage(t *testing.T) {
+	f := newFollower(t)
+	f.publish(1, "a/x")
+
+	for _, second := range []int64{0, -1} {
+		if got := f.read(f.open(Request{End: atSecond(second)})); len(got) > 0 {
+			t.Errorf("until second %d: got the seqs %d, want none", second, got)
+		}
+	}
+}
