@@ -10,7 +10,6 @@ import (
 )
 
 // This file encodes TopicName by hand. If package proto did the work, reading the latest message of each topic would
-
 // spend a third of its time on topic names.
 const (
 	tagTopicID   = 1<<3 | byte(protowire.VarintType)

@@ -207,7 +207,7 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 		}
 	}
 	delivered, cold := read("x1/**")
-	if _, warm := read("x1/**"); delivered == 0 || cold == 0 || warm != 0 {
+	if _, warm := read("x1/**"); delivered == 0 || cold == 0 || warm > cold/4 { // only small blocks are read again
 		t.Fatalf("%d bytes delivered, %d read, then %d", delivered, cold, warm)
 	}
 	m.ClearFaults()

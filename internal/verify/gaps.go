@@ -19,7 +19,6 @@ import (
 //   - The topic has a later message, whose prev lies before the trim point (Verifier.message).
 //   - The topic has no message left, or keeps only its last ones. The node then lists it (reportEmptied).
 //   - The cluster has forgotten even the topic's name. The node then sends a filter (reportForgotten).
-//
 
 // Gap describes deleted messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
