@@ -93,6 +93,8 @@ func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
 
 // SetProducer replaces the producer and the tenant of a valid batch, in place. The new ID must be zero if and only if
 // the old one is.
+//
+// The receiving node gives each token its own producer IDs, so that nobody can make another's messages pass as retries.
 func SetProducer(batch []byte, id ProducerID, tenant uint64) {
 	copy(batch[16:32], id[:])
 	binary.LittleEndian.PutUint64(batch[48:], tenant)

@@ -2,7 +2,8 @@ package topic
 
 import "sync/atomic"
 
-// idSet is a bitmap of ids, for one writer and any number of readers. The zero value is empty.
+// idSet is a bitmap of topic IDs, for one writer and any number of readers. The zero value is empty.
+// A View keeps its reserved topics in one, so that View.Reserved can test each record without a lock or a name.
 type idSet struct {
 	words atomic.Pointer[[]atomic.Uint64]
 }
@@ -26,7 +27,8 @@ func (s *idSet) add(id uint32) {
 	s.load()[id/64].Or(1 << (id % 64))
 }
 
-// fork makes s a copy of another set without some ids.
+// fork makes s a copy of another set without the IDs of forgotten topics, which can then be reused. The other set
+// stays as it is, because readers of the older View still know the IDs by their former meaning.
 func (s *idSet) fork(from *idSet, without []uint32) {
 	s.copyFrom(from, len(from.load()))
 	for _, id := range without {

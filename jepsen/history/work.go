@@ -75,7 +75,8 @@ type Lease struct {
 	Slot   int    `json:"slot"`
 	Number uint64 `json:"number"`
 	After  uint64 `json:"after"`
-	// Horizon is a seq that no node had passed when the member reported the lease. It is needed if positions can fall.
+	// Horizon is a seq that no node had passed when the member reported the lease. It tells the checker which
+	// copies were stored after the lease began. After can't tell that if a seek has moved the group back.
 	Horizon uint64 `json:"horizon,omitempty"`
 }
 

@@ -22,6 +22,7 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 
 	// joinIndex is the entry that added this node to the cluster. The node doesn't vote until its log has that entry.
+	// Older entries may list an earlier node with its ID as a voter, allowing a second majority; see SetJoinIndex.
 	joinIndex uint64
 	unique    <-chan struct{}      // closed when it is known that no other process runs as this node
 	check     func(raft.RPC) error // refuses a leader with another history; see Node.checkHistory
@@ -31,7 +32,7 @@ type inbox struct {
 
 // leaderCommit is the highest commit index that a leader has sent since this node started. It leaves out the first
 // request of each leader: that one may have been made long ago, and have waited for a connection. The leader makes the
-// next request only after the answer.
+// next request only after the answer. A starting node uses the index to decide when it has caught up.
 type leaderCommit struct {
 	index atomic.Uint64
 	term  uint64 // of the previous request

@@ -100,7 +100,7 @@ func (g Group) Owner(s Slot) (_ Member, ok bool) {
 }
 
 // honors reports whether a lease can commit. That stays true after its member has left, until the slot is leased
-// again.
+// again. Otherwise a member's last commit would race with its leave.
 func (g Group) honors(s Slot, lease uint64) bool {
 	return s.owner != "" && s.Lease == lease && s.generation == g.Generation
 }
@@ -134,11 +134,12 @@ type Slot struct {
 	Moved    int64   // when a commit, a seek or a skip last made progress, in ns since 1970 UTC
 	Failure  Failure // zero unless the slot is blocked
 
-	// committed is the seq of the last commit or lease. Position can be later, if no message lies between them.
+	// committed is the seq of the last commit or lease. Position can be later, because Groups.Advance moves idle
+	// slots. The owner isn't told of that, so its next commit is checked against committed.
 	committed  uint64
 	owner      string // ID of the member that has taken the lease; "" after a release
 	generation uint64 // of the group, at the time of the lease
-	deletion   uint64 // the seq of the last deletion before the lease
+	deletion   uint64 // the seq of the last deletion before the lease; later ones can void outputs, see Commit.Sift
 	version    uint64 // of the register
 }
 

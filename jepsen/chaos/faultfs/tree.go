@@ -93,6 +93,9 @@ func (n *inode) change(c change) {
 
 // failSync discards the changes that aren't on the disk, except for the file's size. It returns the former contents, or
 // nil if only the size was to be written.
+//
+// This imitates Linux: after a failed fsync, the data stays readable in the page cache, but no later sync writes it.
+// The caller therefore puts the former contents into the kernel's page cache.
 func (n *inode) failSync() (former []byte) {
 	if !slices.ContainsFunc(n.changes, func(c change) bool { return len(c.data) > 0 }) {
 		return nil

@@ -134,7 +134,12 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 // start returns the seq after which the part has every message, not only the latest values.
 func (p *part) start() uint64 { return max(p.after, p.position.Latest) }
 
-// owedAfter returns the seq after which a deleted message of a topic is a loss.
+// owedAfter returns the seq after which an expired message of a topic is a loss. The group isn't owed:
+//
+//   - what lies before the part's start;
+//   - what an earlier layout has handled, or what lies in a gap that was skipped;
+//   - what lies before MaxStart, if the group has asked only for whatever the cluster keeps, and the slot hasn't
+//     reached the start of the topic's subtree yet; see verify.History.
 func (p *part) owedAfter(name string) uint64 {
 	seq := max(p.start(), p.watermarks.Waived(name))
 	if p.unread.Of(name) > p.position.Seq {
@@ -237,7 +242,7 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 	jumps := j.o.Source.History.Jumps()
 	seqs := jumps.Count(p.first-1, p.last)
 	count, at, skipped := p.count, p.at, p.skipped
-	if p.unseen == 0 {
+	if p.unseen == 0 { // the read has met each topic's first message, so the skipped seqs have none
 		skipped = 0
 	}
 	switch {
