@@ -84,6 +84,9 @@ func (x *chains) newest(topic uint32) int64 {
 //
 // Chains lead backwards from the head. So after it has given up, follow doesn't try again until the reader has passed
 // that head. Otherwise each window would follow the same links.
+//
+// head is the newest seq, and end is the position after it. The budget is the number of index entries that the reader
+// would otherwise test. It is converted into the numbers of lookups and links that take as long.
 func (r *Reader) follow(head, end uint64) bool {
 	entries := r.chainBudget(head)
 	if entries == 0 || r.at < r.unchained || end-r.at > maxWindow {

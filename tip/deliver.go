@@ -10,6 +10,8 @@ import (
 // This file is the second half of a read that uses the indexes or chains. The reader already has a window: a sorted
 // list of the positions of its records, in units of 8 bytes from the window's start. It now copies these records out of
 // the ring's chunks. They are scattered, so without prefetching it would wait for a cache miss on each.
+//
+// The writer may evict a chunk during the copy. That is safe, because Reader.Read keeps the grace period from ending.
 
 const (
 	// Each record is prefetched twice. The first prefetch loads it into the L2 cache, about aheadBytes ahead of the copy,

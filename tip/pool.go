@@ -4,6 +4,7 @@ import "sync/atomic"
 
 // This file recycles the blocks that make up the partition indexes. A block is an array with one entry per message. The
 // ring evicts messages as fast as new ones arrive, so the writer can reuse blocks instead of allocating them.
+// Readers take no lock, so an evicted block returns to the pool only after a grace period.
 
 // blockEntries is the number of entries in the largest blocks. Smaller blocks are cut from slabs of this size.
 const blockEntries = 1024

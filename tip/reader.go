@@ -33,6 +33,8 @@ type Reader struct {
 const idleCursors = 1024
 
 // Seek makes the reader continue at seq after+1.
+// It keeps the current window if that seq lies ahead in it. It also moves to the tip's current generation: after the
+// tip's contents were replaced, reads return ErrEvicted until the next Seek.
 func (r *Reader) Seek(after uint64) {
 	g := r.tip.current.Load()
 	if after < r.scanned || after >= r.window.seq || r.gen != g {

@@ -46,6 +46,7 @@ type chunk struct {
 	marks []uint32    // marks[i] is where record first+i*markEvery begins, in units
 	links []*linkPage // by seq-first; a page is nil until it is needed
 	// Bit i is set if a record between marks i and i+1 has a reserved topic.
+	// A reader of all ordinary topics copies the other records in bulk, without looking at each.
 	reserved []atomic.Uint64
 
 	heap   bool   // buf is on the Go heap

@@ -13,6 +13,9 @@ import (
 // the messages. A reader of all ordinary topics needs no filter, except to leave out reserved topics. So a chunk has a
 // mark (a saved offset) every markEvery records, and a bit that says whether a reserved record is among those. A
 // stretch is a series of marks with the same bit.
+//
+// head is the newest published seq, and end is the position after it. A position counts units of 8 bytes, and its bits
+// above ring.shift are the chunk's number. r.at is the reader's next position, and r.scanned the last seq it passed.
 
 // scanAhead is how many bytes ahead a scan prefetches.
 const scanAhead = 4 << 10

@@ -59,6 +59,7 @@ func (t *Tip) Publish() {
 }
 
 // Reset removes all messages. The next message appended must have the given seq.
+// The state machine calls it when it restores a snapshot.
 func (t *Tip) Reset(next uint64) {
 	t.current.Load().reset(next)
 	t.watchers.reset(next - 1)
@@ -66,6 +67,9 @@ func (t *Tip) Reset(next uint64) {
 
 // ReplaceWith replaces the contents of t with the contents of another tip. Don't use the other tip afterwards. If the
 // tips end at different seqs, or if either has unpublished messages, ReplaceWith does nothing and returns false.
+//
+// A node uses it to install a tip that it has filled with older messages in the background. An erasure installs an
+// empty one, because Reset would leave the erased bytes in the ring's memory.
 func (t *Tip) ReplaceWith(other *Tip) bool {
 	old, next := t.current.Load(), other.current.Load()
 	if old.nextSeq != next.nextSeq || t.Head()+1 != old.nextSeq || other.Head()+1 != old.nextSeq {

@@ -99,6 +99,8 @@ func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 }
 
 // Alert makes the next Publish also wake the watchers that overlap one of the filters, as if its messages matched them.
+// A deletion needs that: its record is in a reserved topic, but the readers of the deleted topics must get the event.
+// Only the writer may call it.
 func (t *Tip) Alert(filters []string) { t.watchers.alerts = append(t.watchers.alerts, filters...) }
 
 func (w *Watcher) join(n *filterNode, g *watchGroup) {

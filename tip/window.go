@@ -11,6 +11,9 @@ import (
 // This file is the first half of a read that uses the indexes. Each selected partition has its own index, but messages
 // must come in the order of the stream. So the reader takes a part of the ring (a window), gathers the positions that
 // each index has in it, and sorts them. Reader.deliver then copies the records. Positions count units of 8 bytes.
+//
+// An index is a list of blocks. Each entry has a topic ID in its upper 32 bits, and a position relative to the block's
+// base in the lower ones. A block's version grows when it is evicted (to odd) and when it is reused (to even).
 
 // cursor is a reader's position in the index of a partition. The next entry to read is block.entries[i].
 type cursor struct {
