@@ -103,7 +103,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 type Retention struct {
 	Rules      []retention.Rule
 	TrimPoints *retention.TrimPoints
-	Topics     *topic.View // see retention.TrimPoints.InFile
+	Topics     *topic.View // shows which topics of the input files have been forgotten; nil means none
 }
 
 // Work says how fast a node builds a job.
@@ -113,8 +113,8 @@ type Work struct {
 }
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. Their content
-// depends only on the job, the trim points and the messages, so all nodes agree on it. Build leaves out deleted
-// messages; see segments.MergeOptions for trimPoint. jobIndex is the job's log index.
+// depends only on the job, the trim points and the messages, so all nodes agree on it. Build leaves out expired and
+// deleted messages: trimPoint returns the first seq to keep of each topic. jobIndex is the job's log index.
 //
 // After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a
 // time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors

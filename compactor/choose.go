@@ -115,6 +115,8 @@ func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
 
 // Settled reports for each range whether compaction has finished with it. That is true of a range of the top tier. It
 // is also true of a range that later ones can never join, unless it is about to be merged.
+//
+// Only settled ranges may move to the object store, because a merge would replace their objects.
 func Settled(ranges []Range, s Settings) []bool {
 	settled := make([]bool, len(ranges))
 	closed := false // no future range can be merged with ranges[i], nor with any before it
@@ -196,9 +198,9 @@ func (s Settings) stores(bytes int64) int {
 // A rewrite must free at least 1/leastFreed of the size of a store.
 const leastFreed = 32
 
-// Rewrite returns a task that rewrites only ranges[i], to free the space of deleted messages. It writes only the stores
-// that have such messages. affectedBytes is the size of these stores, and leftBytes is an estimate of how much of it
-// will remain.
+// Rewrite returns a task that rewrites only ranges[i], to free the space of expired or deleted messages. It writes only
+// the stores that have such messages. affectedBytes is the size of these stores, and leftBytes is an estimate of how
+// much of it will remain.
 //
 // Rewrite returns false if a file of the range is missing, or if the task would free little space. It also waits until
 // half of the affected bytes are deleted. All rewrites together then write each byte only once more, on average.

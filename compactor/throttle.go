@@ -37,6 +37,7 @@ func NewThrottle(rate int64, s Settings, backlog int, manifest func() segments.M
 }
 
 // Behind reports whether the backlog has grown so large that the job must run at full speed.
+// It counts the files after t.start. Only one job runs at a time, so these are all new segments.
 func (t *Throttle) Behind() bool {
 	m := t.manifest()
 	return len(m.Files[m.Find(t.start+1):]) > t.capacity

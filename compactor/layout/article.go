@@ -6,6 +6,9 @@ import (
 	"chorale/internal/message"
 )
 
+// This file recreates the article's example, so that `chorale split` can show its waste without a cluster. The command
+// writes the messages of Generate into real files, and measures those. A Volume is a topic with its size in bytes.
+
 // ArticleTree is the example of the article about Aria, in tree order. The article gives the three largest sizes, and
 // says that small topics fill three more stores. The names and the other sizes are ours.
 var ArticleTree = []Volume{
@@ -23,7 +26,7 @@ var ArticleTree = []Volume{
 const (
 	// ArticleExample is the topic whose reader the article discusses.
 	ArticleExample = "app/options/orders/amended"
-	// ArticleStores is the number of stores that three levels make of ArticleTree.
+	// ArticleStores is the number of stores for ArticleTree, if topics with the same first three levels share a store.
 	ArticleStores = 4
 
 	// generatedBytes is the size of a generated record. It divides all sizes of ArticleTree.

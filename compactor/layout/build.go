@@ -15,6 +15,10 @@ import (
 	"chorale/segments"
 )
 
+// This file makes real data files without a cluster, for `chorale split` and the benchmark of splits. A reader's waste
+// depends on which blocks it must decode, and only real files show that. To "explain" a read means to find these blocks
+// in the indexes. History.Cut ends a segment, and is unrelated to the cuts of a split.
+
 // FilesDir is the directory in which a Builder keeps its files.
 const FilesDir = "segments"
 
@@ -117,6 +121,7 @@ func (b *Builder) Volumes(inputs []segments.FileMeta) ([]Volume, error) {
 func (b *Builder) AdaptiveCuts(
 	ctx context.Context, inputs []segments.FileMeta, settings compactor.Settings,
 ) ([]string, error) {
+	// With these settings, Choose makes one task of all inputs.
 	settings.FanOut = len(inputs)
 	settings.RangeBytes = math.MaxInt64
 

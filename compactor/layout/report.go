@@ -14,7 +14,9 @@ Aria reads whole stores. Chorale reads only the blocks that have the topic,
 so its sorted files do most of the filtering, not the split.
 `
 
-// WriteTable writes the comparison as text.
+// WriteTable writes the text that `chorale split` prints: the stores of the adaptive split, and a row for each way to
+// split and read them. A row has the waste of one example topic, its sum over the measured topics, its highest value,
+// and the worst ratio of bytes read to bytes wanted.
 func (c Comparison) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "%s: %d topics, %s before compression\n", c.Stream, c.Root.Topics, formatBytes(c.Root.Bytes))

@@ -8,6 +8,9 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file computes the stores of a split on paper, from the size of each topic (its Volume), without writing files.
+// Compare uses it to show what a reader of whole stores would waste under Aria's fixed split and the adaptive one.
+
 // Store has all topics from its first to its last, in tree order.
 type Store struct {
 	FirstTopic string `json:"first_topic"`
@@ -75,7 +78,7 @@ func (s split) explain(_ context.Context, name string) (cost Cost, _ error) {
 	return cost, nil
 }
 
-// placement returns the stores of s.volumes[from:to].
+// placement returns the stores of s.volumes[from:to]. They are numbered from 1, for display.
 func (s split) placement(from, to int) Placement {
 	first, last := s.storeOf[from], s.storeOf[to-1]
 
