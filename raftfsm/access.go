@@ -14,6 +14,8 @@ type policyVersion struct {
 	replaced chan struct{}
 }
 
+// changeAccess applies a change of a token or a quota. followPolicy then starts or stops counting the stored bytes of
+// quotas, and notes which tenant has set a new one.
 func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	next, err := f.state.policy.Apply(index, c)
 	if err != nil {

@@ -9,6 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// Raft doesn't notice if an entry is damaged on its way to a follower. So package raftlog calls CheckSeal before a
+// follower stores an entry. Nodes also compare seals, to tell apart two entries with the same index and term.
+
 // When the leader creates an entry, it puts a checksum (the seal) into raft.Log.Extensions. Raft stores and
 // replicates that field with the entry. The seal has this layout (offset, size, name):
 //

@@ -184,6 +184,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		return nil
 	}
 
+	// An awaited tombstone keeps its exact filter for consumer groups, until a Release command.
 	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
 		tombstone.Tenant = uint64(s.policy.Tenant(part).ID)
@@ -206,6 +207,9 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 // storeDeletion removes the topics, and appends the record that gives the deletion its seq. The record names no topic,
 // so it can stay in the files after an erasure. Any error is a disk error.
+//
+// The topics get a trim point at that seq, which hides their messages. Surveys learn from changedAt that they must look
+// at these topics again. The tip's Alert wakes their subscribers, whose filters don't match the record.
 func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []doomed) error {
 	if now != (Clock{}) {
 		if err := f.advance(now); err != nil {

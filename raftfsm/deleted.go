@@ -7,6 +7,8 @@ import (
 
 // This file tells deleted messages from others. Each deletion leaves a tombstone with its seq and its filter, and can
 // only have removed messages before that seq.
+//
+// Consumer groups ask whether an input was deleted while a member handled it, because its outputs can be copies of it.
 
 // Deleted reports whether a deletion has removed the message with this topic and seq. For one that has expired, the
 // answer can be true as well.
@@ -17,7 +19,7 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 		return false
 	}
 
-	// Tombstones can be inexact, but the table of topics isn't.
+	// A merged tombstone can cover more topics than were deleted. So first see whether the message is still there.
 	names := f.Topics()
 	if id, ok := names.Lookup(name); ok && seq >= max(points.OfID(names, id), f.Oldest()) {
 		return false
@@ -40,6 +42,7 @@ func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 
 // deletedSince reports whether the condition message.Write.UnlessDeleted fails for a batch with this table of topics.
 // It fails if a deletion after seq matches one of the names. If the batch has no messages, any deletion counts.
+// The table of such a batch begins with the name of a register.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 	later := f.TrimPoints().Deletions().Since(seq)
 	if len(later) == 0 {

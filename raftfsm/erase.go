@@ -19,6 +19,9 @@ import (
 //  2. BeginErasures makes a batch of those that are permitted, which means that they needn't wait for the interval.
 //  3. Compaction jobs rewrite the files, and EndRewrite then removes the names from the state.
 //  4. Each node purges its old files and its old log. FinishErasures records that all have done so.
+//
+// The interval is the setting EraseInterval. All erasures up to the number Erasures.Permitted are permitted. The first
+// Erasures.Active elements of the queue are the batch that is being rewritten.
 
 var (
 	// ErrErasuresFull is the refusal of a Delete whose erasure doesn't fit into the queue. Nothing was deleted.
@@ -231,7 +234,7 @@ func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
 }
 
 // RecordBackup is the command that replaces what the state knows about the backup at a place. If the backup has no
-// Index, the state forgets the place.
+// Index, the state forgets the place. An erasure doesn't change backups, so it must report which may have its messages.
 type RecordBackup struct {
 	Backup Backup `json:"backup,omitzero"`
 }

@@ -3,6 +3,8 @@ package raftfsm
 // This file says whether a topic exists. It does while it has a message that is neither expired nor deleted. Its name
 // stays in the table until it is forgotten, but clients must not depend on when that happens. See
 // docs/decisions/absent-topics.md.
+//
+// So a condition on a topic's last seq sees 0 as soon as the last message has expired or was deleted.
 
 // lastKept returns the seq of a topic's last message, or 0 if the topic doesn't exist.
 func (f *FSM) lastKept(id uint32) uint64 {
@@ -32,6 +34,9 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 
 // ExistsSince returns the seq since which a topic has existed without interruption, or 0 if it doesn't exist. Earlier
 // messages belong to a former topic of that name. If that one was deleted, the result can be the seq of the deletion.
+//
+// A topic can begin in three ways: with a new ID, after a deletion, or with a message that arrives when all earlier
+// ones have expired (state.recreated). The latest of these counts.
 func (f *FSM) ExistsSince(name string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -46,6 +46,9 @@ func ForgetInPieces(ids []uint32, perEntry int) iter.Seq[Forget] {
 
 // forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
 // arrived after the leader proposed the command.
+//
+// An expired topic leaves a tombstone, so that a slow reader can still learn that it has missed messages. f.spare makes
+// the active compaction job ignore the change, because other nodes may have built its files already.
 func (f *FSM) forget(_ uint64, c Forget) error {
 	s := &f.state
 	points := f.AllTrimPoints()

@@ -10,6 +10,9 @@ import (
 	"chorale/segments"
 )
 
+// This file tracks the compaction job, and applies edits of the manifest. Each node builds the job's files at its own
+// pace, while later entries expire messages and forget topics. So the job records what decides its content.
+
 // Errors of commands about compaction jobs.
 var (
 	// ErrJobActive is returned if another job is active.
@@ -41,6 +44,7 @@ type ActiveJob struct {
 }
 
 // TrimPoint returns a function for segments.MergeOptions. It keeps the same messages on all nodes and at any time.
+// A message before the first seq of its ID belongs to a forgotten topic, and is left out.
 func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	spared := make(map[uint32]uint64, len(j.Spared))
 	for _, t := range j.Spared {
@@ -126,6 +130,7 @@ func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
 }
 
 // checkEdit refuses an edit that belongs to another job or that doesn't match its job.
+// Edit.Trims means that the new files may lack messages, which only a job with trim points can cause.
 func (j ActiveJob) checkEdit(e segments.Edit) error {
 	switch {
 	case e.Trims && (e.Job == 0 || j.TrimPoints == nil):
@@ -141,6 +146,8 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	return nil
 }
 
+// applyEdit applies an edit that the leader has proposed. Only the jobs of erasures name stores in Job.Only, and their
+// new files count in the statistics of the erasure's batch.
 func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	if err := f.state.job.checkEdit(e); err != nil {
 		return err

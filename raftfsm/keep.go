@@ -18,6 +18,8 @@ type TrimTopics struct {
 // trimTopics raises the trim points. It skips a point that is outdated, or whose topic doesn't match the rule. The
 // state holds only the last seq of each topic, so trimTopics can't check that KeepLast messages remain, and trusts the
 // leader. But it never deletes the last message of a topic.
+//
+// It refuses the command if the rule was removed or loosened meanwhile, because the messages may now have to stay.
 func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	s := f.state.subtrees
 	if err := s.checkInForce(c.Rule); err != nil {

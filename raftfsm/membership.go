@@ -4,6 +4,9 @@ import (
 	"chorale/raftfsm/members"
 )
 
+// This file keeps the replicated member list, which says which nodes belong to the cluster and which should vote. It is
+// separate from Raft's configuration: the leader watches the list, and changes the configuration to match.
+
 // changeMember changes the list of members. The leader has checked that the cluster will still have a quorum.
 func (f *FSM) changeMember(index uint64, c members.Change) error {
 	list, err := f.state.members.Apply(index, c)
@@ -20,6 +23,7 @@ type membersVersion struct {
 	replaced chan struct{}
 }
 
+// setMembers stores the list twice: in the state, for snapshots, and in f.members, for readers that take no lock.
 func (f *FSM) setMembers(l members.List) {
 	f.mu.Lock()
 	f.state.members = l

@@ -114,6 +114,7 @@ func (f *FSM) become(c NewCluster, list members.List) (raft.FSMSnapshot, error) 
 	s.seq = f.history.End()
 	s.ages.Add(s.seq, s.clock.uptime)
 
+	// The versions of registers jump too. A version below the floor shows that a register is from the old cluster.
 	s.registers.floor = max(s.seq, s.registers.version+1)
 	s.registers.version = s.registers.floor
 

@@ -50,6 +50,7 @@ func (s Numbers) With(numbers ...uint64) (out Numbers) {
 }
 
 // Coarse returns a set of bounded size. If necessary, it adds the numbers between the lowest runs.
+// The state keeps finished batches in this form, so that their records stay small.
 func (s Numbers) Coarse() Numbers {
 	if len(s) <= fewRuns {
 		return s

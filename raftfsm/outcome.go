@@ -52,6 +52,8 @@ type Outcome struct {
 }
 
 // outcomeList collects the outcomes of batches. Equal outcomes of consecutive atomic batches are merged.
+// For example, 1,000 single messages that get consecutive seqs need only one Outcome. All batches of an entry share the
+// list, but outcomes are never merged across batches, because each goes to its own publisher.
 type outcomeList struct {
 	list  []Outcome
 	start int    // index in list at which the current batch starts

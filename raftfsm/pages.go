@@ -1,10 +1,14 @@
 package raftfsm
 
 // pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
+// A page of topics must have the same IDs as a retention.Block, because lastSizes.clear relies on that.
 const pageItems = blockLen
 
 // Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is
 // copied before it changes, so other goroutines can safely read the result of Capture. The zero value is empty.
+//
+// The state keeps its topics and producers in Pages. There can be millions, and no entry is applied while a snapshot
+// captures them, so a full copy would stall publishing.
 type Pages[T any] struct {
 	pages []page[T]
 	zero  T // what At returns for the items of a page that isn't allocated

@@ -68,6 +68,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		}
 	}
 
+	// An entry that has stored no message must not move the stream's time, because the leader's clock may be wrong.
 	if f.state.seq == seq {
 		f.state.clock.revert(clock, e.Clock)
 	}
@@ -134,6 +135,7 @@ func (f *FSM) find(name []byte) topicRef {
 }
 
 // applyBatch stores or refuses each atomic batch in a batch, in order.
+// f.reserve charges an atomic batch to the quotas for stored bytes, and fails if it doesn't fit.
 func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) {
 	var p *producer
 	if b.Producer != (message.ProducerID{}) {

@@ -159,6 +159,9 @@ func (r *registers) fits(writes []message.Write) bool {
 
 // applyWrites applies a batch that ends with writes to registers. For a write whose condition fails, Outcome.Seq is the
 // version of all registers, so that the caller can wait until its node has applied the newer value.
+//
+// The batch is one atomic batch. A write can demand a version of its register, or that no deletion since a seq matches
+// the topics of the messages. A write with CheckOnly is only a condition.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
 	r := &f.state.registers
 	messages := b.Count - len(writes)

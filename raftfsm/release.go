@@ -11,6 +11,9 @@ import (
 // Release is the command that says that the cluster no longer waits for consumers to handle some deletions. Until then,
 // a deletion is "awaited": its tombstones keep the exact filters, which consumers need to remove their own copies.
 // Release has no effect on messages, because the Delete has already removed them.
+//
+// Afterwards, the tombstones can be merged, and those of an erasure lose their names (Deletions.Settle). A topic's name
+// can itself be data that must be erased.
 type Release struct {
 	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
 }
@@ -69,7 +72,8 @@ func (f *FSM) requeue(released []Erasure) {
 	f.setErasures(e)
 }
 
-// NextDeletion returns a channel that is closed when this node applies a deletion.
+// NextDeletion returns a channel that is closed when this node applies a deletion. The leader's task that proposes
+// Release waits on it.
 func (f *FSM) NextDeletion() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -5,8 +5,9 @@ import (
 	"chorale/internal/retention"
 )
 
-// lastSizes has the size of the last message of each reserved topic. The leader keeps some of these messages beyond
-// retention, so nodes need to know how much space they take. The state machine only counts, and decides nothing by it.
+// lastSizes has the size of the last message of each reserved topic. It exists for MQTT's retained messages, which the
+// leader keeps beyond retention. The service limits their total size, and the stream's size limit leaves them out.
+// The state machine only counts, and decides nothing by it.
 type lastSizes struct {
 	byTopic Pages[uint32] // in bytes, by topic ID; 0 for an ordinary topic
 	total   int64
@@ -22,7 +23,7 @@ func (s *lastSizes) set(id, bytes uint32) {
 	s.total += int64(bytes) - int64(old)
 }
 
-// clear sets the sizes of some topics to 0.
+// clear sets the sizes of deleted topics to 0. A Block is a set of IDs that all lie in the page with its Number.
 func (s *lastSizes) clear(topics retention.Block) {
 	if s.byTopic.pages[topics.Number].items == nil { // all are 0 already
 		return
@@ -32,7 +33,8 @@ func (s *lastSizes) clear(topics retention.Block) {
 	}
 }
 
-// note records a stored message of a reserved topic.
+// note records a stored message of a reserved topic. An empty payload counts as 0, because it clears a retained
+// message.
 func (s *lastSizes) note(name string, r message.Record) {
 	var bytes int
 	if len(r.Payload()) > 0 {

@@ -118,6 +118,8 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 }
 
 // forgetKnown marks this node's topics with IDs in [from, to) as forgotten, because the snapshot doesn't have them.
+// The snapshot must explain each by an expiry or a deletion after the topic's first message. Otherwise it is refused:
+// it may be older than the topic, and a restore can't undo changes of the table.
 func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
 	gone := s.state.subtrees.TrimPoints.Deletions()
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
@@ -133,6 +135,8 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 
 // readForgotten reads the names of the forgotten topics that have messages in a memtable. It sets t.Name to a function
 // that returns these names, and "" for all other topics.
+// The node needs the names to build the same segment as the others. Forgetting a topic seals the memtable that has its
+// messages, so the open one never has such names.
 func (s *restored) readForgotten(r *frames.Reader, t *segments.Memtable) {
 	names := map[uint32]string{}
 	t.Name = func(id uint32) string { return names[id] }

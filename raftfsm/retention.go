@@ -14,6 +14,8 @@ import (
 // This file applies retention. The leader works out what has expired, and proposes Expire for the whole stream, Trim
 // for subtrees, and DropFiles to free their space. A policy can change while such a command is on its way, so the state
 // machine checks each against the current one. A range is a set of files that cover the same seqs.
+//
+// To "delete" means here to remove by expiry, and is unrelated to the deletion of topics.
 
 // Errors of commands about retention.
 var (
@@ -45,6 +47,7 @@ type SetRetention struct {
 	Version uint64 `json:"version,omitzero"`
 }
 
+// setRetention ignores a command whose ID it has applied before, so that a late retry can't undo a newer change.
 func (f *FSM) setRetention(index uint64, c SetRetention) error {
 	return f.once(c.ID, access.Root.ID, func() error { return f.retain(index, c) })
 }

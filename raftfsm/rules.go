@@ -12,7 +12,8 @@ import (
 // OwnedRule is a retention rule that is in force.
 type OwnedRule struct {
 	retention.Rule `json:"rule,omitzero"`
-	// Owner says who may loosen or remove the rule; see access.Token.Takeover.
+	// Owner is the authority of the widest administrator who has set the rule. Any administrator of the filter may
+	// tighten the rule, but only an administrator of Owner may loosen or remove it. access.Token.Takeover checks that.
 	Owner string `json:"owner,omitzero"`
 	// Tenant is the tenant that has last changed the rule, or 0 for an operator. The leader shares its work by tenant.
 	Tenant access.ID `json:"tenant,omitzero"`
@@ -30,7 +31,7 @@ type SetRules struct {
 }
 
 // setRules checks the rights of c.By in log order. Its errors wrap retention.ErrBad, access.ErrDenied or
-// ErrPolicyChanged.
+// ErrPolicyChanged. It ignores a command whose ID it has applied before, so a late retry can't undo a newer change.
 func (f *FSM) setRules(index uint64, c SetRules) error {
 	by := f.state.policy.ByCredential(c.By)
 	if by == nil {
@@ -104,6 +105,7 @@ func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 }
 
 // checkLimits returns an error if there are more rules or trim points than a cluster can have.
+// Trim points need a limit of their own, because they stay when their rule is removed.
 func (s Subtrees) checkLimits(old Subtrees) error {
 	if len(s.Rules) > retention.MaxRules {
 		return fmt.Errorf("%w: the cluster can have at most %d policies: use wider filters",
@@ -140,7 +142,7 @@ func (s Subtrees) find(filter string) (i int, exists bool) {
 	})
 }
 
-// checkInForce refuses a deletion whose rule was removed or loosened after the leader proposed it.
+// checkInForce refuses to raise a trim point if its rule was removed or loosened after the leader proposed that.
 func (s Subtrees) checkInForce(r retention.Rule) error {
 	if i, exists := s.find(r.Filter); !exists || s.Rules[i].Loosens(r) {
 		return fmt.Errorf("%w: the rule for %s was removed or loosened", ErrNotExpired, r.Filter)

@@ -9,6 +9,8 @@ import (
 )
 
 // Saved is a decoded snapshot. It is for code that reads snapshots without running a node, such as package backup.
+// Its View has the small parts of the state, such as the last seq, and its Manifest lists the files that belong to it.
+// The other fields keep the rest, from which a restore makes a new cluster (ForNewCluster).
 type Saved struct {
 	View
 	Manifest segments.Manifest
@@ -17,6 +19,7 @@ type Saved struct {
 }
 
 // ReadSaved reads and checks a snapshot. The error wraps ErrCorrupt or ErrNewer, or comes from r.
+// It uses a node's own decoder, which yields the topics as changes to a table. So it applies them to an empty one.
 func ReadSaved(r io.Reader) (*Saved, error) {
 	names := topic.NewTable()
 	s, err := (&FSM{topics: names, newest: NewestFeatures()}).readSnapshot(r)
@@ -35,4 +38,5 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 func (s *Saved) Epochs() Epochs { return s.state.state.epochs }
 
 // Erased returns the newest batch of erasures whose messages are in none of the manifest's files.
+// A backup notes that number in its pin.
 func (s *Saved) Erased() uint64 { return s.state.state.erasures.Rewritten().Number }

@@ -20,6 +20,9 @@ import (
 //
 // The outcome depends only on the names and last seqs of the topics, on the tombstones, and on the last seq of the
 // stream. A filter's root is its part before the first wildcard.
+//
+// A forgotten topic has no last seq any more. Deletions.ExpiredEnds has a bound above it, by name. If the bound allows
+// a message after the condition's seq, the search can't rule out a change.
 
 // The limits of the searches. They decide when a condition is TooOld, so they must be the same on all nodes.
 const (

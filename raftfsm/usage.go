@@ -49,8 +49,8 @@ func (all usages) list() (out []Usage) {
 	return out
 }
 
-// followPolicy updates the usages after a token has changed the policy. One change adds at most
-// one quota.
+// followPolicy updates the usages after a token has changed the access policy. One change adds at most one quota, so
+// the entry's index can be its ID. The default quota has no usage, because it is only what new tenants begin with.
 func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,7 +100,7 @@ func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 }
 
 // eachCharge calls charge for each message of an atomic batch and each quota that it counts toward. The audit log is
-// exempt.
+// exempt, because raising a full quota needs an audit record.
 func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
 	tenant := f.state.policy.ByID(access.ID(b.Tenant))
 	for range n {

@@ -247,6 +247,8 @@ func (l List) put(m Member) (List, error) {
 // directory. Alone marks all other members as removed. This includes nodes that have no record but are in Raft's
 // configuration (the argument "configured"). Alone returns an error if the node was removed, or if its ID belongs to
 // another data directory.
+//
+// Quorum recovery uses it for the survivor.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {

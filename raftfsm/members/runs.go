@@ -9,9 +9,13 @@ type Run uint64
 // of the directory. Each time a node starts, it registers a new Run with the cluster. Suppose that a node starts from
 // one copy and registers its run. A node that starts from another copy doesn't find that run in Runs, so it knows that
 // its copy is outdated.
+//
+// An outdated copy must not run, because it has forgotten Raft's later votes and entries. The Incarnation, a random ID
+// of the directory, can't reveal it, because copies share that ID.
 type Directory struct {
 	Incarnation Incarnation `json:"incarnation"`
 	// Runs starts with the last run that is known to be registered, and ends with the current run.
+	// It keeps those in between, because the cluster may have registered one without the node getting the answer.
 	Runs []Run `json:"runs"`
 	// Registered is the index of the Raft entry that registered Runs[0], or 0.
 	Registered uint64 `json:"registered,omitempty"`
@@ -42,7 +46,7 @@ func (d Directory) Register(index uint64) Directory {
 
 // Superseded reports whether d is outdated. That is the case if m shows a later start of the node from another
 // directory, such as a copy of d. Superseded ignores m unless m is newer than d's last registration, because an older
-// record comes from a lagging node.
+// record comes from a lagging node. m is the node's record in the member list, and m.Changed is its Raft index.
 func (d Directory) Superseded(m Member) bool {
 	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
 		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))
