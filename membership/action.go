@@ -12,7 +12,7 @@ type Action interface{ isAction() }
 // Report tells the operator what the node does before Raft runs, and why.
 type Report struct{ Decision }
 
-// Reply answers Observation.Init. The cluster was created if the choice is Bootstrap.
+// Reply answers an operator's `chorale init` (Observation.Init). The cluster was created if the choice is Bootstrap.
 type Reply struct{ Decision }
 
 // Save replaces the identity in the data directory. The next action must wait until the new identity is durable.
@@ -27,10 +27,12 @@ type OnFailure string
 
 const (
 	// WaitForSpace repeats the Save for as long as the disk is full. Any other error stops the node.
+	// It is for saves before Raft starts, which the node can't do without.
 	WaitForSpace OnFailure = "wait for space"
 	// Postpone drops the Save and the actions after it if the disk is full. Any other error stops the node.
+	// It is for a running node, which must not announce what it hasn't saved. A later step repeats the Save.
 	Postpone OnFailure = "postpone"
-	// Ignore goes on with the next action.
+	// Ignore goes on with the next action. It is for the cluster's confirmation, which the node can ask for again.
 	Ignore OnFailure = "ignore"
 )
 
@@ -46,7 +48,8 @@ type Announce struct {
 
 // StartRaft lets the node run Raft. It happens at most once.
 type StartRaft struct {
-	// JoinIndex is Identity.JoinIndex. The node must not vote until its log has that entry.
+	// JoinIndex is the entry that admitted the node, or 0. The node must not vote until its log has that entry, because
+	// older entries may list an earlier node with the same ID as a voter.
 	JoinIndex uint64
 }
 

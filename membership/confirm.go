@@ -99,6 +99,7 @@ func (s *State) confirm(o Observation) (Ask, bool) {
 	}
 
 	s.round.due = o.Uptime + confirmEvery
+	// A confirmation ends if it is disputed: another node has taken this one for a copy, or gossips under its ID.
 	s.confirmed = s.confirmed && !s.disputed && o.Identity.Registered >= s.registered // the Save may have failed
 	s.disputed = false
 
@@ -114,6 +115,7 @@ func (s *State) confirm(o Observation) (Ask, bool) {
 }
 
 // roundIsDue reports whether a node that runs Raft may begin a round of requests now.
+// A passive node, which doesn't know yet whether another process runs as this node, must not register its start.
 func (s *State) roundIsDue(o Observation) bool {
 	r := s.round
 	switch {
@@ -141,6 +143,7 @@ func (s *State) progress(id Identity, o Observation) (_ Identity, changed bool) 
 		id.Features = r.Features
 		changed = true
 	}
+	// Founders tells empty initial members that they belong to the new cluster. It has no use once all have data.
 	if id.Bootstrapping() && s.bootstrapped(o) {
 		id.Founders = Founders{}
 		changed = true

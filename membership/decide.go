@@ -129,7 +129,8 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 }
 
 // EmptyVoters returns the voters of a configuration under whose ID a node runs that hasn't been admitted, and whether
-// the other voters are a majority.
+// the other voters are a majority. Such a node has an empty data directory, so it can't vote, although gossip shows it
+// as alive. The status reports that as a problem.
 func EmptyVoters(ids []raft.ServerID, founders Founders, peers []Member) (empty []string, majority bool) {
 	for _, m := range peers {
 		admitted := m.HasData || m.Cluster != noCluster || founders.include([]members.Run{members.Run(m.Run)})

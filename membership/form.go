@@ -11,6 +11,9 @@ import (
 
 // This file is the part of Step for a node that doesn't run Raft yet. It turns the decision to resume, bootstrap,
 // follow or join into actions, which the caller performs in order. A round asks the known nodes for admission in turn.
+//
+// To follow means that another node has bootstrapped a cluster with this one among its initial members (Founders).
+// A cluster is created only on request: s.Expect is the size from --bootstrap-expect, and o.Init from `chorale init`.
 
 // seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node
 // sends its join request to any node that it has found. The node waits because gossip may find other nodes before it

@@ -11,6 +11,8 @@ import (
 // directory, and its cluster. It is stored in identity.json.
 type Identity struct {
 	Node string `json:"node_id"`
+	// Directory has a random ID of the data directory, and those of its recent starts (runs). The cluster registers each
+	// run, and refuses a directory that lacks the last registered one as an old copy.
 	members.Directory
 
 	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms
@@ -30,6 +32,7 @@ type Identity struct {
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`
 	// JoinIndex is the index of the Raft entry that admitted the node, or 0 for an initial member.
+	// The node doesn't vote until its log has that entry, because an earlier node may have had its ID.
 	JoinIndex uint64 `json:"admitted,omitempty"`
 
 	// RecoveringQuorum is true while the recovery from a lost majority changes the directory. It stays true if the

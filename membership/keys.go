@@ -22,6 +22,8 @@ func (c Config) encrypt(m *memberlist.Config) (err error) {
 }
 
 // SetKeys replaces Config.Keys. Neither the old nor the new list may be empty. Calls must not overlap.
+// The node calls it when it has reloaded its keys, so that they can be rotated without a restart. The first key
+// encrypts, and all decrypt.
 func (g *Gossip) SetKeys(keys [][]byte) (err error) {
 	if slices.EqualFunc(keys, g.keyring.GetKeys(), bytes.Equal) {
 		return nil

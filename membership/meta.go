@@ -7,7 +7,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is what a node publishes about itself by gossip.
+// Meta is what a node publishes about itself by gossip. Other nodes learn its addresses from it. Empty nodes, which
+// don't run Raft yet, also use it to decide whether to create a cluster or to join one.
 type Meta struct {
 	Cluster [16]byte // zero if the node doesn't belong to a cluster yet
 	Run     uint64   // a random number, new at each start
@@ -16,9 +17,11 @@ type Meta struct {
 
 	// NonVoter is --non-voter.
 	NonVoter bool `codec:",omitempty"`
-	// Founders is set on the initial members of a cluster until all of them have data.
+	// Founders identifies the data directories of a new cluster's initial members, until all of them have data. An empty
+	// node that finds itself there starts Raft without asking to join.
 	Founders Founders
 
+	// memberlist reports a crash and a clean shutdown alike, so these fields tell them apart.
 	Ending  bool // the node is about to shut down
 	Drained bool // the node is shutting down because an operator drained it
 

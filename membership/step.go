@@ -24,6 +24,7 @@ type Settings struct {
 	// NewCluster is a random ID. The cluster gets it if this node bootstraps one.
 	NewCluster raftfsm.ClusterID
 	// LogEnd is the index of the last Raft entry that the node had when it started.
+	// The leader takes the directory for an old copy if it knows that the node once had a later entry.
 	LogEnd uint64
 }
 
@@ -138,6 +139,9 @@ func (s State) Interval() time.Duration {
 
 // PossibleSeeds returns the nodes for which the next step must know whether --join names them. Finding that out can
 // take DNS lookups.
+//
+// There are two cases. A joining node prefers the cluster that --join names, if gossip finds several. And a node with
+// --join may create a cluster alone only if --join names the node itself, because the others may already have one.
 func (s State) PossibleSeeds(o Observation) []Member {
 	switch {
 	case s.running || s.HasData:

@@ -19,6 +19,9 @@ import (
 // This file has the changes that operators ask the leader for: remove, promote or demote a node, or transfer
 // leadership. Each is checked under one lock, because two removals can be safe alone and lose the majority together. A
 // change of a member only edits the replicated member list. Voters.Lead then makes Raft's configuration follow.
+//
+// The checks use a view: a copy of the member list, Raft's configuration and the nodes' health. view.mayLose demands
+// that a majority of the remaining voters is healthy, and view.mayLoseFiles that no file loses its last copy.
 
 // Refusal says why a change was refused, and what to do instead.
 type Refusal struct {

@@ -12,6 +12,8 @@ import (
 
 // This file completes a rolling upgrade. The feature level says which commands and formats the Raft log may contain.
 // The leader raises it only when every member's version can read them.
+// vs.Features and v.newest are the highest level that this node supports. View().Features and v.features are the level
+// that the cluster uses now.
 
 // nextFeatures returns the highest feature level that all members support, and whether it is higher than the
 // current level. All members must be running, because a member that is down may come back with any version.

@@ -43,7 +43,7 @@ type Health struct {
 	// Unhealthy says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
 	// It is only the node's own part of the answer: use view.unhealthy.
 	Unhealthy string `json:",omitempty"`
-	// Silent is Quorum.Silent if the node leads.
+	// Silent lists the members that don't answer the node, if it leads.
 	Silent []raft.ServerID `json:",omitempty"`
 
 	MissingFiles int
@@ -54,6 +54,8 @@ type Health struct {
 
 	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first. BuiltFrom is
 	// the first seq of the first one, and BuiltContent is its FileMeta.Content. The copies of offered segments come last.
+	// The leader waits until a majority has a file before it adds it to the manifest. It "offers" its own files to nodes
+	// that have compressed the same content differently. The checksums of the content don't depend on the compression.
 	Built        []segments.Hash
 	BuiltFrom    uint64
 	BuiltContent uint32
@@ -95,6 +97,7 @@ type Report struct {
 	// CaughtUpSince is zero if the node hasn't caught up.
 	CaughtUpSince time.Time
 	// Former is the highest applied index that the node reported before its latest restart.
+	// If the node's log now ends before that, the node has started from an old copy of its data directory.
 	Former uint64
 	Lag    uint64 // number of committed entries that the node has not applied
 }

@@ -114,6 +114,9 @@ func (vs *Voters) Explain(lacks func(Health) string) string {
 }
 
 // excluded says why the report of a member doesn't count, or returns "" if it does.
+//
+// A voter that the member list has removed or demoted (it doesn't "stay") can leave at any time. An incarnation is the
+// ID of a data directory, so a report with another one comes from a node that lacks the member's log and votes.
 func (v view) excluded(s raft.Server) string {
 	m, _ := v.list.Find(string(s.ID))
 	switch r := v.reports[s.ID]; {

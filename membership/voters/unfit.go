@@ -14,6 +14,10 @@ import (
 //
 // A majority of all voters must show the fault. That majority can elect a leader alone, and a faulty follower can't
 // depose a healthy leader.
+//
+// The evidence is in the voters' health reports. They have checksums of the content of the oldest segment that isn't in
+// the manifest yet (Built), and of the last compaction job. Uncopied means that a voter has failed to copy the leader's
+// segment. A file enters the manifest only when a majority has it, so such a leader could add no more files.
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
 	unreached, uncopied := 0, 0
