@@ -8,7 +8,7 @@ import (
 )
 
 // maxAppendEntries limits the number of entries in one call to a follower. Calls reach this limit only while
-// the follower is catching up. See also minTrailing.
+// the follower is catching up. The number of entries that stay in the log after a snapshot (minTrailing) depends on it.
 const maxAppendEntries = 64
 
 // DefaultConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
@@ -35,12 +35,14 @@ func (n *Node) raftConfig() *raft.Config {
 	c.Logger = n.log.Named("raft")
 	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
 
+	// Raft limits a call by its number of entries, so convert the memory limit. Group commit fills one up to entryBytes.
 	if limit := n.options.UnappliedBytes; limit > 0 { // one call is being sent while the next is read from the log
 		c.MaxAppendEntries = int(min(int64(c.MaxAppendEntries), max(limit/2/entryBytes, 1)))
 	}
 
 	// A node that lacks the entry that added it, or that may be a copy of a running node, must not start elections.
-	// allowElections restores the timeouts later. If the log fails, Raft reports that.
+	// It could act in place of another node with the same ID, and form a second majority. allowElections restores the
+	// timeouts later. If the log fails, Raft reports that.
 	if last, _ := n.options.Logs.LastIndex(); last < n.joinIndex || n.Passive() {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}

@@ -143,7 +143,9 @@ func (n *Node) Start() error {
 	n.starting.Lock()
 	defer n.starting.Unlock()
 
-	// Raft gets wrappers of its stores and its transport, which have the workarounds that DESIGN.md lists.
+	// Raft gets wrappers of its stores and its transport; DESIGN.md has the reasons. Those of the log limit the memory of
+	// unapplied entries, send entries during the leader's sync, and keep entries for slow followers. The gate allows one
+	// snapshot at a time, and the inbox checks incoming calls before Raft sees them.
 	logs := pacedLog{announcingLog{n.logs, n.transport}, n}
 	n.committer.election = n.options.Config.ElectionTimeout
 	snapshots := n.fsm.gate.guard(n.options.Snapshots, n.options.Logs)

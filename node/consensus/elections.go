@@ -65,7 +65,8 @@ func (n *Node) fireHeartbeatTimer() error {
 // leader too. Their last heartbeats are up to a fifth of a timeout apart, and the jitter adds to that.
 func preVoteRetry(timeout time.Duration) time.Duration { return timeout/5 + timeout/jitterShare }
 
-// RequestPreVote implements raft.WithPreVote. It repeats a refused request once.
+// RequestPreVote implements raft.WithPreVote. It repeats a refused request once. A pre-vote asks whether a node would
+// vote for this one, without raising the term. A muted node doesn't ask, because it wants another node to lead.
 func (t *raftTransport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse,
 ) error {

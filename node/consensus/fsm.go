@@ -22,7 +22,7 @@ type State interface {
 type stateMachine struct {
 	state     State
 	committed func(index uint64) // called for each entry; can be nil
-	gate      snapshotGate
+	gate      snapshotGate       // keeps the node from taking a snapshot while it receives one
 
 	applying atomic.Bool   // Apply is running
 	newest   atomic.Uint64 // index of the last entry that Raft has passed to Apply
@@ -64,6 +64,9 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 // applyEarly applies a committed entry before Raft does. previousIndex is the index of the command that precedes
 // the entry. applyEarly returns false if the state doesn't include that command, which happens if a leader has sent an
 // older snapshot.
+//
+// After a restart, Raft applies nothing until a leader sends the commit index. With applyEarly, a node without a leader
+// can still serve the messages that it knows to be committed.
 func (m *stateMachine) applyEarly(l *raft.Log, previousIndex uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

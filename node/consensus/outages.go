@@ -34,11 +34,13 @@ func (n *Node) replicates(follower raft.ServerID, term uint64) bool {
 		slices.ContainsFunc(n.Servers(), func(s raft.Server) bool { return s.ID == follower })
 }
 
+// isHeartbeat recognizes a heartbeat, which Raft sends as a request without entries or indexes.
 func isHeartbeat(q *raft.AppendEntriesRequest) bool {
 	return q.PrevLogEntry == 0 && len(q.Entries) == 0 && q.LeaderCommitIndex == 0
 }
 
 // pulses lets goroutines wait for the results of heartbeats. The zero value is ready. It is safe for concurrent use.
+// raftTransport.AppendEntries reports each result, and awaitFollower waits for them.
 type pulses struct {
 	mu      sync.Mutex
 	awaited map[raft.ServerID]*pulse

@@ -7,6 +7,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file has the ways into the Raft log. They share one queue (the committer), which makes entries of them and
+// answers in order. Nothing is forwarded: on a node that doesn't lead, they fail with failure.ErrUnavailable.
+
 // Submit queues an encoded batch of messages for the next group commit. It doesn't block, so the caller must apply
 // backpressure to bound the queue.
 //

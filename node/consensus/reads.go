@@ -8,6 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// Before a current read, the leader must make sure that no other node has replaced it. ConfirmLeader commits a barrier
+// for that, which costs a sync. This file saves that cost in a cluster with one voter.
+
 // ConfirmAlone is a shortcut for ConfirmLeader that writes nothing. It reports whether this node leads as the only
 // voter, and has applied everything that was committed before the call. No other node can be elected without its vote,
 // so it needn't ask any. If the result is false, call ConfirmLeader.
@@ -41,6 +44,7 @@ func (n *Node) isOnlyVoter() bool {
 
 // awaitApplied waits until c.applied has reached the index, and returns it. It fails if ctx ends, the committer is
 // closed, or no entry is left to wait for. The last happens after Raft's own entries, such as a change of members.
+// c.applied is the newest entry that this node has proposed and applied, with the term in which it proposed it.
 func (c *committer) awaitApplied(ctx context.Context, index uint64) (applied position, ok bool) {
 	for {
 		c.mu.Lock()

@@ -25,6 +25,9 @@ func (n *Node) replayAlone(ctx context.Context) {
 
 // replay applies the entries that this node knew to be committed when it started. It ends early if stop is closed, or
 // if Raft learns that they are committed and so applies them itself.
+//
+// The log has saved that commit index before the restart. applyEarly remembers how far it has come, so the state
+// machine skips these entries when Raft delivers them later. It refuses an entry if a snapshot has set the state back.
 func (n *Node) replay(stop <-chan struct{}) {
 	raftNode := n.running()
 	known := n.options.CommitIndex

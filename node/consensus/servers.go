@@ -8,6 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file changes Raft's configuration, which is its list of servers and their votes. It doesn't check whether the
+// cluster can spare a node: the caller, package membership/voters, does.
+
 // enqueueWait limits how long a change of the configuration waits until Raft begins with it.
 const enqueueWait = time.Second
 
@@ -79,6 +82,7 @@ func (c *changes) run(ctx context.Context, call func() raft.Future) error {
 }
 
 // end prevents further calls to Raft. The returned channel is closed when all calls in progress have returned.
+// Node.Shutdown waits a moment for that before it stops Raft, so that these calls get their answers.
 func (c *changes) end() <-chan struct{} {
 	c.mu.Lock()
 	c.ended = true

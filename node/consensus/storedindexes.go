@@ -17,6 +17,9 @@ import (
 // This file collects the facts that expose a node that starts from an old copy of its data directory. A run is one
 // start of a node, and has a random ID. Raft's messages have no field for it, so each node appends it to its own
 // address in their headers. The receiver remembers how much of the log that run has stored.
+//
+// When a node restarts, the leader refuses it if its log ends before what its previous run had stored. That node has
+// forgotten entries that it acknowledged, and could elect a leader that lacks them.
 
 const (
 	// runMark separates the sender's address from its run in the header of a request or an answer.

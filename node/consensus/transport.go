@@ -453,7 +453,7 @@ func (t *raftTransport) closePipelines() {
 }
 
 // stepDown mutes this node for a while if it is the leader but can't commit its entries. Another node can then take
-// over.
+// over. Raft has no call to step down, and keeps a leader as long as a majority answers its heartbeats.
 func (n *Node) stepDown(ctx context.Context) {
 	type progress struct{ committed, caughtUp uint64 }
 	var last progress

@@ -30,6 +30,7 @@ func (l pacedLog) GetLog(index uint64, entry *raft.Log) error {
 
 // tooFarAhead reports whether an entry must wait for the state machine. It assumes that the entries before it have
 // about the same size. It returns false if Raft's queue is empty, so the wait always ends.
+// n.fsm.newest is the last entry that has reached the state machine, and "fsm_pending" is the length of that queue.
 func (n *Node) tooFarAhead(entry *raft.Log) bool {
 	ahead := int64(entry.Index) - int64(n.fsm.newest.Load())
 	if limit := n.options.UnappliedBytes; limit == 0 || ahead*int64(len(entry.Data)) <= limit {

@@ -27,7 +27,7 @@ func (s *Store) CommitIndex() uint64 {
 
 // checkCommitted returns ErrForked if a new entry differs from the committed entry at the same index. Identical entries
 // are allowed, because Raft can store them again after it installs a snapshot. The comparison uses checksums, because
-// two forked histories can have the same terms.
+// two forked histories can have the same terms. The leader has put an entry's checksum into its Extensions.
 func (s *Store) checkCommitted(logs []*raft.Log) error {
 	committed, err := s.inner.GetCommitIndex()
 	if err != nil {

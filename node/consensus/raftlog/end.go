@@ -16,10 +16,11 @@ import (
 // or damaged, but it is never ahead of the log.
 const endFile = "end"
 
-// endBytes is the size of endFile: the two numbers of a wal.End, and their checksum.
+// endBytes is the size of endFile: the number of the newest log file, its size, and a checksum of both.
 const endBytes = 20
 
 // readEnd returns the position in endFile, or the zero value if the file is missing or damaged.
+// The log refuses to open if it ends before that position.
 func readEnd(dir string) wal.End {
 	b, _ := os.ReadFile(filepath.Join(dir, endFile))
 	if len(b) < endBytes || binary.LittleEndian.Uint32(b[16:]) != message.Sum(b[:16]) {

@@ -16,6 +16,9 @@ import (
 // fileGuard restores Raft's files if another program deletes them. The node has the files open, so it can still read
 // them. Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs
 // on all nodes at once.
+//
+// The Store calls check every second. disk.Undelete copies a deleted file back from its open descriptor. The log and
+// the stable store are always open, but Raft closes its snapshots. So the guard itself keeps the newest one open.
 type fileGuard struct {
 	files  disk.FS
 	dir    disk.File

@@ -6,6 +6,10 @@ import (
 )
 
 // This file has what an erasure needs to remove old entries and snapshots from the disk. consensus.Purge calls it.
+// Both can still contain erased messages, and the log deletes only whole files. So a purge starts a new file, takes a
+// snapshot that covers the old ones, and then deletes them and the older snapshots.
+//
+// Raft's interfaces lack these methods. So the wrappers (Store and snapshots) look for them in the stores they wrap.
 
 // Rotator is a log that can start a new file on request, so that all earlier files can be deleted. An Inner must be one
 // if the cluster erases messages.

@@ -12,6 +12,9 @@ import (
 // The log, the snapshots and the stable store (Raft's term and vote) are separate files. A crash or a lost file can
 // leave them in disagreement. This file compares them at the start of a node. It finishes what a crash has interrupted,
 // and returns an error if the node has lost entries or a vote.
+//
+// s.newest is where the newest snapshot that this node ever had ends. The stable store keeps it, so it is known even if
+// that snapshot is lost.
 
 var termKey = []byte("CurrentTerm") // Raft uses this name
 

@@ -136,6 +136,7 @@ func openStable(path string) (s *stable, err error) {
 }
 
 // reopen calls undelete on the database file. If the file had to be restored, it opens the database again.
+// The file guard calls it. A restored file is a copy, and bbolt would otherwise go on writing to the deleted original.
 func (s *stable) reopen(undelete func(disk.File) (bool, error)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

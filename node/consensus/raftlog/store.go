@@ -37,6 +37,9 @@ type Inner interface {
 
 // Store implements raft.LogStore, raft.MonotonicLogStore and raft.StableStore. Its methods are safe for concurrent
 // use if those of the inner store are.
+//
+// Calls reach the inner store through s.call, get or s.set, which make the first disk error or timeout final. A full
+// disk doesn't count. If Raft would panic at an error, avoidPanic ends its goroutine, so the node can say why it stops.
 type Store struct {
 	inner     Inner
 	name      string // for error messages
@@ -212,7 +215,8 @@ func (s *Store) DeleteRange(first, last uint64) error {
 	return s.call("delete", func() error { return s.inner.DeleteRange(first, min(last, m.index)) })
 }
 
-// Set implements raft.StableStore.
+// Set implements raft.StableStore. It stores the candidate of a vote together with the vote's term. Raft writes them
+// separately, so a crash could pair a new term with the previous candidate.
 func (s *Store) Set(key, value []byte) error {
 	if bytes.Equal(key, candidateKey) {
 		return s.setCandidate(value)

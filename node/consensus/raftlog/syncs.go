@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// This file measures the syncs of the log, so that operators can see a slow disk: publishers wait for these syncs. It
+// only reports. The watchdog stops the node if one call takes longer than Deadline.
+
 // A disk is slow if its slow syncs add up to slowTotal within slowWindow. Three syncs of 2 s are enough, and so are 20
 // of 300 ms. Counting syncs wouldn't do: a busy node has thousands per second, and a few of them are always slow.
 const (

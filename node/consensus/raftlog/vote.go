@@ -11,6 +11,7 @@ import (
 var voteTermKey, candidateKey = []byte("LastVoteTerm"), []byte("LastVoteCand")
 
 // nobody is the candidate of an unfinished vote. It isn't the address of any node.
+// Raft therefore thinks that it has voted for another node in that term, and refuses all candidates, which is safe.
 var nobody = []byte{0}
 
 // voteTerm returns the term of the last vote, encoded as a suffix of its candidate.

@@ -12,6 +12,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file is for quorum recovery, if the survivor's log is damaged and no other copy is left.
+//
+// The log only appends: a later record replaces the entries at and after its index. So an intact entry can be obsolete
+// because of a write that is lost. Each write begins with a seal, which is the file's random salt plus the offset. The
+// checksums need that salt. A start record says where the previous file ends, and an end record has the commit index.
+
 // Salvage opens a damaged log for reading. The result has the entries that certainly follow a snapshot with the given
 // index, so damage before that index loses nothing. Salvage also returns the index of the last entry that it has seen.
 func Salvage(fsys disk.FS, dir string, snapshot uint64) (_ *Log, seen uint64, err error) {
