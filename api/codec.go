@@ -13,6 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// Generated protobuf code copies each bytes field, which costs as much as the rest of gRPC for a large response. So the
+// two messages with bulk data are encoded by hand: a Frame is a SubscribeResponse, and a BatchFrame is a
+// PublishRequest. A new field of these messages must be added here, too.
+
 // Codec returns the codec of nodes and clients. It encodes *Frame and *BatchFrame without copying their data, and
 // everything else with the standard protobuf codec. The encoding is standard protobuf in both cases.
 func Codec() encoding.CodecV2 { return codec{encoding.GetCodecV2(grpcproto.Name)} }

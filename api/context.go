@@ -8,6 +8,9 @@ import (
 
 // WithCallContext returns dial options that pass the context of each RPC through a function, for example to add
 // metadata. The function gets the full method name, such as Stream_Publish_FullMethodName.
+//
+// The client uses it to name its cluster in each call. gRPC intercepts unary calls and streams separately, hence the
+// two options.
 func WithCallContext(change func(ctx context.Context, method string) context.Context) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(func(

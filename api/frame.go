@@ -8,23 +8,27 @@ import (
 
 // Frame is a SubscribeResponse whose records are in a pooled buffer. The zero value is an empty response. Use
 // it from one goroutine.
+//
+// Nodes and clients use it instead of the generated type, so that Codec can pass the records on without copying them.
 type Frame struct {
-	Opened     *Opened
-	Topics     []*TopicName
+	Opened     *Opened      // only in the first response
+	Topics     []*TopicName // the names for the topic IDs that the subscriber doesn't know yet
 	TrimPoints []*TrimPoint
-	Deleted    []*DeletedTopic
+	// Deleted lists topics whose messages retention has removed. Deletions on request are in the field Deletions.
+	Deleted []*DeletedTopic
 	// DeletedAsOf is the stream's last seq at the time the node computed Deleted.
 	DeletedAsOf uint64
-	ScannedSeq  uint64
-	TipSeq      uint64
+	ScannedSeq  uint64 // all matching messages up to this seq were sent
+	TipSeq      uint64 // the newest seq that the node knows
 	Stale       bool
 	Epoch       uint64
-	Throttled   string
+	Throttled   string // names the quota that holds the next messages back, if any
 	Warning     string
 	Deletions   []*Deletion
-	// LastDeletion is SubscribeResponse.last_deletion.
+	// LastDeletion is the seq of the newest deletion that the node has applied.
 	LastDeletion uint64
-	// TopicsReset is SubscribeResponse.topics_reset.
+	// TopicsReset, if not 0, says that the node names each topic again. A client that knows at least this many topics
+	// should drop them, to bound its memory.
 	TopicsReset uint32
 	// Skipped has the links of the messages that a search has skipped; see message.Link.
 	Skipped []byte
@@ -94,7 +98,7 @@ type BatchFrame struct {
 	// frame, copy the reference and set this field to nil.
 	Batch mem.Buffer
 
-	// Only nodes set these; see PublishRequest.
+	// A node that forwards a batch sets these, so that the leader can check that the publisher's token is still valid.
 	TokenID   uint64
 	TokenHash string
 }

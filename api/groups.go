@@ -4,25 +4,27 @@ package api
 const (
 	// ReasonNoGroup means that the group doesn't exist. Its status code is codes.NotFound.
 	ReasonNoGroup = "NO_GROUP"
-	// The others have the status code codes.FailedPrecondition. groups.proto explains them.
-	ReasonGroupDiffers    = "GROUP_DIFFERS"
-	ReasonLeaseLost       = "LEASE_LOST"
-	ReasonPositionDiffers = "POSITION_DIFFERS"
+	// The others have the status code codes.FailedPrecondition.
+	ReasonGroupDiffers    = "GROUP_DIFFERS"    // the group has another layout than the request
+	ReasonLeaseLost       = "LEASE_LOST"       // the slot has a newer lease
+	ReasonPositionDiffers = "POSITION_DIFFERS" // the slot isn't at the position that a commit continues from
 	ReasonNothingToSkip   = "NOTHING_TO_SKIP"
 	// ReasonGroupsFull means that there is no capacity for another group, or for another member.
 	ReasonGroupsFull = "GROUPS_FULL"
 )
 
-// The kinds of groups.
+// The kinds of groups: an application's own, or the group behind a shared subscription of MQTT.
 const (
 	KindWorkers = "workers"
 	KindMQTT    = "mqtt"
 )
 
-// PartBatch is the Failure.Part of a batch that hangs.
+// PartBatch is the Failure.Part with which a member reports that its handler hangs on several messages at once. The bad
+// message is unknown, so a skip passes nothing. It makes the member repeat the messages one by one.
 const PartBatch = "batch"
 
-// Read returns the request that starts at the same place.
+// Read returns the request of a subscription that starts at the same place. So a node finds the start of a group in the
+// same way as that of a subscription.
 func (s *GroupStart) Read(filters []string) *SubscribeRequest {
 	q := &SubscribeRequest{Filters: filters}
 	switch start := s.GetStart().(type) {
@@ -42,7 +44,7 @@ func (s *GroupStart) Read(filters []string) *SubscribeRequest {
 	return q
 }
 
-// MaxReasonBytes is how much of Failure.Reason a node keeps.
+// MaxReasonBytes is how much a node keeps of Failure.Reason, in which a member says why its slot is blocked.
 const MaxReasonBytes = 300
 
 // MaxCommitMessages limits the messages of a CommitRequest. It leaves room in a batch for the registers of the group.

@@ -1,5 +1,8 @@
 package api
 
+// A reason is a fixed word that a node sends with a gRPC error, together with metadata. Many errors share a status
+// code, so clients use the reason to decide what to do. The functions Reason and Detail read both from an error.
+
 // ReasonTooLarge means that a payload or a request exceeds a size limit. Its status code is codes.InvalidArgument.
 const ReasonTooLarge = "TOO_LARGE"
 
@@ -8,7 +11,8 @@ const ReasonTooLarge = "TOO_LARGE"
 // refused because its moment is before the oldest message.
 const ReasonExpired = "EXPIRED"
 
-// The values of Expired.Cause.
+// The values of Expired.Cause. Despite its name, the message Expired describes unread messages that were removed in any
+// way: by expiry, replacement or deletion.
 const (
 	CauseExpired  = "expired"
 	CauseReplaced = "replaced"

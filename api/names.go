@@ -9,8 +9,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file encodes TopicName by hand. If package proto did the work, reading the latest message of each topic would
-// spend a third of its time on topic names.
+// Records have only topic IDs, so a frame also has a TopicName for each ID that is new to its subscriber. The codec
+// encodes these by hand. If package proto did the work, reading the latest message of each topic would spend a third of
+// its time on topic names.
+
+// A protobuf tag is a field's number and its wire type.
 const (
 	tagTopicID   = 1<<3 | byte(protowire.VarintType)
 	tagTopicName = 2<<3 | byte(protowire.BytesType)

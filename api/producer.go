@@ -7,6 +7,9 @@ import (
 	"regexp"
 )
 
+// A publisher that takes over a producer opens it with a higher number, its instance. The cluster then refuses the
+// batches of lower instances, so a program that was replaced can store nothing more.
+
 // MaxInstance is the highest instance of a producer. JavaScript can't represent higher integers exactly.
 const MaxInstance = 1<<53 - 1
 
@@ -18,6 +21,7 @@ func NextInstance(current uint64) uint64 { return current + 1<<10 + rand.Uint64N
 var producerName = regexp.MustCompile(`^[!-~]{1,255}$`)
 
 // NamedProducer returns the ID of a producer: the first 16 bytes of the SHA-256 of its name.
+// All clients must derive it in this way, so that a name means the same producer in each of them.
 func NamedProducer(name string) ([16]byte, error) {
 	if !producerName.MatchString(name) {
 		return [16]byte{}, fmt.Errorf("producer %.80q: want 1 to 255 printable ASCII characters without spaces", name)

@@ -129,6 +129,7 @@ func (c *coalesced) Write(b []byte) (n int, _ error) {
 func (c *coalesced) Close() error { return c.socket.Close() }
 
 // Loopback reports whether a host:port is certainly on this machine. It resolves no names.
+// Clients use it to refuse to send a token over a network in plain text.
 func Loopback(address string) bool {
 	host, _, _ := net.SplitHostPort(address)
 	return host == "localhost" || net.ParseIP(host).IsLoopback()

@@ -9,6 +9,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
+// Two services take a SubscribeRequest, so that each option is declared once. Stream.Subscribe sends encoded records,
+// which the client verifies. For Messages.Read, the node verifies and decodes them.
+
 // These fields of SubscribeRequest belong to only one service. The other one refuses them, because it would have to
 // ignore them. All other fields apply to both.
 var (
@@ -52,6 +55,7 @@ func (q *SubscribeRequest) StartPosition() *ResumePosition {
 }
 
 // WantsLatest reports whether the subscription begins with the last message of each topic.
+// A resumed one has a LatestSeq if it was interrupted before it had all these values.
 func (q *SubscribeRequest) WantsLatest() bool {
 	return q.GetFromLatest() || q.GetResume().GetLatestSeq() > 0
 }
