@@ -87,6 +87,9 @@ func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint
 
 // split divides the atomic batches evenly among at most that many new batches, and releases b. The numbers start at
 // first.
+//
+// The publisher splits a batch to fit a quota, or to find an invalid atomic batch. With one part, split only encodes
+// the batch again for other numbers or another producer.
 func (b *batch) split(parts int, first uint64, producer ProducerID, instance uint64) []*batch {
 	defer b.frame.Release()
 
@@ -244,6 +247,7 @@ func (b *batch) fail(err error) {
 }
 
 // each calls f for all elements, even if a call ends the goroutine, as t.FailNow does.
+// So a callback of the program can't leave the other atomic batches without an outcome.
 func each[T any](all []T, f func(T)) {
 	next := 0
 	defer func() {

@@ -37,6 +37,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 			return err
 		}
 
+		// An error of the client's token or TLS settings also says more than a later failure to connect.
 		if !told || e.answered || e.noToken {
 			last = e.full()
 			told = e.answered || e.noToken || e.kind == ErrTLS
@@ -55,6 +56,7 @@ func (c *Client) mayConnect(waited time.Duration) bool {
 	case known.queued, known.connected: // a node has accepted the connection, so its address is right
 		return waited < handshakeTimeout
 	case known.silent: // no answer: the address is wrong, or the node's listen backlog is full
+		// Until some node has answered, the longer limit of Options.ConnectTimeout applies.
 		return waited < dialTimeout || (!known.reached && waited < c.silence)
 	}
 	return false

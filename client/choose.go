@@ -44,7 +44,8 @@ func (s *nodes) next(ctx context.Context) (*node, error) {
 		return n, err
 	}
 
-	// Without the other nodes, all programs with a single subscription would end up on the same node.
+	// A client that spreads was given one address, and may use all voters. It waits once to learn their addresses.
+	// Otherwise, all programs with a single subscription would end up on the same node.
 	s.learnFirst.Do(func() {
 		if s.client.start(func() { s.learn(n); close(s.learnedFirst) }) != nil {
 			close(s.learnedFirst)
@@ -65,7 +66,7 @@ func (s *nodes) choose(ctx context.Context) (*node, error) {
 		}
 
 		s.mu.Lock()
-		if n := s.awaited; n != nil && n.conn.connected() { // perhaps while the caller reported its wait
+		if n := s.awaited; n != nil && n.conn.connected() { // a slow dial has succeeded, and no call has used it yet
 			s.awaited = nil
 			s.mu.Unlock()
 			return n, nil
@@ -206,6 +207,7 @@ func (s *nodes) dialEnded(n *node, d *dial) {
 	}
 
 	// Leave the queues of the other nodes. If this attempt was slow, even a recent one is only its hedge.
+	// A dial with callers must go on, because their calls can't use another node.
 	for _, other := range s.list {
 		o := other.conn.dial
 		superfluous := o.slow() || (o.pending() && wasSlow)

@@ -73,7 +73,7 @@ type Client struct {
 	connect time.Duration // ConnectTimeout
 	silence time.Duration // ConnectTimeout for an address that doesn't answer at all
 
-	appenders publisherPool
+	appenders publisherPool // the publishers that Append borrows
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -144,6 +144,8 @@ func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 }
 
 // connectTimedOut reports whether ConnectTimeout has passed without a sign of a node.
+// A sign is an answer at any time (reached), or an accepted connection that waits for its handshake (queued). The time
+// counts again from the end of the last long wait for a busy node (busyAt).
 func (c *Client) connectTimedOut(last *nodeError, waited time.Duration) bool {
 	known := c.nodes.contact()
 	justConnected := last.unreached && known.connected

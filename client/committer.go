@@ -67,7 +67,7 @@ func startCommitter(
 		closing: make(chan struct{}), done: make(chan struct{}),
 	}
 
-	committing, cancel := context.WithCancel(lease.owned)
+	committing, cancel := context.WithCancel(lease.owned) // that context ends with the lease
 	go func() {
 		defer cancel()
 		select {
@@ -188,6 +188,7 @@ func (c *committer) tryAdd(s *step) bool {
 }
 
 // block makes add wait until resume is called.
+// The worker blocks while the cluster refuses an output, so that the handler doesn't run further ahead of it.
 func (c *committer) block() (resume func()) {
 	set := func(blocked bool) {
 		c.mu.Lock()

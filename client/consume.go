@@ -146,6 +146,7 @@ func (c *consumer) failed(in Input, err error) {
 }
 
 // givesUp reports whether an input that has just failed becomes a dead letter.
+// An input without a topic stands for a gap or a deletion, which can't be set aside.
 func (c *consumer) givesUp(in Input) bool {
 	if in.Letter != 0 { // it must not hold up the other letters
 		return in.Attempt >= c.Attempts

@@ -109,6 +109,9 @@ func (source TokenSource) hasReplaced(ctx context.Context, token string, failure
 
 // watch returns a function that reports whether the source, which can be nil, has another token than now. It asks at
 // most once per second.
+//
+// A publisher uses it to change to the new token while no batch is in flight. If the old one were revoked first, the
+// outcome of such a batch would stay unknown.
 func (source TokenSource) watch(ctx context.Context) (replaced func() bool) {
 	if source == nil {
 		return func() bool { return false }

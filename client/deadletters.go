@@ -105,7 +105,8 @@ func askAboutGroup[Q, R any](
 	return method(c.groups(), ctx, q)
 }
 
-// retry passes a dead letter to the work on its lease. It doesn't block.
+// retry passes a dead letter that the node wants retried to the worker of its slot. It ignores a letter for an earlier
+// lease, and a repeat of the last one. It must not block, because its goroutine also receives the events of all leases.
 func (m *groupMember) retry(r *api.Retry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

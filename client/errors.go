@@ -296,6 +296,7 @@ func (n *node) failure(err error) *nodeError {
 		e.kind, e.retry = ErrUncertain, false
 	case codes.Unauthenticated, codes.PermissionDenied:
 		e.kind, e.retry = ErrDenied, false
+		// If the client has a TokenSource (n.renews), the next attempt may get a new JWT.
 		if reason == api.ReasonTokenExpired && n.renews { // ConnectTimeout applies, in case no JWT ever works
 			e.retry = true
 			e.noToken = true

@@ -47,8 +47,8 @@ type feed struct {
 	request *api.SubscribeRequest // for the next stream
 	resume  *api.ResumePosition   // follows the frames, and becomes the start of the request after a failure
 	frames  chan feedResult
-	waits   *waiter
-	reports *reporter
+	waits   *waiter   // tells the program's OnWait about outages and quotas
+	reports *reporter // tells the node how far the program is, for the lag that operators see
 
 	scanned, until uint64 // the seq reached so far, and the seq at which the subscription ends
 	live           uint64 // the seq at which the subscription has caught up
@@ -169,9 +169,12 @@ func (f *feed) relay(s *source) error {
 
 		f.scanned = max(f.scanned, out.frame.ScannedSeq)
 		if f.request.Until == nil {
-			// Some gaps show only in newer messages, so an end at the tip moves with the node's report of deleted ones.
+			// Some gaps show only in newer messages. So an end at the tip moves to the seq as of which the node has listed
+			// the expired topics.
 			f.until = max(f.until, out.frame.DeletedAsOf)
 		}
+		// The next node must know at least these deletions and trim points. Otherwise it could miss a gap, or deliver the
+		// rest of a topic that this node has begun to leave out.
 		f.resume.Epoch = out.frame.Epoch
 		f.resume.LastDeletion = out.frame.LastDeletion
 		for _, p := range out.frame.TrimPoints {

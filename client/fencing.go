@@ -97,6 +97,9 @@ func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 
 // renew gives the publisher a new random producer ID. The caller must know that none of the undecided atomic batches
 // can be stored under the old producer.
+//
+// That lets a publisher continue if the cluster has forgotten its producer, or if an invalid atomic batch has left a
+// gap in the numbers. An atomic batch is undecided until it is stored, or refused for good.
 func (p *Publisher) renew() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

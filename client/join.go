@@ -196,6 +196,7 @@ func (m *groupMember) welcome(n *node, joined *api.Joined) error {
 }
 
 // liveLeases returns the leases on which the member still works.
+// The member lists them when it joins at another node, so that it can keep its slots through a failover.
 func (m *groupMember) liveLeases() map[uint32]uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -250,7 +251,7 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Lease) error {
 	}
 	c.deadLetter = m.request.DeadLetter
 	c.retries = make(chan *api.Retry, 1)
-	c.owned, c.end = context.WithCancelCause(m.client.ctx)
+	c.owned, c.end = context.WithCancelCause(m.client.ctx) // outlives m.working, so that the last commit is possible
 	m.leases[c.Slot] = c
 
 	m.tasks.Go(c.keepAlive)

@@ -53,6 +53,7 @@ func (c *Client) Get(ctx context.Context, name string, o GetOptions) (Delivery, 
 }
 
 // deliveryOf converts a message of the Messages service.
+// That service has two fields for each payload, key and value: one for text and one for other bytes. It sets only one.
 func deliveryOf(m *api.Delivery) Delivery {
 	d := Delivery{Seq: m.Seq, Prev: m.Prev, Time: m.Time.AsTime().Local(), Topic: m.Topic, Payload: m.Payload}
 	d.Payload = append(d.Payload, m.Text...)

@@ -79,6 +79,7 @@ func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) erro
 	return c.commit(ctx, p, messages)
 }
 
+// commit also sends the seq of the previous commit as a condition, so that a repeat can't store the outputs twice.
 func (c *Lease) commit(ctx context.Context, p Position, messages []*api.Message) error {
 	q := &api.CommitRequest{Position: p.short(), AfterSeq: new(c.committed), Messages: messages}
 	if err := c.call(ctx, q); err != nil {
@@ -167,6 +168,7 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 }
 
 // keepAlive renews the lease whenever the node asks for that, until the lease ends.
+// A renewal is an empty commit.
 func (c *Lease) keepAlive() {
 	for wait.For(c.owned, c.renew) {
 		_ = c.call(c.owned, &api.CommitRequest{}) // the work gets the same error from its next commit

@@ -96,6 +96,7 @@ const (
 // "oidc:SUBJECT" for a user of an OpenID Connect provider, and "root" for a caller without a token. Compare the whole
 // text, because a new token can have the name of a revoked one.
 func (d Delivery) Publisher() string {
+	// The cluster adds its header after all others.
 	if n := len(d.Headers); n > 0 && d.Headers[n-1].Key == HeaderPublisher {
 		return string(d.Headers[n-1].Value)
 	}
@@ -161,6 +162,7 @@ func (b *Batch) firstSeq() uint64 {
 }
 
 // upTo returns a batch with the messages up to seq. The garbage collector frees the buffer that both batches share.
+// A subscription cuts a batch where a callback, such as OnDeleted, is due between two messages.
 func (b *Batch) upTo(seq uint64) *Batch {
 	b.keep()
 	out := &Batch{topics: b.topics, scanned: seq, position: b.position}

@@ -110,7 +110,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 
 	if o.TLS != nil {
 		s.credentials = bufferedTLS{credentials.NewTLS(o.TLS)}
-		s.options = append(s.options, grpc.WithReadBufferSize(0))
+		s.options = append(s.options, grpc.WithReadBufferSize(0)) // bufferedTLS has its own buffer
 	}
 	if source != nil && o.TLS == nil {
 		if i := slices.IndexFunc(addresses, func(a string) bool { return !api.Loopback(a) }); i >= 0 {
@@ -177,7 +177,7 @@ func (n *node) otherCluster(theirs, ours string) *nodeError {
 		kind:     ErrOtherCluster,
 		node:     n.address,
 		text:     fmt.Sprintf("it belongs to cluster %s, not to %s", theirs, ours),
-		retry:    n.learned,
+		retry:    n.learned, // another cluster may have reused a former member's address
 		answered: true,
 	}
 }

@@ -9,6 +9,7 @@ import (
 )
 
 // HeaderOrigin is the key of the header that a mirror adds to each copy. See Delivery.Origin.
+// Mirrors read it so that they never copy a message back to a cluster that it has come from.
 const HeaderOrigin = "chorale-origin"
 
 // Origin says where a copied message was first published. Experimental.
@@ -24,7 +25,7 @@ type Origin struct {
 // Origin returns where the message comes from, if a mirror has stored it. The header has a checksum of the topic and
 // the payload. So a program's own message doesn't count as a copy, even if it has the headers of one. Experimental.
 func (d Delivery) Origin() (_ Origin, ok bool) {
-	value, _ := message.FindOrigin(d.Headers, d.Topic, d.Payload)
+	value, _ := message.FindOrigin(d.Headers, d.Topic, d.Payload) // "CLUSTER,CLUSTER SEQ TIME", or nil
 	fields := strings.Split(string(value), " ")
 	if len(fields) != 3 {
 		return Origin{}, false

@@ -11,6 +11,9 @@ import (
 // Position is where a subscription can continue. The matching messages up to Seq have been delivered, and no others. A
 // position works on any node and doesn't expire, because nodes store no positions.
 //
+// A position is more than a seq. It names its cluster and epoch, so that a node can refuse it if that seq now belongs
+// to another history. It also remembers the skipped ranges whose gaps may still have to be reported.
+//
 // To save a position, use its text form.
 type Position struct{ inner verify.Position }
 
@@ -28,6 +31,7 @@ func (p Position) Filters() []string { return slices.Clone(p.inner.Filters) }
 // Otherwise, matching messages before the position may be missing for that cause without a report so far, because a gap
 // shows only at its end. The subscription will have reported all those gaps when it passes the returned seq.
 func (p Position) UncertainUntil(cause Cause) (seq uint64) {
+	// A span is such a skipped range. A gap in it shows when a topic's next message points back into it with its prev.
 	for _, s := range p.inner.Spans {
 		replaced := s.Version != 0
 		if (cause == CauseExpired && !replaced) || (cause == CauseReplaced && replaced) {

@@ -14,6 +14,10 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
+// This file is the half of a Publisher that the program calls: it numbers atomic batches, and collects them in batches.
+// The goroutine Publisher.run sends the queue to a node. After a failure, it sends it again under the same numbers, by
+// which the cluster recognizes what it has already stored.
+
 const (
 	batchesInFlight   = 8
 	maxMessages       = 16_384

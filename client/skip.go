@@ -19,8 +19,8 @@ type Failure struct {
 	// 300 bytes of Reason.
 	Topic, Reason string
 	Gap           bool
-	// Part is empty, or "batch" if a call of ConsumeBatches hangs. A Skip with that part skips nothing, but narrows the
-	// batch.
+	// Part is empty, or "batch" if a call of ConsumeBatches hangs. The bad message is then unknown, so a Skip with that
+	// part skips nothing. It makes the handler get the messages one by one.
 	Part string
 	// Since is when it was first reported. Lease.Fail ignores it.
 	Since time.Time
@@ -79,7 +79,9 @@ func (c *Client) PreviewSkip(ctx context.Context, group string, seq uint64) (Ski
 // Skip lets a group continue without one message or gap. Pass the Skip of a preview, or one with only a
 // Seq. It ends the leases of the affected slots, and leaves the others alone. It is safe to repeat.
 func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error) {
-	if s == (Skip{Seq: s.Seq}) && s.Seq != 0 { // a retry must not meet the next failure at the same seq
+	// Find out first which failure is meant. Otherwise a retry could skip the next one at the same seq, such as the first
+	// message of a batch that the first attempt has only split up.
+	if s == (Skip{Seq: s.Seq}) && s.Seq != 0 {
 		preview, err := c.PreviewSkip(ctx, group, s.Seq)
 		if err != nil {
 			return Skipped{}, err

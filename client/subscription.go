@@ -179,7 +179,7 @@ type SubscribeOptions struct {
 type Subscription struct {
 	feed     *feed // prefetches frames (responses) in the background, and fails over
 	cancel   context.CancelFunc
-	verifier *verify.Verifier
+	verifier *verify.Verifier // checks each message's prev, and so finds gaps and missing messages
 
 	// The program's callbacks. Each may be nil.
 	expired  func(Gap)
@@ -250,7 +250,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
 	s.handled = s.position.Seq
-	f.resume.HistorySeq = s.position.History.End // for the next node
+	f.resume.HistorySeq = s.position.History.End // tells the next node up to which seq deletions are no gap
 	f.reports = &reporter{client: c, ctx: whole, handled: s.handledSeq}
 	if o.OnExpired == nil {
 		s.verifier.StopAtGap()

@@ -35,6 +35,7 @@ func (f TLSFiles) Config() (*tls.Config, error) {
 }
 
 // bufferedTLS runs gRPC's TLS on an api.Socket, which replaces the read buffer of gRPC.
+// The socket buffers below TLS in both directions. Without it, each TLS record of 16 KiB would cost a system call.
 type bufferedTLS struct {
 	credentials.TransportCredentials
 }

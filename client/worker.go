@@ -238,6 +238,8 @@ func (w *worker) persist(batch []step) error {
 			s.giveUp(err)
 			return nil
 		}
+		// A message that will soon become a dead letter isn't reported as a blocker. Nor is a retried letter, which
+		// the slot's position has already passed.
 		if s.Letter == 0 && (w.DeadLetter == "" || s.Attempt >= defaultAttempts) {
 			w.commits.report(s.failure(err))
 		}
@@ -333,6 +335,7 @@ func (w *worker) store(ctx context.Context, steps []step) error {
 		err = fmt.Errorf("the outputs of message %d were refused: %w", s.Seq, err)
 		w.failed(s.Input, err)
 
+		// An output with a Failure is already the request for a dead letter, so it can only be tried again.
 		if letter := s; w.givesUp(s.Input) && s.outputs[0].Failure == "" {
 			letter.giveUp(err)
 			if refused, err := w.commit(ctx, letter); !refused {

@@ -15,6 +15,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+// These are the calls with which package node/backup takes a backup: it reads the replicated state, downloads the data
+// files, and tells the cluster where the backup is kept (its place).
+
 // stateTimeout is how long a node may take to capture its state.
 const stateTimeout = time.Minute
 

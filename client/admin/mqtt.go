@@ -25,6 +25,7 @@ type EndMQTTSessionsOptions struct {
 func (a *Admin) EndMQTTSessions(ctx context.Context, o EndMQTTSessionsOptions) (*api.EndMQTTSessionsResponse, error) {
 	q := &api.EndMQTTSessionsRequest{ClientId: o.ClientID, Search: o.Search, Away: api.Duration(o.Away), DryRun: o.DryRun}
 	out := new(api.EndMQTTSessionsResponse)
+	// One call ends at most 1,000 sessions, so add up the counts. The client IDs are only examples.
 	for {
 		r, err := a.stub.EndMQTTSessions(ctx, q)
 		if err != nil {

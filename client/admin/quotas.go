@@ -8,6 +8,7 @@ import (
 )
 
 // NoLimit is the value with which Admin.SetQuota removes one limit of a Quota.
+// 0 can't say that, because it leaves a limit unchanged.
 const NoLimit uint64 = math.MaxUint64
 
 // Quota limits a token with its descendants, or a subtree. Topics and StoredBytes apply to the cluster,
@@ -31,6 +32,7 @@ type Quota struct {
 
 // SetQuota changes the limits that aren't 0 in q. The other limits stay. If all limits are 0, it removes the quota. The
 // error is ErrDenied if the change would loosen a quota that a wider administrator has set.
+// So a tenant can't lift what an operator has imposed.
 //
 // A warning says that the call has probably missed its target: no topic matches, or there was no quota to remove.
 func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err error) {

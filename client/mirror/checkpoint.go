@@ -112,6 +112,9 @@ func (c *checkpoints) last(ctx context.Context) (last client.Delivery, targetID 
 }
 
 // publish stores copies and a checkpoint atomically, if the topic ends at lastSeq. It returns the checkpoint's seq.
+//
+// lastSeq is that of the previous checkpoint. So of two instances of a mirror, only one can continue from there, and
+// nothing is copied twice.
 func (c *checkpoints) publish(
 	ctx context.Context, copies []client.Message, next checkpoint, lastSeq uint64,
 ) (seq uint64, err error) {

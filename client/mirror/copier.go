@@ -19,8 +19,8 @@ import (
 type copier struct {
 	source    string   // from message.OriginID
 	targets   []string // each ID that the target has had; a restore adds one
-	prefix    string
-	localOnly bool
+	prefix    string   // goes before the topic of each copy
+	localOnly bool     // skip all copies that other mirrors have brought into the source
 }
 
 // copy returns the copy of a message, which shares no memory with it. It returns false if the mirror must skip it.
@@ -53,6 +53,8 @@ func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 		value = d.Time.UTC().AppendFormat(value, time.RFC3339Nano)
 	}
 
+	// The header ends with a checksum of the topic and the payload. So a program's own message doesn't count as a copy,
+	// even if the program passes on the headers of one.
 	name := topic.Prefixed(c.prefix, d.Topic)
 	header := client.Header{Key: client.HeaderOrigin, Value: message.AppendOriginSum(value, name, d.Payload)}
 	return client.Message{Topic: name, Headers: append(d.Headers, header), Payload: d.Payload}, true

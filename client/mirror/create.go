@@ -39,6 +39,7 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 	}
 	defer checkpoints.close(ctx)
 
+	// The subscription reads nothing. It turns the start into a position, which also has the source's ID and the filters.
 	sub, err := source.Subscribe(ctx, client.SubscribeOptions{Filters: topic.WithRetained(c.Filters), From: c.From})
 	if err != nil {
 		return inSource(err)
@@ -54,8 +55,9 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 		return fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
 			client.ErrInvalid, targetID)
 	}
-	first.Targets = []string{message.OriginID(targetID)}
+	first.Targets = []string{message.OriginID(targetID)} // the mirror never copies a message back to these clusters
 
+	// The last seq 0 is the condition that the topic is empty.
 	_, err = checkpoints.publish(ctx, nil, first, 0)
 	if _, exists := errors.AsType[*client.ConditionError](err); exists {
 		err = fmt.Errorf("%w: the topic %s has messages: run that mirror, or choose another name", ErrExists, name)
@@ -74,6 +76,7 @@ func (c Config) check() error {
 	}
 
 	for _, filter := range c.Filters {
+		// Subject strips "_retained/", because retained messages may be copied although their names are reserved.
 		if topic.Reserved(cmp.Or(c.Prefix, topic.Subject(filter))) {
 			copies := topic.Prefixed(c.Prefix, filter)
 			return fmt.Errorf("the names %s are reserved in the target: use a prefix such as eu", copies)

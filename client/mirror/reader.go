@@ -15,6 +15,7 @@ import (
 
 const (
 	// pollEvery is how often a reader without messages looks at the position of its subscription.
+	// The position also moves past other topics. The checkpoint must follow it, or retention would overtake the mirror.
 	pollEvery = 250 * time.Millisecond
 
 	// These are the limits of an atomic batch, with room for a checkpoint.

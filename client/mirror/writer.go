@@ -13,6 +13,8 @@ import (
 // writer is the last stage of a mirror. Each of its commits stores copies in the target, atomically with a checkpoint
 // that says how far the source is copied. The seq of the previous checkpoint is the commit's condition, so no commit
 // can be stored after one that the target has refused.
+//
+// That condition also fences this instance: a newer one takes over by storing a checkpoint of its own.
 type writer struct {
 	checkpoints *checkpoints
 	stored      checkpoint
