@@ -34,7 +34,9 @@ func (s *session) describe(now moment) *service.MQTTSession {
 	return &service.MQTTSession{Client: c, Caller: s.Caller}
 }
 
-// End implements service.MQTTSessions. The session's connection ends when its node sees that the register is deleted.
+// End deletes the session in a register and publishes its will, if wanted returns true for it. If the session changes
+// in between, End asks wanted again. The will is stored with the rights of the session's client, not the
+// administrator's. The session's connection ends when its node sees that the register is deleted.
 func (b *Broker) End(ctx context.Context, key string, wanted func(*service.MQTTSession) bool) (ended bool, err error) {
 	var s *session
 	store := func(ctx context.Context, ab *service.AtomicBatch) error { return b.backend.StoreFor(ctx, s.Caller, ab) }
@@ -46,7 +48,7 @@ func (b *Broker) End(ctx context.Context, key string, wanted func(*service.MQTTS
 		if ended = wanted(s.describe(b.now())); !ended {
 			return nil, nil
 		}
-		return &change{will: s.Will}, nil
+		return &change{will: s.Will}, nil // a change without a next state deletes the register
 	})
 	return ended && err == nil, err
 }

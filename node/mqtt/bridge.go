@@ -10,7 +10,8 @@ import (
 )
 
 // A bridge is a broker that passes on the messages of its own clients; see packet.Connect.Bridge. Its subscriptions
-// have the options No Local and Retain As Published.
+// have the options No Local and Retain As Published, so that its own messages don't return to it in a loop, and
+// retained ones stay retained on its side.
 
 // mayDrop reports whether a message is recorded, acknowledged and dropped if it can never be stored. Before version 5,
 // only a closed connection can refuse a message. A client that repeats it then would do so forever, and all later ones

@@ -102,6 +102,7 @@ func (b *Broker) Serve(ctx context.Context, socket net.Conn, credentials service
 }
 
 // add registers a connection, and returns the one that has asked for the same session before, or nil.
+// The new connection waits for that one to end, because it may still have to handle a DISCONNECT that cancels its will.
 func (b *Broker) add(c *conn) (previous *conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -120,6 +121,7 @@ func (b *Broker) remove(c *conn) {
 	close(c.removed)
 }
 
+// serves reports whether a connection still exists. The sweep releases this node's sessions whose connection doesn't.
 func (b *Broker) serves(id string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

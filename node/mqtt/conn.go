@@ -29,13 +29,16 @@ const (
 
 // conn is the connection of one client. One goroutine, the loop in conn.run, owns its state and does all writes to the
 // socket and to the cluster. Other goroutines read packets and messages, and pass them to the loop.
+//
+// The messages come in batches from the feed, which is the connection's read of the stream, or from a shared
+// subscription. The session is in a register, so a connection on any node can take it over. This one then ends.
 type conn struct {
 	broker  *Broker
 	socket  net.Conn
-	call    *budget.Call
-	id      string // unique in the cluster
-	address string // of the client
-	name    string // of the session
+	call    *budget.Call // counts the connection's memory in the node's budget
+	id      string       // unique in the cluster
+	address string       // of the client
+	name    string       // of the session
 
 	// stop ends the connection. Any goroutine may call it.
 	stop    context.CancelCauseFunc
@@ -47,7 +50,7 @@ type conn struct {
 	caller       *service.Caller
 	identity     *service.Identity
 	version      packet.Version
-	bridge       bool // see bridge.go
+	bridge       bool // the client is another broker
 	maxPacket    int  // that the client accepts, in bytes
 	wantsReasons bool
 
@@ -154,9 +157,9 @@ func (c *conn) step(ctx context.Context) error {
 		return c.handleInput(ctx)
 	case c.batch = <-batches:
 		return c.call.ChargeMemory(c.batch.bytes)
-	case <-c.woken():
+	case <-c.woken(): // an idle connection has no feed, and a message may have arrived
 		c.needsFeed = true
-	case <-c.stalled():
+	case <-c.stalled(): // retained messages hang in the object store, so the live ones go first
 		c.postpone()
 	case <-c.retryDue:
 		c.retryPostponed()
@@ -254,6 +257,7 @@ func (c *conn) sendExplained(p packet.Packet, properties *packet.Properties, tex
 }
 
 // flush sends the queued packets. It first stores the changes that they tell the client about.
+// Otherwise the client could resume on a node that doesn't know what this one has confirmed.
 func (c *conn) flush(ctx context.Context) error {
 	if err := c.recordDrops(ctx); err != nil {
 		return err

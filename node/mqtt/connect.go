@@ -48,6 +48,7 @@ func (c *conn) serve(parent context.Context, credentials service.Credentials) er
 		return c.refuse(err)
 	}
 
+	// Attach surrounds the whole connection, and ends its context when the caller's token becomes invalid.
 	attached := false
 	failure := service.Attach.Do(ctx, c.caller, func(ctx context.Context, _ func() error) error {
 		attached = true
@@ -157,7 +158,7 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	s.Connection = c.id
 	s.Node = c.broker.node
 	s.Caller = c.identity.Credential
-	s.Floor = c.broker.backend.Floor()
+	s.Floor = c.broker.backend.Floor()                // shows later whether the session is from before a restore
 	s.ClientID = cmp.Or(p.ClientID, rand.Text()[:23]) // all servers accept 23 characters
 	s.Expiry = p.Properties.SessionExpiry.Or(0)
 	switch {
@@ -169,7 +170,7 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 		s.Expiry = never
 	}
 
-	c.name = digest(c.identity.Owner, s.ClientID)
+	c.name = digest(c.identity.Owner, s.ClientID) // so another caller with the same client ID can't take over the session
 	c.window = min(int(cmp.Or(p.Properties.ReceiveMaximum, maxWindow)), maxWindow)
 	c.maxAliases = min(int(p.Properties.TopicAliasMaximum), maxAliases)
 	c.in.patience = time.Duration(p.KeepAlive) * time.Second * 3 / 2
@@ -180,7 +181,7 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 		return nil
 	}
 	s.Will, err = c.checkWill(ctx, p.Will)
-	if c.isNotification(p.Will.Topic, err) {
+	if c.isNotification(p.Will.Topic, err) { // a Mosquitto bridge may connect without the right to its default will
 		c.report(ignoredNotification, p.Will.Topic, errNotification)
 	} else if err != nil {
 		return topicError{err, p.Will.Topic}
@@ -188,6 +189,7 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	return nil
 }
 
+// checkWill converts a will, and checks now that it may be published. When it is due, no client is left to tell.
 func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	name, err := names.Topic(p.Topic)
 	if err != nil {

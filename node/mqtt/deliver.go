@@ -20,6 +20,11 @@ import (
 //
 // A message with QoS 1 is a flight until its PUBACK arrives. One with QoS 2 goes through PUBREC, PUBREL and PUBCOMP.
 // The window limits the flights. While it is full, the batch waits, and that backpressure stops the read.
+//
+// A feed reads one of three things: a flight to resend (feed.flight), the retained messages of one subscription
+// (feed.retained), or the messages of all subscriptions. A copy is a retained message as it is stored in
+// _retained/TOPIC. The leader stores a copy again, with a new seq, before it would expire. A replay is a subscription
+// that starts in the past ($from/...).
 
 // These limit the flights of a connection, so that they fit into the session's register. See flight.bytes.
 const maxWindow, maxWindowBytes = 256, 40 << 10
@@ -109,6 +114,8 @@ func (c *conn) resume() {
 // That one may have sent messages that the session doesn't show. If the client still held one of their IDs, it would
 // take the next message with that ID for a repeat. Not all clients know PUBREL, so this waits for a subscription with
 // QoS 2.
+//
+// An earlier cluster is the one before a restore or a quorum recovery. Its sessions have another Floor.
 func (c *conn) releaseLost() {
 	if c.releasedLost || c.session.Floor == c.broker.backend.Floor() ||
 		!slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.QoS == 2 }) {

@@ -21,6 +21,9 @@ import (
 // This file reads the stream for a connection, in a goroutine that passes batches to the connection's loop.
 // A flight is a message that the client has yet to acknowledge. A replay is a subscription that starts in the past
 // ($from/...). A copy is the retained message of a topic, which is stored under a reserved name.
+//
+// A subscription has got its messages up to the seq After. If RetainedAt isn't 0, it still needs the retained messages
+// as of that seq, from RetainedAfter on. They are postponed while their files can't be read.
 
 const (
 	// batchBytes limits the messages that a feed passes to the loop at a time.
@@ -41,7 +44,7 @@ type feed struct {
 	// If one of these is set, the feed reads only that flight, or the retained messages of that subscription.
 	flight   *flight
 	retained *subscription
-	stalled  <-chan time.Time // see conn.stalled
+	stalled  <-chan time.Time // fires if retained messages take so long that they must be postponed
 	// Otherwise these have the subscriptions: by their filter if it has no wildcard.
 	exact map[string][]*subscription
 	wild  []*subscription
@@ -50,7 +53,7 @@ type feed struct {
 	passed uint64
 	// until, if not 0, is where a feed that only catches up ends. Retention can make its read go further.
 	until uint64
-	// endsIfIdle says that the connection's watcher takes over; see conn.watch.
+	// endsIfIdle makes the feed end when it has caught up, to save memory. A watcher of the tip starts the next one.
 	endsIfIdle bool
 }
 
@@ -323,6 +326,8 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 			m.headers = append(m.headers, message.Header{Key: key, Value: value})
 			return true
 		})
+		// The leader stores a copy again before it expires. If the old one was removed before this read got to it, the new
+		// one must stand in for it, although it is after the seq of the values.
 		if start := r.request.GetResume(); start.GetLatestSeq() != 0 && r.seen.Add(record.Topic()) {
 			m.succeeds = m.seq > start.LatestSeq && m.prev > start.Seq
 		}

@@ -65,6 +65,8 @@ func expiryHeader(now time.Time, seconds uint32) message.Header {
 
 // senderHeader names the session that publishes a message. The value also depends on the topic, because programs copy
 // headers into their answers, and the session must get those.
+//
+// The option No Local needs the header: it keeps a session's own messages from its subscription.
 func senderHeader(session, name string) message.Header {
 	return message.Header{Key: headerSender, Value: []byte(digest(session, name))}
 }
@@ -135,7 +137,9 @@ func (e *envelope) read(key, value string) {
 	default:
 		if key == headerUser {
 			key, value, _ = strings.Cut(value, "\x00")
-			if message.IsPublisherHeader([]byte(key)) { // the leader doesn't look into this header
+			// The leader renames a publisher header that a client has sent, so that nobody can forge it. But it doesn't look
+			// into this header.
+			if message.IsPublisherHeader([]byte(key)) {
 				key = message.ClaimedPublisherHeader
 			}
 		}

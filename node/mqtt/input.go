@@ -29,6 +29,7 @@ const (
 
 // input reads the packets of a connection ahead, so that those that arrive during a commit form the next one.
 // That is group commit: a client that sends 100 messages without waiting needs far fewer than 100 commits.
+// The loop is the connection's main goroutine, which takes the packets and stores their messages.
 type input struct {
 	socket    net.Conn
 	buffer    *bufio.Reader
@@ -36,7 +37,7 @@ type input struct {
 	backend   service.Backend
 	maxPacket int           // in bytes
 	patience  time.Duration // for which the client may be silent, or 0
-	bridge    bool          // see packet.Connect.Bridge
+	bridge    bool          // the client is another broker
 	// arrived wakes the loop, and taken wakes input.run.
 	arrived, taken wait.Signal
 
@@ -132,6 +133,9 @@ type oversized struct {
 }
 
 // body reads the rest of a packet. If a message may be dropped, neither its topic nor its size ends the connection.
+//
+// That applies to a bridge's messages, and to repeated ones before version 5. These clients can't be told of a refusal,
+// and would send the message forever. So the loop records it in the audit log, and acknowledges it.
 func (in *input) body(h packet.Header, v packet.Version) (packet.Packet, error) {
 	fits := h.Size() <= in.maxPacket
 	lenient := mayDrop(v, in.bridge, h.Dup())

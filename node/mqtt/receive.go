@@ -17,6 +17,9 @@ import (
 //
 // With QoS 2, a client repeats a PUBLISH until it gets the PUBREC, and then releases the packet's ID with a PUBREL.
 // A persistent session stores the ID together with the message, so any node can recognize a repeat.
+//
+// A save rewrites the session's register. Each write of messages has that register's version (conn.stored) as its
+// condition, so a save or a takeover fences all writes that are still on their way.
 
 const (
 	// receiveMaximum limits the messages with QoS 2 that a client has sent, but not released. A client of version 3.1.1
@@ -64,10 +67,10 @@ type receiver struct {
 	// inboxChanged says that the queued packets must not be sent before the inbox is stored.
 	inboxChanged bool
 	arrivals     []arrival // that aren't stored yet
-	// drops, if not nil, must be recorded before the queued packets are sent.
+	// drops, if not nil, must be in the audit log before the queued packets are sent.
 	drops        *service.Drops
 	theirAliases map[uint16]string
-	noLocal      bool // a subscription has that option, so messages must name their sender
+	noLocal      bool // a subscription doesn't want the client's own messages, so these must name their sender
 }
 
 // arrival is a message from the client.
@@ -242,6 +245,9 @@ func (c *conn) rejectInOrder(ctx context.Context, a arrival, why error) error {
 
 // reject tells the client that a message was refused. If no acknowledgement can say so, and the message can't be
 // dropped, it returns the error, which ends the connection. Otherwise the message would be lost silently.
+//
+// To drop a message is to record and acknowledge it without storing it. That is for bridges and older clients, which
+// would repeat it forever. A notification is a bridge's report of its own state, without which it works, too.
 func (c *conn) reject(a arrival, why error) error {
 	switch cause := causeOf(why); {
 	case c.isNotification(a.topic, why):

@@ -30,8 +30,8 @@ const (
 	causeQuota
 	causeEvicted
 	causeUnavailable
-	causeNotification
-	causes // their number
+	causeNotification // a bridge may not publish its own state, which is harmless
+	causes            // their number
 )
 
 // String returns the name in metrics and logs.

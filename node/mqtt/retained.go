@@ -12,6 +12,9 @@ import (
 //
 // The feed is the connection's current read of the stream. A flight is a message that the client has yet to
 // acknowledge, and a copy is the stored form of a retained message.
+//
+// A subscription still needs the copies with seqs in (RetainedAfter, RetainedAt], or none if RetainedAt is 0. Before a
+// copy would expire, the leader stores it again with a new seq.
 
 const (
 	// A read of retained messages is given up if it makes no progress for minPatience. That time doubles with each

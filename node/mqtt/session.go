@@ -326,6 +326,8 @@ func takeOver(old *session, next session, clean bool, now moment) *change {
 }
 
 // snapshot returns what must be stored of the session.
+// It leaves out the flights of shared subscriptions, which their group tracks, and the lost ones, which only free a
+// packet ID. Even a session that can't be resumed stores its shared subscriptions, or the sweep would delete them.
 func (c *conn) snapshot() *session {
 	c.notePositions()
 	s := c.session

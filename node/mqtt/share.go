@@ -26,6 +26,8 @@ import (
 // MQTT acknowledges single messages, but a group commits one position per slot. So a member commits only up to its
 // oldest flight (unacknowledged message). If it has sent 10, 11 and 12, and the client has acknowledged 10 and 12, it
 // commits 10. After a crash, the next member gets 11 and 12.
+//
+// The loop is the connection's main goroutine, which sends the messages. The window is its limit on flights.
 
 const (
 	// shareSlots is how many members of a shared subscription can get messages at the same time.
@@ -335,8 +337,8 @@ func (m *member) commitAll(ctx context.Context, ended <-chan error) error {
 
 // progress is a value that changes while a client works.
 type progress struct {
-	busy         bool // the member waits for the client
-	landed, sent uint64
+	busy         bool   // the member waits for the client
+	landed, sent uint64 // the connection's counts of ended flights, and of messages to the client
 }
 
 // progress returns the client's progress. It also marks the old leases of a busy member for renewal, because the member

@@ -51,7 +51,7 @@ type subscription struct {
 	// Share is nil unless the subscription is shared. Its group then has the position.
 	Share *membership `json:"share,omitzero"`
 
-	postponed bool // see conn.postpone
+	postponed bool // its retained messages can't be read now, so live ones go first
 }
 
 func (s *subscription) replays() bool { return strings.HasPrefix(s.Text, replayPrefix) }
@@ -92,7 +92,9 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 		}
 	}
 
-	c.saveFirst() // only now, because a shared subscription saves the session
+	// A persistent session must be saved before the SUBACK leaves. Ask only now, because a shared subscription saves the
+	// session in between, which would clear the request.
+	c.saveFirst()
 	c.sendExplained(answer, &answer.Properties, text)
 	c.subscriptionsChanged()
 	return nil
@@ -118,7 +120,7 @@ func (c *conn) subscribeOne(
 	s.NoLocal = wanted.NoLocal
 	s.RetainAsPublished = wanted.RetainAsPublished
 	s.ID = 0
-	if c.bridge {
+	if c.bridge { // its own messages must not return to it, and retained ones must stay retained on its side
 		s.NoLocal, s.RetainAsPublished = !shared, true
 	}
 	if len(ids) > 0 {
@@ -247,6 +249,7 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 			"a time in the past such as 2026-01-31T12:00:00Z, or a duration such as -2h or -7d", start)
 	}
 
+	// Let a subscription find the start, and end it at its first frame.
 	opened := false
 	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
 		s.After, opened = min(f.Opened.AfterSeq, end), true
@@ -295,7 +298,7 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 		c.saveFirst()
 		if s.Share != nil {
 			c.stopShare(s)
-			c.mustSave = true
+			c.mustSave = true // even if the session isn't persistent: its register keeps the shared subscription alive
 		}
 		answer.Reasons = append(answer.Reasons, packet.Success)
 	}
@@ -311,7 +314,7 @@ func (s *session) hasNoLocal() bool {
 }
 
 func (c *conn) subscriptionsChanged() {
-	c.releaseLost()
+	c.releaseLost() // after a restore, a subscription with QoS 2 needs the client's old packet IDs freed
 	c.noLocal = c.session.hasNoLocal()
 	c.needsFeed = true
 	if client := c.described.Load(); client != nil {

@@ -39,6 +39,9 @@ type watch struct {
 // sweep does for sessions what no connection can do, until ctx ends. Each node releases its own sessions whose
 // connection has ended. The leader releases those of dead nodes, publishes delayed wills, drops erased ones, and ends
 // sessions.
+//
+// To release a session (session.leave) is to note in its register that it has no connection. That starts the delay of
+// its will and its expiry, both in the cluster's uptime. session.age acts on whichever of them is due.
 func (b *Broker) sweep(ctx context.Context) {
 	known := map[string]*watch{}
 	for round, pause := 1, sweepEvery; wait.Sleep(ctx, pause); round++ {
@@ -170,6 +173,8 @@ func (b *Broker) sweepOne(ctx context.Context, w *watch) error {
 }
 
 // sweepShares deletes the shared subscriptions that no session has, and then their groups.
+// A session that ends doesn't remove itself from them. A subscription that begins again gets a new group, named by its
+// start, so a group with another start is left over.
 func (b *Broker) sweepShares(ctx context.Context) {
 	for key, r := range b.backend.Registers(registers.MQTTShares) {
 		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, registers.MQTTShares)) }

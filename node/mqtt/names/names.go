@@ -8,7 +8,7 @@
 //	_a/_b       %5Fa/_b     a name that would be reserved
 //	a%2Bb       a+b
 //	a%23b       a#b
-//	a/>         a/%3E       a level that would be a topic.ForeignWildcard
+//	a/>         a/%3E       a wildcard of another broker, which Chorale refuses as a level
 //	a/%2B       a/%2B       the same; neither side allows "a/+"
 //
 // The byte order mark, which only MQTT allows, and Unicode's noncharacters, which only Chorale allows, are escaped in

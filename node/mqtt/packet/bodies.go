@@ -2,9 +2,12 @@ package packet
 
 import "strings"
 
-// This file has the layout of each packet after its fixed header (chapter 3).
+// This file has the layout of each packet after its fixed header (chapter 3 of the MQTT 5.0 specification).
+//
+// The decoder keeps its first error and then returns only zeros, so the methods needn't check each step. Before version
+// 5, the calls for properties do nothing.
 
-// bridge is the bit of the protocol level for Connect.Bridge.
+// bridge is the bit of the protocol level with which a client says that it is a broker. Mosquitto has introduced it.
 const bridge = 1 << 7
 
 // The flags of a CONNECT.

@@ -98,6 +98,9 @@ func ReadBody(r io.Reader, h Header, v Version, maxSize int) (Packet, error) {
 // ReadUnchecked is like ReadBody for a PUBLISH of version 3.1.1, but lets a server go on after a message that it must
 // refuse. It accepts any topic. If the packet is too large, it stops after the ID, and returns how many bytes it has
 // left unread. That part is the same in version 5.
+//
+// Version 3.1.1 can refuse a message only by closing the connection, and a client may then repeat it forever. With the
+// ID, the server can acknowledge and drop it instead.
 func ReadUnchecked(r io.Reader, h Header, maxSize int) (p *Publish, unread int, err error) {
 	p, unread = new(Publish), h.Remaining
 	d := decoder{header: h, version: V311}

@@ -122,6 +122,8 @@ var allowed = [...]place{
 	idSharedAvailable:          inConnack,
 }
 
+// properties reads a list: its size in bytes, and then pairs of an ID and a value. A failure empties d.rest, which ends
+// the loop and all further decoding.
 func (d *decoder) properties(p *Properties, in place) {
 	if d.version != V5 {
 		return
