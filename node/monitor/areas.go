@@ -14,6 +14,9 @@ import (
 // This file builds the map of a subtree: its large entries at all depths. Summing up every entry would take memory in
 // proportion to the topics. So a sample of the topics decides which areas the map has, and a second pass over all
 // topics computes their exact sums.
+//
+// The console's topic browser draws the map. An entry is a child in the topic tree, with all topics below it. A branch
+// holds the sums of some topics, and a weight is what the map shows as size: bytes, messages or topics.
 
 const (
 	// MaxAreas is the highest value of BrowseTopicsRequest.Areas.

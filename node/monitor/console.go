@@ -46,6 +46,7 @@ func (c *Costly[T]) get(compute func() (T, error)) (_ T, err error) {
 }
 
 // Sample records the node's rates and latencies until ctx ends.
+// It wakes at multiples of Interval, so that the samples of all nodes cover the same times.
 func (c *Console) Sample(ctx context.Context, m *Metrics) {
 	for wait.Sleep(ctx, time.Until(time.Now().Add(Interval*3/2).Truncate(Interval))) {
 		if !c.Replica.CaughtUp() { // replaying the log isn't publishing
@@ -61,7 +62,8 @@ func (c *Console) Sample(ctx context.Context, m *Metrics) {
 	}
 }
 
-// Browse is like the function Browse, for the node's topics that match some filters. Only one call may run at a time.
+// Browse sums up the node's topics that match some filters, by the next level below a prefix. That serves the console's
+// topic browser. Only one call may run at a time.
 func (c *Console) Browse(
 	ctx context.Context, q *api.BrowseTopicsRequest, filters []string,
 ) (*api.BrowseTopicsResponse, error) {
@@ -84,6 +86,7 @@ func (c *Console) Browse(
 }
 
 // pacedTopics yields after every 256th topic. It has no more topics once its context has ended.
+// To yield is to wait for a permit, so that a pass over millions of topics doesn't delay publishing and delivery.
 type pacedTopics struct {
 	Topics
 	ctx   context.Context

@@ -10,6 +10,9 @@ import (
 )
 
 // This file turns the leader's last measurements of consumer groups into metrics. A scrape measures nothing itself.
+//
+// Only some groups get their name as a label. That bounds the number of series, and hides the names that the scraping
+// token may not see. The others still count under "*", so that an alert misses no group.
 
 const (
 	// namedGroups is how many groups have their own series in one scrape.
@@ -100,7 +103,7 @@ func (c groupCollector) Collect(out chan<- prometheus.Metric) {
 	others := make([]float64, len(groupMetrics))
 	now := time.Now()
 	for _, r := range reports {
-		if delay = max(delay, now.Sub(r.measured)); !r.known {
+		if delay = max(delay, now.Sub(r.measured)); !r.known { // the group still waits for its first measurement
 			continue
 		}
 

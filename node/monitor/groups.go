@@ -38,7 +38,8 @@ type GroupWatch struct {
 	Admission *admission.Queue
 	Leads     func() bool
 	Log       hclog.Logger
-	// Advance moves the slots forward in which a measurement has found nothing; see groups.Groups.Advance.
+	// Advance moves the slots forward in which a measurement has found nothing. Members commit only after a message, so
+	// such an idle slot would otherwise meet false gaps, and hold up erasures.
 	Advance func(context.Context, groups.Group, []groups.Slot, uint64) error
 
 	reports atomic.Pointer[[]groupReport] // the most urgent first
@@ -69,7 +70,8 @@ type watchedGroup struct {
 	warned    time.Time
 }
 
-// Run measures until ctx ends. On all nodes, it also sweeps the measurer.
+// Run measures until ctx ends. On all nodes, it also has the measurer forget the groups that weren't measured for the
+// time lag.Keep.
 func (w *GroupWatch) Run(ctx context.Context) {
 	swept := time.Now()
 	for pause := minRoundPause; wait.Sleep(ctx, pause); {
@@ -100,7 +102,7 @@ func (w *GroupWatch) round(ctx context.Context) (worked time.Duration) {
 
 		yield()
 		start := time.Now()
-		if start.Sub(begun) > minRoundPause {
+		if start.Sub(begun) > minRoundPause { // a survey measures against the end that the stream had when it began
 			survey, begun = w.Measurer.Survey(), start
 		}
 

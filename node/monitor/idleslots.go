@@ -14,6 +14,10 @@ import (
 
 // A slot only commits after a message of its own. This file moves the slots that have none, with or without members.
 // Otherwise they would meet false gaps, hold up erasures, and make the next layout read old messages again.
+//
+// The leader finds them while it measures the lag. A gap is false if retention has passed the position, and the cluster
+// no longer knows that none of the expired topics belonged to the slot. An erasure waits until all slots have passed
+// it, if the group handles deletions. A new layout starts at the lowest position.
 
 const (
 	// advanceEvery limits the writes for a group, unless something waits for them. It is well below the minute after which
@@ -38,7 +42,7 @@ func (w *GroupWatch) findIdle(g *watchedGroup, measured lag.Group, lags []lag.La
 
 	awaited := false    // an idle slot has yet to pass a failure, a deletion, a watermark or a skip
 	leftBehind := false // another slot is ahead of one that hasn't moved for a while
-	oldest := end
+	oldest := end       // if retention has passed this seq (Overtaken), an idle slot risks a false gap
 	for i, s := range g.slots {
 		if lags[i].Messages.High > 0 || lags[i].Loss != lag.NoLoss || events[i] != 0 || s.Position.Seq >= end {
 			continue

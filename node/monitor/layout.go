@@ -49,6 +49,7 @@ func Store(f segments.FileMeta) *api.Store {
 	}
 }
 
+// place says where the node can read a file: on its own disk (Here), in the object store (Stored), or both.
 func place(f segments.FileState) api.StoreFile_Place {
 	switch {
 	case f.Here && f.Stored:
@@ -64,7 +65,7 @@ func place(f segments.FileState) api.StoreFile_Place {
 // sortedRuns sums up the files of each range, oldest first.
 func sortedRuns(files []segments.FileState) (runs []*api.SortedRun) {
 	for i, f := range files {
-		if f.Jump() {
+		if f.Jump() { // only a placeholder for skipped seqs
 			continue
 		}
 		if i == 0 || f.First != files[i-1].First {

@@ -13,7 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Members describes the members of a cluster, sorted by ID. If the leader is local, it adds their reports.
+// Members describes the members of a cluster for the call ListMembers, sorted by ID. The argument local says that this
+// node leads. Only then can it add health and progress, which the members report in answer to its health requests.
 func Members(r *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerID, local bool) []*api.Member {
 	list := memberList(r, gossip, leader)
 	if local {
@@ -29,6 +30,8 @@ func Members(r *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerI
 }
 
 // memberList combines Raft's configuration, the replicated list of members, and gossip.
+// Raft has the role that a node has now. The list has the desired one, toward which the leader changes the
+// configuration. Gossip only adds details, because it also knows nodes that aren't members.
 func memberList(node *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerID) map[string]*api.Member {
 	list := map[string]*api.Member{}
 	get := func(id string) *api.Member {
@@ -76,7 +79,7 @@ func addReports(list map[string]*api.Member, reports map[raft.ServerID]voters.Re
 
 		m.HeardTime = api.Timestamp(r.Heard.UnixNano())
 		m.LastSeq = r.LastSeq
-		if r.Fresh(time.Now()) {
+		if r.Fresh(time.Now()) { // the last figures of a silent node must not pass for current ones
 			m.Heard = true
 			m.LogLag = r.Lag
 			m.MissingFiles = uint64(r.MissingFiles)

@@ -11,6 +11,9 @@ import (
 
 // ListMQTTClients returns the first clients whose ID, caller, address or filters contain the search text. They are
 // sorted with ByClientID. It shortens their lists of filters.
+//
+// It builds the answer to the administrators' call of the same name. A node can have very many clients, so it keeps
+// only the first ones while it counts all. Total and FilterCount show how much was left out.
 func ListMQTTClients(all iter.Seq[*api.MQTTClient], search string, limit int) *api.ListMQTTClientsResponse {
 	has := func(field string) bool { return strings.Contains(field, search) }
 	out := new(api.ListMQTTClientsResponse)

@@ -4,6 +4,9 @@ import "slices"
 
 // ranking selects the items that sort first according to r.compare. It returns at most r.limit items, and keeps at most
 // twice as many in memory.
+//
+// The console's lists use it to show the top few of up to millions of topics, subscriptions or clients, without
+// collecting and sorting them all.
 type ranking[T any] struct {
 	limit   int // at least 1
 	compare func(a, b T) int
@@ -12,7 +15,7 @@ type ranking[T any] struct {
 }
 
 func (r *ranking[T]) add(item T) {
-	if r.cut && r.compare(item, r.items[r.limit-1]) >= 0 {
+	if r.cut && r.compare(item, r.items[r.limit-1]) >= 0 { // enough items are already at least as good
 		return
 	}
 

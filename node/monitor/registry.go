@@ -155,6 +155,7 @@ func (m *Metrics) Published(bytes int, took time.Duration, failure *api.PublishE
 }
 
 // Delivered records a response with at least one message. The subscription began at openedAt, in ns since 1970.
+// Older messages don't count toward the latency, or a recovery would report their age as a delay.
 func (m *Metrics) Delivered(count int, records []byte, openedAt int64) {
 	m.messages.Add(float64(count))
 	m.recordBytes.Add(float64(len(records)))
@@ -176,7 +177,7 @@ func (m *Metrics) Reading() Reading {
 	}
 }
 
-// AddProvider adds the metrics of the provider. Without a provider, they stay 0.
+// AddProvider adds the metrics of the OpenID Connect provider, which issues JWTs. Without a provider, they stay 0.
 func (m *Metrics) AddProvider(p *openid.Provider) {
 	if p == nil {
 		p = new(openid.Provider)

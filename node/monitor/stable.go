@@ -12,6 +12,7 @@ import (
 const Experimental = "(experimental) "
 
 // stable lists the metrics that keep their names, types and labels. docs/reference/metrics.md describes them.
+// Operators build alerts and dashboards on them. A new metric is experimental until it is added here.
 var stable = []string{
 	// The cluster.
 	"build_info", "ready", "problem", "voters_spare", "upgrade_pending", "raft_leader", "raft_term",

@@ -21,7 +21,7 @@ import (
 
 const (
 	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure.
-	// An idle subscription is behind only if its program is; see handling.
+	// An idle subscription is behind only if the client's program is slow to confirm what was sent.
 	behindLag     = 4096
 	listedFilters = 10
 )
@@ -29,7 +29,7 @@ const (
 // Subscription is the progress of one subscription. Set its exported fields before Subscriptions.Add. Its methods are
 // cheap enough to call for each batch.
 type Subscription struct {
-	Identity        string // see access.Token.Identity
+	Identity        string // of the caller; no other one may report progress
 	Client, Address string
 	Filters         []string
 	Opened          time.Time
@@ -43,7 +43,7 @@ type Subscription struct {
 	// Jumps are those of the stream. They are no lag.
 	Jumps jump.List
 
-	handling           handling
+	handling           handling // compares the client's reports with what was sent
 	id                 uint64
 	activity           atomic.Int32
 	position, messages atomic.Uint64

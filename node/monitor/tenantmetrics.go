@@ -12,6 +12,7 @@ import (
 )
 
 // This file has the metrics whose labels name what tenants own. They can't be in the registry that all tokens read.
+// So they are built for each scrape, from what its token may see.
 
 // QuotaMetrics returns the metrics of those quotas that limit stored bytes.
 func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
@@ -26,7 +27,7 @@ func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
 	limit := gauge("quota_stored_limit_bytes", "The quota --stored-bytes of a token or a subtree.")
 
 	for _, q := range quotas {
-		if q.StoredBytes > 0 && !q.Default {
+		if q.StoredBytes > 0 && !q.Default { // the default is only a template for new tokens
 			used.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytesUsed))
 			limit.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytes))
 		}
@@ -35,6 +36,8 @@ func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
 }
 
 // DeletionMetrics says how long deletions have waited for groups. The label * stands for those that aren't visible.
+// A group that handles deletions needs the exact filter to remove its own copies. So the cluster keeps the tombstone
+// until the group has committed the event, and a stopped group delays erasures.
 func DeletionMetrics(r *replica.Replica, visible func(erasure.Consumer) bool) prometheus.Collector {
 	const maxNamed = 100
 	waits := map[string]float64{"*": 0}
@@ -58,6 +61,7 @@ func DeletionMetrics(r *replica.Replica, visible func(erasure.Consumer) bool) pr
 }
 
 // NearlyFullQuotas counts the quotas for stored bytes of which at least 90 % are used.
+// The count names no tenant, so all tokens may see it.
 func NearlyFullQuotas(usage []raftfsm.Usage) (n float64) {
 	for _, u := range usage {
 		if u.Bytes >= u.Limit-u.Limit/10 {

@@ -20,6 +20,8 @@ import (
 
 // This file serves the console's topic browser. It sums up the topics below a prefix, by the next level of their names:
 // for the prefix "shop", the topics shop/orders/1 and shop/orders/2 both count for the child shop/orders.
+//
+// A request can also ask for a map of the subtree, in which the large children at all depths each get an area.
 
 const (
 	// Rates are computed from the newest messages. These constants limit the age, the number and the total size of those

@@ -116,6 +116,7 @@ func (e *Exporter) parentOf(r message.Record) (parent context.Context, ok bool) 
 		if key == header {
 			parent = propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{header: string(value)})
 			span := trace.SpanContextFromContext(parent)
+			// Skip an unsampled parent early, if the configured sampler would never pick its children.
 			ok = span.IsValid() && (span.IsSampled() || !e.followsParent)
 		}
 		return key != header
@@ -127,7 +128,7 @@ func (e *Exporter) parentOf(r message.Record) (parent context.Context, ok bool) 
 func (e *Exporter) record(
 	parent context.Context, name string, kind trace.SpanKind, start time.Time, topic string, describe func(trace.Span),
 ) {
-	if e.pending.Load() >= maxPending {
+	if e.pending.Load() >= maxPending { // too many spans wait for the receiver, and messages must not wait for it
 		e.dropped.Add(1)
 		return
 	}
