@@ -12,6 +12,9 @@ import (
 // This file has the methods with which the state machine changes the history. They append messages to the open
 // memtable, seal ("cut") it, install edits of the manifest, and restore a snapshot. Only the goroutine that applies the
 // log calls them. A file "deviates" if this node has built it with other content than the cluster has committed.
+//
+// Each node builds its own files, before or after the edit that lists them. So after each change of the manifest,
+// h.find looks for the files on the disk, and h.reconcile takes the newly built ones and frees their memtables.
 
 // maxTarget limits the size of a memtable, so that relative seqs and offsets in its file fit into 32 bits.
 const maxTarget = 4 << 30
@@ -60,6 +63,7 @@ func (h *History) CutIfOpen(seq uint64) error {
 }
 
 // CutWith is like Cut, but the file gets its topic names from the callback instead of Options.Topics.
+// Restoring a snapshot needs that, because a sealed memtable can have topics that are forgotten by now.
 func (h *History) CutWith(name func(topic uint32) string) error {
 	if h.open == nil {
 		return nil

@@ -23,7 +23,7 @@ import (
 // returns nil when ctx ends. Any error is a disk error.
 //
 // Build writes up to Options.Builders memtables at the same time, so a newer file can be finished before an older one.
-// Proposals holds it back until then.
+// The leader can propose it for the manifest only after the older ones.
 func (h *History) Build(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for range h.o.Builders {
@@ -247,6 +247,7 @@ func (h *History) writeFile(
 	meta := manifest.Describe(s, tier)
 	f := s.File
 	f.Path = h.path(meta.Name())
+	// Names follow from the content. An old File with this path may still have readers, and must not delete the new one.
 	h.dir.Disown(f.Path)
 	if err := h.o.FS.Rename(temp, f.Path); err != nil {
 		_ = h.o.FS.Remove(temp) // an erasure isn't done while this file remains

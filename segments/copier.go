@@ -11,6 +11,9 @@ import (
 
 // copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time. It decodes
 // a block only if its topics are sorted again, if it also has other topics, or if it may have expired messages.
+//
+// A quiet topic has too few messages to fill blocks of its own. Copying its blocks would leave it scattered, so its
+// messages from several inputs are sorted into one new row group. The blocks of busy topics are copied as they are.
 type copier struct {
 	*merge
 	to      *format.Writer
@@ -101,6 +104,7 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 
 	for len(parts) > 0 {
 		n, size := format.Neighbours(parts)
+		// Pace throttles the merge. Hashing is exempt, or finding a store after a restart would take as long as writing it.
 		paced := size
 		if c.hashing {
 			paced = 0

@@ -10,8 +10,12 @@ import (
 	"chorale/segments/scan"
 )
 
+// This file counts messages and bytes from the indexes of files, which is much cheaper than reading them. The call
+// Explain, retention and the measurement of a group's lag use it. Memtables have no index, so their records are counted
+// one by one.
+
 // A Plan says what a reader would read from one range, and find there. An Amount is an estimate with bounds.
-// TrimPoints gives the seq before which each topic's messages count as deleted.
+// TrimPoints gives the seq before which each topic's messages are hidden, although files may still have them.
 type (
 	Plan       = scan.Plan
 	Amount     = scan.Amount

@@ -89,9 +89,9 @@ type Options struct {
 	MaxSealed int
 	// Builders is how many memtables may be written at the same time. 0 means 1.
 	Builders int
-	// Replayed is closed when the node has replayed its log after a restart. Until then, Build deletes only evicted files.
-	// During that time, Build also skips each memtable whose file seems to exist already. nil means that there
-	// is nothing to replay.
+	// Replayed is closed when the node has replayed its log after a restart. Until then, a later edit may list any file
+	// on the disk. So Build deletes only evicted files, which the object store has, and skips each memtable whose file
+	// seems to exist already. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
 
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
@@ -232,6 +232,7 @@ func (h *History) DurableEnd() uint64 {
 
 	end := v.manifest.Oldest() - 1
 	for i := v.manifest.Find(end + 1); i < len(v.files); i = v.manifest.Find(end + 1) {
+		// The inputs of a merge stay on the disk (superseded) until this node has all of the outputs.
 		if x, ok := v.supersededAt(end + 1); ok {
 			end = x.last
 		} else if m := v.manifest.Files[i]; v.complete(m.First, m.Last) {
@@ -251,7 +252,7 @@ func (h *History) DurableEnd() uint64 {
 }
 
 // Undurable returns how many files of the manifest should be on this node's disk but aren't. Cold files, which the node
-// may leave in the object store, don't count.
+// may leave in the object store, don't count. The node reports this number with its health.
 func (h *History) Undurable() (n int) {
 	v := h.view.Load()
 	for i := range v.files {

@@ -9,6 +9,10 @@ import (
 	"chorale/segments/manifest"
 )
 
+// After a restore or a quorum recovery, the seqs jump ahead, because clients may have seen seqs that the new cluster
+// lacks. But the manifest allows no hole between its ranges. So a placeholder covers the skipped seqs: a data file with
+// one record, which readers never see.
+
 // Jumps returns the jumps of the stream. A jump is a range of seqs that was skipped, and never had messages here.
 func (h *History) Jumps() jump.List { return h.view.Load().manifest.Jumps }
 
@@ -27,6 +31,7 @@ func (h *History) JumpTo(last uint64, time int64) error {
 
 	header := format.Header{First: h.next, Last: last, FirstTime: time, LastTime: time}
 	temp := fmt.Sprintf("%020d-%020d.seg", header.First, header.Last)
+	// The tier is 1, because a file of tier 0 must have a message for each of its seqs.
 	_, meta, err := h.writeFile(temp, 1, nil, placeholder(header, manifest.JumpTopic, header.First))
 	if err != nil {
 		return err

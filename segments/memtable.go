@@ -30,6 +30,7 @@ type memtable struct {
 }
 
 // chunk is a buffer of records. Records never move. To add a chunk, the memtable copies its list of chunks.
+// So a reader can keep using the list that it has loaded.
 type chunk struct {
 	first uint64 // seq of its first record
 	bytes []byte
@@ -96,6 +97,7 @@ type recordPos struct{ chunk, off uint32 }
 // at returns the padded record at p, and the position of the next one.
 func (m *memtable) at(p recordPos) (padded []byte, next recordPos) {
 	chunks := *m.chunks.Load()
+	// Only now is it certain whether the record is in the next chunk: when p was computed, its chunk could still grow.
 	if int(p.chunk)+1 < len(chunks) && int(p.off) == chunks[p.chunk].used {
 		p = recordPos{chunk: p.chunk + 1}
 	}

@@ -228,6 +228,9 @@ type output struct {
 
 // addOutputs registers the files that Merge has written. If the merge was incomplete (all is false), the files that
 // aren't in the manifest become orphans.
+//
+// The edit can arrive before this node has finished, so h.reconcile puts listed files to use at once. It returns the
+// deviating files: those that this node has built with other content than the cluster.
 func (h *History) addOutputs(job uint64, files []*file, all bool) error {
 	var deviating []*file
 	h.mu.Lock()

@@ -23,6 +23,8 @@ var ErrStillWriting = errors.New("an older memtable or compaction job isn't fini
 //
 // The manifest must end at or after seq. The error is ErrStillWriting while this node has a memtable that begins at or
 // before seq, or runs a job from before the given log index. Other errors are disk errors.
+//
+// An erasure passes its own seq and log index, and waits until the strays have disappeared.
 func (h *History) Strays(seq, index uint64) (names []string, err error) {
 	if h.stillWriting(seq, index) {
 		return nil, ErrStillWriting
@@ -43,6 +45,7 @@ func (h *History) Strays(seq, index uint64) (names []string, err error) {
 		digits, _, _ := strings.Cut(name, "-")
 		first, _ := strconv.ParseUint(digits, 10, 64)
 		_, last, _ := format.RangeOf(name)
+		// A quarantined file stays until this node has all files for its seqs, because it may be the last copy.
 		switch {
 		case !format.IsOurs(name) || first > seq || listed[name]:
 		case damaged && v.complete(first, last):

@@ -58,6 +58,7 @@ func (r *Reader) EndAt(seq uint64) { r.end = seq }
 func (r *Reader) Loaded() uint64 { return r.loaded }
 
 // Wanted is a set with at most one message per topic.
+// A read of the latest values uses it to skip all other messages.
 type Wanted = scan.Wanted
 
 // Only narrows the selection to the messages in w. It has no effect on memtables, from which the reader still returns
@@ -131,6 +132,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	defer r.mu.Unlock()
 	defer r.watchStall()
 
+	// An erasure has asked all readers to give back their files, which may have erased messages.
 	if n := r.h.detached.Load(); n != r.detached {
 		r.detached = n
 		r.detach()()

@@ -123,6 +123,7 @@ func (m *merge) survey(g *inputGroup) error {
 }
 
 // fill writes the messages of a store.
+// If the output is io.Discard, the merge only wants the hash, to find a store that it has written before.
 func (m *merge) fill(to io.Writer, store topic.Span) (format.Summary, error) {
 	w := format.NewWriter(to, m.header).With(m.h.o.Compressor)
 	c := copier{merge: m, to: w, quiet: w.NewRowGroup(), hashing: to == io.Discard}

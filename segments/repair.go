@@ -15,6 +15,9 @@ import (
 // This file has the local steps of keeping a node's files complete: finding damage, importing a good copy, serving
 // files to other nodes, and deleting leftovers. Package node/replica/repair does the fetching. An "orphan" is a file
 // that the manifest doesn't list. A "twin" has the content of another file, but is compressed differently.
+//
+// Names follow from the content, so two File values can have one path. Only its owner may delete it; Own and Disown
+// change the owner. markDamaged quarantines a file, which then counts as missing.
 
 // Verify reads a whole file and checks its hash. If the file is damaged, has disappeared or causes an I/O error,
 // Verify calls markDamaged and the error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be
@@ -82,6 +85,7 @@ func (h *History) Import(d *files.Download) error {
 	if err := d.Finish(); err != nil {
 		return err
 	}
+	// If this node has built a twin, decode both files. Bad memory could be why they differ.
 	if err := h.verifyTwins(d); err != nil {
 		return err
 	}
@@ -222,6 +226,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 		}
 	}
 
+	// While the manifest has the range of a quarantined file, the file stays: for Reclaim, or for an operator to examine.
 	for name := range h.quarantined {
 		if a, b, _ := format.RangeOf(name); !v.hasLike(name) && v.complete(a, b) {
 			names = append(names, name+format.QuarantinedSuffix)

@@ -8,6 +8,9 @@ import (
 	"chorale/segments/scan"
 )
 
+// This file turns a time into a seq, for reads that start or end at a time. The manifest has the first and last time of
+// each range, so at most one range must be searched.
+
 // SeekTime returns the last seq whose time is before t, or Oldest()-1 if there is no such message. All later messages
 // have time t or later. SeekTime also returns how many bytes of files it has examined.
 //

@@ -41,6 +41,7 @@ func (l Listing) Obsolete(name string) bool {
 
 // Shed deletes the files that are obsolete in a listing, which must be newer than every entry that this node has ever
 // applied. The files count as missing until the node applies the edits that have removed them.
+// With an older listing, Shed would take the files of newer edits for obsolete.
 func (h *History) Shed(l Listing) error {
 	h.installing.Lock()
 	defer h.installing.Unlock()
@@ -57,6 +58,7 @@ func (h *History) Shed(l Listing) error {
 				h.removed = append(h.removed, f)
 			}
 		}
+		// Superseded ranges are the inputs of merges, kept until this node has the outputs. Each is of use only as a whole.
 		v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
 			done := slices.ContainsFunc(x.files, obsolete)
 			if done {
@@ -66,6 +68,8 @@ func (h *History) Shed(l Listing) error {
 		})
 	})
 
+	// h.removed has the files that applied edits have removed, and that wait for the background loop Build to delete
+	// them.
 	for _, f := range h.removed {
 		if obsolete(f) {
 			removed = append(removed, f) // Build would keep it until the log is replayed

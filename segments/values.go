@@ -12,6 +12,9 @@ import (
 	"chorale/segments/scan"
 )
 
+// The replicated state knows only each topic's newest seq. A cursor that needs the values at an earlier seq searches
+// for them here: in a read of the past, or when it resumes a read of the latest values.
+
 // valueStepBytes is about how many bytes of one file a ValueSearch examines at a time. Tests lower it.
 var valueStepBytes int64 = scanBudget
 
@@ -32,8 +35,8 @@ type ValueSearch struct {
 
 // NewValueSearch returns a search in the seqs (after, at]. The history must have reached the seq at. The keys of seqs
 // are the IDs of selected topics, and its values must be 0. The search stores its results there. A result can be at or
-// before the seq after, or belong to a deleted message. If a topic's message is deleted, the result can also be an
-// older one.
+// before the seq after, or belong to a message that has expired or was deleted. If the files no longer have a topic's
+// message, the result can be an older one. So the caller must compare the results with the trim points.
 func (h *History) NewValueSearch(
 	sel *topic.Selection, o Owner, after, at uint64, seqs map[uint32]uint64,
 ) *ValueSearch {

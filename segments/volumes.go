@@ -12,6 +12,9 @@ import (
 	"chorale/segments/format"
 )
 
+// This file lists the topics of data files with their volumes: their numbers of messages and bytes. It reads only the
+// topic indexes. Compaction needs the volumes to choose its split, and an erasure to find the files with its topics.
+
 // Volumes returns the topics of some files of the manifest in tree order, with their totals over these files. The files
 // must be in the order of the manifest. Volumes keeps only a few pages of each range in memory. Clone a name to keep
 // it.
@@ -101,6 +104,7 @@ func (l *topicList) fill() error {
 type topicLists []*topicList
 
 func (h *History) openTopicLists(files []*file) (lists topicLists, err error) {
+	// A placeholder stands for a range without messages. Its only topic isn't a real one.
 	files = slices.DeleteFunc(slices.Clone(files), func(f *file) bool { return f.Meta.Placeholder() })
 	for files := range byRange(files) {
 		l := &topicList{h: h, files: files}

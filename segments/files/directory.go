@@ -14,6 +14,8 @@ import (
 // Directory keeps an old File from deleting a newer file with the same path. File names depend only on the contents, so
 // a new file can get the name of a dropped file that still has readers. Therefore one File owns each path, and only the
 // owner can delete the file from the disk.
+//
+// A file is dropped when the history no longer needs it. Its last reader then deletes it, which can be much later.
 type Directory struct {
 	fs       disk.FS
 	removing disk.IOLock // held while a file is deleted; taken before mu
@@ -45,6 +47,7 @@ func (d *Directory) New(f *format.File, meta manifest.FileMeta) *File {
 }
 
 // Own makes f the owner of its path, replacing any previous owner. It doesn't wait for I/O.
+// If two Files have one path, the history calls Own on the one that it keeps using.
 func (f *File) Own() {
 	f.dir.mu.Lock()
 	defer f.dir.mu.Unlock()

@@ -53,6 +53,7 @@ func (p *Download) reopen(previous *Digest) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
+	// Forget drops the file from the page cache.
 	disk.Forget(f)
 
 	buf := make([]byte, readBytes)
@@ -131,6 +132,7 @@ func (p *Download) Finish() error {
 
 // VerifyContent decodes a finished download, which finds damage from before the file was hashed. If that fails, it
 // deletes the download.
+// Only the leader's twin of a local file needs this check, while the manifest doesn't list it yet.
 func (p *Download) VerifyContent() error {
 	err := VerifyContent(p.d.fs, p.d.path(p.Meta.Name()), p.Meta)
 	if errors.Is(err, format.ErrCorrupt) {

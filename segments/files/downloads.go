@@ -38,6 +38,7 @@ func DownloadOf(name string) (of string, ok bool) {
 
 // Downloads is the directory of unfinished downloads, which can be resumed even after a restart.
 // Safe for concurrent use.
+// Repair fetches missing data files into it. Files can be large, so a failed transfer keeps its bytes.
 type Downloads struct {
 	fs  disk.FS
 	dir string

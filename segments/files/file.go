@@ -73,6 +73,7 @@ func (e *MissingError) Error() string {
 func (e *MissingError) Unwrap() error { return ErrNotHere }
 
 // Ref keeps the file on the disk until Unref is called. It returns ErrDropped if the file has already been deleted.
+// Unlike Acquire, it needs no file descriptor, so a scan can hold many files between its reads.
 func (f *File) Ref() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -155,6 +156,7 @@ func (f *File) Drop() error {
 }
 
 // MarkDamaged marks the file as damaged or absent. It returns false if it was marked already.
+// So only one of the readers that find the damage quarantines the file.
 func (f *File) MarkDamaged() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -11,6 +11,9 @@ import (
 	"chorale/segments/manifest"
 )
 
+// Readers check only the blocks that they read. This file checks whole files against the manifest: for the scrub, for
+// downloads and uploads, and before a file that was found on the disk is trusted.
+
 // Digest computes the hash and the size of a file from its bytes.
 type Digest struct {
 	hash  hash.Hash
@@ -82,6 +85,7 @@ func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes i
 
 // VerifyContent decodes a whole file, and checks that it has the content that meta describes. Unlike Verify, it also
 // finds damage from before the file was hashed, as by bad memory. The error then wraps format.ErrCorrupt.
+// A node uses it on twins, to make sure that only the compression explains their different hashes.
 func VerifyContent(fsys disk.FS, path string, meta manifest.FileMeta) error {
 	f, err := fsys.Open(path)
 	if err != nil {

@@ -43,6 +43,7 @@ func (h *head) appendNext(b []byte, r message.Record) []byte {
 	step := r.Seq() - h.seq
 	b = binary.AppendUvarint(b, uint64(len(r.Body())))
 	b = binary.AppendVarint(b, int64(int32(r.Topic()-h.topic)))
+	// In a block of one topic, prev is the seq of the record before. So its likely distance is the step.
 	b = appendUvarints(b, step, swap(r.Seq()-r.Prev(), step), uint64(r.Time())-h.time)
 	h.topic, h.seq, h.time = r.Topic(), r.Seq(), uint64(r.Time())
 	return append(b, r[sumsAt:message.HeadBytes]...)

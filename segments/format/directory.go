@@ -10,6 +10,9 @@ import (
 
 // Directory lists the pages of a file's three indexes, with the seqs, times or topics of each page. A reader loads it
 // first, and then reads only the pages that it needs. It is immutable once it has been read.
+//
+// The block index says where each block is, the time index which seqs have which time, and the topic index which blocks
+// have a topic. A page is divided into leaves, which have the entries.
 type Directory struct {
 	Blocks     int         // number of blocks
 	BlockPages []BlockPage // page i has the blocks from i*PageBlocks on
@@ -136,6 +139,8 @@ func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 	return d, nil
 }
 
+// takeBlockPages decodes d.BlockPages from b. Each page takes its place from the start of *left, the unassigned rest of
+// its section. The pages of the time index follow in the same section.
 func (d *Directory) takeBlockPages(b []byte, h Header, left *Part) (rest []byte, ok bool) {
 	span := h.Last - h.First
 	for i := range d.BlockPages {

@@ -51,6 +51,8 @@ func (r *Report) Err() error { return r.first }
 // Examine reads a whole file and checks everything that can be checked without other files. It verifies the checksums
 // and each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and
 // compares them with the stored indexes. If the file is damaged, the report describes the readable parts.
+//
+// It serves chorale inspect, and locates the damage in a file with a wrong hash.
 func Examine(r io.ReaderAt, size int64, path string) *Report {
 	x := &Report{Path: path, Bytes: size, Topics: []TopicVolume{}, Findings: []string{}} // not null in JSON
 	sum := sha256.New()
@@ -106,6 +108,7 @@ type examiner struct {
 }
 
 // blocks checks all blocks. To check the indexes, it rebuilds the file from the blocks and compares the hashes.
+// It copies the stored bytes of each block, because another build may have compressed them differently.
 func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	w := NewWriter(io.Discard, e.file.Header)
 	for _, b := range blocks {

@@ -28,6 +28,7 @@ func (b Block) Part() Part { return Part{Off: b.Off, Bytes: int64(b.Stored), Sum
 // PartReader is an optional interface for an io.ReaderAt that has a cache. Such a reader needs the checksums, so that
 // it can verify data before caching it. If a reader implements PartReader, the methods of File call ReadParts instead
 // of ReadAt, and return its errors unchanged.
+// The reader of the object store is one.
 type PartReader interface {
 	// ReadParts reads neighbouring parts into buf, and verifies their checksums.
 	ReadParts(parts []Part, buf []byte) error

@@ -31,7 +31,8 @@ type Block struct {
 	Sum         uint32 // checksum of the stored bytes
 }
 
-// BufferBytes returns how much memory Decompress needs for the block. It is a multiple of message.Align.
+// BufferBytes returns how much memory Decompress needs for the block, including spare bytes that let zstd use its
+// fastest loop. It is a multiple of message.Align.
 func (b Block) BufferBytes() int { return int(b.Bytes) + decoderSlack }
 
 // minStride is the size of the smallest padded record.
@@ -62,6 +63,7 @@ func (w *blockWriter) flush() {
 			first = min(first, x.First)
 			last = max(last, x.Last)
 		}
+		// Blocks follow each other in the file. So only the first offset of a leaf is stored, as the leaf's key.
 		w.addLeaf(numberKey(blocks[0].Off), leaf)
 	}
 

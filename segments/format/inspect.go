@@ -13,6 +13,9 @@ import (
 	"chorale/internal/disk"
 )
 
+// This file implements chorale inspect, with which an operator checks a data file without a running node. Examine
+// verifies the checksums and the indexes.
+
 // Inspect examines a data file and prints a Report, as text or as JSON. The topics flag adds the topic list to the text
 // form. Inspect returns the first problem that it found in the file, or an I/O error.
 func Inspect(fsys disk.FS, name string, w io.Writer, asJSON, topics bool) error {
@@ -27,6 +30,7 @@ func Inspect(fsys disk.FS, name string, w io.Writer, asJSON, topics bool) error 
 	}
 
 	r := Examine(f, size, name)
+	// A name has the file's seqs and hash. So it reveals a file that is intact, but isn't the one that it should be.
 	base := strings.TrimSuffix(path.Base(name), QuarantinedSuffix)
 	if _, _, ok := RangeOf(base); ok && r.Err() == nil && base != FileName(r.First, r.Last, r.Hash) {
 		r.add(fmt.Errorf("%s: %w: the contents are those of %s", name, ErrCorrupt, FileName(r.First, r.Last, r.Hash)))

@@ -11,6 +11,9 @@ import (
 	"chorale/internal/disk"
 )
 
+// This file defines the names in the directory of data files. At its start, a node uses them to tell data files from
+// unfinished ones, which it deletes, and from the files of others, which it leaves alone.
+
 // QuarantinedSuffix is appended to the name of a damaged data file.
 const QuarantinedSuffix = ".quarantined"
 
@@ -20,6 +23,7 @@ var (
 )
 
 // FileName returns the name of a data file: its range of seqs and the first 16 hex digits of its SHA-256.
+// The leading zeros make names sort by seq. The hash tells apart files with the same seqs, such as the stores of a run.
 func FileName(first, last uint64, hash string) string {
 	return fmt.Sprintf("%020d-%020d-%.16s.seg", first, last, hash)
 }
@@ -43,6 +47,7 @@ func RangeOf(name string) (first, last uint64, ok bool) {
 func IsUnfinished(name string) bool { return unfinishedName.MatchString(name) }
 
 // IsOurs reports whether this is the name of a data file, including quarantined and unfinished files.
+// An erasure must look at all of these, because each can have erased messages.
 func IsOurs(name string) bool {
 	_, _, data := RangeOf(strings.TrimSuffix(path.Base(name), QuarantinedSuffix))
 	return data || IsUnfinished(name)

@@ -10,6 +10,9 @@ import (
 
 // Each index is a tree of three levels. The directory lists pages, the table of a page lists its leaves, and the leaves
 // have the entries. Large pages keep the directory small, and small leaves make it cheap to read one entry.
+//
+// A Part is a piece of the file with its offset, size and checksum. Offsets aren't stored, because the parts follow
+// each other. A key is stored without the prefix that it shares with the key before.
 
 // Page is the location of a page. Its body, which consists of all its leaves, follows its table. The body has a
 // checksum of its own, so that it can be read and cached as one part.
@@ -24,6 +27,7 @@ type Leaf struct {
 // Cut returns the bytes of a leaf, given those of the page's body.
 func (p Page) Cut(body []byte, l Leaf) []byte { return body[l.Off-p.Body.Off:][:l.Bytes] }
 
+// numberKey turns a number into a key. It is big-endian, so that close numbers share a long prefix.
 func numberKey(n int64) string { return string(binary.BigEndian.AppendUint64(nil, uint64(n))) }
 
 // number is the inverse of numberKey.

@@ -189,6 +189,7 @@ func (g *RowGroup) write(w *Writer) {
 		g.step()
 		return topic.Compare(g.nameOf(a), g.nameOf(b))
 	})
+	// Small neighbouring topics form a set that shares blocks, because tiny blocks compress badly.
 	heads := g.share(g.present)
 	w.sorted = g.present
 	sorted := g.sort(heads)

@@ -117,6 +117,7 @@ func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 }
 
 // Copy writes a block that is already encoded. The seqs in x must be relative to the start of the new file. The last
+// A merge uses it to take over a block without decompressing it.
 // argument lists the topics in the block, and may contain duplicates.
 func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 	x.Off = w.n
@@ -157,6 +158,7 @@ type Summary struct {
 	Messages uint64
 	// Content is a checksum that doesn't depend on the compressor. It covers the topic index and the heads of all records,
 	// which have the checksums of the bodies. Heads aren't compressed, so a merge can still copy blocks as they are.
+	// With it, nodes recognize twins.
 	Content uint32
 	// FirstTopic and LastTopic are the first and the last topic in tree order.
 	FirstTopic, LastTopic string

@@ -25,7 +25,8 @@ type Bucket struct {
 	Version uint64          `json:"version,omitzero"` // number of ObjectEdits so far
 	Objects map[Hash]Object `json:"objects,omitempty"`
 	Retired []Retired       `json:"retired,omitempty"`
-	// Owner is the ID of the cluster, once the store has listed its nodes as the owner; see package fence.
+	// Owner is the ID of the cluster, once a record in the store lists its nodes as those that may delete objects. That
+	// record keeps a copy of the cluster from deleting them; see package fence.
 	Owner string `json:"owner,omitzero"`
 }
 
@@ -77,6 +78,7 @@ func Owns(cluster, key string) bool {
 
 // Orphans filters the given keys, and returns the remaining ones in sorted order. A key remains if it belongs to the
 // cluster, isn't in the manifest, and is too old for any future edit to add it.
+// Such objects are left over from uploads whose edit was never applied, and can be deleted.
 func (s Bucket) Orphans(cluster string, keys map[string]int64) []string {
 	keys = maps.Clone(keys)
 	for _, o := range s.Objects {
@@ -147,6 +149,7 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 		s.Objects[u.File.Hash] = u.Object
 	}
 
+	// The edit that removes a file has no uptime, so the wait of its retired object begins here.
 	for i, r := range s.Retired {
 		if r.Since == 0 {
 			s.Retired[i].Since = max(e.Uptime, 1)

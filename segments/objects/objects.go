@@ -43,6 +43,7 @@ type Dir struct {
 func (d Dir) String() string { return d.URL }
 
 // absent returns an error if the whole directory is absent.
+// Otherwise a missing mount would look as if all objects were lost, or were deleted successfully.
 func (d Dir) absent() error {
 	if _, err := d.FS.List("."); err != nil {
 		return fmt.Errorf("the directory can't be read: %v", err)
@@ -106,6 +107,7 @@ func (d Dir) walk(dir string, sizes map[string]int64) error {
 	}
 
 	for _, e := range entries {
+		// Incidental files, such as lost+found and .nfs0001, come from the file system or from tools.
 		switch key := path.Join(dir, e.Name()); {
 		case disk.Incidental(e.Name()):
 		case e.IsDir():

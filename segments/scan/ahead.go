@@ -13,6 +13,8 @@ import (
 
 // This file hides the latency of the disk and the object store in two ways. A scan requests (prefetches) indexes and
 // blocks before it reads them. And a reader opens the scans of its next ranges early, in other goroutines.
+//
+// A part is one file of the scan, but a format.Part is a range of bytes in a file. An extent is a wanted block.
 
 // AheadBytes is about how many bytes of decoded blocks a reader requests from the disk or the object store before it
 // needs them.

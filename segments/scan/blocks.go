@@ -16,6 +16,9 @@ import (
 // This file fills a window, which holds a scan's wanted messages of consecutive seqs. Decoders read each block, or take
 // it from the cache, and put it at the end of one of the window's buffers (chunks). The wanted records stay there, and
 // the others are overwritten. Scan.Load sorts the window afterwards.
+//
+// An extent is a wanted block, and its part is its file. Seqs of type uint32 count from c.first, the start of the
+// range. Query.Only is set in a read of the latest values, which wants at most one message per topic.
 
 // piece is a block of a window.
 type piece struct {

@@ -147,6 +147,7 @@ func (c *Scan) windowLimit() int64 {
 
 	used, waiting := c.Budget.Stats()
 	memoryShort := waiting > 0 || used > c.Budget.limit/2
+	// A reader has a Portion if it has kept a window for too long while others waited.
 	if c.q.Portion > 0 && memoryShort {
 		return min(c.Budget.limit, c.q.Portion)
 	}
@@ -154,6 +155,7 @@ func (c *Scan) windowLimit() int64 {
 }
 
 // reserve asks for the memory of a window. It returns false if the scan must wait for it.
+// The scan's list of wanted blocks counts too. A long list needs a reservation even if the window is small.
 func (c *Scan) reserve(e estimate) bool {
 	if c.reservation == nil && (e.bytes > smallWindow || len(c.blocks) > idleBlocks) {
 		c.reservation = c.Budget.request(c.q.Tenant, e.memory()+int64(len(c.blocks))*extentBytes)

@@ -7,6 +7,7 @@ import (
 
 // cache holds values that are expensive to load and that many readers need. Concurrent requests for the same value
 // share a single load. The cache is safe for concurrent use.
+// A node has one for the indexes of data files, and one for decoded blocks.
 //
 // It is a segmented LRU cache (Karedla, Love and Wherry, "Caching strategies to improve disk system performance",
 // 1994). A new value is on probation, and becomes protected when it is used again. Values on probation are evicted
@@ -160,6 +161,7 @@ func (c *cache[K, V]) has(key K) bool {
 }
 
 // clear removes all values, except for those that are being loaded.
+// An erasure needs that, because blocks and indexes can have erased messages and names.
 func (c *cache[K, V]) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

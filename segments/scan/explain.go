@@ -7,6 +7,10 @@ import (
 	"chorale/segments/format"
 )
 
+// This file estimates a read from the indexes alone, for the call Explain, for retention and for a group's lag. The
+// indexes have totals for each block and topic. So a count is exact unless the read or a trim point divides one of
+// them.
+
 // Amount is an estimate with bounds: Low <= Estimate <= High.
 type Amount struct{ Low, Estimate, High uint64 }
 
@@ -27,8 +31,8 @@ func (a Amount) minus(part Amount) Amount {
 // Exact reports whether the amount is certain.
 func (a Amount) Exact() bool { return a.Low == a.High }
 
-// TrimPoints says which messages count as deleted although they are still in files. A message is deleted if its seq is
-// below the trim point of its topic. The zero value means that no messages are deleted.
+// TrimPoints says which messages have expired or were deleted, although they are still in files: those whose seq is
+// below the trim point of their topic. The zero value hides no messages.
 type TrimPoints struct {
 	Of      func(id uint32) uint64 // trim point of a topic
 	Highest uint64                 // highest trim point of any topic, or 0
@@ -133,7 +137,8 @@ func (p *Plan) addBlocks(c *Scan, totals []blockTotals) {
 // reservedTopics matches all that "**" doesn't.
 var reservedTopics, _ = topic.ParseFilters(topic.Everything()[1:]...)
 
-// addTotals adds the messages of a file that is read as a whole. Only reserved ones can be unwanted; see Query.covers.
+// addTotals adds the messages of a file that is read as a whole. A reader of "**" reads all blocks, but doesn't want
+// the reserved topics, so these are subtracted.
 func (p *Plan) addTotals(c *Scan, x *part, all blockTotals) (err error) {
 	if !c.q.filters.CoversAll(x.file.Meta.FirstTopic, x.file.Meta.LastTopic) {
 		err = c.eachTopic(x, reservedTopics, func(t *format.Topic) error {

@@ -282,6 +282,7 @@ func (c *Scan) want(p *part, t *format.Topic) error {
 		return c.wantOne(p, t)
 	}
 
+	// A short list of IDs lets the scan reject other topics' records quickly. One ID too many marks it as incomplete.
 	if len(p.topics) <= fewTopics {
 		p.topics = append(p.topics, t.ID)
 	}
@@ -292,6 +293,7 @@ func (c *Scan) want(p *part, t *format.Topic) error {
 }
 
 // wantOne adds the block that has the topic's message from Query.Only, if there is one, to p.wanted.
+// Only is set in a read of the latest values.
 func (c *Scan) wantOne(p *part, t *format.Topic) error {
 	seq, ok := c.q.Only.Within(t.ID, max(t.First, c.end+1), t.Last)
 	if !ok {

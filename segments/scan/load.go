@@ -13,6 +13,10 @@ import (
 //
 // Blocks also have unwanted topics, so the size of a window can only be estimated. The scan learns from each large
 // window how much smaller it was than its blocks ("thinning"). If the next one overflows, it is halved.
+//
+// c.blocks lists the wanted blocks by their first seq, and c.pages the unread pages of the block index. Seqs of type
+// uint32 count from c.first, the start of the range. A window of up to leastWindow bytes is not shortened to save
+// memory.
 
 // stepWindows is how many times Scanner.Window one call of Load decodes, about.
 const stepWindows = 4
@@ -91,6 +95,7 @@ func (c *Scan) beginWindow() error {
 		end = min(end, c.pages[0].first-1)
 	}
 
+	// If the reader expects to stop at q.End, don't load the rest of a large row group.
 	closesEarlier := c.end < c.q.End && c.q.End < c.first+uint64(end)
 	if closesEarlier && c.estimate(end).bytes > c.leastWindow() {
 		end = uint32(c.q.End - c.first)

@@ -14,6 +14,7 @@ type Query struct {
 	BytesExamined int64 // bytes of indexes, plus decoded bytes of blocks, whether they were cached or not
 
 	// Only, if not nil, limits the query to these messages. They must belong to selected topics.
+	// A read of the latest values sets it, and so skips the files and blocks that have no value.
 	Only Wanted
 	// Until is the last seq that the reader needs for now. A scan loads later messages only if they share blocks with
 	// earlier ones.
@@ -27,6 +28,7 @@ type Query struct {
 	// Tenant identifies the scans that share one place in the queue for memory; see Budget.
 	Tenant uint64
 	// Portion, unless it is 0, limits the bytes of a window while memory is short.
+	// segments.Reader sets it for a slow client, whose large windows would make the others wait.
 	Portion int64
 
 	sel      *topic.Selection
@@ -62,6 +64,7 @@ func (q *Query) yield() error {
 func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
 
 // Concerns reports whether a file may contain a wanted message.
+// It needs only the manifest. A placeholder stands for a range without messages.
 func (q *Query) Concerns(m *manifest.FileMeta) bool {
 	return !m.Placeholder() && q.filters.Overlaps(m.FirstTopic, m.LastTopic) &&
 		(q.Only == nil || q.Only.Overlaps(m.First, m.Last))

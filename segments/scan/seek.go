@@ -2,8 +2,12 @@ package scan
 
 import "chorale/segments/format"
 
+// This file turns a time into a seq, for reads that start or end at a time. It reads only the time indexes, in which an
+// Instant has the first and last seq with one time. Each file (part) of a range has only some of the topics, so all of
+// them must be searched.
+
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range must contain such a
-// message. If the messages around that time are deleted, their times are unknown, and the result lies between low and
+// message. If the messages around that time were removed, their times are unknown, and the result lies between low and
 // high. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
 // the bytes read.
 func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err error) {

@@ -8,6 +8,10 @@ import (
 	"chorale/segments/format"
 )
 
+// The replicated state knows only each topic's newest seq. A read of the values at an earlier seq must find them in the
+// files. segments.ValueSearch goes through the ranges from new to old, so the first result for a topic is its value.
+// This file searches one data file.
+
 // Values is the state of a search for the last message of some topics at or before a seq.
 type Values struct {
 	At uint64

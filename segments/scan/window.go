@@ -63,6 +63,7 @@ func (p *chunkPool) get() (k *chunk) {
 }
 
 // peek returns the chunks that the next n calls of get would return. They stay in the pool. Some may be nil.
+// A scan holds them while it loads a window, so that the garbage collector doesn't take them first.
 func (p *chunkPool) peek(n int) (next []*chunk) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -88,6 +89,7 @@ func sizeClass(size int) (class, bytes int) {
 	return 8*shift + bytes>>shift, bytes
 }
 
+// newWindow returns an empty window. Of the estimated records, it expects one in e.thinning to be wanted.
 func newWindow(e estimate) *window {
 	return &window{chunkBytes: int(e.chunkBytes()), refs: make([]uint64, 0, e.records/e.thinning)}
 }

@@ -14,6 +14,9 @@ import (
 	"chorale/segments/manifest"
 )
 
+// Requests to the object store are slow, so a node keeps what it has fetched. A part is a block of a data file, or a
+// piece of its index. The cache starts empty, because its index doesn't survive a restart.
+
 // CacheDir is the directory of the cache in a data directory.
 const CacheDir = "cache"
 

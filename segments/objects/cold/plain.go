@@ -13,6 +13,8 @@ import (
 )
 
 // This file reads and writes objects that the manifest has no checksums for, such as the records of package fence.
+// Those say who may delete a cluster's objects, and which ones backups need. The store isn't trusted, so a write is
+// read back. Each request has a timeout, which a "steps" writer renews while the transfer makes progress.
 
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.

@@ -49,6 +49,9 @@ func (o Owner) Has(site string) bool {
 
 // Next returns the owner that has the given members, or nil if none of them is at a site of o. A member with the site
 // "" keeps the one that it has in o.
+//
+// The leader calls it with the sites of the current members. So the record follows a cluster whose nodes are replaced
+// one by one, but never passes to a copy, all of whose sites are new.
 func (o Owner) Next(members map[string]string) Owner {
 	next, continues := Owner{}, false
 	for id, site := range members {
@@ -67,6 +70,7 @@ func (o Owner) Next(members map[string]string) Owner {
 }
 
 // seal returns a record: a line of JSON, and a line with the checksum of the key and that JSON.
+// The key is included, so that the bytes of another record don't pass.
 func seal(key string, text []byte) []byte {
 	return fmt.Appendf(nil, "%s\n%x\n", text, sha256.Sum256(append([]byte(key), text...)))
 }

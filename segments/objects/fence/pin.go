@@ -17,6 +17,9 @@ import (
 )
 
 // Pin keeps objects from being deleted, because a backup or a restored cluster needs them.
+//
+// A pin is a record in the object store, because a backup can't reach the cluster that deletes. Pinned objects may have
+// messages that were erased later. So an erasure waits for the pin's owner to replace it, but only until a deadline.
 type Pin struct {
 	Name     string    `json:"-"`
 	PinnedBy string    `json:"pinned_by"` // for people, such as "the backup at host:/backup"
@@ -35,6 +38,7 @@ func pinKey(name string) string      { return Dir + "/" + name + ".pin" }
 func deadlineKey(name string) string { return Dir + "/" + name + ".deadline" }
 
 // Borrowed returns the pin for the objects that a restored cluster has yet to copy.
+// It starts with the objects of the original cluster, which could otherwise delete them.
 func Borrowed(cluster string, b manifest.Bucket) Pin {
 	p := Pin{Name: "cluster-" + cluster, PinnedBy: "the restored cluster " + cluster, Time: time.Now().UTC()}
 	for _, o := range b.Objects {
