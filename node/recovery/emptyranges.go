@@ -25,8 +25,8 @@ const maxEmptyRanges = 64
 
 var minEmptyRange uint64 = 100_000
 
-// emptyRanges lists parts of the stream in which a set of filters matches only deleted messages, or none. That stays
-// true when topics are added or forgotten, or when a snapshot is restored. The zero value knows of no empty ranges.
+// emptyRanges lists parts of the stream in which a set of filters matches only expired or deleted messages, or none.
+// That stays true when topics are added or forgotten, or when a snapshot is restored. The zero value knows of none.
 type emptyRanges struct {
 	list []emptyRange // ascending; they don't touch each other
 	end  uint64       // another search can only find empty ranges after this seq

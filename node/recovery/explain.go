@@ -11,6 +11,9 @@ import (
 	"chorale/tip"
 )
 
+// This file serves the call Explain, which shows what a subscription would cost. It follows the path of a cursor: it
+// skips empty ranges, estimates files from their indexes, and counts the messages in the tip.
+
 // Part describes what a cursor would read from one range of the history, or from the tip.
 type Part struct {
 	segments.Plan // if Tip is true, only First, Last, Messages and Bytes are set
@@ -62,6 +65,7 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 		}
 
 		p, err := s.explainTip(sel, &t, at, until)
+		// If the tip has evicted the messages meanwhile, the next round finds them in the history.
 		if errors.Is(err, tip.ErrEvicted) {
 			continue
 		}

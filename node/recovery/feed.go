@@ -17,6 +17,9 @@ import (
 //
 // A feed has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function says
 // otherwise, its caller holds sharedScan.mu.
+//
+// A reader's queue has all records of its slot up to the seq "through". A reader is away while its client takes the
+// messages. If it has failed, its cursor repeats the read alone, and gets the error itself.
 
 const (
 	// A feed reads feedBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
@@ -167,6 +170,7 @@ func (f *feed) read() (err error) {
 }
 
 // deal moves what a feed has read into the queues. It returns false if it stops at a full queue, or at another feed.
+// Feeds stop where they meet, so that one can replace the other.
 func (v *sharedScan) deal(f *feed, reader *sharedReader) (more bool) {
 	stop := v.nextFeed(f.pos)
 	to := min(stop, f.cursor.pos)

@@ -14,9 +14,10 @@ var lastSlack uint64 = 1024
 // lastReadBytes is the size of one read in FindLast.
 const lastReadBytes = 64 << 10
 
-// FindLast returns the seq after which the newest n matching messages begin. It counts back from endSeq, a
-// seq that the source must already have. Deleted messages don't count. If fewer than n messages match, FindLast finds
-// all of them. It also returns the number of bytes that it has examined. It returns the same errors as Cursor.Next.
+// FindLast returns the seq after which the newest n matching messages begin. A subscription to the last n messages
+// starts there, like any other. FindLast counts back from endSeq, which the source must already have. Expired and
+// deleted messages don't count. If fewer than n messages match, it finds all of them. It also returns the number of
+// bytes that it has examined, for the read quota. Its errors are those of Cursor.Next.
 //
 // Cursors can't read backwards. So FindLast reads the stream in parts, starting with the newest part and doubling the
 // size each time. If a part has far more matching messages than are needed, FindLast stops reading it and does a binary

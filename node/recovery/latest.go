@@ -9,7 +9,8 @@ import (
 
 // This file lets a cursor start with each topic's value: its last message at or before a chosen seq. The cursor first
 // finds the seqs of the values (findValues). It then reads only the parts of the stream that have one (readLatest).
-// After the chosen seq, it is an ordinary cursor. Its ledger, if it has one, tracks the values that are deleted.
+// After the chosen seq, it is an ordinary cursor. A read of a past state also has a ledger. That lists the values which
+// retention has removed, so that the state doesn't silently lack their topics.
 
 // LastSeqs is an immutable list of each topic's last seq, taken at one point of the stream.
 type LastSeqs struct {
@@ -85,6 +86,7 @@ func (c *Cursor) findValues(ctx context.Context) error {
 			return err
 		}
 	default:
+		// The search is done. Report the lost values in portions, before the position moves.
 		c.ledger.dequeue()
 		return nil
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // A read of the state at a past moment delivers each topic's value: its last message as of that moment. If retention
-// has deleted a value, the state would silently lack that topic. This file lets the cursor name such lost values.
+// has removed a value, the state would silently lack that topic. This file lets the cursor name such lost values.
 
 // Value names the message that is a topic's value.
 type Value struct {
@@ -27,15 +27,15 @@ type ledger struct {
 	lost   []Value  // what LostValues returns next
 }
 
-// ReportLostValues makes the cursor keep track of the values that it can't deliver, because they are deleted. Call it
-// after OnlyLatest, and before Next.
+// ReportLostValues makes the cursor keep track of the values that it can't deliver, because they have expired or were
+// replaced. Call it after OnlyLatest, and before Next.
 func (c *Cursor) ReportLostValues() {
 	if c.latest != nil {
 		c.ledger = &ledger{}
 	}
 }
 
-// LostValues returns the deleted values that the cursor has found since the last call. It finds each one before
+// LostValues returns the lost values that the cursor has found since the last call. It finds each one before
 // Position passes it, so a cursor that resumes at Position misses none. It may leave out topics that were
 // forgotten or deleted on request.
 //
@@ -50,6 +50,7 @@ func (c *Cursor) LostValues() []Value {
 }
 
 // openLedger divides the values into due and lost ones, once their seqs have been searched.
+// The cursor delivers the values in (l.start, l.seq]. A value is lost if it lies before its topic's trim point.
 func (c *Cursor) openLedger() {
 	g, l := c.ledger, c.latest
 	points, names := c.source.current() // loaded after the search, so they explain what it hasn't found
@@ -71,6 +72,7 @@ func (c *Cursor) openLedger() {
 			continue
 		}
 
+		// If the topic has newer messages, its value was searched in the files, which may no longer have it.
 		if l.last.Of(id) > l.seq { // the search may have found nothing, or an older message
 			seq = min(point-1, l.seq)
 		}
@@ -90,7 +92,7 @@ func (g *ledger) dequeue() {
 	g.queued = g.queued[n:]
 }
 
-// settle takes the records of a read that has ended at the seq pos. The due values that they lack were deleted since
+// settle takes the records of a read that has ended at the seq pos. The due values that they lack were removed since
 // the search.
 func (g *ledger) settle(records []byte, pos uint64) {
 	loseUpTo := func(seq uint64) {

@@ -180,6 +180,8 @@ func (c *Cursor) AwaitMemory(ctx context.Context) error {
 // followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files,
 // it keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load
 // the same blocks again.
+//
+// A view maps topic IDs to names. It ends when the cluster forgets topics, because later messages can reuse their IDs.
 func (c *Cursor) followTopics() {
 	v := c.sel.View()
 	cheapToSwitch := c.history == nil && c.sharedReader == nil

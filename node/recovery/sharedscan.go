@@ -356,6 +356,7 @@ func (r *sharedReader) waitsFor(o *sharedReader, now time.Time) bool {
 // chooseFeed returns the feed of the last reader that the cursor waits for. The result is nil if it can't be read now.
 func (c *Cursor) chooseFeed() *feed {
 	r, now := c.sharedReader, c.sharedReader.now()
+	// After a long wait, the cursor ignores the slots behind it for a while, so that they can't stop it for ever.
 	waited := now.Sub(r.advanced)
 	if waited > catchUpWait+3*r.pause && r.through == c.pos {
 		r.hurryUntil = now.Add(2 * waited)

@@ -7,9 +7,10 @@ import (
 	"chorale/internal/topic"
 )
 
-// This file makes a cursor leave out deleted messages. A topic's trim point is the first seq that the cluster keeps of
-// it. Files can still have earlier messages, until they are rewritten. So the cursor filters what it has read, and
-// tells its caller the trim points that explain the missing messages.
+// This file makes a cursor leave out the messages that have expired, or were replaced or deleted on request. Here, all
+// three count as deleted. A topic's trim point is the first seq that the cluster keeps of it. Files can still have
+// earlier messages, until they are rewritten. So the cursor filters what it has read, and tells its caller the trim
+// points that explain the missing messages.
 
 // trimmer removes deleted messages from what was read. It is not safe for concurrent use.
 type trimmer struct {
@@ -38,6 +39,9 @@ func (t *trimmer) set(points *retention.TrimPoints, newest *topic.View) {
 func (t *trimmer) of(id uint32) uint64 { return max(t.expiredBefore(id), t.deletedBefore(id)) }
 
 // deletedBefore returns the trim point that deletions give a topic. It needs no cache.
+//
+// Once the topic is forgotten, the newest view hides its messages: a free ID never begins, and a reused one begins
+// later.
 func (t *trimmer) deletedBefore(id uint32) uint64 {
 	return max(t.newest.First(id), t.points.Deletions().Of(id))
 }
@@ -55,6 +59,7 @@ func (t *trimmer) expiredBefore(id uint32) uint64 {
 // keeps reports whether retention keeps a message. That is the case if the message's seq is at least
 // its topic's trim point.
 func (t *trimmer) keeps(r message.Record) bool {
+	// ExpiredBefore and Before are the highest trim points of any topic. Newer messages need no lookup.
 	seq, id := r.Seq(), r.Topic()
 	return (seq >= t.points.ExpiredBefore() || seq >= t.expiredBefore(id)) &&
 		(seq >= t.points.Deletions().Before() || seq >= t.deletedBefore(id))

@@ -30,6 +30,8 @@ func (q Request) isNewReader() bool {
 // If runs/7 has expired as a whole, a reader of runs/7 misses nothing, because that topic doesn't exist. But a reader
 // of runs/** asks for the history of a subtree, and misses a part of it.
 func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bool {
+	// A filter is "named" if it has no wildcard, and so stands for one topic. In doubt, as with too many topics to look
+	// up, the result is false, and the reader gets its gap.
 	named := map[string]bool{}
 	for _, filter := range filters.Canonical() {
 		named[filter] = topic.Root(filter) == filter
@@ -51,6 +53,8 @@ func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bo
 		}
 	}
 
+	// Forgotten and deleted topics have left only tombstones. The audience narrows each to the parts that the filters
+	// match.
 	gone := st.gone() // after the topics, so that it has those that were forgotten meanwhile
 	audience := retention.Audience{Filters: filters}
 	for _, n := range gone.ExpiredSince(after) {

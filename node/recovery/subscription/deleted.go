@@ -17,6 +17,9 @@ import (
 // after each read, noteDeleted lists the emptied topics that ended in the range which the read has passed.
 //
 // If a topic had the seqs 10 and 20, and its trim point is 50, the read that passes seq 20 reports it with Last = 20.
+//
+// As in the API, "deleted" here means expired or replaced. A deletion on request becomes an event instead. An exact end
+// is one that the subscriber has chosen as a moment, so the subscription can't be extended beyond it.
 
 // Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast.
 // Last is the seq of its last deleted message.

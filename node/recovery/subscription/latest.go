@@ -18,6 +18,9 @@ const fewTopics = 4096
 // latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this
 // first phase ends, or 0 if the request has no such phase. If the phase isn't over yet, latestOf also returns the last
 // seq of each topic. The argument end is the result of Node.ClusterEnd.
+//
+// A new request has FromLatest. One that resumes has the end of the phase in q.Latest instead, so that it gets the rest
+// of the same values, on any node.
 func (st *Stream) latestOf(
 	ctx context.Context, q Request, filters *topic.Filters, after, end uint64,
 ) (uint64, recovery.LastSeqs, error) {
@@ -33,8 +36,8 @@ func (st *Stream) latestOf(
 		return 0, recovery.LastSeqs{}, err
 	}
 
-	// Cache the snapshot for noteDeleted first. A snapshot taken later could have a higher seq, which would extend the
-	// read.
+	// To reveal expired messages, noteDeleted extends a read to the seq of a shared snapshot of the topics. Cache that
+	// snapshot first. One taken later could have a higher seq, and the read would continue after the values.
 	if q.End == nil {
 		st.topicsAt(st.trimPoints())
 	}

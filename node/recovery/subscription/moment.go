@@ -32,7 +32,7 @@ const futureMargin = 5 * time.Second
 // clockMargin is how far seekTime expects the time of a message to be ahead of the cluster's clock.
 const clockMargin = 2 * time.Second
 
-// ExpiredError says that a request is about a part of the stream that retention has deleted.
+// ExpiredError says that a request is about a part of the stream that has expired.
 type ExpiredError struct {
 	Oldest uint64 // all matching messages before this seq are deleted
 	moment string
@@ -79,8 +79,9 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 	return min(low, end), min(high, end), err
 }
 
-// seekTime is like segments.History.SeekTimeBetween. The times of removed messages are lost, but the state still knows
-// their ages. So a reader doesn't get a gap for messages that were published long before the time t.
+// seekTime returns bounds for the last seq before the time t. They differ if the messages around t were removed from
+// the files. Their times are lost, but the state still knows their ages, which raises the lower bound. So a reader
+// doesn't get a gap for messages that were published long before t.
 func (st *Stream) seekTime(t int64) (low, high uint64, examined int64, err error) {
 	low, high, examined, err = st.source.History.SeekTimeBetween(t)
 	if low < high {
@@ -193,6 +194,7 @@ func (s *Subscription) noteLostValues() {
 	s.noteForgotten(s.stream.gone(), s.After) // last, so that it covers every topic that was left out above
 
 	// A topic that was deleted before the end has no value. But a diff would miss the messages that it had until then.
+	// noteNeeded reports such deletions as gaps, if the request has StopAtDeleted.
 	if s.diff {
 		s.noteNeeded(s.After, s.After, s.Until)
 	} else {

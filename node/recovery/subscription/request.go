@@ -29,16 +29,18 @@ type Request struct {
 	Cluster raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
 	Epoch   uint64            // the last result of Subscription.Epoch that the subscriber has seen; 0 if unknown
 
-	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
+	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead. Latest is the seq
+	// up to which the first subscription was delivering only those values.
 	FromLatest bool
 	Latest     uint64
 
-	// End, if not nil, is an end that deletions don't move. It replaces UntilTip. With FromLatest, the subscription
-	// delivers the state at that moment, without the topics that haven't changed after Since. Now is the cluster's time.
+	// End, if not nil, is an exact end, and replaces UntilTip. The other ends can move later, until a message reveals
+	// that its predecessor has expired. With FromLatest, the subscription delivers the state at the moment End, without
+	// the topics that haven't changed after Since. Now is the cluster's time.
 	End, Since *Moment
 	Now        time.Time
 
-	// FindLive asks for Subscription.Live.
+	// FindLive asks for Subscription.Live, the seq at which the subscription has caught up.
 	FindLive bool
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
@@ -54,12 +56,13 @@ type Request struct {
 	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream
 	// ends.
 	AllowStale bool
-	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't
-	// applied that version yet refuses the request.
+	// TrimVersion is the version of the KeepLast rules' trim points that the subscriber has already seen. A node that
+	// hasn't applied that version yet refuses the request.
 	TrimVersion uint64
-	// AllTrimPoints asks for Subscription.AllTrimPoints.
+	// AllTrimPoints asks for the list of all current trim points, in Subscription.AllTrimPoints.
 	AllTrimPoints bool
 	// LastDeletion is the last result of Subscription.LastDeletion that the subscriber has seen, or 0.
+	// A node that lacks that deletion catches up first. Otherwise it could deliver the rest of a deleted topic.
 	LastDeletion uint64
 
 	// StopAtDeleted makes deleted messages a gap, unless the deletion's seq is at most HistoryEnd.

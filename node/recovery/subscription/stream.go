@@ -43,7 +43,7 @@ type Stream struct {
 }
 
 // NewStream returns the stream of a node. It reads from source, and takes the trim points and lifetimes from state.
-// Each error of a read passes through reportMissing; see repair.Repairer.ReportMissing.
+// Each error of a read passes through reportMissing, which tells repair of a file that this node lacks.
 func NewStream(
 	node Node, state *raftfsm.FSM, source recovery.Source, sharedScans *recovery.SharedScans, now func() raftfsm.Clock,
 	reportMissing func(error) error,
@@ -117,6 +117,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
+	// A topic that has expired as a whole must read like one that never existed. So its new reader gets no gap.
 	if after+1 < oldest && q.isNewReader() && st.missesNothing(filters, after, oldest) {
 		after = oldest - 1
 	}
@@ -254,6 +255,7 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 
 		if m := st.source.History.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
 			// Messages since the requested time are deleted. If their ages deny that, a clock was set back.
+			// Start before the expired messages, so that the subscriber gets a gap.
 			after = st.storedBefore(q.FromTime)
 			if after+1 >= m.Oldest() {
 				after = 0

@@ -14,6 +14,10 @@ import (
 // Subscription reads the messages of one subscriber. It adds to a cursor an end, and reports of what was deleted.
 // Package delivery calls Wait and Next in a loop. After each Next, it collects the reports from TrimPoints, Bounds,
 // Deleted, Forgotten and Deletions. Only one goroutine may use it.
+//
+// The first four explain messages that retention has removed. Deletions has the events of deletions on request.
+// Normally, the next message of a topic reveals an expired one, by its prev. So Next can move the end until it includes
+// that message.
 type Subscription struct {
 	// The subscription reads the seqs (After, Until]. Until is 0 if the request has no end. The method Next can
 	// increase Until, unless it comes from Request.End.
@@ -72,6 +76,8 @@ func (s *Subscription) Wait(ctx context.Context) error {
 	if err := s.cursor.AwaitMemory(ctx); err != nil {
 		return err
 	}
+	// Only a live subscription without an end may sleep until a message matches. The others must notice when the stream
+	// reaches Until or Live, with whatever topic.
 	if !s.bounded && s.cursor.Position() >= s.Live && s.cursor.Wait(ctx) == nil {
 		return nil
 	}
@@ -159,6 +165,7 @@ func (s *Subscription) TrimPoints() []retention.TrimPoint {
 	if !s.exact || s.filters.All() {
 		return points
 	}
+	// With an exact end, the client could take a trim point for a gap. So leave out those that can't affect the read.
 	return slices.DeleteFunc(slices.Clone(points), s.explainsNothing)
 }
 

@@ -18,7 +18,8 @@ import (
 //
 // See docs/decisions/deletion.md.
 
-// One call of Next stops at the deletion with which it reaches one of these limits; see retention.Audience.Steps.
+// One call of Next stops at the deletion with which it reaches one of these limits. Steps measure the work of comparing
+// tombstones with the subscription's filters.
 const eventsPerRead, stepsPerRead = 256, 100_000
 
 // Deletion is an event for a subscriber. Filter is the part of the tombstone's filter that concerns it.
@@ -74,6 +75,7 @@ func (st *Stream) gone() *retention.Deletions { return st.state.TrimPoints().Del
 
 // noteEvents records the events in (after, to]. It returns the seq that it has reached, which is lower than "to" if
 // there are too many. The latest values already reflect the deletions before them, so only a diff gets those.
+// A diff is a read of the values that have changed between two moments.
 func (s *Subscription) noteEvents(after, to uint64) uint64 {
 	if !s.diff {
 		after = max(after, s.Latest)

@@ -12,9 +12,11 @@ import (
 )
 
 // ErrTrimmed means that retention or a deletion has removed messages which a TopicReader had yet to return.
+// The caller can start again, and read what is left.
 var ErrTrimmed = errors.New("messages were deleted during the read")
 
 // TopicReader reads a part of one topic, and proves that nothing in it is missing. Only one goroutine may use it.
+// It serves the calls Load and Get.
 //
 // A Subscription must learn what happens to all matching topics before it can tell a deleted message from a lost one.
 // One topic needs none of that, because each message names the one before it. If the last seq is 90, and the messages
@@ -123,7 +125,8 @@ func (st *Stream) keeps(name string, seq uint64) bool {
 	return exists && seq >= points.OfID(names, id)
 }
 
-// Replaced reports whether a rule with KeepLast has deleted a message of a topic.
+// Replaced reports whether a rule with KeepLast has removed a message of a topic. That is no gap for a Load of the
+// whole topic, because the newer messages stand for it.
 func (st *Stream) Replaced(name string, seq uint64) bool {
 	id, exists := st.source.Topics.View().Lookup(name)
 	return exists && seq < st.trimPoints().PerTopic().Of(id)
