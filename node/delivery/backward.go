@@ -120,7 +120,8 @@ type backward struct {
 	request *api.SubscribeRequest
 	out     func(*api.ReadResponse) error
 	call    *budget.Call
-	jumps   jump.List
+	// jumps lets a page count only the seqs that can have messages. A restore skips many seqs.
+	jumps jump.List
 
 	after, pos uint64            // the seqs (after, pos] remain to be sent
 	opened     *api.ReadResponse // the first response
@@ -199,6 +200,8 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 				}
 			}
 			for _, d := range part.Deletions {
+				// A backward read has no positions. More says that another event or message has the same seq, and sendReports
+				// clears it for the last one.
 				d.Position = ""
 				d.More = true
 				b.events = append(b.events, d)
@@ -244,8 +247,9 @@ func (b *backward) drop() {
 }
 
 // sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than
-// the last deleted one.
+// its last missing one.
 func (b *backward) sendPage(after uint64) error {
+	// To the client, all pages are one read. So a gap counts from the start of that read, not of the page.
 	for _, g := range b.gaps {
 		g.After, g.Last = b.after, min(g.Last, b.pos)
 		g.At = g.Last

@@ -42,17 +42,19 @@ type Client interface {
 	Token() *access.Token
 	// Name returns how a list of subscriptions shows the client.
 	Name() (who, address string)
-	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it charges their
-	// FiltersBytes to the call.
+	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it charges their memory
+	// (FiltersBytes) to the call's budget.
 	CheckFilters(ctx context.Context, filters []string) error
 	// CheckValid returns an error if the client's credentials are no longer valid.
 	CheckValid() error
-	// Watermarks returns the value of api.Opened.Watermarks. The slot may be nil.
+	// Watermarks returns the watermarks of a slot's group, for the first frame. The slot may be nil.
 	Watermarks(context.Context, *api.Slot) (*api.Watermarks, error)
-	// ReportHandled makes the call of that name in the client's place.
+	// ReportHandled tells the list of subscriptions how far the client has got. Read calls it in the client's place for
+	// messages before the start time, which the client never sees.
 	ReportHandled(context.Context, *api.ReportHandledRequest)
 }
 
+// policy returns the cluster's current tokens and quotas.
 func (n *Node) policy() *access.Policy {
 	p, _ := n.Replica.State().Policy()
 	return p

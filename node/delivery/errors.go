@@ -7,7 +7,11 @@ import (
 	"chorale/internal/verify"
 )
 
+// This file has the errors with which reads end. They have their own types, so that package service can translate each
+// into an error of the API.
+
 // ErrEnough ends a read early, if the function that takes the responses returns it.
+// It is no failure: a caller that wants one answer uses it to stop a subscription.
 var ErrEnough = errors.New("no more frames are needed")
 
 // UnlessEnough returns nil for ErrEnough, and other errors as they are.
@@ -30,6 +34,7 @@ func (e *GapError) Error() string {
 }
 
 // VersionError refuses a Load after a version that the topic doesn't have.
+// A topic's version is the seq of its last message. Load returns the messages after the version that the caller has.
 type VersionError struct {
 	Topic   string
 	Version uint64
@@ -41,6 +46,7 @@ func (e *VersionError) Error() string {
 }
 
 // DamageError ends a read whose messages don't pass verification.
+// The node has read wrong data, so the client should continue on another node.
 type DamageError struct{ Text string }
 
 func (e *DamageError) Error() string { return e.Text }
@@ -59,6 +65,7 @@ type WhereError struct{ Reason string }
 func (e *WhereError) Error() string { return "invalid: " + e.Reason }
 
 // CostError ends a search at a message whose test takes too much work.
+// Skipping that message could silently hide a match.
 type CostError struct {
 	Seq uint64
 	Err error // wraps where.ErrTooCostly

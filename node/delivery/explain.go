@@ -27,6 +27,7 @@ const (
 )
 
 // Explain describes what a subscription would read. Only withSizes does it show the sizes of blocks and files.
+// Those include the messages of other tenants.
 func (n *Node) Explain(
 	ctx context.Context, c Client, q *api.SubscribeRequest, withSizes bool, send func(*api.ExplainResponse) error,
 ) error {
@@ -129,6 +130,7 @@ func (x *explanation) add(p recovery.Part) error {
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
 
+	// searchBytes is the fixed amount that prepay has charged. The difference can be a refund.
 	x.allowed.Charge(int64(cost) - searchBytes)
 	if x.entries >= explainEntries || time.Since(x.sent) >= explainInterval {
 		if err := x.flush(); err != nil {

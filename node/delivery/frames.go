@@ -16,7 +16,9 @@ import (
 )
 
 // This file completes the frames of a subscription before they are sent. Records carry only topic IDs, so a frame must
-// bring the names that the client lacks. It also has trim points and deleted topics that explain missing messages.
+// bring the names that the client lacks. It also has what explains missing messages: trim points, and "deleted" topics.
+// In the API, that word includes topics whose messages have expired or were replaced. No later message points back to
+// those, so the client couldn't notice the gap by itself.
 
 // maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
 // This keeps a response with names, records and trim points below api.MaxMessageBytes.
@@ -48,6 +50,8 @@ func (d *stream) sendFrame(frame *api.Frame) error {
 // addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can
 // be much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
 func (d *stream) addTopics(frame *api.Frame) error {
+	// In a new view of the topic table, an ID can stand for another topic, so the client must drop its names. It must
+	// also do so when it has too many, which bounds the memory of both sides.
 	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
 		d.named.reset(frame)
 		d.topics = v
@@ -123,8 +127,8 @@ func (d *stream) reserve(frame *api.Frame, room *int, bytes int) error {
 	return err
 }
 
-// TrimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast
-// rules; see api.TrimPoint.
+// TrimPoints converts the trim points that a token may see. The version is 0, except for rules with KeepLast. Such a
+// rule gives each topic its own trim point, so the client gets only an upper bound, and the version of those points.
 func TrimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (out []*api.TrimPoint) {
 	for _, t := range list {
 		if by.Concerns(t.Filter) {

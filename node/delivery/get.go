@@ -13,7 +13,8 @@ import (
 	"chorale/node/replica"
 )
 
-// This file has the reads that give a single answer.
+// This file has the reads that give a single answer. Most run a subscription, and keep only what they need of it. They
+// can't send keep-alives, so withSingleAnswer makes a quota refuse them instead of delaying them for long.
 
 // Get returns the last message of a topic, now or at a moment.
 func (n *Node) Get(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
@@ -43,7 +44,8 @@ func noMessage(name string, stale bool) error {
 	return &NoMessageError{Text: text}
 }
 
-// getAt handles a Get that has a moment.
+// getAt handles a Get that has a moment: a seq or a time in the past. It allows gaps, to tell a value that retention
+// has removed from one that never existed.
 func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
 	if err := topic.Validate(q.Topic); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -85,6 +87,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 	}
 
 	what := "is no longer kept"
+	// Of forgotten topics, the cluster knows only a filter and a range of seqs.
 	if gap.Forgotten {
 		what = "is no longer kept, if there was one"
 	}
@@ -93,6 +96,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 }
 
 // TopicOf returns the topic of the message with a seq if it matches the filters, or "".
+// Skipping a group's blocker needs it.
 func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint64) (name string, err error) {
 	q := &api.SubscribeRequest{
 		Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
@@ -129,6 +133,8 @@ func (n *Node) FindStart(
 		return p, err
 	}
 
+	// Fix the start at the current trim points. A message that expires later, before the group has handled it, is then a
+	// gap. Otherwise a group that is stuck at its first message could lose that without a report.
 	var points []retention.TrimPoint
 	for _, point := range n.Replica.State().TrimPoints().List() {
 		overlaps := func(filter string) bool { return topic.Overlap(filter, point.Filter) }

@@ -21,6 +21,9 @@ import (
 
 // This file has the short reads, which return messages of one topic in a single response. They use the same cursor as a
 // subscription, but need no stream, no keep-alives and no position.
+//
+// Load serves applications that rebuild an object (an entity) from the messages of its topic. The version of a topic is
+// the seq of its last message.
 
 const (
 	// A response ends once it has pageBytes, or has taken pageTime. Its client hears nothing until then.
@@ -59,6 +62,8 @@ func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 		return nil
 	}
 
+	// A name can be used again after its topic has expired or was deleted. Seqs before "since" belong to that former
+	// topic. It is 0 if the topic doesn't exist now.
 	since := n.Replica.State().ExistsSince(q.Topic)
 	if len(out.Messages) > 0 && out.Messages[0].Seq == since {
 		before = 0 // Prev can name an expired message of a former topic

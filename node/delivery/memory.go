@@ -31,8 +31,8 @@ func sizeOfWatermarks(p *api.Watermarks) (bytes int64) {
 	return bytes + int64(proto.Size(p))
 }
 
-// ResponseBytes returns the memory of a response. It leaves out the records of a frame. These have a buffer of their
-// own, which the receiver counts.
+// ResponseBytes returns the memory of a response, which is charged while the response is being sent. It leaves out the
+// records of a frame. These have a buffer of their own, which the code that takes the frame counts.
 func ResponseBytes(response any) int64 {
 	f, ok := response.(*api.Frame)
 	if !ok {

@@ -7,6 +7,9 @@ import (
 	"chorale/internal/idmap"
 )
 
+// Records carry only topic IDs, so a subscription sends each name once, and the client remembers it. With millions of
+// topics, that would take too much memory. This file decides when both sides drop the names and start again.
+
 const (
 	// A client keeps the names of usualTopics. The slots of a group share that number, but each may have slotTopics.
 	usualTopics, slotTopics = 4096, 256
@@ -16,6 +19,9 @@ const (
 
 // namedTopics is the set of topics whose names the client has. The client must keep each name until the node resets the
 // set, so the set's limits bound the memory of both; see api.SubscribeResponse.TopicsReset.
+//
+// The set is full at its soft limit, unless the dropped topics return, as sensors do that report again and again. It
+// may then grow to the hard limit, which the client chooses, so that the same names aren't sent all the time.
 type namedTopics struct {
 	idmap.Set
 	limits   idmap.Limits

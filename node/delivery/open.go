@@ -123,6 +123,7 @@ func (a *ReadQuota) Open(
 		return nil, err
 	}
 
+	// Opening needs a permit, so that a crowd can't take all processors. Its class goes before the recoveries.
 	if !a.started {
 		if err := budget.Await(ctx, a.newTask(admission.Start).Acquire); err != nil {
 			return nil, err
@@ -161,6 +162,7 @@ func (a *ReadQuota) Open(
 	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
 		r.After = at.Seq
 	case *api.SubscribeRequest_FromTime:
+		// A FromTime of 0 would mean that there is no start time.
 		r.FromTime = max(api.Nanos(start.FromTime), 1)
 	case *api.SubscribeRequest_FromTip:
 		r.FromTip = start.FromTip

@@ -235,6 +235,7 @@ func (r *reader) decode(f *api.Frame) error {
 
 // advance sends gaps, records and deletions of a frame, and moves the position to seq.
 func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq uint64) error {
+	// A span is a range with expired messages, in which a later message can still reveal a gap.
 	var trimmed []*api.Trimmed
 	for _, span := range r.position.Spans {
 		if span.Last > r.position.Seq {

@@ -86,6 +86,7 @@ func (a *ReadQuota) currentLimits() []access.Limit {
 		a.policy = p
 		a.limits = p.TokenLimits(a.payers()...)
 		for l := range p.SubtreeLimits(a.filters[0]) {
+			// A retained MQTT message counts toward the quota of its original topic, which Subject returns.
 			outside := func(f string) bool {
 				return !topic.Covers(l.Subtree, f) && !topic.Covers(l.Subtree, topic.Subject(f))
 			}
@@ -162,8 +163,8 @@ func (a *ReadQuota) Tenant() access.ID { return a.node.policy().Tenant(a.token).
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
-// Search admits a read that sends no response before it has finished. It waits only briefly for the quota.
-// Call done after the read.
+// Search admits a read that sends no response before it has finished, such as finding the start of a subscription. It
+// has nothing to do with predicates. It waits only briefly for the quota. Call done after the read.
 func (a *ReadQuota) Search(ctx context.Context) (done func(examined int64), err error) {
 	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err

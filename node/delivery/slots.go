@@ -23,6 +23,7 @@ const (
 )
 
 // ReadSlot is like Read, for one of the slots whose messages share the call of a member. They take turns.
+// The slots wait at "permits" until the others leave room for another response.
 func (n *Node) ReadSlot(
 	ctx context.Context, c Client, q *api.SubscribeRequest, permits *budget.Reader, send func(*api.ReadResponse) error,
 ) error {
@@ -70,6 +71,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 			return err
 		}
 
+		// Deleted and Forgotten report topics that have lost messages to retention. Deletions has the events.
 		expired, _ := sub.Deleted()
 		hasGap := len(expired)+len(sub.Forgotten()) > 0
 		if hasGap || (len(sub.Deletions()) > 0 && g.Deletions) {
@@ -80,6 +82,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 }
 
 // hasRecent reports whether a slot that lags has one of the newest messages. That saves a read of the files.
+// It looks only at the last liveLag seqs in the tip, so false proves nothing.
 func (n *Node) hasRecent(ctx context.Context, q subscription.Request, allowed *ReadQuota) (bool, error) {
 	tip := n.Replica.Stream().Source().Tip
 	end := tip.Head()

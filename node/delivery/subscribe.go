@@ -325,7 +325,8 @@ func (d *stream) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, 
 }
 
 // deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told
-// about deleted messages.
+// about expired or deleted messages. The links of the messages that a search has skipped are always sent, because the
+// client needs them to verify the later ones.
 func (d *stream) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 && len(frame.Skipped) > 0 {
 		return d.send(frame)

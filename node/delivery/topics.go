@@ -10,6 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file lists topics. Checking and sorting millions of names takes much time and memory. So a listing counts as a
+// read: it pays the read quota, and charges its memory to the call.
+
 const topicsPerPage = 1000
 
 // ListedBytes is the memory for one name in a listing.
@@ -64,6 +67,7 @@ func (a *ReadQuota) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 		return nil, err
 	}
 
+	// A short listing doesn't queue. A long one needs permits, and yields between its steps.
 	yield := ctx.Err
 	if cost > replica.FewTopics {
 		var err error

@@ -19,6 +19,9 @@ import (
 
 // This file has the checks that Compile adds to those of CEL. checkShape refuses a predicate whose cost couldn't be
 // bounded while it runs. checkTypes refuses one that would silently match nothing.
+//
+// Any subscriber can send a predicate, in the Common Expression Language (CEL). While it runs, a tally adds up its work
+// and aborts it at a limit. The fields of a JSON payload have the type "dyn", which CEL checks only at run time.
 
 // These limits apply to all regular expressions of a predicate together.
 const (
@@ -94,6 +97,7 @@ func checkShape(tree *ast.AST) (*shape, error) {
 }
 
 // addPattern compiles the argument of a call of "matches".
+// The pattern must be constant, so that the tally knows its size, and can charge for a match before it runs.
 func (s *shape) addPattern(e ast.Expr) error {
 	literal, ok := e.AsLiteral().(types.String)
 	if !ok {

@@ -11,6 +11,9 @@ import (
 	"cel.dev/cel-go/interpreter"
 )
 
+// Any subscriber can send a predicate for a search, in the Common Expression Language (CEL). This file measures its
+// work for one message, so that it can't occupy a processor, and so that the read quota can be charged.
+
 // The prices of work, in bytes examined. Each unit takes a few nanoseconds; see BenchmarkCostliest.
 const (
 	stepCost     = 32       // a node of the syntax tree, or an element of a list or a map

@@ -92,6 +92,8 @@ func Compile(text string) (*Predicate, error) {
 		return nil, err
 	}
 
+	// The tally adds up the cost of an evaluation, and aborts it at MaxCost. "matches" and "contains" can take more than
+	// linear time, so they are replaced by versions that pay before they run.
 	p := &Predicate{tally: tally{pass: int64(shape.nodes) * stepCost}, bytes: shape.bytes()}
 	p.input.tally = &p.tally
 	p.program, err = env.Program(checked, cel.CostTracking(&p.tally),
@@ -119,11 +121,11 @@ func describe(issues *cel.Issues) error {
 // Bytes estimates the memory that the predicate holds.
 func (p *Predicate) Bytes() int64 { return p.bytes }
 
-// OnStep makes Match call step between short pieces of its work, also if they belong to different messages. After step
-// has returned an error, Match returns only that.
+// OnStep makes Match call step between short pieces of its work, also if they belong to different messages. A search
+// yields its processor there. After step has returned an error, Match returns only that.
 func (p *Predicate) OnStep(step func() error) { p.tally.step = step }
 
-// ReportTo makes Match add its results to r.
+// ReportTo makes Match add its results to r, which warns of a predicate that fails for every message.
 func (p *Predicate) ReportTo(r *Results) { p.results = r }
 
 // Match reports whether the predicate is true for a valid record, and what that has cost. A message doesn't match if
