@@ -41,9 +41,8 @@ func (r *Reader) takeEarly() *scan.Early {
 }
 
 // readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the
-// It stops where the reader must stop, at the end of the manifest, or when a.depth ranges are open. Ranges without a
-// file for the reader's topics cost nothing, and don't count.
-// range.
+// range. It stops where the reader must stop, at the end of the manifest, or when a.depth ranges are open. Ranges
+// without a file for the reader's topics cost nothing, and don't count.
 func (r *Reader) readAhead(v *view, after uint64) {
 	a := &r.ahead
 	depth := max(a.depth, 1)

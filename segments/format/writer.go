@@ -117,8 +117,8 @@ func (w *Writer) describe(records []byte) (x Block, topics []uint32) {
 }
 
 // Copy writes a block that is already encoded. The seqs in x must be relative to the start of the new file. The last
-// A merge uses it to take over a block without decompressing it.
 // argument lists the topics in the block, and may contain duplicates.
+// A merge uses it to take over a block without decompressing it.
 func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 	x.Off = w.n
 	x.Topics = 0
