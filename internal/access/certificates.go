@@ -111,6 +111,7 @@ func (r *Revocations) Equal(other *Revocations) bool {
 }
 
 // OrNewer returns the later of two versions of a cluster's list.
+// A restarted node uses it to apply the list that its last run has saved, until it has caught up with the log.
 func (r *Revocations) OrNewer(other *Revocations) *Revocations {
 	if other.Version() > r.Version() {
 		return other
@@ -169,6 +170,8 @@ func (p *Policy) CheckRevoke(by *Token, fingerprint string) error {
 		"ask an administrator of **", ErrDenied, by.Name, fingerprint)
 }
 
+// changeCertificates returns the policy after a change by a token. Only revoking is open to others than operators.
+// CheckAdmin always fails for them, and only supplies the error.
 func (p *Policy) changeCertificates(by *Token, c CertificateChange) (_ *Policy, err error) {
 	next := *p
 	switch {

@@ -232,6 +232,7 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	if err := by.CheckAdmin(l.Subtree); err != nil {
 		return nil, err
 	}
+	// A quota on a token's whole subtree is a limit on that token, so only a wider administrator may set it.
 	if slices.Contains(by.Admin, l.Subtree) {
 		return nil, fmt.Errorf("%w: token %s can set quotas only below %s: ask the administrator of a larger subtree",
 			ErrDenied, by.Name, l.Subtree)
@@ -239,6 +240,7 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 
 	old := p.subtrees[root]
 	next, loosens := old.with(l.Quota, remove)
+	// The widest administrator who has set the quota owns it. Takeover lets narrower ones only tighten it.
 	owner, err := by.Takeover(l.Subtree, old.Owner, loosens)
 	if err != nil {
 		return nil, err

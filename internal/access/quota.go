@@ -10,6 +10,8 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file defines quotas, and finds those that apply to a token or a topic. It enforces nothing itself.
+
 // Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole
 // cluster. The other limits apply to each node separately.
 type Quota struct {
@@ -91,8 +93,8 @@ func (p *Policy) TokenLimits(ids ...ID) (out []Limit) {
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
 // SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if
-// it contains every topic that the filter can match. A reserved topic also counts toward the subtrees of its
-// topic.Subject.
+// it contains every topic that the filter can match. The retained MQTT message in _retained/a/b also counts toward the
+// subtrees of a/b, which is its topic.Subject.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
 		if subject := topic.Subject(name); p.yieldLimits(name, yield) && subject != name {
