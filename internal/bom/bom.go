@@ -1,4 +1,5 @@
 // Package bom handles the byte order marks that programs on Windows put at the start of text files.
+// The mark is invisible, but would become part of a token, a position or a topic that Chorale reads from such a file.
 package bom
 
 import (
