@@ -65,6 +65,9 @@ func parseCA(cert, key []byte) (*CA, error) {
 
 // Node returns a new node certificate. It is valid for api.NodeName, for loopback, and for the given host
 // names and IP addresses.
+//
+// All nodes share the DNS name api.NodeName, which marks a certificate as a node's. A node both accepts connections and
+// dials its peers, so the certificate has both usages.
 func (ca *CA) Node(name string, validFor time.Duration, hosts ...string) (Pair, error) {
 	c := leaf(name, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 	hosts = append([]string{api.NodeName, "localhost", "127.0.0.1", "::1"}, hosts...)

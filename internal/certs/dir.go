@@ -13,6 +13,9 @@ import (
 	"time"
 )
 
+// This file manages the directory that the command chorale certs writes. Nodes and clients have separate CAs, because a
+// node's certificate has all rights: the CA that signs for clients must not be able to issue one.
+
 // These are the names of the files of the two CAs in a Dir.
 const (
 	CAName       = "ca"

@@ -13,6 +13,8 @@ import (
 	"chorale/api"
 )
 
+// This file identifies certificates, so that operators can list and revoke them. The cluster revokes by fingerprint.
+
 // maxNameBytes limits the result of Name. X.509 allows 64 characters, but a CA need not check that.
 const maxNameBytes = 256
 

@@ -18,6 +18,9 @@ import (
 	"chorale/internal/bom"
 )
 
+// This file reads and parses credentials. A running node reads its files again and again, and may catch one that is
+// being written. So the parsers refuse incomplete files.
+
 // SystemRoots is a value of Files.CA that makes a client trust the CAs of the operating system.
 const SystemRoots = "system"
 

@@ -33,6 +33,8 @@ type Set struct {
 // Path is a verified chain of certificates, from that of a node or client to one of Set.CAs.
 type Path = []*x509.Certificate
 
+// hasNodeName reports whether a certificate has the DNS name that all nodes share. A node has all rights, so the name
+// counts only if no CA of clients has signed for it.
 func hasNodeName(c *x509.Certificate) bool { return slices.Contains(c.DNSNames, api.NodeName) } // no wildcard counts
 
 // provesClient looks at the whole path, because a CA of nodes may have signed a CA of clients.
