@@ -15,8 +15,11 @@ var ErrIrregular = errors.New("it is a link or a special file: put a regular fil
 // Confined is like OS, for a directory that others can write to, such as a backup. No link leads out of the root, and
 // only regular files are opened. Create replaces an existing file instead of writing through it.
 //
+// Without these rules, another user could plant a link, and make this process read or overwrite any of its files.
+//
 // If the process runs as root, a new file in one of the public directories gets the owner of that directory, who could
-// otherwise not read it. Anyone may have planted the directory, so such files must not be secret.
+// otherwise not read it. Anyone may have planted the directory, so such files must not be secret. An object store in a
+// directory uses that for the records of its fence.
 func Confined(root string, public ...string) FS {
 	return confined{osFS{root: root, sync: syncDirectory}, public}
 }

@@ -12,6 +12,8 @@ import (
 // This file simulates power cuts for Mem, the in-memory file system of tests. Each file and directory (an inode) has a
 // current state and a durable one. A crash keeps all that was synced, and a seeded random part of the rest. So code
 // that lacks a sync loses data in a test, and the seed repeats the failure.
+//
+// An inode is broken after a sync of it has failed. Later syncs then make nothing durable, as can happen on Linux.
 
 // location is a name in a directory. The zero value means nowhere.
 type location struct {

@@ -157,6 +157,7 @@ func (p *pieceWriter) Write(b []byte) (written int, err error) {
 
 // Forget asks the operating system to drop the file from the page cache, so that the next reads come from the
 // device. It does nothing on systems other than Linux.
+// Call it before you check a file for damage, which the cached copy would hide.
 func Forget(f File) {
 	if x, ok := f.(interface{ forget() }); ok {
 		x.forget()

@@ -102,6 +102,7 @@ func (v *mount) admit(op string, bytes int, names ...string) (verdict, error) {
 	fail := func(err error) (verdict, error) {
 		return out, &fs.PathError{Op: op, Path: strings.Join(names, " "), Err: err}
 	}
+	// A mount belongs to one simulated process, and dies with it. The field life counts the crashes.
 	alive := func() bool { return v.always || v.life == v.m.life }
 
 	if !alive() {

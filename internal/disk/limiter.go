@@ -11,6 +11,7 @@ import (
 const minBurst = 64 << 10
 
 // Limiter limits how many bytes per second are read, written or fetched. It is safe for concurrent use.
+// Compaction, repair and the scrub use it, so that they leave bandwidth for publishers and readers.
 type Limiter struct{ limit *rate.Limiter }
 
 // NewLimiter returns a limiter that allows perSecond bytes per second. 0 means no limit.

@@ -36,6 +36,7 @@ func IsShortage(err error) bool {
 
 // Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. The
 // callback is called once at the start of each shortage, from any goroutine.
+// A node wraps its data directory in it, so that a shortage of descriptors doesn't look like a failing disk.
 func Patient(fsys FS, short func(error)) FS { return &patient{FS: fsys, report: short} }
 
 type patient struct {

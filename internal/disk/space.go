@@ -9,6 +9,7 @@ import (
 )
 
 // Space describes the disk that a directory is on. Free and Total are bytes.
+// A node watches it to keep its disk reserve. Free leaves out the blocks that only root may use.
 type Space struct {
 	Free, Total int64
 	// Files is the total number of inodes, and FreeFiles is the number of unused inodes. Both are 0 if the file

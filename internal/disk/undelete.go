@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file serves the file guard. If someone deletes the Raft log under a running node, writes to the open files still
+// succeed, but a restart would lose them. The bytes exist as long as a descriptor is open, so they can be saved.
+
 // CheckName returns an error if an open file or directory has been deleted, renamed or replaced. The error wraps
 // fs.ErrNotExist if nothing exists at the original path. Files of the simulated disk (Mem) aren't checked.
 func CheckName(f File) error {
@@ -41,6 +44,7 @@ func Undelete(f File) (bool, error) {
 
 	old := f.(osFile)
 	dir, name := filepath.Split(old.Name())
+	// Patient waits if no file descriptor is free.
 	fsys := Patient(OS(dir), func(error) {})
 	if err := fsys.MkdirAll("."); err != nil {
 		return false, err
