@@ -13,7 +13,8 @@ func (l Limits) Full(entries, returned int) bool {
 	return entries >= l.Hard || (entries >= l.Soft && !growthPays)
 }
 
-// Cache is a Map within Limits. The zero value is empty.
+// Cache is a Map (a hash table by ID) within Limits. The zero value is empty. Readers keep facts about topics in it,
+// such as whether they match a filter. Without limits, each reader's memory would grow with the number of topics.
 type Cache[V any] struct {
 	Map[V]
 
