@@ -1,5 +1,6 @@
 // Package jump counts messages in a stream whose seqs have jumped ahead. They do that when a restore or the recovery of
 // a majority makes a new cluster. The difference of two seqs is then no longer a number of messages.
+// The jump keeps the new cluster from reusing the seqs of lost messages, which clients may have seen.
 //
 // For example, after a jump from 100 to 1000, the next message has seq 1001. The seqs (90, 1010] are then 20 messages.
 package jump
