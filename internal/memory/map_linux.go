@@ -8,6 +8,9 @@ import (
 
 // Map allocates memory of at least the given size in huge pages, outside the Go heap. It returns nil if the system
 // refuses. To free the memory, pass the second result to Unmap.
+//
+// The tip keeps a large ring there. On the heap, the collector would let garbage grow to the size of the ring. Huge
+// pages make its random reads faster, because the CPU must translate fewer addresses.
 func Map(size int64) (usable, mapped []byte) {
 	mapped, err := unix.Mmap(-1, 0, int(size)+HugePage, unix.PROT_READ|unix.PROT_WRITE,
 		unix.MAP_ANON|unix.MAP_PRIVATE|unix.MAP_NORESERVE)

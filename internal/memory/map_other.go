@@ -1,5 +1,8 @@
 //go:build !linux
 
+// On Linux, these functions give the tip's ring memory in huge pages, outside the Go heap. If Map returns nil, the tip
+// uses the heap instead.
+
 package memory
 
 // Map returns nil on this system.

@@ -4,6 +4,9 @@ package memory
 
 import "unsafe"
 
+// On amd64 and arm64, these functions load records into the CPU cache before a reader copies them. That only affects
+// speed, so empty functions are correct here.
+
 // Prefetch does nothing on this CPU.
 func Prefetch(unsafe.Pointer) {}
 
