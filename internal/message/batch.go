@@ -25,6 +25,9 @@ import (
 // An atomic batch is one or more messages that are stored together or not at all. Its messages are adjacent and share
 // one producer number. Atomic batches are numbered consecutively. The table lists only the topics in use, ordered by
 // first use.
+//
+// A record has no seq, prev or time until the state machine stamps it. So a batch uses these fields of the record's
+// head for other values, which Number, Expected and LeftInAtomicBatch return.
 const (
 	batchMagic = 0x31424843 // "CHB1"
 	// conditionsMagic lets a node see without parsing that a batch has conditions on filters.

@@ -49,6 +49,7 @@ func (u *Unchanged) append(dst []byte) []byte {
 }
 
 // WhyChanged explains the outcome of an Unchanged that has failed. The seq is that of the outcome.
+// tooOld means that the cluster can't decide, for example because it has forgotten topics that had later messages.
 func WhyChanged(seq uint64, tooOld bool) string {
 	switch {
 	case tooOld:
@@ -91,6 +92,7 @@ func HasConditions(batch []byte) bool {
 }
 
 // conditionNumber returns which of the batch's conditions belongs to a record, counting from 1. It is 0 if none does.
+// The field holds the head's checksum once the record is stamped, and is free until then.
 func (r Record) conditionNumber() uint32 { return binary.LittleEndian.Uint32(r[36:]) }
 
 // UnchangedOf returns the condition of one of the batch's records, or nil.

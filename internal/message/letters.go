@@ -57,6 +57,7 @@ func DisownLetters(batch []byte) error {
 		return nil
 	}
 
+	// The batch's head is followed by its table of topic names. The size of the table is at offset 36.
 	table := batch[BatchHeadBytes:]
 	table = table[:min(uint64(binary.LittleEndian.Uint32(batch[36:])), uint64(len(table)))]
 	if !bytes.Contains(table, []byte(lettersLevel)) {
@@ -68,6 +69,7 @@ func DisownLetters(batch []byte) error {
 		return err
 	}
 
+	// Rename in place. Then renew the checksums of each body (at offset 32 of its record) and of the batch.
 	for r := range Records(v.Records) {
 		if name := v.Topics[r.Topic()]; IsRegister(name) || !hasLetters(string(name)) {
 			continue

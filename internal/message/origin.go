@@ -11,6 +11,9 @@ import (
 // A mirror copies messages from one cluster to another, and adds a header that says where each comes from. The header
 // ends with a checksum of the topic and the payload. So if an application passes the headers on to a different message,
 // that one doesn't count as a copy.
+//
+// The header lists the clusters that the message has come through, with its seq and time in the first. A mirror skips a
+// copy that has already been in its target, so mirrors in a circle don't copy a message forever.
 
 const (
 	// OriginHeader marks the copy that a mirror has stored. Its value has the form "CLUSTER,CLUSTER SEQ TIME CHECKSUM".

@@ -32,6 +32,8 @@ type Write struct {
 
 // UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the atomic
 // batch's messages. For an atomic batch without messages, there must be no such deletion at all.
+//
+// A group's commit and an MQTT will use it, so that they don't bring back data that was deleted in the meantime.
 func (w Write) UnlessDeleted(since uint64) Write {
 	w.undeletedSince = &since
 	return w
@@ -43,6 +45,7 @@ func (w Write) UndeletedSince() *uint64 { return w.undeletedSince }
 // AsDeferred marks a write with CheckOnly. It says that the client has handed in the atomic batch's messages earlier,
 // and that a node has checked them then. So the leader accepts them even if the token has expired, or if the payload
 // limit has fallen since.
+// An MQTT will needs that: it is published long after the CONNECT that has carried it.
 func (w Write) AsDeferred() Write {
 	w.deferred = true
 	return w
@@ -72,6 +75,7 @@ func (w Write) Entry() Entry {
 func IsRegister(name []byte) bool { return bytes.HasPrefix(name, []byte(RegisterPrefix)) }
 
 // NamesRegister reports whether the topic table of an encoded batch has a register. The batch needn't be valid.
+// The service uses it to refuse such a batch from a client.
 func NamesRegister(batch []byte) bool {
 	if len(batch) < BatchHeadBytes {
 		return false
