@@ -24,6 +24,7 @@ type Audience struct {
 // Deleted returns the filters of the events that the tombstone of a deletion has for the subscriber, in a fixed order.
 // Each is covered by one of the subscriber's filters. The event of a topic also stands for its retained message.
 func (a *Audience) Deleted(n *Tombstone) []string {
+	// A deletion of a/b also removes _retained/a/b. That gets its own event only if the subscriber gets none for a/b.
 	events := a.narrow(n.Filter, n.Masked())
 	if topic.Reserved(n.Filter) || !a.Filters.Reaches(topic.RetainedRoot) {
 		return events
@@ -44,6 +45,7 @@ func (a *Audience) Expired(n *Tombstone) []string { return a.narrow(n.Filter, fa
 func (a *Audience) narrow(filter string, masked bool) (out []string) {
 	a.Steps++
 	own := a.Filters.Canonical()
+	// The root is the part before the first wildcard. If that is the whole filter, it names a single topic.
 	switch root := topic.Root(filter); {
 	case masked:
 		for _, f := range own[len(a.masked):] {

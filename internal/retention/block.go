@@ -6,6 +6,8 @@ import "math/bits"
 const BlockLen = 256
 
 // Block is a set of topics whose IDs are close together. Millions of topics take little memory in this form.
+// It is a bitmap of BlockLen consecutive IDs. A deletion collects its topics in blocks, and Deletions then stores one
+// trim point for a whole block.
 type Block struct {
 	Number uint32 // ID / BlockLen, for each of its topics
 	bits   [BlockLen / 64]uint64

@@ -45,11 +45,13 @@ func (d *Deletions) WithExpired(topics []Deleted, points *TrimPoints) *Deletions
 	}
 
 	// A tombstone that is wider than its trim point would be a gap in subtrees from which nothing has expired.
+	// So bounded, which merges old tombstones, may only merge those with the same scope.
 	scope := func(n *Tombstone) string { return reservedRoot(n) + "/" + points.widest(n.Filter, n.Last) }
 	return d.withExpired(bounded(sorted(list), scope))
 }
 
 // WithoutExpired returns a record without the chosen tombstones of expiries. The event of an erasure takes their place.
+// An erasure must remove the names of its topics, and these tombstones have them.
 func (d *Deletions) WithoutExpired(erased func(*Tombstone) bool) *Deletions {
 	if !slices.ContainsFunc(d.copy().expired, erased) {
 		return d
@@ -57,6 +59,8 @@ func (d *Deletions) WithoutExpired(erased func(*Tombstone) bool) *Deletions {
 	return d.withExpired(slices.DeleteFunc(slices.Clone(d.expired), erased))
 }
 
+// withExpired replaces the tombstones of expiries, and rebuilds their index. The index knows only topics and subtrees,
+// so a merged filter such as a/*/c is widened to a/**.
 func (d *Deletions) withExpired(list []*Tombstone) *Deletions {
 	ends := make([]TrimPoint, len(list))
 	for i, n := range list {

@@ -28,9 +28,10 @@ func Matching(list []*Tombstone, filter string) iter.Seq[*Tombstone] {
 	}
 }
 
-// spellings caches the results of Tombstone.spell for one filter.
+// spellings has a filter in plain and in hashed form, so that it is hashed at most once.
 type spellings struct{ plain, masked string }
 
+// like returns the form that can be compared with the tombstone's filter.
 func (s *spellings) like(n *Tombstone) string {
 	if !n.Masked() {
 		return s.plain

@@ -7,8 +7,10 @@ import (
 
 // pages is an immutable table of trim points (seqs) by topic ID. A page without seqs is nil. The table is
 // copy-on-write: its versions share the pages that haven't changed, so a change is cheap even with millions of topics.
+// Deletions keeps the points of deleted topics in one, and TopicPoints those of topics that keep their last messages.
 type pages []*page
 
+// A page covers the same 256 IDs as a Block, which is a bitmap of topics.
 const pageLen = BlockLen
 
 // page has the seqs of pageLen topics. A deletion gives many topics the same seq, which then takes one bit for each.

@@ -1,5 +1,5 @@
 // Package retention defines rules and trim points. A rule is the retention policy of a subtree or a topic. A trim point
-// records which messages a rule has deleted. See docs/decisions/subtree-retention.md.
+// records which messages a rule has removed. See docs/decisions/subtree-retention.md.
 package retention
 
 import (
@@ -26,13 +26,13 @@ const (
 	WholeStream = "**"
 )
 
-// Rule is the retention policy of a subtree or a topic. Messages that exceed any limit may be deleted.
+// Rule is the retention policy of a subtree or a topic. Messages that exceed any limit may be removed.
 type Rule struct {
 	Filter string `json:"filter,omitzero"` // a/b/**, or a/b
 	// Age is in nanoseconds of the cluster's uptime, so a wrong wall clock can't delete anything. 0 means no limit.
 	Age int64 `json:"age,omitzero"`
 	// Bytes is how many bytes of matching records to keep. This limit never leaves fewer, but may leave more. Once newer
-	// files hold this many matching bytes, the matching messages in older files can be deleted. 0 means no limit.
+	// files hold this many matching bytes, the matching messages in older files can expire. 0 means no limit.
 	Bytes int64 `json:"bytes,omitzero"`
 	// KeepLast is how many of its newest messages each matching topic keeps. 0 means no limit.
 	KeepLast int64 `json:"keep_last,omitzero"`
@@ -94,6 +94,7 @@ func cutSubtree(filter string) (name string, below bool) {
 func (r Rule) Unlimited() bool { return r == Rule{Filter: r.Filter} }
 
 // Loosens reports whether r raises or removes any limit of the old rule.
+// A narrower administrator than the one who has set a rule may only tighten it.
 func (r Rule) Loosens(old Rule) bool {
 	loosens := func(limit, old int64) bool { return old > 0 && (limit == 0 || limit > old) }
 	return loosens(r.Age, old.Age) || loosens(r.Bytes, old.Bytes) || loosens(r.KeepLast, old.KeepLast)

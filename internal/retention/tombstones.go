@@ -41,6 +41,7 @@ func (n *Tombstone) Masked() bool { return strings.Contains(n.Filter, maskMark) 
 
 // Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked tombstone, too.
 func (n *Tombstone) Overlaps(filter string) bool {
+	// The deletion of a/b also covers _retained/a/b, so compare such a name without its prefix.
 	if !topic.Reserved(n.Filter) {
 		filter, _ = topic.Original(filter)
 	}

@@ -9,7 +9,7 @@ import (
 	"chorale/internal/strictjson"
 )
 
-// TopicPoint is the trim point of one topic under a rule with KeepLast. Seq-1 is the topic's last deleted message.
+// TopicPoint is the trim point of one topic under a rule with KeepLast. Seq-1 is the topic's last replaced message.
 type TopicPoint struct {
 	ID  uint32 `json:"id,omitzero"`
 	Seq uint64 `json:"seq,omitzero"`
@@ -26,6 +26,7 @@ type TopicPoints struct {
 }
 
 // Version counts the calls of With that led to this set.
+// A subscriber's position carries it, so that it resumes only on a node that knows the same replacements.
 func (t *TopicPoints) Version() uint64 {
 	if t == nil {
 		return 0

@@ -10,7 +10,7 @@ import (
 	"chorale/internal/topic"
 )
 
-// TrimPoint says that all messages before Seq are deleted if Filter matches their topic.
+// TrimPoint says that all messages before Seq are removed if Filter matches their topic.
 type TrimPoint struct {
 	Filter string `json:"filter,omitzero"` // a/b/**, a/b, or ** for the whole stream
 	Seq    uint64 `json:"seq,omitzero"`
@@ -22,7 +22,7 @@ func (p TrimPoint) Name() string {
 	return name
 }
 
-// TrimPoints says which messages count as deleted, even if they are still stored. If several points apply to a topic,
+// TrimPoints says which messages count as removed, even if they are still stored. If several points apply to a topic,
 // the highest wins: with a/** at 100 and a/b at 300, a/b begins at seq 300, and a/c at 100.
 //
 // The set is immutable. nil is the empty set.
@@ -147,7 +147,7 @@ func (t *TrimPoints) Expired(topics *topic.View, id uint32, seq uint64) bool {
 
 // OfID returns the trim point for the messages with the given topic ID. IDs are reused, so the result is at
 // least the first seq of the topic that has the ID now. Earlier messages with this ID belong to forgotten
-// topics and count as deleted.
+// topics and count as removed.
 func (t *TrimPoints) OfID(topics *topic.View, id uint32) uint64 {
 	return max(topics.First(id), t.OfTopic(id, topics.Name(id)))
 }
@@ -161,7 +161,7 @@ func (t *TrimPoints) InFile(topics *topic.View) func(id uint32, name string) uin
 	return func(id uint32, name string) uint64 { return max(topics.First(id), t.OfTopic(id, name)) }
 }
 
-// WithOldest returns a set that also deletes all messages before the given seq.
+// WithOldest returns a set that also hides all messages before the given seq.
 func (t *TrimPoints) WithOldest(oldest uint64) *TrimPoints {
 	if oldest <= 1 {
 		return t
@@ -191,7 +191,7 @@ func (t *TrimPoints) Filters() *topic.Filters {
 	return f
 }
 
-// Highest returns the highest seq. No message at or after it is deleted.
+// Highest returns the highest seq. No message at or after it is removed.
 func (t *TrimPoints) Highest() uint64 { return max(t.ExpiredBefore(), t.Deletions().Before()) }
 
 // ExpiredBefore is like Highest, but ignores Deletions.
@@ -203,8 +203,7 @@ func (t *TrimPoints) ExpiredBefore() uint64 {
 }
 
 // Reach returns the highest trim point that applies to the named topic or to any topic below it. In that
-// subtree, no message at or after the returned seq is deleted. The name "" means all topics. Reach ignores
-// Deletions.
+// subtree, no message at or after the returned seq is removed. The name "" means all topics. Reach ignores Deletions.
 func (t *TrimPoints) Reach(name string) (seq uint64) {
 	if t == nil || name == "" {
 		return t.ExpiredBefore()
@@ -223,8 +222,8 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 	return seq
 }
 
-// DeletesAfter reports whether the trim points may delete any message that comes after seq and matches the filters.
-// It ignores Deletions.
+// DeletesAfter reports whether a message that comes after seq and matches the filters may have expired or been
+// replaced. It ignores Deletions.
 func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
 	return t.ExpiredBefore() > seq+1 && slices.ContainsFunc(filters, func(filter string) bool {
 		prefix, _, _ := strings.Cut(filter, "*")
@@ -232,7 +231,7 @@ func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
 	})
 }
 
-// Oldest returns the lowest trim point of the filters. All matching messages before that seq are deleted. It returns 0
+// Oldest returns the lowest trim point of the filters. All matching messages before that seq have expired. It returns 0
 // if one of the filters has no trim point.
 func (t *TrimPoints) Oldest(filters []string) uint64 {
 	if t == nil || len(filters) == 0 {
