@@ -7,6 +7,10 @@ import (
 	"strings"
 )
 
+// This file is a lint rule, which a test applies to the whole repository. All nodes must get the same state and files
+// from the same log, and the simulation must repeat a run from its seed, on a virtual disk. Clocks, randomness,
+// goroutines and direct file access in the core would break that.
+
 // objectStore talks to a service, so the rules for the rest of segments don't apply to it.
 const objectStore = "segments/objects"
 

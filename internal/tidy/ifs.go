@@ -6,6 +6,7 @@ import (
 )
 
 // checkIfs finds an if that has a lasting effect before it tests. Readers take such a line for a mere test.
+// For example, this lint rule reports "if s.n++; s.n > 3", but allows "if err := f(); err != nil".
 func (t *tree) checkIfs(f file) {
 	for n := range ast.Preorder(f.ast) {
 		if s, ok := n.(*ast.IfStmt); ok && changesMore(s.Init) {

@@ -7,6 +7,9 @@ import (
 	"strings"
 )
 
+// This file is a lint rule, which a test applies to the whole repository. The list of layers in imports.go checks only
+// direct imports, and allows a new one if someone moves a row. This rule follows whole chains of imports.
+
 // independent lists packages that must not depend on others, not even through third ones. A name includes the packages
 // below it. These rules hold however the layers are ordered.
 var independent = []struct {

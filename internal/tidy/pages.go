@@ -11,6 +11,7 @@ var (
 )
 
 // checkPage reports a Markdown page for users that refers to a decision record. Those are written for maintainers.
+// It is a lint rule: a test calls it for each page of the repository, with the path from the root.
 func (t *tree) checkPage(p, text string) {
 	forUsers := userPage.MatchString(p) && !strings.HasPrefix(p, "docs/decisions/") && !strings.HasSuffix(p, "DESIGN.md")
 	if forUsers && decision.MatchString(text) {

@@ -11,6 +11,9 @@ var reservedName = regexp.MustCompile("^[\"`]_(audit|deletions|retained|shared)[
 
 // checkReserved keeps the rules for reserved names in one package. Tests and the models in jepsen have their own, so
 // that they can disagree.
+//
+// This lint rule exists because such names have special cases: _retained/a/b has the rights of a/b, and ** doesn't
+// match it. Code that tests for the underscore itself would easily miss one.
 func (t *tree) checkReserved(f file) {
 	if f.test || f.pkg == "internal/topic" || f.pkg == "internal/tidy" || strings.HasPrefix(f.pkg, "jepsen") {
 		return
