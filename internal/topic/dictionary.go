@@ -13,6 +13,7 @@ const pageLen = 256
 //
 // Adding a name fills a free entry in place. To remove names, the writer makes a copy without them, called a fork.
 // Readers of the original still see the removed names.
+// That lets a forgotten topic's id be reused, while readers of an older View still know it by its former name.
 type dictionary struct {
 	pages atomic.Pointer[[]atomic.Pointer[page]] // a page without names is nil
 	index *index                                 // shared by all forks; finds only the names in the newest fork
@@ -22,6 +23,7 @@ type dictionary struct {
 	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
 	free atomic.Uint32
 
+	// order lists the ids in tree order, for searches by subtree.
 	order order
 	// generation counts the forks that have removed names.
 	generation uint64

@@ -10,6 +10,10 @@ import (
 // This file finds the topics that match a set of filters, without checking every name. The table keeps its ids in a few
 // lists in tree order, where each subtree is contiguous. A search follows the trie of the filters through each list
 // with binary searches. The newest ids (the tail) aren't sorted yet, so it checks those one by one.
+//
+// A list is outdated if topics were forgotten after it was made. It keeps the names of that time, so it is still
+// sorted. In a node of the trie, literal has the levels that all its filters continue with. The children for the level
+// after those are in words and star, and below means that a filter ends there with "**".
 
 const (
 	// scanSpeedup is about how much faster it is to check names in the order of their ids than in any other order.

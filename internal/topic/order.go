@@ -51,6 +51,7 @@ func (l *idList) validIn(d *dictionary, id uint32) bool {
 
 // validator returns a function that is like validIn, but faster if it is called for so many ids. In tree order, each id
 // would cost several cache misses, so validator compares the pages that have changed in advance.
+// It calls step for each id that it compares, so that the background sorter can yield the processor.
 func (l *idList) validator(d *dictionary, ids int, step func()) func(id uint32) bool {
 	if ids <= d.searchLimit() {
 		return func(id uint32) bool { return l.validIn(d, id) }

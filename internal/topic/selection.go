@@ -184,6 +184,7 @@ func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 // for all messages up to that head, because a partition is added to the table before its first message is appended.
 func (s *Selection) Partitions() []uint32 {
 	d, m := &s.view.partitions, &s.partitions
+	// With a wildcard in the first two levels, any new partition can match. Otherwise the filters name them all.
 	if s.filters.anywhere {
 		m.begin(d, s.filters, partitionLevels, d.searchLimit(), s.reachesPartition)
 		m.update(d, s.reachesPartition)
@@ -203,6 +204,7 @@ func (s *Selection) reachesPartition(p uint32) bool {
 const quickSearch = 1024
 
 // Unchecked returns at most how many names the next call of Partitions must check.
+// It may first try a short search, which spares Partitions a scan of all names.
 func (s *Selection) Unchecked() int {
 	if !s.filters.anywhere {
 		return 0

@@ -46,6 +46,7 @@ func (s *SlotSet) Covers(other SlotSet) bool {
 }
 
 // Union returns a Slot with the topics of all slots in the set.
+// A shared scan or a measurement of lag reads several slots in one pass with it.
 func (s *SlotSet) Union(count, keyLevels int) Slot {
 	if s.Len() == count {
 		return Slot{}
@@ -71,6 +72,7 @@ func (s Slot) Has(name string) bool {
 }
 
 // MayHave reports whether a topic that matches the filter can be in the slot.
+// If the filter has a wildcard within the key, its topics can be in any slot.
 func (s Slot) MayHave(filter string) bool {
 	key := filter
 	if s.KeyLevels > 0 {
@@ -96,6 +98,8 @@ func (s Slot) Check() error {
 }
 
 // narrow returns how much of a partition is left in the slot, if filters match the given extent of it.
+// An extent is nothing, something or everything. A key that is longer than the partition's two levels spreads the
+// partition over the slots, so a reader must then check each topic.
 func (s Slot) narrow(partition string, matched extent) extent {
 	switch {
 	case s.whole():

@@ -24,6 +24,7 @@ func Within(name, root string) bool {
 
 // Subtree returns the ids of the topics that are Within a root, in any order, in the memory of buf. ok is false if and
 // only if there are more than limit. So unlike with Find, only the cost depends on how far the table is sorted.
+// The state machine needs that: each node sorts at its own pace, but all must get the same result.
 func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, ok bool) {
 	d := &v.topics
 	s := search{left: math.MaxInt}

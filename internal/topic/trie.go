@@ -130,6 +130,7 @@ const maxCompared = 64
 
 // between reports whether a filter may match a name from first to last in tree order. Both are the rest of a name, and
 // literal is the rest of n.literal.
+// A reader uses it to skip sorted data, so a wrong true only costs time.
 func (n *node) between(literal, first, last string) bool {
 	low, first, _ := strings.Cut(first, "/")
 	high, last, _ := strings.Cut(last, "/")
