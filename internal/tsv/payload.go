@@ -2,6 +2,9 @@ package tsv
 
 import "hash/fnv"
 
+// A sample stream has only the start of each payload (Line.Short) and its original size, which keeps the file small.
+// This file invents the rest, so that benchmarks and demos have realistic sizes and compression.
+
 // words is the vocabulary of generated payloads, which compress about as well as source code.
 var words = [...]string{
 	"func ", "return ", "if ", "err ", "!= ", "nil ", "{\n\t", "}\n", "for ", "range ", "string ", "int ",
