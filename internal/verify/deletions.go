@@ -9,6 +9,9 @@ import (
 
 // This file handles topics that were deleted on request. A subscriber gets an event at the seq of each deletion. The
 // removed messages are a gap only if the subscriber has set StopAtDeleted.
+//
+// A span is an expired range that the subscriber has passed. It is open until later messages have shown whether the
+// subscriber has missed something there.
 
 // acceptDeletions verifies the events of a frame. A program may delete its own data because of one, so the event must
 // lie within the frame and within the subscription's filters.
@@ -25,6 +28,7 @@ func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
 			return found(d.Seq, "a deletion has seq %d, but the next one must be from %d to %d", d.Seq, next, f.ScannedSeq)
 		case !listed && !slices.ContainsFunc(own, covers):
 			return found(d.Seq, "the deletion with seq %d is about %q, which no filter covers", d.Seq, d.Filter)
+		// An event before the subscription's start time is verified, but not delivered.
 		case d.Time.AsTime().UnixNano() >= v.from:
 			v.deletions = append(v.deletions, d)
 		}
@@ -65,6 +69,7 @@ func AfterFirst(list []*api.Deletion) uint64 {
 func (v *Verifier) reportDeletion(filter string, first, last uint64) {
 	at := max(v.scanned, v.after, first-1)
 	after := at
+	// A read of only the values at a moment can lose any of them, so its gap reaches back to its start.
 	if v.onlyValues() {
 		at = v.scanned
 		after = max(v.start, first-1)

@@ -8,6 +8,8 @@ import (
 	"chorale/api"
 )
 
+// This file describes a gap, and converts it from and to the forms in which a node sends it.
+
 // Cause says why messages are missing.
 type Cause uint8
 
@@ -32,13 +34,13 @@ func (c *Cause) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// CauseOf is the inverse of Cause.String. An unknown cause counts as a loss.
+// CauseOf is the inverse of Cause.String. An unknown cause counts as CauseExpired, so that it isn't taken as harmless.
 func CauseOf(text string) Cause { return Cause(max(slices.Index(causes, text), 0)) }
 
-// Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
-// deleted. Other messages of the topic between After and Last may have been deleted too.
+// Expired says that messages of a topic were removed before they could be delivered, for any Cause. The message with
+// seq Last was removed. Other messages of the topic between After and Last may have been removed too.
 //
-// A read of the state at a moment reports each topic whose last message as of that moment is deleted. That message may
+// A read of the state at a moment reports each topic whose last message as of that moment is removed. That message may
 // have had a lower seq than Last.
 type Expired struct {
 	Topic       string

@@ -19,14 +19,17 @@ import (
 //   - The topic has a later message, whose prev lies before the trim point (Verifier.message).
 //   - The topic has no message left, or keeps only its last ones. The node then lists it (reportEmptied).
 //   - The cluster has forgotten even the topic's name. The node then sends a filter (reportForgotten).
+//
+// The protocol's names, such as Frame.Deleted, say "deleted" for any removal, including expiry and replacement.
 
-// Gap describes deleted messages. It must be reported before the message with seq At is delivered.
+// Gap describes removed messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
 	At uint64
 	Expired
 }
 
 // lastBefore returns the highest position that hasn't passed the gap.
+// The gap of a filter (Forgotten) has no message that reveals it. Its At is the position before the gap.
 func (g Gap) lastBefore() uint64 {
 	if g.Forgotten {
 		return g.At
@@ -34,7 +37,7 @@ func (g Gap) lastBefore() uint64 {
 	return g.At - 1
 }
 
-// Span is a deleted part of the stream that a subscriber has skipped. It covers the seqs in (After, Last], but only in
+// Span is a removed part of the stream that a subscriber has skipped. It covers the seqs in (After, Last], but only in
 // topics that match Filter.
 //
 // The subscriber doesn't know which of these topics had messages there. It finds out from each topic's next message,
@@ -43,14 +46,14 @@ func (g Gap) lastBefore() uint64 {
 // By then, the node has either sent a message from each affected topic or reported the topic as empty.
 //
 // From is the seq at which a reported gap begins. It normally equals After. If an earlier span is still open, the new
-// span inherits its From. This is because the message that would reveal the earlier gap may now be deleted too.
+// span inherits its From. This is because the message that would reveal the earlier gap may now be removed too.
 //
-// If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages.
+// If Version isn't 0, only some messages of the span are removed, because their topics keep only their last messages.
 // The node then reports each gap when the subscription reaches the end of that gap. After a failover, the new node can
 // do that only if its trim points have at least this version; see api.TrimPoint.
 //
 // A Merged span stands for those of many subtrees, and so also covers messages that were delivered. Only those that are
-// deleted when the subscription resumes can be missing.
+// removed when the subscription resumes can be missing.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
@@ -58,7 +61,7 @@ type Span struct {
 	Merged                   bool
 }
 
-// gaps finds messages that were deleted before they could be delivered.
+// gaps finds messages that were removed before they could be delivered.
 type gaps struct {
 	spans []Span    // open at the current position; copy-on-write, because positions share the slice
 	jumps jump.List // seqs that the stream has left out
@@ -68,7 +71,7 @@ type gaps struct {
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	emptied    []*api.DeletedTopic   // each waits until a frame reaches its last seq
 
-	starts  *retention.TrimPoints // what was deleted before the start of its subtree is no gap; see History
+	starts  *retention.TrimPoints // what was removed before the start of its subtree is no gap; see History
 	pinned  *retention.TrimPoints // see History.Pinned
 	atStart *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
 	version uint64                // the highest trim point version received so far
@@ -191,6 +194,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 func (v *Verifier) reportForgotten(filter string, last uint64) {
 	at := max(v.scanned, v.after)
 	after := at
+	// A read of only the values at a moment can lose any of them, so its gap reaches back to its start.
 	if v.onlyValues() {
 		at = v.scanned
 		after = v.start
@@ -217,7 +221,7 @@ func (v *Verifier) inSpan(topic string, prev, seq uint64) bool {
 }
 
 // neverDeleted reports whether a message is known to have been there until the subscription resumed. A restore can
-// bring deleted messages back.
+// bring removed messages back.
 func (g *gaps) neverDeleted(topic string, seq uint64) bool {
 	restored := slices.ContainsFunc(g.jumps, func(j jump.Jump) bool { return j.After >= seq })
 	return g.atStart != nil && seq >= g.atStart.Of(topic) && !restored
@@ -228,8 +232,8 @@ func (s Span) covers(topic string) bool {
 	return topic == s.Filter || (ok && strings.HasPrefix(topic+"/", subtree))
 }
 
-// reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. A frame
-// can list such a topic before the scan has reached the topic's last deleted seq. reportEmptied then keeps the entry
+// reportEmptied reports gaps in topics whose messages are all removed, or that keep only their last messages. A frame
+// can list such a topic before the scan has reached the topic's last removed seq. reportEmptied then keeps the entry
 // until a later frame reaches that seq.
 func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	later := []*api.DeletedTopic(nil)
@@ -265,12 +269,12 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 	return nil
 }
 
-// mayBeDeleted reports whether the nodes have announced that retention may have deleted a message.
+// mayBeDeleted reports whether the nodes have announced that retention may have removed a message.
 func (v *Verifier) mayBeDeleted(t *topicState, seq uint64) bool {
 	return seq < v.trimPoints.Of(t.name) || seq < v.bounds.Of(t.name)
 }
 
-// advance opens spans for the deleted seqs in (after, to], and removes the spans that have closed. asOf was the last
+// advance opens spans for the removed seqs in (after, to], and removes the spans that have closed. asOf was the last
 // seq of the stream when the node listed the empty topics.
 func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	if len(g.spans) == 0 && max(g.trimPoints.Highest(), g.bounds.Highest()) <= after+1 {
@@ -295,7 +299,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 // addSpan appends a span, or extends an earlier span to cover it.
 func addSpan(spans []Span, next Span) []Span {
 	for i, s := range spans {
-		// the previous frame ended inside the deleted range
+		// the previous frame ended inside the removed range
 		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until
 		bothKeepLast := s.Version > 0 && next.Version > 0
 		if s.Filter == next.Filter && (sameGap || bothKeepLast) {

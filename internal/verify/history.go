@@ -7,7 +7,7 @@ import (
 )
 
 // History describes a subscription that asks for whatever the cluster keeps, such as one from the first message. Each
-// subtree with a trim point then starts at its oldest message. What was deleted before that message is no gap.
+// subtree with a trim point then starts at its oldest message. What was removed before that message is no gap.
 //
 // The start of a subtree moves with its trim point until the subscription gets there, but never beyond End. So the
 // subscriber gets each subtree without holes, and all messages that were published after it subscribed.
@@ -40,7 +40,7 @@ func (h History) MaxStart(filter string) uint64 {
 }
 
 // Unread returns the starts of the subtrees, or nil if there are none. If the start of a topic is after the position,
-// the topic's deleted messages before MaxStart are no gap.
+// the topic's removed messages before MaxStart are no gap.
 func (h History) Unread() *retention.TrimPoints { return retention.NewTrimPoints(h.starts) }
 
 // at returns what a position at seq must keep: the subtrees whose start it hasn't passed.
@@ -60,6 +60,7 @@ func (h History) at(seq uint64) History {
 }
 
 // widen replaces the subtrees with the whole stream.
+// Position.Short uses it if the text of a position would be too long.
 func (h History) widen() History {
 	if last := retention.NewTrimPoints(h.starts).Highest(); last > 0 {
 		h.starts = []retention.TrimPoint{{Filter: retention.WholeStream, Seq: last}}

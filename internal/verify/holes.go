@@ -8,6 +8,8 @@ import (
 
 // holes lists ranges of seqs that a subscription has passed without a message. Normally, other topics have those seqs.
 // If the prev of a message points into a hole, a message is missing. This check needs no memory per topic.
+// The verifier normally compares prev with the topic's last seq. It needs the holes after it has dropped those seqs,
+// which it does when it has seen too many topics.
 //
 // A reader of the whole stream has hardly any holes, so it keeps all, and finds every broken link among any number of
 // topics. A reader of scattered messages can't keep all holes in bounded memory. It keeps the newest ones, because most

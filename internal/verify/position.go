@@ -45,7 +45,7 @@ type Position struct {
 	NotBefore int64   // the start time in Unix nanoseconds, until a message is delivered
 	History   History // the subtrees that still start at their oldest message
 
-	// Spans are the deleted ranges in which a later message can still reveal a gap.
+	// Spans are the removed ranges in which a later message can still reveal a gap.
 	Spans []Span
 	// LastDeletion is the seq of a deletion that the next node must have applied. It is 0 once Seq has reached it.
 	LastDeletion uint64
@@ -154,6 +154,9 @@ func (p Position) Short() Position {
 
 // join merges each span into the one that it continues. The result covers the same messages. But the earlier ones stay
 // open for longer, so a subscriber that resumes can hear of a real gap again.
+//
+// A span covers the seqs (After, Last] of a filter, and stays open until the subscriber passes Until.
+// A span with a Version comes from a policy that keeps only the last messages.
 func join(spans []Span) (out []Span) {
 	newest := map[string]int{} // by filter: an index into out
 	for _, next := range spans {

@@ -9,6 +9,7 @@ import (
 
 // A search delivers only the messages that satisfy its condition. That would break the chain of prevs with which the
 // verifier proves that nothing is missing. So the node sends a link (topic, seq and prev) for each message it skips.
+
 // skippedLinks reads the links of the messages that a search has skipped in one frame; see api.Frame.Skipped.
 type skippedLinks struct {
 	rest []byte

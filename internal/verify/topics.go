@@ -9,6 +9,7 @@ import (
 
 // A message carries only the ID of its topic, and the node sends each name once. This file has the verifier's table of
 // those names and of each topic's last seq. The node resets the table from time to time, to bound its size.
+
 // Topics has the names for the topic IDs of a frame. It stays valid while the verifier accepts later frames, and
 // another goroutine may use it.
 type Topics struct{ byID idmap.Map[topicState] }
@@ -71,6 +72,7 @@ func (v *Verifier) announce(names []*api.TopicName) *Finding {
 		*t = v.stateOf(a)
 	}
 
+	// The table may soon be dropped. So begin to record holes: the ranges of seqs that had no message for this reader.
 	if v.topicLimit > 0 && table.Len() >= v.topicLimit/4 {
 		v.holes.limit = max(v.topicLimit/4, minHoles)
 	}

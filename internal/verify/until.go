@@ -8,16 +8,18 @@ import (
 // This file finds the gaps of a read that ends at an exact moment. Other reads continue past their end until each
 // topic's next message has shown whether something has expired. An exact read can't, so it reports what may be missing.
 //
-// A span is a deleted range that the read has passed. A topic's value is its last message as of the end.
+// A span is a range (After, Last] that retention had trimmed when the read passed it. It closes at the seq Until, by
+// which all its gaps have shown. It has a Version if its messages were replaced instead of expired. A topic's value is
+// its last message as of the end.
 
-// EndExactly makes the subscription end at a seq, whatever is deleted; see api.SubscribeRequest.Until.
+// EndExactly makes the subscription end at a seq, whatever is removed; see api.SubscribeRequest.Until.
 func (v *Verifier) EndExactly(seq uint64) {
 	v.until = seq
 	v.exact = true
 }
 
 // onlyValues reports whether the subscription ends with the last message of each topic. It then reports the values that
-// are deleted. Call it only while the subscription isn't finished.
+// are removed. Call it only while the subscription isn't finished.
 func (v *Verifier) onlyValues() bool { return v.exact && v.after == v.until }
 
 // reportLostValue records a gap for a value that the node can't deliver. The gap comes before the next message, because

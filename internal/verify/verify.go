@@ -1,6 +1,6 @@
 // Package verify checks that a subscription receives each matching message once, intact and in order. Each message
 // carries the seq of the previous message in its topic, so a missing message is noticed without trusting the nodes. The
-// verifier only relies on the nodes to say which messages retention has deleted.
+// verifier only relies on the nodes to say which messages retention has removed.
 //
 // Its memory is bounded, however many topics it sees. Verifier.resetTopics explains what that means for the proof.
 package verify
@@ -21,7 +21,7 @@ import (
 // Verifier checks the frames of one subscription, which may come from several nodes.
 //
 // After each accepted frame, all matching messages up to Scanned() are accounted for. Each one was either delivered
-// once and in order, or deleted according to a trim point.
+// once and in order, or removed according to a trim point.
 //
 // # The proof that nothing is missing
 //
@@ -77,6 +77,9 @@ type Verifier struct {
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
 // math.MaxUint64 for until. If a frame's DeletedAsOf is greater than until, the subscription ends there instead.
+//
+// DeletedAsOf is where the stream ended when the node listed the topics that retention had emptied. Each other topic
+// has a message up to that seq, whose prev reveals a gap. So the subscription must read that far.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{
 		filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64,
@@ -290,7 +293,7 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 }
 
 // message verifies one message, and requires l.Seq > last. If the previous message in its topic comes after the
-// start of the subscription, that message must have been delivered or deleted.
+// start of the subscription, that message must have been delivered or removed.
 func (v *Verifier) message(l message.Link, last uint64) *Finding {
 	seq, prev := l.Seq, l.Prev
 	if seq <= last {

@@ -15,7 +15,7 @@ import (
 //
 // A change of the group's layout moves topics between slots, so the new slots start at the lowest old position. A
 // watermark keeps the positions of one old layout. If two slots were at 100 and 900, the new ones start at 100, and
-// leave out the second slot's topics up to 900. An unverified range is a deleted range that an old slot had passed
+// leave out the second slot's topics up to 900. An unverified range is a removed range that an old slot had passed
 // without knowing yet whether it had a gap.
 //
 // A nil *Watermarks leaves out nothing. It is immutable.
@@ -111,6 +111,9 @@ func (ws *Watermarks) hasGap(g Gap) bool {
 
 // lowest returns a seq up to which all topics of a filter are handled. counts selects the unverified ranges that
 // lower it.
+//
+// A topic is handled up to Since of the first watermark that matches it, and up to the seq of its slot in each
+// watermark that matches.
 func (ws *Watermarks) lowest(filter string, counts func(*api.UnverifiedRange) bool) (seq uint64) {
 	first := uint64(math.MaxUint64) // the lowest value that a topic gets from the first watermark that matches it
 	covered := false
