@@ -4,6 +4,9 @@ import "context"
 
 // Interruptible hands out contexts for one wait after the other, so that a callback can end the current wait without
 // ending the later ones. It is not safe for concurrent use.
+//
+// A group's member needs it. While it waits for the next message, a callback gets the event of a deletion. The member
+// must then stop waiting and commit the event, even if no message follows.
 type Interruptible struct {
 	Parent context.Context // must end eventually
 

@@ -42,6 +42,7 @@ func Retry(ctx context.Context, every time.Duration, try func() error) (err erro
 
 // All calls work(0) to work(n-1) at the same time, and waits for them. It calls work(0) itself, even if n is 0. The
 // spawn callback must run each other call in a new goroutine.
+// It is a parameter because deterministic packages, such as segments, must not start goroutines themselves.
 func All(spawn func(func()), n int, work func(i int)) {
 	var others sync.WaitGroup
 	for i := 1; i < n; i++ {
