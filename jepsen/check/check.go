@@ -87,6 +87,7 @@ func Chain(stream []history.Message) []Finding {
 	time := int64(0)
 
 	for _, m := range stream {
+		// Message.Forgotten is where the stream ended when the topic was forgotten or deleted, or 0.
 		if at := forgotten[m.Topic]; at >= last[m.Topic] && at < m.Seq {
 			delete(last, m.Topic)
 		}

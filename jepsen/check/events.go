@@ -11,6 +11,10 @@ import (
 // filters. The ranges of a reader's sessions don't overlap, so that also holds across a resume.
 //
 // An event is a deletion as the reader got it. It may be inexact only if an erasure has taken a name out of it.
+//
+// A session is one subscription of a reader, over the seqs (r.After, r.To]. Event.Follows counts the messages that it
+// had delivered before the event. Deletion.Masked is the seq of the first erasure that may have hidden a name, and
+// Deletion.Announced has the filters that readers must hear of.
 func events(f *findings, r history.Read, stream []history.Message) {
 	// Each event must be right.
 	told := map[uint64][]string{} // the filters by seq

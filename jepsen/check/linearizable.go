@@ -12,6 +12,10 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
+// This file uses the library porcupine to search for an order of the operations that fits both their results and their
+// times. "Register" has the textbook meaning here, not Chorale's: one value, the last seq of a topic. Placed is a test
+// history with the seq that each published message has in the final stream, or 0.
+
 // registerOp is an operation on the last seq of a topic. It takes effect only if that seq equals op.before, and
 // changes it to op.after.
 type registerOp struct {

@@ -12,6 +12,9 @@ import (
 //
 // A look may leave out deleted messages, and replaced ones that it reports. If retention has taken one of its messages,
 // it must stop with a gap. Any other gap is a finding, unless the node can't know whether a message is missing.
+//
+// The stream still has the removed messages. m.By(l.Horizon) is a message's fate without the removals after the look,
+// which can't excuse anything. A fate is Lost if the message expired before any deletion took it.
 func Looks(looks []history.Look, stream []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-read"}, findings{name: "false-gap"}
 	for _, l := range looks {

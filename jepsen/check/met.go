@@ -104,6 +104,8 @@ func removals(f history.Fate) (set features) {
 	if f.Replaced != 0 {
 		set |= keepLast
 	}
+	// Each field is the seq of a removal, or 0. An erasure sets both, so equal seqs mean that there was no plain
+	// deletion.
 	if f.Deleted != f.Erased {
 		set |= deletion
 	}

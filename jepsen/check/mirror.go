@@ -19,6 +19,9 @@ func originOf(m history.Message) (seq uint64) {
 
 // Mirror checks all that a mirror's target has ever stored. Each message must be copied once and in order, unless the
 // source has removed it. No copy may be deleted. The target must have the source's retained messages.
+//
+// Both streams include their removed messages, each with its fate. The topic history.MirrorName has the checkpoints. A
+// mirror must skip dead letters, because an erasure in the target wouldn't find them.
 func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-copy"}, findings{name: "false-gap"}
 	isLetter := func(o history.Message) bool { return o.DeadLetter() != 0 } // the copy of one is a finding

@@ -7,6 +7,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// MQTT acknowledges without a seq. So each payload of a run is unique, and the checkers find it in the stream. Only the
+// empty payload, which clears a retained message, repeats. Accepted, Return and At are logical times, and 0 means
+// never. A will is due if its connection was accepted, ended without a DISCONNECT, and nothing can have cancelled it.
+
 // MQTT runs the checkers for the MQTT clients of a history, if it has any. They know nothing about how nodes store
 // sessions, and need all messages below history.MQTTRoot, even deleted ones.
 func MQTT(h *history.History, stream []history.Message) []Finding {

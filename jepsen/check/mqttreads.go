@@ -209,6 +209,7 @@ func (t *traffic) states(topic []stored, live int, c history.Connection) []strin
 		if deleted > known {
 			allowed = append(allowed, m.payload)
 		}
+		// Postponed means that the node may have let the marker go ahead of the retained messages.
 		if deleted <= c.Horizon || c.Postponed || t.overtaken(m, c.Horizon) {
 			allowed = append(allowed, "")
 		}

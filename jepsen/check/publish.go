@@ -11,6 +11,9 @@ import (
 
 // This file checks what publishers were told against the final stream. Each published body is unique, so Place can find
 // its seq without trusting any acknowledgement. The other checkers work on that result.
+//
+// The stream includes removed messages. Message.Expired and Message.Forgotten say where the stream ended when the
+// message expired or its topic was forgotten, or are 0. For a condition, a topic without messages has the last seq 0.
 
 // Placed is a history plus the position of each atomic batch (see history.AtomicBatch) in the final stream.
 type Placed struct {

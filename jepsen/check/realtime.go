@@ -8,6 +8,10 @@ import (
 	"chorale/jepsen/history"
 )
 
+// This file relates the times at which publishers sent and got answers to the order of the stream. Times come from one
+// logical clock, and math.MaxUint64 means never. Placed.seqs has the seqs of each atomic batch in the final stream, or
+// 0. A window is the two seqs between which the cluster must have decided on an atomic batch.
+
 // span is the period in which an atomic batch was stored or refused. It lasts from the first attempt until a
 // final answer arrives.
 type span struct{ invoke, answer uint64 }

@@ -12,6 +12,7 @@ import (
 
 // In a run with real processes, the final stream lacks what retention has deleted. This file rebuilds those messages
 // from what the clients saw, and checks that a policy allowed each deletion. Package judge calls it.
+// Here, "deleted" means expired or replaced, not deleted on request.
 
 // Expiry says what retention has deleted from a final stream.
 type Expiry struct {

@@ -13,6 +13,9 @@ import (
 // This file checks exactly-once processing in a consumer group. For each input, a member commits a copy: a message that
 // names the input, the slot, the lease and the member. Some inputs are bad on purpose: the handler fails, and they
 // become dead letters or wait until an operator skips them. The program's next version has other slots and filters.
+//
+// An input's key is the first levels of its topic, which decide its slot. A seek moves the group to Seek.To, at some
+// time when the stream ended between Earliest and Latest. A skip passes one input, or a gap if GapThrough isn't 0.
 
 // Work runs the checkers for the consumers of a history, if it has any.
 func Work(h *history.History, stream []history.Message) []Finding {
@@ -187,6 +190,7 @@ func Leases(leases []history.Lease, stream []history.Message) []Finding {
 		}
 		own(lease{c.Slot, c.Lease}, c.Member)
 
+		// Use the lease's horizon if it has one. Its position is misleading after a seek has moved the group back.
 		precedes := func(k history.Lease) bool { return k.Horizon < m.Seq && (k.Horizon != 0 || k.After < c.Input) }
 		for len(ahead[c.Slot]) > 0 && precedes(ahead[c.Slot][0]) {
 			newest[c.Slot] = max(newest[c.Slot], ahead[c.Slot][0].Number)

@@ -61,6 +61,8 @@ func WithApplication() []Invariant {
 	return append(list, OfApplication)
 }
 
+// application judges the user's check. A run that says nothing about the application is unknown instead of failed. The
+// judge also makes it unknown if Checked is 0, so an application that has published nothing can't pass.
 func application(t *trial, v *Verdict) {
 	a := t.Application
 	v.Checked = a.Topics

@@ -7,6 +7,8 @@ import (
 )
 
 // Evidence is everything that was observed in a run. It says nothing about the faults.
+// chorale-chaos collects it, and Judge derives the verdicts from it alone. A part that couldn't be observed says why in
+// Unchecked, which makes its verdict unknown instead of passed. Times count from the start of the run.
 type Evidence struct {
 	History *history.History `json:"history"`
 	// Attached means that the cluster existed before the run. Such a cluster can have messages of other clients, and the

@@ -14,6 +14,7 @@ import (
 const searchLimit = time.Minute
 
 // ownOnly lists the invariants that aren't checked on an attached cluster.
+// Such a cluster existed before the run. The tool doesn't set its retention, back it up or watch its processes.
 var ownOnly = []string{"retention", "backups", "crashes"}
 
 // ofConsumers lists the invariants that aren't checked if the run has no consumers, as on an attached cluster.

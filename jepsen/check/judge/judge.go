@@ -143,6 +143,7 @@ func Judge(e Evidence) Judgment {
 
 	for _, inv := range slices.Concat(invariants, e.Soak.invariants()) {
 		v := Verdict{Invariant: inv, Outcome: Passed}
+		// An attached cluster existed before the run, so the tool doesn't control its processes, retention or backups.
 		needsOwnCluster := e.Attached && slices.Contains(ownOnly, inv.Name)
 		lacksConsumers := e.History.Work == nil && slices.Contains(ofConsumers, inv.Name)
 		if needsOwnCluster || lacksConsumers {
@@ -223,6 +224,7 @@ func (t *trial) replay() []check.Finding {
 		return nil
 	}
 
+	// The checkers need every message. So put back those that retention has removed, from what the clients saw.
 	t.expiry = check.Undelete(t.History, t.final.stream, t.final.end)
 	if t.expiry.Incomplete {
 		return nil

@@ -4,6 +4,7 @@ import "chorale/jepsen/history"
 
 // OfMQTT lists what Judge also checks if the run has MQTT clients.
 // The findings come from check.MQTT. The functions below count what was checked, so that an empty run can't pass.
+// Each entry has a name, a promise, what is counted, the findings that break the promise, and the counting function.
 var OfMQTT = []Invariant{
 	{
 		"mqtt-qos", "Acknowledged MQTT messages are stored, and only once with QoS 2.", "acknowledged MQTT messages",
@@ -38,6 +39,7 @@ func mqttSessions(t *trial, v *Verdict) {
 	v.Checked = count(t.History.MQTT.Connections, func(c history.Connection) bool { return c.Accepted != 0 })
 }
 
+// mqttWills counts the wills that the cluster had to publish. A missing one proves nothing unless the run has waited.
 func mqttWills(t *trial, v *Verdict) {
 	v.Checked = len(t.History.MQTT.DueWills())
 	if !t.History.MQTT.Awaited {
@@ -45,6 +47,8 @@ func mqttWills(t *trial, v *Verdict) {
 	}
 }
 
+// mqttRetained counts the complete reads. MQTT doesn't say where the retained messages end, so a client publishes a
+// marker to itself, and records it when it arrives.
 func mqttRetained(t *trial, v *Verdict) {
 	v.Checked = count(t.History.MQTT.Connections, func(c history.Connection) bool { return c.Marker != "" })
 }

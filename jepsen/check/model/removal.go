@@ -11,6 +11,8 @@ import (
 
 // This file models retention, deletion and erasure. The model never drops a message. It notes in the message's fate
 // (history.Fate) when and why the message was removed, so that checkers can tell whether a reader may have missed it.
+// "When" is the last seq of the stream at that time, s.End. Conditions on filters ignore the messages in s.traceless,
+// because the real cluster keeps no trace of them.
 
 // Before calls the function for each matching message before a seq. It may change the message's fate.
 func (s *State) Before(seq uint64, filters []string, f func(*history.Message)) {

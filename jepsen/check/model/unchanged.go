@@ -8,6 +8,10 @@ import (
 
 // This file models a publish with the condition that no message or deletion after a seq matches a filter. If a topic in
 // the filter's subtree had a later message but was forgotten, the cluster can't decide, and answers "too old".
+//
+// With the seq 0, the publisher has read nothing, and only asks that no matching topic exists. So expired messages and
+// deletions don't count then. A traceless message is one whose topic was deleted or erased: only the deletion itself
+// counts as a change.
 
 // unchanged returns why a condition fails, or the zero value. It assumes that there are too few topics to reach a limit
 // of the state machine.
