@@ -11,6 +11,8 @@ const (
 )
 
 // Look is a complete read of the past, with default options: of the messages in (Since, Until].
+// Unlike a subscription, it doesn't resume. check.Looks compares it with the final stream. A removal after Horizon
+// can't excuse a missing message, and a replaced message may only be missing if Replaced reports it.
 type Look struct {
 	Kind    LookKind `json:"kind"`
 	Filters []string `json:"filters"`

@@ -4,6 +4,8 @@ package history
 const MirrorName = "mirror"
 
 // Mirror describes a mirror that has copied a stream from its beginning.
+// check.Mirror compares the streams of its source and target with it. Each message up to Done that matches Filters
+// needs a copy below Prefix, unless it was deleted, was replaced, or has expired in one of the Gaps.
 type Mirror struct {
 	Filters []string
 	Prefix  string // "", or with a slash at the end

@@ -7,7 +7,10 @@ import (
 	"time"
 )
 
-// Recorder records a history. Safe for concurrent use.
+// Recorder records a test history, which the checkers examine after the run. It is safe for concurrent use.
+//
+// Its clock is a counter that orders all sends and answers. Record a send before you make it, and an answer after you
+// get it. The operation then surely took effect between its two times.
 type Recorder struct {
 	mu    sync.Mutex
 	clock uint64
@@ -75,6 +78,7 @@ func (r *Recorder) Read(s Read) {
 
 // Policies records a request to replace all retention policies. Call the returned function when the
 // cluster has confirmed it.
+// Until then, both the old and the new policies may be in force, so the checker accepts what either one removes.
 func (r *Recorder) Policies(policies []Policy) (confirm func(at time.Duration)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -131,6 +135,7 @@ func (r *Recorder) Heard(e Event) {
 }
 
 // Inherit begins the history of a restored cluster with what the consumers had done when the backup ended at a seq.
+// The checker needs those seeks and skips to explain repeated and missing outputs in the restored stream.
 func (r *Recorder) Inherit(old *History, end uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

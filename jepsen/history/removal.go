@@ -2,6 +2,9 @@ package history
 
 import "strings"
 
+// The checkers work on a stream that keeps its removed messages. The types in this file say when and why each was
+// removed, so that a checker can tell whether a reader was allowed to miss it.
+
 // DeletionTopic has one record for each deletion.
 const DeletionTopic = "_deletions"
 
@@ -22,6 +25,7 @@ func (f Fate) Removed() bool { return f.Expired != 0 || f.Replaced != 0 || f.Del
 func (f Fate) Lost() bool { return f.Expired != 0 && (f.Deleted == 0 || f.Expired < f.Deleted) }
 
 // By leaves out what happened after the stream had passed a seq. With 0, it leaves out nothing.
+// Pass a reader's horizon: a later removal can't explain why it has missed the message.
 func (f Fate) By(horizon uint64) Fate {
 	for _, at := range []*uint64{&f.Expired, &f.Replaced, &f.Deleted, &f.Erased, &f.Forgotten} {
 		if horizon != 0 && *at > horizon {
@@ -33,8 +37,8 @@ func (f Fate) By(horizon uint64) Fate {
 
 // Deletion is a deletion as the committed log has it.
 type Deletion struct {
-	// Filters has the filter of the request, and those of its copies. Announced has the ones that readers must hear of.
-	// They also stand for their retained messages.
+	// Filters has the filter of the request, and those of its copies, such as dead letters. Announced has the ones that
+	// readers must hear of. They also stand for their retained messages.
 	Filters, Announced []string
 	Erase              bool
 	// Masked is the seq of the first erasure that may have taken a name out of this deletion's events, or 0.

@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// This file describes the consumer group of a test run. From these records and the copies in the stream, check.Work
+// decides whether each input was handled exactly once.
+
 // The consumers of a run publish only below WorkRoot. No atomic batch of the history has these messages.
 const (
 	WorkRoot = "work/"
@@ -43,6 +46,8 @@ type Work struct {
 const Poison = "poison"
 
 // Fails reports whether the group's handler fails for an input.
+// That depends only on the message, so the handler and the checker agree. Inputs below WorkRoot never fail by chance,
+// because they are the probes that show whether the group has caught up.
 func (w Work) Fails(m Message) bool {
 	if w.FailOneIn == 0 {
 		return false

@@ -10,6 +10,7 @@ import (
 )
 
 // Message converts a delivery, and copies its body.
+// A history has headers and payload in encoded form. The record only serves to encode them, so its head is arbitrary.
 func Message(d client.Delivery) history.Message {
 	r := message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0)
 	return history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic, Body: r.Body()}
