@@ -13,6 +13,9 @@ import (
 	"chorale/jepsen/history"
 )
 
+// At the end of a run, the checker must know up to which seq every input needs an output (Work.Done). So Await
+// publishes one last input for each slot, a probe. A slot that has passed its probe has passed all earlier inputs.
+
 // Probes is the filter for the inputs that Await publishes. It must be among the inputs of the group.
 const Probes = history.WorkRoot + "*/probe"
 
@@ -84,6 +87,7 @@ func (a *awaiter) groupDone(ctx context.Context) error {
 		return err
 	}
 	a.probed = len(g.Slots)
+	// The next version of the consumers' program adds filters. If the group has them, Done covers their inputs too.
 	a.work.Upgraded = len(g.Filters) > len(a.work.Inputs)
 
 	names := map[string]string{} // by ID

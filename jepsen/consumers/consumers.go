@@ -31,6 +31,7 @@ type Member struct {
 	Work    history.Work
 	Timeout time.Duration // see client.GroupOptions
 	// Manual makes the member use JoinGroup instead of Consume. It then commits even if it knows that its lease is lost.
+	// That tests whether the cluster fences a slot's former owner.
 	Manual bool
 	// Next makes the member the next version of the program, which asks for Work.NextSlots and also for Work.Added.
 	Next bool
