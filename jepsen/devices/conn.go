@@ -14,6 +14,7 @@ const maxPacket = 1 << 20
 
 // Conn is the client's end of an MQTT connection. It only sends and receives packets, and knows nothing of their
 // meaning. One goroutine may send while another one receives.
+// The test clients use it instead of an MQTT library, so that they can stop in the middle of an exchange.
 type Conn struct {
 	net.Conn
 	version packet.Version

@@ -22,6 +22,10 @@ const (
 
 // device is a client that publishes, and that subscribes if its session is persistent. It moves from node to node, and
 // often drops its connection in the middle of an exchange. Use it from one goroutine.
+//
+// Its link (one connection) records all packets for the checkers. When the faults end, the fleet of test clients is
+// calm. The device then publishes a last message. If it subscribes, the arrival of that message shows that it has
+// caught up.
 type device struct {
 	profile
 	fleet *Fleet

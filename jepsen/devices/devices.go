@@ -54,6 +54,7 @@ type Options struct {
 }
 
 // Fleet is a set of running clients.
+// It is unrelated to the kind of token that has this name.
 type Fleet struct {
 	Options
 	calmed  chan struct{} // closed when the faults have ended

@@ -13,6 +13,7 @@ import (
 
 // This file has the MQTT clients that connect only once. Visitors leave wills, observers read the retained messages,
 // and confidants store a text that an erasure must remove later.
+// A Fleet is all MQTT clients of a test run, and a link is a connection that records its packets for the checkers.
 
 // visit starts one client after the other until the faults end. Each has a will, and never returns after its first
 // connection. So if its node dies, only the cluster can publish the will.
@@ -90,6 +91,8 @@ func (f *Fleet) look(ctx context.Context, node string, version packet.Version) b
 		case *packet.Publish:
 			l.deliver(p)
 			if string(p.Payload) == string(marker.Payload) {
+				// After retainedPatience, the marker may have overtaken retained messages. The checker must then not require
+				// them.
 				horizon, late := f.Horizon(), time.Since(begin) >= retainedPatience
 				postponed := late && (f.Postponed == nil || f.Postponed(id))
 				l.record(func(c *history.Connection, _ uint64) {

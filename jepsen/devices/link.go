@@ -11,6 +11,9 @@ import (
 	"chorale/node/mqtt/packet"
 )
 
+// This file writes what the MQTT test clients do into the test history, for check.MQTT. A packet is recorded before it
+// is sent, because the node may act on it even if no answer comes. "now" is the history's logical clock.
+
 const (
 	// patience is how long a client waits for a node, before it tries another one.
 	patience = 3 * time.Second
