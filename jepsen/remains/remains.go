@@ -1,5 +1,8 @@
 // Package remains searches files for what an erasure must have removed. It knows none of Chorale's formats, so it also
 // works for caches, unfinished files and logs.
+//
+// A test puts a unique text, a marker, into messages or topic names, erases them, and then searches for the marker.
+// Data files are compressed with zstd, so a plain search wouldn't be enough.
 package remains
 
 import (
