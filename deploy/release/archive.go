@@ -13,6 +13,10 @@ import (
 	"time"
 )
 
+// This file builds the .tar.gz of a release, and has the helpers that images and charts share with it. Two builds of a
+// commit must have the same bytes. So files are sorted, get the commit's time (p.time), and take no owner or mode from
+// the disk.
+
 // A file is a file in memory. If its name ends with a slash, it is a directory.
 type file struct {
 	name string

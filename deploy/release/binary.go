@@ -25,7 +25,8 @@ type binary struct {
 	deps     []*dependency // of both programs, sorted by path
 }
 
-// goEnv returns the environment for the go command. It overrides the user's settings that would change a binary.
+// goEnv returns the environment for the go command. It overrides the user's settings that would change a binary,
+// because anyone must be able to rebuild a release with the same bytes.
 func goEnv(goos, goarch string) []string {
 	return append(os.Environ(), "GOOS="+goos, "GOARCH="+goarch, "CGO_ENABLED=0", "GOFLAGS=-mod=readonly",
 		"GOWORK=off", "GOAMD64=v1", "GOARM64=v8.0", "GOFIPS140=off")

@@ -9,6 +9,7 @@ import (
 const chartDir = "deploy/helm/chorale"
 
 // chart returns the Helm chart as helm package would write it, with the version of the release.
+// It packs the files that git tracks, with the commit's time. So a release needs no helm, and is reproducible.
 func chart(p *project) (file, error) {
 	files, err := p.tracked(chartDir)
 	if err != nil {

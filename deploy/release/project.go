@@ -96,7 +96,8 @@ func openProject(root, version string) (*project, error) {
 	return p, err
 }
 
-// blockers returns the reasons why a build of this checkout is only a snapshot.
+// blockers returns the reasons why a build of this checkout is only a snapshot: a build for tests, which must not be
+// published. With the flag -final, any of them stops the release.
 func (p *project) blockers() ([]string, error) {
 	var list []string
 	if p.License == "" {

@@ -12,6 +12,7 @@ import (
 )
 
 // sbom returns a software bill of materials for a binary, in the CycloneDX format.
+// It lists the linked modules with their versions and licences, for users who scan for vulnerabilities.
 func sbom(p *project, b *binary) (file, error) {
 	sum := sha256.Sum256(b.data)
 	self := component(cdx.ComponentTypeApplication, p.module, "v"+p.version)
@@ -51,6 +52,8 @@ func sbom(p *project, b *binary) (file, error) {
 	return file{name: p.fileName(b, ".cdx.json"), data: buf.Bytes()}, err
 }
 
+// component describes a module. Its package URL is also the ID by which other parts of the document refer to it. The
+// version of the standard library begins with "go", which the URL omits.
 func component(kind cdx.ComponentType, module, version string) cdx.Component {
 	url := "pkg:golang/" + module + "@" + strings.ReplaceAll(strings.TrimPrefix(version, "go"), "+", "%2B")
 	return cdx.Component{Type: kind, BOMRef: url, PackageURL: url, Name: module, Version: version}

@@ -13,6 +13,9 @@ import (
 	"github.com/BurntSushi/toml"
 )
 
+// This file builds the Python client's package without Python's build tools. It knows only the settings that the
+// project uses, and refuses others, which the wheel would silently lack.
+
 const (
 	pythonDir     = "client/python"
 	pyprojectFile = pythonDir + "/pyproject.toml"
