@@ -201,12 +201,14 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 
 	// The backup is complete, so the remaining steps only warn if they fail.
 	a := admin.New(c)
+	// A full backup that replaces one with --leave-in needs no objects, so the cluster may stop keeping them.
 	if taken.OldPin != "" {
 		if _, err := a.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
 			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed: %v\n", taken.OldPin, err)
 		}
 	}
 
+	// An erasure can't reach a backup. With this record, the cluster can name the backups that may have erased bytes.
 	record := &api.RecordBackupRequest{Place: to.name, Index: taken.Index, Seq: taken.Seq, Pin: taken.Pin}
 	if err := a.RecordBackup(cmd.Context(), record); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale erasures list won't know about it: %v\n", err)

@@ -12,6 +12,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// Backups are encrypted with age, a format for encrypting files. In its terms, a recipient is a public key, which is
+// all that "chorale backup" needs. An identity is a secret key, which "restore" and "backup verify" need.
+
 // backupKeys has the flags that encrypt and decrypt a backup. They have the names of the flags of age.
 type backupKeys struct {
 	publicKeys     []string
@@ -70,6 +73,7 @@ func (k *backupKeys) identities() ([]age.Identity, error) {
 	if k.identityFile == "" {
 		return nil, nil
 	}
+	// The error of os.Open would print the key.
 	if strings.HasPrefix(strings.ToUpper(k.identityFile), "AGE-SECRET-KEY-") {
 		return nil, cli.Usagef("--identity is a secret key: give the name of a file that has the key")
 	}

@@ -44,6 +44,7 @@ func openBackup(ctx context.Context, name string, write bool) (p backupPlace, er
 		p, err = openRemoteBackup(ctx, store, write)
 		p.name = store.String()
 	} else {
+		// Others may be able to write to the directory. Confined keeps their links from leading out of it.
 		p = backupPlace{name: withHost(dir), files: disk.Confined(dir), space: freeSpace(dir)}
 		p.close, err = lockBackup(dir, write)
 	}
@@ -96,6 +97,7 @@ func lockBackup(dir string, write bool) (unlock func() error, err error) {
 
 	locked := true
 	if write {
+		// Check first, so that a directory that can't take a backup doesn't get a lock file.
 		if err = backup.Fit(disk.Confined(dir)); err == nil {
 			err = disk.Confined(dir).MkdirAll(".")
 		}
@@ -116,7 +118,8 @@ func lockBackup(dir string, write bool) (unlock func() error, err error) {
 	return l.Unlock, err
 }
 
-// endpointOf returns the parameter "endpoint" of an object store's URL, or "".
+// endpointOf returns the parameter "endpoint" of an object store's URL, or "". It names the server that gets the user's
+// credentials. So a restore doesn't trust an unknown endpoint that it finds in a backup.
 func endpointOf(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {

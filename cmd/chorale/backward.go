@@ -21,6 +21,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 		OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
 		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}
+	// Without this callback, a gap ends the read with an error. Replaced messages never do.
 	if s.allowGaps {
 		options.OnExpired = printExpired(errs)
 	}

@@ -120,7 +120,8 @@ func (r *release) absent(ctx context.Context, name string) bool {
 	return ok && dns.IsNotFound
 }
 
-// down reports whether each voter's pod is unready, missing, or being deleted.
+// down reports whether each voter's pod is unready, missing, or being deleted. The chart's service RELEASE-ready then
+// has no address in DNS.
 func (r *release) down(ctx context.Context) bool { return r.absent(ctx, r.name+"-ready") }
 
 // members returns the leader's list of members.
@@ -137,6 +138,7 @@ func (r *release) members(ctx context.Context) ([]*api.Member, error) {
 // shrink removes the unwanted members. It runs before each upgrade, which may be meant to repair the cluster. So it
 // needs a leader only if the upgrade would delete a voter's pod.
 func (r *release) shrink(ctx context.Context) error {
+	// This is the DNS name of the lowest voter's pod that the upgrade would delete.
 	firstUnwanted := fmt.Sprintf("%s-%d.%[1]s-nodes", r.name, r.sizes[r.name])
 	for start := time.Now(); ; {
 		list, err := r.members(ctx)
@@ -289,6 +291,8 @@ func worthWaiting(id string, list []*api.Member) bool {
 	}
 
 	majority := voters/2 + 1
+	// Waiting is useless if the node doesn't answer anyway, if the cluster is too small to ever spare a voter, or if the
+	// others are a majority already.
 	if !own.GetHeard() || wanted <= 2 || healthyOthers >= majority {
 		return false
 	}

@@ -97,6 +97,8 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 
 	ctx, errs := cmd.Context(), cmd.ErrOrStderr()
 	o := s.options(args)
+	// A group usually follows the filters and slots of its members. This command is refused instead, so that it can't
+	// change an application's group.
 	o.KeepLayout = true
 	group, err := openGroup(ctx, c, o)
 	if err != nil {

@@ -158,6 +158,7 @@ func (d *deadLettersCmd) change(
 	if err != nil {
 		return err
 	}
+	// The group also counts letters that have expired or were deleted, which the call couldn't find.
 	if waiting := g.DeadLetters.GetWaiting(); d.which == (client.Letters{}) && done.Letters < waiting {
 		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s of %s can't be found any more. If they have expired, "+
 			"keep them longer: see chorale retention.\n", cli.Count(waiting-done.Letters), cli.Plural(waiting, "dead letter"))

@@ -51,6 +51,7 @@ func newDeleteCmd() *cobra.Command {
 }
 
 func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
+	// MQTT clients can use topics that begin with "_", which Chorale reserves. They are stored with %5F in its place.
 	filter := topic.Unreserve(args[0])
 	out := cmd.OutOrStdout()
 	if filter != args[0] {
@@ -102,7 +103,8 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	return err
 }
 
-// needless reports whether a deletion has neither topics nor copies to remove.
+// needless reports whether a deletion has neither topics nor copies to remove. A group may still have copies of
+// messages that have expired, and learns from the deletion's event that it must remove them.
 func needless(due *api.PreviewDeletionResponse) bool { return due.Topics == 0 && len(due.Impacts) == 0 }
 
 func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionResponse) error {

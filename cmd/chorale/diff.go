@@ -77,6 +77,7 @@ type jsonChange struct {
 
 func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	// lost names the topics whose value has expired or was replaced. Its check fails only for expired ones.
 	lost := lostValues{w: cmd.ErrOrStderr()}
 	options := client.DiffOptions{
 		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,

@@ -134,7 +134,8 @@ func isAlive(list *api.ListMembersResponse, id string) bool {
 }
 
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the
-// audit log records each request.
+// audit log records each request. It returns the node's gossip address, which the caller watches to see the process
+// end.
 func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (gossip string, err error) {
 	ctx := cmd.Context()
 	end := time.Now().Add(m.wait)
@@ -172,6 +173,7 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	list, err := admin.New(c).Members(listCtx)
+	// If the call fails before its timeout, assume that no node is left to ask.
 	if err != nil {
 		return closed || inTime(listCtx)
 	}

@@ -204,7 +204,8 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 // noFiles leaves the columns from TIER to DECODED empty.
 const noFiles = "\t\t\t\t\t"
 
-// fileCells fills the columns from FILES to DECODED.
+// fileCells fills the columns from FILES to DECODED. A reader opens FilesAsked of a part's Files, and reads blocks from
+// FilesRead of them.
 func fileCells(p *api.ExplainPart, total *api.ExplainTotal) string {
 	sizes := cli.Bytes(p.ReadBytes) + "\t" + cli.Bytes(p.DecodedBytes)
 	if total.GetSizesHidden() {

@@ -148,6 +148,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
 		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 	}
+	// The import of that earlier export may have set retained messages. It learns of their deletion only from an empty
+	// message.
 	if cmd.Flags().Changed("from") && e.where == "" { // it may continue an earlier export
 		options.OnDeleted = e.noteClearings(options.OnDeleted)
 	}

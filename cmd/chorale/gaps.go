@@ -65,7 +65,8 @@ func printExpired(w io.Writer) func(client.Gap) {
 	}
 }
 
-// lostValues reports the topics whose last message as of a moment has expired or was replaced.
+// lostValues reports the topics whose last message as of a moment has expired or was replaced. The commands get and
+// diff use it to print all other topics first, and fail only at the end.
 type lostValues struct {
 	w                 io.Writer
 	expired, replaced int
@@ -84,6 +85,7 @@ func (l *lostValues) report(e client.Gap) {
 	case *count == mostReports+1:
 		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")
 	case *count > mostReports:
+	// The gap names no single topic, and may be a false alarm.
 	case !e.Certain:
 		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d are no longer kept, so topics may be missing\n",
 			e.Filter, e.Last)
@@ -92,7 +94,8 @@ func (l *lostValues) report(e client.Gap) {
 	}
 }
 
-// check returns an error if values have expired, unless that is allowed.
+// check returns an error if values have expired, unless that is allowed. Replaced values are no error, because a policy
+// with --keep-last drops them all the time.
 func (l *lostValues) check(allowed bool) error {
 	if l.expired == 0 || allowed {
 		return nil

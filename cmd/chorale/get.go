@@ -77,6 +77,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	}
 
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	// A valid topic name has no wildcards. Its current value needs only one call; all else needs a subscription.
 	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
 	write := messagePrinter(g.output.Value)
 	if oneTopic && g.output.Value == formatRaw && !cli.IsTerminal(cmd.OutOrStdout()) {
@@ -94,6 +95,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 		return cmp.Or(write(out, d), out.Flush())
 	}
 
+	// lost names the topics whose value at --at has expired or was replaced. Its check fails only for expired ones.
 	lost := lostValues{w: cmd.ErrOrStderr()}
 	printed, err := g.printState(cmd, c, filters, func(d client.Delivery) error { return write(out, d) }, &lost)
 	switch err = cmp.Or(err, out.Flush()); {
@@ -116,6 +118,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 func (g *getCmd) printState(
 	cmd *cobra.Command, c *client.Client, filters []string, write func(client.Delivery) error, lost *lostValues,
 ) (printed int, err error) {
+	// A subscription from Latest with an end delivers the values as of that end, and nothing else.
 	s := subscribeCmd{timeout: subscribeTimeout}
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
 		Filters: filters, From: client.Latest(), Until: cmp.Or(g.at.Moment, client.AtTip()), AllowStale: g.Stale,

@@ -96,7 +96,8 @@ func sizeCells(s *api.FilesSize) string {
 }
 
 // storeCells fills the storeColumns, which follow the given number of other columns. The last topic always gets a line
-// of its own, because two names often don't fit into one.
+// of its own, because two names often don't fit into one. "explain --stores" uses it too. There, the node leaves out
+// the names and figures that the caller has no right to see.
 func storeCells(s *api.Store, columnsBefore int) string {
 	const hidden = "(hidden)"
 	topics := cmp.Or(s.FirstTopic, hidden)

@@ -118,6 +118,7 @@ func (l *loginCmd) login(cmd *cobra.Command, _ []string) error {
 		return l.printJWT(cmd)
 	}
 
+	// A command uses the login only if it has no other credentials.
 	if l.Token != "" || l.TokenFile != "" || l.TLS.Cert != "" {
 		return errors.New("commands would ignore the login, because a token or a client certificate is set: " +
 			"remove it from the context and the environment")

@@ -9,6 +9,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// The commands serve and dev log through this queue. If the reader of stderr stalls, a direct write would block each
+// goroutine that logs, and so the node. Losing lines is the smaller harm.
+
 // logQueueSize is the number of lines that are buffered while the output is slow.
 const logQueueSize = 4096
 

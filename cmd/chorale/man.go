@@ -66,6 +66,7 @@ func makePortable(f *pflag.Flag) {
 	if c, ok := f.Value.(*cli.Choice); ok {
 		f.Usage += ": " + strings.Join(c.Allowed, ", ")
 	}
+	// The default of --id is the host name, which here is that of the machine that builds the pages.
 	if host, _ := os.Hostname(); f.Name == "id" && f.DefValue == host {
 		f.DefValue = "HOSTNAME"
 	}

@@ -19,6 +19,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// A member has two roles: Role is the one that it has now, and DesiredRole the one that it should get. They differ
+// while a change is under way. A removed node stays in the list for a while, with the desired role NONE.
+
 const membersLong = `Show and change which nodes belong to the cluster.
 
 To add a node, start it with an empty data directory and --join. It copies the data and

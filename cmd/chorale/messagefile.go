@@ -37,6 +37,7 @@ type entry struct {
 type entries = iter.Seq2[entry, error]
 
 // jsonLine is what subscribe --json, export and the HTTP API write. Only topic, headers and payload can be published.
+// The other fields are declared so that parseJSON doesn't refuse them as unknown.
 type jsonLine struct {
 	jsonMessage
 	Event    string          `json:"event"`
@@ -96,6 +97,7 @@ func (j *jsonMessage) decode() (m client.Message, err error) {
 	}
 
 	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
+	// An export can have such records. They aren't malformed: the commands leave them out later.
 	if !staysInCluster(m.Topic) {
 		err = cmp.Or(topic.CheckPublishable(m.Topic), err)
 	}
@@ -106,6 +108,7 @@ func (j *jsonMessage) decode() (m client.Message, err error) {
 // log. Of Chorale's own topics, only retained messages can move.
 func staysInCluster(name string) bool {
 	_, retained := topic.Original(name)
+	// Unreserve changes a name that begins with "_" but isn't one of Chorale's. That is an error, not a record to skip.
 	return topic.Reserved(name) && !retained && topic.Unreserve(name) == name
 }
 

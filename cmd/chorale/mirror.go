@@ -43,7 +43,8 @@ const mirrorExample = `  chorale mirrors run mirrors/shop --source prod --target
 // mirrorReportEvery is how often a mirror prints its progress, if it has made any.
 const mirrorReportEvery = 10 * time.Second
 
-// finalError is an error after which a restart doesn't help.
+// finalError is an error after which a restart doesn't help. The program then exits with 3, so that a supervisor can
+// stop restarting it.
 type finalError struct{ error }
 
 func (e finalError) Unwrap() error { return e.error }
@@ -251,6 +252,8 @@ func (m *mirrorCmd) advise(err error) error {
 		return finalError{fmt.Errorf("source: %v\nTo continue without these messages, add --allow-gaps", gap.Gap)}
 	}
 	switch {
+	// A restored target has the checkpoint that matches its copies, so a restart helps. After a restore of the source,
+	// the checkpoint's position belongs to another cluster, and stays unusable.
 	case is(client.ErrOtherCluster) && is(mirror.ErrInTarget):
 		return fmt.Errorf("%w\nCheck the addresses. If the target was restored, start the mirror again", err)
 	case is(client.ErrOtherCluster, client.ErrOutOfRange):

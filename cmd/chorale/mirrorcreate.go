@@ -83,6 +83,7 @@ func checkMirrorArgs(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return cobra.MinimumNArgs(2)(cmd, args)
 	}
+	// A wildcard in the first argument suggests that the user has left out the name.
 	if len(args) == 1 || strings.Contains(args[0], "*") {
 		return cli.Usagef("want a name and then filters, such as: chorale mirrors create mirrors/shop 'shop/**'")
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// mirrorMetrics are the metrics of chorale mirrors run.
+// mirrorMetrics are the metrics of chorale mirrors run. A mirror is a process outside the nodes, so it serves its own.
+// They exist before the mirror is open, so that they show a wait for a cluster that is down at the start.
 type mirrorMetrics struct {
 	registry       *prometheus.Registry
 	add            promauto.Factory // adds the prefix and the mirror's name

@@ -143,6 +143,7 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 		o.DryRun = false
 		ended, err = admin.New(c).EndMQTTSessions(cmd.Context(), o)
 	}
+	// The node warns if no session matches. For a named client, that is an error, while a search may find nothing.
 	if o.ClientID != "" {
 		err = failIfMissed(ended.GetWarning(), err)
 	}

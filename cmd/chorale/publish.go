@@ -359,6 +359,7 @@ func (p *publishCmd) retryHint(pub *publisher) string {
 	// The context has ended already, so that Open doesn't wait for a cluster that may be down.
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
+	// Open returns the last number that earlier runs of the producer have used, so this run began with the next one.
 	last, err := pub.Open(now)
 	if p.producer == "" || err != nil {
 		return ""
@@ -367,7 +368,8 @@ func (p *publishCmd) retryHint(pub *publisher) string {
 		cmp.Or(p.firstNumber, last+1))
 }
 
-// withRetryHint adds the hint to an error after which the outcome is unknown.
+// withRetryHint adds the hint to an error after which the outcome is unknown. After ErrForgotten, a retry wouldn't
+// help: the cluster no longer knows the outcome for that number.
 func (p *publishCmd) withRetryHint(pub *publisher, err error) error {
 	if hint := p.retryHint(pub); hint != "" && errors.Is(err, client.ErrUncertain) &&
 		!errors.Is(err, client.ErrForgotten) {

@@ -11,7 +11,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// publisher is a client.Publisher that knows whether a quota slows it down.
+// publisher is a client.Publisher that knows whether a quota slows it down. The commands publish and import use it to
+// decide whether the messages in flight are worth waiting for after Ctrl-C or an error.
 type publisher struct {
 	*client.Publisher
 	throttled atomic.Bool

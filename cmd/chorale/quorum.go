@@ -245,6 +245,7 @@ func consequences(r datadir.Report) string {
 	if r.Damage != "" {
 		lines = append(lines, "- The damaged log and the data files are kept in old-data, within the data directory.")
 	}
+	// The survivor can't tell whether the lost majority had committed the end of its log, so it keeps all of it.
 	if r.LastSeq > r.CommittedSeq {
 		lines = append(lines, fmt.Sprintf(
 			"- Messages %s to %s are kept, although some of them may not have been acknowledged.",

@@ -127,6 +127,7 @@ func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) erro
 }
 
 func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
+	// A quota without any limit removes the existing one.
 	if err := failIfMissed(changeQuota(cmd, c, q.emptyQuota(args))); err != nil {
 		return err
 	}
@@ -135,6 +136,7 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 
 func changeQuota(cmd *cobra.Command, c *client.Client, quota admin.Quota) (warning string, err error) {
 	warning, err = admin.New(c).SetQuota(cmd.Context(), quota)
+	// These characters suggest a topic, or a wildcard of MQTT or NATS, that emptyQuota has taken for a token's name.
 	if err != nil && strings.ContainsAny(quota.Token, "/#>") {
 		err = fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
 	}

@@ -85,6 +85,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 		what = fmt.Sprintf("the data of node %s in %s", id.Node, dir)
 	}
 	refusal, refused := errors.AsType[*datadir.Refusal](datadir.CheckRefusal(dir))
+	// Forked means that the node was refused because the leader has another history than its own.
 	if refused && refusal.Reason == datadir.Forked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This node may have the last copy of messages that its cluster has lost.")
 	}

@@ -46,7 +46,9 @@ func (r *resumeFile) lock() (unlock func() error, err error) {
 	return l.Unlock, nil
 }
 
-// load sets start to the saved position. It changes nothing if the file is missing or empty.
+// load sets start to the saved position. It changes nothing if the file is missing or empty. added has the filters of
+// --add-filter. Any other change of filters is refused: the position shows only that the messages of its own filters
+// were delivered.
 func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	text, err := os.ReadFile(r.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -142,6 +142,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 		return printRetentionPreview(cmd.OutOrStdout(), policy.Filter, due)
 	}
 
+	// The policy would at once remove messages before BeforeSeq. With 0, it removes none, and needs no confirmation.
 	if due.BeforeSeq > 0 {
 		if err := printRetentionPreview(cmd.ErrOrStderr(), policy.Filter, due); err != nil {
 			return err
@@ -172,6 +173,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 }
 
 func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
+	// A policy without limits removes the filter's policy.
 	warning, err := admin.New(c).SetRetention(cmd.Context(), admin.RetentionPolicy{Filter: args[0]})
 	if err := failIfMissed(warning, err); err != nil {
 		return err
@@ -214,6 +216,7 @@ func policyRows(kept *api.GetRetentionResponse) []*api.RetentionPolicy {
 			rows = append(rows, &api.RetentionPolicy{Filter: point.Filter})
 		}
 
+		// A trim point outlives its policy. It has a version only if it comes from --keep-last.
 		switch {
 		case i < len(kept.Policies): // an existing policy reports its own deletions
 		case point.Version == 0:

@@ -257,7 +257,8 @@ func sharedWith(list []*api.Certificate, node string) (others []string) {
 	return slices.DeleteFunc(others, func(id string) bool { return id == node })
 }
 
-// checkRevokeRemoved returns an error if the certificates of a node couldn't be revoked after its removal.
+// checkRevokeRemoved returns an error if the certificates of a node couldn't be revoked after its removal. "members
+// delete --revoke" calls it first, because a removal can't be undone.
 func checkRevokeRemoved(ctx context.Context, c *client.Client, node string) error {
 	valid, err := validCertificatesOf(ctx, c, node)
 	if others := sharedWith(valid, node); len(others) > 0 {

@@ -58,7 +58,8 @@ func checkSetting(cmd *cobra.Command, args []string) error {
 	return err
 }
 
-// settingChange parses NAME VALUE.
+// settingChange parses NAME VALUE. The result has only that field set. A zero field leaves its setting as it is, so no
+// value can be 0.
 func settingChange(args []string) (admin.Settings, error) {
 	if args[0] == "topic-limit" {
 		n, err := strconv.ParseUint(args[1], 10, 64)

@@ -52,6 +52,7 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 	plan := "%s would skip %s.\n"
 	question := "Skip it?"
 	result := "%s continues without %s.\n"
+	// A handler hangs in a batch of messages, so nobody knows yet which of them is the cause.
 	if s.Skip.Part == api.PartBatch {
 		plan = "%s would skip nothing yet, but repeat %s one message at a time.\n"
 		question = "Repeat it?"

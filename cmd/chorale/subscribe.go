@@ -242,6 +242,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if interrupted && !ends && s.limit == 0 {
 		// Ctrl-C is the normal end of a live subscription.
 		position, _ := verify.ParsePosition(sub.Position().String()) // always valid
+		// Latest is set while the first values of --from latest are due. A seq alone can't continue among them.
 		if cli.IsTerminal(errs) && s.resume.path == "" && position.Latest == 0 {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq()+1)
 		}
@@ -261,6 +262,7 @@ func (s *subscribeCmd) open(
 
 	report := o.OnWait
 	o.OnWait = func(w client.Wait) {
+		// Throttling shows that the cluster works, so each such report restarts the default timeout.
 		if errors.Is(w.Err, client.ErrThrottled) && !s.timeoutSet && late.Stop() {
 			late.Reset(s.timeout) // longer than the time between two reports
 		}

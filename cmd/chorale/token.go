@@ -140,6 +140,7 @@ func maybeChanged(err error) error {
 }
 
 func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) error {
+	// An empty group, as from a script's unset variable, would create an ordinary token with a secret.
 	if cmd.Flags().Changed("group") && t.options.Group == "" {
 		return errors.New("--group is empty: name a group of the OpenID Connect provider")
 	}
@@ -152,6 +153,7 @@ func (t *tokenCmd) create(cmd *cobra.Command, c *client.Client, args []string) e
 }
 
 func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) error {
+	// Check the name before the question prints it.
 	if _, err := family(cmd.Context(), c, args[0]); err != nil {
 		return err
 	}

@@ -136,6 +136,7 @@ type nodeFiles struct {
 
 // filesOf asks a node for its files. If deep is set, the node reads them first.
 func (v *verifyCmd) filesOf(ctx context.Context, n cli.NodeStatus, deep bool) nodeFiles {
+	// Even a deep check begins with a plain list, because its timeout depends on the sizes of the files.
 	listed := v.listFiles(ctx, n, false, pageTimeout(nil))
 	if !deep || listed.Err != nil {
 		return listed
