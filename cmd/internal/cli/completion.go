@@ -32,6 +32,8 @@ func Complete(
 	n *Connection, listNames func(ctx context.Context, c *client.Client, word string) ([]string, error),
 ) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, word string) ([]string, cobra.ShellCompDirective) {
+		// A completion doesn't run the command, so nothing has yet filled its flags from the environment, the config file
+		// and the saved context.
 		if err := Apply(cmd); err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
@@ -76,6 +78,7 @@ func CompleteTopics(n *Connection) cobra.CompletionFunc {
 
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		names, directive := complete(cmd, args, word)
+		// Without a space after "a/", the user can go on with the next level.
 		return names, directive | cobra.ShellCompDirectiveNoSpace
 	}
 }

@@ -141,6 +141,7 @@ func (n *Connection) Connected(run ClientFunc) func(*cobra.Command, []string) er
 // errors and adds advice.
 func (n *Connection) Unreachable(nodes []NodeStatus) error {
 	err := nodes[0].Err
+	// These errors come from a node that was reached, so they say more than a failure to connect.
 	for _, kind := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {
 		if i := slices.IndexFunc(nodes, func(s NodeStatus) bool { return errors.Is(s.Err, kind) }); i >= 0 {
 			err = nodes[i].Err

@@ -13,6 +13,9 @@ import (
 
 // This file turns the flags of a Connection into a client's credentials. The token comes from the first of these:
 // --token, --token-file, or the login of the context. A client certificate turns the login off.
+//
+// A context here is a saved connection to a cluster, and its login has the JWTs from "chorale login". Nodes prefer a
+// token to a certificate, so the login would override a certificate that the user has chosen.
 
 func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
@@ -23,7 +26,8 @@ func (n *Connection) addCredentialFlags(cmd *cobra.Command) {
 	f.StringVar(&n.TokenFile, "token-file", "", "`file` with a token or a JWT; it is read for each call")
 }
 
-// DialOnly is like Dial, but the client uses exactly the given nodes.
+// DialOnly is like Dial, but the client uses exactly the given nodes. A client from Dial can also turn to other
+// members, which is wrong for a call about one particular node.
 func (n *Connection) DialOnly(addresses ...string) (*client.Client, error) {
 	return n.dial(addresses, client.Options{Nodes: client.GivenOnly})
 }

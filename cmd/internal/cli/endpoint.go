@@ -9,6 +9,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// A mirror needs two connections, so the usual flags --addr and --token aren't enough. A context here is a saved
+// connection: a file with the addresses and credentials of one cluster.
+
 // Endpoint is one of several clusters that a command talks to. Its flags begin with its role, as in --source and
 // --source-token. It ignores the current context and CHORALE_TOKEN, so that no cluster gets the credentials of another.
 type Endpoint struct {
@@ -57,6 +60,7 @@ func (e *Endpoint) Dial(stallAfter time.Duration) (*client.Client, error) {
 
 // connection returns the settings of the context, if there is one, with the flags on top.
 func (e *Endpoint) connection() (n Connection, err error) {
+	// The name of a context can't have a colon, and an address must.
 	if strings.Contains(e.cluster, ":") {
 		n = e.given
 		err = (&Addresses{List: &n.Addrs}).Set(e.cluster)
@@ -90,6 +94,7 @@ func (n *Connection) load(context string) error {
 		return err
 	}
 
+	// A context is saved as values of flags, so a temporary command parses them into n.
 	var cmd cobra.Command
 	n.AddFlags(&cmd)
 	*n.context = context

@@ -8,6 +8,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// This file divides the flags in a command's help into sections. The help also defines what stays compatible: a command
+// or a flag is promised to later versions unless it is marked as experimental here.
+
 // The titles of the sections in which the help lists flags. The frozen lists of jepsen/compat are made from the help,
 // and leave out each command and section that is marked as experimental.
 const (

@@ -9,7 +9,8 @@ import (
 	"chorale/client"
 )
 
-// Moment is a flag or an argument for a point of the stream. The zero value means that none is given.
+// Moment is a flag or an argument for a point of the stream. The zero value means that none is given. It says where a
+// read ends, or as of when it shows values: --until, get --at, and the arguments of diff.
 type Moment struct {
 	client.Moment
 	text string

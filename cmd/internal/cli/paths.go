@@ -71,6 +71,7 @@ func checkPathArgs(cmd *cobra.Command, args []string) error {
 		if err := checkPath(path); err != nil {
 			return Usagef("%s: %w", forms[0], err)
 		}
+		// Otherwise "chorale backup list" would write a backup into a new directory called list.
 		if forms[0] == "DIR" {
 			if err := RefuseVerb(cmd, path, fmt.Sprintf("If you mean a directory, write ./%s", path)); err != nil {
 				return err

@@ -105,6 +105,7 @@ func prepare(cmd *cobra.Command) {
 // refuseEmpty refuses an empty argument, which usually comes from a variable that isn't set. A command could take it
 // for a missing one, and act on something else.
 func refuseEmpty(cmd *cobra.Command, args []string) error {
+	// Only a payload of "chorale publish" may be empty.
 	if i := slices.Index(args, ""); i >= 0 && !strings.Contains(cmd.Use, "PAYLOAD") {
 		return Usagef("argument %d is empty. Usage: %s", i+1, strings.TrimSuffix(cmd.UseLine(), " [flags]"))
 	}
