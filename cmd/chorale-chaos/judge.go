@@ -17,6 +17,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// This file has the command "judge", and the summary that it shares with "run". A run saves its evidence, so a changed
+// checker can be tried without repeating the faults. Each invariant gets a verdict: passed, failed, or unknown if it
+// couldn't be checked.
+
 func newJudgeCmd() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -27,6 +31,7 @@ func newJudgeCmd() *cobra.Command {
 		Example: "  chorale-chaos judge chaos-runs/latest",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// Load also judges the evidence.
 			r, err := report.Load(args[0])
 			if err != nil {
 				return &cli.UsageError{Err: err}

@@ -28,6 +28,7 @@ func newListCmd() *cobra.Command {
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// Enter the namespaces as a run does, to find out which faults work on this machine.
+			// That runs this command again in a child process, which prints the list. The parent gets its exit code as err.
 			if err := enter(); err != nil {
 				return err
 			}

@@ -56,6 +56,7 @@ func run(args []string, out, errs io.Writer) exitCode {
 	started := false
 	root.PersistentPreRun = func(*cobra.Command, []string) { started = true }
 	cmd, err := root.ExecuteContextC(ctx)
+	// enter returns exitCode(0) if the process in the namespaces has succeeded.
 	if err == nil || errors.Is(err, exitCode(0)) {
 		started = true
 		err = stdout.Err()

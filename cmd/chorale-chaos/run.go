@@ -135,6 +135,8 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 			return err
 		}
 	}
+	// prepare may run the whole command again in private namespaces. Only that child process goes on from here, and the
+	// parent gets its exit code as err.
 	if err := c.prepare(cmd); err != nil {
 		return err
 	}
@@ -146,6 +148,7 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 			return exitUnknown
 		}
 
+		// The plan is the scenario with all random choices filled in from the seed.
 		plan, err := chaos.Plan(s, c.Config)
 		switch {
 		case err != nil:

@@ -218,6 +218,7 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 	if x.run != nil {
 		for _, v := range x.run.Judgment.Verdicts {
 			outcomes[v.Name] = v.Outcome
+			// This invariant checks each acknowledged message, so its count is their number.
 			if v.Name == "durable" {
 				r.Acknowledged += v.Checked
 			}
