@@ -70,7 +70,8 @@ func showCrowd(ctx context.Context, c *procs.Cluster, binary string, stream []ts
 		Size:      128,
 		Baseline:  800 * time.Millisecond,
 		Timeout:   time.Hour, // the demo has its own limit
-		Probe:     crowd.Subprocess(binary, "bench", "crowd", "--addr", strings.Join(addresses, ",")),
+		// The probe publishes the new messages and measures their latencies. In this process, the crowd would delay it.
+		Probe: crowd.Subprocess(binary, "bench", "crowd", "--addr", strings.Join(addresses, ",")),
 		Progress: func(live int, elapsed time.Duration) {
 			if reached := 4 * live / len(parts); reached > quarters {
 				quarters = reached

@@ -68,7 +68,8 @@ func shorten(name string) string {
 	return name
 }
 
-// describeReads says how many stores a recovery skips, and how much it reads. It fails if a subtree skips none.
+// describeReads says how many stores a recovery skips, and how much it reads. It fails if a subtree skips none. The
+// demo is meant to show that compaction lets a reader skip the files of other topics.
 func describeReads(ctx context.Context, c *client.Client, filter string) (string, error) {
 	var stores, skipped uint32
 	var total *api.ExplainTotal
@@ -79,6 +80,7 @@ func describeReads(ctx context.Context, c *client.Client, filter string) (string
 		for _, p := range r.Parts {
 			if p.Tier > 0 {
 				stores += p.Files
+				// FilesAsked counts the files that the reader opens.
 				skipped = skipped + p.Files - p.FilesAsked
 			}
 		}

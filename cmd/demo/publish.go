@@ -14,6 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This step of the demo shows a failover. It has no code for retries: the client's publisher repeats unanswered batches
+// by itself. The longest wait between two acknowledgements shows how long publishing has stopped.
+
 // acks counts acknowledgements, and measures the longest wait between two of them.
 type acks struct {
 	count atomic.Int64

@@ -13,6 +13,9 @@ import (
 	"chorale/jepsen/procs"
 )
 
+// This step of the demo shows that the leader's crash has neither lost nor repeated a message. The input is the sample
+// file that the demo has published. Payloads are generated from its lines, so the check generates them again.
+
 // recoverFrom reads a subtree from one node and compares it with the input.
 func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter string) error {
 	filters, err := topic.ParseFilters(filter)
