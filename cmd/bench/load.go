@@ -83,7 +83,8 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	return cmp.Or(finish(cmd, bar, r, err), cutShort(cmd, p.Messages))
 }
 
-// cutShort returns an error if a benchmark with a number of messages was interrupted.
+// cutShort returns an error if a benchmark with a number of messages was interrupted. Without such a number, Ctrl-C is
+// a normal way to end the measurement.
 func cutShort(cmd *cobra.Command, messages int) error {
 	if messages == 0 {
 		return nil

@@ -8,6 +8,9 @@ import (
 	"chorale/jepsen/procs"
 )
 
+// The comparison's scenarios drive Chorale and NATS JetStream through one interface, system, so that both do the same
+// work. This file is Chorale's side. In both systems, publishers connect to the leader, which saves a hop.
+
 // chorale is the system that runs three real Chorale nodes, and drives them through the Go client.
 type chorale struct {
 	binary string
@@ -83,6 +86,7 @@ func (p *choralePublisher) Close() error {
 	return errors.Join(p.out.Close(context.Background()), p.failed, p.client.Close())
 }
 
+// Subscribe starts at the oldest message if all is set, and otherwise with the next new one.
 func (c *chorale) Subscribe(
 	ctx context.Context, node int, filter string, all bool, receive func([]byte),
 ) (stop func(), err error) {

@@ -20,6 +20,10 @@ import (
 	"chorale/jepsen/procs"
 )
 
+// This file is Chorale's side of the scenario entities, which compares it with PostgreSQL as an event store. An order's
+// events are the messages of its topic. A load returns them with a version, and an append succeeds only if the order
+// still has that version.
+
 //go:embed entities.py
 var pythonLoads string
 
@@ -141,6 +145,7 @@ func (c *choraleOrders) loadOverHTTP(ctx context.Context, order int) (events [][
 
 // loadFromPython runs entities.py, and returns its loads per second.
 func (c *choraleOrders) loadFromPython(ctx context.Context, orders int, busy time.Duration) (float64, error) {
+	// The script imports the Python client from its working directory.
 	if err := os.CopyFS(c.dir, python.Source); err != nil {
 		return 0, err
 	}

@@ -107,6 +107,7 @@ func (t *choraleMembers) Work(ctx context.Context) error {
 	return t.running.Wait() // Consume commits before it returns
 }
 
+// Check verifies that each slot has committed what it has handled, so the measured time includes the commits.
 func (t *choraleMembers) Check(ctx context.Context) error {
 	g, err := t.clients[0].Group(ctx, t.name, client.DescribeOptions{})
 	if err != nil {

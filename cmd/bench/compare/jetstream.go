@@ -20,6 +20,9 @@ import (
 	"github.com/synadia-io/orbit.go/jetstreamext"
 )
 
+// This file implements the interface system for NATS JetStream, so that the scenarios can give it the same work as
+// Chorale. Where NATS offers several ways, it uses the faster one, to keep the comparison fair.
+
 const (
 	stream = "compare"
 	// maxPending limits a publisher's messages in flight. A higher limit makes JetStream slower.
@@ -248,6 +251,7 @@ func (j *jetStream) Subscribe(
 	}
 
 	source := stream
+	// The scenario groups publishes its outputs to a second stream.
 	if strings.HasPrefix(filter, "out/") {
 		source = outputStream
 	}

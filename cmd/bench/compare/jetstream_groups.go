@@ -64,6 +64,7 @@ type natsMembers struct {
 // Join creates a consumer for each member, with cumulative acknowledgements. If the order doesn't matter, the members
 // share one consumer instead. They must then acknowledge each message, or they would acknowledge each other's.
 func (j *jetStream) Join(ctx context.Context, work job) (_ memberSet, err error) {
+	// JetStream has no slots of which one member could own several.
 	if work.slots != work.members {
 		return nil, errors.ErrUnsupported
 	}
@@ -248,6 +249,7 @@ func (m *natsMember) publish(s *step, in jetstream.Msg) (err error) {
 	}
 
 	topic, payload, id := m.transform(in.Data())
+	// JetStream drops a message whose ID it has seen recently. That is its way to store each output only once.
 	header := nats.Header{jetstream.MsgIDHeader: {strconv.Itoa(int(id))}}
 	_, err = s.outputs.AddMsg(&nats.Msg{Subject: subject(topic), Header: header, Data: payload})
 	return err

@@ -11,7 +11,8 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// mosquitto is one Mosquitto with its messages in memory, which is its default.
+// mosquitto is one Mosquitto with its messages in memory, which is its default. It takes part only in the scenario
+// mqtt. Unlike Chorale, it neither replicates nor syncs a message.
 type mosquitto struct{ proc *exec.Cmd }
 
 // findMosquitto returns the path of the program, or "". Debian installs it outside the PATH of most users.
@@ -24,7 +25,8 @@ func findMosquitto() string {
 	return ""
 }
 
-// mosquittoConfig lifts the limits on the messages for a subscriber. By default, Mosquitto drops those after 1,000.
+// mosquittoConfig lifts the limits on the messages for a subscriber. By default, Mosquitto drops those after 1,000. The
+// scenario waits until its subscriber has every message.
 const mosquittoConfig = `listener %s %s
 allow_anonymous true
 set_tcp_nodelay true

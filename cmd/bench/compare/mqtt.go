@@ -37,6 +37,7 @@ func (r *run) mqtt(ctx context.Context, dir string) error {
 			return err
 		}
 		defer conn.Close()
+		// Each publisher copies its payloads from another part of the shared random bytes.
 		own := &workload{noise: w.noise, at: i * noiseBytes / mqttPublishers}
 		publishers = append(publishers, &mqttPublisher{conn: conn, topic: fmt.Sprint("devices/", i), payloads: own})
 	}

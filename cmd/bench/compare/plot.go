@@ -44,6 +44,7 @@ func (c crowd) writePlot(r *results) error {
 			color = plot.Blue
 		}
 		label := format(times.Median(s)) + " s"
+		// The time limit has stopped this system, so its bar is only a lower bound. Rounding down keeps it below 100 %.
 		if percent := delivered.Median(s); percent < 100 {
 			label = fmt.Sprintf("stopped after %s, %g %% done", label, math.Floor(10*percent)/10)
 		}

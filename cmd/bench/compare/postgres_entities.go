@@ -32,6 +32,7 @@ func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error
 		return err
 	}
 
+	// The table is m (seq, topic, payload), with a unique index on (topic, seq) that includes the payload.
 	err := p.createTable(ctx, func(out io.Writer) error {
 		w := bufio.NewWriterSize(out, 1<<20)
 		for order, event := range orderEvents(orders) {

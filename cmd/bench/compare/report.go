@@ -8,6 +8,9 @@ import (
 	"text/tabwriter"
 )
 
+// The comparison runs each scenario for several rounds on each system, such as Chorale and JetStream. This file
+// collects the values. It reports medians, so that one disturbed round doesn't decide the result.
+
 // results has the values of all rounds.
 type results struct {
 	Systems []string // the first is compared with each of the others
@@ -49,7 +52,8 @@ func (r *row) Median(system string) float64 {
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
-// Percent returns the median of a system as a percentage of the largest one in the row.
+// Percent returns the median of a system as a percentage of the largest one in the row. The plot uses it for the length
+// of a bar.
 func (r *row) Percent(system string) float64 {
 	largest := 0.0
 	for s := range r.values {

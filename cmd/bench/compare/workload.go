@@ -15,7 +15,7 @@ const (
 )
 
 // workload generates messages for 10,000 topics of very different volumes. The same seed gives the same
-// topics in the same order.
+// topics in the same order. So all compared systems get the same work.
 type workload struct {
 	subtree, topic *rand.Zipf
 	names          []string
@@ -70,7 +70,8 @@ type part struct {
 
 func subtreeFilter(i int) string { return fmt.Sprintf("app/%02d/**", i) }
 
-// parts counts the first n messages by subtree. It also returns the topic whose share is closest to 0.01 %.
+// parts counts the first n messages by subtree. It also returns the topic whose share is closest to 0.01 %. It replays
+// the publisher's seed, so that a recovering reader knows after how many messages it is done.
 func parts(seed uint64, n int) (trees []part, rare part) {
 	w := newWorkload(seed)
 	counts := map[string]int{}

@@ -49,6 +49,7 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 		Subtree: o.Prefix + "/live/" + randomID(), Clients: len(o.Parts), Rate: o.Rate, Size: o.Size, Baseline: o.Baseline,
 	}
 	termBefore := raftTerm(ctx, c)
+	// The probe publishes the new messages. startProbe returns when it has measured the baseline.
 	probe, err := startProbe(ctx, o.Probe, stream, abort)
 	if err != nil {
 		return nil, err
@@ -60,6 +61,7 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 	crowd.start(limited)
 	crowd.recovering.Wait()
 
+	// The probe now publishes an end marker for each client, at which that client stops.
 	latencies, err := probe.finish()
 	crowd.running.Wait()
 	if ctx.Err() != nil {

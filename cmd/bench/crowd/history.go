@@ -13,6 +13,9 @@ import (
 	"chorale/cmd/bench/load"
 )
 
+// This file publishes the old messages that the crowd recovers. That can take much longer than the drill, so later
+// drills reuse them.
+
 // The limits of a payload's size. The smallest one has room for the message's number.
 const MinSize, MaxSize = 16, 64 << 10
 
@@ -66,6 +69,7 @@ func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
 	if errors.Is(err, io.EOF) || errors.Is(err, client.ErrExpired) {
 		return false, nil
 	}
+	// Topic 0 has the history's first message. If its oldest message has no predecessor, nothing has expired.
 	return err == nil && first.Prev == 0, err
 }
 

@@ -45,6 +45,8 @@ func (m *member) receive(seq uint64, topic string, payload []byte) error {
 	case topic == m.liveTopic && bytes.HasPrefix(payload, []byte(endPrefix)):
 		return m.end(payload)
 	default:
+		// New messages go to the clients in turn, and each payload follows from its number. Of 10 clients, client 3 gets
+		// the numbers 3, 13, 23 and so on.
 		m.want = appendPayload(m.want[:0], m.index+m.newMessages*m.stream.Clients, m.stream.Size)
 	}
 
@@ -56,6 +58,8 @@ func (m *member) receive(seq uint64, topic string, payload []byte) error {
 	return nil
 }
 
+// end checks the end marker. It says how many new messages were sent to this client, which reveals a loss of the last
+// ones. The publisher sends it only after each client has become live or failed.
 func (m *member) end(marker []byte) error {
 	if !bytes.Equal(marker, endMarker(m.newMessages)) {
 		return fmt.Errorf("got %d new messages, but the publisher says %q", m.newMessages, marker)

@@ -8,6 +8,10 @@ import (
 	"chorale/cmd/bench/load"
 )
 
+// In a drill, a crowd of clients recovers at once while publishing goes on. The report says how long that took, and
+// what it did to others: the latencies are those of a separate publisher and subscriber, and an election suggests that
+// the load has disturbed Raft.
+
 // shownErrors is how many errors a report quotes.
 const shownErrors = 5
 

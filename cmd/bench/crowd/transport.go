@@ -18,6 +18,8 @@ import (
 
 // Transport is how the clients of a crowd reach the cluster: GRPC or HTTP.
 type Transport interface {
+	// A member is one client of the crowd. It checks each message, and is done when the publisher's end marker has
+	// arrived.
 	// follow subscribes on a new connection, and passes what arrives to m until m is done.
 	follow(ctx context.Context, m *member) error
 }

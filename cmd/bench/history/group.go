@@ -68,6 +68,8 @@ func (b *bench) consume(ctx context.Context, members []*client.Client, slots int
 	checks := make([]slot, slots)
 	for i := range checks {
 		checks[i].Slot = topic.Slot{Number: i, Count: slots, KeyLevels: o.KeyLevels}
+		// The check refuses a wrong, repeated or reordered message. It can't tell how many belong to one slot, so only the
+		// sum of all slots reveals a missing one.
 		checks[i].check = b.stream.AllBetween(0, end)
 	}
 

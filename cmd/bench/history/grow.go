@@ -15,7 +15,9 @@ import (
 // spaceEvery is the number of bytes that are published between two checks of the free space.
 const spaceEvery = 8 << 20
 
-// grow publishes the messages (after, until], or fewer if space runs out. Then it waits for compaction.
+// grow publishes the messages (after, until], or fewer if space runs out. Then it waits for compaction. So the
+// recoveries that are measured next read merged files, and compete with no job. The returned step has the new length of
+// the history, and what the growth has cost the node.
 func (b *bench) grow(ctx context.Context, after, until uint64) (s step, err error) {
 	before, err := b.node.resetPeak()
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 	"chorale/cmd/bench/live"
 )
 
-// whileLive calls measure while new messages arrive for topics that aren't in the history.
+// whileLive calls measure while new messages arrive for topics that aren't in the history. A node on which nobody
+// publishes can serve recoveries much faster than one in real use.
 func (n *node) whileLive(ctx context.Context, measure func() error) error {
 	p, err := n.client.Publisher(client.PublisherOptions{})
 	if err != nil {

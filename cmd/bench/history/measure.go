@@ -38,6 +38,8 @@ func (b *bench) measure(ctx context.Context, s *step) error {
 	}
 
 	log.Print("restarting the node on a copy of its data")
+	// Messages are published during the measurements. They must not take seqs in the real history, where each message is
+	// computed from its seq.
 	return b.node.onCopy(ctx, func() error { return b.measureTasks(ctx, s, tasks) })
 }
 

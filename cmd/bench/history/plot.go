@@ -9,6 +9,9 @@ import (
 	"chorale/internal/plot"
 )
 
+// This file draws the results for -plot. A step is one length of the history, and a recovery is a named read that is
+// measured at each step. The plot shows whether its cost follows the delivered bytes or the whole history.
+
 // The geometry of the plot, in pixels. It has a column for each recovery, and a row for each measure.
 const (
 	plotWidth, plotHeight = 860, 500
@@ -106,6 +109,7 @@ func columns(r results) (names, titles []string) {
 		return names, titles
 	}
 
+	// Only the default stream, -shape bursts, has the recoveries above.
 	for _, x := range last[:min(len(last), 4)] { // of another shape than bursts
 		names = append(names, x.Name)
 	}

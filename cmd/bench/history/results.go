@@ -12,6 +12,9 @@ import (
 	"chorale/internal/disk"
 )
 
+// The benchmark grows one node's history in steps, and measures the same recoveries after each. This file saves and
+// prints the results. A later run with the same -work directory loads them and continues.
+
 // results is the format of the JSON files.
 type results struct {
 	Stream string `json:"stream"`

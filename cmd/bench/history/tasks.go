@@ -154,7 +154,8 @@ func (b *bench) atPositions(end uint64) task {
 }
 
 // nextTime finds the first place after seq at which the time of the messages changes. A reader that starts at the
-// returned time must get exactly the messages after the returned seq.
+// returned time must get exactly the messages after the returned seq. Messages of one Raft entry share their time, so a
+// start by time can't fall between them.
 func (b *bench) nextTime(ctx context.Context, seq uint64) (after uint64, at time.Time, err error) {
 	o := client.SubscribeOptions{Filters: []string{"**"}, From: client.AfterSeq(seq), Until: client.AtTip()}
 	s, err := b.node.client.Subscribe(ctx, o)

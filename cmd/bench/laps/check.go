@@ -5,6 +5,10 @@ import (
 	"fmt"
 )
 
+// This file lets a benchmark check its readers without storing what was published: a Stream computes each message from
+// its seq. A stream either repeats one lap of lines, or has a shape, which draws each message from a hash of the seq. A
+// Part is the topics of a reader's filters: an interval in tree order, or the list in its field only.
+
 // History is the messages (after, end] of a stream. It is immutable.
 type History struct {
 	s          *Stream

@@ -7,6 +7,10 @@ import (
 	"slices"
 )
 
+// This file generates the default stream of the benchmarks, -shape bursts. It builds one lap, which the stream repeats
+// to any length. Each lap begins with one message of the topic Quiet, for measuring a reader of a rare topic. The
+// argument random is the number of random bytes that are added to each payload.
+
 const (
 	// maxTopics keeps the payloads of a generated lap below 4 GiB.
 	maxTopics        = 50_000_000

@@ -114,7 +114,8 @@ func Filler(size int) []byte {
 	return b
 }
 
-// stamp writes a timestamp to the start of the payload, unless the payload is too short.
+// stamp writes a timestamp to the start of the payload, unless the payload is too short. A subscriber in another
+// process computes the latency of the delivery from it.
 func stamp(payload []byte, now time.Time) {
 	if len(payload) >= stampBytes {
 		strconv.AppendInt(payload[:0], now.UnixNano(), 10)

@@ -117,6 +117,7 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 	if err != nil {
 		return c, err
 	}
+	// The node keeps no file locally, so all reads go to the object store.
 	h.RaiseLocalFrom(m.End() + 1)
 
 	filters, err := topic.ParseFilters(p.Filters...)

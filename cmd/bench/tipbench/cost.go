@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// This file measures one round of "chorale bench tip" or "merge". They compare CPU time per message, because with more
+// workers than processors, the elapsed time includes waiting.
+
 // cost is the time and memory that a piece of work used.
 type cost struct {
 	cpu      time.Duration // summed over the worker threads
@@ -28,6 +31,7 @@ func costOf(workers int, work func(worker int) int) cost {
 	begun := time.Now()
 	for i := range workers {
 		wg.Go(func() {
+			// threadTime is the CPU clock of the current thread, so the worker must not move to another one.
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
 			begun := threadTime()

@@ -16,6 +16,9 @@ import (
 	"chorale/tip"
 )
 
+// This file prepares "chorale bench tip". It fills a tip without a node, so it stamps the records itself. It then
+// chooses filters that match a given share of the messages, which is called the selectivity.
+
 const (
 	readBytes  = 256 << 10 // size of one read; a node uses the same size
 	blockBytes = 8 << 10   // size of one block of a partition index
@@ -79,6 +82,7 @@ func (r *ring) append(id uint32, record message.Record) {
 	r.last[id] = r.next
 	r.next++
 	if r.next%256 == 0 {
+		// Publish makes the appended records visible to readers.
 		r.tip.Publish()
 	}
 }
