@@ -32,6 +32,8 @@ var errRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replac
 
 // checkPublisher returns an error if the publisher's token was revoked or rotated, or has expired. The error wraps
 // ErrUnavailable, so that the client tries another node. That node then refuses the token and tells the client why.
+//
+// A deferred batch was accepted earlier and is only stored now, so the token's expiry doesn't apply to it.
 func (r *Replica) checkPublisher(by Publisher, found findings) error {
 	p, _ := r.fsm.Policy()
 	switch t := p.ByID(by.ID); {
@@ -47,7 +49,8 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 
 // withPublisher returns the batch as the cluster stores it. If the cluster records publishers, each message gets the
 // name of its publisher in message.PublisherHeader. The batch of every client passes through here, so no client can
-// forge that header.
+// forge that header. If a client has set it (claimsPublisher), it becomes a message.ClaimedPublisherHeader, even if the
+// cluster records no publishers.
 func (r *Replica) withPublisher(by Publisher, batch []byte, found findings) ([]byte, error) {
 	var name string
 	if r.fsm.Settings().RecordPublisher == raftfsm.On {

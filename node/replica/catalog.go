@@ -74,7 +74,8 @@ func (c *Catalog) Topics(filters ...string) ([]Topic, error) {
 	return list.Sorted(func() error { return nil })
 }
 
-// ListingCost returns at most how many topics Topics or TopicList must check for these filters.
+// ListingCost returns at most how many topics Topics or TopicList must check for these filters. A listing is charged
+// that much of its caller's read quota.
 func (c *Catalog) ListingCost(filters ...string) int64 {
 	all := int64(c.topics.Count())
 	if f, err := topic.ParseFilters(filters...); err == nil {
@@ -87,6 +88,9 @@ func (c *Catalog) ListingCost(filters ...string) int64 {
 
 // TopicList is a snapshot of some topics. It is safe for concurrent use. Release it soon: until then, changed
 // statistics are in memory twice.
+//
+// A position here is an index into the list. The topic table gives up a search that needs many lookups. The list then
+// spans all IDs, and At tests each against the filters.
 type TopicList struct {
 	filters *topic.Filters
 	names   *topic.View

@@ -22,6 +22,9 @@ func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Mem
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
 // Ask sends a health request to a member, and returns the answer.
+//
+// The offer has the leader's new files, which the member copies if it has only twins of them. The listing has the
+// manifest, for a member whose disk is too full for the log, so that it can shed obsolete files.
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
 	sent := m.ownHealthRequest()
 	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime

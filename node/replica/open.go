@@ -28,6 +28,10 @@ import (
 )
 
 // Open creates a replica and opens its data files. Call Run to start the replica.
+//
+// Some parts need each other, so callbacks refer to fields that are set later. The contexts replayed, caughtUp and
+// mayFree are one-time signals, which fire when they are canceled: the old log is applied, the node can serve clients,
+// and it may delete leftover files. Each constant named "…Share" is the divisor of the heap for one buffer.
 func Open(s Settings, env Environment) (*Replica, error) {
 	s = s.withDefaults()
 	if err := s.Compaction.Validate(); err != nil {

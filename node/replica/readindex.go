@@ -18,6 +18,7 @@ import (
 const readIndexDelay = 50 * time.Millisecond
 
 // leaderEnd is the leader's answer: its last seq, the seq of its newest deletion, and the index of its last command.
+// A deletion hides earlier messages, so a follower must apply the newest one even before it reads old messages.
 type leaderEnd struct{ end, lastDeletion, index uint64 }
 
 // readIndexRequests lets the concurrent reads of a follower share their calls of Peers.LeaderEnd. It is safe for

@@ -124,6 +124,9 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 
 // counts says whether the cluster could rely on this node if another one were stopped. Supervisors stop the next node
 // as soon as all are ready.
+//
+// mayBeCopy means that the node couldn't rule out at its start that another process runs with the same data. The doubt
+// ends when the member list has this run (this start of the node). unasked counts the seconds without a health request.
 func (r *Replica) counts(s *status.Status) status.Readiness {
 	m, listed := r.State().Members().Find(string(s.ID))
 	votes := slices.Contains(voters.Of(r.raft.Servers()), s.ID)
@@ -148,6 +151,7 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 }
 
 // fallsBehind says why this node doesn't keep up with the log, as the rest of a sentence about it, or returns "".
+// Due, from the leader's health request, is an index that was committed lagChecks seconds earlier.
 func (r *Replica) fallsBehind() string {
 	if slow := cmp.Or(r.env.LogSlow(), r.watchdog.Slow()); slow != "" {
 		return "waits for its disk (" + slow + ")"
@@ -159,6 +163,7 @@ func (r *Replica) fallsBehind() string {
 }
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
+// If the downloads of missing files stall, it stops waiting for them, so that a lost file doesn't keep the node down.
 func (r *Replica) catchUp(ctx context.Context) error {
 	var goal uint64 // the leader's commit index at goalTime
 	var goalTime time.Time

@@ -14,7 +14,8 @@ import (
 // follower sheds (deletes) the files that the cluster no longer has.
 
 // listingFor returns the manifest and its index if a follower seems to have no space for the log, and otherwise nil.
-// That follower would never get the entries that free its disk.
+// That follower would never get the entries that free its disk. The sign is that its disk is low, and that it hasn't
+// applied progress.due, which was committed about 10 s ago.
 func (r *Replica) listingFor(id raft.ServerID) (_ *segments.Listing, index uint64) {
 	report := r.voters.Reports()[id]
 	if !report.Fresh(time.Now()) || !report.Disk.Low || report.Applied >= r.progress.due.Load() {
@@ -31,6 +32,7 @@ func (r *Replica) listingFor(id raft.ServerID) (_ *segments.Listing, index uint6
 		index = r.fsm.View().Index
 	})
 
+	// The stores of the active job aren't in the manifest yet. The listing has their seqs, so the follower spares them.
 	first, last := compactor.Outputs(m, inputs)
 	return new(segments.NewListing(m, first, last)), index
 }

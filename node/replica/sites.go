@@ -6,6 +6,7 @@ import "time"
 //
 // A site identifies where a data directory is, and differs for a copy of it. The leader records the sites in the
 // object store. Only nodes at those sites may delete objects, so a clone of the cluster can't destroy the original's.
+// A member with "" keeps the site that is recorded for it, so it doesn't lose its right while it is down.
 func (r *Replica) sites() map[string]string {
 	sites := map[string]string{}
 	reports := r.voters.Reports()

@@ -14,7 +14,7 @@ import (
 )
 
 // State reads the replicated state, as far as this node has applied it. See raftfsm.FSM for the methods. It is safe
-// for concurrent use.
+// for concurrent use. The layers above the replica get this interface, so they can change the state only through Raft.
 type State interface {
 	// Cluster returns the cluster's ID. Like the settings, it is zero before the cluster is bootstrapped.
 	Cluster() raftfsm.ClusterID
@@ -34,6 +34,8 @@ type State interface {
 	// LastSeqOf returns the seq of a topic's last message, and ExistsSince where it begins. Both are 0 if it has none.
 	LastSeqOf(name string) uint64
 	ExistsSince(name string) uint64
+	// Deleted reports whether a deletion has removed a message, and can also be true if the message has expired.
+	// SurelyDeleted is false if expiry may have removed it.
 	Deleted(topic string, seq uint64) bool
 	SurelyDeleted(topic string, seq uint64) bool
 
@@ -61,7 +63,8 @@ type State interface {
 	AwaitRegisters(ctx context.Context, version uint64) error
 }
 
-// stateMachine is the raftfsm.FSM, and tells the rest of the replica when it was restored.
+// stateMachine is the raftfsm.FSM, and tells the rest of the replica when it was restored. After a snapshot is
+// restored, the tip lacks the messages that are in files, so the replica refills it.
 type stateMachine struct {
 	*raftfsm.FSM
 	restored func()

@@ -16,6 +16,10 @@ var roles = map[raft.RaftState]status.Role{
 }
 
 // Status returns the current status. It looks at all files, so don't call it for each request.
+//
+// Its readiness is stricter than Replica.Readiness, because a rolling restart stops the next node once all are ready.
+// The node must also reach the leader's API (reach), have its files, have purged erased messages, and be one on which
+// the cluster can count (counts). Only the leader knows the quorum, so that comes from its last health request.
 func (r *Replica) Status() status.Status {
 	job, _ := r.fsm.Job()
 	s := status.Status{

@@ -57,7 +57,8 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 	return answer.end, answer.index, nil
 }
 
-// commitBarrier makes the leader commit an entry.
+// commitBarrier makes the leader commit an entry. The purge of the log after an erasure can need one more applied
+// entry, which an idle cluster would never produce.
 func (r *Replica) commitBarrier(ctx context.Context) error {
 	if _, local := r.raft.Leader(); !local {
 		_, err := r.ClusterEnd(ctx) // the leader commits one before it answers another node

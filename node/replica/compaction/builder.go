@@ -56,6 +56,9 @@ type Builder struct {
 
 // Run runs each compaction job that becomes active, and deletes leftover files of earlier jobs. It repeats a failed job
 // for as long as the job is active: if another voter is down, the leader waits for this node.
+//
+// A job is identified by its Raft index, and 0 means none. State.Job also returns a channel (over) that is closed when
+// the active job changes. Run records each result in Builds, from which the leader learns whether a majority agrees.
 func (b *Builder) Run(ctx context.Context) error {
 	if !wait.For(ctx, b.MayFree) {
 		return nil
@@ -151,7 +154,8 @@ func (b *Builder) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 	}
 }
 
-// hasStores reports whether the manifest has stores of exactly this range.
+// hasStores reports whether the manifest has stores of exactly this range. When a job is over, that tells whether it
+// was completed or canceled. Files of tier 0 are segments.
 func (b *Builder) hasStores(first, last uint64) bool {
 	for _, x := range b.History.Manifest().Ranges() {
 		if x.First == first && x.Last == last {

@@ -39,7 +39,8 @@ func (b Result) Sum() (sum segments.Hash) {
 	return segments.Hash(h.Sum(nil))
 }
 
-// Content is like Sum, but doesn't depend on how the files are compressed.
+// Content is like Sum, but doesn't depend on how the files are compressed. If a node's Sum differs from the leader's
+// but its Content is the same, it has built twins, and copies the leader's files.
 func (b Result) Content() (sum segments.Hash) {
 	if b.Failed != nil {
 		return sum
@@ -80,6 +81,7 @@ func (b *Builds) Newest() (Result, <-chan struct{}) {
 }
 
 // IsBuilding reports whether a file is an output of the running job. It implements repair.Builds.
+// The inputs of a rewrite cover the same seqs as its outputs. They don't count, so that Repair fetches a missing one.
 func (b *Builds) IsBuilding(m segments.FileMeta) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

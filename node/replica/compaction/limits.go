@@ -39,6 +39,9 @@ type Limits struct {
 }
 
 // Current returns the settings of compaction, adapted to the limits of retention and of the disks.
+//
+// Each call of Within(bytes, age, n) lowers the largest size and time span of a range, so that n ranges fit into the
+// limits. A limit of 0 means none. The local history is the part that a node with an object store keeps on its disk.
 func (l *Limits) Current() compactor.Settings {
 	m := l.History.Manifest()
 	limits := l.State.View().Retention

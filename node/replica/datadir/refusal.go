@@ -71,6 +71,8 @@ func Refuse(reason Reason, format string, args ...any) error {
 }
 
 // RefusalOf converts the error with which a node has ended. It returns nil if a restart or other settings may help.
+//
+// That includes ErrStillNeeded: the node was removed, but the others may be unable to elect a leader without its vote.
 func RefusalOf(err error) *Refusal {
 	var answer string // of the cluster
 	if e, ok := errors.AsType[*membership.NotMemberError](err); ok {

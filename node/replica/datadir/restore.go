@@ -151,7 +151,8 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 	return cluster, r.dir.Files.Remove(restoreFile)
 }
 
-// successor chooses the new cluster for a restore or a recovery.
+// successor chooses the new cluster for a restore or a recovery. Clients may have read messages that the old state
+// lacks. So the cluster gets a new ID, and its seqs jump ahead to firstSeq, or to a seq that follows from the time.
 func successor(old raftfsm.View, firstSeq uint64) (raftfsm.NewCluster, error) {
 	next, err := old.Successor(time.Now(), firstSeq)
 	rand.Read(next.ID[:])

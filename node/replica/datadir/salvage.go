@@ -25,7 +25,8 @@ func canSalvage(err error) bool {
 	return raftlog.IsDamage(err) || (ok && failed.Op == "read" && errors.Is(err, syscall.EIO))
 }
 
-// salvage is like load, but takes the newest readable snapshot and the entries that follow it. It changes no file.
+// salvage rebuilds the replicated state in memory, from the newest readable snapshot and the intact entries that follow
+// it. It changes no file. Survivor.Run later calls keepOriginal, writes the state as a snapshot, and calls replaceLog.
 func (r *Survivor) salvage(damage error) (err error) {
 	if r.store != nil {
 		_ = r.store.Close() // nothing depends on its last write
@@ -40,6 +41,8 @@ func (r *Survivor) salvage(damage error) (err error) {
 	if err := r.newState(); err != nil {
 		return err
 	}
+
+	// Without a readable snapshot, the log may still suffice. But a state machine that has halted can't apply it.
 	if err := r.loadSnapshot(); err != nil && (r.halted != nil || !canSalvage(err)) {
 		return err
 	}

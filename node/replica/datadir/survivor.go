@@ -27,7 +27,7 @@ import (
 
 // This file implements chorale recover-quorum. OpenSurvivor replays the log of a stopped node in memory, and reports
 // what the node has, so that the operator can choose the best one. Run then writes that state as the first snapshot of
-// a new cluster.
+// a new cluster. If Raft's files are damaged, it salvages their intact beginning, and Run keeps the originals.
 
 // File names a data file in a Report.
 type File struct {
@@ -280,6 +280,8 @@ func (r *Survivor) fillReport() {
 // problem says why this node can't be recovered, or returns "".
 func (r *Survivor) problem(id membership.Identity) string {
 	list, _ := r.fsm.Members()
+
+	// Alone computes the member list in which only this node remains. Here it only shows whether that is allowed.
 	_, err := list.Alone(max(r.fsm.View().Index, 1), id.Node, id.Incarnation, r.configured())
 	switch {
 	case r.Cluster == "":

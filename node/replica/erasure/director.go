@@ -23,6 +23,10 @@ import (
 // handled in batches. A batch has three stages: it begins, compaction jobs rewrite the files that have its messages,
 // and each member purges its remaining copies, such as caches and the Raft log. The stage is in the replicated state,
 // so a new leader continues the work.
+//
+// Regular batches begin once per erase interval, which is a setting. A permit here means that an erasure has waited for
+// that interval. An erasure returns to the queue if a group handles its deletion late, because the tombstone has kept
+// the topic's name until then.
 
 const (
 	// checkEvery is how often the leader checks what it isn't told about, while there are unfinished erasures.
@@ -147,6 +151,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 		return d.Propose(ctx, raftfsm.EndRewrite{Batch: b.Number})
 	}
 
+	// A job fits for as long as its inputs are in the manifest. job.Only lists the inputs that it rewrites.
 	d.awaitNoJob(ctx)
 	if !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files

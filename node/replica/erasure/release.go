@@ -101,7 +101,9 @@ func (d *Director) ageOf(timestamp int64) time.Duration {
 	return time.Duration(d.Now().UnixNano() - timestamp).Abs()
 }
 
-// lingers reports whether it is too early to release an erasure.
+// lingers reports whether it is too early to release an erasure. The release masks its tombstone: hashes replace the
+// names. A plain deletion has no erasure number. An erasure is permitted once it no longer waits for the erase
+// interval.
 func (d *Director) lingers(n *retention.Tombstone) bool {
 	if n.Erasure == 0 {
 		return false

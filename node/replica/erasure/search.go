@@ -87,6 +87,9 @@ func (s *search) finds(f segments.FileMeta) (bool, error) {
 
 	points := s.state.TrimPoints()
 	trimPoint := points.InFile(s.state.Topics()) // after the points, which a topic loses when it is forgotten
+
+	// Volumes lists the file's topics, each with its first seq there. That message must go if it is hidden (below the
+	// trim point), and an erasure of this batch covers it (below erased.Before).
 	for t, err := range s.history.Volumes([]segments.FileMeta{f}) {
 		if err != nil || (t.First < trimPoint(t.ID, t.Name) && t.First < s.erased.Before(t.Name)) {
 			return err == nil, err

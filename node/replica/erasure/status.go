@@ -9,6 +9,10 @@ import (
 
 // This file tells operators how far each erasure has got. Erasures are numbered, and are handled in batches. One that
 // had to wait for a consumer is queued again, so it can be in several batches. It is reported with the newest.
+//
+// A batch has an Index once its files are rewritten. The erasures up to Permitted no longer wait for the erase
+// interval. raftfsm.Numbers is a set of intervals, so {{1, 3}} means the erasures 1 to 3. The survey says which
+// deletions still wait for which consumers.
 
 // Report describes erasures that are equally far. Its batch has no Number if they are waiting for one.
 type Report struct {

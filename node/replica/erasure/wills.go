@@ -24,6 +24,9 @@ func (d *Director) awaitWills(ctx context.Context, erased raftfsm.Erased) {
 }
 
 // hasErasedWill decodes only a part of the session, which is safe because nothing is written back.
+//
+// A will is erased only if it is older than the erasure. Since is the next seq at the CONNECT. erased.Before is
+// the seq below which the topic is erased, or 0 if it isn't.
 func hasErasedWill(r raftfsm.Register, erased raftfsm.Erased) bool {
 	var session struct {
 		Will *struct {

@@ -267,6 +267,7 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 	case membership.Ask:
 		j.asking.Go(func() { j.answers <- j.ask(ctx, a) })
 	case membership.Stop:
+		// A removed node stays for up to a minute, because the others may still need its vote to elect a leader.
 		if a.Removed {
 			return r.Voters().AwaitRemoval(ctx, a.Err)
 		}

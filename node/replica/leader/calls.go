@@ -20,6 +20,9 @@ import (
 
 // Calls are the requests that only the leader can answer. On other nodes, each method returns failure.ErrNotLeader.
 // It is safe for concurrent use.
+//
+// A read calls ConfirmLeader, which commits a barrier: a deposed leader could otherwise answer from an old state.
+// CheckLeader commits nothing. It is enough before a write, whose own commit is the proof.
 type Calls struct {
 	raft   *consensus.Node
 	duties *Duties

@@ -101,6 +101,9 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		// The majority may never come, for example if retention ends the job. So return from time to time.
 		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
 		defer cancel()
+
+		// sum covers the bytes of the stores, and content ignores their compression. CountJob is 1 for a node that has the
+		// stores, -1 for one that has failed or built other content, and otherwise 0. n is the result for a majority.
 		sum, content := built.Sum(), built.Content()
 		has := func(h voters.Health) int { return h.CountJob(job.Index, sum, content) }
 		err := d.Voters.WithMajority(waiting, has, func(n int) error {

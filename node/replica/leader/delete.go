@@ -16,7 +16,8 @@ import (
 // topics would stall all publishers. The leader therefore prepares a large deletion with surveys: entries that each
 // examine a part of the topics, and delete nothing. The last entry then deletes all of them at once.
 
-// PreviewDeletion returns what a command would delete now. It ignores the command's AsOf.
+// PreviewDeletion returns what a command would delete now. It ignores the command's AsOf, the seq that keeps a retry
+// from deleting again.
 func (c *Calls) PreviewDeletion(ctx context.Context, command raftfsm.Delete) (expiry.Victims, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return expiry.Victims{}, err
@@ -68,7 +69,8 @@ func (c *Calls) survey(ctx context.Context, surveys []raftfsm.Survey) error {
 	return nil
 }
 
-// proposeNow is like Propose, but gives a deletion its time.
+// proposeNow is like Propose, but gives a deletion its time, because the state machine reads no clock. Package expiry
+// uses it to delete the topics of MQTT's retained messages that were cleared or have expired.
 func (d *Duties) proposeNow(ctx context.Context, command any) error {
 	if deletion, ok := command.(raftfsm.Delete); ok {
 		deletion.Clock = d.Clock.Now()

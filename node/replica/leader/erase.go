@@ -28,12 +28,14 @@ func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
 	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.UnpurgedMembers}, err
 }
 
-// BeginErasures makes the waiting erasures begin as soon as possible.
+// BeginErasures makes the waiting erasures begin as soon as possible. They normally wait for the erase interval, so
+// that many share one rewrite of the files.
 func (c *Calls) BeginErasures(ctx context.Context) error {
 	return c.configure(ctx, raftfsm.BeginErasures{Time: c.duties.Clock.Time().UnixNano()})
 }
 
-// AwaitedConsumers returns those that deletions wait for. It returns nil unless this node leads.
+// AwaitedConsumers returns the groups that have yet to handle a deletion, and so may still have copies of its messages.
+// It returns nil unless this node leads.
 func (c *Calls) AwaitedConsumers() []erasure.Consumer { return c.duties.Erasures.Awaited() }
 
 // RecordBackup notes a backup, or forgets its place if it has no Index. It sets the time itself.

@@ -10,6 +10,11 @@ import (
 // Publishing stalls if memtables or compaction jobs pile up, and both wait for a majority to build the same files.
 // This file tells the operator which voters are missing, and why. Each callback returns the rest of a sentence about
 // one voter, or "" if that voter has done its part.
+//
+// A voter's Health describes its oldest segment that isn't in the manifest yet (a proposal): BuiltFrom is its first
+// seq. A content checksum ignores compression, and a sum covers the exact bytes. Only the leader's bytes count toward
+// the majority. So a voter that has the same content in other bytes must copy the leader's file. CountBuilt and
+// CountJob are positive if the voter has those bytes.
 
 // ExplainSegments says why the oldest memtable isn't in the manifest yet.
 func (d *Duties) ExplainSegments() string {

@@ -116,6 +116,8 @@ func (t Table) Update(
 			atomicBatch = append(atomicBatch, w.Entry())
 		}
 		o, err := write(ctx, atomicBatch)
+
+		// The outcome's Index says which element of the atomic batch has failed. For a write, its Seq is a version.
 		aboutWrites := int(o.Index) >= len(c.Messages)
 		switch {
 		case err != nil:

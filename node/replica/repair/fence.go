@@ -58,7 +58,8 @@ func (rp *Repairer) CheckOwner(ctx context.Context) error {
 }
 
 // HasOtherOwner reports whether the store lists other nodes as the owner. It gives the leader vouchTime to add this
-// node. It returns false if the store fails or has lost its record.
+// node. It returns false if the store fails or has lost its record. A backup gets the result, because the backup of a
+// clone must not unpin objects.
 func (rp *Repairer) HasOtherOwner(ctx context.Context) (other bool) {
 	s := rp.o.Objects
 	if s.Client == nil {
@@ -196,6 +197,7 @@ func (rp *Repairer) updateOwner(
 		return err
 	}
 
+	// One member at a recorded site proves that this is the original cluster. Without one, Next returns nil.
 	next := old.Next(sites)
 	if old == nil && !rp.hasOwned() {
 		next = fence.Owner{s.Node: s.Site}.Next(sites)
@@ -223,6 +225,8 @@ func (rp *Repairer) updateOwner(
 
 // keepPin runs on the leader. It pins the objects of a former cluster, and returns when all of them are copied. It
 // replaces the pin only after progress, so a cluster that is stuck doesn't delay the former cluster's erasures forever.
+// The former cluster is the one from whose backup this one was restored. Add only widens the pin, and Replace can
+// narrow it.
 func (rp *Repairer) keepPin(ctx context.Context) {
 	ctx, done := context.WithCancel(ctx)
 	defer done()

@@ -57,6 +57,7 @@ func (rp *Repairer) copyOffered(ctx context.Context, m segments.FileMeta) (err e
 	leader := rp.leader
 	rp.mu.Unlock()
 
+	// Tier 0 is a segment, and a rate of 0 means no limit.
 	limit := disk.NewLimiter(0)
 	if m.Tier > 0 {
 		limit = rp.fetcher.limit

@@ -220,7 +220,7 @@ func (rp *Repairer) FetchStatus() FetchStatus {
 }
 
 // Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be
-// read from the object store.
+// read from the object store. A starting node doesn't become ready while the result is true.
 func (rp *Repairer) Progressing() bool {
 	missing := slices.ContainsFunc(rp.o.History.Files(), func(f segments.FileState) bool {
 		return !f.Here && !f.Stored && !rp.o.Builds.IsBuilding(f.FileMeta) && !rp.o.History.ReadsTwin(f.FileMeta)

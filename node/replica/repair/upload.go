@@ -23,6 +23,10 @@ import (
 // This file is the leader's work on the object store. Each round deletes and uploads some objects, and then commits
 // one edit of the manifest that records both. An object is retired when its file leaves the manifest. It is deleted
 // after a delay, unless a backup or a restored cluster has pinned it.
+//
+// A clone of a cluster has the same ID, so a record in the store says which of them owns the objects (keepOwner). A
+// cluster uploads nothing until it has been the owner once (hasOwned). A restored cluster borrows the objects of its
+// predecessor, and pins them (keepPin) until it has uploaded its own copies.
 
 const (
 	// One manifest edit records up to maxUploads new objects and maxDeletions deleted ones.

@@ -52,7 +52,7 @@ type Chooser struct {
 // remains describes the unexpired part of a range of stores.
 type remains struct {
 	version
-	topicPoints uint64          // see topicPointsIn and lastDeletionIn
+	topicPoints uint64          // changes with the deletions, and the trim points of single topics, that affect the range
 	empty       []segments.Hash // stores whose messages have all expired
 	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how
 	// much of it would be left.
@@ -235,6 +235,9 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		s := topic.SpanOf(t.Filter)
 		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
 	}
+
+	// An erasure has replaced the names in a masked tombstone by hashes, so that may match any file. A deletion also
+	// removes the copies of MQTT's retained messages.
 	deletes := func(n *retention.Tombstone) bool {
 		return n.First <= f.Last && f.First <= n.Last &&
 			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}) ||

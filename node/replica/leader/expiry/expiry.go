@@ -111,6 +111,7 @@ func (e *Expirer) oldest(r raftfsm.Retention, m segments.Manifest, now int64) ui
 }
 
 // trimByAge raises the trim point of each subtree that has a limit by age. A trim point is the first seq that is kept.
+// State.Before turns an uptime into the last seq that was stored before it.
 func (e *Expirer) trimByAge(ctx context.Context, now int64) {
 	var points []raftfsm.RulePoint
 	for _, r := range e.State.Subtrees().Rules {

@@ -17,6 +17,7 @@ import (
 // This file enforces rules that keep only the last N messages of each topic. The leader reads the rule's messages, and
 // remembers the newest N seqs of each topic. With N = 2 and messages at 5, 9 and 12, the one at 5 is replaced, and the
 // leader proposes 6 as the topic's trim point. The counts are only in memory, so a new leader reads them again.
+// Each tenant has its own worker, which checks its rules once per checkEvery, so a slow count delays no other tenant.
 
 const (
 	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get
@@ -86,7 +87,7 @@ type counter struct {
 	source  recovery.Source
 	filters *topic.Filters
 	keep    int
-	before  uint64 // messages before this seq count as replaced, regardless of KeepLast
+	before  uint64 // only for previews: messages before this seq expire by the policy's other limits, so they count too
 
 	view            *topic.View              // as of the last call of dropForgotten
 	position        uint64                   // the last seq that was counted
@@ -127,6 +128,7 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 		c.position = min(cursor.Position(), end)
 		err = cmp.Or(err, ctx.Err())
 		if cursor.BytesExamined() >= budget {
+			// Finish what the cursor has already decoded, or the next call would decode it again.
 			end = min(end, cursor.Loaded())
 			cursor.EndAt(end)
 		}
@@ -134,7 +136,8 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 	return cursor.BytesExamined(), err
 }
 
-// dropForgotten frees the counter's state for topics that the cluster has forgotten.
+// dropForgotten frees the counter's state for topics that the cluster has forgotten. IDs are reused, so a list that
+// begins before the first seq of the ID's current topic belongs to an earlier one.
 func (c *counter) dropForgotten(view *topic.View) {
 	if view == c.view {
 		return

@@ -12,6 +12,7 @@ import (
 
 // This file answers dry runs of retention policies, and changes nothing. It counts from the indexes of the files where
 // it can, so each amount is an estimate with a lower and an upper bound.
+// A Deletion here is what a policy would expire or replace, not a deletion of topics.
 
 // Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes
 // only some of these messages. Before is 0 if nothing is deleted.
@@ -72,6 +73,7 @@ const previewBudget = 256 << 20
 // trimSeq is the trim point that the policy's age and size limits produce. If previewKeepLast can't read
 // all messages, it assumes that the policy deletes the unread ones.
 func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, trimSeq uint64) (d Deletion, err error) {
+	// The counter reads up to c.position. It sums the messages that would go, and c.due gets each topic's new trim point.
 	c := newCounter(e.Source, policy)
 	end := e.History.End()
 	c.before = trimSeq

@@ -17,7 +17,7 @@ import (
 
 // A quota can limit the bytes that a tenant stores. The state machine adds what is published, but it reads no files,
 // so it can't tell how much retention has freed. The leader therefore counts the remaining bytes, and commits the
-// correct usage.
+// correct usage. Each tenant's worker does that for its quotas. In this file, "deletions" include expiry.
 
 const (
 	// After a count, the next one waits for a multiple of the time that it took. It waits less if half
@@ -81,6 +81,7 @@ func (last recount) due(now recount, u raftfsm.Usage) bool {
 }
 
 // deletionsIn returns a text that changes when a trim point rises that can affect the filters.
+// The text is only compared with the previous one. A masked tombstone has lost its names, so it may affect any filter.
 func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	affects := func(point retention.TrimPoint) bool {
 		return slices.ContainsFunc(filters, func(f string) bool { return retention.Narrow(point.Filter, f) != "" })

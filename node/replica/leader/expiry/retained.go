@@ -94,6 +94,8 @@ func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
 	due = inTurns(due)
 	for _, name := range due[:min(len(due), dropsPerRound)] {
 		end := ending[name]
+
+		// With Unchanged, the command does nothing if a client has stored a new value after AsOf.
 		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: end.seq, Unchanged: true}
 		if e.Propose(ctx, drop) != nil {
 			return
@@ -116,6 +118,7 @@ func inTurns(names []string) []string {
 	return names
 }
 
+// hasRetained reports whether any topic of copies exists. Subtree succeeds only for at most its limit of topics.
 func (e *Expirer) hasRetained() bool {
 	_, none := e.Topics.View().Subtree(nil, topic.RetainedRoot, 0)
 	return !none

@@ -147,6 +147,7 @@ func (wk *worker) read(ctx context.Context, filter string, f func() error) (ok b
 
 // trimByBytes raises the trim point of each subtree that exceeds its size limit.
 func (wk *worker) trimByBytes(ctx context.Context, rules []retention.Rule) {
+	// The cache of the subtrees' sizes keeps only what the previous check has used, so it doesn't grow.
 	wk.previous, wk.sizes = wk.sizes, map[subtreeRange]int64{}
 	var points []raftfsm.RulePoint
 	for _, r := range rules {

@@ -1,4 +1,5 @@
-// Package registerstest pins the bytes of the values of registers.
+// Package registerstest pins the bytes of the values of registers. During an upgrade, nodes of two versions read and
+// rewrite the same registers, so a changed field could lose data. Packages that own such a value test it with Golden.
 package registerstest
 
 import (
