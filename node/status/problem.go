@@ -31,7 +31,8 @@ const emptyPrefix = "empty data directory on "
 // ExplainsSilence reads the names back from it.
 func EmptySummary(nodes []string) string { return emptyPrefix + strings.Join(nodes, ", ") }
 
-// ExplainsSilence reports whether p says why a node runs, but doesn't answer the leader.
+// ExplainsSilence reports whether p says why a node runs, but doesn't answer the leader. The status then leaves out
+// KindMemberDown for that node, whose advice to start it would be wrong.
 func (p Problem) ExplainsSilence(node string) bool {
 	if p.Kind == KindEmptyVoter {
 		return slices.Contains(strings.Split(strings.TrimPrefix(p.Summary, emptyPrefix), ", "), node)

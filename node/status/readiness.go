@@ -29,7 +29,8 @@ const (
 	NoLeader          // it knows no leader, or has lost contact
 	CatchingUp        // it is applying the log or fetching files, for the first time since its start
 
-	// With these reasons, the node serves the requests that it can.
+	// With these reasons, the node serves the requests that it can. It still reports them, so that clients prefer other
+	// nodes, and a rolling restart doesn't stop the next one yet.
 	LeaderUnreached // it can't call the leader's API, and so can't forward publishes
 	FilesMissing    // it can't read some messages
 	Purging         // it still has bytes that were erased before it caught up
