@@ -415,6 +415,7 @@ func copyFrom(r io.Reader) func(io.Writer) error {
 }
 
 // removeData removes the data files in dir that m doesn't list or that have another encryption, and their checksums.
+// An encrypted file has its checksum in a second file, which the result doesn't count.
 func removeData(fsys disk.FS, dir string, m segments.Manifest, e *Encryption) (removed int, err error) {
 	named := make(map[string]bool, len(m.Files))
 	for _, f := range m.Files {

@@ -186,7 +186,8 @@ func encrypt(w io.Writer, recipients []age.Recipient, write func(io.Writer) erro
 	return encrypting.Close()
 }
 
-// checkEncrypted is like check, for a data file that the identities can decrypt.
+// checkEncrypted decrypts a data file, and compares it with the manifest's hash. Like check, it returns fs.ErrNotExist
+// if the file is missing, and ErrDamaged if it is damaged.
 func checkEncrypted(fsys disk.FS, name string, identities []age.Identity, f segments.FileMeta, p *progress) error {
 	err := readFile(fsys, path.Join(dataDir, name), identities, func(r io.Reader) error {
 		return copyChecked(io.Discard, f, p, copyFrom(r))
@@ -194,8 +195,8 @@ func checkEncrypted(fsys disk.FS, name string, identities []age.Identity, f segm
 	return cmp.Or(p.ctx.Err(), asDamage(err))
 }
 
-// receiveEncrypted is like receive, but encrypts the file. It also stores the checksum of the result, with which
-// later backups check the file without a secret key.
+// receiveEncrypted encrypts the data file that read supplies, and checks it against f on the way. It also stores the
+// checksum of the result, with which later backups check the file without a secret key.
 func receiveEncrypted(
 	fsys disk.FS, name string, recipients []age.Recipient, f segments.FileMeta, p *progress, read func(io.Writer) error,
 ) error {

@@ -54,7 +54,8 @@ func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, 
 	return nil
 }
 
-// checkObject is like check, but reads the file from the object store.
+// checkObject reads a data file from the object store, and verifies it. It returns fs.ErrNotExist if the object is
+// missing, and ErrDamaged if it is damaged.
 func checkObject(ctx context.Context, store objects.Store, key string, f segments.FileMeta, p *progress) error {
 	client := cold.Uncached(store)
 	defer client.Close()
@@ -71,7 +72,8 @@ func checkObject(ctx context.Context, store objects.Store, key string, f segment
 // pinPrefix begins the name of a backup's pin. The rest is random, because places on two machines can have one name.
 const pinPrefix = "backup-"
 
-// choosePin continues with the pin of the previous backup, if there is one.
+// choosePin continues with the pin of the previous backup, if there is one. A full backup needs none, and only reports
+// the old one, so that its caller can remove it.
 func (x *takeRun) choosePin() {
 	var old string
 	if x.old != nil {
@@ -84,6 +86,8 @@ func (x *takeRun) choosePin() {
 	}
 }
 
+// pin returns the pin for the objects of a state. Its field Erasure is the newest batch of erasures whose messages the
+// objects no longer have, so those erasures needn't wait for the pin.
 func (x *takeRun) pin(saved *raftfsm.Saved) fence.Pin {
 	p := fence.Pin{Name: x.pinName, PinnedBy: "the backup at " + x.Place, Time: time.Now().UTC(), Erasure: saved.Erased()}
 	for _, o := range saved.Manifest.Bucket.Objects {
@@ -116,6 +120,7 @@ func (x *takeRun) narrowPin(ctx context.Context, saved *raftfsm.Saved) error {
 }
 
 // dropNewPin removes the pin of a failed run, unless a backup has it. If that fails, chorale objects lists the pin.
+// Replacing a pin by one without keys removes it.
 func (x *takeRun) dropNewPin(ctx context.Context) {
 	if x.old == nil || x.old.Pin == "" {
 		_ = changePin(context.WithoutCancel(ctx), x.ObjectStore, fence.Pin{Name: x.pinName}.Replace)

@@ -68,6 +68,7 @@ func (p *progress) add(bytes int64) error {
 func (p *progress) Write(b []byte) (int, error) { return len(b), p.add(int64(len(b))) }
 
 // restart counts from the start of the file again. Reports resume when the count has passed the last one.
+// A file is passed twice if the check of an existing copy fails, and it is then copied anew.
 func (p *progress) restart() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

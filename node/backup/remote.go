@@ -34,6 +34,9 @@ func (e *objectStoreFailure) Unwrap() error { return e.cause }
 
 // Remote is the directory of a backup in an object store. It implements as much of disk.FS as this package needs. A
 // new file stays in a local directory until it is renamed, which uploads it. A Remote isn't safe for concurrent use.
+//
+// So taking, verifying and restoring use the same code for a directory and for a store. That code writes each file
+// under a temporary name, and renames it when it is complete.
 type Remote struct {
 	ctx    context.Context // disk.FS has no contexts
 	client *cold.Client

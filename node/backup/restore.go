@@ -17,7 +17,8 @@ import (
 	"filippo.io/age"
 )
 
-// Restore creates a new cluster from a backup.
+// Restore creates a new cluster from a backup. It fills the data directory of one node, which the others then join.
+// The cluster gets a new ID, because clients of the old one may have read past the end of the backup.
 type Restore struct {
 	From disk.FS // root of the backup
 	// Identities must have the secret key of a recipient if the backup is encrypted, and be empty otherwise.
@@ -47,6 +48,7 @@ type Target interface {
 // Run restores the backup. If it fails, call Run again to continue. No node can start with the data directory until
 // the restore is complete.
 func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.ClusterID, err error) {
+	// complete reads the description and the replicated state of a finished backup, and checks that they match.
 	d, saved, err := complete(r.From, r.Identities)
 	if err == nil {
 		err = r.checkObjects(ctx, d, saved)

@@ -27,6 +27,9 @@ import (
 // point: nothing of the previous backup is removed before it. Files that stay in the cluster's object store are pinned
 // there, so that the cluster doesn't delete them.
 
+// The pin first widens to the objects of both backups, and narrows to the new one's after the commit point. A fenced
+// cluster may be a clone whose backup shares the pin with the original's. So its pin never narrows.
+
 // maxStates limits how many times one backup reads the replicated state. A backup reads the state again if files
 // were deleted before it could copy them, if a node was restarting, or if the node's state is older than the
 // existing backup.
