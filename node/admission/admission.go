@@ -89,6 +89,8 @@ func (q *Queue) NewTask(c Class, tenant access.ID) *Task {
 
 // CaughtUp makes the task count as short again, and keeps its time of arrival. So a live subscription that falls behind
 // for a moment goes before a crowd that has come after it.
+//
+// The queue sorts tasks into levels by the permits that they have used, so that short tasks pass long ones (order.go).
 func (t *Task) CaughtUp() {
 	t.permits = 0
 	t.level = 0

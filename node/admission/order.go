@@ -37,7 +37,7 @@ type rank struct {
 	level   int    // changes only between steps
 	arrival uint64 // its number in order.arrivals
 	turnEnd int    // in the last level, the value of permits at which the task goes to the back
-	midStep bool   // see Task.Yield
+	midStep bool   // it holds the buffers of a half-done step, so it goes first in its level; see Task.Yield
 
 	index int // in its taskHeap, while the task waits
 }

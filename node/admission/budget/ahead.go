@@ -5,6 +5,10 @@ import (
 	"sync/atomic"
 )
 
+// This file limits the memory that a slow member of a group can occupy on its node. If its responses were only charged
+// to the budget, an honest member would lose its connection again and again. So its slots also wait for each other.
+// A permit here is a place among the call's readers, and is unrelated to admission control.
+
 // A call can have hundreds of readers, one for each slot of its groups. Each reads at least one whole message. So only
 // maxReading of them read at a time, and they stop once aheadBytes of their responses wait.
 const maxReading, aheadBytes = 4, 2 << 20
@@ -59,7 +63,8 @@ func (r *Reader) End() {
 }
 
 // Pass counts a response while handOver waits for the handler to take it. Unless too much is waiting, it releases the
-// permit first.
+// permit first. Otherwise the reader keeps it, so the other readers stop once all permits are held in this way.
+// Pass returns the error of handOver, or ErrClosed if the connection is closed.
 func (r *Reader) Pass(response any, handOver func() error) error {
 	if r == nil {
 		return handOver()

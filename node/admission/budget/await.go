@@ -9,12 +9,16 @@ import (
 
 // ThrottleUnauthenticated waits until unauthenticated callers may take this much processor time. It returns at once if
 // the call's connection has shown valid credentials.
+//
+// It is for expensive checks of credentials, such as the signature of a JWT. Anybody can cause that work, so all
+// unauthenticated callers share a small part of the processors.
 func ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
 	return Await(ctx, func(limited context.Context) error { return From(ctx).awaitWork(limited, cost) })
 }
 
 // Await calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the
-// silence for an outage.
+// silence for an outage. quota.LongWait is half of the time after which clients give up on a silent node. Reads use
+// Await to wait for a permit from admission control. The function await must fail only if its context ends.
 func Await(ctx context.Context, await func(context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, quota.LongWait)
 	defer cancel()

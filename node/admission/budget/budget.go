@@ -42,7 +42,7 @@ func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
 const workShare, workBurst = 0.05, 2 * time.Second
 
 // Unauthenticated callers from familiar hosts have regularShare for their first regularPayments, which is enough to
-// show credentials.
+// show credentials. A host is familiar if it has shown valid ones lately. A payment is one grant of processor time.
 const regularShare, regularPayments = 0.1, 2
 
 // Budget accounts for the connections of one node. It is safe for concurrent use.
@@ -93,7 +93,7 @@ func (b *Budget) newThrottle(share float64) *throttle {
 type Owner struct {
 	Tenant, Token uint64
 	Name          string // for the log
-	// Operator exempts the tenant from the queue of Call.Start.
+	// Operator says that the tenant is an operator. The budget treats it like any other.
 	Operator bool
 	// Valid reports whether the credentials still work. It must be safe for concurrent use.
 	Valid func() bool

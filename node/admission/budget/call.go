@@ -15,6 +15,9 @@ var ErrClosed = errors.New("the connection is closed")
 // Memory is charged to the call, and through it to its connection and its tenant. If the node's total exceeds the
 // limit, the budget closes connections, possibly this one. A handler gets its call with From, and reports its own
 // allocations with ChargeMemory. Whatever is still charged is released when the call ends.
+//
+// An unauthenticated connection also pays for processor time. Conn.credit is what it has paid in advance. If a call
+// makes that negative, the connection's next read waits for the throttle that unauthenticated callers share.
 type Call struct {
 	conn *Conn
 
@@ -205,6 +208,7 @@ func (k *Call) Resize(charged *int64, bytes int64) error {
 
 // While counts memory until use returns. If it returns ErrClosed, it hasn't called use.
 func (k *Call) While(bytes int64, use func() error) error {
+	// The fixed charge of each call already covers includedBytes.
 	if bytes <= includedBytes {
 		return use()
 	}

@@ -14,7 +14,8 @@ import (
 // hold up the tenant's other subscribers.
 const smallBytes = 512 << 10
 
-// TryReserve reports whether the handler may produce another response now. If not, it should call Reserve.
+// TryReserve reports whether the handler may produce another response now. If not, it should call Reserve. It fails
+// while other calls of the tenant wait, so that it doesn't overtake them.
 func (k *Call) TryReserve() bool {
 	if k == nil {
 		return true
@@ -36,6 +37,7 @@ func (k *Call) Reserve(ctx context.Context) error {
 	a := c.account
 	c.mu.Unlock()
 
+	// The tenant's account has one permit. Its holder is first in line, and gets sentSignal when room becomes free.
 	defer c.budget.countWait(time.Now())
 	a.waiting.Add(1)
 	defer a.waiting.Add(-1)
@@ -92,7 +94,8 @@ func (k *Call) setReserved(bytes int64) {
 	}
 }
 
-// produced counts a response in place of the reservation.
+// produced counts a response in place of the reservation. It also raises the tenant's largest recent response, which
+// Budget.Sweep lowers by an eighth each second.
 func (k *Call) produced(bytes int64) {
 	if a := k.conn.account; bytes > smallBytes && bytes > a.largest.Load() {
 		a.largest.Store(bytes)

@@ -12,6 +12,9 @@ import (
 // This file accounts for one connection. Its memory is charged to the account of its owner. Until it shows credentials,
 // it also pays for processor time: each handshake, byte and refused call lowers its credit. If the credit
 // is negative, Read waits until a throttle grants the debt. So a flood gets only a small share of the processors.
+//
+// A host is familiar if it has shown valid credentials lately. Its connections make their first payments to a separate
+// throttle (regulars), so that a flood from other addresses doesn't keep them from reconnecting.
 
 // maxUnauthenticatedWait is how long an unauthenticated connection waits for processor time before it is closed.
 const maxUnauthenticatedWait = 10 * time.Second
@@ -247,6 +250,7 @@ func (c *Conn) pay(buffered bool) error {
 			continue
 		}
 
+		// paid is what can be refunded later. It leaves out a ticket that throttle.reward has granted for free.
 		c.mu.Lock()
 		c.payments++
 		c.credit += debt + advance

@@ -2,6 +2,10 @@ package budget
 
 import "time"
 
+// Go can't measure memory or processor time per connection, so the budget charges these estimates. If the memory of all
+// connections exceeds its limit, it closes some. Only unauthenticated connections pay for processor time: they aren't
+// read until a shared throttle has granted what they owe.
+
 // These are estimates of memory that the budget can't see.
 const (
 	silentConnBytes = 8 << 10  // a connection that has sent nothing yet

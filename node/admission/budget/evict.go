@@ -152,6 +152,9 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 
 // evictMost closes connections that hold at least the given amount. It always takes from the account that holds most,
 // and there from the member that holds most.
+//
+// An unauthenticated connection is regular if its host has shown valid credentials lately (is familiar). It is probably
+// a client that reconnects, so it goes after the strangers.
 func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 	rankBy(list, func(c candidate) member { return c.member })
 	for i, c := range list {
@@ -205,6 +208,7 @@ func (b *Budget) Sweep() {
 	}
 	b.familiar.forget()
 
+	// Each read reserves as much as its tenant's largest recent response. That size decays, so one outlier doesn't last.
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, a := range b.tenants {

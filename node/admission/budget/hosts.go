@@ -8,6 +8,7 @@ import (
 
 // A host is familiar if it has shown valid credentials lately. Its new connections have a throttle of their own, so a
 // flood from other addresses doesn't keep regular clients from reconnecting. A sweep happens once per second.
+
 // host returns what identifies an unauthenticated caller. One machine often has a whole IPv6 network of 64 bits.
 func host(a net.Addr) string {
 	at, err := netip.ParseAddrPort(a.String())
@@ -28,7 +29,7 @@ const (
 )
 
 // familiarHosts remembers the hosts that have shown valid credentials lately. The zero value is empty. It is safe for
-// concurrent use.
+// concurrent use. It needs no time per host: every familiarSweeps, the newer set replaces the older one.
 type familiarHosts struct {
 	mu           sync.Mutex
 	newer, older map[string]bool

@@ -10,6 +10,9 @@ import (
 
 // This file charges the memory of HTTP requests to the budget. Each request is a Call. Wrappers around its body and its
 // ResponseWriter count the bytes that the handler reads and writes.
+//
+// The wrappers also tell the budget when a call waits for its client: Call.expected for more of the body, and unsent
+// bytes for a write. The budget closes the connection if a write stalls, or if the token of a waiting call is revoked.
 
 const (
 	// An HTTP handler has a body, its decoded form and its encoded form in memory at the same time.
@@ -157,7 +160,8 @@ func (r *response) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// FlushError is for http.ResponseController.
+// FlushError is for http.ResponseController. A flush can block on the client. So it counts some bytes as unsent
+// meanwhile, or the budget wouldn't notice the stall.
 func (r *response) FlushError() error {
 	r.call.unsent(callBytes)
 	defer r.call.unsent(-callBytes)

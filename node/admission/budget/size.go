@@ -10,6 +10,8 @@ import (
 // Size returns the memory that a request or a response refers to, such as a protobuf message or a map for JSON. A
 // message with many small parts can take thirty times its encoded size. Size leaves out unexported fields, and counts
 // shared parts each time. The value must have no cycles.
+//
+// Handlers charge the result to their call. With the encoded size, a client could hold far more than the budget sees.
 func Size(v any) int64 { return int64(beyond(reflect.ValueOf(v))) }
 
 var deliveryType = reflect.TypeFor[*api.Delivery]()

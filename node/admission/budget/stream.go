@@ -15,6 +15,10 @@ func Serve(ctx context.Context, conn net.Conn, handle func(context.Context, net.
 }
 
 // stream counts what an unauthenticated caller has sent, until the first answer, and what is being written.
+//
+// The first part is the preamble, such as MQTT's CONNECT. It counts preambleFactor times, because parsing enlarges it.
+// Conn.known says that the caller has shown valid credentials. Conn.enforce closes connections if the node's limit is
+// exceeded, and fails if this one is closed.
 type stream struct {
 	net.Conn
 	call     *Call
@@ -39,7 +43,8 @@ func (s *stream) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write must get at most writeStepBytes at a time, or a slow reader looks stalled.
+// Write must get at most writeStepBytes at a time, or a slow reader looks stalled: progress is noted only after each
+// write, and the budget closes a connection without any. The factor copies estimates the handler's copies of the bytes.
 func (s *stream) Write(b []byte) (int, error) {
 	k, c := s.call, s.call.conn
 	k.unsent(int64(len(b)) * copies)

@@ -13,6 +13,7 @@ import (
 // A short wait is backpressure. A long one would look like an outage to the client.
 //
 // A request of any size passes if none of its rates is in debt. Later requests wait until the debt it leaves is paid.
+// Meter.try applies that rule. It either charges all costs, or returns one whose rate is in debt, and for how long.
 
 // How long Admit lets a request wait.
 const (
@@ -53,8 +54,8 @@ func WithShortWait(ctx context.Context) context.Context {
 	return context.WithValue(ctx, shortWaitKey{}, true)
 }
 
-// Admit is like Take, but it waits only if the wait will end in time: within LongWait or ShortWait, and well before the
-// deadline of ctx. Otherwise it returns a *Throttled at once.
+// Admit waits until no rate is in debt, and charges the costs. Unlike Take, it waits only if the wait will end in time:
+// within LongWait or ShortWait, and well before the deadline of ctx. Otherwise it returns a *Throttled at once.
 func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 	if len(costs) == 0 {
 		return nil

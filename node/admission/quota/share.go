@@ -29,6 +29,7 @@ const (
 
 // Share divides the write path fairly between tenants, without any quota. It is safe for concurrent use.
 type Share struct {
+	// Each window is a semaphore per tenant. Batches counts bytes, and Conditions counts the filters of conditions.
 	Batches, Conditions *Window
 
 	mu sync.Mutex
@@ -49,7 +50,7 @@ func NewShare() *Share {
 	}
 }
 
-// Note records that a tenant has published, through any node.
+// Note records that a tenant has published, through any node. The state machine calls it when it applies a batch.
 func (s *Share) Note(tenant access.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -70,8 +71,8 @@ func (s *Share) Crowded(tenant access.ID) bool {
 	return time.Since(other.at) < activeFor
 }
 
-// Admit waits until a tenant may submit a batch. Without windows, only its conditions make it wait. Call release when
-// the batch has its result. Admit fails only if ctx ends.
+// Admit waits until a tenant may submit a batch. If windows is false, as when fair sharing is turned off, only its
+// conditions make it wait. Call release when the batch has its result. Admit fails only if ctx ends.
 func (s *Share) Admit(ctx context.Context, tenant access.ID, batch []byte, windows bool) (release func(), err error) {
 	leaveConditions := func() {}
 	if message.HasConditions(batch) {

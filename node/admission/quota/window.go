@@ -13,6 +13,9 @@ import (
 
 // Window limits how much each tenant has in flight. It is a semaphore per tenant, so a tenant waits only for its own
 // work, in the order of arrival. It is safe for concurrent use.
+//
+// Fair sharing (Share) has one for the bytes of batches, and one for the filters of their conditions. So a busy tenant
+// can put only a little work ahead of another tenant's message.
 type Window struct {
 	size   int64
 	waited atomic.Int64 // in nanoseconds
@@ -31,7 +34,8 @@ func newWindow(size int64) *Window {
 }
 
 // Enter waits until work fits into its tenant's window. Work that is larger than the window fills it. The caller must
-// call leave at least once. Enter fails only if ctx ends.
+// call leave at least once. Further calls do nothing, so a timeout and a result can both call it. Enter fails only if
+// ctx ends.
 func (w *Window) Enter(ctx context.Context, tenant access.ID, size int) (leave func(), err error) {
 	n := min(max(int64(size), 1), w.size)
 	capacity := w.addDemand(tenant, n)
@@ -69,7 +73,8 @@ func (w *Window) addDemand(tenant access.ID, n int64) *semaphore.Weighted {
 	return t.capacity
 }
 
-// exceeded reports whether a tenant wants more than its window, so that some of its work waits.
+// exceeded reports whether a tenant wants more than its window, so that some of its work waits. Share makes such a
+// tenant rest after each batch.
 func (w *Window) exceeded(tenant access.ID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
