@@ -24,6 +24,8 @@ func (compressor) Compress(w io.Writer) (io.WriteCloser, error) { return &messag
 // pieceBytes limits the size of a write. gRPC copies each write into a pooled buffer, and its next size is 1 MiB.
 const pieceBytes = 32 << 10
 
+// messageWriter turns one response of a subscription into one gzip stream. Stream borrows a shared encoder only during
+// each Append, so thousands of subscriptions need only one encoder per processor.
 type messageWriter struct {
 	to     io.Writer
 	stream Stream

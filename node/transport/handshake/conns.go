@@ -10,6 +10,9 @@ import (
 
 // Conns is a set of open connections, which lets a listener close them all when the node stops. The zero value is
 // empty. It is safe for concurrent use.
+//
+// Closing a listener leaves its connections open, and Raft doesn't close all of its own. The ports for clients use a
+// set too, so that a stuck client can't delay the shutdown.
 type Conns struct {
 	mu     sync.Mutex
 	open   map[*openConn]struct{}

@@ -33,7 +33,7 @@ type Hello struct {
 type Known struct {
 	Incarnation members.Incarnation // identifies the data directory
 	Run         members.Run         // identifies the start of the node that the cluster has registered last
-	Changed     uint64
+	Changed     uint64              // the Raft index of the record's last change, so that an outdated record is ignored
 }
 
 // Node is this node's side of each handshake. It is safe for concurrent use if its functions are.

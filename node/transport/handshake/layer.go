@@ -34,7 +34,9 @@ const (
 // Layer carries Raft's connections over TCP. It implements raft.StreamLayer and is safe for concurrent
 // use.
 //
-// The caller sends a Hello, and the called node replies with an answer. Both are JSON. After that, the
+// The caller sends a Hello, and the called node replies with an answer. Both are JSON.
+// The Hello names the cluster and both nodes, because an address can pass to another node. Each side also says which
+// data directory it knows for the other (Known), so that a node on an outdated copy notices. After that, the
 // connection belongs to Raft.
 type Layer struct {
 	net.Listener
@@ -179,6 +181,7 @@ func (n Node) Original(run members.Run, hostPort string, connect Connector) (run
 		return func(context.Context) bool { return false }
 	}
 
+	// The node greets itself, and names its last registered start. A process on an outdated copy refuses that Hello.
 	h := Hello{n.Cluster(), n.ID, n.ID, Known{d.Incarnation, d.Runs[0], d.Registered}}
 	return func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -202,6 +205,7 @@ func (l *Layer) Accept() (net.Conn, error) {
 	return l.add(conn, sync.OnceValue(func() error {
 		err := l.receiveHello(conn)
 		if err == nil {
+			// The caller is another node, so the limits on the connections of clients don't apply.
 			budget.Of(conn.RemoteAddr()).Trust()
 		} else if !errors.Is(err, net.ErrClosed) {
 			host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())

@@ -72,6 +72,9 @@ func (t *Transport) Fingerprint() string {
 }
 
 // mustClose reports whether the certificate of a connection is revoked, and its grace is over.
+//
+// Transport.Recheck regularly asks that for each open connection. w.fingerprint is that of the peer. w.own is the one
+// that this node has shown in a call to another node, which the connection keeps even after a renewal.
 func (w *watched) mustClose(now time.Time) bool {
 	if w.transport.isRevoked(w.own) && w.own != w.transport.Fingerprint() { // a new connection will work
 		return true

@@ -118,6 +118,9 @@ func (t *Transport) Recheck(now time.Time) {
 }
 
 // config returns the settings for one connection, in either direction.
+//
+// The certificate of every node has the name api.NodeName, so TLS only proves that the peer is some node. Package
+// handshake checks which one. nodesOnly is true if the peer must be a node.
 func (t *Transport) config(set *certs.Set, protocols []string, nodesOnly bool) *tls.Config {
 	c := &tls.Config{
 		Certificates:         []tls.Certificate{*set.Certificate},
