@@ -429,7 +429,8 @@ func (c Config) advertised(bound net.Addr) string {
 // FeatureLevel returns the highest feature level that this version knows.
 func FeatureLevel() int { return int(raftfsm.NewestFeatures()) }
 
-// stopWait returns the replica's share of ShutdownTimeout. The rest is for closing the connections of clients.
+// stopWait returns the replica's share of ShutdownTimeout. Before it, MQTT clients get mqttWait to save their sessions.
+// After it, all clients get closeWait to receive their last responses.
 func (c Config) stopWait() time.Duration {
 	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5) - c.mqttWait()
 }

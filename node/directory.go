@@ -55,6 +55,9 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 
 // current picks one record for a node that gossip has seen at two addresses. It returns the record from Gossip.Moved if
 // m isn't alive, or if that record's run ID matches the member list. Otherwise it returns m.
+//
+// Gossip keeps both records, and can't tell which is current. But each start of a node has a random ID, its run, and
+// the cluster registers the newest one in the member list.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
 	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {
@@ -103,6 +106,8 @@ func (d directory) Others() (ids []raft.ServerID) {
 // address, which may belong to another node now. For an unknown node, it returns an address that can't be dialed.
 func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	m, _ := d.find(id)
+
+	// Raft tries the addresses in order. If gossip has a second record of the node, that is a fallback.
 	moved, ok := d.gossip.Moved(string(id))
 	if !ok || !d.ours(moved) || m.Raft == "" {
 		moved = m

@@ -30,6 +30,8 @@ func (p *process) firstState(hasData bool, logEnd uint64) membership.State {
 		},
 		HasData: hasData,
 	}
+
+	// Step is a pure function, so it gets the random ID in advance, in case this node bootstraps a cluster.
 	rand.Read(s.NewCluster[:])
 	return s
 }
@@ -79,7 +81,8 @@ func (h joinHost) Announce(a membership.Announce) error {
 // hasData reports whether the Raft log or a snapshot has data.
 func (p *process) hasData() bool { return p.announced.Load().HasData }
 
-// meta returns what this node tells the others by gossip.
+// meta returns what this node tells the others by gossip. With Ending and Drained, they can tell a shutdown from a
+// crash. Founders identifies the data directories of the cluster's initial members.
 func (p *process) meta() membership.Meta {
 	a := p.announced.Load()
 	return membership.Meta{
@@ -98,7 +101,8 @@ func (p *process) meta() membership.Meta {
 	}
 }
 
-// emptyVoters returns a problem if voters run with an empty data directory.
+// emptyVoters returns a problem if voters run with an empty data directory. Such a node has lost the record of its
+// votes, so it can't vote until a leader has admitted it again. That needs a majority of the voters without it.
 func (p *process) emptyVoters() []status.Problem {
 	ids := voters.Of(p.replica.Raft().Servers())
 	empty, majority := membership.EmptyVoters(ids, p.dir.Identity().Founders, p.directory.others())

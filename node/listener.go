@@ -82,6 +82,8 @@ func (l *countingListener) Accept() (net.Conn, error) {
 		if l.admission != nil && !l.budget.Flooded() {
 			_ = l.admission.NewTask(admission.Start, 0).Acquire(context.Background()) // fails only with its context
 		}
+
+		// Add fails after CloseAll, when the node stops. It has then closed the connection.
 		if conn, ok := l.Add(l.budget.Add(conn)); ok {
 			return conn, nil
 		}

@@ -32,6 +32,8 @@ const (
 	gossipBurst, gossipEvery = 100, 10 * time.Second
 )
 
+// logger returns the node's logger. At the levels debug and trace, it drops nothing. Otherwise the filter applies.
+// Config.hush is for the nodes of RunDev, which stop together, and would each report the others as lost.
 func (c Config) logger(filter *logFilter) hclog.Logger {
 	out := c.LogOutput
 	if out == nil {

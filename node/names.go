@@ -44,7 +44,8 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 		return host, nil
 	}
 
-	// The node has moved if the saved address belonged to its machine then, but doesn't now.
+	// The node has moved if the saved address belonged to its machine then, but doesn't now. It can't listen on that
+	// address, so it must wait for DNS. Only for "advertise" can it guess instead, and let gossip choose an address.
 	saved := p.host
 	moved := saved.Local && !isLocal(saved.IP)
 	if saved.Name == host && (!moved || flag == "advertise") {

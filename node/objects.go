@@ -21,6 +21,8 @@ func OpenObjectStore(address string) (objects.Store, error) {
 	case err == nil && (u.Scheme == "s3" || u.Scheme == "gs"):
 		return s3.Open(u)
 	case err == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && filepath.IsAbs(u.Path):
+		// The URL has nothing but a path. Others may write to that directory, so Confined follows no link out of it.
+		// fence.Dir is the subdirectory with the pins. If a backup runs as root, its pin gets the owner of that directory.
 		return objects.Dir{FS: disk.Confined(u.Path, fence.Dir), URL: address}, nil
 	}
 	return nil, errors.New("want s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY")

@@ -27,6 +27,7 @@ func (p *process) seekOriginal() {
 	p.unique = make(chan struct{})
 	p.copied = make(chan struct{})
 
+	// A directory with another ID has never run as this node. checkIdentity later decides whether the ID may change.
 	id := p.dir.Identity()
 	if id.Node != p.config.ID {
 		close(p.unique)

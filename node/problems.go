@@ -8,7 +8,8 @@ import (
 	"chorale/node/status"
 )
 
-// This file has the problems that only gossip shows. Finding them needs no leader.
+// This file has the problems that only gossip shows. Finding them needs no leader, so a node can explain why there is
+// none. process.watch regularly passes in the members as this node sees them, and adds the results to its status.
 
 // refusedMembers returns a problem for each node that runs, but takes no part in the cluster.
 func refusedMembers(nodes []*api.MemberStatus) (problems []status.Problem) {

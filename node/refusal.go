@@ -38,6 +38,9 @@ func (p *process) saveRefusal(cause error) {
 
 // mustExit reports whether the node exits in spite of Config.StayUp, and lets its next start report the refusal. A node
 // that has worked may have found damage that is only in its memory.
+//
+// MustSave is true for a reason that only other nodes can tell, such as a removal. The next start may not learn it
+// again, so the node exits only if it has saved the reason.
 func (p *process) mustExit(r *datadir.Refusal) bool {
 	if r.Reason.MustSave() {
 		return p.ran.Load() && p.savedRefusal.Load()
@@ -104,6 +107,7 @@ func (p *process) openRefused(r *datadir.Refusal) error {
 	p.knownPeers, _ = datadir.Peers(p.config.Dir)
 	p.savedRevocations, _ = datadir.Revocations(p.config.Dir)
 
+	// listen binds all ports, but a refused node serves neither MQTT nor Raft.
 	p.config.MQTT = ""
 	if err := p.openTLS(); err != nil {
 		return err

@@ -380,6 +380,8 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 	}
 	p.onClose(p.raftLog.Close)
 
+	// Bind refuses a log from another data directory, whose random ID (its incarnation) differs. UndoBootstrap only
+	// removes the remains of an interrupted bootstrap, so that they don't count as data.
 	if err := p.withSpace(func() error { return p.raftLog.Bind(uint64(p.dir.Identity().Incarnation)) }); err != nil {
 		return nil, err
 	}

@@ -107,6 +107,8 @@ func (p *process) watchTLS(ctx context.Context) error {
 	for {
 		set := store.Current()
 		now := time.Now()
+
+		// TLS checks a certificate only in the handshake. Recheck closes the connections whose peer's is no longer valid.
 		p.tls.Recheck(now)
 		if set != applied {
 			if err := p.gossip.SetKeys(set.GossipKeys); err != nil {

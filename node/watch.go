@@ -240,7 +240,8 @@ func (p *process) watchOldData(ctx context.Context) error {
 	return nil
 }
 
-// watchRestarts renews the connections to each node that gossip shows with a new run, until ctx ends.
+// watchRestarts renews the connections to each node that gossip shows with a new run, until ctx ends. A run is the
+// random ID of one start. The node may have moved, and calls to its old address would wait for their timeouts.
 func (p *process) watchRestarts(ctx context.Context) error {
 	// Gossip can know a node at two addresses: its usual one, and one to which it has moved.
 	type place struct {
