@@ -12,6 +12,9 @@ import (
 
 // A run has client processes that faults can hit: the tool's own consumers, or the user's application (--exec).
 // This file has the steps of Run that start them, and that check the application in the end.
+//
+// An attached cluster is an existing one that the tool hasn't started. A probe is one message from a new client, and
+// r.await counts a wait that takes longer than r.Settle against the cluster.
 
 // startPrograms starts the user's application, or else the tool's consumers. python may be nil.
 func (r *run) startPrograms(ctx context.Context, python *traffic.Python) (err error) {

@@ -17,7 +17,8 @@ type Builtin struct {
 	Text    string `json:"text"`
 }
 
-// Builtins returns the built-in scenarios, sorted by name.
+// Builtins returns the built-in scenarios, sorted by name. With them, chorale-chaos can list scenarios and run one by
+// name, without any files beside its binary.
 func Builtins() (out []Builtin) {
 	entries, _ := builtin.ReadDir("scenarios") // embedded files can't fail
 	for _, e := range entries {

@@ -21,6 +21,9 @@ import (
 var ErrUnavailable = errors.New("can't run here")
 
 // Plan checks a scenario, and makes all choices that it leaves open. Planning the result again changes nothing.
+//
+// The result is plain data, so a user can repeat, edit or shrink a failed run. Targets such as "leader" stay open until
+// the fault starts. An attached cluster (c.Attach) is an existing one, which the tool hasn't started.
 func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if err := s.Check(); err != nil {
 		return s, err
@@ -42,6 +45,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	for _, name := range s.Random {
 		if name == "all" {
 			random = append(random, slices.DeleteFunc(faults.All(), func(f *faults.Fault) bool {
+				// A fatal fault destroys all copies of some messages, so no cluster could pass.
 				return f.Fatal || s.Nodes < f.MinNodes || c.Lacks(f.Needs) != nil
 			})...)
 			continue
@@ -77,6 +81,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 
 // optional returns s.Optional, and the faults that only "random all" has drawn. The user hasn't asked for those by
 // name, and in a long list, one often finds nothing to break.
+// A run can't pass if a fault that isn't optional never has an effect.
 func optional(s scenario.Scenario, drawn []scenario.Event) []string {
 	names := slices.Clone(s.Optional)
 	for _, e := range drawn {
@@ -122,6 +127,7 @@ func draw(list []*faults.Fault, duration time.Duration, application bool, rng *r
 		round := []*faults.Fault{decks[0].next(rng)}
 		slices.Reverse(decks) // the other deck begins the next round
 		for range rng.IntN(3) {
+			// A fault is marked Alone if even a correct cluster may fail when it overlaps with others.
 			if f := pick(rng, list); !f.Alone && !round[0].Alone && !slices.Contains(round, f) {
 				round = append(round, f)
 			}

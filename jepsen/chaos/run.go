@@ -72,8 +72,9 @@ type run struct {
 // Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults
 // and still judges the run. An error means that the run couldn't be carried out, and says nothing about the invariants.
 //
-// The program must have called netns.Enter, unless the cluster is attached.
+// The program must have called netns.Enter, unless the cluster is attached: an existing one that Run doesn't start.
 func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *report.Run, err error) {
+	// If the cluster has other clients (Shared), the tool stays in a new subtree, and judges only the messages there.
 	root := traffic.OwnRoot
 	if o.Shared() {
 		root = "chaos-" + strings.ToLower(rand.Text()[:8])
@@ -266,6 +267,7 @@ func overload() string {
 }
 
 // awaitRecovery waits until the nodes are ready, store a message, and deliver it.
+// A probe is one message from a new client. The traffic's followers are live subscribers, not nodes.
 func (r *run) awaitRecovery(ctx context.Context) error {
 	if err := r.cluster.AwaitReady(ctx); err != nil {
 		return err

@@ -25,6 +25,7 @@ import (
 // schedule injects the events at their times, and returns when all have ended. Events overlap, with two exceptions.
 // A serial fault waits for the previous serial one. A fault that runs alone waits for all others and for a ready
 // cluster, and nothing else starts until it has ended.
+// The exceptions exist because even a correct cluster may fail if such faults overlap.
 //
 // A wait shifts the rest of the scenario. If a serial event at 5 s starts 3 s late, the event at 6 s starts at 9 s.
 // Otherwise, all overdue events would start at once.
@@ -95,6 +96,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 	r.progress("%s", line)
 
 	// Some faults handle their victims one after the other, so allow the duration once for each.
+	// r.await adds the time for recovery. It counts a timeout against the cluster, and other errors against the tool.
 	r.await(stopCtx, e.For*time.Duration(max(len(nodes), 1)), line, func(ctx context.Context) error {
 		if err != nil {
 			return err
@@ -108,6 +110,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 				done.IdleHook = errors.Is(why, testbed.ErrIdleHook)
 			},
 			Wait: func() error {
+				// With progress=yes, the fault lasts until the cluster has acknowledged a new message.
 				if wait.Sleep(stopCtx, e.For) && e.Progress {
 					return r.traffic.Probe(ctx)
 				}

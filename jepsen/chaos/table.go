@@ -16,6 +16,7 @@ import (
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.
 const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
+// staysDown keeps a killed node down until the others have acknowledged a new message.
 const staysDown = "down=yes progress=yes"
 
 const everyStoreFault = `at 3s object-store for=1.5s progress=yes how=forget
@@ -77,8 +78,8 @@ type Variant struct {
 // String returns a name such as "truncate log end".
 func (v Variant) String() string { return strings.Join(append([]string{v.Row}, v.Choices...), " ") }
 
-// Variants returns the scenarios of the table, row by row. Each fault has a row, unless it is fatal. The last rows
-// combine faults.
+// Variants returns the scenarios of the table, row by row. Each fault has a row, unless it is fatal, which means that
+// no cluster can pass it. The last rows combine faults.
 func Variants() (out []Variant) {
 	for _, f := range faults.All() {
 		if f.Fatal {

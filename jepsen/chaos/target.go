@@ -15,6 +15,7 @@ import (
 )
 
 // leaderWait is how long an event waits for a leader. After that, the event uses a random node instead of the leader.
+// An event is one fault of a scenario. An overlapping fault may keep the cluster from electing a leader.
 const leaderWait = 2 * time.Second
 
 // roles are the targets that don't name nodes. They are resolved only when the event starts, because the leader

@@ -17,6 +17,9 @@ import (
 //
 // A call that can be made to fail first passes Disk.admit, which applies the active rules: it returns an error,
 // or blocks. Only then does the call change the tree in memory.
+//
+// Faults add those rules, such as "fail each sync of *.wal". The tree also remembers which changes aren't synced yet,
+// so that a simulated power cut can lose them.
 type node struct {
 	fs.Inode
 	disk  *Disk

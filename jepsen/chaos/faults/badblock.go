@@ -10,6 +10,8 @@ import (
 
 const blockSize = 4096
 
+// This fault destroys synced data, so it needs a majority of intact nodes, and must overlap no other fault (Alone).
+// damageFile kills the victim, edits a random file of the chosen kind, and later waits until the node works again.
 func init() {
 	register(Fault{
 		Name:     "bad-block",

@@ -4,6 +4,8 @@ package faults
 
 import "context"
 
+// This fault tests that retries are stored only once. It hits the tool's own clients (Traffic), and no node. They
+// restart by themselves, so there is nothing to undo, and e.Wait only lets the fault's duration pass.
 func init() {
 	register(Fault{
 		Name:    "client",

@@ -40,6 +40,7 @@ func init() {
 				return testbed.Each(e.Nodes, func(n *testbed.Node) error { return n.ShiftClock(by) })
 			}
 
+			// e.Wait blocks for the fault's duration. It runs in a goroutine, so that the clock can strobe meanwhile.
 			waited := make(chan error, 1)
 			go func() { waited <- e.Wait() }()
 

@@ -14,6 +14,8 @@ var copiedOption = Option{
 	Name: "copied", Help: "the state of the original when it is copied", Values: []string{"running", "running", "stopped"},
 }
 
+// Two processes with one ID could vote twice in a term, so the cluster must refuse one. The fault overlaps no other
+// (Alone). waitThen gets the result of the start, waits for the fault's duration, and then runs the check.
 func init() {
 	register(Fault{
 		Name:    "clone",
@@ -48,6 +50,7 @@ func (e *Event) awaitRefusal(ctx context.Context, clone *testbed.Node) error {
 }
 
 // withClones clones each victim in turn, and calls run before the clone has started.
+// The original is paused or killed while it is copied, so that the copy shows one moment, like a disk snapshot.
 func (e *Event) withClones(ctx context.Context, run func(original, clone *testbed.Node) error) error {
 	for _, n := range e.Nodes {
 		halt, resume := n.Pause, n.Resume

@@ -12,6 +12,9 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// These faults hit a client's process instead of a node. Each ends with a wait for its duration, and then undoes its
+// harm (waitThen). Longest limits a random duration. It is high for pauses and cuts, so that they can outlast a lease.
+
 // ConsumerOption is the option that names the victim of a consumer's fault. Its values are c1 to c3, or app1, app2
 // and so on if the user's application replaces the tool's consumers.
 const ConsumerOption = "consumer"

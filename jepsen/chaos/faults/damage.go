@@ -15,6 +15,9 @@ import (
 
 // This file has the steps that faults such as flip, truncate and bad-block share: kill a node, change its files,
 // and start it again.
+//
+// The victims are e.Nodes. Node.Edit gives access to the data directory of a node that is down, and ErrNoEffect
+// reports that a fault found nothing to break.
 
 // kinds has patterns for the names of each kind of file in a data directory.
 var kinds = map[string][]string{

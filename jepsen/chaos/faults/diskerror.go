@@ -25,6 +25,7 @@ func init() {
 			{Name: fileOption.Name, Help: fileOption.Help, Values: []string{"*"}, Check: fileOption.Check},
 		},
 		Inject: func(ctx context.Context, e *Event) error {
+			// Until the fault ends, an exit of a victim doesn't fail the run.
 			for _, n := range e.Nodes {
 				defer n.AllowExit()()
 			}
@@ -40,6 +41,7 @@ func init() {
 
 // withRule applies a rule to the disks of the victims for the duration of the fault. It then waits up to callWait until
 // the rule has affected a call on each disk.
+// A node makes some calls only rarely, and a fault that has hit none has tested nothing (ErrNoEffect).
 func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
 	var hits []<-chan struct{}
 	var removers []func() int

@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// No real disk fills up: the data directories are on faultfs, a file system in the tool's memory. For the fault's
+// duration, withRule makes it refuse each call of the victims that creates or extends a file (Grow).
 func init() {
 	register(Fault{
 		Name:    "disk-full",

@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// withRule blocks the calls for the fault's duration, in the file system that the tool serves (faultfs). Longest limits
+// a random duration, and lets it exceed those 10 s. Without AllowExit, the node's exit would fail the run.
 func init() {
 	register(Fault{
 		Name:    "disk-hang",

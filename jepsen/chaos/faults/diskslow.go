@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// withRule delays the calls for the fault's duration, in the file system that the tool serves (faultfs). Longest limits
+// a random duration. Two faults that are Serial never overlap.
 func init() {
 	register(Fault{
 		Name:    "disk-slow",

@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// Each node's host has its own name server, so the fault can hit single nodes. That server stays silent (none), or
+// answers NXDOMAIN (unknown) or SERVFAIL (error). A target that is listed twice is drawn twice as often.
 func init() {
 	register(Fault{
 		Name:    "dns",
@@ -25,6 +27,7 @@ func init() {
 		},
 		Inject: func(_ context.Context, e *Event) error {
 			for _, n := range e.Nodes {
+				// This breaks the server now, and mends it when e.Wait has let the fault's duration pass.
 				defer n.BreakNames(netns.Answer(e.Options["answer"]))()
 			}
 			return e.Wait()

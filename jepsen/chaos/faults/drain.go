@@ -25,6 +25,8 @@ func init() {
 				if err == nil && !clean {
 					e.Foundf("crashes", "%s didn't stop cleanly when it was drained", n.Name)
 				}
+				// Even after an error, restart must start the node: the testbed keeps a drained node down until then. It returns
+				// after the fault's duration. With down=yes (downOption), the node stays down for that time.
 				if err := e.restart(err, n); err != nil {
 					return err
 				}

@@ -63,6 +63,8 @@ type Option struct {
 var ErrNoEffect = errors.New("no effect")
 
 // Event is one injection of a fault.
+//
+// It can also hit an attached cluster: an existing one, which the tool controls only through the user's shell commands.
 type Event struct {
 	Cluster *testbed.Cluster
 	Traffic *traffic.Traffic

@@ -8,6 +8,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// This fault destroys synced data, so it needs a majority of intact nodes, and must overlap no other fault (Alone).
+// damageFile kills the victim, edits a random file of the chosen kind, and later waits until the node works again.
 func init() {
 	register(Fault{
 		Name:     "flip",

@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// The damage is spread over all nodes, so the cluster can't count on one intact node, and must repair file by file.
+// No other fault may overlap (Alone), because it could destroy the remaining copies.
 func init() {
 	register(Fault{
 		Name:    "helix",
@@ -48,6 +50,7 @@ func init() {
 			if err := e.waitThen(func() error { return testbed.Each(nodes, (*testbed.Node).Start) }, err); err != nil {
 				return err
 			}
+			// A node notices damage only when it reads it. AwaitIntact makes it read all files, until none is damaged.
 			return testbed.Each(nodes, func(n *testbed.Node) error { return n.AwaitIntact(ctx) })
 		},
 	})

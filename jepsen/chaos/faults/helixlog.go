@@ -16,6 +16,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// A node could mistake damage for an incomplete write, and cut off its log there. If all did that, acknowledged
+// messages would be lost. So each must refuse to run. No other fault overlaps with this one (Alone).
 func init() {
 	register(Fault{
 		Name:    "helix-log",
@@ -73,6 +75,7 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 
 // checkedByte chooses a byte in a file of the Raft log whose damage a node must notice. It skips the padding and the
 // seals, which have no checksum. It also skips the last frame, because damage there looks like an incomplete write.
+// Here, a frame is one write to the log, and its first 8 bytes are its seal.
 func checkedByte(log []byte, rng *rand.Rand) (at int, ok bool) {
 	const block, seal = 4096, 8 // see package wal
 

@@ -17,6 +17,8 @@ func init() {
 		Targets: anyNodes,
 		Options: []Option{downOption},
 		Inject: func(ctx context.Context, e *Event) error {
+			// silence kills all victims (e.Nodes) together. restart takes its error, and starts them again at once, as a
+			// supervisor would. With down=yes (downOption), it first waits for the fault's duration.
 			return e.restart(e.silence(ctx, (*testbed.Node).Kill), e.Nodes...)
 		},
 	})

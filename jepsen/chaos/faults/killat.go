@@ -26,6 +26,8 @@ var steps = map[string]struct {
 	"delete": {faultfs.Remove, "*.seg"},
 }
 
+// A kill at a random moment rarely hits these short steps. The tool serves the nodes' file system (faultfs), so it can
+// recognize a step by its system call, without any hook in the node.
 func init() {
 	register(Fault{
 		Name:    "kill-at",
@@ -38,6 +40,7 @@ func init() {
 			{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}, downOption,
 		},
 		Inject: func(ctx context.Context, e *Event) error {
+			// Leave time for the restart. If ctx ended, that would count as a stall of the cluster.
 			deadline, _ := ctx.Deadline()
 			waiting, cancel := context.WithTimeout(ctx, min(stepWait, time.Until(deadline)/2))
 			defer cancel()
@@ -60,6 +63,7 @@ func init() {
 				}
 
 				err := n.Kill()
+				// The file system outlives the process, so the rule would block the next one, too.
 				remove()
 				return e.restart(err, n)
 			})

@@ -54,6 +54,7 @@ func init() {
 				return err
 			}
 
+			// The fault's duration has passed. If it hasn't hit a request yet, it has tested nothing, so it goes on.
 			ctx, cancel := context.WithTimeout(ctx, requestWait)
 			defer cancel()
 			if !wait.Until(ctx, 10*time.Millisecond, func() bool { return requests.Load() > 0 }) {

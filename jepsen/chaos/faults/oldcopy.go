@@ -10,6 +10,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// The node loses entries that it has confirmed, as after the restore of a disk snapshot. So the fault needs a majority
+// of intact nodes, and must overlap no other (Alone). e.damage kills the node, edits it, and waits until it works.
 func init() {
 	register(Fault{
 		Name:    "old-copy",

@@ -12,6 +12,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// This fault destroys synced data, so it needs a majority of intact nodes, and must overlap no other fault (Alone).
+// The kinds of file are the WAL (log), stable.db (vote) and identity.json.
 func init() {
 	register(Fault{
 		Name:    "old-file",
@@ -52,6 +54,7 @@ func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) er
 		return errors.Join(err, n.Start())
 	}
 
+	// repair starts the node. If it refuses to run, repair empties it, lets it join again, and returns true.
 	replaced, err := e.repair(ctx, n)
 	if kind == "vote" && !replaced && err == nil {
 		e.Foundf("members", "%s runs with an old vote, so it could vote twice in a term", n.Name)

@@ -30,6 +30,8 @@ func init() {
 				return ErrNoEffect
 			}
 
+			// In an existing cluster, the user's shell commands cut the links, and may silently do nothing. So note the nodes'
+			// states before the cut, and confirm that they lose their leader. The tool's own clusters need no such proof.
 			effect := e.Cluster.ExpectCut(links)
 			mend, err := e.Cluster.Cut(links)
 			if err == nil {

@@ -55,6 +55,9 @@ func init() {
 
 // power blocks the chosen call on the disks of all victims. When the first victim reaches it, all lose power together.
 // A cut at a random moment would often find nothing unsynced.
+//
+// The disks are file systems that the tool serves (faultfs), so it knows what is unsynced. A rule without an error
+// makes a call hang. injectAndUndo handles all victims concurrently, and starts them after the fault's duration.
 func power(ctx context.Context, e *Event) error {
 	waiting, cut := context.WithTimeout(ctx, callWait)
 	defer cut()

@@ -8,6 +8,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// e.without removes a node, waits for the fault's duration, empties the node, and waits until it is a voter again.
+// Serial keeps this fault from overlapping with others that add or remove members.
 func init() {
 	register(Fault{
 		Name:    "replace",

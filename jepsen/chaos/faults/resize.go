@@ -9,6 +9,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// Faults that are Serial never overlap each other. These must not, because both change the members, and because every
+// grow uses the same spare nodes (Extras). It must leave those down and empty, which Reset does.
 func init() {
 	register(Fault{
 		Name:    "grow",

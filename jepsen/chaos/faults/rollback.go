@@ -19,6 +19,9 @@ const (
 	futureMessages = 50
 )
 
+// A rollback gives old seqs to new messages, so a reader that resumed by seq alone would silently skip them. Its
+// position's epoch must prevent that. The fault is Fatal: it destroys acknowledged messages, so each run reports that
+// loss, and "random all" leaves the fault out.
 func init() {
 	register(Fault{
 		Name:    "rollback",

@@ -37,6 +37,7 @@ func init() {
 			}
 
 			everybody := append(e.Cluster.Others(), nil) // nil stands for the clients
+			// Others without arguments returns all nodes. waitThen undoes the delay after the fault's duration.
 			return e.waitThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody),
 				netns.Quality{Delay: e.duration("delay"), Loss: loss}))
 		},

@@ -16,6 +16,8 @@ import (
 	"chorale/jepsen/history"
 )
 
+// These snapshots are copies of whole data directories, not Raft's. The older copies form a majority, whose leader
+// would overwrite acknowledged messages that only the newest copy has. So that node must refuse to follow.
 func init() {
 	register(Fault{
 		Name:    "snapshots",
@@ -41,6 +43,7 @@ func snapshots(ctx context.Context, e *Event) error {
 	}
 
 	// Publish between the snapshots, so that only the newest one has all messages.
+	// e.advance publishes a message, and waits until all nodes have it.
 	if err := testbed.Each(e.Cluster.Others(newest), snapshot); err != nil {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 )
 
+// This fault tests backpressure. It hits the tool's own readers (Traffic), for the duration that e.Wait lets pass.
+// A reader notices the stall only between two messages. If none has, the fault has tested nothing (ErrNoEffect).
 func init() {
 	register(Fault{
 		Name:    "stall",

@@ -9,6 +9,8 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// To the cluster, the clone looks like a restart of the unreachable original. But it lacks an entry that the original
+// has confirmed. withClones copies each victim to a spare host, and discards that copy afterwards.
 func init() {
 	register(Fault{
 		Name:    "stray-clone",
@@ -41,5 +43,6 @@ func (e *Event) stray(ctx context.Context, n, clone *testbed.Node) error {
 	if err := e.waitThen(mend, err); err != nil {
 		return err
 	}
+	// advance publishes a message, and waits until all nodes have it. Here, that shows that the original works again.
 	return e.advance(ctx)
 }

@@ -22,6 +22,8 @@ func init() {
 				return ErrNoEffect
 			}
 
+			// The cluster may rightly refuse while another fault is active. So a failure after callWait (3 s) is no finding.
+			// But a run can't pass if a fault that it names never has an effect, unless that fault is optional.
 			ctx, cancel := context.WithTimeout(ctx, callWait)
 			defer cancel()
 			err := admin.Eventually(ctx, func() error {

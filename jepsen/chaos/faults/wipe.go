@@ -9,6 +9,7 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
+// This fault destroys synced data, so it needs a majority of intact nodes, and must overlap no other fault (Alone).
 func init() {
 	register(Fault{
 		Name:    "wipe",
@@ -24,6 +25,7 @@ func init() {
 		Inject: func(ctx context.Context, e *Event) error {
 			if e.Options["id"] == "new" {
 				for _, n := range e.Nodes {
+					// ChangeID restarts the node empty, lets the fault's duration pass (e.Wait), and only then removes the old ID.
 					if err := n.ChangeID(ctx, e.Wait); err != nil {
 						return err
 					}
@@ -32,6 +34,7 @@ func init() {
 				return nil
 			}
 
+			// The node stays down for the duration. Join then starts it, and waits until it is a voter again.
 			return e.injectAndUndo(
 				func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(testbed.Empty)) },
 				func(n *testbed.Node) error { return n.Join(ctx, false) })

@@ -19,6 +19,9 @@ const unable = 125
 // parent, it returns the child's exit code and true. In the child, it returns false. It also returns false
 // if the system doesn't allow namespaces; Missing then returns the reason. Call Enter before anything else,
 // from the main goroutine.
+//
+// In its own namespaces, the child can create devices and mounts without affecting the machine, and leaves none behind.
+// It recognizes itself by an environment variable.
 func Enter() (code int, ran bool) {
 	if os.Getenv(variable) != "" {
 		probe()

@@ -164,6 +164,9 @@ func (h *Host) awaitUp(name string) {
 
 // updateNeighbor chooses where the packets for another host go: nowhere if the link is cut, to the relay if it is slow
 // or lossy, and otherwise straight to that host.
+//
+// It sets the hardware address in the static ARP table, which needs no packet filter. No device has the address noHost.
+// A detour address leads to the relay, a device at which this program delays and drops packets.
 func (h *Host) updateNeighbor(to *Host) {
 	switch via := detour(h, to); {
 	case h.network.cut[[2]*Host{h, to}]:

@@ -132,6 +132,7 @@ func (r *Run) Judge() {
 
 // missingEffect says why the run hasn't tested what its scenario asks for, or returns "". Each kind of fault must have
 // an effect once, unless it is optional. A hook must work each time, or it may be broken for one of the nodes.
+// A hook is the user's shell command that injects a fault into an existing cluster.
 func (r *Run) missingEffect() string {
 	injected := r.Injected()
 	for _, e := range r.Events {

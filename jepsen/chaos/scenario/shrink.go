@@ -11,6 +11,9 @@ const shortPause = 2 * time.Second
 // Shrink returns a smaller scenario that still fails. It removes halves of the events, then quarters and so on, down to
 // single events. Then it shortens the pauses between them. If stillFails returns an error, Shrink returns it
 // with the smallest scenario so far.
+//
+// "chorale-chaos shrink" uses it to find the faults that cause a failure. Any event can be removed, because each one
+// both injects its fault and undoes it. Duration is only the least length of a run, so 0 ends it with its last fault.
 func Shrink(s Scenario, stillFails func(Scenario) (bool, error)) (Scenario, error) {
 	try := func(smaller Scenario) (ok bool, err error) {
 		if ok, err = stillFails(smaller); ok {

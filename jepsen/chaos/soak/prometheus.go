@@ -23,6 +23,7 @@ import (
 const startTimeout = 2 * time.Minute
 
 // prometheus is a process that scrapes the nodes, and evaluates the alert rules.
+// A soak has load but no faults, so any alert that fires is recorded as a problem for the judge.
 type prometheus struct {
 	Options
 	address string

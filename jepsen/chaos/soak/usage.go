@@ -21,7 +21,8 @@ import (
 
 const mib = 1 << 20
 
-// usage is a sample of all resources.
+// usage is a sample of all resources. The judge looks for leaks in a series of them, so a sample leaves out what
+// rightly grows: caches and data files. It adds up all nodes, because clients and the leadership move between them.
 type usage map[judge.Resource]float64
 
 func measure(ctx context.Context, nodes []Node) (usage, error) {

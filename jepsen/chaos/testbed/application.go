@@ -24,6 +24,7 @@ import (
 )
 
 // Application is the user's application, as shell commands. It takes the place of the tool's consumers.
+// With it, users test their own code under faults. A Program is a process that faults can kill, pause and cut off.
 type Application struct {
 	Exec  []string // each is a Program, which runs until the check has ended
 	Load  string   // runs until the faults have ended, or ""

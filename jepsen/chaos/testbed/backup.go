@@ -125,6 +125,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 
 	p := n.proc
 	p.Binary = c.Nodes[0].binary()
+	// Without arguments, Rejoin clears the addresses to join. So the node doesn't contact the old cluster.
 	p.Rejoin()
 	_, err = c.command(ctx, "restore", c.backupDir(), "--id", p.Name, "--data", p.Dir, "--first-seq", FirstSeq)
 	if err != nil {

@@ -21,6 +21,7 @@ var bucketKeys = []string{"AWS_ACCESS_KEY_ID=chaos", "AWS_SECRET_ACCESS_KEY=chao
 type Interceptor func(w http.ResponseWriter, r *http.Request, store http.Handler)
 
 // bucket is an object store with the API of S3. It keeps its objects in this program's memory.
+// The tool serves it itself, so that the fault object-store can make requests fail, hang or lie.
 type bucket struct {
 	server http.Server
 	store  http.Handler

@@ -17,6 +17,8 @@ import (
 // Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy.
 // The clone is down until you call Start. It may exit, and is restarted. The original must be paused or down. Call
 // Discard before you make another clone.
+//
+// Faults use it to check that the cluster refuses a copy of a member. All clones share one spare host.
 func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	c := n.cluster
 	clone, err := c.newNode("clone-of-"+n.Name, c.network.spareHost)
@@ -74,6 +76,7 @@ const (
 func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 	flags := map[*Node][]string{}
 	for _, n := range c.Nodes {
+		// Edit holds the node's lock during the callback. No file changes here.
 		err = errors.Join(err, n.Edit(func(string) error {
 			host, _, err := net.SplitHostPort(n.proc.API)
 			address := net.JoinHostPort(host, sideAPIPort)

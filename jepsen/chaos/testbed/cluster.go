@@ -46,6 +46,9 @@ var smallFiles = []string{
 var slowVotes = []string{"--election-timeout", "1s"}
 
 // Cluster is a running cluster. It is safe for concurrent use.
+//
+// The tool either starts the nodes, or attaches to an existing cluster. It then controls them only through hooks, which
+// are the user's shell commands. An Effect compares the samples before and after a hook, to prove that it has worked.
 type Cluster struct {
 	Nodes  []*Node
 	Client *client.Client // for any node
@@ -377,7 +380,8 @@ func (n *Node) ready(ctx context.Context) error {
 	return nil
 }
 
-// sample records a node's status until ctx ends. It reports once if the node refuses to run without a reason.
+// sample records a node's status until ctx ends. It reports once if the node refuses to run although no fault has given
+// it a cause (mayRefuse).
 func (c *Cluster) sample(ctx context.Context, n *Node) {
 	reported := false
 	wait.Until(ctx, sampleEvery, func() bool {

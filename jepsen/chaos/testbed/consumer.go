@@ -26,6 +26,7 @@ import (
 
 // ConsumerNames lists the consumers of a cluster. The first has the default timeout for its leases. The others have
 // ShortTimeout, so that short faults outlast it. The last one uses JoinGroup instead of Consume.
+// That one commits even if it knows that its lease is lost, so the cluster must fence it.
 var ConsumerNames = []string{"c1", "c2", "c3"}
 
 // ShortTimeout is the timeout of all consumers but the first.

@@ -29,6 +29,8 @@ func Links(from, to []*Node) (out []Link) {
 func Between(a, b []*Node) []Link { return append(Links(a, b), Links(b, a)...) }
 
 // network counts the faults of each link, because faults can overlap.
+// A link works again only when its last fault has ended. With Linux's network namespaces, each node has a host of its
+// own. Without them, the nodes share the loopback device, and the tool can't cut their links.
 type network struct {
 	mu           sync.Mutex
 	net          *netns.Network // nil without namespaces
@@ -94,6 +96,7 @@ func (n *network) ownIP() string {
 }
 
 // spareHost returns a host on which no member runs, or nil if the machine has no namespaces.
+// Clones of nodes and the restored backup run there.
 func (n *network) spareHost() (h *netns.Host, err error) {
 	err = n.do(func() error {
 		if n.net != nil && n.spare == nil {

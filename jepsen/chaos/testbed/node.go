@@ -32,6 +32,8 @@ import (
 // Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill,
 // Stop or PowerOff needs its own call of Start, and the node runs again after the last one. Pause and
 // Resume pair up in the same way.
+//
+// In an attached cluster, which the tool hasn't started, the user's shell commands (hooks) replace the signals.
 type Node struct {
 	Name string // the machine's name, and the node's first ID
 
@@ -230,6 +232,8 @@ func (n *Node) Disk(r faultfs.Rule) (hit <-chan struct{}, remove func() int) {
 }
 
 // Edit calls edit with the data directory of a node that is down.
+// It first unmounts the faulty disk without any loss, because the tool could deadlock on a mount that it serves itself.
+// It remembers the data files, so that the final inspection doesn't blame their damage on the node.
 func (n *Node) Edit(edit func(dir string) error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

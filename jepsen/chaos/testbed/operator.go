@@ -26,6 +26,7 @@ import (
 // them at the end of a run.
 //
 // An exit or a refusal to run normally fails the run. AllowExit and mayRefuse mark the times when they are expected.
+// A supervisor restarts each node that exits, unless n.downs is above 0. Kill raises that count, and Start lowers it.
 
 // refused is the state of a node that stays up only to say why it must not run.
 const refused = "refused"
@@ -304,6 +305,7 @@ func (n *Node) inspect(ctx context.Context, rec *traffic.Record, reader int) jud
 }
 
 // differentFiles returns the lines in which the node has logged that it built a file differently from the cluster.
+// Only the log shows that, because the node then replaces the file.
 func (n *Node) differentFiles() (out []string) {
 	for line := range strings.Lines(n.Log()) {
 		if strings.Contains(line, check.DifferentFile) {

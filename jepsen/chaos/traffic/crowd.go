@@ -23,6 +23,7 @@ func (t *Traffic) StartCrowd(size int) *Crowd {
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &Crowd{traffic: t, cancel: cancel}
 
+	// The history keeps every delivery in memory, so the readers of a long run recover less.
 	var behind uint64 = maxRecovered
 	if t.length > longRun {
 		behind = longRecovered
@@ -32,6 +33,7 @@ func (t *Traffic) StartCrowd(size int) *Crowd {
 	gate := make(chan struct{})
 	for i := range size {
 		topic := fmt.Sprintf("p%d/t%d", 1+i%Publishers, i/Publishers%topicsPerPublisher)
+		// Each reader also gets the probes: the messages that AwaitLive publishes to see which readers are live.
 		reader := &Reader{ID: t.newID(), Filters: t.filters(topic, probeTopic), from: from}
 		c.readers = append(c.readers, reader)
 		t.run(&c.running, func() error {

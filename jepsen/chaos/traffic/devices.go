@@ -13,6 +13,9 @@ import (
 const devicePause = 100 * time.Millisecond
 
 // StartDevices starts MQTT clients, of which count publish. The nodes must serve MQTT without TLS.
+//
+// A chaos run calls it if its scenario has devices. Package devices has the workload, which the simulation uses too.
+// Here, it gets real TCP connections, and records into the same test history as the other clients.
 func (r *Record) StartDevices(seed uint64, count int, nodes ...*procs.Node) *devices.Fleet {
 	o := devices.Options{Seed: seed, Devices: count, Pause: devicePause, Recorder: &r.Recorder}
 	addresses := map[string]string{}

@@ -13,6 +13,7 @@ import (
 )
 
 // giveUpAfter is how long clients retry. It is longer than any fault.
+// A client must hide faults from its caller, so each error that it returns is a finding.
 const giveUpAfter = 24 * time.Hour
 
 // library is a client library: the Go client or the Python client. Publishers and readers do the same work with both.
@@ -98,6 +99,7 @@ func (l goLibrary) newProducer(nodes []*procs.Node, o producerOptions) (producer
 		return nil, err
 	}
 
+	// The same name gives the same ID, so the cluster recognizes the retries of a restarted publisher.
 	sum := sha256.Sum256([]byte(o.Name))
 	p, err := c.Publisher(client.PublisherOptions{
 		Producer:    client.ProducerID(sum[:]),

@@ -85,6 +85,7 @@ func (p *Publisher) connect(firstNumber uint64) error {
 
 // One in largeEvery payloads of JSON has largeJSON bytes, which is a little more than a block of zstd. Versions 1.20.0
 // and 1.20.4 of the compressor differ on most of these payloads, and hardly ever on smaller ones.
+// The fault upgrade asks for JSON, so that two versions of Chorale compress the same file differently.
 const largeEvery, largeJSON = 50, 70_000
 
 // fill appends the additional bytes of a payload.

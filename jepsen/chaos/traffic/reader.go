@@ -40,6 +40,8 @@ type Reader struct {
 }
 
 // FinalReader returns a reader for all of the record's messages. Use it with one node only.
+// The judge compares the nodes by these reads. A root other than OwnRoot means that the cluster has other users, so
+// readers stay in that subtree.
 func (r *Record) FinalReader(id int) *Reader {
 	if r.root == OwnRoot {
 		return &Reader{ID: id, Filters: topic.Everything(), Final: true}
@@ -69,6 +71,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		Acknowledged: r.Acknowledged(),
 		RoundedTimes: l.roundsTimes(),
 	}
+	// The checkers need a lower bound for the end of the stream: a read must see what was acknowledged before it.
 	out.Now = out.Acknowledged
 
 	sub, err := l.subscribe(ctx, nodes, subscribeOptions{
@@ -77,6 +80,8 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	})
 	if err == nil {
 		defer sub.Close()
+		// The position says what the session may leave out. Up to Latest, it gets only each topic's last message. Up to
+		// History.End, it gets only what the cluster still keeps.
 		opened, _ := verify.ParsePosition(sub.Position().String()) // always valid
 		if out.FromNow {
 			s.latest = opened.Latest

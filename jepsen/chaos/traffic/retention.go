@@ -14,12 +14,12 @@ import (
 )
 
 // This file plays an operator who keeps changing the retention of the topics of publishers 3 and 4. The history records
-// each policy, so that the judge can tell an allowed deletion from a lost message.
+// each policy, so that the judge can tell an expired or replaced message from a lost one.
 
 // policyTime is the average time for which retention policies stay the same.
 const policyTime = 3 * time.Second
 
-// strictest returns the policies that delete the most: one by age, and one that keeps the last messages.
+// strictest returns the policies that remove the most: one by age, and one that keeps the last messages.
 func (t *Traffic) strictest() []history.Policy {
 	filters := t.filters("p3/**", "p4/**")
 	return []history.Policy{{Filter: filters[0], Age: time.Second}, {Filter: filters[1], KeepLast: 1}}
@@ -80,8 +80,10 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	})
 }
 
-// endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes a probe. A
-// node that has applied the probe has also applied the last deletion.
+// endRetention removes all policies, so that nothing expires while the nodes are compared. It then publishes one more
+// message (a probe). A node that has applied the probe has also applied the last trim point.
+//
+// If nothing has expired yet, it first tries to cause that, because the run wouldn't have tested retention.
 func (t *Traffic) endRetention(ctx context.Context) error {
 	c, err := t.rec.goLibrary.dial(t.known())
 	if err != nil {
@@ -93,7 +95,7 @@ func (t *Traffic) endRetention(ctx context.Context) error {
 		now, _ := clientadmin.New(c).Retention(ctx)
 		return len(now.GetTrimPoints()) > 0
 	}
-	if !deleted() && t.setPolicies(ctx, t.strictest()) == nil { // the faults left no time for a deletion
+	if !deleted() && t.setPolicies(ctx, t.strictest()) == nil { // the faults left no time for an expiry
 		limited, cancel := context.WithTimeout(ctx, policyTime)
 		defer cancel()
 		wait.Until(limited, thinkTime, deleted)

@@ -216,7 +216,7 @@ func (t *Traffic) filters(below ...string) (out []string) {
 	return out
 }
 
-// Kept returns filters for messages that no retention policy deletes.
+// Kept returns filters for messages that no retention policy removes.
 func (t *Traffic) Kept() []string {
 	return t.filters("p1/**", "p2/**", "shared/**", "register/*", probeTopic)
 }
@@ -251,7 +251,7 @@ func (t *Traffic) follow(ctx context.Context, s *Reader) (err error) {
 }
 
 // AwaitFollowers waits until a live subscriber of each client library has caught up with the messages acknowledged so
-// far. It keeps publishing, because retention may have deleted the last of them.
+// far. It keeps publishing, because retention may have removed the last of them.
 func (t *Traffic) AwaitFollowers(ctx context.Context) error {
 	goal := t.rec.Acknowledged()
 	for _, s := range t.followers {
@@ -310,6 +310,7 @@ func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.R
 
 // contend uses topics as registers until ctx ends. In each step, it either gets the last message of a topic or makes a
 // conditional publish. The condition is that the topic still ends at the last seq that this client has seen.
+// Here, a register is only a topic that is used like a variable with compare-and-set, to check linearizability.
 func (p *Publisher) contend(ctx context.Context) error {
 	known := map[string]uint64{}
 	for think(ctx, p.rng) {
