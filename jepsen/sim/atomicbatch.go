@@ -14,6 +14,9 @@ import (
 
 // This file draws the random messages of all simulated publishers, and converts the nodes' answers for the history.
 // Each message has a unique tag, by which the checkers find it in the stream.
+//
+// c.plan has the run's random parameters, and c.rec records the test history. c.known has the newest seq of each topic
+// that a publisher was told, so that conditions have a good chance to hold.
 
 // outgoing is an atomic batch that waits to be sent.
 type outgoing struct {
@@ -168,6 +171,8 @@ var results = map[raftfsm.OutcomeKind]history.Result{
 var errRefused = errors.New("connection refused")
 
 // answers converts the outcomes of a batch to one answer per atomic batch.
+// After an error, Failed means certainly not stored, and Unknown means possibly stored. One outcome can stand for
+// several atomic batches in a row.
 func answers(atomicBatches []outgoing, outcomes []raftfsm.Outcome, err error) ([]history.Attempt, error) {
 	out := make([]history.Attempt, 0, len(atomicBatches))
 	if err != nil {

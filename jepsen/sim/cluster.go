@@ -44,6 +44,7 @@ import (
 
 // This file boots, stops and crashes simulated nodes. A world has clusters, a cluster has machines, and a machine runs
 // one process after the other on its disk. The storm is the part of a run in which random faults are injected.
+// The plan has the run's random parameters. c.saw notes that a run has reached a situation, to measure coverage.
 
 func serverID(name string) raft.ServerID { return raft.ServerID(name) }
 
@@ -208,6 +209,7 @@ func (c *cluster) horizon() uint64 {
 }
 
 // shared returns a seq that all nodes have reached. It holds until a process starts.
+// The checkers use it: a read that begins now must not get what was deleted up to that seq.
 func (c *cluster) shared() uint64 {
 	seq := c.horizon()
 	for _, m := range c.machines {

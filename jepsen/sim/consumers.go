@@ -18,6 +18,9 @@ import (
 
 // consumer is a machine that runs a member of the consumer group (package consumers). It kills, restarts, disconnects
 // and pauses that member, which forces rebalances. Use it from one goroutine.
+//
+// c.fault only records a fault, and c.found reports a finding. c.sawIf notes an event: a situation that some runs must
+// reach. Random faults end at c.stormEnd, and the group must then catch up within settleWithin.
 type consumer struct {
 	c      *cluster
 	name   string
@@ -103,6 +106,8 @@ func (k *consumer) start() {
 	// A member that is slow to begin leaves time for a commit of its predecessor.
 	warmUp := pick(k.rng, 0, 50*time.Millisecond, 400*time.Millisecond)
 	work := pick(k.rng, 0, 0, 10*time.Millisecond)
+	// A Manual member commits even if it knows that its lease is lost, so the cluster must fence it. Next stands for a
+	// newer version of the program, which requests another layout.
 	m := consumers.Member{
 		Name: k.member, Work: k.c.plan.work, Timeout: pick(k.rng, time.Second, 2*time.Second), Manual: k.rng.IntN(2) == 0,
 		Next: k.rng.IntN(k.starts+1) > 0, DeadLetters: k.rng.IntN(3) > 0,

@@ -16,6 +16,8 @@ import (
 )
 
 // newWork lets the group read topics that all other clients use too.
+// The topics below secrets get erased during the run. NextSlots and Added are the layout that upgraded members request.
+// With Impatient, erasures wait so briefly that the group can miss their deadline.
 func newWork(rng *rand.Rand) history.Work {
 	inputs := pick(rng, []string{"app/orders/filled", "app/mqtt/**"},
 		[]string{"app/prices/**", "app/rare/*", secrets + "**"},
@@ -106,6 +108,8 @@ func (t *consumerSet) seek(ctx context.Context) {
 			continue
 		}
 
+		// The checkers must know which inputs the seek may repeat or pass: it moves the slots from From or later to To.
+		// It takes effect between the seqs Earliest and Latest. After an error, it may still do so at any time.
 		end := t.c.acknowledged()
 		back := rng.Uint64N(min(end, pick[uint64](rng, 200, 2000)) + 1)
 		s := history.Seek{From: math.MaxUint64, To: end - back, Earliest: end}
@@ -161,6 +165,8 @@ func (t *consumerSet) end() {
 }
 
 // lookAtWork records the events among what the consumers have done.
+// An event is a situation that some runs must reach, not a finding. For each input, a member publishes a Copy, which
+// names the member and the slot.
 func (c *cluster) lookAtWork(h *history.History, stream []history.Message) {
 	owners, slots := map[int]string{}, map[string]int{}
 	for _, m := range stream {

@@ -40,11 +40,16 @@ func copyOf(to, from *disk.Mem, dir string) error {
 
 // copyDirectory copies a node's data directory and starts a second process on the copy while the original node runs.
 // The second process must exit by itself, and the cluster must keep working. This happens only if c.plan.copied is set.
+//
+// Two processes with one ID could vote twice in a term. So each start of a node (a run) has an ID, which it saves in
+// its directory and registers with the leader. The copy lacks the original's newest run.
 func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return
 	}
 
+	// In the end, publish through each node, with publisher IDs from 200. The deadline limits c.insist, which retries a
+	// call on the leader.
 	defer c.settle(200)
 	c.setDeadline(time.Now().Add(settleWithin))
 	rng := c.rng("copy", 0)

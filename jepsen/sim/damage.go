@@ -17,6 +17,7 @@ import (
 
 // This file has the faults that hit disks and stored data. The nemesis, which injects random faults, picks among them.
 // A fault that sets mayExit allows the node to exit with an error, which would otherwise be a finding.
+// After each round of faults, cluster.calm makes disks and network work again. c.fault only records a fault.
 
 // failDisk makes one of the next calls to a machine's disk fail. As on a real disk, a failed sync may lose the unsynced
 // writes. If the node exits, it is restarted with a working disk.
@@ -100,6 +101,7 @@ func (n *nemesis) damageFile() {
 }
 
 // markDamaged records that a file is damaged. It returns false if the file was already marked.
+// Each file is damaged on one machine at most, so that repair can find an intact copy.
 func (c *cluster) markDamaged(name string) bool {
 	_, marked := c.damaged.LoadOrStore(name, true)
 	return !marked

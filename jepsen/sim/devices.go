@@ -18,6 +18,9 @@ import (
 )
 
 // This file gives each simulated node an MQTT port, and runs the MQTT clients of package devices against it.
+//
+// c.settle shows that all nodes work, by publishing through each. c.sawIf notes an event: a situation that some runs
+// must reach. The nemesis injects the random faults, and c.calm ends them.
 
 const (
 	mqttPort = ":1883"
@@ -29,6 +32,8 @@ const (
 func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func()) {
 	var serving sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
+	// A broker may let live messages pass a client's retained ones. No packet says so, and the checkers must tell that
+	// from a loss.
 	broker := mqtt.New(mqtt.Options{
 		Service: p.service, Log: log, OnPostponed: func(client string) { p.m.c.postponed.Store(client, true) },
 	})

@@ -25,6 +25,9 @@ import (
 // This file checks that an erasure removes the bytes from every disk. It publishes topics with a unique text (a marker)
 // in their names, headers and payloads, erases them, and crashes nodes at the steps of the erasure. It searches the raw
 // files for the marker when the erasure is done, and when a node that has missed the erasure becomes ready.
+//
+// c.insist retries a call on the leader, and reports a finding at the deadline. c.saw and c.sawIf only note that a run
+// has reached a situation.
 
 const (
 	// eraser is the ID of the publisher whose topics are erased.
@@ -111,6 +114,8 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
 		text := fmt.Sprintf("QX%dZ-secret-%dJ", n, n)
 		root := fmt.Sprintf("%s%d/%s", secrets, n, text)
+		// Confide also stores the text in an MQTT will and a retained message. Poison makes the consumers fail, which can
+		// copy it into a dead letter. The erasure must reach all of those.
 		confided := p.rng.IntN(2) == 0
 		sure := !confided || fleet.Confide(ctx, c.machines[c.leader(p.rng)].name, root+"/0", text)
 		for i := range 1 + p.rng.IntN(3) {
@@ -257,6 +262,7 @@ func (w *erasureWatch) look() {
 }
 
 // isRewritten reports whether the last batch of an erasure has rewritten its files. An awaited one gets another.
+// It is awaited while a group may still need its exact event, so that the tombstone must keep the filter's name.
 func isRewritten(state replica.State, number uint64) bool {
 	awaited := slices.ContainsFunc(state.TrimPoints().Deletions().Since(0), func(n *retention.Tombstone) bool {
 		return n.Erasure == number && n.Awaited

@@ -33,6 +33,7 @@ type interrupted struct {
 }
 
 // SendMsg makes the subscriptions with small batches drop their topics all the time, as they would among millions.
+// Dropping a topic only frees what the subscription remembers about it. Its messages must still arrive.
 func (s *interrupted) SendMsg(m any) error {
 	if q, ok := m.(*api.SubscribeRequest); ok && q.MaxBatchBytes > 0 {
 		q = proto.CloneOf(q)
@@ -50,6 +51,8 @@ func (s *interrupted) RecvMsg(m any) error {
 
 	err := s.ClientStream.RecvMsg(m)
 	if f, ok := m.(*api.Frame); ok && err == nil {
+		// The values lie at or before s.latest. Break after about one in eight of their frames, so that the reader still
+		// makes progress.
 		s.latest = max(s.latest, f.Opened.GetLatestSeq())
 		s.broken = f.Records != nil && f.ScannedSeq < s.latest && f.ScannedSeq%8 == 0
 	}

@@ -43,6 +43,9 @@ func (g *gossip) read() ([nodes]rumour, <-chan struct{}) {
 }
 
 // Gossip implements joining.Host. There is only one cluster, so all other nodes are peers.
+//
+// Package joining decides from this view whether to bootstrap or join. p.heard keeps the last record that has reached
+// this process, so a machine behind a cut link appears dead, with outdated data.
 func (p *process) Gossip() (membership.GossipView, <-chan struct{}) {
 	c := p.m.c
 	records, changed := c.gossip.read()

@@ -22,6 +22,9 @@ const guestIDs = 10_000
 
 // guest is an application to which a tenant gives a token for a short time. It publishes and reads, each through one
 // node, until the tenant revokes or rotates the token.
+//
+// It tests that the old secret stops working at once, even on open streams. c.insist retries a call on the leader, so
+// such a call must accept that an earlier attempt has succeeded. c.expired means that the run's deadline has passed.
 type guest struct {
 	t      *tenant
 	id     int
@@ -108,6 +111,7 @@ func (g *guest) publish() {
 	defer answered.Wait()
 	cl := g.dial(rng)
 	defer cl.Close()
+	// Other clients use this producer ID, too. The cluster must keep the producers of different tokens apart.
 	producer := client.ProducerID(ledger.ProducerOf(programs))
 	publisher, err := cl.Publisher(client.PublisherOptions{Producer: producer, FirstNumber: 1})
 	if err != nil {

@@ -21,6 +21,10 @@ import (
 )
 
 // This file and gossip.go let a process form or join the cluster with package joining, as a real node does.
+//
+// The identity is what a data directory says about its node. Its incarnation tells a machine's disks apart, and its
+// runs are the starts since the last one that the leader has registered. They reveal an emptied or a copied directory.
+// c.found reports a finding, and c.sawIf only notes that the simulation has reached a situation.
 
 const identityFile = "identity.json"
 

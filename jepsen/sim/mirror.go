@@ -16,6 +16,9 @@ import (
 )
 
 // mirror runs one instance of a mirror after the other. It copies the main cluster into a second one.
+//
+// The embedded history.Mirror records its progress and its gaps. After the run, a checker compares both streams with
+// that record. An instance accepts gaps only if the previous one has stopped at one, so that both modes are tested.
 type mirror struct {
 	history.Mirror
 	c, target *cluster

@@ -11,6 +11,9 @@ import (
 )
 
 // nemesis injects random faults. Use it from one goroutine.
+//
+// c.fault only records a fault, and c.saw notes that a run has reached a situation. c.endAfter undoes a fault later, in
+// a goroutine. Most other faults of the network and the disks last until calm.
 type nemesis struct {
 	c   *cluster
 	rng *rand.Rand
@@ -194,6 +197,7 @@ func (n *nemesis) exchange() {
 	k := (i + 1 + n.rng.IntN(nodes-1)) % nodes
 	n.c.fault("%s and %s exchange their addresses", n.c.machines[i].name, n.c.machines[k].name)
 
+	// Both must stay down during the exchange. Sending to m.starting takes the lock for booting a machine.
 	pair := []*machine{n.c.machines[min(i, k)], n.c.machines[max(i, k)]}
 	for _, m := range pair {
 		m.starting <- struct{}{}

@@ -20,6 +20,9 @@ import (
 )
 
 // This file connects a node's real Raft transport, gRPC server and gRPC clients to the simulated network.
+//
+// A process is one start of a node on a machine. Faults swap the machines' addresses, so a lookup can lead to the wrong
+// node, and the handshake (Hello) must notice that. An event (sawIf) is a situation that some runs must reach.
 
 const (
 	apiPort  = ":7070"

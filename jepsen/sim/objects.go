@@ -22,6 +22,9 @@ import (
 
 // This file covers the runs in which old files move to an object store (plan.stored). It injects faults into the store,
 // and checks that a copy of the cluster can't delete the original's objects.
+//
+// c.store injects the faults, such as an empty listing, and c.store.Store is the working store behind it. Machines
+// outside mainSite belong to a copied or a restored cluster. c.sawIf only notes that a run has reached a situation.
 
 // useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine
 // sometimes starts without the store, as during a rolling restart that adds or removes the flag.
@@ -83,6 +86,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 // original's ID, state and files on one node, but another site. It is fresh, and the original can't reach the store
 // meanwhile, so the copy acts first. It erases everything, and must delete no object that the original needs.
 func (c *cluster) runCopy() error {
+	// The copy is made from a backup that leaves the files in the store. Restoring it with the zero ID keeps the old ID.
 	a, err := c.leaveIn()
 	if err != nil {
 		return err
@@ -127,6 +131,7 @@ func (c *cluster) eraseAll() error {
 	cl := c.dialAll()
 	defer cl.Close()
 
+	// Otherwise the erasure would wait for the group, which has no members here.
 	if _, err := cl.DeleteGroup(ctx, consumers.Group); err != nil {
 		return fmt.Errorf("delete the group of the copy: %w", err)
 	}

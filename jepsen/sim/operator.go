@@ -31,6 +31,9 @@ const (
 
 // operator replaces machines while faults happen. It removes a node, gives the machine an empty disk, and lets the node
 // join again. It brings every removed machine back. It also empties disks without telling the cluster.
+//
+// While m.leaving is set, the node's exit is no finding. m.keptDown keeps other faults from booting the machine, and
+// m.starting is the lock for booting it. The incarnation counts its disks, and so tells the new member from the old.
 type operator struct {
 	c   *cluster
 	rng *rand.Rand

@@ -18,6 +18,10 @@ const programs = 50
 
 // program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the
 // first atomic batch that has no final answer. Use it from one goroutine.
+//
+// It resends with the same producer ID and numbers, so nothing may be stored twice. Each attempt goes into the test
+// history (c.rec), where the checkers verify that. All answers are final, except for Failed (this attempt stored
+// nothing) and Unknown. c.learn keeps their seqs for later conditions, and c.expired means that the deadline is over.
 type program struct {
 	c        *cluster
 	id       int

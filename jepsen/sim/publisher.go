@@ -25,6 +25,8 @@ const (
 // until the answer is final. Use it from one goroutine.
 //
 // It bypasses the Go client, whose automatic retries would hide the answer to each attempt.
+// It records each attempt in the test history (c.rec). Without a producer ID, a retry could be stored twice, so it
+// makes none. It gives up at the run's deadline (c.expired).
 type publisher struct {
 	c        *cluster
 	id       int
@@ -168,6 +170,8 @@ func (p *publisher) settle(f *flying) []outgoing {
 		ab := f.atomicBatches[i]
 		p.c.rec.Answer(f.attempts[i], a)
 		p.c.learn(ab, a)
+		// These results are final. Refused, Changed and TooOld come from conditions. Forgotten means that the cluster has
+		// handled this number, but no longer knows the outcome.
 		switch a.Result {
 		case history.Stored, history.Duplicate, history.Refused, history.Changed, history.TooOld, history.Forgotten:
 		default:

@@ -29,6 +29,9 @@ import (
 
 // This file takes backups during the faults. At the end of a run, drill restores one into a new cluster of one node,
 // and checks the readers and consumers of that cluster against the old log up to the backup.
+//
+// plan.stored means that the run has an object store. c.settle publishes through each node, and c.revealDamage makes
+// the nodes find and repair damaged files. A traveller reads the past, and the truth is the model's result for the log.
 
 const (
 	// restoredFirstSeq is the first seq that a restored cluster assigns.

@@ -15,6 +15,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file plays an operator who changes retention during the faults. c.lead tries a call on the leader once.
+// c.insist retries it, and reports a finding at the run's deadline.
+
 // retain changes the retention of the stream and of subtrees until ctx ends. Then it removes all limits, so that no
 // messages expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
@@ -94,7 +97,7 @@ func randomRules(rng *rand.Rand, filters []string) (out []retention.Rule) {
 
 // sameTrimPoints waits until all nodes have the same trim points, so that they deliver the same messages.
 // After all nodes restart, they may briefly agree on outdated trim points. So each node must also have
-// applied the log up to c.applied.
+// applied the log up to c.applied, the highest index that the previous call has seen.
 func (c *cluster) sameTrimPoints() {
 	var known map[string]bool
 	least, most := uint64(0), uint64(0)

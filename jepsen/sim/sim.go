@@ -44,6 +44,10 @@ type Report struct {
 }
 
 // Run runs one simulation and checks its history. It must be called inside a testing/synctest bubble.
+//
+// c.plan has the parameters that the seed has chosen. After the storm of random faults, a drill restores a backup into
+// a new cluster. c.found and c.report record findings. sawIf and the lookAt functions only note which situations the
+// run has reached, so that a test can tell whether the faults are strong enough.
 func Run(o Options) Report {
 	defer fixed.Collect()()
 	c := newCluster(o)

@@ -19,6 +19,9 @@ const standbyClient = 70
 
 // standbys simulates a service whose instances take over one producer in turn, while the previous instance still
 // publishes. Some instances start at a number that is already used.
+//
+// The cluster must fence the previous instance, and refuse a used number with other messages. c.found reports a
+// finding, and c.sawIf only notes that a run has reached a situation.
 func (c *cluster) standbys(ctx context.Context) {
 	rng := c.rng("standbys", 0)
 	var running sync.WaitGroup
@@ -85,6 +88,8 @@ func (s *standby) run(ctx context.Context) {
 	for number := s.first; ctx.Err() == nil && !ended.Load(); number++ {
 		atomicBatch := history.AtomicBatch{Client: standbyClient, Instance: s.instance, Number: number}
 		o := s.c.drawFor(s.rng, atomicBatch, fmt.Sprintf("standby%d#%d", s.instance, number))
+		// Look before sending: only a batch that is sent after the takeover must be fenced. It may then get no outcome, only
+		// an error (Failed or Unknown).
 		replaced := s.newest.Load() > int64(s.instance)
 		attempt := s.c.rec.Invoke(o.index, "any")
 		result := s.publisher.PublishAtomic(context.Background(), o.messages()...)

@@ -222,6 +222,8 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	r := history.Read{
 		Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time, Search: s.search, Listens: s.rng.IntN(4) > 0,
 	}
+	// The session must see what was acknowledged before it. It must not get what was deleted up to shared, a seq that all
+	// nodes have reached. boots counts the starts of nodes.
 	acknowledged, shared, boots := s.c.acknowledged(), s.c.shared(), s.c.boots.Load()
 
 	o := client.SubscribeOptions{
@@ -254,6 +256,8 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		acknowledged = 0 // a stale read may miss acknowledged messages
 	}
 
+	// The position says what the session may leave out. Up to Latest, it gets only each topic's last message. Up to
+	// History.End, it gets only what the cluster still keeps.
 	opened, _ := verify.ParsePosition(sub.Position().String()) // always valid
 	r.After, r.History = opened.Seq, opened.History.End
 	if s.last > 0 {

@@ -47,6 +47,9 @@ func tenantPrefix(client int) string {
 // tenant has a token that administers one subtree. It has a program, a reader and retention rules. All tenants use
 // the same producer ID. It also keeps trying what it may not do. The operator has set a rule for it, which is never
 // reached, and a quota for its stored bytes.
+//
+// This tests isolation: despite that ID, one tenant's batches must not count as retries of another's. A program is a
+// publisher that uses the Go client, and a guest is a client with a short-lived token from the tenant.
 type tenant struct {
 	c      *cluster
 	id     int
@@ -92,7 +95,7 @@ func (c *cluster) runTenant(ctx context.Context, id int, clients *sync.WaitGroup
 	t.retain(ctx)
 }
 
-// setUp is safe to repeat.
+// setUp is safe to repeat, because c.insist retries it on the leader. ErrInvalid then means that the token exists.
 func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 	name, subtree := strings.TrimSuffix(t.prefix, "/"), t.prefix+"**"
 	create := &access.Token{Name: name, Hash: access.HashSecret(t.secret), Rights: access.Rights{Admin: []string{subtree}}}

@@ -15,6 +15,9 @@ import (
 
 // traveller reads the past with default options: ranges in both directions, states, and differences between states.
 // It records each read as a history.Look, which check.Looks compares with the stream. Use it from one goroutine.
+//
+// A state is the values of the topics at a seq. Retention and deletions go on meanwhile, so a gap is no finding here.
+// The checker decides whether a removal before the read's horizon explains it.
 type traveller struct {
 	c      *cluster
 	rng    *rand.Rand

@@ -33,6 +33,7 @@ func (m *machine) version() raftfsm.FeatureLevel {
 
 // compressors stand for builds that write the same content as different bytes: this one, one with longer frames, and
 // one that never saves enough.
+// They make the nodes build twins, and all must still end up with the same files.
 var compressors = [nodes]segments.Compressor{
 	nil, compressorWithChecksums(), func(src, dst []byte) []byte { return append(dst, src...) },
 }

@@ -13,6 +13,9 @@ const collectAbove = 48 << 20
 
 // Collect starts a goroutine that collects garbage only while all other goroutines are blocked, so that collections
 // don't change the order in which goroutines run. Call the returned function to stop collecting.
+//
+// A simulation must repeat exactly for its seed, so its process runs with automatic collection off (see Run). It calls
+// Collect inside its synctest bubble, where the interval below is virtual time.
 func Collect() (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup

@@ -15,6 +15,9 @@ import (
 const slack = time.Minute
 
 // Clocks compares the timestamps and uptimes in the log with the simulation's true time.
+//
+// Faults give the nodes wrong clocks, but Raft sets an entry's AppendedAt from the true one. The uptime may fall behind
+// it, as during an outage. It must never run faster, because messages would then expire too early.
 type Clocks struct {
 	// Falls counts how many times message timestamps went back.
 	Falls int

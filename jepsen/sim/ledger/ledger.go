@@ -36,7 +36,8 @@ type backup struct {
 // Name returns the ID of a node.
 func Name(node int) string { return fmt.Sprintf("n%d", node+1) }
 
-// New returns an empty ledger. See model.State.Window for the last argument.
+// New returns an empty ledger. The window is how many of a producer's last outcomes the nodes remember. The ledger's
+// truth, which is the model to which Replay applies the committed entries, must forget the same ones.
 func New(nodes int, window uint64) *Ledger {
 	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes), truth: newTruth(window)}
 	l.refused = map[proposedPoint]bool{}

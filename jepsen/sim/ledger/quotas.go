@@ -9,6 +9,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file adds quotas to Truth, the model that replays the committed log to predict each outcome. Publishing raises
+// a tenant's usage at once, but removal doesn't lower it. The leader counts what is left, and proposes a Recount.
+
 // quota is a tenant's quota for stored bytes. A tenant is named after the first level of its topics, and no other
 // client publishes to them.
 type quota struct {
@@ -26,7 +29,7 @@ func TenantOf(topic string) string {
 	return name
 }
 
-// reserve implements model.State.Reserve.
+// reserve implements model.State.Reserve. It charges an atomic batch to its quota, or returns false if it doesn't fit.
 func (t *Truth) reserve(ab history.AtomicBatch) bool {
 	q := t.quotas[TenantOf(ab.Messages[0].Topic)]
 	if q == nil {
@@ -56,6 +59,7 @@ func (t *Truth) recount(c raftfsm.Recount) error {
 		return fmt.Errorf("a count of bytes that were never stored: %+v", c.Usage)
 	}
 
+	// Usage.Added is what q.added was when the leader counted. Reliefs only shows that runs have covered a full quota.
 	q.used = c.Usage.Bytes + q.added - c.Usage.Added
 	if q.refused {
 		t.Reliefs++

@@ -90,6 +90,7 @@ func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []ch
 }
 
 // step applies one log entry to the model.
+// The model can't predict which trim points a node refuses, because that depends on its files. So refused tells it.
 func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(index uint64, filter string) bool) error {
 	e, err := raftfsm.DecodeEntry(entry.Data)
 	if err != nil {

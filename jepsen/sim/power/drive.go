@@ -18,6 +18,9 @@ var ErrOff = errors.New("the process has ended")
 // Drive is the file system of one process. Operations sleep without holding a lock, so a crash can happen
 // before or during a sync. After Off, the process can't change the disk, except through a call that is already
 // blocked in the wrapped FS.
+//
+// A simulated crash can't kill goroutines. Off keeps them from writing to the disk that the next process uses. The
+// wrapped FS is what loses unsynced data in a power cut.
 type Drive struct {
 	disk.FS
 	off atomic.Bool

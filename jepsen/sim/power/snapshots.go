@@ -26,6 +26,8 @@ const (
 
 // Snapshots is a raft.SnapshotStore. Each snapshot is a file with a line of JSON metadata, followed by the state.
 // The names sort by age.
+//
+// The simulation needs it because Raft's own store uses the real disk, which simulated faults can't reach.
 type Snapshots struct{ fsys disk.FS }
 
 // OpenSnapshots opens the store and syncs what an earlier process left in it.
@@ -38,7 +40,7 @@ func OpenSnapshots(fsys disk.FS) (*Snapshots, error) {
 	return s, s.delete(func(name string) bool { return !strings.HasSuffix(name, snapshotSuffix) })
 }
 
-// DeleteBefore implements raftlog.Pruner.
+// DeleteBefore implements raftlog.Pruner. A purge needs it, because older snapshots may have erased messages.
 func (s *Snapshots) DeleteBefore(index uint64) error {
 	return s.delete(func(name string) bool {
 		var term, end uint64

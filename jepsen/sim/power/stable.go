@@ -14,7 +14,8 @@ import (
 const stableFile = "stable.json"
 
 // Stable is a raft.StableStore that rewrites one JSON file on each change. It replaces raft-boltdb,
-// which needs a real disk.
+// which needs a real disk. So Raft's term and vote are on the simulated disk, and face its faults and power cuts.
+// The lock is an IOLock, because virtual time can't advance while a goroutine waits for a sync.Mutex.
 type Stable struct {
 	fsys   disk.FS
 	dir    string

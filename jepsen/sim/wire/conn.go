@@ -14,6 +14,9 @@ import (
 
 // conn is one end of a connection. It implements net.Conn. Writes never block: a run sends too little data
 // to need flow control.
+//
+// The connection is simulated TCP. Write puts the bytes straight into the other end's buffer, and a timer makes them
+// readable after the link's latency.
 type conn struct {
 	host     *Host
 	peer     *conn
@@ -71,6 +74,9 @@ func (c *conn) send(data []byte, end error) {
 }
 
 // arrive delivers the packets that are due.
+//
+// They are lost if the link is cut or the machine has no power. They then stay queued, and are tried again as in TCP.
+// They are refused if the receiving process has ended (host.life), which resets the sender's end.
 func (c *conn) arrive() {
 	how := c.host.net.reach(c)
 	if how == refused {
