@@ -13,7 +13,7 @@ const (
 )
 
 // Delay relays the TCP connections of a listener to an address, and delays each direction. It returns when the listener
-// is closed.
+// is closed. The benchmarks of mirrors use it to imitate the link to a distant cluster.
 func Delay(l net.Listener, address string, delay time.Duration) {
 	for {
 		near, err := l.Accept()

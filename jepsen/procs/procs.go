@@ -158,6 +158,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 }
 
 // Dial returns a client that uses only the given nodes. It connects to a random node first.
+// It waits for a connection without a time limit, because the nodes may be down or still starting.
 func Dial(nodes ...*Node) (_ *client.Client, err error) {
 	var o client.Options
 	if len(nodes) > 0 {

@@ -73,6 +73,7 @@ func (n *Node) securityFlags() []string {
 			"--gossip-key-file", f.GossipKeys,
 		}
 	case !api.Loopback(n.API):
+		// A node accepts plain text beyond loopback only with this flag.
 		return []string{"--insecure"}
 	}
 	return nil
