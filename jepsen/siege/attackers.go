@@ -23,6 +23,9 @@ import (
 
 // This file runs the attacks of a siege, in a process of their own. It writes HTTP/2 frames by hand, because a client
 // library wouldn't misbehave in these ways.
+//
+// That process has a low priority, because real attackers wouldn't take the nodes' processors. Most attacks have no
+// credentials. The others use the valid tokens of stuckTenants, and imitate slow or buggy clients.
 
 // plan is what the attackers know.
 type plan struct {

@@ -18,6 +18,9 @@ import (
 
 // This file has the attacks that need no valid token, and the building blocks of all attacks. A maneuver lists a name,
 // a port, the number of connections to each node, and a function that misuses one connection (a line).
+//
+// On a line, secure begins TLS, and call queues a request. drain discards all that arrives, and drip sends its bytes
+// once per second. Both go on until the connection ends. A window is HTTP/2's limit on what the node may send.
 
 // endless is a number of requests that no attack reaches.
 const endless = 1 << 29

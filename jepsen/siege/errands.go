@@ -28,6 +28,7 @@ const (
 )
 
 // repeat runs an errand until the attacks end. It records those that have finished before that.
+// The siege fails if none has, so a success after the attacks must not count.
 func (h *honest) repeat(ctx, attacking context.Context, n *procs.Node, w *waits, run errand) error {
 	for wait.Sleep(attacking, errandEvery) {
 		start := time.Now()
@@ -126,6 +127,7 @@ func (h *honest) awaitErasure(ctx context.Context, a *admin.Admin, filter string
 	if err != nil {
 		return err
 	}
+	// The leader collects erasures into batches. The client with all rights (root) tells it to begin now.
 	if err := admin.New(h.root).BeginErasures(ctx); err != nil {
 		return err
 	}
