@@ -16,6 +16,8 @@ import (
 func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until uint64) error {
 	_, err := gs.update(ctx, gs.o.Write, func(s State) (registers.Change, error) {
 		g, err := s.Group(seen.Name)
+		// The caller's measurement is void after a seek or a new layout, or if the group has begun or ceased to handle
+		// the events of deletions.
 		if err != nil || g.Generation != seen.Generation || g.Deletions != seen.Deletions {
 			return registers.Change{}, err
 		}
@@ -26,10 +28,11 @@ func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until ui
 				continue
 			}
 
+			// A failure is a blocker that the member has reported. Clearing the owner ends the member's lease.
 			if seq := slot.Failure.Seq; seq > slot.Position.Seq && seq <= until {
 				slot.Failure, slot.owner = Failure{}, "" // its cause is gone, so the member must start over
 			}
-			slot.Position.Spans = nil
+			slot.Position.Spans = nil // its unverified ranges
 			slot.Position = slot.Position.At(until)
 			writes = append(writes, slot.write(g.Name))
 		}
@@ -37,6 +40,7 @@ func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until ui
 		if writes == nil {
 			return registers.Change{}, nil
 		}
+		// Each write requires that its slot is still as it was read, and g.unchanged requires that of the group.
 		return registers.Change{Writes: append(writes, g.unchanged())}, nil
 	})
 	return err

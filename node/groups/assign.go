@@ -8,6 +8,8 @@ import (
 // assign computes a rebalance: it returns the ID of the member that should have each slot. The numbers of slots of any
 // two members differ by at most one. Of all such results, it has the fewest changes to the former assignment, because
 // a slot pauses while it moves. If C joins the assignment [A A A B B B], the result is [A A C B B C].
+//
+// The members are in the order in which they have joined. The ID "" means that a slot has no member.
 func assign(former []string, members []Member) []string {
 	next := make([]string, len(former))
 	if len(members) == 0 {

@@ -66,6 +66,7 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 			return registers.Change{}, err
 		}
 
+		// Use the last commit, not slot.Position: the leader advances idle slots without telling their owners.
 		at := slot.committed
 		moves := c.Position != nil && c.Position.Seq > at
 		result = Committed{Seq: at, Duplicate: c.Position != nil && !moves}
@@ -105,6 +106,8 @@ func (gs *Groups) atomicBatch(
 		next.Messages = c.Messages
 	}
 
+	// Messages and a failure can contain deleted data. They are checked against the deletions that this node knows, so
+	// the batch must fail if a newer one comes first. The commit is then decided again.
 	unchanged, letters := g.unchanged(), 0
 	if len(next.Messages) > 0 || slot.Failure.Topic != "" {
 		unchanged = unchanged.UnlessDeleted(gs.lastDeletion())
@@ -123,6 +126,7 @@ func (gs *Groups) atomicBatch(
 		return next, nil
 	}
 
+	// The group's record of dead letters closes the retried letter, and counts the new ones.
 	l, err := s.Letters(g.Name)
 	l.commit(c.Letter, letters)
 	next.Writes = append(next.Writes, l.write(g.Name))
@@ -144,6 +148,7 @@ func (c Commit) check() error {
 	return nil
 }
 
+// find returns the commit's group and slot. A slot that no longer exists is zero, so that its lease counts as lost.
 func (c Commit) find(s State, allowed Allowed) (Group, Slot, error) {
 	g, err := s.Group(c.Group)
 	if err != nil {

@@ -19,8 +19,9 @@ const enoughGroups = 250
 // pending for the group until all those slots have committed a position at or after the event.
 type Consumers struct{}
 
-// Behind implements erasure.Consumers. It can take long, because it compares each group that handles deletions with
-// each awaited deletion.
+// Behind implements erasure.Consumers. It returns the groups that have pending deletions, or have missed the event of
+// an erasure by a skip or a seek. A deletion is awaited until the leader has found that no group needs its exact event.
+// Behind can take long, because it compares each group that handles deletions with each awaited deletion.
 func (Consumers) Behind(
 	ctx context.Context, all raftfsm.Registers, deletions *retention.Deletions,
 ) ([]erasure.Consumer, error) {
@@ -60,7 +61,8 @@ func (Consumers) Behind(
 	return behind, nil
 }
 
-// HaveFailure implements erasure.Consumers. Groups.ForgetFailures removes such failures.
+// HaveFailure implements erasure.Consumers. It reports whether a slot still stores the failure of an erased message,
+// which names its topic and may quote its payload. Groups.ForgetFailures removes such failures.
 func (Consumers) HaveFailure(all raftfsm.Registers, isErased func(topic string, seq uint64) bool) bool {
 	for range deletedFailures(all, isErased) {
 		return true

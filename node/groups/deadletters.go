@@ -105,7 +105,8 @@ func (l *Letters) retry(s Selection) {
 	}
 }
 
-// postpone ends a retry before a letter, which then waits again.
+// postpone ends a retry before a letter, which then waits again. That is for a letter whose topic the group no longer
+// reads: no member would get it, and the commit of a later letter would close it unhandled.
 func (l *Letters) postpone(seq uint64) {
 	l.DueThrough = min(l.DueThrough, seq-1)
 	l.Due = slices.DeleteFunc(l.Due, func(due uint64) bool { return due == seq })
@@ -166,6 +167,7 @@ func (l *Letters) addRoot(root string, end uint64) error {
 }
 
 // commit closes the retried letter, unless that is 0, and counts new ones.
+// Letters up to DueThrough are retried oldest first, so the commit of one also closes all before it.
 func (l *Letters) commit(retried uint64, added int) {
 	if retried != 0 {
 		l.close(Selection{Seq: retried, Only: slices.Contains(l.Due, retried)})
@@ -175,7 +177,8 @@ func (l *Letters) commit(retried uint64, added int) {
 	l.Waiting += uint64(added)
 }
 
-// TakeLetterPermit waits until no other commit of this node stores dead letters of a group. They would all conflict.
+// TakeLetterPermit waits until no other commit of this node stores dead letters of a group. They would all conflict,
+// because each writes the same register. The permit is a plain lock, and unrelated to admission.
 func (gs *Groups) TakeLetterPermit(ctx context.Context, group string) (done func(), err error) {
 	return gs.takePermit(ctx, queue{group: group, letters: true})
 }

@@ -42,6 +42,7 @@ func below(root, filter string) string {
 }
 
 // LetterFilters returns the filters that match the dead letters of some filters' topics.
+// They include ROOT/_dead itself, which has the letters of topics whose names are too long to fit below it.
 func LetterFilters(filters []string, roots ...string) (all []string) {
 	for _, root := range roots {
 		all = append(all, message.Letters(root))
@@ -82,7 +83,8 @@ type RootUse struct {
 	End         uint64 // of the stream
 }
 
-// UseRoot records a use. It asks no other node if the use is known.
+// UseRoot records a use. That must precede the first letter, or a deletion could miss it. UseRoot asks no other node
+// if the use is known.
 func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
 	if c, err := u.record(gs.State()); err != nil || len(c.Writes) > 0 {
 		if _, err := gs.update(ctx, write, u.record); err != nil {

@@ -14,8 +14,9 @@ const (
 	decodedMinBytes = 512
 )
 
-// decodedGroups keeps the large groups that were used last. Each commit needs its group, and each member needs it after
-// each join. Without sharing, a join would take time and memory in proportion to the square of the number of members.
+// decodedGroups caches the large groups that were used last, so that each version of a group's register is decoded from
+// JSON only once. The register lists all members. Each commit needs it, and each member needs it after each join.
+// Without sharing, a join would take time and memory in proportion to the square of the number of members.
 type decodedGroups struct {
 	cache *lru.Cache[string, *decodedGroup]
 }

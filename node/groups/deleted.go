@@ -25,8 +25,8 @@ import (
 // Deletions tells which messages were deleted; see raftfsm.FSM.
 type Deletions interface {
 	TrimPoints() *retention.TrimPoints
-	Deleted(topic string, seq uint64) bool
-	SurelyDeleted(topic string, seq uint64) bool
+	Deleted(topic string, seq uint64) bool       // can also be true for a message that has expired
+	SurelyDeleted(topic string, seq uint64) bool // false if the message may only have expired
 }
 
 func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }
@@ -52,6 +52,7 @@ func deletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint6
 	return func(yield func(string, int) bool) {
 		for key, r := range all.Below(registers.Slots) {
 			var s storedSlot
+			// Only a failure has the JSON key "topic", so most slots needn't be decoded.
 			if !bytes.Contains(r.Value, []byte(`"topic"`)) || registers.Decode(r.Value, &s) != nil {
 				continue
 			}

@@ -15,7 +15,7 @@ import (
 const PageBytes = 256 << 10
 
 // Describe returns a group without its lag and its states. The end is that of the stream. The failures have their
-// topics and reasons only if the group's topics are readable.
+// topics and reasons only if readable is true: the caller may subscribe to the group. A reason can quote a payload.
 func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, readable bool) (*api.Group, error) {
 	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels), Kind: g.Kind}
 	for _, skip := range g.Skips {
@@ -41,7 +41,7 @@ func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, reada
 	for _, m := range g.Members {
 		out.Members = append(out.Members, &api.GroupMember{
 			Id: m.ID, Name: m.Name, NodeId: m.Node, Joined: timestamppb.New(time.Unix(0, m.Joined)), Slots: assigned[m.ID],
-			Differs: g.Differs(m),
+			Differs: g.Differs(m), // it gets no slots, because it asks for other filters or key levels
 		})
 	}
 
@@ -62,7 +62,7 @@ func (f Failure) describe(readable bool) *api.Failure {
 	out := &api.Failure{Seq: f.Seq, Gap: f.Gap, Since: timestamppb.New(time.Unix(0, f.Since))}
 	if readable {
 		out.Topic, out.Reason, out.Part = f.Topic, f.Reason, f.Part
-		if forgotten := f.Gap && f.Topic == "" && f.Reason == ""; forgotten { // see Slot.forgetDeleted
+		if forgotten := f.Gap && f.Topic == "" && f.Reason == ""; forgotten { // a deletion removes both texts
 			out.Reason = "its topic may have been deleted: see the member's log"
 		}
 	}
@@ -84,6 +84,7 @@ func SetStates(g *api.Group) {
 }
 
 // stateOf judges some slots of a group, which have this lag together.
+// Stalled is how long messages have waited while a position hasn't moved. Age is that of the oldest unhandled message.
 func stateOf(g *api.Group, lag *api.Lag, slots ...*api.GroupSlot) api.Group_State {
 	switch {
 	case slices.ContainsFunc(slots, func(s *api.GroupSlot) bool { return s.Failure != nil }):

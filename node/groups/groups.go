@@ -243,6 +243,8 @@ func (gs *Groups) Seek(
 			return registers.Change{Writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
 
+		// Watermarks and skips would hide messages after the new position, so they go. Missed notes the erasures whose
+		// events the seek passes. A planned layout (Next) needs a new watermark, which says where its topics begin.
 		old := g
 		g.Filters, g.Watermarks, g.Skips = next.Filters, nil, nil
 		p, err := start(g)

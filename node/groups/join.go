@@ -51,8 +51,8 @@ type Join struct {
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
 	KeepLayout bool
-	Deletions  bool
-	Deliver    bool // its events wait behind its messages
+	Deletions  bool // the member handles the events of deletions, which must then wait for the group
+	Deliver    bool // its call also carries the messages of its slots, so events about its leases can be delayed
 
 	// AwaitMessage returns once a slot of the group has something to handle after the position.
 	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error
@@ -111,6 +111,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 			return registers.Change{}, err
 		}
 
+		// Each session has a register of its own, so that Sweep needn't read all groups. A write without a value deletes.
 		index := registers.Encode(memberIndex{Node: me.Node, Group: g.Name, Member: me.ID})
 		sessions := []message.Write{{Key: registers.Members + me.Session, Value: index}}
 		g.Members = slices.Clone(g.Members)
@@ -125,6 +126,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 			g.Members = append(g.Members, me)
 		}
 
+		// The newest layout that a member asks for wins. plan begins the change to it, if there is one, and rebalances.
 		g.addRequestedLayout(requested)
 		wanted := g.followMembers()
 		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
@@ -141,6 +143,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 	return newMembership(gs, joined, me, j, write), nil
 }
 
+// setServed notes whether this node has a call for a session. Sweep removes the members of this node that have none.
 func (gs *Groups) setServed(session string, served bool) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()

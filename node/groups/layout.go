@@ -208,6 +208,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 				return registers.Change{}, err
 			}
 
+			// A new generation ends all leases. If any was still valid, store only that, and read the final positions next.
 			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Lease) })
 			g.Generation++
 			if again {

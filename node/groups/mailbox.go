@@ -181,6 +181,7 @@ func (b Mailbox) count(ctx context.Context, after, through uint64) (n uint64, er
 }
 
 // Recount closes the letters up to a seq, and counts those that are left. Deleted and expired ones no longer count.
+// Letters that arrive during the scan are found by the growth of Total, which counts all that were ever stored.
 func (b Mailbox) Recount(ctx context.Context, through uint64) error {
 	left, err := b.count(ctx, through, b.reader.End)
 	if err != nil {
@@ -195,6 +196,7 @@ func (b Mailbox) Recount(ctx context.Context, through uint64) error {
 }
 
 // dropOne closes a letter that waits. It also closes all before the oldest one, so that they needn't be remembered.
+// The register has one seq through which all letters are closed, and a limited list of the closed ones after it.
 func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
 	var before Selection
 	err := b.each(ctx, 0, id, func(l *api.DeadLetter) error {

@@ -48,6 +48,7 @@ type Membership struct {
 	told   wait.Signal
 	before uint64 // the version of the group's register that the join has replaced
 	// lastCommit is when this node last saw a commit for any of the member's slots, or nil.
+	// A member that is busy with some slots then isn't removed for neglecting another.
 	lastCommit atomic.Pointer[time.Time]
 
 	mu      sync.Mutex // guards the fields below
@@ -118,6 +119,7 @@ func (m *Membership) Run(ctx context.Context) error {
 			return err
 		}
 
+		// Each slot that concerns the member gets a goroutine, which takes the lease and queues the slot's events.
 		for number := range watched {
 			lease := m.join.Leases[number]
 			if !watched[number] && (g.assigns(number, m.ID) || lease != 0 || (first && m.ownedBefore(g, number))) {
@@ -127,6 +129,7 @@ func (m *Membership) Run(ctx context.Context) error {
 			}
 		}
 
+		// Next is a layout that takes effect once all slots are released. There is no coordinator, so each member tries.
 		if g.Next == nil {
 			planned = time.Time{}
 		} else {

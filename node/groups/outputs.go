@@ -12,6 +12,7 @@ import (
 
 // ErrReadAgain ends a lease if only an inexact tombstone says that outputs must be left out. Their inputs may not have
 // been deleted at all, so dropping them could lose data. The next lease reads exactly the inputs that are left.
+// A tombstone is inexact once it was merged with others, or an erasure has replaced its names with hashes.
 var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
 	ErrLeaseLost)
 
@@ -33,7 +34,8 @@ type Outputs struct {
 }
 
 // Sift implements Commit.Sift: it returns the messages to store, and how many of them are dead letters. The argument
-// deletion is the seq of the last deletion before the lease.
+// deletion is the seq of the last deletion before the lease. The member has read its inputs after that one, so only
+// later deletions matter.
 func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters int, err error) {
 	o.group = g
 	o.reads = map[*retention.Tombstone]bool{}
@@ -107,7 +109,8 @@ func (o *Outputs) groupReads(n *retention.Tombstone) bool {
 	return o.reads[n]
 }
 
-// RequestIndex converts the index of a message that Sift has kept.
+// RequestIndex converts an index among the messages that Sift has kept into one of the request. An outcome has the
+// former, but the client knows only the latter.
 func (o *Outputs) RequestIndex(i uint32) uint32 {
 	for _, omitted := range o.Omitted {
 		if omitted <= i {

@@ -18,6 +18,9 @@ const retryCheck = time.Second
 
 // Retrier offers a member the dead letters that are due. The whole group retries one letter at a time, oldest first. So
 // the progress is one seq, whatever happens to the slots.
+//
+// A letter is due once an operator has asked for its retry: all up to the seq DueThrough, and those listed in Due. It
+// is closed when it needs no more handling. The member's commit does that.
 type Retrier struct {
 	Offers chan *api.Retry
 
@@ -81,6 +84,7 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 			}
 		})
 	}
+	// The group no longer reads the letter's topic, so the retry stops before it.
 	if !b.reads(l) { // the commit of a later letter would close this one
 		return b.change(ctx, func(all *Letters) { all.postpone(l.Id) })
 	}
@@ -94,6 +98,7 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 		return nil
 	}
 
+	// Prefer the original message, if the stream still has it. The copy lacks its time and publisher.
 	if err := b.restore(ctx, l); err != nil {
 		return err
 	}

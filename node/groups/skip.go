@@ -74,7 +74,10 @@ type Blocker struct {
 }
 
 // Skip records the blocker that find returns, and ends the leases of its slots. It moves no position, because earlier
-// messages may be uncommitted. For a batch, it only ends the lease. The failure then tells the next owner to narrow it.
+// messages may be uncommitted.
+//
+// If a handler hangs on a batch of messages (api.PartBatch), the bad one isn't known, so Skip only ends the lease. The
+// failure stays, and tells the next owner to handle these messages one by one.
 func (gs *Groups) Skip(
 	ctx context.Context, write Write, name string, find func(Group, []Slot) (Blocker, error),
 ) (o Blocker, err error) {
@@ -117,6 +120,7 @@ func (gs *Groups) Skip(
 }
 
 // missed returns g.Missed with the erasures in the seqs (after, through] that await a slot.
+// The group will never get their events, and may keep copies. So the reports of these erasures must name it.
 func (gs *Groups) missed(g Group, slots []Slot, after, through uint64) raftfsm.Numbers {
 	var missed []uint64
 	for _, n := range g.PendingDeletions(slots, gs.o.Deletions.TrimPoints().Deletions()) {

@@ -22,14 +22,17 @@ const (
 
 // memberWatch is what Sweep knows about a member.
 type memberWatch struct {
-	memberIndex
-	since time.Time // from when no node seemed to serve it; zero if one does
-	round int       // in which Sweep has last seen it
+	memberIndex           // its node and its group, from the register of its session
+	since       time.Time // from when no node seemed to serve it; zero if one does
+	round       int       // in which Sweep has last seen it
 }
 
 // Sweep removes the members that no node serves, until ctx ends. These are members of this node whose call has ended,
 // and members of nodes that are dead. Each round begins with a call of findDead, whose result reports whether a node is
 // dead. Only the leader needs to know that.
+//
+// A member is normally removed when its call ends. Without Sweep, it would keep its slots if that write or its node
+// failed.
 func (gs *Groups) Sweep(ctx context.Context, findDead func() func(node string) bool) {
 	known := map[string]*memberWatch{}
 	for round := 0; wait.Sleep(ctx, sweepEvery); round++ {

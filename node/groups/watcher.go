@@ -171,6 +171,7 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 // messages, and the member doesn't commit although it was asked to.
 func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) error {
 	if w.quiet.version != slot.version {
+		// The leader also moves the positions of idle slots. That is no sign of life from the member.
 		advanced := slot.committed == w.quiet.committed && slot.Position.Seq != w.quiet.Position.Seq // see Groups.Advance
 		if slot.Lease == w.quiet.Lease && !advanced {
 			w.m.lastCommit.Store(new(time.Now()))
@@ -210,6 +211,7 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 	}
 
 	// A member that works through the messages of its other slots may not even have read that it has this one.
+	// With Deliver, messages and events share one stream.
 	if last := w.m.lastCommit.Load(); w.m.join.Deliver && last != nil && time.Since(*last) < w.m.Timeout {
 		w.evictAt = last.Add(w.m.Timeout)
 		return nil

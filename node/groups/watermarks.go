@@ -55,6 +55,8 @@ func (w Watermark) lowest() uint64 {
 }
 
 // UnverifiedRange is a range in which a gap may be unreported; see api.UnverifiedRange.
+// A slot has passed these expired seqs without knowing yet whether it has missed messages there. The new slots start
+// before the range, so that a change of the layout hides no gap.
 type UnverifiedRange struct {
 	Slot   *uint32 `json:"slot,omitzero"`
 	Filter string  `json:"filter"`

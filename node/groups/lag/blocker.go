@@ -76,7 +76,8 @@ func (in inquiry) nothing(format string, args ...any) (groups.Blocker, error) {
 }
 
 // means reports whether the request refers to a failure or a skip. One that comes from a preview must match exactly.
-// A seq alone names a message, and not the batch that begins with it.
+// A seq alone names a message, and not the batch that begins with it. The part is api.PartBatch if a member's handler
+// hangs on several messages at once, so that the bad one isn't known yet. Otherwise it is "".
 func (in inquiry) means(seq uint64, gap bool, part string) bool {
 	q := in.request
 	if q.Part != nil {

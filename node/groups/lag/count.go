@@ -23,7 +23,9 @@ import (
 //  2. read counts the first messages one by one, until the bounds answer the question or a limit is reached.
 //  3. refine asks the indexes of the files about later messages, and estimates the rest.
 //
-// The steps also look for losses: messages that retention deleted before the group had handled them.
+// The steps also look for losses: messages that expired before the group had handled them.
+//
+// A job is the measurement of one group, with limits on its bytes and time. It is unrelated to compaction.
 
 const (
 	noEnd = math.MaxUint64
@@ -42,12 +44,12 @@ type part struct {
 	lowest       uint64 // no message before this seq is left
 	wantsOldest  bool
 
-	// The results. The fields from oldest to gaveUp are as in backlog.
+	// The results.
 	messages segments.Amount
-	oldest   uint64
-	found    bool
-	time     int64
-	gaveUp   bool
+	oldest   uint64 // no message lies before this seq
+	found    bool   // oldest is the seq of a message, and not only a bound
+	time     int64  // of that message
+	gaveUp   bool   // the search for it has stopped early, and can continue
 	loss     Loss
 
 	// What the statistics of the topics say. topics counts those with a message after the seq "after".
@@ -58,7 +60,7 @@ type part struct {
 	values      segments.Amount // the latest values that the position still asks for
 	firstValue  uint64
 	// unseen counts the topics whose first message in the part hasn't been read. atRisk counts those of them of which
-	// retention may have deleted a wanted message.
+	// a wanted message may have expired.
 	unseen, atRisk int
 	unread         *retention.TrimPoints // see verify.History.Unread
 	watermarks     *verify.Watermarks
@@ -368,7 +370,7 @@ func (p *part) addMessage(r message.Record, names *topic.View, points *retention
 }
 
 // note uses the link of a message to the previous one of its topic. The link shows whether this is the topic's first
-// message in the part, and whether retention has deleted a wanted message just before it.
+// message in the part, and whether a wanted message has expired just before it.
 func (p *part) note(r message.Record, names *topic.View, points *retention.TrimPoints) {
 	start := p.start()
 	if p.watermarks != nil {

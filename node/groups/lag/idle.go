@@ -14,7 +14,8 @@ import (
 // Since returns how long ago a moment of the cluster's time was.
 func (mt *Measurer) Since(nanos int64) time.Duration { return time.Duration(mt.o.Now().Time - nanos) }
 
-// tombstoneSteps limits the comparisons of filters with tombstones in one call. The result then errs on the safe side.
+// tombstoneSteps limits the comparisons of filters with tombstones in one call. A retention.Audience makes and counts
+// them. Beyond the limit, each tombstone is assumed to concern the group, which is the safe side.
 const tombstoneSteps = 1 << 20
 
 // Overtaken reports whether retention has passed a seq, in or near the topics of a group. The cluster doesn't remember

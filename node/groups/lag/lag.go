@@ -42,7 +42,7 @@ type Slot struct {
 	Moved    int64 // when the position last changed, in ns since 1970 UTC
 }
 
-// Loss says whether retention has deleted unhandled messages. Those that newer ones have replaced under a rule with
+// Loss says whether unhandled messages have expired. Those that newer ones have replaced under a rule with
 // KeepLast don't count.
 type Loss int
 
@@ -53,9 +53,9 @@ const (
 	CertainLoss
 )
 
-// Lag describes the unhandled messages of a slot or a group. It is zero if there are none, and none were deleted.
+// Lag describes the unhandled messages of a slot or a group. It is zero if there are none, and none have expired.
 type Lag struct {
-	// Messages leaves out the deleted ones.
+	// Messages leaves out those that have expired or were deleted.
 	Messages segments.Amount
 	// Age and Oldest are the age and the seq of the oldest message. If that wasn't found, Oldest is 0 and AgeEstimated is
 	// true. Age is then about the age of the position, so the message can be younger.
@@ -173,6 +173,7 @@ func (s *Survey) Measure(ctx context.Context, g Group, admit Admit) ([]Lag, erro
 	}
 	defer m.unlock()
 
+	// m has the counts of earlier measurements. Drop those that are outdated, and count the rest within the limits of j.
 	m.follow(g, s.measurer.o.Source.TrimPoints, s.end)
 	s.update(j, m)
 
@@ -240,6 +241,7 @@ func (s *Survey) isIdle(ctx context.Context, g Group) (bool, error) {
 }
 
 // update counts the messages that m doesn't know yet.
+// A group without new messages keeps a watcher in the tip, so that the next measurement needn't look at its topics.
 func (s *Survey) update(j *job, m *memory) {
 	parts := make([]part, len(m.slots))
 	for i, b := range m.slots {

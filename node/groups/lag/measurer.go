@@ -55,9 +55,9 @@ type Measurer struct {
 
 	mu     sync.Mutex
 	groups map[string]*memory
-	levels int // of the filters that have watchers
-	sizes  map[subtreeRange]int64
-	swept  time.Time // when sizes was last emptied
+	levels int                    // of the filters that have watchers
+	sizes  map[subtreeRange]int64 // caches a subtree's bytes in a range of files, for warnings about limits by size
+	swept  time.Time              // when sizes was last emptied
 }
 
 // New returns a Measurer. Call its method Sweep regularly.
@@ -101,6 +101,8 @@ type backlog struct {
 }
 
 // place is the part of a position that says which messages are wanted.
+// Up to the seq "latest", only each topic's value is wanted. history and pinned describe a start at whatever the
+// cluster still keeps.
 type place struct {
 	seq, latest, history uint64
 	pinned               string // a seek can change only this

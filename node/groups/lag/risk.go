@@ -9,11 +9,13 @@ import (
 	"chorale/segments"
 )
 
-// This file warns before retention deletes what a group hasn't handled. It compares each slot's oldest unhandled
-// message with each policy. With a limit of 8 days, the deletion is "soon" once that message is 6 days old.
+// This file warns before messages expire that a group hasn't handled. It compares each slot's oldest unhandled
+// message with each policy. With a limit of 8 days, the expiry is "soon" once that message is 6 days old.
+//
+// A job is the measurement of one group, with limits on its bytes and time. A backlog is its result for one slot.
 
 const (
-	// soon is the share of a limit by age or size from which on a deletion is near.
+	// soon is the share of a limit by age or size from which on an expiry is near.
 	soon = 0.75
 	// For a rule that applies to only some of a group's topics, a job looks whether they have unhandled messages. It does
 	// so for narrowRules rules, and until it has checked narrowTopics topics. Then it assumes that they have.
@@ -76,6 +78,7 @@ func (j *job) rules() (rules []retention.Rule) {
 
 // oldestWithin narrows the oldest messages of the slots to those that match a filter. The results are lower bounds, or
 // 0 if a slot has no such message.
+// They come from tally, which uses only the statistics of the topics, and reads no messages.
 func (j *job) oldestWithin(filter string, oldest []uint64) []uint64 {
 	parts := make([]part, len(oldest))
 	for i, seq := range oldest {

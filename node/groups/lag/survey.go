@@ -41,6 +41,7 @@ func (mt *Measurer) Survey() *Survey { return &Survey{measurer: mt, end: mt.o.St
 func (s *Survey) End() uint64 { return s.end }
 
 // coldEnd returns the last seq of the newest file that this node reads from the object store, or 0.
+// A measurement reads no messages up to there, and estimates them instead.
 func (s *Survey) coldEnd() uint64 {
 	if s.cold == nil {
 		s.cold = new(uint64)
@@ -53,7 +54,7 @@ func (s *Survey) coldEnd() uint64 {
 	return *s.cold
 }
 
-// job is the work for one group.
+// job is the measurement of one group, within the limits. Its end reports the work, which the caller's quotas pay for.
 type job struct {
 	survey  *Survey
 	o       *Options
