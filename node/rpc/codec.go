@@ -26,6 +26,8 @@ const (
 )
 
 // boundedCodec applies maxListEntries before it decodes a request, and reports the memory of messages to their calls.
+// gRPC doesn't tell a codec the call, so the server wraps each message in a *counted, which has the call's share of the
+// connections' memory budget. Decoding fails if the budget has closed the connection.
 type boundedCodec struct{ encoding.CodecV2 }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {

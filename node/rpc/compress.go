@@ -8,7 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// compressible wraps the handler of a method whose request has the field compress.
+// compressible wraps the handler of a method whose request has the field compress: Subscribe and Read. By default, gRPC
+// compresses responses only if the request was compressed, but nodes refuse such requests. So a field must ask for it.
 func compressible(handle grpc.StreamHandler) grpc.StreamHandler {
 	return func(impl any, stream grpc.ServerStream) error { return handle(impl, compressibleStream{stream}) }
 }

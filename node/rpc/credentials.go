@@ -79,12 +79,14 @@ func Forwarder(
 	}
 
 	return func(ctx context.Context, to raft.ServerID, as *access.Token, call string, request, answer any) error {
+		// Root is the token with all rights. This node has those itself, so it needn't name a token.
 		if as != access.Root {
 			c := as.Credential()
 			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", c.ID, c.Hash))
 		}
 
 		err := invoke(ctx, to, methods[call], request, answer)
+		// If the connection broke, the call may have taken effect. Once marks the error so, and clients then don't retry.
 		if !api.Repeatable(methods[call]) {
 			err = api.Once(err)
 		}

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// statusCodes has a different code for each kind of error.
+// statusCodes has a different code for each kind of error, so that fromStatus can restore the kind.
 var statusCodes = map[service.Kind]codes.Code{
 	service.Invalid:         codes.InvalidArgument,
 	service.Unauthenticated: codes.Unauthenticated,
@@ -70,6 +70,7 @@ func fromStatus(err error) error {
 		}
 	}
 
+	// The advice lists other nodes to try. Error appends it again from the details, so it would appear twice.
 	e.Message = strings.TrimSuffix(s.Message(), e.Advice())
 	return e
 }

@@ -97,6 +97,7 @@ func (p pipeline) Send(result *api.PublishResponse) error {
 }
 
 // guardReflection is an interceptor that runs gRPC's own reflection service as the call service.Describe.
+// Only callers with valid credentials can then use it.
 func (s *Server) guardReflection(
 	impl any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler,
 ) error {

@@ -45,6 +45,8 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{service: o.Service, self: o.Self, health: health.NewServer()}
 
+	// The counting options, the codec, countStream and countingRegistrar charge each call and its messages to the memory
+	// budget of the connections. guardReflection demands credentials for reflection.
 	options := append(api.ServerOptions(), countingOptions(o.Credentials)...)
 	if o.Credentials != nil { // gRPC's read buffer would take memory even while a connection is idle
 		options = append(options, grpc.ReadBufferSize(0))
