@@ -29,6 +29,7 @@ func counted[R any](ctx context.Context, send func(*R) error) func(*R) error {
 
 // identify makes the caller the owner of the call and its connection. A program that only borrows a node's certificate
 // sends no Hello, and counts as an operator.
+// The owner nil stands for another node. A Hello is the handshake that nodes add to their calls.
 func (s *Caller) identify(ctx context.Context) {
 	switch call := budget.From(ctx); {
 	case call == nil:

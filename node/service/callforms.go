@@ -69,6 +69,7 @@ func unary[Q, R any](
 func (c *Unary[Q, R]) Do(ctx context.Context, s *Caller, q *Q) (*R, error) {
 	var answer *R
 	err := s.run(ctx, &c.rule, q, func(ctx context.Context) (err error) {
+		// atLeader tries the handler here, and forwards the call if that says that this node doesn't lead.
 		if c.has(onLeader) && !s.forwarded {
 			answer, err = c.atLeader(ctx, s, q)
 		} else {
@@ -114,6 +115,7 @@ func streaming[Q, R any](
 // ends. Do may change q. The error is an *Error.
 func (c *Streaming[Q, R]) Do(ctx context.Context, s *Caller, q *Q, send func(*R) error) error {
 	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
+		// Before each response, guarded checks the token again, and counted charges the memory budget.
 		return c.handle(s, ctx, q, guarded(s, counted(ctx, send)))
 	})
 }
@@ -178,6 +180,7 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 		}
 	}
 
+	// A drained node must begin its shutdown only after the result of the call is in the audit log.
 	if s.drainsItself(request) {
 		defer s.stopIfDrained()
 	}

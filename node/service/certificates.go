@@ -107,6 +107,7 @@ func (s *Caller) revokeCertificates(
 	if err := s.checkRevocation(q); err != nil {
 		return nil, err
 	}
+	// This fails on a follower, which then forwards the call. So the checks below see the leader's state.
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}

@@ -63,6 +63,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		outputs.Through = p.Seq
 	}
 
+	// All commits with dead letters write one register of the group, so they take turns instead of conflicting.
 	if slices.ContainsFunc(q.Messages, func(m *api.Message) bool { return m.Failure != "" }) {
 		done, err := s.groups.TakeLetterPermit(ctx, q.Group)
 		if err != nil {
@@ -73,6 +74,8 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortWait(ctx), s.writeAtomic, s.mayRead, c)
+	// Sift leaves out the outputs that would bring deleted data back. If it can't be sure, the lease must end, so that
+	// the member reads the remaining inputs again.
 	if errors.Is(err, groups.ErrReadAgain) {
 		err = cmp.Or(s.groups.EndLease(ctx, s.writeAtomic, c.Group, c.Slot, c.Lease), err)
 	}
@@ -117,7 +120,7 @@ func (s *Caller) readOutputs(ctx context.Context, q *api.CommitRequest) (*groups
 			o.Entries[i], err = box.letter(m)
 		} else {
 			o.Entries[i], err = batchEntry(m)
-			o.Entries[i].DisownLetter()
+			o.Entries[i].DisownLetter() // an ordinary output must not pass as a dead letter
 		}
 		if err == nil && len(m.InputTopic) > topic.MaxBytes {
 			err = topic.Validate(m.InputTopic)
@@ -136,6 +139,8 @@ type outbox struct {
 	reads *topic.Filters // the group's inputs; only they can fail
 }
 
+// openOutbox chooses the root, by default the group's newest one. It records the root before any letter is stored, so
+// that a deletion finds the letters.
 func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox, error) {
 	state, err := s.currentGroups(ctx)
 	if err != nil {

@@ -137,7 +137,7 @@ func (s *Caller) changeLetters(
 }
 
 // recountLetters stops counting the dead letters that the deletion with a seq has taken. If that fails, or others have
-// expired, they count until the next drop.
+// expired, they count until the next drop. Expired letters must go on counting, so that an operator sees the loss.
 func (s *Caller) recountLetters(ctx context.Context, deletion uint64) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -80,6 +80,9 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 }
 
 // commitDeletion deletes as of a seq, which is the current end if it is nil.
+// The seq makes a retry safe: the command does nothing if the topics that existed then are already deleted.
+//
+// If no topic matches, groups may still have copies of expired messages. Announce then gives them an event anyway.
 func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uint64) (*api.DeleteResponse, error) {
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
 	if err != nil {
@@ -92,6 +95,8 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 			"pass the seq of a preview, or leave it out", replica.ErrInvalid, c.AsOf, v.End)
 	}
 
+	// A costly deletion makes the state machine check many topics. Only one runs at a time, so that a publish never waits
+	// behind many of them.
 	if v.Costly && !s.token.Operator() {
 		if err := s.deleting.Acquire(ctx, 1); err != nil {
 			return nil, err

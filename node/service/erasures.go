@@ -63,6 +63,8 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 		}
 	}
 
+	// A batch gets its Number when it begins, its Index when no file of the manifest has the messages any more, and Done
+	// when all nodes have purged their disks. It can then still await groups.
 	switch {
 	case b.Number == 0:
 		out.State = api.ErasureBatch_WAITING

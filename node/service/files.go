@@ -23,7 +23,7 @@ import (
 // request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
-// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for a permit, so the wait
+// stateStall is how long ReadState waits for a stalled client. Other clients may wait for their turn, so the wait
 // must be shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
@@ -132,6 +132,7 @@ func (s *core) readState(
 	}
 	defer state.Release()
 
+	// Fenced says that another cluster owns the objects in the object store. A backup must then unpin none.
 	first := &api.ReadStateResponse{
 		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Repairer().HasOtherOwner(ctx),
 	}

@@ -71,6 +71,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 	return nil
 }
 
+// previewSeek counts the messages that a seek would make a group skip and repeat. It needs the same rights as the seek.
 func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api.PreviewSeekResponse, error) {
 	if err := s.admitGroup(q.Name); err != nil {
 		return nil, err

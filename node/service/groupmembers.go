@@ -93,6 +93,7 @@ func (s *Caller) joinGroup(
 	m.tasks.Go(func() { end(s.guard("JoinGroup", func() error { return m.retrier.Run(ctx, s.log) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
 		end(s.guard("JoinGroup", func() error { return membership.Run(ctx) }))
+		// If this node is stopping or isn't ready, the member stays in the group, and can keep its slots at another node.
 		membership.Close(ctx, s.life.Err() == nil && s.ready() == nil)
 	})
 
@@ -113,7 +114,7 @@ func (s *Caller) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gro
 			return config, err
 		}
 	}
-	if q.Again {
+	if q.Again { // without filters, a group that was deleted meanwhile isn't created again
 		return config, s.ensureGroup(ctx, groups.Config{Name: config.Name}, nil, false)
 	}
 	return config, s.ensureGroup(ctx, config, q.Group.Start, q.KeepLayout)
@@ -198,7 +199,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.caller.cluster()).String()
 	out.Seq = e.Slot.Position.Seq
-	out.OneByOne = e.Slot.Failure.Part == api.PartBatch
+	out.OneByOne = e.Slot.Failure.Part == api.PartBatch // a batch has hung, so the member must find the bad message
 	if m.request.Deliver {
 		m.leases[number] = m.deliver(ctx, out)
 	}

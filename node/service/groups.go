@@ -72,7 +72,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 	}
 
 	c = groups.Config{Name: q.Name, Kind: api.KindWorkers}
-	if s.shares {
+	if s.shares { // the MQTT adapter calls for a shared subscription
 		c.Kind = api.KindMQTT
 	}
 	c.Slots, c.KeyLevels = int(q.Slots), int(q.KeyLevels)
@@ -176,7 +176,7 @@ func (s *Caller) listGroups(
 		return fmt.Errorf("%w: %d filters for names: at most %d are allowed", replica.ErrInvalid, len(q.Names), maxNames)
 	}
 	if len(q.Names) == 0 {
-		q.Names = []string{"**", adapterGroups + "**"}
+		q.Names = []string{"**", adapterGroups + "**"} // ** doesn't match the reserved names of shared subscriptions
 	}
 	wanted, err := topic.ParseFilters(q.Names...)
 	if err != nil {

@@ -113,6 +113,7 @@ func (s *Caller) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	s.draining.Lock()
 	defer s.draining.Unlock()
 
+	// Patiently retries for a few seconds: in a rolling restart, the previous node needs a moment to become healthy.
 	if !s.stopping.Load() {
 		if err := voters.Patiently(ctx, func() error { return s.tryDrain(ctx) }); err != nil {
 			return nil, err

@@ -9,8 +9,9 @@ import (
 	"chorale/internal/access"
 )
 
-// This file records messages that an adapter acknowledges although they can never be stored. Unlike a refused call, the
-// caller waits for the record. See docs/decisions/mqtt.md.
+// This file records messages that the MQTT adapter acknowledges although they can never be stored. MQTT 3.1.1 can't
+// refuse a single message, so a client would otherwise send it again after each reconnection. The audit log must show
+// such a loss. So the caller waits for the record, unlike after a refused call. See docs/decisions/mqtt.md.
 
 // dropQuota limits the records of a tenant on each node. While a caller waits, more drops gather for its next record.
 var dropQuota = access.Quota{Bytes: 2 << 10}
@@ -36,7 +37,7 @@ type Drop struct {
 
 // Add notes a message. The topic needn't be valid.
 func (d *Drops) Add(topic, reason string, bytes int) {
-	topic = Excerpt(topic)
+	topic = Excerpt(topic) // shortened, and without secrets
 	at := slices.IndexFunc(d.topics, func(t Drop) bool { return t.Topic == topic && t.Reason == reason })
 	switch {
 	case at >= 0:

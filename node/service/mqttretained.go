@@ -39,6 +39,7 @@ func (s *core) checkRetainedLimit(posts []Post) error {
 }
 
 // onlyClears reports whether there are messages, and each of them clears a retained message that has a value.
+// Such a batch frees space, so Store accepts it even if the tenant's quota for stored bytes is used up.
 func (s *core) onlyClears(posts []Post) bool {
 	for _, m := range posts {
 		clears := m.Retain && len(m.Draft.Payload) == 0

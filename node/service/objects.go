@@ -13,6 +13,7 @@ import (
 // checkObjects handles CheckObjects, which compares the object store with the objects that the cluster expects there.
 // Three options can lead to deleted objects, so they need an administrator of **. DeleteOrphans deletes the objects
 // that nothing refers to. TakeOver makes this cluster the store's owner. Unpin stops keeping the objects of a backup.
+// Only the owner deletes objects. Any other cluster is fenced, because it may be a copy of the owner.
 func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
 	if q.DeleteOrphans || q.TakeOver || q.Unpin != "" {
 		if err := s.token.CheckAdmin("**"); err != nil {

@@ -76,6 +76,7 @@ func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) 
 			"check the provider's clock")
 	}
 
+	// If lookUp finds no token, it catches up with the leader and tries again, because the token may be new.
 	var refusal error
 	caller, err := s.lookUp(ctx, r, func(p *access.Policy) (t *access.Token) {
 		t, refusal = p.ByGroups(claims.Subject, claims.Groups, now.UnixNano())

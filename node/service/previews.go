@@ -38,6 +38,7 @@ func (s *Caller) impactsOf(ctx context.Context, r preview.Removal) ([]*api.Impac
 }
 
 // impactsOfEvent is like impactsOf, for a deletion that matches no topic.
+// Groups that handle deletions still get its event, because they may have copies of messages that have expired.
 func (s *Caller) impactsOfEvent(filter string) []*api.Impact {
 	out := s.newPreview()
 	out.AddEvent(filter)

@@ -28,6 +28,7 @@ func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*a
 	}
 
 	// The caller chooses its instance above this one, so it outbids those that a restore has lost.
+	// Floor is the number to which the cluster has jumped at a restore or a quorum recovery, or 0.
 	instance := max(p.Instance, s.replica.State().Registers().Floor())
 	return &api.GetProducerResponse{LastNumber: p.Last, Instance: instance}, nil
 }
@@ -77,6 +78,7 @@ var errFenced = newError(Refused, api.Outcome_FENCED.String(),
 	"another instance of the producer has taken over: stop publishing, or open the producer to take over again", nil)
 
 // producerID returns the ID under which the cluster knows the producer in a request.
+// ownProducer hashes the token's identity into it, so that nobody can use or fence the producer of another token.
 func producerID(t *access.Token, id []byte, name string) (message.ProducerID, error) {
 	if len(id) == 0 {
 		named, err := namedProducer(name)

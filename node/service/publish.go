@@ -41,6 +41,7 @@ type onResult = func([]raftfsm.Outcome, error)
 
 // publish submits each batch without waiting for the results of earlier ones.
 func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
+	// Rather than wait long for a quota, refuse the batch as throttled. The result tells the client when to retry.
 	receiving := quota.WithShortWait(ctx)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
@@ -166,6 +167,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 		return throttled
 	}
 
+	// Wait for the tenant's fair share, unless the node acts for an absent MQTT client, in work that others share.
 	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare && !s.absent)
 	if err != nil {
 		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for a permit: %w",

@@ -34,6 +34,7 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 		*limits[name] = 1
 	}
 
+	// The warning says that the request has probably missed its target. It depends on the quotas before the change.
 	warning := s.quotaWarning(c)
 	if err := s.changeAccess(ctx, c); err != nil {
 		return nil, err
@@ -42,6 +43,7 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 }
 
 func (s *Caller) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
+	// This fails on a follower, which then forwards the call. So the list has all acknowledged changes.
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}

@@ -87,8 +87,8 @@ func (s *Caller) listTopics(
 var errNoSubscription = newError(NotFound, "NOT_FOUND",
 	"this token has no open subscription with that ID: use the subscription_id of the current stream", nil)
 
-// reportHandled handles ReportHandled. Behind a load balancer, the call can arrive at another node than the
-// subscription, so the ID names the node.
+// reportHandled handles ReportHandled, with which a subscriber says how far it has got, for the console. Behind a load
+// balancer, the call can arrive at another node than the subscription, so the ID names the node.
 func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest) (*api.ReportHandledResponse, error) {
 	number, node, _ := strings.Cut(q.SubscriptionId, ".")
 	id, err := strconv.ParseUint(number, 10, 64)

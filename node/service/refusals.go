@@ -163,6 +163,7 @@ func (s *Caller) noteRefusal(action string, err error) {
 		r.Result = string(Unauthenticated)
 	}
 
+	// There are two queues, so that refusals which anybody can cause don't delay the records of known callers.
 	queue := &s.refusedKnown
 	switch known, isPerson := errors.AsType[refusedPerson](err); {
 	case isPerson: // anybody with an account at the provider can cause this

@@ -46,6 +46,7 @@ func encodeAtomicBatch(entries []message.Entry) ([]byte, error) {
 }
 
 // writeAtomic implements groups.Write with the rights and quotas of the caller.
+// The kind fromGroups lets the batch write registers and dead letters, which a client's own batch must not.
 func (s *Caller) writeAtomic(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 	if err := new(message.Builder).FiltersWith(entries...).Check(); err != nil {
 		return raftfsm.Outcome{}, fmt.Errorf("%w: %w", replica.ErrInvalid, err)

@@ -20,8 +20,8 @@ import (
 )
 
 // This file lists, previews and sets retention policies. The policy for the whole stream (**) deletes the oldest files.
-// A policy for a subtree is called a rule. It moves a trim point, the seq before which its topics' messages are
-// deleted. The calls need the leader, and other nodes forward them.
+// A policy for a subtree is called a rule. It moves a trim point, the seq before which its topics' messages have
+// expired. The calls need the leader, and other nodes forward them.
 
 func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (*api.GetRetentionResponse, error) {
 	k, err := s.replica.AsLeader().Retention(ctx)
@@ -104,6 +104,7 @@ func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 		return expiry.Deletion{}, err
 	}
 
+	// Only one such preview runs at a time, because each can take hundreds of MiB.
 	if err := s.previewing.Acquire(ctx, 1); err != nil {
 		done(0)
 		return expiry.Deletion{}, err
@@ -137,7 +138,7 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 }
 
 // changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if
-// the request has none.
+// the request has none. The cluster makes a change with an ID only once, so a late retry can't undo a newer change.
 func changeID(t *access.Token, text string) raftfsm.ChangeID {
 	if text == "" {
 		return raftfsm.ChangeID{}

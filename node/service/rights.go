@@ -15,6 +15,7 @@ import (
 // allowed to subscribe to the group's filters.
 
 // admitGroup checks a name, and that the caller may change the group with this name.
+// An MQTT client needs no right to the name of its tenant's shared subscription, which is reserved (sharesGroup).
 func (s *Caller) admitGroup(name string) error {
 	if err := groups.CheckName(name); err != nil {
 		return err

@@ -23,6 +23,7 @@ func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 		return nil, err
 	}
 
+	// A batch of Publish that is too large for a quota is refused, so that the client splits it. These clients can't.
 	outcomes, err := s.submitAndWait(ctx, batch, unsplittable)
 	switch {
 	case errors.Is(err, replica.ErrUnknown):
@@ -149,6 +150,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 
 // acknowledge turns the outcomes of a batch into one Ack per atomic batch. The batch must come from encodeBatch, which
 // puts either all messages into one atomic batch, or each message into its own.
+// One outcome can stand for several consecutive atomic batches.
 func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {

@@ -71,8 +71,8 @@ func (s *core) signInValue(key string) []byte {
 	return s.localSignIns.get(key)
 }
 
-// recognizeSignIn returns the caller for the secret of a sign-in. If the sign-in is new, syncPolicy finds it, because
-// its result in the audit log follows its register.
+// recognizeSignIn returns the caller for the secret of a sign-in. If this node doesn't know it yet, lookUp waits for
+// the leader's newest message. That is enough, because the sign-in's result in the audit log follows its register.
 func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Caller, error) {
 	var record signInRecord
 	until := parseSignIn(secret)

@@ -58,6 +58,8 @@ func describeBlocker(o groups.Blocker, err error) (*api.SkipResponse, error) {
 	return out, nil
 }
 
+// findBlocker measures the group's lag, and returns the blocker that a request means. The caller must be allowed to
+// read the group's topics, because the result names a topic and may quote a payload.
 func (s *Caller) findBlocker(
 	ctx context.Context, q *api.SkipRequest, g groups.Group, slots []groups.Slot,
 ) (groups.Blocker, error) {

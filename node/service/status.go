@@ -20,7 +20,7 @@ func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndRes
 	}
 
 	state := s.replica.State()
-	arrival := state.End()
+	arrival := state.End() // without what is committed while End confirms that this node still leads
 	end, err := s.replica.AsLeader().End(ctx)
 	if err != nil {
 		return nil, err
@@ -38,12 +38,13 @@ func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHe
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}
+	// A node is passive while another process may still turn out to run with its identity.
 	if s.replica.Raft().Passive() { // the leader must not count on the files or the vote of a possible copy
 		return nil, fmt.Errorf("%w: %s", replica.ErrUnavailable, s.replica.Readiness().Text)
 	}
 
 	h := s.replica.ReportHealth(leader)
-	h.Ends = h.Ends || s.stopping.Load()
+	h.Ends = h.Ends || s.stopping.Load() // a node that is about to drain counts as shutting down
 	b, err := json.Marshal(h)
 	return &api.GetHealthResponse{Health: b}, err
 }

@@ -35,10 +35,13 @@ func newSecret() (secret, hash string) {
 var secretRemains = regexp.MustCompile(`(?i:chorale)|(^|_)[A-Za-z0-9]{22}$|eyJ`)
 
 // resemblesToken reports whether a password may be meant as a token, even if it is mistyped, cut off or in quotes.
+// Some MQTT firmware always sends a password. One that resembles no token is ignored if the caller needs none.
 func resemblesToken(password string) bool {
 	return secretRemains.MatchString(password) || openid.IsJWT(password)
 }
 
+// changeAccess commits a change of tokens, quotas or certificates in the caller's name. If its outcome is unknown,
+// uncertain converts the error, so that clients don't repeat the call.
 func (s *Caller) changeAccess(ctx context.Context, c access.Change) error {
 	c.By = s.token.Credential()
 	return s.replica.AsLeader().ChangeAccess(ctx, c)
@@ -97,6 +100,7 @@ func (s *Caller) revokeToken(ctx context.Context, q *api.TokenName) (*api.Revoke
 }
 
 func (s *Caller) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
+	// This fails on a follower, which then forwards the call. So the list has all acknowledged changes.
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}

@@ -36,6 +36,8 @@ func (s *core) byClock(reason, problem, advice string) error {
 }
 
 // checkToken returns an error if a token has expired, or was revoked or rotated.
+// A person's token (one with a Subject) combines those of their groups at the provider. A new connection gets a token
+// from the remaining groups, so the error is one that clients retry.
 func (s *core) checkToken(p *access.Policy, t *access.Token) error {
 	if t.Subject() != "" && (!p.Accepts(t.Credential()) || s.checkExpiry(t) != nil) { // other groups may suffice
 		return s.unavailable("the token of one of your groups has expired or was revoked: connect again")

@@ -52,6 +52,7 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 	state := s.replica.State()
 	whole := rule.Filter == retention.WholeStream
 
+	// The cluster remembers the IDs of changes among its producers. A retry finds no policy to remove, and that is fine.
 	switch _, repeated := state.Producer(id); {
 	case rule.Age == 0 && rule.Bytes == 0 && rule.KeepLast == 0: // this removes the policy
 		found := slices.ContainsFunc(state.Subtrees().Rules, same) ||

@@ -18,6 +18,9 @@ import (
 
 // A node keeps nothing while a user logs in, so any node can finish the login. The browser keeps one random secret. It
 // is the verifier for PKCE, and the state and the nonce are hashes of it.
+//
+// The provider sends the browser back with a code, which the node exchanges for an ID token. The state shows that this
+// browser has begun the login. PKCE makes a stolen code useless, and the nonce ties the ID token to this login.
 
 // Unauthenticated callers can make a node send codes to the provider. These constants limit that, per second.
 const (

@@ -51,7 +51,7 @@ func IsJWT(secret string) bool { return strings.Count(secret, ".") == 2 }
 // because it knows the cluster's time.
 //
 // Verify calls pay before it does costly work, and returns the error of pay. If the JWT names an unknown key, Verify
-// waits for the next fetch.
+// waits for the next fetch of the provider's keys. Anybody can send a JWT, so the service uses pay to throttle callers.
 func (p *Provider) Verify(ctx context.Context, raw string, pay func() error) (*Claims, error) {
 	c, err := p.verify(ctx, raw, pay)
 	switch {
@@ -71,6 +71,7 @@ func (p *Provider) verify(ctx context.Context, raw string, pay func() error) (*C
 			len(raw), MaxJWTBytes)
 	}
 
+	// k has the keys from the last fetch, and caches the JWTs that they have signed. Withdrawing a key empties the cache.
 	hash := sha256.Sum256([]byte(raw))
 	k := p.known.Load()
 	if k != nil {

@@ -36,7 +36,8 @@ type pendingBatch struct {
 	done func([]raftfsm.Outcome, error)
 }
 
-// Submit implements replica.Peers.
+// Submit implements replica.Peers. It calls done once. ErrUnavailable means that the batch wasn't stored, and
+// ErrUnknown that it may be. The lock n.sending makes sure that batches are sent in the order of their IDs.
 func (p *Peers) Submit(
 	ctx context.Context, leader raft.ServerID, by replica.Publisher, batch []byte, done func([]raftfsm.Outcome, error),
 ) {

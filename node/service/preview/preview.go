@@ -150,7 +150,7 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 		a.add(p, "may need some of them: a quota or a lack of time has prevented the count", nil)
 	case n.High == 0:
 		return false
-	case a.Replaces:
+	case a.Replaces: // the count includes the last messages of each topic, which stay
 		n.Low = 0
 		a.add(p, fmt.Sprintf(effect, fmt.Sprint("up to ", n.High)), lag.DescribeAmount(n))
 	case n.Low != n.High:
@@ -168,6 +168,7 @@ func (a *assessment) addLetters(ctx context.Context, p party, g groups.Group) {
 		return
 	}
 
+	// Count the letters as the lag of a made-up group that reads their topics. None up to ClosedThrough still waits.
 	waiting := lag.Group{
 		Filters: groups.LetterFilters(g.Filters, l.Roots...),
 		Slots:   []lag.Slot{{Position: verify.Position{Seq: l.ClosedThrough}}},
