@@ -79,6 +79,7 @@ func (x *exchange) guard() (answered bool, err error) {
 
 // CheckWebSocket returns an error if a request for a WebSocket comes from a page of another web site. Browsers leave
 // that check to the server. Other programs send no origin, or one with the host that they call.
+// The MQTT port uses it.
 func (h *Handler) CheckWebSocket(r *http.Request) error {
 	origin := r.Header.Get("Origin")
 	_, host, _ := strings.Cut(origin, "://")

@@ -10,6 +10,10 @@ import (
 
 // This file serves /v1/certificates and /v1/revocations, which list TLS certificates, revoke them, and undo that.
 // Fingerprints are made valid UTF-8, because protobuf couldn't otherwise encode the request for the leader.
+//
+// An exchange is one HTTP request, and x.name is the end of its path. unary authenticates the caller, and makes a call
+// of package service, which checks the rights. Without force, it refuses to revoke a certificate that a member or the
+// caller is using.
 
 func (x *exchange) certificates() error {
 	limit, err := x.number("limit", 1, maxListed)

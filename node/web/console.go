@@ -16,7 +16,7 @@ import (
 // maxListed is the largest number of entries that a client can request in a list of the console.
 const maxListed = 1000
 
-// maxAreas is the finest map that a client can request; see api.BrowseTopicsRequest.
+// maxAreas limits the detail of the console's map of topics. A subtree is shown if it has about 1/areas of the total.
 const maxAreas = 500
 
 func (x *exchange) whoami() error {

@@ -26,6 +26,7 @@ func (x *exchange) retryDeadLetters() error { return x.changeLetters(service.Ret
 
 func (x *exchange) dropDeadLetters() error { return x.changeLetters(service.DropDeadLetters) }
 
+// changeLetters retries or drops the letter with the seq "id", or all up to the seq "through", or else all that wait.
 func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api.DeadLettersResponse]) error {
 	id, idErr := x.number("id", 1, unlimited)
 	through, err := x.number("through", 1, unlimited)
@@ -36,6 +37,7 @@ func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api
 }
 
 // addRetry adds the event that asks a member of the group to handle a dead letter again.
+// The feed is the member's open response of /v1/join. The member names the letter and the lease in its commit.
 func (f *feed) addRetry(r *api.Retry) {
 	fields := map[string]any{"letter": r.Letter, "input": r.Input.JSON()}
 	f.addObject("retry", ofLease{Slot: r.Slot, Lease: r.Lease}.with(fields))

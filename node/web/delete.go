@@ -22,11 +22,14 @@ func (x *exchange) previewDeletion() error {
 	return x.replyObject(unary(x, service.PreviewDeletion, q))
 }
 
+// previewRemoval lists the impacts of deleting a group, or of removing a backup's pin.
 func (x *exchange) previewRemoval() error {
 	q := &api.PreviewRemovalRequest{Group: x.query.Get("group"), Pin: x.query.Get("pin")}
 	return x.replyObject(unary(x, service.PreviewRemoval, q))
 }
 
+// delete deletes topics. A client makes that safe to repeat by passing the seq of a preview as unless_deleted_since.
+// The call then does nothing if the topics that existed at that seq are already deleted.
 func (x *exchange) delete() error {
 	filter, filterErr := x.onlyFilter()
 	since, sinceErr := x.number("unless_deleted_since", 0, unlimited)
@@ -50,6 +53,7 @@ func (x *exchange) erasures() error {
 	return x.replyObject(unary(x, service.ListErasures, &api.ListErasuresRequest{Number: number}))
 }
 
+// beginErasures starts the waiting erasures now. The leader otherwise collects them, so that they share a rewrite.
 func (x *exchange) beginErasures() error {
 	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{}))
 }

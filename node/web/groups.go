@@ -319,6 +319,7 @@ func (c ofLease) with(fields map[string]any) map[string]any {
 }
 
 // takeJoined writes a response of JoinGroup, and reports whether the call continues.
+// A feed writes events as lines of JSON, or as server-sent events. An empty response only shows that the node is alive.
 func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	switch {
 	case r.Joined != nil:

@@ -11,7 +11,10 @@ import (
 // A moment is a point in the stream's history, given as a seq or a time. The empty api.Moment is the present end.
 
 // setEnd parses the parameters that say where a read ends. With until, it ends at a moment. With diff, it has the
-// latest values that have changed since a moment. q must already have its direction.
+// latest values that have changed since a moment. q must already have its direction, and UntilTip for until=tip.
+//
+// Here, "tip" is the present end of the stream. The end of such a read can move if messages are removed meanwhile. With
+// extend, the same holds for a seq in until, so that a client can resume the read.
 func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
 	q.Since, err = x.moment("diff")
 	if err != nil {

@@ -12,6 +12,8 @@ import (
 )
 
 // Monitoring returns the handler for health checks and metrics, and for profiles if pprof is true.
+// Health checks need no credentials. Metrics need a token, whose rights decide which tenants and groups they name.
+// Only operators get profiles.
 func Monitoring(s *service.Service, pprof bool) http.Handler {
 	mux := http.NewServeMux()
 	// A node can be alive but not ready, for example while it replays its log. Restarting it wouldn't help.

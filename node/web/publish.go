@@ -123,12 +123,14 @@ type line struct {
 	Headers       json.RawMessage `json:"headers"`
 	Payload       string          `json:"payload"`
 	PayloadBase64 []byte          `json:"payload_base64"`
-	Expect        *uint64         `json:"expect"`
-	Unchanged     filterList      `json:"unchanged"`
-	Since         *uint64         `json:"since"`
-	InputTopic    string          `json:"input_topic"`
-	InputSeq      uint64          `json:"input_seq"`
-	Failure       string          `json:"failure"`
+	// Conditions: the topic's last seq must be Expect, and the filters in Unchanged must have no change after Since.
+	Expect    *uint64    `json:"expect"`
+	Unchanged filterList `json:"unchanged"`
+	Since     *uint64    `json:"since"`
+	// These are only for the commit of a slot. They name an output's input, and Failure makes it a dead letter.
+	InputTopic string `json:"input_topic"`
+	InputSeq   uint64 `json:"input_seq"`
+	Failure    string `json:"failure"`
 }
 
 // filterList holds the filters of a condition. Like headers, they can need far more memory than their JSON.

@@ -15,6 +15,9 @@ import (
 
 // This file serves short requests with one JSON answer: a topic's latest message (get), its messages and version
 // (load), producers, the node's status, the cost of a read (explain), and the list of topics.
+//
+// A topic's version is its last seq. Handlers that collect a stream into one answer pass each piece through kept,
+// which charges it to the node's memory budget, and sets x.full if that fails.
 
 // The number of entries in a page of topics.
 const defaultPage, maxPage = 1000, 10_000

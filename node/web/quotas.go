@@ -50,7 +50,7 @@ func (x *exchange) setQuota() error {
 			return err
 		}
 		named = true
-		if *limit == 0 {
+		if *limit == 0 { // in the call, 0 would leave the limit as it is
 			q.Remove = append(q.Remove, name)
 		}
 	}

@@ -127,6 +127,7 @@ func (x *exchange) login() error {
 	}
 
 	http.SetCookie(x.w, x.cookie(loginCookie, ""))
+	// Login lets the session outlast the ID token. With any other JWT it can't, so that a stolen one can't be extended.
 	return x.beginSession(idToken, &service.SignInRequest{Login: true})
 }
 

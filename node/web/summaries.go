@@ -35,6 +35,7 @@ func summarize(g *api.Group) *api.GroupSummary {
 
 // byUrgency puts the groups first that lose messages to retention. It then sorts by state, and by the age of the lag.
 // Groups that are OK are sorted by name, so that they don't change places all the time.
+// The worst loss has the highest number, but the worst state has the lowest.
 func byUrgency(a, b *api.GroupSummary) int {
 	order := cmp.Or(cmp.Compare(b.Lag.GetLoss(), a.Lag.GetLoss()), cmp.Compare(a.State, b.State))
 	if order == 0 && a.State != api.Group_OK {
@@ -72,7 +73,7 @@ func (x *exchange) groupSummaries() error {
 }
 
 // searchGroups calls take for each group whose name, filters or members contain the text, ignoring case. It measures
-// the lag of only those groups.
+// the lag of only those groups, because a measurement can read files, and uses the caller's quotas.
 func (x *exchange) searchGroups(text string, take func(*api.Group)) error {
 	each := func(q *api.ListGroupsRequest, take func(*api.Group)) error {
 		return stream(x, service.ListGroups, q, func(r *api.ListGroupsResponse) bool {

@@ -24,6 +24,8 @@ func (x *exchange) tokenName() *api.TokenName {
 	return &api.TokenName{Name: strings.ToValidUTF8(x.name, "?")}
 }
 
+// createToken creates a child of the caller's token. A token for a certificate, or for a group of users at the identity
+// provider, has no secret.
 func (x *exchange) createToken() error {
 	certificate, err := x.flag("certificate")
 	operate, operateErr := x.flag("operate")
