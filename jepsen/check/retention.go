@@ -114,6 +114,10 @@ func retainedCopies(h *history.History, stream []history.Message) (copies []hist
 
 // link builds the stream with its fates. A message that no reader has received gets the time of its predecessor.
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
+//
+// Each field of a fate is the seq at which the stream ended when that happened, or 0 for never. The real moment is
+// unknown, so link uses the earliest: the message's own seq. A retained copy is also marked as Deleted, because the
+// cluster removes it without a policy, and that must not count as a gap.
 func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
 	x.Stream, x.Deleted = nil, len(x.deleted)
 	last := map[string]uint64{}
@@ -140,6 +144,8 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 
 	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except
 	// that the topic's next message has no predecessor.
+	// Without that sign, MaxUint64 says "possibly forgotten": a reader's warning about forgotten topics can then cover
+	// the message, but the topic's next message must still link to it.
 	restarts := map[string]bool{}
 	for i, m := range slices.Backward(x.Stream) {
 		byAge := func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }
@@ -160,6 +166,7 @@ func matches(p history.Policy, m history.Message) bool {
 // Kept finds deletions that no policy allowed, and readers that were told of a deletion that didn't happen. The
 // history doesn't show when a message was deleted. So Kept accepts a deletion that came too early, if a policy
 // would have allowed it later.
+// A policy may have been in force at any time before Policy.Until, which counts from the start of the run.
 func Kept(x *Expiry) []Finding {
 	f := findings{name: "expired-early"}
 	sent := map[string]time.Duration{} // by body; no message is stored before it is first sent
