@@ -7,7 +7,9 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// within runs a command until a line of its output matches.
+// within is the command "within TIME REGEXP COMMAND..." of test scripts. They use it to wait for what a cluster does in
+// the background, such as an election. It repeats the command until its standard output matches, and fails the script
+// after TIME. It ignores the exit status, because the command may fail until then. ^ and $ match at each line.
 func within(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 3 {
 		ts.Fatalf("usage: within TIME REGEXP COMMAND...")
