@@ -47,7 +47,7 @@ type Layer struct {
 	Log       hclog.Logger
 
 	conns Conns // incoming and outgoing; tracked because Raft doesn't close all of them
-	calls calls // outgoing, including those that are being opened
+	calls calls // outgoing, including those that are being opened; Restarted ends those to a former run of a node
 }
 
 // Connector opens a connection to a host:port. The context limits only the attempt, not the connection.
@@ -175,6 +175,9 @@ func greet(ctx context.Context, connect Connector, hostPort string, h Hello) (ne
 // function takes up to 2 s if the address drops packets. A process that runs on an outdated copy of this node's data
 // directory doesn't count. Neither does the given run, which is this process: it may begin to listen at
 // that address meanwhile.
+//
+// A starting node asks this of its last address. If the original still runs there, this process is on a copy of its
+// data directory. It must not take part in Raft, or one member could vote twice.
 func (n Node) Original(run members.Run, hostPort string, connect Connector) (runs func(context.Context) bool) {
 	d := n.Directory()
 	if len(d.Runs) == 0 {
