@@ -26,8 +26,9 @@ const cutOffWait = 3 * time.Second
 type Options struct {
 	Service *service.Service
 	Log     hclog.Logger
-	// OnPostponed, if not nil, is called before live messages pass the retained messages of a client. No packet says so,
-	// and the simulation must tell that from a loss. It must be safe for concurrent use.
+	// OnPostponed, if not nil, is called when the broker puts off a client's retained messages, as when reading them
+	// keeps failing, and lets live messages overtake them. No packet says so, and the simulation must tell that from a
+	// loss. It must be safe for concurrent use.
 	OnPostponed func(clientID string)
 }
 
