@@ -175,9 +175,9 @@ type traits uint
 const (
 	// onLeader forwards a unary call to the leader if its handler returns replica.ErrNotLeader.
 	onLeader traits = 1 << iota
-	// audited records the call in the audit log.
+	// audited records the call in the audit log. A cluster has one if it has TLS, tokens or quotas.
 	audited
-	// changesAccess records an audited call even if the cluster has no tokens or quotas yet.
+	// changesAccess records an audited call even if the cluster has no audit log yet, as for its first token.
 	changesAccess
 	// allowsStale says that the request can allow a stale read. The handler checks that the node is ready for it.
 	allowsStale
