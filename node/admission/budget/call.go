@@ -34,7 +34,7 @@ type Call struct {
 
 	charged charges
 	request int64  // the part of charged.total that is for the message that the handler is working on
-	ahead   *ahead // nil until NewReader
+	ahead   *ahead // limits the goroutines that produce responses; nil until NewReader
 
 	// The budget sweeps over all calls once per second, and closes the connection if one of these counts gets too high.
 	unsentFor  int // sweeps in which the caller has read nothing of a waiting response
@@ -149,7 +149,8 @@ func (k *Call) Leave() {
 	}
 }
 
-// Identify gives the call and its connection to an owner. Nil means another node.
+// Identify gives the call and its connection to an owner: a caller with valid credentials. All owners of one tenant
+// share an account. Nil means another node.
 func (k *Call) Identify(o *Owner) {
 	if k == nil {
 		return
