@@ -99,6 +99,7 @@ func (s authorizedStream) RecvMsg(m any) error {
 }
 
 // hasReplaced reports whether a call has failed for a revoked token, and the source has another one.
+// An expired JWT doesn't count, because a client with a source retries after that error anyway.
 func (source TokenSource) hasReplaced(ctx context.Context, token string, failure error) bool {
 	if status.Code(failure) != codes.Unauthenticated || api.Reason(failure) == api.ReasonTokenExpired {
 		return false
@@ -111,7 +112,8 @@ func (source TokenSource) hasReplaced(ctx context.Context, token string, failure
 // most once per second.
 //
 // A publisher uses it to change to the new token while no batch is in flight. If the old one were revoked first, the
-// outcome of such a batch would stay unknown.
+// outcome of such a batch would stay unknown: each token has its own producers, so the cluster wouldn't recognize a
+// retry with the new one.
 func (source TokenSource) watch(ctx context.Context) (replaced func() bool) {
 	if source == nil {
 		return func() bool { return false }
