@@ -68,6 +68,7 @@ func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	}
 
 	// The file has the old filters in the first run with --add-filter, and all filters in later runs.
+	// p.Filters is nil for a position from the HTTP API, which has only a checksum of its filters.
 	belongsTo := func(list []string) bool {
 		wanted, err := topic.ParseFilters(list...)
 		return err == nil && slices.Equal(p.Filters(), wanted.Canonical())
