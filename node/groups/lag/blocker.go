@@ -80,7 +80,7 @@ func (in inquiry) nothing(format string, args ...any) (groups.Blocker, error) {
 // hangs on several messages at once, so that the bad one isn't known yet. Otherwise it is "".
 func (in inquiry) means(seq uint64, gap bool, part string) bool {
 	q := in.request
-	if q.Part != nil {
+	if q.Part != nil { // a request that copies a preview sets it, even to ""
 		return q.Seq == seq && q.Gap == gap && *q.Part == part
 	}
 
