@@ -100,7 +100,8 @@ func (c *Cursor) findValues(ctx context.Context) error {
 // searchValues continues latest.search, and adds its results to latest.values when it is done.
 func (c *Cursor) searchValues(ctx context.Context) error {
 	l := c.latest
-	if err := c.source.Tip.Wait(ctx, l.seq-1); err != nil { // the last seqs can be ahead of what readers see
+	// Wait until the tip has l.seq itself, because the last seqs can be ahead of what readers see.
+	if err := c.source.Tip.Wait(ctx, l.seq-1); err != nil {
 		return err
 	}
 
@@ -194,7 +195,7 @@ func (c *Cursor) estimateMatches(n uint32) (matches int) {
 // readLatest is like read, but skips everything except values.
 func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress, err error) {
 	l, start := c.latest, len(dst)
-	from, to := l.values.nextRun(c.pos)
+	from, to := l.values.nextRun(c.pos) // (from, to] is worth reading, and (c.pos, from] has no value
 	if from > c.pos {
 		c.pos = from
 		c.tip = nil
