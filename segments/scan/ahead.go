@@ -36,6 +36,7 @@ func (c *Scan) prefetch(p *part, parts []format.Part) {
 }
 
 // prefetchIndex is like prefetch, for pages. It leaves out those whose table is in memory: they were requested before.
+// A page is a piece of a file's index. Its table lists its leaves, and its body has them.
 func (c *Scan) prefetchIndex(p *part, pages []format.Page) {
 	var parts []format.Part
 	for _, page := range pages {
@@ -55,6 +56,7 @@ func (c *Scan) prefetchTopics(p *part, pages []int) {
 }
 
 // prefetchBlocks requests the wanted blocks of the next windows, up to about the given decoded size.
+// idleBlocks is how many extents a scan may keep without a reservation.
 func (c *Scan) prefetchBlocks(bytes int) error {
 	n, size, err := c.next(bytes, idleBlocks)
 	if err == nil && size <= 2*AheadBytes { // Load requests a larger row group step by step
