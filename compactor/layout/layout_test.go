@@ -138,3 +138,9 @@ func TestLargeTree(t *testing.T) {
 		t.Errorf("got %d readers and %d calls of Explain, want 100", c.Readers, calls)
 	}
 }
+
+func TestFillWithoutMessages(t *testing.T) {
+	if h := build(t, nil, 2); len(h.Volumes) > 0 || len(h.Cuts) > 0 {
+		t.Errorf("got the volumes %v and the cuts %v, want none", h.Volumes, h.Cuts)
+	}
+}
