@@ -144,3 +144,23 @@ func TestAdvertisedAddress(t *testing.T) {
 		}
 	}
 }
+
+// TestRefusedWhileRunning checks that gossip lists a refused process only until it ends.
+func TestRefusedWhileRunning(t *testing.T) {
+	g := start(t, "n1", 1)
+	meta, err := Meta{Run: 2, Refusal: "removed"}.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	process := &memberlist.Node{Name: "n2/2", Meta: meta}
+
+	delegate{g}.NotifyJoin(process)
+	if got := g.Refused(); len(got) != 1 || got[0].ID != "n2" {
+		t.Errorf("while it runs: got %+v, want n2", got)
+	}
+
+	delegate{g}.NotifyLeave(process)
+	if got := g.Refused(); len(got) > 0 {
+		t.Errorf("after it has ended: got %+v, want none", got)
+	}
+}
