@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/must"
+	"chorale/internal/retention"
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
@@ -237,4 +238,19 @@ func TestEndBeforeFirstMessage(t *testing.T) {
 			t.Errorf("until second %d: got the seqs %d, want none", second, got)
 		}
 	}
+}
+
+// TestLostValueIsReported reads the state at a moment when a topic had a value that KeepLast has since removed.
+func TestLostValueIsReported(t *testing.T) {
+	f := newFollower(t)
+	rule := retention.Rule{Filter: "a/**", KeepLast: 1}
+	f.commit(raftfsm.Encode(raftfsm.SetRules{Rules: []retention.Rule{rule}}))
+	f.publish(1, "a/y", "a/x", "a/x")
+	id, _ := f.source.Topics.View().Lookup("a/x")
+	f.commit(raftfsm.Encode(raftfsm.TrimTopics{Rule: rule, Points: []retention.TopicPoint{{ID: id, Seq: 3}}}))
+
+	s := f.open(Request{FromLatest: true, End: atSeq(2)})
+	must.Equal(t, f.read(s), []uint64{1})
+	lost, _ := s.Deleted()
+	must.Equal(t, lost, []Deleted{{Topic: id, Last: 2, Value: true, Replaced: true}})
 }
