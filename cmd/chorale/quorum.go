@@ -60,7 +60,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 	}
 
 	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
-	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object, or an array with --inspect")
+	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object")
 	cmd.Flags().Uint64Var(&c.firstSeq, "first-seq", 0, firstSeqUsage)
 	cmd.MarkFlagsMutuallyExclusive("inspect", "first-seq")
 	cli.AddYes(cmd)

@@ -180,8 +180,8 @@ function tolerance(list, stopping) {
   const state = `${healthy} of ${plural(list.length, "voter")} would be healthy, and the cluster needs ${needed}`;
 
   if (healthy < needed) {
-    const reasons = staying.filter((member) => member.unhealthy)
-      .map((member) => ` ${member.node_id} ${member.unhealthy}.`);
+    const reasons =
+      staying.filter((member) => member.unhealthy).map((member) => ` ${member.node_id} ${member.unhealthy}.`);
     return notice("warn", h("strong", `This isn't safe now: ${state}.`), reasons.join(""));
   }
   if (healthy === needed) return h("strong", `${state}. One more failure would stop it.`);
