@@ -71,6 +71,7 @@ func TestLoad(t *testing.T) {
 	for _, name := range []string{"b/deleted", "b/again", "k/again"} {
 		must.Get(p.access.Delete(ctx, &api.DeleteRequest{Filter: name}))
 	}
+	firstValue := publish("k/value")
 	publish("k/value")
 	publish("k/again")
 
@@ -119,6 +120,8 @@ func TestLoad(t *testing.T) {
 		{topic: "a/whole"},
 		{topic: "a/whole", after: whole, err: client.ErrNoMessage},
 		{topic: "k/value", want: []uint64{value}, version: value},
+		{topic: "k/value", after: firstValue, err: client.ErrExpired},
+		{topic: "k/value", after: firstValue, gaps: true, want: []uint64{value}, version: value},
 		{topic: "k/again", after: formerValue, err: client.ErrNoMessage},
 	} {
 		e, err := p.c.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
