@@ -38,7 +38,7 @@ func (s *Caller) identify(ctx context.Context) {
 	default:
 		tenant := s.policy().Tenant(s.token)
 		call.Identify(&budget.Owner{
-			Tenant: uint64(tenant.ID), Token: uint64(s.token.ID), Name: s.who, Operator: tenant.Operator(),
+			Tenant: uint64(tenant.ID), Token: uint64(s.token.ID), Name: s.who,
 			Valid: func() bool { return s.checkValid() == nil },
 		})
 	}

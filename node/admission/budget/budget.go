@@ -93,8 +93,6 @@ func (b *Budget) newThrottle(share float64) *throttle {
 type Owner struct {
 	Tenant, Token uint64
 	Name          string // for the log
-	// Operator says that the tenant is an operator. The budget treats it like any other.
-	Operator bool
 	// Valid reports whether the credentials still work. It must be safe for concurrent use.
 	Valid func() bool
 }

@@ -231,7 +231,7 @@ func TestFramesAreFollowed(t *testing.T) {
 		http2.NewFramer(&s.in, nil).WriteHeaders(http2.HeadersFrameParam{StreamID: 1, EndHeaders: true})
 		read()
 		k := c.newest
-		k.Identify(&Owner{Operator: true})
+		k.Identify(&Owner{})
 		write(&s.in)
 		read()
 		if c.backlog != len(sizes) || c.charged.unread < int64(len(all)) {
