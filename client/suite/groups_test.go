@@ -69,8 +69,8 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 	return goFailure(errors.Join(err, d.ctx.Err()))
 }
 
-func (d *pythonDriver) consume(o consuming, report func(event)) event {
-	return d.call(pythonCall{Name: "consume", Consuming: o}, report)
+func (d *processDriver) consume(o consuming, report func(event)) event {
+	return d.call(processCall{Name: "consume", Consuming: o}, report)
 }
 
 func (d *httpDriver) consume(o consuming, report func(event)) event { return d.join(o, nil, report) }

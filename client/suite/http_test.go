@@ -52,6 +52,8 @@ type object struct {
 	RetryAfter          float64 `json:"retry_after"`
 	Slot, Lease         uint64
 	MemberID            string `json:"member_id"`
+
+	nextNumber uint64 // from the header Chorale-Next-Number, or 0
 }
 
 func parse(text []byte) (o object) {
@@ -116,7 +118,10 @@ func readObject(r *http.Response) object {
 	if err != nil {
 		return broken(err)
 	}
-	return parse(text)
+
+	o := parse(text)
+	fmt.Sscan(r.Header.Get("Chorale-Next-Number"), &o.nextNumber)
+	return o
 }
 
 // again reports whether to repeat a request after this answer, and waits until it's time.
@@ -186,9 +191,7 @@ func (d *httpDriver) publisher(o publishing) func(message) event {
 			target += "?" + query.Encode()
 		}
 		answer := d.call("POST", target, header, m.Payload, o.GiveUpAfter)
-		if answer.Code == "" || answer.Code == "CHANGED" {
-			number++
-		}
+		number = cmp.Or(answer.nextNumber, number)
 		return answer.or(ack(answer.Seq, answer.Duplicate))
 	}
 }

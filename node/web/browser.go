@@ -67,7 +67,7 @@ func (x *exchange) guard() (answered bool, err error) {
 
 	h.Set("Access-Control-Allow-Origin", origin)
 	h.Set("Access-Control-Allow-Credentials", "true")
-	h.Set("Access-Control-Expose-Headers", "Retry-After, Chorale-Cluster")
+	h.Set("Access-Control-Expose-Headers", "Retry-After, Chorale-Cluster, "+nextNumberHeader)
 	if preflight {
 		h.Set("Access-Control-Allow-Methods", "GET, POST, DELETE")
 		h.Set("Access-Control-Allow-Headers", cmp.Or(x.r.Header.Get("Access-Control-Request-Headers"), usualHeaders))

@@ -26,6 +26,9 @@ const (
 	producerHeader = "Chorale-Producer"
 	numberHeader   = "Chorale-Number"
 	instanceHeader = "Chorale-Instance"
+	// nextNumberHeader is in each response to a request that has used up numbers. Some refusals do that, such as a
+	// failed condition, and others don't, such as a payload that is too large. So a client needs no list of them.
+	nextNumberHeader = "Chorale-Next-Number"
 
 	// A decoded header can need far more memory than its JSON. These limits bound the memory for a batch.
 	maxHeadersJSON  = 1 << 20 // bytes per message
@@ -259,6 +262,10 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 	answer, err := unary(x, service.Send, q)
 	if err != nil {
 		return err
+	}
+
+	if q.Producer != "" {
+		x.w.Header().Set(nextNumberHeader, strconv.FormatUint(q.Number+uint64(len(answer.Acks)), 10))
 	}
 	if q.Atomic {
 		return x.replyJSON(outcome(answer.Acks[0], q.Messages))

@@ -211,7 +211,7 @@ func (x *exchange) dispatch() error {
 
 	var allowed []string
 	for _, r := range routes {
-		prefix, _, named := strings.Cut(r.path, "{")
+		prefix, placeholder, named := strings.Cut(r.path, "{")
 		rest, ok := strings.CutPrefix(x.r.URL.Path, prefix)
 		if !ok || (!named && rest != "") {
 			continue
@@ -221,9 +221,8 @@ func (x *exchange) dispatch() error {
 			continue
 		}
 
-		x.name = rest
 		x.operation = r.operation()
-		if err := x.parseQuery(x.operation.parameters); err != nil {
+		if err := x.parseTarget(strings.TrimSuffix(placeholder, "}"), rest); err != nil {
 			return err
 		}
 		if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
@@ -247,6 +246,20 @@ func (x *exchange) hasBody() bool {
 	}
 	start, err := io.ReadAll(io.LimitReader(x.r.Body, 3))
 	return err != nil || (len(start) > 0 && string(start) != "{}")
+}
+
+// parseTarget sets x.name and x.query. If the path leaves its placeholder empty, a parameter can fill it. Browsers need
+// that for the names . and .., which they remove from a path even if they are escaped: /v1/load/?topic=.. is unchanged.
+func (x *exchange) parseTarget(placeholder, name string) error {
+	if placeholder == "" || name != "" {
+		x.name = name
+		return x.parseQuery(x.operation.parameters)
+	}
+
+	err := x.parseQuery(slices.Concat(x.operation.parameters, []string{placeholder}))
+	x.name = x.query.Get(placeholder)
+	x.query.Del(placeholder)
+	return err
 }
 
 func (x *exchange) parseQuery(known []string) (err error) {

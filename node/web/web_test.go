@@ -395,3 +395,14 @@ func FuzzRequest(f *testing.F) {
 		}
 	})
 }
+
+func TestNameAsParameter(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.want("POST /v1/messages/?topic=..&expect=0 x", "201")
+	s.want("GET /v1/load/?topic=..", `200..."topic":".."`)
+	s.want("GET /v1/producers/?name=.", "200")
+
+	s.want("GET /v1/load/a?topic=..", "400...unknown parameter")
+	s.want("GET /v1/load/?topic=a&topic=b", "400...repeated")
+	s.want("GET /v1/load/?topic=sms/+49", "400...stands for a space")
+}

@@ -1,4 +1,4 @@
-"""Drives the Python client for python_test.go. Calls and events are lines of JSON, with an ID."""
+"""Drives the Python client for process_test.go. Calls and events are lines of JSON, with an ID."""
 
 import asyncio
 import json

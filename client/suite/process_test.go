@@ -1,0 +1,105 @@
+package suite
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+
+	"chorale/internal/must"
+)
+
+// processDriver drives a client in another language. Its process, such as testdata/driver.py, reads a processCall from
+// each line of its input, and writes a processEvent to each line of its output.
+type processDriver struct {
+	*settings
+	stdin io.Writer
+	calls sync.Map // from the ID to a chan processEvent
+	ended chan struct{}
+}
+
+type processCall struct {
+	ID, Name, Publisher    string
+	Topic, Payload, Header []byte // JSON strings can't hold all invalid topics
+	Unchanged              string
+	Since                  uint64
+	Publishing             publishing
+	Reading                reading
+	Consuming              consuming
+}
+
+type processEvent struct {
+	event
+	ID   string
+	More bool
+}
+
+func dialProcess(s *settings, cmd *exec.Cmd) driver {
+	cmd.Stderr = os.Stderr
+	stdin, err := cmd.StdinPipe()
+	must.OK(s.t, err)
+	stdout, err := cmd.StdoutPipe()
+	must.OK(s.t, err)
+	must.OK(s.t, cmd.Start())
+
+	d := &processDriver{settings: s, stdin: stdin, ended: make(chan struct{})}
+	go func() {
+		defer close(d.ended)
+		eachLine(stdout, d.dispatch)
+		cmd.Wait()
+	}()
+	return d
+}
+
+func (d *processDriver) dispatch(line string) {
+	var e processEvent
+	if err := json.Unmarshal([]byte(line), &e); err != nil {
+		panic(err)
+	}
+	if events, ok := d.calls.Load(e.ID); ok {
+		events.(chan processEvent) <- e
+	} else if strings.Contains(e.Text, "next node") || !strings.Contains(e.Text, "quota") {
+		d.outage.Store(true)
+	} else {
+		d.throttled.Store(true)
+	}
+}
+
+func (d *processDriver) call(c processCall, report func(event)) event {
+	events := make(chan processEvent, 100)
+	c.ID = rand.Text()
+	d.calls.Store(c.ID, events)
+	json.NewEncoder(d.stdin).Encode(c) // it fails only if the process has ended
+	for {
+		select {
+		case e := <-events:
+			if !e.More {
+				return e.event
+			}
+			report(e.event)
+		case <-d.ended:
+			return event{Kind: unexpected, Text: "the client's process has ended"}
+		}
+	}
+}
+
+func (d *processDriver) publisher(o publishing) func(message) event {
+	id := rand.Text()
+	return func(m message) event {
+		return d.call(processCall{
+			Name: "publish", Publisher: id, Publishing: o, Topic: []byte(m.Topic), Payload: m.Payload, Header: m.Header,
+			Unchanged: m.Unchanged, Since: m.Since,
+		}, nil)
+	}
+}
+
+func (d *processDriver) subscribe(o reading, report func(event)) event {
+	return d.call(processCall{Name: "subscribe", Topic: []byte(o.Filter), Reading: o}, report)
+}
+
+func (d *processDriver) latest(topic string) event {
+	return d.call(processCall{Name: "latest", Topic: []byte(topic)}, nil)
+}
