@@ -242,7 +242,7 @@ class Cluster:
         connection.timeout = self.stall_timeout
         if not request.stream or request.ends:
             self.release(node, r, request.stream)
-        if r.status >= 300:
+        if r.status >= 300 and not r.used_numbers:  # such a refusal is an outcome, which the publisher reads
             if r.status < 500 or r.status == 503 and _failure(r).code:  # not a proxy's 503
                 request.unanswered -= 1
             if self._id and not r.cluster_id and _failure(r).code == "OTHER_CLUSTER":

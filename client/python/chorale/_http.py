@@ -17,6 +17,7 @@ class Parser:
     def __init__(self) -> None:
         self.status = 0
         self.cluster_id = ""
+        self.used_numbers = False  # it answers a publish that has used up numbers of its producer
         self.lines: deque[bytearray] = deque()
         self.done = self.reusable = self._chunked = False
         self._length: int | None = None
@@ -48,6 +49,7 @@ class Parser:
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         if cluster := re.search(r"\nchorale-cluster: *([0-9a-f]+)", head):
             self.cluster_id = cluster[1]
+        self.used_numbers = "\nchorale-next-number:" in head
         length = re.search(r"\ncontent-length:\s*(\d+)", head)
         self._length = int(length[1]) if length else None
         closing = re.search("\nconnection:.*close", head)

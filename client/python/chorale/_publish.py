@@ -15,16 +15,6 @@ from ._types import Ack
 T = TypeVar("T")
 Outcome = Ack | errors.Error
 
-# These refusals use up the number of an atomic batch.
-_OUTCOMES = (
-    "CONDITION_FAILED",
-    "CHANGED",
-    "TOO_OLD",
-    "TOO_MANY_TOPICS",
-    "STORAGE_FULL",
-    "OUTCOME_FORGOTTEN",
-)
-
 
 class PerProcess(Generic[T]):
     """A value that is created again after a fork."""
@@ -180,9 +170,7 @@ class Publisher:
                 for o in map(json.loads, response.lines)
             ]
         except errors.Error as e:
-            if e.code in _OUTCOMES:
-                outcomes = [e]
-            elif request.unanswered:
+            if request.unanswered:
                 raise errors.UncertainError(f"the messages may or may not be stored: {e}") from e
             elif isinstance(e, errors.ProducerError):
                 self._change(state, self._refused(state, e))

@@ -38,6 +38,11 @@ def error(status, code, **fields):
     return answer(dict(code=code, message=code, **fields), status=status)
 
 
+def outcome(next_number, *args, **fields):
+    """A refusal that has used up a number."""
+    return error(*args, **fields).replace(b"\r\n", b"\r\nChorale-Next-Number: %d\r\n" % next_number, 1)
+
+
 def stream(*events, after=0):
     opened = dict(event="opened", cluster_id="c", filters=["**"], after_seq=after, until_seq=9)
     return answer(opened | dict(position=f"p{after}"), *events, complete=False)
@@ -99,7 +104,7 @@ class DeliveryTest(unittest.TestCase):
 
 class EntityTest(unittest.TestCase):
     def test_append_repeats_its_number_and_keeps_its_producer(self):
-        conflict = error(412, "CONDITION_FAILED", index=0, last_seq=8)
+        conflict = outcome(3, 412, "CONDITION_FAILED", index=0, last_seq=8)
         script = Script(self, [b"", answer(dict(seq=7, duplicate=True)), conflict, answer(dict(seq=9))])
         self.assertEqual(script.client.append("a", 0, "x", "y"), 8)
         self.assertRaises(chorale.ConditionError, script.client.append, "a", 0, "z")
@@ -475,7 +480,7 @@ class PublisherTest(unittest.TestCase):
             asyncio.run(with_asyncio(script.aio, call))
 
     def test_forgotten_outcome(self):
-        script = Script(self, [error(410, "OUTCOME_FORGOTTEN")])
+        script = Script(self, [outcome(2, 410, "OUTCOME_FORGOTTEN")])
         self.assertRaises(chorale.UncertainError, script.client.publisher().publish, Message("a"))
 
     def test_user_code_publishes(self):
