@@ -129,6 +129,13 @@ func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
 	secret = c.token(t, name, admin.Rights{Subscribe: []string{"**"}})
 	_, err := admin.New(c.client).SetQuota(t.Context(), admin.Quota{Token: name, ReadBytesPerSecond: 1000})
 	must.OK(t, err)
+
+	// A follower that doesn't know the quota yet can send the whole sample at once.
+	audited, err := c.client.Get(t.Context(), "_audit", client.GetOptions{})
+	must.OK(t, err)
+	for _, n := range c.Nodes {
+		must.OK(t, n.AwaitReady(t.Context(), audited.Seq))
+	}
 	return secret
 }
 
