@@ -118,7 +118,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 			},
 		})
 
-		if errors.Is(err, faults.ErrNoEffect) && ctx.Err() == nil {
+		if onlyNoEffect(err) && ctx.Err() == nil {
 			done.NoEffect = true
 			notef("%s had no effect", e.Fault)
 			return nil
@@ -126,4 +126,16 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 		return err
 	})
 	done.Ended = r.rec.Now()
+}
+
+// onlyNoEffect reports whether err is ErrNoEffect and nothing else. A fault that found no file to damage can still fail
+// to restart its node, and that must fail the run.
+func onlyNoEffect(err error) bool {
+	switch err := err.(type) {
+	case interface{ Unwrap() []error }:
+		return !slices.ContainsFunc(err.Unwrap(), func(part error) bool { return !onlyNoEffect(part) })
+	case interface{ Unwrap() error }:
+		return onlyNoEffect(err.Unwrap())
+	}
+	return errors.Is(err, faults.ErrNoEffect)
 }
