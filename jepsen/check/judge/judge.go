@@ -134,11 +134,11 @@ func Judge(e Evidence) Judgment {
 	}
 
 	invariants := Invariants
-	if e.History.MQTT != nil {
-		invariants = slices.Concat(invariants, OfMQTT)
-	}
 	if e.Application != nil {
 		invariants = WithApplication()
+	}
+	if e.History.MQTT != nil {
+		invariants = slices.Concat(invariants, OfMQTT)
 	}
 
 	for _, inv := range slices.Concat(invariants, e.Soak.invariants()) {
