@@ -122,7 +122,8 @@ func (n *Node) wait() {
 
 // AwaitExit waits until the process exits by itself and returns the last line of its log.
 func (n *Node) AwaitExit(ctx context.Context) (last string, err error) {
-	stop := context.AfterFunc(ctx, func() { n.cmd.Process.Kill() })
+	process := n.cmd.Process // wait clears n.cmd
+	stop := context.AfterFunc(ctx, func() { process.Kill() })
 	n.wait()
 	if !stop() {
 		return "", fmt.Errorf("node %s didn't exit on its own: %w", n.Name, ctx.Err())
@@ -150,7 +151,8 @@ func Stop(nodes ...*Node) {
 	}
 
 	for _, n := range running {
-		kill := time.AfterFunc(stopTimeout, func() { n.cmd.Process.Kill() })
+		process := n.cmd.Process // wait clears n.cmd
+		kill := time.AfterFunc(stopTimeout, func() { process.Kill() })
 		n.wait()
 		kill.Stop()
 	}
