@@ -25,6 +25,11 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if c.Limit != nil {
 		delete(f.counted, c.Limit.Subtree)
 	}
+	if c.Create != nil { // it may replace an expired token of the same name, and must not inherit its stored bytes
+		f.mu.Lock()
+		delete(f.state.usages, access.Scope{Token: c.Create.Name})
+		f.mu.Unlock()
+	}
 
 	// Look the caller up in the old policy, because the change may remove its token.
 	tenant := f.state.policy.Tenant(f.state.policy.ByCredential(c.By))

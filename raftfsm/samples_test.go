@@ -83,7 +83,7 @@ var sampleCommands = map[string]any{
 	"drop-files": DropFiles{Files: []segments.Hash{{1}}},
 	"settings":   sampleSettings,
 
-	"access-create": access.Change{By: access.Credential{ID: 1, Hash: "by"}, Create: &sampleToken},
+	"access-create": access.Change{By: access.Credential{ID: 1, Hash: "by"}, Create: &sampleToken, Now: 2},
 	"access-certificates": access.Change{Certificates: &access.CertificateChange{
 		Revoke: []access.Revocation{sampleRevocation}, Reinstate: "key", Use: &sampleNodeKey,
 	}},

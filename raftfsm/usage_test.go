@@ -62,3 +62,18 @@ func TestStoredBytes(t *testing.T) {
 		t.Errorf("a count for the removed quota: got %v", err)
 	}
 }
+
+// TestReplacedTokenUsage checks that a token doesn't get the Usage of the expired one whose name it takes.
+func TestReplacedTokenUsage(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	limit := access.Limit{Quota: access.Quota{StoredBytes: 100}}
+	limit.Default = true
+	f.must(Encode(access.Change{Limit: &limit}))
+	f.must(Encode(access.Change{Create: &access.Token{Name: "t", Hash: "old", Expires: 1}}))
+	before, _ := f.fsm.Usage()
+
+	f.must(Encode(access.Change{Create: &access.Token{Name: "t", Hash: "new"}, Now: 1}))
+	if after, _ := f.fsm.Usage(); len(after) != 1 || after[0].ID == before[0].ID {
+		t.Errorf("the usage was %+v, and is %+v", before, after)
+	}
+}

@@ -20,11 +20,13 @@ const (
 	maxDepth = 8
 )
 
-// Change is the command that changes a policy. Besides By and Remove, exactly one field is set.
+// Change is the command that changes a policy. Besides By, Now and Remove, exactly one field is set.
 type Change struct {
 	By Credential `json:"by,omitzero"` // of the token that makes the change
 	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
 	Create *Token `json:"create,omitzero"`
+	// Now is the leader's time, in ns since 1970 UTC. Create can remove tokens that have expired by then.
+	Now int64 `json:"now,omitzero"`
 	// Revoke deletes the token with this name and its descendants.
 	Revoke string    `json:"revoke,omitzero"`
 	Rotate *Rotation `json:"rotate,omitzero"`
@@ -64,7 +66,7 @@ func (p *Policy) Apply(index uint64, c Change) (*Policy, error) {
 func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	switch {
 	case c.Create != nil:
-		return p.create(by, ID(index), *c.Create)
+		return p.create(by, ID(index), *c.Create, c.Now)
 	case c.Rotate != nil:
 		return p.rotate(by, *c.Rotate)
 	case c.Limit != nil && c.Limit.Default:
@@ -77,7 +79,7 @@ func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	return p.revoke(by, c.Revoke)
 }
 
-func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
+func (p *Policy) create(by *Token, id ID, t Token, now int64) (*Policy, error) {
 	if err := t.prepare(); err != nil {
 		return nil, err
 	}
@@ -97,17 +99,14 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 		return nil, fmt.Errorf("%w: only the administrator of ** can grant the right to operate the cluster", ErrDenied)
 	}
 
-	if p.byName[t.Name] != nil {
-		return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
-			ErrInvalid, t.Name)
-	}
 	if p.Depth(by) >= maxDepth {
 		return nil, fmt.Errorf(
 			"%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s",
 			ErrInvalid, maxDepth, by.Name)
 	}
-	if len(p.tokens) >= maxEntries {
-		return nil, tooMany("tokens")
+	p, err := p.makeRoom(by, &t, now)
+	if err != nil {
+		return nil, err
 	}
 
 	t.ID = id

@@ -60,7 +60,8 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	if ttl < 0 {
 		return nil, fmt.Errorf("%w: the lifetime of a token can't be negative", replica.ErrInvalid)
 	}
-	if now := s.replica.Clock().Time().UnixNano(); ttl > 0 {
+	now := s.replica.Clock().Time().UnixNano()
+	if ttl > 0 {
 		t.Expires = now + min(ttl, math.MaxInt64-now)
 	}
 
@@ -73,7 +74,7 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 		out.Secret, t.Hash = newSecret()
 	}
 
-	if err := s.changeAccess(ctx, access.Change{Create: &t}); err != nil {
+	if err := s.changeAccess(ctx, access.Change{Create: &t, Now: now}); err != nil {
 		return nil, uncertain(err)
 	}
 	return out, nil

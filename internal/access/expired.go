@@ -1,0 +1,72 @@
+package access
+
+import (
+	"fmt"
+	"slices"
+)
+
+// An expired token stays in the policy until a new token needs its name or its place. It is then removed as if it were
+// revoked. The time comes from the leader, in Change.Now, so all nodes remove the same tokens.
+//
+// A removal can't be undone, and the leader's clock can be wrong. So a change removes only what it must. If it removed
+// all expired tokens, a clock that is a year ahead for a minute could destroy every token that has a lifetime.
+
+// makeRoom returns a policy that has the name and a place free for the token t, which by creates at the time now.
+func (p *Policy) makeRoom(by, t *Token, now int64) (*Policy, error) {
+	if old := p.byName[t.Name]; old != nil {
+		if !old.Expired(now) || !p.manages(by, old) || p.needed(by, t)[old.ID] {
+			return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
+				ErrInvalid, t.Name)
+		}
+		return p.revoke(by, old.Name)
+	}
+	if len(p.tokens) < maxEntries {
+		return p, nil
+	}
+
+	// Choose the token that expired first. Going backward, a child wins against its parent, so only one is removed.
+	var first *Token
+	needed := p.needed(by, t)
+	for _, old := range slices.Backward(p.tokens) {
+		removable := old.Expired(now) && !needed[old.ID]
+		if removable && (first == nil || old.Expires < first.Expires) {
+			first = old
+		}
+	}
+	if first == nil {
+		return nil, tooMany("tokens")
+	}
+	return p.revoke(Root, first.Name)
+}
+
+// needed returns the tokens that must stay when by creates a token, even if they have expired. These are by itself,
+// the tokens that override a fleet, and the ancestors of both.
+//
+// For example, the expired token sensor-12 shuts out that certificate. Without the token, the certificate would get the
+// rights of the fleet sensor-*. So only a new token for the same certificate can replace it.
+func (p *Policy) needed(by, created *Token) map[ID]bool {
+	needed := map[ID]bool{}
+	for _, t := range p.tokens {
+		replaced := t.Name == created.Name && created.ForCertificate()
+		if t.ID == by.ID || (p.overridesFleet(t) && !replaced) {
+			for up := range p.lineage(t.ID) {
+				needed[up.ID] = true
+			}
+		}
+	}
+	return needed
+}
+
+// overridesFleet reports whether t is for certificates that would otherwise belong to a fleet.
+func (p *Policy) overridesFleet(t *Token) bool {
+	if !t.ForCertificate() {
+		return false
+	}
+
+	for end := range len(t.Name) + 1 {
+		if fleet := p.fleets[t.Name[:end]]; fleet != nil && fleet != t {
+			return true
+		}
+	}
+	return false
+}
