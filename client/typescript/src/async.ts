@@ -1,0 +1,89 @@
+// Cancellation and timers.
+
+/** The option that all calls have. */
+export interface Abortable {
+  /** Ends the call, which then rejects with the signal's reason. */
+  signal?: AbortSignal;
+}
+
+/** Signals of which any one ends an operation. */
+export type Signals = readonly (AbortSignal | undefined)[];
+
+// All operations on a signal share one listener, because Node.js warns of a leak at the eleventh.
+const callbacks = new WeakMap<AbortSignal, Set<(reason: unknown) => void>>();
+
+function dispatch(this: AbortSignal): void {
+  callbacks.get(this)?.forEach((callback) => callback(this.reason));
+}
+
+/** Calls back for each signal that is or gets aborted. It returns a function that stops listening. */
+export function onAbort(signals: Signals, callback: (reason: unknown) => void): () => void {
+  for (const signal of signals) {
+    if (signal?.aborted) {
+      callback(signal.reason);
+    } else if (signal) {
+      callbacks.set(signal, (callbacks.get(signal) ?? new Set()).add(callback));
+      signal.addEventListener("abort", dispatch);
+    }
+  }
+
+  return () => {
+    for (const signal of signals) {
+      const remaining = signal && callbacks.get(signal);
+      remaining?.delete(callback);
+      if (remaining?.size === 0) signal?.removeEventListener("abort", dispatch);
+    }
+  };
+}
+
+export function throwIfAborted(signals: Signals): void {
+  for (const signal of signals) {
+    if (signal?.aborted) throw signal.reason;
+  }
+}
+
+/** Waits for a promise, but rejects as soon as a signal is aborted. The promise's work continues. */
+export function abortable<T>(promise: Promise<T>, signals: Signals): Promise<T> {
+  let stopListening: () => void;
+  return new Promise<T>((resolve, reject) => {
+    stopListening = onAbort(signals, reject);
+    promise.then(resolve, reject);
+  }).finally(() => stopListening());
+}
+
+export function sleep(ms: number, signals: Signals = []): Promise<void> {
+  let timer: number;
+  const elapsed = new Promise<void>((resolve) => (timer = setTimeout(resolve, ms)));
+  return abortable(elapsed, signals).finally(() => clearTimeout(timer));
+}
+
+/** Something has been silent for too long. */
+export class Stalled extends Error {}
+
+const maxTimerMs = 2 ** 31 - 1; // a longer timer fires at once
+
+/**
+ * Waits for a promise, but rejects with Stalled after `ms`.
+ *
+ * If the program blocks the event loop, or the computer sleeps, a timer can fire before an answer that has long
+ * arrived is read. So the last tenth of the time has a second timer, and the answer is read between the two.
+ */
+export function unlessStalled<T>(promise: Promise<T>, ms: number): Promise<T> {
+  let timer: number;
+  return new Promise<T>((resolve, reject) => {
+    const fail = () => reject(new Stalled(`no answer for ${Math.round(ms)} ms`));
+    timer = setTimeout(() => (timer = setTimeout(fail, 0.1 * ms)), Math.min(0.9 * ms, maxTimerMs));
+    promise.then(resolve, reject);
+  }).finally(() => clearTimeout(timer));
+}
+
+/** The pauses between retries. They grow slowly enough to notice the end of an election soon, and have jitter. */
+export class Backoff {
+  #longestMs = 50;
+
+  nextMs(): number {
+    const ms = this.#longestMs * (0.5 + Math.random() / 2);
+    this.#longestMs = Math.min(1.25 * this.#longestMs, 2000);
+    return ms;
+  }
+}

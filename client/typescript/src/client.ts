@@ -1,0 +1,192 @@
+import {type Abortable, throwIfAborted} from "./async.js";
+import {Cluster} from "./cluster.js";
+import type {ConsumeOptions, Handler} from "./group.js";
+import {Member} from "./member.js";
+import {type Ack, type Data, Delivery, type Filters, type Message} from "./message.js";
+import {checkPositive, type Options} from "./options.js";
+import {Publisher, type PublisherOptions} from "./publisher.js";
+import {type SubscribeOptions, Subscription} from "./subscription.js";
+import type {Transport} from "./transport.js";
+
+export interface PublishOptions extends Abortable, Omit<Message, "topic" | "payload"> {}
+
+export interface GetOptions extends Abortable {
+  /** Returns the message that was the topic's last at this seq or time. */
+  at?: bigint | Date;
+}
+
+export interface LoadOptions extends Abortable {
+  /** Loads only the messages after this version. */
+  after?: bigint;
+  /** Returns the remaining messages if older ones have expired, instead of rejecting with ExpiredError. */
+  allowGaps?: boolean;
+}
+
+/** The messages of one topic, oldest first. */
+export interface Entity {
+  messages: Delivery[];
+  /** The seq of the topic's last message, or 0n if the topic doesn't exist. Pass it to `append`. */
+  version: bigint;
+}
+
+/** What `append` stores: a payload, or a payload with headers. */
+export type Appended = Data | Pick<Message, "payload" | "headers" | "unchanged">;
+
+export interface PageOptions extends Pick<SubscribeOptions, "signal" | "onExpired" | "onReplaced" | "onDeleted"> {
+  /** The size of the page. The default is 50. */
+  limit?: number;
+  /** Returns only messages with a lower seq. By default, the page has the newest messages. */
+  before?: bigint;
+}
+
+export interface TopicsOptions extends Abortable {
+  /** Sums up the topics that share this many first levels. */
+  depth?: number;
+}
+
+export interface TopicStats {
+  name: string;
+  messages: number;
+  bytes: number;
+  lastSeq: bigint;
+}
+
+export interface UserTokenOptions extends Abortable {
+  /** What the user may read. */
+  subscribe?: Filters;
+  /** Where the user may publish. */
+  publish?: Filters;
+  /** How long the token is valid. The default is 15 minutes, and the limit is 24 hours. */
+  ttlMs?: number;
+}
+
+export interface UserToken {
+  token: string;
+  expireTime: Date;
+}
+
+/** A client of one cluster. Create it with `dial`, and share it: all methods can be called concurrently. */
+export class Client {
+  readonly #cluster: Cluster;
+  readonly #publisher: Publisher;
+
+  /** @internal */
+  constructor(addresses: string | readonly string[], options: Options, transport: Transport) {
+    this.#cluster = new Cluster([addresses].flat(), options, transport);
+    this.#publisher = this.publisher();
+  }
+
+  /** Publishes a message exactly once, with the client's own Publisher. */
+  publish(topic: string, payload?: Data, options: PublishOptions = {}): Promise<Ack> {
+    return this.#publisher.publish({...options, topic, payload}, options);
+  }
+
+  /** Returns a new publisher. Keep it, because the cluster remembers each one that has published. */
+  publisher(options: PublisherOptions = {}): Publisher {
+    return new Publisher(this.#cluster, options);
+  }
+
+  /** Opens a subscription. Its start is fixed when the promise resolves. Read it, or close it. */
+  async subscribe(filters: Filters, options: SubscribeOptions = {}): Promise<Subscription> {
+    return new Subscription(this.#cluster, filters, options).open();
+  }
+
+  /**
+   * Pages backwards: it returns the newest messages before a seq, oldest first. For the next page, pass the seq of
+   * the first one as `before`. The page is empty if no older message is kept.
+   */
+  async page(filters: Filters, {limit = 50, before, ...options}: PageOptions = {}): Promise<Delivery[]> {
+    checkPositive({limit, before});
+    const until = before === undefined ? "tip" : BigInt(before) - 1n;
+
+    const messages = [];
+    for await (const message of await this.subscribe(filters, {...options, start: {last: limit}, until})) {
+      messages.push(message);
+    }
+    throwIfAborted([this.#cluster.closed]); // the page may be incomplete
+    return messages.slice(-limit); // a node can extend a read beyond the tip
+  }
+
+  /** Returns the last message of a topic, if it has one. It sees all that was acknowledged before the call. */
+  async get(topic: string, {at, signal}: GetOptions = {}): Promise<Delivery | undefined> {
+    const {lines, error} = await this.#cluster.call({path: "messages/", query: {topic, at}, signal});
+    if (error?.code === "NO_MESSAGE") return undefined;
+    if (error) throw error;
+    return new Delivery(lines[0]);
+  }
+
+  /** Returns the messages of one topic, and its version. It sees all that was acknowledged before the call. */
+  async load(topic: string, options: LoadOptions = {}): Promise<Entity> {
+    const {after = 0n, allowGaps, signal} = options;
+    let messages: Delivery[] = [];
+    let version = after;
+
+    for (;;) {
+      const query = {topic, after: version, allow_gaps: allowGaps};
+      const {lines, error} = await this.#cluster.call({path: "load/", query, signal});
+      const deletedMeanwhile = error?.code === "NO_MESSAGE" && version !== after;
+      if (deletedMeanwhile) return this.load(topic, options);
+      if (error) throw error;
+
+      const [page] = lines;
+      const earlierPagesExpired = BigInt(page.messages[0]?.prev ?? page.version) !== version;
+      if (earlierPagesExpired) messages = [];
+      for (const message of page.messages) messages.push(new Delivery(message));
+
+      version = BigInt(page.version);
+      if (!page.more) return {messages, version};
+    }
+  }
+
+  /**
+   * Appends one message or several to a topic atomically, and returns the new version. It rejects with ConditionError
+   * if the topic no longer has the given version. It uses the same Publisher as `publish`.
+   */
+  async append(topic: string, version: bigint, items: Appended | Appended[], options?: Abortable): Promise<bigint> {
+    const messages = (Array.isArray(items) ? items : [items]).map((item, i): Message => {
+      const isMessage = typeof item === "object" && ("payload" in item || "headers" in item);
+      const content = isMessage ? (item as Message) : {payload: item as Data};
+      const {payload, headers, unchanged}: Partial<Message> = content;
+      return {topic, payload, headers, unchanged, expectedLastSeq: i === 0 ? BigInt(version) : undefined};
+    });
+
+    const first = await this.#publisher.publishAtomic(messages, options);
+    return first.seq + BigInt(messages.length - 1);
+  }
+
+  /** Lists the matching topics, sorted by name. */
+  async *topics(filters: Filters, {depth, signal}: TopicsOptions = {}): AsyncGenerator<TopicStats, void> {
+    let after: string | undefined;
+    do {
+      const page = await this.#cluster.ask({path: "topics", query: {filter: filters, depth, after}, signal});
+      for (const {name, messages, bytes, last_seq} of page.topics) {
+        yield {name, messages: Number(messages), bytes: Number(bytes), lastSeq: BigInt(last_seq)};
+      }
+      after = page.next;
+    } while (after !== undefined);
+  }
+
+  /**
+   * Works as a member of a consumer group, which it creates if necessary, until `options.signal` is aborted. The
+   * messages that the handler returns are stored exactly once. Its other effects can be repeated.
+   */
+  async consume(group: string, filters: Filters, handler: Handler, options: ConsumeOptions = {}): Promise<void> {
+    await new Member(this.#cluster, {name: group, handler, options}, filters).run();
+  }
+
+  /** Returns a short-lived token for an end user, with a part of this client's rights. Call it in your backend. */
+  async issueUserToken(user: string, {subscribe, publish, ttlMs, signal}: UserTokenOptions): Promise<UserToken> {
+    checkPositive({ttlMs});
+    const query = {user, subscribe, publish, ttl: ttlMs && `${ttlMs}ms`};
+    const issued = await this.#cluster.ask({path: "user-tokens", query, body: "", signal});
+    return {token: issued.token, expireTime: new Date(issued.expire_time)};
+  }
+
+  /**
+   * Ends all subscriptions at once. Other calls reject with ClosedError, or with UncertainError if they have sent
+   * messages. An idle client doesn't keep Node.js running, so a script needn't close it.
+   */
+  close(): void {
+    this.#cluster.close();
+  }
+}

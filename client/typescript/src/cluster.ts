@@ -1,0 +1,277 @@
+// Calls to a cluster: failover, waiting for quotas, and renewing tokens. Every request is safe to repeat.
+
+import {Answer} from "./answer.js";
+import {Backoff, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
+import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
+import {checkPositive, type Options, parseAddress, type Wait} from "./options.js";
+import {Tokens} from "./tokens.js";
+import type {Transport} from "./transport.js";
+import {decodeError, describe, encodeQuery, type Json, type Query} from "./wire.js";
+
+export interface Request {
+  /** The part after /v1/. Names belong in the query, because fetch would remove the levels . and .. from a path. */
+  path: string;
+  /** A function is called for each attempt. */
+  query: Query | (() => Query);
+  headers?: Record<string, string>;
+  /** A body, even an empty one, makes the request a POST. */
+  body?: string;
+  signal?: AbortSignal;
+  /** A successful answer with fewer lines was truncated. */
+  minLines?: number;
+  isStream?: boolean;
+  retryForever?: boolean;
+  /** `call` sets this if an attempt may have taken effect without an answer. */
+  uncertain?: boolean;
+}
+
+/** Why an attempt has failed. A node is busy if it accepts the connection, and then stays silent. */
+interface Failure {
+  kind: "broken" | "busy" | "no token";
+  reason: string;
+}
+
+const defaultGiveUpAfterMs = 120_000;
+const maxBodyLength = 32 << 20; // a node closes the connection for more, which would look like an outage
+const maxQuotaPauseMs = 5000; // an operator may raise the quota in the meantime
+const stableStreamMs = 5000; // a stream that breaks sooner doesn't reset the backoff
+const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKED"];
+
+export class Cluster {
+  readonly #closing = new AbortController();
+  /** It is aborted when the client is closed. */
+  readonly closed = this.#closing.signal;
+
+  readonly #tokens: Tokens;
+  readonly #stallTimeoutMs: number;
+
+  // The first node gets all requests, and moves to the end if it fails. Each client has its own random order, so the
+  // clients of a failed node spread over all others.
+  #nodes: URL[] = [];
+  #reached = false; // a node has answered, so the addresses aren't wrong
+  #clusterId?: string; // from the first answer; a restored cluster refuses it
+
+  readonly #waits = new Map<Request, Wait>();
+  #reportedWait?: Wait;
+
+  constructor(addresses: readonly string[], private readonly options: Options, private readonly transport: Transport) {
+    const {token, connectTimeoutMs, stallTimeoutMs = 10_000, giveUpAfterMs} = options;
+    checkPositive({connectTimeoutMs, stallTimeoutMs, giveUpAfterMs});
+    this.#stallTimeoutMs = stallTimeoutMs;
+    this.#tokens = new Tokens(token);
+
+    if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
+    for (const address of addresses) {
+      const place = Math.floor(Math.random() * (this.#nodes.length + 1));
+      this.#nodes.splice(place, 0, parseAddress(address, transport.scheme, Boolean(token)));
+    }
+  }
+
+  close(): void {
+    this.#closing.abort(new ClosedError("the client is closed"));
+    this.transport.close();
+  }
+
+  /** Makes a call whose answer is one object, and throws if the cluster refuses it. */
+  async ask(request: Request): Promise<Json> {
+    const answer = await this.call(request);
+    if (answer.error) throw answer.error;
+    return answer.lines[0];
+  }
+
+  /** Repeats a request until a node gives a final answer, which can be a refusal. It throws if it gives up. */
+  async call(request: Request): Promise<Answer> {
+    const signals = [this.closed, request.signal];
+    const backoff = new Backoff();
+    const failures = new Map<URL, Failure>();
+    const began = performance.now();
+    let outageBegan = began;
+    let stalls = 0;
+    let justRenewed = false;
+
+    try {
+      for (;;) {
+        const node = this.#nodes.find((node) => !failures.has(node)) ?? this.#nodes[0];
+        const result = await this.#attempt(node, request, this.#timeoutMs(request, stalls), signals);
+        let pauseMs = backoff.nextMs();
+
+        if (!(result instanceof Answer)) {
+          throwIfAborted(signals);
+          failures.set(node, result);
+          if (result.kind === "busy") stalls++;
+          this.#failOver(node, request, result.reason);
+          if (!request.retryForever) this.#checkOutage([...failures.values()], performance.now() - outageBegan);
+        } else if (result.error instanceof QuotaError) {
+          failures.clear();
+          outageBegan = performance.now();
+          const leftMs = began + this.#quotaLimitMs(request, result.error) - performance.now();
+          if (leftMs <= 0) throw result.error;
+          pauseMs = Math.min(result.error.retryAfterMs + pauseMs, maxQuotaPauseMs, leftMs);
+          this.#setWait(request, {cause: "quota", reason: result.error.message});
+        } else if (result.head.status === 401 && this.#tokens.discard(result.token) && !justRenewed) {
+          justRenewed = true;
+          continue;
+        } else {
+          return result;
+        }
+
+        await sleep(pauseMs, signals);
+        justRenewed = false; // the new token can expire during a long wait, too
+      }
+    } finally {
+      this.#setWait(request, undefined);
+    }
+  }
+
+  /**
+   * Yields the events of a stream, as many as have arrived. If the stream breaks, it repeats the request on another
+   * node. The caller has seen all earlier events by then, so its function `query` knows where to continue.
+   */
+  async *stream(options: Request): AsyncGenerator<Json[], never> {
+    const request = {...options, isStream: true};
+    const signals = [this.closed, request.signal];
+    let backoff = new Backoff();
+
+    try {
+      for (;;) {
+        const answer = await this.call(request);
+        if (answer.error) throw answer.error;
+        request.retryForever = true;
+
+        const opened = performance.now();
+        const failure = yield* this.#events(request, answer);
+        throwIfAborted(signals);
+        if (failure) this.#failOver(answer.node, request, `node ${answer.node.host}: ${failure}`);
+
+        if (performance.now() - opened > stableStreamMs) backoff = new Backoff();
+        await sleep(backoff.nextMs(), signals);
+      }
+    } finally {
+      this.#setWait(request, undefined);
+    }
+  }
+
+  /** Yields the events of one connection. It returns why the node has failed, or "" if only the credentials have. */
+  async *#events(request: Request, answer: Answer): AsyncGenerator<Json[], string> {
+    let events = answer.lines.splice(0);
+    try {
+      while (events.at(-1)?.event !== "error") {
+        const quota = events.at(-1)?.throttled;
+        this.#setWait(request, quota ? {cause: "quota", reason: quota} : undefined);
+        yield events;
+        events = await answer.nextLines(this.#stallTimeoutMs);
+      }
+    } catch (error) {
+      return describe(error);
+    } finally {
+      answer.close();
+    }
+
+    const problem = events.pop()!;
+    yield events;
+    if (credentialCodes.includes(problem.code)) {
+      this.#tokens.discard(answer.token);
+      return "";
+    }
+    if (!problem.retry) throw decodeError(problem);
+    return problem.message;
+  }
+
+  /** Sends a request to one node, once. */
+  async #attempt(node: URL, request: Request, timeoutMs: number, signals: Signals): Promise<Answer | Failure> {
+    throwIfAborted(signals);
+    let token;
+    try {
+      token = this.#tokens.current ?? (await this.#tokens.renew(timeoutMs, signals));
+    } catch (error) {
+      if (error instanceof DeniedError) throw error;
+      return {kind: "no token", reason: `can't get a token: ${describe(error)}`};
+    }
+
+    const answer = this.#send(node, token, request);
+    try {
+      await answer.receive(request.isStream ?? false, timeoutMs, signals);
+      if (!answer.error && answer.lines.length < (request.minLines ?? 1)) throw new Error("the answer is incomplete");
+    } catch (error) {
+      const {connected} = answer.exchange;
+      answer.close();
+      request.uncertain ||= connected;
+      const kind = connected && error instanceof Stalled ? "busy" : "broken";
+      return {kind, reason: `node ${node.host}: ${describe(error)}`};
+    }
+
+    this.#reached = true;
+    this.#clusterId ??= answer.head.header("chorale-cluster");
+    if (!answer.error || answer.head.status < 500) return answer;
+
+    const hadNoEffect = answer.head.status === 503 && answer.error.code !== ""; // a proxy's 503 doesn't promise that
+    request.uncertain ||= !hadNoEffect;
+    return {kind: "broken", reason: `node ${node.host}: ${answer.error.message}`};
+  }
+
+  #send(node: URL, token: string, {path, query, headers, body}: Request): Answer {
+    if (body && body.length > maxBodyLength) {
+      throw new InvalidError("the messages have more than 32 MiB as JSON: send smaller ones");
+    }
+
+    headers = {...headers, Prefer: "wait=0"}; // a node that held the request for a quota would seem to have stalled
+    if (token) headers["Authorization"] = "Bearer " + token;
+    if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
+
+    const target = node.pathname + path + encodeQuery(typeof query === "function" ? query() : query);
+    return new Answer(node, token, this.transport.send(node, target, headers, body));
+  }
+
+  /**
+   * Returns how long an attempt may be silent. A retry starts at the end of a busy node's queue, so the time doubles
+   * after all nodes have stalled, at most twice. An upload shows no progress, so it gets more time for each MiB.
+   */
+  #timeoutMs(request: Request, stalls: number): number {
+    const rounds = Math.min(Math.floor(stalls / this.#nodes.length), 2);
+    const mebibytes = (request.body?.length ?? 0) / (1 << 20);
+    return this.#stallTimeoutMs * 2 ** rounds * (1 + mebibytes);
+  }
+
+  #quotaLimitMs(request: Request, error: QuotaError): number {
+    if (request.retryForever) return Infinity;
+    const limitsRate = error.retryAfterMs > 0;
+    return this.options.giveUpAfterMs ?? (limitsRate ? Infinity : defaultGiveUpAfterMs);
+  }
+
+  /** Throws if a call must give up, given the last failure of each node that it has tried. */
+  #checkOutage(failures: Failure[], elapsedMs: number): void {
+    if (failures.length < this.#nodes.length) return;
+
+    const {connectTimeoutMs = 5000, giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
+    const seemsWrong = !this.#reached && failures.every(({kind}) => kind === "broken");
+    const overdue = elapsedMs >= giveUpAfterMs || (seemsWrong && elapsedMs >= connectTimeoutMs);
+    if (!overdue) return;
+
+    const reasons = [...new Set(failures.map(({reason}) => reason))].join("; ");
+    const hint = `. Check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
+    throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
+  }
+
+  #failOver(failed: URL, request: Request, reason: string): void {
+    this.#nodes = [...this.#nodes.filter((node) => node !== failed), failed];
+    this.#setWait(request, {cause: "outage", reason});
+  }
+
+  /** Records why a request waits, and tells the application if that changes the client's reason for waiting. */
+  #setWait(request: Request, wait: Wait | undefined): void {
+    const {onWait} = this.options;
+    if (!onWait) return;
+
+    if (wait) {
+      this.#waits.set(request, wait);
+    } else if (!this.#waits.delete(request)) {
+      return;
+    }
+
+    const waits = [...this.#waits.values()];
+    const worst = waits.find(({cause}) => cause === "outage") ?? waits.at(0);
+    if (worst?.reason === this.#reportedWait?.reason) return;
+    this.#reportedWait = worst;
+    queueMicrotask(() => onWait(worst)); // its exception must not become the outcome of a call
+  }
+}

@@ -1,0 +1,363 @@
+// A member's work on one slot. One loop reads and handles messages. Another commits what was handled meanwhile, so a
+// commit covers more messages the longer the previous one took.
+
+import {abortable, onAbort, sleep} from "./async.js";
+import type {Cluster} from "./cluster.js";
+import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
+import type {Failure, Group, Outputs} from "./group.js";
+import {Delivery, encodeMessage} from "./message.js";
+import {Reader, type Step} from "./reader.js";
+import {describe, type Json, type Query} from "./wire.js";
+
+/** Something to handle and commit: a step of the slot, which has a position, or a dead letter. */
+interface Task {
+  seq: bigint;
+  position?: string;
+  letter?: bigint;
+  message?: Json;
+  /** The lines to commit, once the task is handled. */
+  outputs: string;
+}
+
+// The handler waits while it is this far ahead of the commit in flight.
+const maxUncommittedTasks = 10_000;
+const maxUncommittedBytes = 4 << 20;
+
+const defaultAttempts = 3;
+const lingerMs = 20; // a position without outputs waits this long for later ones
+const yieldEveryMs = 50; // a handler that never waits would otherwise keep commits and renewals from running
+const slowHandlerMs = 5000; // a call is reported to operators after once to twice this time
+
+export class Lease {
+  readonly slot: number;
+  readonly token: bigint;
+  /** It resolves when the lease has ended, and rejects with an error that must end the member. */
+  readonly done: Promise<void>;
+
+  readonly #finishing = new AbortController(); // start no more calls of the handler
+  readonly #canceled = new AbortController(); // also stop committing; it implies #finishing
+  #mustRelease = false;
+  #isRenewing = false;
+
+  #handling: Promise<void> = Promise.resolve(); // steps and dead letters take turns; never rejects
+  #running?: Task; // the handler is in its first attempt at this task
+  #lastLetter?: bigint;
+
+  #committing?: Promise<void>; // the loop of commits, while it runs; never rejects
+  #committedSeq: bigint;
+  #uncommitted: Task[] = [];
+  #uncommittedBytes = 0;
+
+  /** Starts the work, given the event "leased". */
+  constructor(private readonly cluster: Cluster, private readonly group: Group, leased: Json) {
+    this.slot = leased.slot;
+    this.token = BigInt(leased.lease);
+    this.#committedSeq = BigInt(leased.seq);
+    this.done = this.#run(leased);
+  }
+
+  /** Lets the handler finish its message, and commits. */
+  finish(): void {
+    this.#finishing.abort(new LeaseEnded());
+  }
+
+  /** Finishes, and then passes the slot on to another member. */
+  release(): void {
+    this.#mustRelease = true;
+    this.finish();
+  }
+
+  /** Ends the work at once, and drops what isn't committed. */
+  cancel(reason: unknown = new LeaseEnded()): void {
+    this.#canceled.abort(reason);
+    this.finish();
+  }
+
+  renew(): void {
+    if (this.#isRenewing) return;
+    this.#isRenewing = true;
+    void this.#guard(this.#send({})).then(() => (this.#isRenewing = false));
+  }
+
+  retryLetter(letter: bigint, message: Json): void {
+    if (letter === this.#lastLetter) return; // the node offers it until it is committed
+    this.#lastLetter = letter;
+    void this.#inTurn(() => this.#handleMessage({seq: BigInt(message.seq), letter, message, outputs: ""}));
+  }
+
+  async #run(leased: Json): Promise<void> {
+    const watchdog = this.#watchHandler();
+    try {
+      await abortable(this.#work(leased), [this.#canceled.signal]); // the handler may ignore its signal
+    } catch (error) {
+      const isLost = error instanceof ChoraleError && error.code === "LEASE_LOST";
+      if (!isLost && !(error instanceof LeaseEnded)) throw error;
+    } finally {
+      clearInterval(watchdog);
+      this.cancel();
+    }
+  }
+
+  async #work(leased: Json): Promise<void> {
+    await this.#guard(this.#read(leased));
+    await this.#handling;
+    await this.#committing;
+    if (this.#mustRelease) await this.#send({release: true});
+  }
+
+  /** Waits for a part of the work. If that fails, it cancels the lease with the error. */
+  async #guard(work: Promise<void>): Promise<void> {
+    try {
+      await work;
+    } catch (error) {
+      if (!(error instanceof LeaseEnded)) this.cancel(error);
+    }
+  }
+
+  #inTurn(work: () => Promise<void>): Promise<void> {
+    this.#handling = this.#guard(this.#handling.then(work));
+    return this.#handling;
+  }
+
+  // Handling
+
+  async #read(leased: Json): Promise<void> {
+    const {signal} = this.#finishing;
+    const query = {
+      filter: leased.filters,
+      name: this.group.name,
+      group: this.group.name,
+      slot: this.slot,
+      slots: leased.slots,
+      key_levels: leased.key_levels,
+      lease: this.token,
+      allow_gaps: this.group.options.onExpired && true,
+    };
+    let last = {seq: this.#committedSeq, position: leased.position as string};
+    const reader = new Reader(query, {position: last.position});
+
+    try {
+      for await (const steps of reader.steps(this.cluster, {signal, retryForever: true})) {
+        await this.#inTurn(() => this.#handleSteps(steps));
+        signal.throwIfAborted(); // some of the steps may be unhandled
+        last = steps[steps.length - 1];
+      }
+    } catch (error) {
+      if (!(error instanceof ExpiredError)) throw error;
+      await this.#waitAtGap(last.seq, last.position, error);
+    }
+  }
+
+  async #handleSteps(steps: Step[]): Promise<void> {
+    const {onExpired, onDeleted} = this.group.options;
+    let yielded = performance.now();
+
+    for (const {seq, position, gaps, deletions, message} of steps) {
+      const task = {seq, position, outputs: ""};
+      for (const gap of gaps) await this.#call(task, () => onExpired?.(gap));
+      for (const deletion of deletions) await this.#call(task, () => onDeleted?.(deletion));
+
+      if (message) {
+        await this.#handleMessage({seq, position, message, outputs: ""});
+      } else if (gaps.length > 0 || deletions.length > 0) {
+        await this.#commitLater(task); // mere progress isn't committed, so an idle group writes nothing
+      }
+
+      if (performance.now() - yielded > yieldEveryMs) {
+        await sleep(0);
+        yielded = performance.now();
+      }
+    }
+  }
+
+  async #handleMessage(task: Task): Promise<void> {
+    await this.#call(task, async (attempt) => {
+      const context = {slot: this.slot, lease: this.token, attempt, letter: task.letter, signal: this.#canceled.signal};
+      const input = Object.assign(new Delivery(task.message!), context);
+      task.outputs = encodeOutputs(await this.group.handler(input), input);
+    });
+    await this.#commitLater(task);
+  }
+
+  /** Calls the application until it succeeds, or the task becomes a dead letter. */
+  async #call(task: Task, callback: (attempt: number) => unknown): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      this.#finishing.signal.throwIfAborted();
+      let error;
+      try {
+        if (attempt === 1) this.#running = task;
+        await callback(attempt);
+        return;
+      } catch (thrown) {
+        error = thrown;
+      } finally {
+        this.#running = undefined;
+      }
+
+      await this.#notify({error, seq: task.seq, topic: task.message?.topic, attempt});
+      if (this.#givesUp(task, attempt)) {
+        task.outputs = encodeDeadLetter(task, error);
+        return;
+      }
+
+      // A message that will soon be a dead letter needs no operator. An error for a deletion may name what was erased.
+      if (!this.#givesUp(task, defaultAttempts)) {
+        await this.#committing;
+        await this.#report(task, task.message ? error : "the member can't handle a gap or a deletion: see its log");
+      }
+      await this.#pause(attempt);
+    }
+  }
+
+  // Failures
+
+  async #notify(failure: Failure): Promise<void> {
+    this.#canceled.signal.throwIfAborted(); // the handler was interrupted, so the message isn't to blame
+
+    const {name, options} = this.group;
+    if (options.onFailure) {
+      await options.onFailure(failure);
+    } else {
+      const {attempt, seq, error} = failure;
+      console.warn("chorale:", `group ${name}: attempt ${attempt} for seq ${seq} has failed:`, error);
+    }
+  }
+
+  /** Reports whether a task becomes a dead letter if this attempt fails. */
+  #givesUp(task: Task, attempt: number): boolean {
+    const {deadLetter, attempts = defaultAttempts} = this.group.options;
+    return Boolean(task.message && (deadLetter || task.letter)) && attempt >= attempts;
+  }
+
+  #pause(attempt: number): Promise<void> {
+    return sleep(Math.min(100 * 2 ** (attempt - 1), 10_000), [this.#finishing.signal]);
+  }
+
+  /** Tells the cluster what holds up the slot, so that an operator can see and skip it. */
+  async #report(task: Task, error: unknown): Promise<void> {
+    if (task.letter || task.seq <= this.#committedSeq) return;
+    await this.#send({failed: task.seq, topic: task.message?.topic, reason: encodeReason(error)});
+  }
+
+  /** Starts a timer that reports a call of the handler that doesn't return. */
+  #watchHandler(): number {
+    let seen: Task | undefined;
+    let reported: Task | undefined;
+    return setInterval(() => {
+      const task = this.#running;
+      if (task && task === seen && task !== reported && !this.#committing) {
+        reported = task;
+        void this.#guard(this.#report(task, "the handler hasn't returned yet"));
+      }
+      seen = task;
+    }, slowHandlerMs);
+  }
+
+  /** Commits the position before a gap, and reports the gap. A skip then ends the lease. */
+  async #waitAtGap(seq: bigint, position: string, error: ExpiredError): Promise<void> {
+    await this.#inTurn(() => this.#commitLater({seq, position, outputs: ""}));
+    await this.#committing;
+
+    const topic = error.gap.certain ? error.gap.filter : undefined;
+    const reason = "retention has deleted messages before the group handled them";
+    await this.#send({failed: seq + 1n, gap: true, topic, reason});
+    await this.#notify({error, seq: seq + 1n, attempt: 1});
+    await new Promise((resolve) => onAbort([this.#finishing.signal], resolve));
+  }
+
+  // Committing
+
+  /** Queues a handled task. It waits only if too much is uncommitted. */
+  async #commitLater(task: Task): Promise<void> {
+    if (!task.outputs) task.message = undefined; // it is kept only in case that its outputs are refused
+    const payload: string = task.message?.payload ?? task.message?.payload_base64 ?? "";
+
+    // A dead letter has no position, so it needs a commit of its own.
+    if (task.letter) await this.#committing;
+    this.#uncommitted.push(task);
+    this.#uncommittedBytes += task.outputs.length + payload.length;
+    this.#committing ??= this.#guard(this.#commitAll());
+
+    const isFull = this.#uncommitted.length >= maxUncommittedTasks || this.#uncommittedBytes >= maxUncommittedBytes;
+    if (isFull || task.letter) await this.#committing;
+  }
+
+  /** Empties the queue. If it throws, #committing stays set, so that no later commit passes the failed task. */
+  async #commitAll(): Promise<void> {
+    while (this.#uncommitted.length > 0) {
+      if (this.#uncommittedBytes === 0) await sleep(lingerMs);
+      this.#uncommittedBytes = 0;
+      await this.#commit(this.#uncommitted.splice(0));
+    }
+    this.#committing = undefined;
+  }
+
+  /** Commits tasks. If the cluster refuses outputs, halving finds their task, and commits those before it. */
+  async #commit(tasks: Task[]): Promise<void> {
+    const last = tasks[tasks.length - 1];
+    const outputs = tasks.map((task) => task.outputs).join("");
+
+    for (let attempt = 1; ; attempt++) {
+      const error = await this.#tryCommit(last, outputs);
+      if (!error) return;
+      if (tasks.length > 1) break;
+
+      await this.#notify({error, seq: last.seq, topic: last.message?.topic, attempt});
+      if (this.#givesUp(last, attempt) && !(await this.#tryCommit(last, encodeDeadLetter(last, error)))) return;
+      await this.#report(last, `the outputs were refused: ${error.message}`);
+      await this.#pause(attempt);
+    }
+
+    const half = tasks.length >> 1;
+    await this.#commit(tasks.slice(0, half));
+    await this.#commit(tasks.slice(half));
+  }
+
+  /** Returns an error that the outputs may have caused, and throws any other. */
+  async #tryCommit({seq, position, letter}: Task, outputs: string): Promise<Error | undefined> {
+    const progress = letter ? {letter} : {position, after: this.#committedSeq};
+    try {
+      await this.#send({...progress, dead_letter: this.group.options.deadLetter}, outputs);
+    } catch (error) {
+      const isRefusal = error instanceof InvalidError || error instanceof DeniedError || error instanceof RefusedError;
+      if (outputs && isRefusal && !["LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS"].includes(error.code)) return error;
+      throw error;
+    }
+
+    if (!letter) this.#committedSeq = seq;
+    return undefined;
+  }
+
+  async #send(parameters: Query, body = ""): Promise<void> {
+    const query = {group: this.group.name, slot: this.slot, lease: this.token, ...parameters};
+    await this.cluster.ask({path: "commit/", query, body, signal: this.#canceled.signal, retryForever: true});
+  }
+}
+
+/** The reason with which a lease aborts its own work. It is no failure. */
+class LeaseEnded extends Error {
+  override name = "AbortError";
+  override message = "the lease has ended";
+}
+
+/** Returns a line for each output. Each names its input, so that it can't undo an erasure of that input. */
+function encodeOutputs(outputs: Outputs, input: Delivery): string {
+  let lines = "";
+  for (const output of outputs ? [outputs].flat() : []) {
+    if (typeof output?.topic !== "string" || output.expectedLastSeq !== undefined || output.unchanged) {
+      throw new InvalidError("the handler's result is invalid: return nothing, or messages without conditions");
+    }
+    lines += encodeMessage(output, `,"input_topic":${JSON.stringify(input.topic)},"input_seq":${input.seq}`);
+  }
+  return lines;
+}
+
+/** Returns the output that asks the node to store the task's message as a dead letter. */
+function encodeDeadLetter({seq, message}: Task, error: unknown): string {
+  return encodeMessage(new Delivery(message!), `,"input_seq":${seq},"failure":${JSON.stringify(encodeReason(error))}`);
+}
+
+/** Returns a text that nodes accept: short, not empty, and without a lone surrogate. */
+function encodeReason(error: unknown): string {
+  return describe(error).slice(0, 300).replace(/\p{Surrogate}/gu, "\ufffd") || "an error without a message";
+}

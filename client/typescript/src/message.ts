@@ -1,0 +1,124 @@
+import {decodeBytes, decodeText, encodeData, type Json} from "./wire.js";
+
+/** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
+export type Data = string | Uint8Array;
+
+/** One filter or several, such as "a/b" or "a/**". */
+export type Filters = string | readonly string[];
+
+/** A message to publish. */
+export interface Message {
+  topic: string;
+  payload?: Data;
+  /** An object, or pairs if a key repeats. */
+  headers?: Record<string, Data> | Iterable<readonly [Data, Data]>;
+  /** Stores the message only if this is the topic's last seq. 0n means that the topic must not exist. */
+  expectedLastSeq?: bigint;
+  /** Stores the message only if no message after the seq `since` matches the filters. */
+  unchanged?: {filters: Filters; since: bigint};
+}
+
+/** Says that a message is stored. */
+export interface Ack {
+  seq: bigint;
+  /** An earlier attempt had already stored the message. */
+  duplicate: boolean;
+}
+
+/** Messages with after < seq ≤ last that were removed before they could be delivered. */
+export interface Gap {
+  /** The topic, if the gap is certain. */
+  filter: string;
+  after: bigint;
+  last: bigint;
+  /** If false, the cluster has forgotten the topics, and you may have missed nothing. */
+  certain: boolean;
+  cause: "expired" | "replaced" | "deleted";
+}
+
+/** Says that topics were deleted, with all their messages before `seq`. */
+export interface Deletion {
+  seq: bigint;
+  time: Date;
+  filter: string;
+  /** The deletion is an erasure: remove your own copies, too. */
+  erased: boolean;
+  /** If false, only some of the filter's topics may be deleted. Read them again to find out which. */
+  exact: boolean;
+}
+
+/** A stored message. It decodes its time, headers and payload only if you use them. */
+export class Delivery {
+  /** The message's place in the stream, which all topics share. */
+  readonly seq: bigint;
+  readonly topic: string;
+  readonly #json: Json;
+  #payload?: Uint8Array;
+
+  /** @internal */
+  constructor(json: Json) {
+    this.seq = BigInt(json.seq);
+    this.topic = json.topic;
+    this.#json = json;
+  }
+
+  /** The seq of the topic's previous message, or 0n. */
+  get prev(): bigint {
+    return BigInt(this.#json.prev);
+  }
+
+  /** When the cluster stored the message, to the millisecond. */
+  get time(): Date {
+    return new Date(this.#json.time);
+  }
+
+  /** The authenticated name of the publisher, if the cluster has recorded it. */
+  get publisher(): string | undefined {
+    return this.#json.publisher;
+  }
+
+  get payload(): Uint8Array {
+    return (this.#payload ??= decodeBytes(this.#json, "payload"));
+  }
+
+  /** All headers, in order. A key is a string unless it is binary. */
+  get headers(): [key: Data, value: Uint8Array][] {
+    const headers: Json[] = this.#json.headers ?? [];
+    return headers.map((header) => [header.key ?? decodeBytes(header, "key"), decodeBytes(header, "value")]);
+  }
+
+  /** Returns the first header with this key as text. It throws InvalidError if the value isn't UTF-8. */
+  header(key: string): string | undefined {
+    const found = this.#json.headers?.find((header: Json) => header.key === key);
+    return found && decodeText(found, "value");
+  }
+
+  /** Returns the payload as text. It throws InvalidError if the payload isn't UTF-8. */
+  text(): string {
+    return decodeText(this.#json, "payload");
+  }
+
+  /** Parses the payload with JSON.parse. It doesn't check that the result is a T. */
+  json<T = unknown>(): T {
+    return JSON.parse(this.text());
+  }
+}
+
+/** Returns a line of a batch. It is written by hand, because JSON.stringify can't write a bigint. */
+export function encodeMessage(message: Message, moreFields = ""): string {
+  const {topic, payload, headers, expectedLastSeq, unchanged} = message;
+  let fields = `"topic":${JSON.stringify(topic ?? "")},${encodeData("payload", payload ?? "")}`;
+
+  if (headers) {
+    const pairs = Symbol.iterator in headers ? [...(headers as Iterable<[Data, Data]>)] : Object.entries(headers);
+    const objects = pairs.map(([key, value]) => `{${encodeData("key", key)},${encodeData("value", value)}}`);
+    fields += `,"headers":[${objects.join(",")}]`;
+  }
+  if (expectedLastSeq !== undefined) {
+    fields += `,"expect":${BigInt(expectedLastSeq)}`;
+  }
+  if (unchanged) {
+    fields += `,"unchanged":${JSON.stringify([unchanged.filters].flat())},"since":${BigInt(unchanged.since)}`;
+  }
+  return `{${fields}${moreFields}}\n`;
+}

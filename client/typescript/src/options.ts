@@ -1,0 +1,66 @@
+import {InvalidError} from "./errors.js";
+
+/** The options of `dial`. */
+export interface Options {
+  /**
+   * The secret of a token, a JWT, or a function that gets one. It needs TLS, except on loopback.
+   *
+   * The client calls the function before its first request, and again when a node no longer accepts the result. All
+   * results must belong to the same user or token, because each has its own producers. If the function fails, the
+   * client retries. To end the waiting calls instead, as after a sign-out, throw DeniedError.
+   *
+   * In Node.js, the default comes from $CHORALE_TOKEN or $CHORALE_TOKEN_FILE, unless you pass `tlsCert`.
+   */
+  token?: string | (() => string | Promise<string>);
+  /** Only in Node.js: the file of the CA, or "system" for the CAs of Node.js. The default is $CHORALE_TLS_CA. */
+  tlsCa?: string;
+  /** Only in Node.js: the file of a client certificate. The default is $CHORALE_TLS_CERT. */
+  tlsCert?: string;
+  /** Only in Node.js: the file of that certificate's key. The default is $CHORALE_TLS_KEY. */
+  tlsKey?: string;
+  /** How long a call retries if no node has ever answered, and none is busy. The default is 5,000. */
+  connectTimeoutMs?: number;
+  /** How long a node may be silent. The default is 10,000. A quiet stream has an event every two seconds. */
+  stallTimeoutMs?: number;
+  /**
+   * How long a call retries or waits for a quota. By default, it retries for 120,000, and waits as long as a rate
+   * quota requires. An open subscription and a member of a group retry forever.
+   */
+  giveUpAfterMs?: number;
+  /** Is called when the reason for waiting changes, and with undefined when no call or subscription waits any more. */
+  onWait?: (wait: Wait | undefined) => void;
+}
+
+/** Why the client waits. If calls have different causes, it reports the outage. */
+export interface Wait {
+  cause: "outage" | "quota";
+  /** The details, for a log. */
+  reason: string;
+}
+
+/** Throws InvalidError unless each of the options is undefined or above 0. */
+export function checkPositive(options: Record<string, number | bigint | undefined>): void {
+  for (const [name, value] of Object.entries(options)) {
+    if (value !== undefined && !(value > 0)) throw new InvalidError(`${name} is ${value}: pass a number above 0`);
+  }
+}
+
+/** Returns the URL of a node's API, which ends with /v1/. */
+export function parseAddress(address: string, scheme: string, hasToken: boolean): URL {
+  const invalid = () => new InvalidError("an address is invalid: want host:7071 or https://host/prefix");
+  let url;
+  try {
+    url = new URL(/^[^/]+:\d+$/.test(address) ? `${scheme}://${address}` : address);
+  } catch {
+    throw invalid();
+  }
+  if (!/^https?:$/.test(url.protocol) || url.username || url.password || url.search || url.hash) throw invalid();
+
+  const loopback = /^(localhost|127(\.\d+){3}|\[::1\])$/.test(url.hostname);
+  if (hasToken && url.protocol === "http:" && !loopback) {
+    throw new InvalidError(`the token would go to ${url.hostname} in plain text: use https://, or set tlsCa`);
+  }
+
+  url.pathname = url.pathname.replace(/\/*$/, "/v1/");
+  return url;
+}

@@ -1,0 +1,142 @@
+// Numbers, instances and fencing; see docs/decisions/producers.md.
+
+import type {Cluster, Request} from "./cluster.js";
+import {ClosedError, InvalidError, ProducerError, UncertainError} from "./errors.js";
+import type {Ack} from "./message.js";
+import {decodeError, describe, type Json, randomId} from "./wire.js";
+
+export type Outcome = Ack | Error;
+
+/**
+ * Numbers requests, so that the cluster recognizes a retry. It allows one call at a time.
+ *
+ * A request without an answer may still be stored later. Say that the client gives up on number 7. It can't use 7 or
+ * 8 for the next message, because either may be wrong. So it opens a higher instance of the producer. The cluster then
+ * refuses the old request, and says which number was the last.
+ */
+export class Producer {
+  #name: string;
+  #instance = 0n;
+  #nextNumber: bigint;
+  #isOpen: boolean; // if false, #instance must be opened before the next request
+  #inherited?: bigint; // the last number of earlier publishers
+  #failure?: Error; // that has ended the producer
+
+  constructor(
+    private readonly cluster: Cluster,
+    private readonly givenName?: string,
+    private readonly firstNumber?: bigint,
+  ) {
+    if (givenName !== undefined && !/^[!-~]{1,255}$/.test(givenName)) {
+      throw new InvalidError("a producer's name must have 1 to 255 printable ASCII characters, and no spaces");
+    }
+    if (firstNumber !== undefined && !givenName) throw new InvalidError("firstNumber needs a producer: name one");
+
+    this.#name = givenName ?? randomId(16);
+    this.#nextNumber = firstNumber ?? 1n;
+    this.#isOpen = !givenName; // a random name has no earlier instances
+    this.#inherited = givenName ? undefined : 0n;
+  }
+
+  /** Fences earlier instances if necessary, and returns the last number of earlier publishers. */
+  async open(): Promise<bigint> {
+    if (this.#failure) throw this.#failure;
+    if (!this.#isOpen) await this.#openInstance();
+    return this.#inherited!;
+  }
+
+  /** Publishes a batch that has `count` outcomes. If it throws anything but UncertainError, nothing was stored. */
+  async send(body: string, count: number, atomic: boolean): Promise<Outcome[]> {
+    await this.open();
+    const number = this.#nextNumber;
+    const headers = {
+      "Chorale-Producer": this.#name,
+      "Chorale-Instance": String(this.#instance),
+      "Chorale-Number": String(number),
+    };
+    const request: Request = {path: "messages", query: atomic ? {atomic} : {}, headers, body, minLines: count};
+
+    let answer;
+    try {
+      answer = await this.cluster.call(request);
+    } catch (error) {
+      throw request.uncertain ? this.#giveUp(error) : error;
+    }
+
+    const {head, lines, error} = answer;
+    const nextNumber = head.header("chorale-next-number");
+    if (nextNumber) {
+      this.#nextNumber = BigInt(nextNumber);
+      return error ? [error] : lines.map(decodeOutcome);
+    }
+    if (!error) throw this.#giveUp(new Error("the answer lacks Chorale-Next-Number: let your proxy pass this header"));
+
+    // The refusal says nothing about an earlier attempt: the token may have lost a right in between.
+    if (request.uncertain && (error instanceof ProducerError || !(await this.#provesUnused(number)))) {
+      throw this.#giveUp(error);
+    }
+    if (!(error instanceof ProducerError)) throw error;
+
+    if (this.givenName) {
+      this.#failure = error;
+      throw error;
+    }
+    this.#startOver();
+    const wasIdleTooLong = error.code === "PRODUCER_UNKNOWN" && number > 1n;
+    if (wasIdleTooLong) return this.send(body, count, atomic);
+    throw error;
+  }
+
+  /** Opens #instance, and returns the producer's last number. */
+  async #openInstance(): Promise<bigint> {
+    const name = this.#name;
+    if (this.#instance === 0n) {
+      // The random step separates publishers that start together, and exceeds the steps of 1 that #fence takes.
+      const current = await this.cluster.ask({path: "producers/", query: {name}});
+      const step = 2 ** 10 + Math.floor(Math.random() * (2 ** 20 - 2 ** 10));
+      this.#instance = BigInt(current.instance) + BigInt(step);
+    }
+
+    const opened = await this.cluster.ask({path: "producers/", query: {name, instance: this.#instance}, body: ""});
+    const lastNumber = BigInt(opened.last_number);
+    this.#isOpen = true;
+    this.#inherited ??= lastNumber;
+    if (this.firstNumber === undefined) this.#nextNumber = lastNumber + 1n;
+    return lastNumber;
+  }
+
+  /** Makes the next request open a higher instance first. */
+  #fence(): void {
+    if (this.#isOpen) this.#instance++;
+    this.#isOpen = false;
+  }
+
+  /** Reports whether no attempt has used this number, and none can use it any more. */
+  async #provesUnused(number: bigint): Promise<boolean> {
+    this.#fence();
+    const lastNumber = await this.#openInstance().catch(() => undefined);
+    return lastNumber === number - 1n;
+  }
+
+  /** Gives up on a request whose outcome is unknown, and returns the error for its callers. */
+  #giveUp(cause: unknown): Error {
+    this.#fence();
+    if (this.firstNumber !== undefined) {
+      // The application counts the numbers itself, so the next message must not take this one's.
+      const advice = "create a publisher with that firstNumber, and publish the same messages again";
+      this.#failure = new ClosedError(`the outcome of number ${this.#nextNumber} is unknown: ${advice}`);
+    }
+    return new UncertainError(`the messages may or may not be stored: ${describe(cause)}`, {cause});
+  }
+
+  #startOver(): void {
+    this.#name = randomId(16);
+    this.#instance = 0n;
+    this.#nextNumber = 1n;
+  }
+}
+
+function decodeOutcome(line: Json): Outcome {
+  if (line.code) return decodeError({...line, index: 0}); // the node's index counts the messages of other callers
+  return {seq: BigInt(line.seq), duplicate: line.duplicate ?? false};
+}

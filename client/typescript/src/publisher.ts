@@ -1,0 +1,183 @@
+import {abortable, type Abortable, throwIfAborted} from "./async.js";
+import type {Cluster} from "./cluster.js";
+import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
+import type {ChoraleError} from "./errors.js";
+import {type Ack, encodeMessage, type Message} from "./message.js";
+import {checkPositive} from "./options.js";
+import {type Outcome, Producer} from "./producer.js";
+
+export interface PublisherOptions {
+  /** Takes over the producer with this name. Its earlier publishers get FencedError. The default is a random name. */
+  producer?: string;
+  /**
+   * The number of the first message. The default is the one after the producer's last. With a lower one, publish the
+   * same messages in the same order as before: they aren't stored twice. An atomic batch has one number.
+   */
+  firstNumber?: bigint;
+  /**
+   * While the messages without an outcome have this size, calls reject with BufferFullError. Each character of their
+   * JSON counts as a byte. The default is 32 MiB.
+   */
+  maxBufferedBytes?: number;
+}
+
+/** A message or an atomic batch that waits for its outcome. */
+interface Entry {
+  lines: string;
+  signal?: AbortSignal;
+  settle(outcome: Outcome): void;
+}
+
+/** The entries of one request. An atomic request has only one. */
+interface Batch {
+  entries: Entry[];
+  bytes: number;
+  atomic: boolean;
+}
+
+const maxBatchEntries = 10_000;
+const maxBatchBytes = 1 << 20;
+
+/**
+ * Stores messages exactly once, in the order of the calls. You needn't wait for one call before the next: messages
+ * that arrive while a request is in flight share the next request.
+ *
+ * If you abort a call, its messages may still be stored, but never after those of a later call.
+ */
+export class Publisher {
+  readonly #producer: Producer;
+  readonly #maxBufferedBytes: number;
+  #bufferedBytes = 0;
+  readonly #queue: Batch[] = []; // not yet in flight
+  #lastTask: Promise<unknown> = Promise.resolve(); // never rejects
+
+  /** @internal */
+  constructor(cluster: Cluster, {producer, firstNumber, maxBufferedBytes = 32 << 20}: PublisherOptions) {
+    checkPositive({firstNumber, maxBufferedBytes});
+    this.#producer = new Producer(cluster, producer, firstNumber === undefined ? undefined : BigInt(firstNumber));
+    this.#maxBufferedBytes = maxBufferedBytes;
+  }
+
+  /** Publishes a message, and resolves when it is on the disks of a majority. */
+  publish(message: Message, options?: Abortable): Promise<Ack> {
+    return this.publishAtomic([message], options);
+  }
+
+  /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
+  async publishAtomic(messages: readonly Message[], {signal}: Abortable = {}): Promise<Ack> {
+    if (messages.length === 0) throw new InvalidError("nothing to publish: pass at least one message");
+    const lines = messages.map((message) => encodeMessage(message)).join("");
+
+    const [outcome] = await this.#submit([lines], messages.length > 1, signal);
+    if (outcome instanceof Error) throw outcome;
+    return outcome;
+  }
+
+  /** Publishes independent messages. If any of them fails, it rejects with a BatchError that has all outcomes. */
+  async publishMany(messages: Iterable<Message>, {signal}: Abortable = {}): Promise<Ack[]> {
+    const lines = Array.from(messages, (message) => encodeMessage(message));
+    const outcomes = lines.length > 0 ? await this.#submit(lines, false, signal) : [];
+
+    const cause = outcomes.find((outcome): outcome is Error => outcome instanceof Error);
+    if (!cause) return outcomes as Ack[];
+    throw Object.assign(new BatchError(`not all messages were acknowledged: ${cause.message}`, {cause}), {outcomes});
+  }
+
+  /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
+  async open({signal}: Abortable = {}): Promise<bigint> {
+    throwIfAborted([signal]);
+    return abortable(this.#schedule(() => this.#producer.open()), [signal]);
+  }
+
+  /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
+  async flush({signal}: Abortable = {}): Promise<void> {
+    await abortable(this.#lastTask, [signal]);
+  }
+
+  /** Queues an entry for each item, and returns their outcomes. */
+  #submit(items: string[], atomic: boolean, signal?: AbortSignal): Promise<Outcome[]> {
+    if (this.#bufferedBytes >= this.#maxBufferedBytes) {
+      throw new BufferFullError("the publisher's buffer is full: wait for earlier calls, or raise maxBufferedBytes");
+    }
+
+    const settled = new Promise<Outcome[]>((resolve) => {
+      const outcomes: Outcome[] = []; // entries are settled in order
+      const settle = (outcome: Outcome) => {
+        outcomes.push(outcome);
+        if (outcomes.length === items.length) resolve(outcomes);
+      };
+      for (const lines of items) this.#enqueue({lines, signal, settle}, atomic);
+    });
+    return signal ? abortable(settled, [signal]) : settled;
+  }
+
+  #enqueue(entry: Entry, atomic: boolean): void {
+    const bytes = entry.lines.length;
+    this.#bufferedBytes += bytes;
+
+    const last = this.#queue.at(-1);
+    const fits = last && last.entries.length < maxBatchEntries && last.bytes + bytes <= maxBatchBytes;
+    if (fits && !atomic && !last.atomic) {
+      last.entries.push(entry);
+      last.bytes += bytes;
+    } else {
+      this.#queue.push({entries: [entry], bytes, atomic});
+      this.#schedule(() => this.#sendNext());
+    }
+  }
+
+  /** Runs a task after all earlier ones. */
+  #schedule<T>(task: () => Promise<T>): Promise<T> {
+    const result = this.#lastTask.then(task);
+    this.#lastTask = result.catch(() => {});
+    return result;
+  }
+
+  /** Sends the first batch of the queue. */
+  async #sendNext(): Promise<void> {
+    const batch = this.#queue.shift();
+    if (!batch) return;
+
+    const parts = [batch.entries];
+    while (parts.length > 0) {
+      const entries = this.#withoutAborted(parts.shift()!);
+      if (entries.length === 0) continue;
+
+      try {
+        const body = entries.map(({lines}) => lines).join("");
+        const outcomes = await this.#producer.send(body, entries.length, batch.atomic);
+        entries.forEach((entry, i) => this.#settle(entry, outcomes[i]));
+      } catch (thrown) {
+        const error = thrown as ChoraleError;
+
+        // A node refuses a whole request for one bad message. Halving finds it, and stores the others in order.
+        const mayBeOneMessage = error instanceof InvalidError || error.code === "DENIED";
+        if (mayBeOneMessage && entries.length > 1) {
+          const half = entries.length >> 1;
+          parts.unshift(entries.slice(0, half), entries.slice(half));
+          continue;
+        }
+        for (const entry of entries) this.#settle(entry, error);
+
+        // If the client has given up waiting, each later request would wait as long again.
+        const cause = error instanceof UncertainError ? error.cause : error;
+        if (cause instanceof UnavailableError || cause instanceof QuotaError) {
+          const unsent = [...parts.splice(0), ...this.#queue.splice(0).map(({entries}) => entries)];
+          for (const entry of unsent.flat()) this.#settle(entry, cause);
+        }
+      }
+    }
+  }
+
+  #withoutAborted(entries: Entry[]): Entry[] {
+    for (const entry of entries) {
+      if (entry.signal?.aborted) this.#settle(entry, entry.signal.reason);
+    }
+    return entries.filter(({signal}) => !signal?.aborted);
+  }
+
+  #settle(entry: Entry, outcome: Outcome): void {
+    this.#bufferedBytes -= entry.lines.length;
+    entry.settle(outcome);
+  }
+}

@@ -1,0 +1,132 @@
+// Reads messages across failovers, for subscriptions and for the slots of a group. The nodes find gaps and compute
+// positions, so the client checks only that seqs increase, and that each connection continues the last one.
+
+import type {Cluster, Request} from "./cluster.js";
+import {InvalidError, ViolationError} from "./errors.js";
+import type {Deletion, Gap} from "./message.js";
+import {decodeGap, type Json, type Query} from "./wire.js";
+
+/** Where a subscription or a new group starts. */
+export type Start =
+  | "first" // the oldest message that is kept
+  | "tip" // only new messages
+  | "latest" // the last message of each topic, and then new ones
+  | {last: number} // this many of the newest messages, and then new ones
+  | {afterSeq: bigint}
+  | {time: Date}
+  | {position: string}; // from Subscription.position, with the same filters and the same `where`
+
+export function encodeStart(start: Start | undefined): Query {
+  if (typeof start !== "object") return {from: start};
+
+  const {last, afterSeq, time, position} = (start ?? {}) as Json;
+  if ((last ?? afterSeq ?? time ?? position ?? null) === null) {
+    throw new InvalidError("start has no value: set last, afterSeq, time or position");
+  }
+  return {last, after: afterSeq, from: time, position};
+}
+
+/** All that lies between two positions: first the gaps, then the deletions, and then the message. */
+export interface Step {
+  gaps: Gap[];
+  deletions: Deletion[];
+  message?: Json;
+  /** The reader has caught up. */
+  live: boolean;
+  seq: bigint;
+  position: string;
+}
+
+const eventsWithPosition = new Set(["opened", "message", "deleted", "progress", "live", "end"]);
+
+export class Reader {
+  #last?: Step;
+  #until?: bigint; // the end that the first node has chosen, if the read has one
+
+  // Reports wait here for the next position. If they were passed on at once, a failover would repeat them.
+  #gaps: Gap[] = [];
+  #deletions: Deletion[] = [];
+
+  constructor(private readonly query: Query, private readonly start: Start | undefined) {}
+
+  /** Yields as many steps as have arrived. The very first step has only the position of the start. */
+  async *steps(cluster: Cluster, options: Pick<Request, "signal" | "retryForever">): AsyncGenerator<Step[], void> {
+    for await (const events of cluster.stream({...options, path: "messages", query: () => this.#nextQuery()})) {
+      const steps = [];
+      for (const event of events) {
+        const step = this.#take(event);
+        if (step) steps.push(step);
+      }
+
+      if (steps.length > 0) yield steps;
+      if (events.at(-1)?.event === "end") return;
+    }
+  }
+
+  #nextQuery(): Query {
+    if (!this.#last) return {...this.query, ...encodeStart(this.start)};
+
+    // "tip" or a time could mean another seq on the next node.
+    const extend = this.query.until === "tip" && this.#until !== 0n;
+    return {...this.query, position: this.#last.position, until: this.#until, extend: extend || undefined};
+  }
+
+  /** Takes an event, and returns the step that it completes. */
+  #take(event: Json): Step | undefined {
+    const kind: string = event.event;
+    switch (kind) {
+      case "opened":
+        this.#gaps = [];
+        this.#deletions = [];
+        if (this.query.until !== undefined) this.#until ??= BigInt(event.until_seq);
+        break;
+      case "trimmed": // a read up to the tip continues until all its gaps are known
+        if (this.query.until === "tip" && BigInt(event.until) > this.#until!) this.#until = BigInt(event.until);
+        break;
+      case "expired":
+        this.#gaps.push(decodeGap(event));
+        break;
+      case "deleted":
+        this.#deletions.push(decodeDeletion(event));
+        break;
+    }
+    if (!eventsWithPosition.has(kind) || event.more) return undefined;
+
+    const seq = BigInt(kind === "opened" ? event.after_seq : event.seq);
+    if (!this.#isInOrder(kind, seq)) {
+      throw new ViolationError(`a node sent the event ${kind} with seq ${seq} after seq ${this.#last?.seq}`);
+    }
+
+    this.#last = {
+      gaps: this.#gaps,
+      deletions: this.#deletions,
+      message: kind === "message" ? event : undefined,
+      live: kind === "live" || kind === "end",
+      seq,
+      position: event.position,
+    };
+    this.#gaps = [];
+    this.#deletions = [];
+    return this.#last;
+  }
+
+  #isInOrder(kind: string, seq: bigint): boolean {
+    if (!this.#last) return kind === "opened";
+
+    switch (kind) {
+      case "opened":
+        return seq === this.#last.seq;
+      case "message":
+      case "deleted":
+        return seq > this.#last.seq;
+      case "end":
+        return seq >= this.#last.seq && this.#until !== undefined && seq >= this.#until;
+      default:
+        return seq >= this.#last.seq;
+    }
+  }
+}
+
+function decodeDeletion({seq, time, filter, erased = false, exact = false}: Json): Deletion {
+  return {seq: BigInt(seq), time: new Date(time), filter, erased, exact};
+}

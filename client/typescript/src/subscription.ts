@@ -1,0 +1,131 @@
+import {type Abortable, onAbort} from "./async.js";
+import type {Cluster} from "./cluster.js";
+import {ClosedError} from "./errors.js";
+import {type Deletion, Delivery, type Filters, type Gap} from "./message.js";
+import {Reader, type Start, type Step} from "./reader.js";
+
+/** The iteration calls the callbacks in order with the messages, and awaits them. If one throws, so does the loop. */
+export interface SubscribeOptions extends Abortable {
+  /** The default is "first". */
+  start?: Start;
+  /** Ends the subscription at a seq or a time. "tip" ends it after all that was acknowledged before the call. */
+  until?: "tip" | bigint | Date;
+  /** Experimental. Selects the messages for which a condition in CEL is true, such as `json.total > 100`. */
+  where?: string;
+  /** Identifies the subscription in the console. */
+  name?: string;
+  /** Is called once, after all messages that were acknowledged before the call. */
+  onLive?: () => unknown;
+  /** Gets each gap that retention has left. Without it, the loop throws ExpiredError at the first gap. */
+  onExpired?: (gap: Gap) => unknown;
+  /** Is called instead of `onExpired` for messages that newer ones have replaced. They are never an error. */
+  onReplaced?: (gap: Gap) => unknown;
+  /** Gets each deletion that overlaps the filters. With or without it, the loop leaves out the deleted messages. */
+  onDeleted?: (deletion: Deletion) => unknown;
+  /** Makes the loop throw ExpiredError instead of leaving out deleted messages. */
+  stopAtDeleted?: boolean;
+}
+
+/**
+ * Delivers each matching message once and in order, also if nodes fail. Read it with one `for await` loop. It receives
+ * only as fast as that loop runs, and leaving the loop closes it.
+ */
+export class Subscription implements AsyncIterable<Delivery> {
+  readonly #closing = new AbortController();
+  readonly #stopListening: () => void;
+  readonly #steps: AsyncGenerator<Step[], void>;
+
+  // `open` sets these.
+  #messages!: AsyncGenerator<Delivery, void>;
+  #current!: Step; // the last one that the application has seen
+
+  /** @internal */
+  constructor(cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
+    const query = {
+      filter: filters,
+      until: options.until,
+      where: options.where || undefined,
+      name: options.name,
+      report_live: options.onLive && true,
+      allow_gaps: options.onExpired && true,
+      stop_at_deleted: options.stopAtDeleted,
+    };
+    this.#steps = new Reader(query, options.start).steps(cluster, {signal: this.#closing.signal});
+    this.#stopListening = onAbort([cluster.closed, options.signal], (reason) => {
+      this.#closing.abort(reason);
+      queueMicrotask(() => this.close()); // also if no loop is running
+    });
+  }
+
+  /** @internal */
+  async open(): Promise<this> {
+    try {
+      const steps = (await this.#steps.next()).value as Step[];
+      this.#current = steps[0];
+      this.#messages = this.#deliver(steps);
+      return this;
+    } catch (error) {
+      this.close();
+      throw error;
+    }
+  }
+
+  /**
+   * Where a new subscription continues after all that this one has handed to you. Inside the loop, that includes the
+   * current message, so save the position after you have handled it. It stays valid after an error.
+   */
+  get position(): string {
+    return this.#current.position;
+  }
+
+  /** The seq of `position`. Use it as `since` in the condition `unchanged`. */
+  get seq(): bigint {
+    return this.#current.seq;
+  }
+
+  /** Closes the connection. The loop ends without an error, as it does if the client is closed. */
+  close(): void {
+    this.#stopListening();
+    this.#closing.abort(new ClosedError("the subscription is closed"));
+    void this.#steps.return();
+  }
+
+  [Symbol.asyncIterator](): AsyncIterator<Delivery, void> {
+    return {
+      next: () => this.#messages.next(),
+      return: () => {
+        this.close(); // the generator alone would first wait for a pending call of next
+        return this.#messages.return();
+      },
+    };
+  }
+
+  async *#deliver(steps: Step[] | void): AsyncGenerator<Delivery, void> {
+    const {signal} = this.#closing;
+    const {onExpired, onReplaced = onExpired, onDeleted} = this.options;
+    let {onLive} = this.options;
+
+    try {
+      for (; steps; steps = (await this.#steps.next()).value) {
+        for (const step of steps) {
+          signal.throwIfAborted();
+          for (const gap of step.gaps) await (gap.cause === "replaced" ? onReplaced : onExpired)?.(gap);
+          for (const deletion of step.deletions) await onDeleted?.(deletion);
+
+          this.#current = step;
+          if (step.message) yield new Delivery(step.message);
+          if (step.live) {
+            await onLive?.();
+            onLive = undefined;
+          }
+        }
+      }
+      signal.throwIfAborted();
+    } catch (error) {
+      const wasClosed = signal.aborted && error instanceof ClosedError;
+      if (!wasClosed) throw error;
+    } finally {
+      this.close();
+    }
+  }
+}

@@ -1,0 +1,63 @@
+// The little that the client needs from HTTP, and its implementation with fetch. node.ts has the other one.
+
+export interface Transport {
+  /** The scheme for an address that has none. */
+  readonly scheme: "http" | "https";
+  /** What to check if no node has ever answered. */
+  readonly hint: string;
+  /** Starts a request: a POST if it has a body, even an empty one, and otherwise a GET. */
+  send(node: URL, path: string, headers: Record<string, string>, body?: string): Exchange;
+  /** Closes idle connections. */
+  close(): void;
+}
+
+/** A request and its response. */
+export interface Exchange {
+  /** It is false only if the request certainly hasn't reached a node. */
+  readonly connected: boolean;
+  /** Waits for the start of the response. Call it once, right after `send`. */
+  head(): Promise<Head>;
+  /** Returns more of the body, or undefined at its end. While nobody reads, the node gets backpressure. */
+  read(): Promise<string | undefined>;
+  /** Ends the exchange. A call that is waiting rejects. */
+  close(): void;
+}
+
+export interface Head {
+  status: number;
+  /** Returns a header, given its name in lower case. */
+  header(name: string): string | undefined;
+}
+
+export const fetchTransport: Transport = {
+  get scheme() {
+    return globalThis.location?.protocol === "https:" ? "https" : "http";
+  },
+
+  // A page can't tell these failures from a node that is down.
+  hint: "that --http-origins lists this page's origin, and that the browser trusts the node's certificate",
+
+  send(node, path, headers, body) {
+    const controller = new AbortController();
+    const decoder = new TextDecoder();
+    let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
+
+    return {
+      connected: true, // fetch doesn't tell
+      async head() {
+        const method = body === undefined ? "GET" : "POST";
+        const {signal} = controller;
+        const response = await fetch(node.origin + path, {method, headers, body, signal, redirect: "manual"});
+        reader = response.body?.getReader();
+        return {status: response.status, header: (name) => response.headers.get(name) ?? undefined};
+      },
+      async read() {
+        const bytes = (await reader?.read())?.value;
+        return bytes && decoder.decode(bytes, {stream: true});
+      },
+      close: () => controller.abort(),
+    };
+  },
+
+  close() {},
+};

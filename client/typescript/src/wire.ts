@@ -1,0 +1,143 @@
+// The formats of the HTTP API: queries, lines of JSON, bytes and errors. message.ts has the format of messages.
+
+import * as errors from "./errors.js";
+import type {Data, Gap} from "./message.js";
+
+/** An object from a node. A 64-bit field is a number or a string, so read it with BigInt(). */
+export type Json = Record<string, any>;
+
+/** The parameters of a request. A list repeats its parameter, and undefined leaves it out. */
+export type Query = Record<string, string | number | bigint | boolean | Date | readonly string[] | undefined>;
+
+export function encodeQuery(query: Query): string {
+  const pairs = [];
+  for (const [key, values] of Object.entries(query)) {
+    for (const value of [values ?? []].flat()) {
+      try {
+        // URLSearchParams would replace a lone surrogate, and so name another topic.
+        pairs.push(`${key}=${encodeURIComponent(value instanceof Date ? value.toISOString() : String(value))}`);
+      } catch {
+        throw new errors.InvalidError(`${key} is invalid: pass a valid date, or text without a lone surrogate`);
+      }
+    }
+  }
+  return pairs.length > 0 ? "?" + pairs.join("&") : "";
+}
+
+/**
+ * Parses lines of JSON.
+ *
+ * JSON.parse rounds integers above 2^53, so those with 16 digits or more become strings first. That can't change a
+ * payload such as {"id":9007199254740993}: inside a string, a quote follows a backslash, and never a letter.
+ */
+export function parseLines(text: string): Json[] {
+  if (/":\d{16}/.test(text)) {
+    text = text.replace(/([a-z]":)(\d{16,})(?=[,}])/g, '$1"$2"');
+  }
+  return text.split("\n").map((line) => JSON.parse(line));
+}
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", {fatal: true, ignoreBOM: true}); // ignoreBOM keeps a byte order mark
+const NodeBuffer = (globalThis as Json).Buffer; // in Node.js, it is much faster than atob and btoa
+
+/** Returns the JSON field `name` for text, or `name_base64` for bytes. Nodes refuse text with a lone surrogate. */
+export function encodeData(name: string, data: Data): string {
+  if (typeof data === "string") return `"${name}":${JSON.stringify(data)}`;
+  if (!ArrayBuffer.isView(data)) {
+    throw new errors.InvalidError(`a ${name} must be a string or a Uint8Array: use JSON.stringify for other values`);
+  }
+  return `"${name}_base64":"${toBase64(new Uint8Array(data.buffer, data.byteOffset, data.byteLength))}"`;
+}
+
+function toBase64(bytes: Uint8Array): string {
+  if (NodeBuffer) return NodeBuffer.from(bytes).toString("base64");
+
+  const maxArguments = 8192;
+  let binary = "";
+  for (let i = 0; i < bytes.length; i += maxArguments) {
+    binary += String.fromCharCode(...bytes.subarray(i, i + maxArguments));
+  }
+  return btoa(binary);
+}
+
+/** Returns the field `name` or `name_base64` as bytes. */
+export function decodeBytes(object: Json, name: string): Uint8Array {
+  const base64 = object[name + "_base64"];
+  if (base64 === undefined) return encoder.encode(object[name]);
+  if (NodeBuffer) return new Uint8Array(NodeBuffer.from(base64, "base64"));
+  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+}
+
+/** Returns the field `name` or `name_base64` as text. */
+export function decodeText(object: Json, name: string): string {
+  try {
+    return object[name] ?? decoder.decode(decodeBytes(object, name));
+  } catch {
+    throw new errors.InvalidError(`the ${name} isn't UTF-8: read its bytes from the property payload or headers`);
+  }
+}
+
+export function decodeGap(event: Json): Gap {
+  return {
+    filter: event.topic,
+    after: BigInt(event.after ?? 0),
+    last: BigInt(event.last ?? 0),
+    certain: !event.forgotten,
+    cause: event.cause ?? "expired",
+  };
+}
+
+/** The class for a code or, if the code isn't listed, for a status. */
+const errorClasses: Record<string | number, typeof errors.ChoraleError | undefined> = {
+  BEYOND_END: errors.OutOfRangeError,
+  CHANGED: errors.ChangedError,
+  CONDITION_FAILED: errors.ConditionError,
+  DENIED: errors.DeniedError,
+  EXPIRED: errors.ExpiredError,
+  FENCED: errors.FencedError,
+  INVALID: errors.InvalidError,
+  NO_GROUP: errors.NoGroupError,
+  NUMBER_GAP: errors.ProducerError,
+  NUMBER_REUSED: errors.NumberReusedError,
+  OTHER_CLUSTER: errors.OtherClusterError,
+  OUTCOME_FORGOTTEN: errors.UncertainError,
+  POSITION_LOST: errors.OutOfRangeError,
+  PRODUCER_UNKNOWN: errors.ProducerError,
+  QUOTA_EXCEEDED: errors.QuotaError,
+  TOO_COSTLY: errors.InvalidError,
+  TOO_OLD: errors.TooOldError,
+  400: errors.InvalidError,
+  401: errors.DeniedError,
+  403: errors.DeniedError,
+  413: errors.InvalidError,
+  429: errors.QuotaError,
+};
+
+/** Converts an error of the HTTP API. An event, or one outcome of a batch, has no status. */
+export function decodeError(body: Json, status = 0): errors.ChoraleError {
+  const fallback = body.retry || status >= 500 ? errors.UnavailableError : errors.RefusedError;
+  const error = new (errorClasses[body.code] ?? errorClasses[status] ?? fallback)(body.message);
+  error.code = body.code;
+
+  if (error instanceof errors.ConditionError) {
+    error.index = body.index ?? 0;
+    error.lastSeq = BigInt(body.last_seq ?? 0);
+  } else if (error instanceof errors.ExpiredError) {
+    error.gap = decodeGap(body);
+  } else if (error instanceof errors.QuotaError) {
+    error.retryAfterMs = 1000 * (body.retry_after ?? 0);
+  }
+  return error;
+}
+
+/** Returns the message of anything that was thrown. */
+export function describe(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/** Returns random bytes in hexadecimal. Unlike crypto.randomUUID, it also works on pages without TLS. */
+export function randomId(bytes: number): string {
+  const random = crypto.getRandomValues(new Uint8Array(bytes));
+  return Array.from(random, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
