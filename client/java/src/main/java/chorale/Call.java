@@ -1,0 +1,193 @@
+package chorale;
+
+import java.io.IOException;
+import java.net.ConnectException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpConnectTimeoutException;
+import java.net.http.HttpRequest;
+import java.net.http.HttpTimeoutException;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.Map;
+import java.util.stream.Collectors;
+import javax.net.ssl.SSLHandshakeException;
+
+/** The attempts to get a final answer to one request: failover, waiting for quotas, and renewing the token. */
+final class Call {
+    private static final Duration MAX_QUOTA_PAUSE = Duration.ofSeconds(5); // an operator may raise the quota meanwhile
+    private static final int MAX_STALL_FACTOR = 4;
+    /** A node that refuses a request without reading its body discards this much, and then closes the connection. */
+    private static final int DISCARDED_BYTES = 256 << 10;
+
+    private final Cluster cluster;
+    private final DialOptions options;
+    private final Request request;
+    private final Scope scope;
+
+    private final Backoff backoff = new Backoff(20);
+    private final long startedAt = System.nanoTime();
+    private long healthyAt = startedAt; // when the call began, or was last throttled
+    private final Map<URI, Exception> failures = new LinkedHashMap<>(); // the last one of each node since healthyAt
+    private final Map<URI, Integer> stallFactors = new HashMap<>();
+
+    Call(Cluster cluster, Request request, Scope scope) {
+        this.cluster = cluster;
+        this.request = request;
+        this.scope = scope;
+        options = cluster.options;
+    }
+
+    Response run() {
+        if (request.body.length > Request.MAX_BODY_BYTES) {
+            throw new InvalidException("the messages have more than 32 MiB in base64: send fewer or smaller ones");
+        }
+
+        URI node = cluster.preferred.get();
+        while (true) {
+            try {
+                Response response = authenticated(node);
+                if (response.status == 429) {
+                    awaitQuota(response.lines.get(0));
+                } else if (response.status >= 500) {
+                    Json error = response.lines.get(0);
+                    boolean refusedByNode = response.status == 503 && error.has("code"); // a proxy's has no code
+                    request.unanswered |= !refusedByNode;
+                    node = failOver(node, ChoraleException.from(response.status, error));
+                } else {
+                    return response;
+                }
+            } catch (IOException e) {
+                node = failOver(node, e);
+            }
+        }
+    }
+
+    /** Sends the request, and once more with a new token if the node refuses the current one. */
+    private Response authenticated(URI node) throws IOException {
+        Tokens.Token token = scope.await(cluster.tokens::get);
+        Response response = attempt(node, token);
+        if (response.status != 401 || token == null) {
+            return response;
+        }
+
+        cluster.tokens.discard(token);
+        Tokens.Token renewed = scope.await(cluster.tokens::get);
+        return renewed.secret().equals(token.secret()) ? response : attempt(node, renewed);
+    }
+
+    private Response attempt(URI node, Tokens.Token token) throws IOException {
+        HttpClient client = cluster.connections.client();
+        HttpRequest http = build(node, token);
+        Scope exchange = scope.child();
+        boolean streaming = false;
+        try {
+            Response response = exchange.await(
+                    () -> client.send(http, info -> new Response(node, info, exchange, options.stallTimeout))).body();
+            if (request.stream && response.status == 200) {
+                response.lines.add(response.next(Cluster.never()));
+                streaming = true;
+            } else {
+                response.readAll();
+            }
+            if (response.status < 300 && response.lines.size() < request.lines) {
+                throw new IOException("the response is incomplete, or doesn't come from Chorale");
+            }
+
+            cluster.reached = true;
+            response.headers.firstValue("Chorale-Cluster").ifPresent(id -> cluster.id.compareAndSet(null, id));
+            return response;
+        } catch (ConnectException | SSLHandshakeException e) {
+            throw e; // nothing was sent
+        } catch (IOException | RuntimeException e) {
+            request.unanswered = true;
+            if (request.body.length > DISCARDED_BYTES) { // the JDK reads no response, such as 401, if a write fails
+                cluster.tokens.discard(token);
+            }
+            throw e;
+        } finally {
+            if (!streaming) {
+                exchange.close();
+            }
+        }
+    }
+
+    private HttpRequest build(URI node, Tokens.Token token) {
+        // The JDK's timeout lasts until the response's headers, so it includes the upload. Each MiB extends it.
+        int factor = stallFactors.getOrDefault(node, 1) + (request.body.length >> 20);
+        var http = HttpRequest.newBuilder(URI.create(node + request.target()))
+                .timeout(Cluster.min(options.stallTimeout.multipliedBy(factor), Cluster.FOREVER))
+                .header("Prefer", "wait=0"); // a node that held the request for a quota would seem silent
+        if (request.method.equals("POST")) {
+            http.POST(HttpRequest.BodyPublishers.ofByteArray(request.body));
+        }
+
+        request.headers.forEach((name, value) -> http.header(name, value.toString()));
+        if (token != null) {
+            http.header("Authorization", "Bearer " + token.secret());
+        }
+        if (cluster.id.get() != null) {
+            http.header("Chorale-Cluster", cluster.id.get());
+        }
+        return http.build();
+    }
+
+    private void awaitQuota(Json error) {
+        boolean isRate = error.has("retry_after");
+        Duration left = left(startedAt, limit(isRate ? options.quotaTimeout : options.giveUpAfter));
+        if (left.isNegative()) {
+            throw ChoraleException.from(429, error);
+        }
+
+        cluster.report(Wait.Reason.QUOTA, error.text("message"));
+        Duration pause = isRate ? Cluster.min(error.seconds("retry_after"), MAX_QUOTA_PAUSE) : backoff.next();
+        scope.sleep(Cluster.min(pause, left));
+        healthyAt = System.nanoTime();
+        failures.clear();
+    }
+
+    /** Pauses and returns the next node, or gives up. It tries each node at least once. */
+    private URI failOver(URI node, Exception why) {
+        scope.checkOpen();
+        failures.put(node, why);
+        if (why instanceof HttpTimeoutException) {
+            // A retry starts at the end of a busy node's queue, so it must wait longer to get through.
+            stallFactors.put(node, Math.min(2 * stallFactors.getOrDefault(node, 1), MAX_STALL_FACTOR));
+        }
+
+        boolean triedAll = failures.size() == cluster.nodes.size();
+        boolean overdue = left(healthyAt, limit(options.giveUpAfter)).isNegative();
+        if (triedAll && (overdue || addressesAreWrong())) {
+            String all = failures.entrySet().stream().map(f -> Cluster.describe(f.getKey(), f.getValue()))
+                    .collect(Collectors.joining("; "));
+            String hint = cluster.reached ? "" : ". Check the TLS options, and use HTTP ports (7071, not 7070)";
+            throw new UnavailableException(all + hint).causedBy(why);
+        }
+
+        URI next = cluster.leave(node, why);
+        scope.sleep(backoff.next());
+        return next;
+    }
+
+    /** A node that accepts a connection but doesn't answer is busy, and worth waiting for. */
+    private boolean addressesAreWrong() {
+        Duration timeout = options.connectTimeout;
+        for (Exception failure : failures.values()) {
+            if (failure instanceof HttpConnectTimeoutException) {
+                timeout = options.silentConnectTimeout;
+            } else if (failure instanceof HttpTimeoutException) {
+                return false;
+            }
+        }
+        return !cluster.reached && left(startedAt, timeout).isNegative();
+    }
+
+    private Duration limit(Duration usual) {
+        return request.giveUpAfter == null ? usual : request.giveUpAfter.get();
+    }
+
+    private static Duration left(long since, Duration limit) {
+        return limit.minusNanos(System.nanoTime() - since);
+    }
+}

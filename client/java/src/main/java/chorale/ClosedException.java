@@ -1,0 +1,10 @@
+package chorale;
+
+/** The client, publisher or consumer can't be used any more. */
+public final class ClosedException extends ChoraleException {
+    private static final long serialVersionUID = 1;
+
+    ClosedException(String message) {
+        super("", message);
+    }
+}

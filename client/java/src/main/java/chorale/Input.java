@@ -1,0 +1,10 @@
+package chorale;
+
+/**
+ * A message for a group's handler.
+ *
+ * @param slot the share of the group's topics to which the message belongs
+ * @param lease a fencing token: a later owner of the topic has a higher one
+ * @param attempt counts this member's attempts to handle the message, from 1
+ */
+public record Input(Delivery message, int slot, long lease, int attempt) {}

@@ -1,0 +1,58 @@
+package chorale;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.URLEncoder;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Supplier;
+
+/** A request to the HTTP API. It must be safe to repeat on any node. */
+final class Request {
+    /** A node stops reading a larger body, and the JDK would report only a broken connection. */
+    static final int MAX_BODY_BYTES = 32 << 20;
+
+    final String method;
+    final Map<String, Object> headers = new HashMap<>();
+    private final StringBuilder target;
+    private char separator = '?';
+    byte[] body = {};
+
+    /** If set, the call returns after the first line, and the caller reads and closes the response. */
+    boolean stream;
+    /** A successful response with fewer lines is truncated. */
+    int lines = 1;
+    /** If set, it replaces {@link DialOptions#giveUpAfter}. It can change during the call. */
+    Supplier<Duration> giveUpAfter;
+    /** The call sets this if an attempt may have taken effect without an answer. */
+    boolean unanswered;
+
+    /** The path is relative to /v1/. Names go into parameters, because proxies rewrite paths such as a/../b. */
+    Request(String method, String path) {
+        this.method = method;
+        target = new StringBuilder(path);
+    }
+
+    /** Adds a parameter. A list repeats it, and null leaves it out. */
+    Request with(String name, Object value) {
+        if (value instanceof List<?> values) {
+            values.forEach(one -> with(name, one));
+        } else if (value != null) {
+            String encoded = URLEncoder.encode(Utf8.check(value.toString()), UTF_8).replace("+", "%20");
+            target.append(separator).append(name).append('=').append(encoded);
+            separator = '&';
+        }
+        return this;
+    }
+
+    Request with(Map<String, Object> parameters) {
+        parameters.forEach(this::with);
+        return this;
+    }
+
+    String target() {
+        return target.toString();
+    }
+}

@@ -1,0 +1,205 @@
+package chorale;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpHeaders;
+import java.net.http.HttpResponse;
+import java.net.http.HttpTimeoutException;
+import java.nio.ByteBuffer;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Flow;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * A node's response, as lines of JSON. One thread at a time reads it.
+ *
+ * <p>The JDK's own body handlers don't fit: their reads have no timeout, and ignore interrupts in Java 17.
+ */
+final class Response implements HttpResponse.BodySubscriber<Response>, AutoCloseable {
+    /** How many chunks can wait for the reader. Each has about 48 KiB at most. After that, TCP slows the node down. */
+    private static final int WINDOW = 16;
+
+    private record Chunk(List<ByteBuffer> buffers, boolean last, Throwable failure) {}
+
+    final URI node;
+    final int status;
+    final HttpHeaders headers;
+    /** The lines that the call has read: the first one of a stream, or all of any other response. */
+    final List<Json> lines = new ArrayList<>();
+
+    private final Scope scope;
+    private final Duration stallTimeout;
+    private final BlockingQueue<Chunk> chunks = new LinkedBlockingQueue<>();
+    private volatile Flow.Subscription flow;
+    private volatile boolean complete;
+
+    // The reader owns these. The unread bytes are buffer[start..end), and have no line break before scanned.
+    private byte[] buffer = {};
+    private int start;
+    private int scanned;
+    private int end;
+    private boolean ended;
+    /** When the reader last made room for a chunk. An empty queue means that the node has been silent since then. */
+    private long requestedAt = System.nanoTime();
+
+    /** The response owns the scope. */
+    Response(URI node, HttpResponse.ResponseInfo info, Scope scope, Duration stallTimeout) {
+        this.node = node;
+        this.scope = scope;
+        this.stallTimeout = stallTimeout;
+        status = info.statusCode();
+        headers = info.headers();
+    }
+
+    /** Returns the first line, or throws the error that it describes. */
+    Json result() {
+        if (status >= 300) {
+            throw ChoraleException.from(status, lines.get(0));
+        }
+        return lines.get(0);
+    }
+
+    /** Returns the next line, or null at the deadline, which is a value of {@link System#nanoTime}. */
+    Json next(long deadline) throws IOException {
+        while (true) {
+            Json line = bufferedLine();
+            if (line != null) {
+                return line;
+            }
+            if (ended) {
+                throw new IOException("the response has ended early");
+            }
+            if (!receive(deadline)) {
+                return null;
+            }
+        }
+    }
+
+    /** Reads the rest into {@link #lines}. The JDK then uses the connection again. */
+    void readAll() throws IOException {
+        while (!ended) {
+            receive(Cluster.never());
+        }
+        if (status >= 300) {
+            lines.add(error());
+            return;
+        }
+        for (Json line = bufferedLine(); line != null; line = bufferedLine()) {
+            lines.add(line);
+        }
+    }
+
+    private Json error() {
+        try {
+            Json error = Json.parse(buffer, start, end - start);
+            if (!error.text("code").isEmpty()) {
+                return error;
+            }
+        } catch (IOException e) {
+            // It comes from a proxy, for example.
+        }
+        String text = new String(buffer, start, Math.min(end - start, 200), UTF_8).strip();
+        return new Json(Map.of("message", "HTTP " + status + " from " + node + ": " + text));
+    }
+
+    private Json bufferedLine() throws IOException {
+        for (int i = scanned; i < end; i++) {
+            if (buffer[i] == '\n') {
+                Json line = Json.parse(buffer, start, i - start);
+                start = i + 1;
+                scanned = start;
+                return line;
+            }
+        }
+        scanned = end;
+        return null;
+    }
+
+    /** Appends a chunk to the buffer. Returns false at the deadline. */
+    private boolean receive(long deadline) throws IOException {
+        long now = System.nanoTime();
+        long untilStall = requestedAt + stallTimeout.toNanos() - now;
+        long wait = Math.min(untilStall, Math.max(deadline - now, 0));
+        Chunk chunk = scope.await(() -> chunks.poll(wait, TimeUnit.NANOSECONDS));
+        if (chunk == null && wait == untilStall) {
+            throw new HttpTimeoutException("it has been silent for " + stallTimeout.toMillis() + " ms");
+        }
+        if (chunk == null) {
+            return false;
+        }
+        if (chunk.failure() != null) {
+            throw new IOException("the connection broke", chunk.failure());
+        }
+
+        chunk.buffers().forEach(this::append);
+        ended = chunk.last();
+        requestedAt = System.nanoTime();
+        if (!complete) {
+            flow.request(1);
+        }
+        return true;
+    }
+
+    private void append(ByteBuffer bytes) {
+        int count = bytes.remaining();
+        if (end + count > buffer.length) {
+            int unread = end - start;
+            byte[] target = unread + count > buffer.length ? new byte[2 * (unread + count)] : buffer;
+            System.arraycopy(buffer, start, target, 0, unread);
+            buffer = target;
+            scanned -= start;
+            start = 0;
+            end = unread;
+        }
+        bytes.get(buffer, end, count);
+        end += count;
+    }
+
+    @Override
+    public void close() {
+        scope.close();
+    }
+
+    // The JDK calls the following methods in its I/O thread, so they never block.
+
+    @Override
+    public CompletionStage<Response> getBody() {
+        return CompletableFuture.completedFuture(this);
+    }
+
+    @Override
+    public void onSubscribe(Flow.Subscription subscription) {
+        flow = subscription;
+        scope.onClose(() -> {
+            if (!complete) { // otherwise, another request may already be using the connection
+                subscription.cancel();
+            }
+        });
+        subscription.request(WINDOW);
+    }
+
+    @Override
+    public void onNext(List<ByteBuffer> buffers) {
+        chunks.add(new Chunk(buffers, false, null));
+    }
+
+    @Override
+    public void onError(Throwable failure) {
+        chunks.add(new Chunk(List.of(), true, failure));
+    }
+
+    @Override
+    public void onComplete() {
+        complete = true;
+        chunks.add(new Chunk(List.of(), true, null));
+    }
+}

@@ -1,0 +1,74 @@
+package chorale;
+
+import java.time.Instant;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+
+/** What a subscription delivers. Each method changes and returns this object. A subscription copies it. */
+public final class SubscribeOptions {
+    final Map<String, Object> parameters = new LinkedHashMap<>(); // those that every connection repeats
+    Start start = Start.first();
+    Object until;
+    boolean reportLive;
+
+    /** Takes filters such as {@code app/orders/7} or {@code app/**}. A star stands for one level, and two for any. */
+    public SubscribeOptions(String... filters) {
+        parameters.put("filter", List.of(filters));
+    }
+
+    /** Sets where to begin. The default is {@link Start#first}. */
+    public SubscribeOptions start(Start start) {
+        this.start = start;
+        return this;
+    }
+
+    /** Ends after all messages that the cluster acknowledged before the subscription began. */
+    public SubscribeOptions untilTip() {
+        until = "tip";
+        return this;
+    }
+
+    /** Ends at this seq, inclusive. With {@link Start#latest}, you get the state at that moment. */
+    public SubscribeOptions until(long seq) {
+        until = seq;
+        return this;
+    }
+
+    /** Ends at this time. */
+    public SubscribeOptions until(Instant time) {
+        until = time;
+        return this;
+    }
+
+    /** Delivers only messages for which a condition in CEL is true, such as {@code json.total > 100}. Experimental. */
+    public SubscribeOptions where(String condition) {
+        return set("where", condition);
+    }
+
+    /** Continues with a {@link Gap} if messages have expired, instead of throwing {@link ExpiredException}. */
+    public SubscribeOptions allowGaps() {
+        return set("allow_gaps", true);
+    }
+
+    /** Throws {@link ExpiredException} if a deletion may have removed messages before their delivery. */
+    public SubscribeOptions stopAtDeleted() {
+        return set("stop_at_deleted", true);
+    }
+
+    /** Asks for one event {@link Live} when the subscription has caught up. */
+    public SubscribeOptions reportLive() {
+        reportLive = true;
+        return this;
+    }
+
+    /** Names the subscription for operators. */
+    public SubscribeOptions name(String name) {
+        return set("name", name);
+    }
+
+    SubscribeOptions set(String parameter, Object value) {
+        parameters.put(parameter, value);
+        return this;
+    }
+}

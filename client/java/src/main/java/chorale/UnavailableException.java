@@ -1,0 +1,14 @@
+package chorale;
+
+/** No node could do what was asked in time. Nothing was stored. */
+public final class UnavailableException extends ChoraleException {
+    private static final long serialVersionUID = 1;
+
+    UnavailableException(String message) {
+        super("", message);
+    }
+
+    UnavailableException(String code, String message) {
+        super(code, message);
+    }
+}

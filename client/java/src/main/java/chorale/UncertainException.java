@@ -1,0 +1,14 @@
+package chorale;
+
+/** Messages may or may not be stored. If they are, they come before all later ones of their publisher. */
+public final class UncertainException extends ChoraleException {
+    private static final long serialVersionUID = 1;
+
+    UncertainException(String message) {
+        super("", message);
+    }
+
+    UncertainException(String code, String message) {
+        super(code, message);
+    }
+}
