@@ -34,12 +34,13 @@ type driver interface {
 }
 
 var drivers = map[string]func(*settings) driver{
-	"go":      dialGo,
-	"http":    dialHTTP,
-	"sse":     dialSSE,
-	"cli":     dialCLI,
-	"python":  func(s *settings) driver { return dialPython(s, "blocking") },
-	"asyncio": func(s *settings) driver { return dialPython(s, "asyncio") },
+	"go":         dialGo,
+	"http":       dialHTTP,
+	"sse":        dialSSE,
+	"cli":        dialCLI,
+	"python":     func(s *settings) driver { return dialPython(s, "blocking") },
+	"asyncio":    func(s *settings) driver { return dialPython(s, "asyncio") },
+	"typescript": dialTypeScript,
 }
 
 // settings are what a driver needs. It releases everything when ctx ends.

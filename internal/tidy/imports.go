@@ -15,7 +15,7 @@ var layers = [][]string{
 	{"api", "client/python", "internal/installed", "internal/plot"},
 	{"internal/bom", "internal/memory", "internal/strictjson", "internal/tidy", "internal/wait"},
 	{"internal/idmap", "internal/must"},
-	{"internal/jump", "internal/message", "internal/ports", "internal/topic"},
+	{"client/typescript", "internal/jump", "internal/message", "internal/ports", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
 	{"internal/verify"},
 

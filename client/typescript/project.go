@@ -1,0 +1,70 @@
+// Package typescript builds the TypeScript client for tests. README.md describes the client itself.
+package typescript
+
+import (
+	"embed"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"testing/fstest"
+
+	"chorale/internal/installed"
+	"chorale/internal/must"
+)
+
+//go:embed package.json tsconfig.json src
+var source embed.FS
+
+// NewProject returns a temporary directory in which the client is installed as node_modules/chorale. It also copies
+// the given files there, so that they can import "chorale". The client is compiled once per process.
+func NewProject(t testing.TB, files ...string) string {
+	t.Helper()
+	installed.Program(t, "node")
+	installed.Program(t, "tsc")
+
+	built, err := build()
+	must.OK(t, err)
+	dir := t.TempDir()
+	must.OK(t, os.CopyFS(filepath.Join(dir, "node_modules", "chorale"), built))
+
+	for _, file := range files {
+		content, err := os.ReadFile(file)
+		must.OK(t, err)
+		must.OK(t, os.WriteFile(filepath.Join(dir, filepath.Base(file)), content, 0o600))
+	}
+	return dir
+}
+
+// build returns the compiled package. It is kept in memory, because no test knows when to remove a shared directory.
+var build = sync.OnceValues(func() (fs.FS, error) {
+	dir, err := os.MkdirTemp("", "chorale-typescript")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+
+	if err := os.CopyFS(dir, source); err != nil {
+		return nil, err
+	}
+	if out, err := exec.Command("tsc", "-p", dir).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("tsc: %w\n%s", err, out)
+	}
+
+	names, err := fs.Glob(os.DirFS(dir), "dist/*")
+	if err != nil {
+		return nil, err
+	}
+	built := fstest.MapFS{}
+	for _, name := range append(names, "package.json") {
+		content, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			return nil, err
+		}
+		built[name] = &fstest.MapFile{Data: content}
+	}
+	return built, nil
+})
