@@ -259,6 +259,131 @@ func (x *TokenSecret) GetSecret() string {
 	return ""
 }
 
+type IssueUserTokenRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the end user among those of the caller: 1 to 255 bytes without control characters.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// The filters that the user may publish to. The caller must have these rights itself.
+	Publish []string `protobuf:"bytes,2,rep,name=publish,proto3" json:"publish,omitempty"`
+	// The filters that the user may subscribe to. The caller must have these rights itself.
+	Subscribe []string `protobuf:"bytes,3,rep,name=subscribe,proto3" json:"subscribe,omitempty"`
+	// How long the token is valid: at most 24 hours, and no longer than the caller's token. Unset for 15 minutes.
+	Ttl           *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IssueUserTokenRequest) Reset() {
+	*x = IssueUserTokenRequest{}
+	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IssueUserTokenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IssueUserTokenRequest) ProtoMessage() {}
+
+func (x *IssueUserTokenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IssueUserTokenRequest.ProtoReflect.Descriptor instead.
+func (*IssueUserTokenRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *IssueUserTokenRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *IssueUserTokenRequest) GetPublish() []string {
+	if x != nil {
+		return x.Publish
+	}
+	return nil
+}
+
+func (x *IssueUserTokenRequest) GetSubscribe() []string {
+	if x != nil {
+		return x.Subscribe
+	}
+	return nil
+}
+
+func (x *IssueUserTokenRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+type UserToken struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A JWT, which the user sends in place of a secret.
+	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserToken) Reset() {
+	*x = UserToken{}
+	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserToken) ProtoMessage() {}
+
+func (x *UserToken) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserToken.ProtoReflect.Descriptor instead.
+func (*UserToken) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *UserToken) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *UserToken) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
 type TokenName struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -268,7 +393,7 @@ type TokenName struct {
 
 func (x *TokenName) Reset() {
 	*x = TokenName{}
-	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	mi := &file_chorale_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -280,7 +405,7 @@ func (x *TokenName) String() string {
 func (*TokenName) ProtoMessage() {}
 
 func (x *TokenName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[4]
+	mi := &file_chorale_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -293,7 +418,7 @@ func (x *TokenName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenName.ProtoReflect.Descriptor instead.
 func (*TokenName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TokenName) GetName() string {
@@ -313,7 +438,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	mi := &file_chorale_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -325,7 +450,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[5]
+	mi := &file_chorale_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -338,7 +463,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RevokeTokenResponse) GetRevoked() []string {
@@ -356,7 +481,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[6]
+	mi := &file_chorale_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +493,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[6]
+	mi := &file_chorale_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +506,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 type ListTokensResponse struct {
@@ -393,7 +518,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[7]
+	mi := &file_chorale_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -405,7 +530,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[7]
+	mi := &file_chorale_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -418,7 +543,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -452,7 +577,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_chorale_v1_access_proto_msgTypes[8]
+	mi := &file_chorale_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -464,7 +589,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[8]
+	mi := &file_chorale_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -477,7 +602,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Token) GetName() string {
@@ -572,7 +697,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_chorale_v1_access_proto_msgTypes[9]
+	mi := &file_chorale_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +709,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[9]
+	mi := &file_chorale_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +722,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Quota) GetToken() string {
@@ -687,7 +812,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[10]
+	mi := &file_chorale_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +824,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[10]
+	mi := &file_chorale_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +837,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SetQuotaResponse) GetWarning() string {
@@ -730,7 +855,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[11]
+	mi := &file_chorale_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +867,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[11]
+	mi := &file_chorale_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +880,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 type ListQuotasResponse struct {
@@ -767,7 +892,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[12]
+	mi := &file_chorale_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -779,7 +904,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[12]
+	mi := &file_chorale_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -792,7 +917,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -821,7 +946,16 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\vcertificate\x18\x04 \x01(\bR\vcertificate\x12\x14\n" +
 	"\x05group\x18\x05 \x01(\tR\x05group\"%\n" +
 	"\vTokenSecret\x12\x16\n" +
-	"\x06secret\x18\x01 \x01(\tR\x06secret\"\x1f\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\"\x90\x01\n" +
+	"\x15IssueUserTokenRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\apublish\x18\x02 \x03(\tR\apublish\x12\x1c\n" +
+	"\tsubscribe\x18\x03 \x03(\tR\tsubscribe\x12+\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"^\n" +
+	"\tUserToken\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\x12;\n" +
+	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"\x1f\n" +
 	"\tTokenName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"/\n" +
 	"\x13RevokeTokenResponse\x12\x18\n" +
@@ -876,36 +1010,40 @@ func file_chorale_v1_access_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_access_proto_rawDescData
 }
 
-var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_chorale_v1_access_proto_goTypes = []any{
 	(*GetCallerRequest)(nil),      // 0: chorale.v1.GetCallerRequest
 	(*Rights)(nil),                // 1: chorale.v1.Rights
 	(*CreateTokenRequest)(nil),    // 2: chorale.v1.CreateTokenRequest
 	(*TokenSecret)(nil),           // 3: chorale.v1.TokenSecret
-	(*TokenName)(nil),             // 4: chorale.v1.TokenName
-	(*RevokeTokenResponse)(nil),   // 5: chorale.v1.RevokeTokenResponse
-	(*ListTokensRequest)(nil),     // 6: chorale.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),    // 7: chorale.v1.ListTokensResponse
-	(*Token)(nil),                 // 8: chorale.v1.Token
-	(*Quota)(nil),                 // 9: chorale.v1.Quota
-	(*SetQuotaResponse)(nil),      // 10: chorale.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),     // 11: chorale.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),    // 12: chorale.v1.ListQuotasResponse
-	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*IssueUserTokenRequest)(nil), // 4: chorale.v1.IssueUserTokenRequest
+	(*UserToken)(nil),             // 5: chorale.v1.UserToken
+	(*TokenName)(nil),             // 6: chorale.v1.TokenName
+	(*RevokeTokenResponse)(nil),   // 7: chorale.v1.RevokeTokenResponse
+	(*ListTokensRequest)(nil),     // 8: chorale.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),    // 9: chorale.v1.ListTokensResponse
+	(*Token)(nil),                 // 10: chorale.v1.Token
+	(*Quota)(nil),                 // 11: chorale.v1.Quota
+	(*SetQuotaResponse)(nil),      // 12: chorale.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),     // 13: chorale.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),    // 14: chorale.v1.ListQuotasResponse
+	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 }
 var file_chorale_v1_access_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.CreateTokenRequest.rights:type_name -> chorale.v1.Rights
-	13, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	8,  // 2: chorale.v1.ListTokensResponse.tokens:type_name -> chorale.v1.Token
-	1,  // 3: chorale.v1.Token.rights:type_name -> chorale.v1.Rights
-	14, // 4: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	9,  // 5: chorale.v1.ListQuotasResponse.quotas:type_name -> chorale.v1.Quota
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	15, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	15, // 2: chorale.v1.IssueUserTokenRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 3: chorale.v1.UserToken.expire_time:type_name -> google.protobuf.Timestamp
+	10, // 4: chorale.v1.ListTokensResponse.tokens:type_name -> chorale.v1.Token
+	1,  // 5: chorale.v1.Token.rights:type_name -> chorale.v1.Rights
+	16, // 6: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	11, // 7: chorale.v1.ListQuotasResponse.quotas:type_name -> chorale.v1.Quota
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_access_proto_init() }
@@ -913,14 +1051,14 @@ func file_chorale_v1_access_proto_init() {
 	if File_chorale_v1_access_proto != nil {
 		return
 	}
-	file_chorale_v1_access_proto_msgTypes[10].OneofWrappers = []any{}
+	file_chorale_v1_access_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_access_proto_rawDesc), len(file_chorale_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -134,7 +134,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\x12@\n" +
 	"\x0esession_expiry\x18( \x01(\v2\x19.google.protobuf.DurationR\rsessionExpiryB\x13\n" +
-	"\x11_record_publisher2\x8e\x16\n" +
+	"\x11_record_publisher2\xda\x16\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -150,7 +150,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\vRotateToken\x12\x15.chorale.v1.TokenName\x1a\x17.chorale.v1.TokenSecret\x12E\n" +
 	"\vRevokeToken\x12\x15.chorale.v1.TokenName\x1a\x1f.chorale.v1.RevokeTokenResponse\x12K\n" +
 	"\n" +
-	"ListTokens\x12\x1d.chorale.v1.ListTokensRequest\x1a\x1e.chorale.v1.ListTokensResponse\x12;\n" +
+	"ListTokens\x12\x1d.chorale.v1.ListTokensRequest\x1a\x1e.chorale.v1.ListTokensResponse\x12J\n" +
+	"\x0eIssueUserToken\x12!.chorale.v1.IssueUserTokenRequest\x1a\x15.chorale.v1.UserToken\x12;\n" +
 	"\bSetQuota\x12\x11.chorale.v1.Quota\x1a\x1c.chorale.v1.SetQuotaResponse\x12K\n" +
 	"\n" +
 	"ListQuotas\x12\x1d.chorale.v1.ListQuotasRequest\x1a\x1e.chorale.v1.ListQuotasResponse\x12c\n" +
@@ -207,60 +208,62 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*CreateTokenRequest)(nil),           // 12: chorale.v1.CreateTokenRequest
 	(*TokenName)(nil),                    // 13: chorale.v1.TokenName
 	(*ListTokensRequest)(nil),            // 14: chorale.v1.ListTokensRequest
-	(*Quota)(nil),                        // 15: chorale.v1.Quota
-	(*ListQuotasRequest)(nil),            // 16: chorale.v1.ListQuotasRequest
-	(*RevokeCertificatesRequest)(nil),    // 17: chorale.v1.RevokeCertificatesRequest
-	(*ReinstateCertificateRequest)(nil),  // 18: chorale.v1.ReinstateCertificateRequest
-	(*ListCertificatesRequest)(nil),      // 19: chorale.v1.ListCertificatesRequest
-	(*InitRequest)(nil),                  // 20: chorale.v1.InitRequest
-	(*ListMembersRequest)(nil),           // 21: chorale.v1.ListMembersRequest
-	(*ChangeMemberRequest)(nil),          // 22: chorale.v1.ChangeMemberRequest
-	(*DrainRequest)(nil),                 // 23: chorale.v1.DrainRequest
-	(*TransferLeadershipRequest)(nil),    // 24: chorale.v1.TransferLeadershipRequest
-	(*VerifyFilesRequest)(nil),           // 25: chorale.v1.VerifyFilesRequest
-	(*CheckObjectsRequest)(nil),          // 26: chorale.v1.CheckObjectsRequest
-	(*ReadStateRequest)(nil),             // 27: chorale.v1.ReadStateRequest
-	(*FetchFileRequest)(nil),             // 28: chorale.v1.FetchFileRequest
-	(*GetOverviewRequest)(nil),           // 29: chorale.v1.GetOverviewRequest
-	(*ListSubscriptionsRequest)(nil),     // 30: chorale.v1.ListSubscriptionsRequest
-	(*ListMQTTClientsRequest)(nil),       // 31: chorale.v1.ListMQTTClientsRequest
-	(*EndMQTTSessionsRequest)(nil),       // 32: chorale.v1.EndMQTTSessionsRequest
-	(*BrowseTopicsRequest)(nil),          // 33: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 34: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 35: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 36: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 37: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 38: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 39: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 40: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 41: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 42: chorale.v1.RecordBackupResponse
-	(*PreviewRemovalResponse)(nil),       // 43: chorale.v1.PreviewRemovalResponse
-	(*Token)(nil),                        // 44: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 45: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 46: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 47: chorale.v1.ListTokensResponse
-	(*SetQuotaResponse)(nil),             // 48: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 49: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 50: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 51: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 52: chorale.v1.ListCertificatesResponse
-	(*InitResponse)(nil),                 // 53: chorale.v1.InitResponse
-	(*ListMembersResponse)(nil),          // 54: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 55: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 56: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 57: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 58: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 59: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 60: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 61: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 62: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 63: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 64: chorale.v1.ListSubscriptionsResponse
-	(*ListMQTTClientsResponse)(nil),      // 65: chorale.v1.ListMQTTClientsResponse
-	(*EndMQTTSessionsResponse)(nil),      // 66: chorale.v1.EndMQTTSessionsResponse
-	(*BrowseTopicsResponse)(nil),         // 67: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 68: chorale.v1.Layout
+	(*IssueUserTokenRequest)(nil),        // 15: chorale.v1.IssueUserTokenRequest
+	(*Quota)(nil),                        // 16: chorale.v1.Quota
+	(*ListQuotasRequest)(nil),            // 17: chorale.v1.ListQuotasRequest
+	(*RevokeCertificatesRequest)(nil),    // 18: chorale.v1.RevokeCertificatesRequest
+	(*ReinstateCertificateRequest)(nil),  // 19: chorale.v1.ReinstateCertificateRequest
+	(*ListCertificatesRequest)(nil),      // 20: chorale.v1.ListCertificatesRequest
+	(*InitRequest)(nil),                  // 21: chorale.v1.InitRequest
+	(*ListMembersRequest)(nil),           // 22: chorale.v1.ListMembersRequest
+	(*ChangeMemberRequest)(nil),          // 23: chorale.v1.ChangeMemberRequest
+	(*DrainRequest)(nil),                 // 24: chorale.v1.DrainRequest
+	(*TransferLeadershipRequest)(nil),    // 25: chorale.v1.TransferLeadershipRequest
+	(*VerifyFilesRequest)(nil),           // 26: chorale.v1.VerifyFilesRequest
+	(*CheckObjectsRequest)(nil),          // 27: chorale.v1.CheckObjectsRequest
+	(*ReadStateRequest)(nil),             // 28: chorale.v1.ReadStateRequest
+	(*FetchFileRequest)(nil),             // 29: chorale.v1.FetchFileRequest
+	(*GetOverviewRequest)(nil),           // 30: chorale.v1.GetOverviewRequest
+	(*ListSubscriptionsRequest)(nil),     // 31: chorale.v1.ListSubscriptionsRequest
+	(*ListMQTTClientsRequest)(nil),       // 32: chorale.v1.ListMQTTClientsRequest
+	(*EndMQTTSessionsRequest)(nil),       // 33: chorale.v1.EndMQTTSessionsRequest
+	(*BrowseTopicsRequest)(nil),          // 34: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 35: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 36: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 37: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 38: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 39: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 40: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 41: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 42: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 43: chorale.v1.RecordBackupResponse
+	(*PreviewRemovalResponse)(nil),       // 44: chorale.v1.PreviewRemovalResponse
+	(*Token)(nil),                        // 45: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 46: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 47: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 48: chorale.v1.ListTokensResponse
+	(*UserToken)(nil),                    // 49: chorale.v1.UserToken
+	(*SetQuotaResponse)(nil),             // 50: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 51: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 52: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 53: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 54: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 55: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 56: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 57: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 58: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 59: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 60: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 61: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 62: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 63: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 64: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 65: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 66: chorale.v1.ListSubscriptionsResponse
+	(*ListMQTTClientsResponse)(nil),      // 67: chorale.v1.ListMQTTClientsResponse
+	(*EndMQTTSessionsResponse)(nil),      // 68: chorale.v1.EndMQTTSessionsResponse
+	(*BrowseTopicsResponse)(nil),         // 69: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 70: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.ChangeSettingsRequest.erase_interval:type_name -> google.protobuf.Duration
@@ -280,64 +283,66 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	13, // 14: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
 	13, // 15: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
 	14, // 16: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
-	15, // 17: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
-	16, // 18: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
-	17, // 19: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
-	18, // 20: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
-	19, // 21: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
-	20, // 22: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
-	21, // 23: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	22, // 24: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	23, // 25: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	24, // 26: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 27: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	25, // 28: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	26, // 29: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	27, // 30: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	28, // 31: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	29, // 32: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	30, // 33: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	31, // 34: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
-	32, // 35: chorale.v1.Admin.EndMQTTSessions:input_type -> chorale.v1.EndMQTTSessionsRequest
-	33, // 36: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	34, // 37: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	35, // 38: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	36, // 39: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	37, // 40: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	38, // 41: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	39, // 42: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	40, // 43: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	41, // 44: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	42, // 45: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	43, // 46: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
-	44, // 47: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	45, // 48: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	45, // 49: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	46, // 50: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	47, // 51: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	48, // 52: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	49, // 53: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	50, // 54: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	51, // 55: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	52, // 56: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	53, // 57: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
-	54, // 58: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	55, // 59: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	56, // 60: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	57, // 61: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	58, // 62: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	59, // 63: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	60, // 64: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	61, // 65: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	62, // 66: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	63, // 67: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	64, // 68: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	65, // 69: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
-	66, // 70: chorale.v1.Admin.EndMQTTSessions:output_type -> chorale.v1.EndMQTTSessionsResponse
-	67, // 71: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	68, // 72: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	38, // [38:73] is the sub-list for method output_type
-	3,  // [3:38] is the sub-list for method input_type
+	15, // 17: chorale.v1.Admin.IssueUserToken:input_type -> chorale.v1.IssueUserTokenRequest
+	16, // 18: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
+	17, // 19: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
+	18, // 20: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
+	19, // 21: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
+	20, // 22: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
+	21, // 23: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
+	22, // 24: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	23, // 25: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	24, // 26: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	25, // 27: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 28: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	26, // 29: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	27, // 30: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	28, // 31: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	29, // 32: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	30, // 33: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	31, // 34: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	32, // 35: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
+	33, // 36: chorale.v1.Admin.EndMQTTSessions:input_type -> chorale.v1.EndMQTTSessionsRequest
+	34, // 37: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	35, // 38: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	36, // 39: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	37, // 40: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	38, // 41: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	39, // 42: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	40, // 43: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	41, // 44: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	42, // 45: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	43, // 46: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	44, // 47: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
+	45, // 48: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	46, // 49: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	46, // 50: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	47, // 51: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	48, // 52: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	49, // 53: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
+	50, // 54: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	51, // 55: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	52, // 56: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	53, // 57: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	54, // 58: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	55, // 59: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	56, // 60: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	57, // 61: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	58, // 62: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	59, // 63: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	60, // 64: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	61, // 65: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	62, // 66: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	63, // 67: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	64, // 68: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	65, // 69: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	66, // 70: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	67, // 71: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
+	68, // 72: chorale.v1.Admin.EndMQTTSessions:output_type -> chorale.v1.EndMQTTSessionsResponse
+	69, // 73: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	70, // 74: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	39, // [39:75] is the sub-list for method output_type
+	3,  // [3:39] is the sub-list for method input_type
 	3,  // [3:3] is the sub-list for extension type_name
 	3,  // [3:3] is the sub-list for extension extendee
 	0,  // [0:3] is the sub-list for field type_name

@@ -35,6 +35,7 @@ const (
 	Admin_RotateToken_FullMethodName          = "/chorale.v1.Admin/RotateToken"
 	Admin_RevokeToken_FullMethodName          = "/chorale.v1.Admin/RevokeToken"
 	Admin_ListTokens_FullMethodName           = "/chorale.v1.Admin/ListTokens"
+	Admin_IssueUserToken_FullMethodName       = "/chorale.v1.Admin/IssueUserToken"
 	Admin_SetQuota_FullMethodName             = "/chorale.v1.Admin/SetQuota"
 	Admin_ListQuotas_FullMethodName           = "/chorale.v1.Admin/ListQuotas"
 	Admin_RevokeCertificates_FullMethodName   = "/chorale.v1.Admin/RevokeCertificates"
@@ -103,6 +104,9 @@ type AdminClient interface {
 	RevokeToken(ctx context.Context, in *TokenName, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
+	// IssueUserToken signs a short-lived token that gives an end user some of the caller's rights. The caller must send
+	// the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	IssueUserToken(ctx context.Context, in *IssueUserTokenRequest, opts ...grpc.CallOption) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
 	// Experimental.
@@ -308,6 +312,16 @@ func (c *adminClient) ListTokens(ctx context.Context, in *ListTokensRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListTokensResponse)
 	err := c.cc.Invoke(ctx, Admin_ListTokens_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) IssueUserToken(ctx context.Context, in *IssueUserTokenRequest, opts ...grpc.CallOption) (*UserToken, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UserToken)
+	err := c.cc.Invoke(ctx, Admin_IssueUserToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -587,6 +601,9 @@ type AdminServer interface {
 	RevokeToken(context.Context, *TokenName) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
+	// IssueUserToken signs a short-lived token that gives an end user some of the caller's rights. The caller must send
+	// the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	IssueUserToken(context.Context, *IssueUserTokenRequest) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
 	// Experimental.
@@ -699,6 +716,9 @@ func (UnimplementedAdminServer) RevokeToken(context.Context, *TokenName) (*Revok
 }
 func (UnimplementedAdminServer) ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListTokens not implemented")
+}
+func (UnimplementedAdminServer) IssueUserToken(context.Context, *IssueUserTokenRequest) (*UserToken, error) {
+	return nil, status.Error(codes.Unimplemented, "method IssueUserToken not implemented")
 }
 func (UnimplementedAdminServer) SetQuota(context.Context, *Quota) (*SetQuotaResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetQuota not implemented")
@@ -1032,6 +1052,24 @@ func _Admin_ListTokens_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ListTokens(ctx, req.(*ListTokensRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_IssueUserToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IssueUserTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).IssueUserToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_IssueUserToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).IssueUserToken(ctx, req.(*IssueUserTokenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1462,6 +1500,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListTokens",
 			Handler:    _Admin_ListTokens_Handler,
+		},
+		{
+			MethodName: "IssueUserToken",
+			Handler:    _Admin_IssueUserToken_Handler,
 		},
 		{
 			MethodName: "SetQuota",

@@ -92,6 +92,8 @@ var httpRights = map[string]string{
 	"DELETE /v1/tokens/nobody":               "noab",
 	"POST /v1/settings?topic_limit=10000000": "nor",
 
+	"POST /v1/user-tokens?user=u&subscribe=a/x": "oas",
+
 	"GET /v1/certificates":             "nor",
 	"POST /v1/revocations?node=nobody": "nor",
 	"DELETE /v1/revocations/key-0":     "no",

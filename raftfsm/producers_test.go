@@ -165,3 +165,43 @@ func TestFencing(t *testing.T) {
 	send(7, 1, Duplicate)
 	send(7, 2, Stored)
 }
+
+// TestProducersOfUsers floods the table with end users, while the backend's part of it is full.
+func TestProducersOfUsers(t *testing.T) {
+	f, backend, neighbour := newFixture(t, 1<<20), message.ProducerID{1}, message.ProducerID{2}
+	table := f.fsm.state.producers
+	table.pool = newPool(1, 1, 50)
+	table.users = newPool(8, 5, 500)
+
+	pair := []message.Entry{{Topic: "a", Expected: new(uint64(9999))}, {Topic: "a"}}
+	quiet := [][]byte{numbered(backend, 1, 0, 1, pair...), numbered(neighbour, UsersOf(2), 0, 1, pair...)}
+	for _, batch := range quiet {
+		f.outcomes(1, batch)
+	}
+
+	for _, flood := range []struct{ tenant, wantUsers byte }{{1, 6}, {3, 8}} {
+		for i := range byte(30) {
+			users := UsersOf(access.ID(flood.tenant))
+			f.outcomes(2, numbered(message.ProducerID{3, flood.tenant, i}, users, 0, 1, slices.Repeat(pair, 3)...))
+		}
+		if got := len(table.index) - 1; got != int(flood.wantUsers) || table.users.bytes > 500 {
+			t.Errorf("%d producers of users with %d bytes, want %d", got, table.users.bytes, flood.wantUsers)
+		}
+	}
+
+	snapshot := f.snapshot()
+	f.open()
+	if err := f.restore(snapshot); err != nil || f.fsm.state.producers.users.size != 8 {
+		t.Fatalf("the snapshot has %d producers of users: %v", f.fsm.state.producers.users.size, err)
+	}
+	for i, batch := range quiet {
+		if got := f.outcomes(3, batch); len(got) != 2 || got[0].Kind != ConditionFailed || got[1].Kind != Duplicate {
+			t.Errorf("retry %d: got %v", i, got)
+		}
+	}
+	for user, want := range map[byte]OutcomeKind{0: ProducerUnknown, 29: Duplicate} {
+		if got := f.outcomes(3, numbered(message.ProducerID{3, 1, user}, UsersOf(1), 0, 6, pair[1]))[0].Kind; got != want {
+			t.Errorf("the retry of user %d: got %v, want %v", user, got, want)
+		}
+	}
+}

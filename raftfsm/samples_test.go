@@ -37,7 +37,8 @@ var (
 
 	sampleUsage = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Tenant: 2, Limit: 3, Bytes: 4, Added: 5}
 	sampleToken = access.Token{
-		ID: 2, Parent: 1, Name: "alice", Hash: "hash", Group: "staff", Expires: 3, Quota: sampleQuota, QuotaOwner: 4,
+		ID: 2, Parent: 1, Name: "alice", Hash: "hash", PublicKey: "key", Group: "staff",
+		Expires: 3, Quota: sampleQuota, QuotaOwner: 4,
 		Rights: access.Rights{
 			Publish: []string{"p/**"}, Subscribe: []string{"s/**"}, Admin: []string{"a/**"}, Operate: true,
 		},
@@ -88,7 +89,7 @@ var sampleCommands = map[string]any{
 		Revoke: []access.Revocation{sampleRevocation}, Reinstate: "key", Use: &sampleNodeKey,
 	}},
 	"access-revoke": access.Change{Revoke: "alice"},
-	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new"}},
+	"access-rotate": access.Change{Rotate: &access.Rotation{Name: "alice", Hash: "new", PublicKey: "new key"}},
 	"access-limit": access.Change{
 		Limit: &access.Limit{
 			Scope: access.Scope{Token: "alice", Subtree: "a/**", Default: true}, Quota: sampleQuota, Owner: "**",

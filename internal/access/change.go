@@ -41,8 +41,9 @@ type Change struct {
 
 // Rotation gives a token a new secret.
 type Rotation struct {
-	Name string `json:"name,omitzero"`
-	Hash string `json:"hash,omitzero"`
+	Name      string `json:"name,omitzero"`
+	Hash      string `json:"hash,omitzero"`
+	PublicKey string `json:"public_key,omitzero"`
 }
 
 // Apply returns the policy after the change in the Raft entry with the given index. The rights of c.By are checked in
@@ -167,6 +168,7 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 	}
 
 	t.Hash = r.Hash
+	t.PublicKey = r.PublicKey
 	return p.replace(t), nil
 }
 

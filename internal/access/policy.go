@@ -27,26 +27,29 @@ type Policy struct {
 	// Indexes of tokens, which newPolicy builds. They aren't saved in snapshots.
 	byID           map[ID]*Token
 	byName, byHash map[string]*Token
+	byPublicKey    map[string]*Token
 	fleets         map[string]*Token // by the prefix of their certificates' names
 	byGroup        map[string][]*Token
 }
 
 func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
 	p := &Policy{
-		tokens:   tokens,
-		subtrees: subtrees,
-		defaults: defaults,
-		byID:     map[ID]*Token{},
-		byName:   map[string]*Token{},
-		byHash:   map[string]*Token{},
-		fleets:   map[string]*Token{},
-		byGroup:  map[string][]*Token{},
+		tokens:      tokens,
+		subtrees:    subtrees,
+		defaults:    defaults,
+		byID:        map[ID]*Token{},
+		byName:      map[string]*Token{},
+		byHash:      map[string]*Token{},
+		byPublicKey: map[string]*Token{},
+		fleets:      map[string]*Token{},
+		byGroup:     map[string][]*Token{},
 	}
 
 	for _, t := range tokens {
 		p.byID[t.ID] = t
 		p.byName[t.Name] = t
 		p.byHash[t.Hash] = t
+		p.byPublicKey[t.PublicKey] = t
 		if prefix, ok := t.fleetPrefix(); ok {
 			p.fleets[prefix] = t
 		}
@@ -56,6 +59,7 @@ func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Poli
 	}
 
 	delete(p.byHash, "") // tokens for certificates and groups have no secret
+	delete(p.byPublicKey, "")
 	return p
 }
 
@@ -88,7 +92,8 @@ func (p *Policy) ByID(id ID) *Token {
 type Credential struct {
 	ID ID `json:"id,omitzero"`
 	// Hash is the token's Hash. A fleet has none, and uses this field for the name in the caller's certificate. A
-	// person uses it for the subject and the tokens of the groups. Names are escaped, so it fits into a header.
+	// person uses it for the subject and the tokens of the groups. A user token adds the user to its issuer's Hash.
+	// Names are escaped, so it fits into a header.
 	Hash string `json:"hash,omitzero"`
 }
 
@@ -96,6 +101,9 @@ type Credential struct {
 func (t *Token) Credential() Credential {
 	if t.person != nil {
 		return Credential{t.ID, t.person.credential}
+	}
+	if t.user != nil {
+		return Credential{t.ID, t.user.credential}
 	}
 	return Credential{t.ID, cmp.Or(url.QueryEscape(t.commonName), t.Hash)}
 }
@@ -107,6 +115,9 @@ func (c Credential) commonName() string {
 }
 
 // ByCredential returns the token that c identifies, or nil if it was revoked or rotated.
+//
+// For a user token, the result has no rights. Only the node that has verified the JWT knows them, and it checks them
+// before it forwards anything.
 func (p *Policy) ByCredential(c Credential) *Token {
 	if !p.Accepts(c) {
 		return nil
@@ -116,6 +127,9 @@ func (p *Policy) ByCredential(c Credential) *Token {
 	if t.Group != "" {
 		joined, _ := join(p.personOf(c)) // nil after an error
 		return joined
+	}
+	if _, name := c.splitUser(); name != "" && !t.isFleet() {
+		return t.userWithoutRights(name)
 	}
 	return t.forName(c.commonName())
 }
@@ -130,7 +144,9 @@ func (p *Policy) Accepts(c Credential) bool {
 		_, tokens := p.personOf(c)
 		return tokens != nil
 	}
-	return t != nil && t.Hash == c.Hash
+
+	hash, _ := c.splitUser()
+	return t != nil && t.Hash == hash
 }
 
 // BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals
@@ -182,6 +198,9 @@ func (p *Policy) descends(t, ancestor *Token) bool {
 }
 
 func (p *Policy) manages(by, t *Token) bool {
+	if by.user != nil { // it has its issuer's ID
+		return false
+	}
 	return by.Operator() || slices.ContainsFunc(by.Parts(), func(own *Token) bool { return p.descends(t, own) })
 }
 

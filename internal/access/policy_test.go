@@ -52,16 +52,16 @@ func TestDelegation(t *testing.T) {
 		"grant an invalid filter":     {Change{By: tenant, Create: grant("a/b/**/x")}, ErrInvalid},
 		"create without admin rights": {Change{By: app, Create: &Token{Name: "new"}}, ErrDenied},
 		"create after revocation":     {Change{By: Credential{ID: 9}, Create: &Token{Name: "new"}}, ErrDenied},
-		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: &Rotation{"tenant", "x"}}, ErrDenied},
+		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: rotation("tenant", "x")}, ErrDenied},
 		"take a name":                 {Change{By: tenant, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
 		"claim a certificate":         {Change{By: tenant, Create: &Token{Name: "billing"}}, ErrDenied},
 		"bind a certificate":          {Change{By: ops, Create: &Token{Name: "billing"}}, nil},
 		"revoke a child":              {Change{By: tenant, Revoke: "app"}, nil},
 		"revoke the parent":           {Change{By: tenant, Revoke: "ops"}, ErrNotFound},
 		"revoke as an operator":       {Change{By: other, Revoke: "tenant"}, nil},
-		"rotate a child":              {Change{By: tenant, Rotate: &Rotation{"app", "x"}}, nil},
-		"rotate the parent":           {Change{By: other, Rotate: &Rotation{"ops", "x"}}, ErrDenied},
-		"rotate a certificate":        {Change{Rotate: &Rotation{"other", "x"}}, ErrInvalid},
+		"rotate a child":              {Change{By: tenant, Rotate: rotation("app", "x")}, nil},
+		"rotate the parent":           {Change{By: other, Rotate: rotation("ops", "x")}, ErrDenied},
+		"rotate a certificate":        {Change{Rotate: rotation("other", "x")}, ErrInvalid},
 		"limit a child":               {Change{By: tenant, Limit: limit("app", "")}, nil},
 		"limit itself":                {Change{By: tenant, Limit: limit("tenant", "")}, ErrDenied},
 		"limit a sibling":             {Change{By: tenant, Limit: limit("other", "")}, ErrNotFound},
@@ -138,3 +138,5 @@ func TestNoEscalation(t *testing.T) {
 		}
 	})
 }
+
+func rotation(name, hash string) *Rotation { return &Rotation{Name: name, Hash: hash} }

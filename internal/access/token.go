@@ -60,6 +60,8 @@ type Token struct {
 	// Hash is the result of HashSecret. If it and Group are "", callers identify themselves with a client certificate
 	// whose common name is Name, or begins like Name if that ends with a star.
 	Hash string `json:"hash,omitzero"`
+	// PublicKey verifies the user tokens that this token issues. Like Hash, it is derived from the secret.
+	PublicKey string `json:"public_key,omitzero"`
 	// Group, if not "", gives the rights to the members of this group of the identity provider; see ByGroups.
 	Group string `json:"group,omitzero"`
 
@@ -75,6 +77,7 @@ type Token struct {
 	publish    *topic.Filters // nil if the token may publish nowhere
 	commonName string         // the name in the caller's certificate, if the token is for many certificates (a fleet)
 	person     *person        // nil unless the caller has used single sign-on
+	user       *user          // nil unless the caller has a user token
 }
 
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.
@@ -137,6 +140,10 @@ func (t *Token) compile() (err error) {
 
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
+	if t.user != nil && topic.Reserved(name) {
+		return denyReserved(name)
+	}
+
 	name = topic.Subject(name)
 	if (topic.Reserved(name) && t.Operator()) || t == Root || (t.publish != nil && t.publish.Match(name)) {
 		return nil
@@ -149,6 +156,9 @@ func (t *Token) CheckPublish(name string) error {
 // messages without knowing it.
 func (t *Token) CheckSubscribe(filters ...string) error {
 	for _, f := range filters {
+		if t.user != nil && topic.Reserved(f) {
+			return denyReserved(f)
+		}
 		if !t.maySubscribe(f) {
 			return t.deny("subscribe to", topic.Subject(f), t.Subscribe)
 		}
@@ -210,14 +220,14 @@ func (t *Token) Operator() bool { return covers(t.Admin, everything) }
 func (t *Token) Operates() bool { return t.Operate || t.Operator() }
 
 // Readable returns the filters that the token may subscribe to. They include reserved topics, unless that takes more
-// filters than a set can have.
+// filters than a set can have, or the token is a user token.
 func (t *Token) Readable() []string {
 	if t.Operator() {
 		return topic.Everything()
 	}
 
 	granted := slices.Concat(t.Subscribe, t.Admin)
-	if all := topic.WithRetained(granted); topic.CheckFilters(all...) == nil {
+	if all := topic.WithRetained(granted); t.user == nil && topic.CheckFilters(all...) == nil {
 		return all
 	}
 	return granted
@@ -228,6 +238,9 @@ func (t *Token) Readable() []string {
 func (t *Token) Concerns(filter string) bool {
 	filter = topic.Subject(filter)
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
+	if t.user != nil { // the right to publish to inbox/* must not reveal who has an inbox
+		return slices.ContainsFunc(t.Subscribe, overlaps)
+	}
 	return t.Operates() || slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
 		slices.ContainsFunc(t.Publish, overlaps)
 }
@@ -237,6 +250,10 @@ func covers(rights []string, filter string) bool {
 }
 
 func (t *Token) deny(verb, filter string, rights []string) error {
+	if t.user != nil {
+		return fmt.Errorf("%w: user %q may not %s %.200q: get a user token with that right",
+			ErrDenied, t.user.name, verb, filter)
+	}
 	if rights = slices.Concat(rights, t.Admin); len(rights) == 0 {
 		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token",
 			ErrDenied, t.Name, verb)

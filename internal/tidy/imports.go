@@ -44,7 +44,7 @@ var layers = [][]string{
 
 	// Its features and protocols.
 	{"node/backup", "node/delivery/where", "node/groups", "node/monitor/traces", "node/mqtt/packet"},
-	{"node/groups/lag", "node/mqtt/names", "node/service/openid"},
+	{"node/groups/lag", "node/mqtt/names", "node/service/openid", "node/service/usertoken"},
 	{"node/transport/compression", "node/transport/handshake", "node/transport/secure"},
 	{"node/service/openid/openidtest", "node/service/preview", "node/transport/websocket"},
 	{"node/replica/datadir", "node/monitor", "node/service/peers"},

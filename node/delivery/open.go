@@ -2,10 +2,12 @@ package delivery
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
@@ -66,6 +68,9 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer d.setRecovering(false)
 
 	opened := n.opened(sub)
+	if a.token.User() != "" {
+		opened.NodeId = ""
+	}
 	opened.Watermarks, err = a.client.Watermarks(ctx, q.Slot)
 	if err != nil {
 		return err
@@ -233,8 +238,17 @@ func (a *ReadQuota) watchProgress(
 
 	id, interval := a.node.Subscriptions.Add(m, a.node.Replica.State().End())
 	if q.ReportHandled {
-		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, a.node.Replica.ID()))
+		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, NodeLabel(a.token, string(a.node.Replica.ID()))))
 		opened.ReportEvery = api.Duration(interval)
 	}
 	return m
+}
+
+// NodeLabel returns what stands for a node in the IDs of a token's subscriptions. That is the node's ID, but an end
+// user gets a hash of it. The hash includes that of the issuer's secret, so the user can't test guesses.
+func NodeLabel(t *access.Token, node string) string {
+	if t.User() == "" {
+		return node
+	}
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(t.Hash+node)))
 }

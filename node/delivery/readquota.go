@@ -128,6 +128,9 @@ func withSingleAnswer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, singleAnswerKey{}, true)
 }
 
+// UnnamedQuota is what end users are told in place of the name and the size of a quota.
+const UnnamedQuota = "a quota is used up: slow down, or try again later"
+
 // Take waits for the quotas and charges them. It calls keepAlive early in a wait, so that the
 // client learns the reason, and then after each KeepAlive.
 func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
@@ -146,6 +149,9 @@ func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() erro
 		}
 
 		a.throttled = err.Error()
+		if a.token.User() != "" {
+			a.throttled = UnnamedQuota
+		}
 		if timeout == 0 {
 			timeout = quota.ShortWait
 			continue

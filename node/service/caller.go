@@ -10,6 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/wait"
 	"chorale/node/service/openid"
+	"chorale/node/service/usertoken"
 )
 
 // This file authenticates callers. It turns what an adapter has seen (a secret, a JWT or a client certificate) into a
@@ -58,6 +59,11 @@ type Caller struct {
 	validity *validity          // nil unless the caller has a JWT or has signed in
 	key      access.Certificate // of the connection; zero if the caller has shown none
 
+	// secret signs user tokens. It is "" unless the caller has sent the secret of its token.
+	secret string
+	// endUser is true if the caller has sent a user token to this node, even one that is refused.
+	endUser bool
+
 	// How the audit log describes the caller.
 	who      string
 	person   *person // nil unless the OpenID Connect provider has vouched for the caller
@@ -81,10 +87,12 @@ const anonymous = "anonymous"
 // before it reads a request, which can be large. The error is an *Error.
 func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (_ *Caller, err error) {
 	r := first.rules()
+	known := new(Caller) // what is known of the caller so far
+	defer func() { known.hideCluster(&err) }()
 	defer s.finish(&err)
 	defer s.recoverPanic(r.name, &err)
 
-	known := s.unrecognized(c) // for the audit log
+	known = s.unrecognized(c)
 	defer func() { known.noteRefusal(r.name, err) }()
 	if err := known.checkKey(); err != nil {
 		return nil, err
@@ -97,6 +105,7 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	caller.address = known.address
 	caller.protocol = known.protocol
 	caller.key = known.key
+	caller.endUser = known.endUser
 	caller.forwarded = caller.node && c.Forwarded
 	caller.sentHello = c.CheckHello != nil
 	known = caller
@@ -116,7 +125,7 @@ func (s *core) unrecognized(c Credentials) *Caller {
 	node := s.options.Plaintext || s.showsNode(c)
 	return &Caller{
 		core: s, address: c.Address, protocol: c.Protocol, key: keyOf(c.certificate()),
-		forwarded: node && c.Forwarded, sentHello: node && c.CheckHello != nil,
+		forwarded: node && c.Forwarded, sentHello: node && c.CheckHello != nil, endUser: c.claimsUserToken(),
 	}
 }
 
@@ -159,15 +168,16 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 		if !strings.EqualFold(scheme, "Bearer") {
 			return nil, unauthenticated(`the authorization header must be "Bearer" and a token`)
 		}
+		if keyID, ok := usertoken.KeyID(secret); ok {
+			return s.recognizeUser(ctx, r, secret, keyID)
+		}
 		if openid.IsJWT(secret) {
 			return s.recognizeJWT(ctx, r, secret)
 		}
 		if strings.HasPrefix(secret, signInPrefix) {
 			return s.recognizeSignIn(ctx, r, secret)
 		}
-		return s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
-			"the token is unknown: it is mistyped, revoked, rotated, or from another cluster. "+
-				"Use the token's current secret, not its name")
+		return s.recognizeSecret(ctx, r, secret)
 	case c.OnBehalf != nil && (nodeCert || s.options.Plaintext):
 		caller, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCredential(*c.OnBehalf) },
 			"the token was revoked, or its secret was replaced")
@@ -188,6 +198,17 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 	}
 	return nil, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +
 		`or send the header "Authorization: Bearer SECRET". See chorale tokens --help`)
+}
+
+func (s *core) recognizeSecret(ctx context.Context, r *rule, secret string) (*Caller, error) {
+	caller, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.BySecret(secret) },
+		"the token is unknown: it is mistyped, revoked, rotated, or from another cluster. "+
+			"Use the token's current secret, not its name")
+	if err != nil {
+		return nil, err
+	}
+	caller.secret = secret
+	return caller, nil
 }
 
 func (s *core) policy() *access.Policy {
@@ -225,6 +246,9 @@ func (s *core) lookUp(
 
 // whoHas returns the value of Caller.who for a caller with this token.
 func whoHas(t *access.Token) string {
+	if t.User() != "" {
+		return "token " + t.Name + " (user " + t.User() + ")"
+	}
 	if t.CommonName() != "" {
 		return "token " + t.Name + " (" + t.CommonName() + ")"
 	}

@@ -164,6 +164,7 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 			s.noteRefusal(r.name, err)
 		}
 	}()
+	defer s.hideCluster(&err)
 	defer s.finish(&err)
 	defer s.recoverPanic(r.name, &err)
 

@@ -15,21 +15,23 @@ import (
 
 // Calls of applications. Their handlers check the topics.
 var (
-	Publish   = &Pipelined{rule{"Publish", users, 0}}
-	Subscribe = streaming("Subscribe", users, allowsStale, (*Caller).subscribe)
-	Send      = unary("Send", publishers, 0, (*Caller).send)
-	Read      = streaming("Read", users, allowsStale, (*Caller).read)
-	Get       = unary("Get", users, allowsStale, (*Caller).get)
-	Load      = unary("Load", users, allowsStale, (*Caller).load)
+	Publish   = &Pipelined{rule{"Publish", users, allowsUserTokens}}
+	Subscribe = streaming("Subscribe", users, allowsStale|allowsUserTokens, (*Caller).subscribe)
+	Send      = unary("Send", publishers, allowsUserTokens, (*Caller).send)
+	Read      = streaming("Read", users, allowsStale|allowsUserTokens, (*Caller).read)
+	Get       = unary("Get", users, allowsStale|allowsUserTokens, (*Caller).get)
+	Load      = unary("Load", users, allowsStale|allowsUserTokens, (*Caller).load)
 
-	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
+	ReportHandled = unary("ReportHandled", users, allowsStale|allowsUserTokens, (*Caller).reportHandled)
 
 	Explain    = streaming("Explain", users, 0, (*Caller).explain)
-	ListTopics = streaming("ListTopics", users, current, (*Caller).listTopics)
+	ListTopics = streaming("ListTopics", users, current|allowsUserTokens, (*Caller).listTopics)
 	GetStatus  = unary("GetStatus", users, monitorsNode, (*Caller).getStatus)
 
-	GetProducer  = unary("GetProducer", users, onLeader, (*Caller).getProducer)
-	OpenProducer = unary("OpenProducer", users, onLeader, (*Caller).openProducer)
+	GetProducer  = unary("GetProducer", users, onLeader|allowsUserTokens, (*Caller).getProducer)
+	OpenProducer = unary("OpenProducer", users, onLeader|allowsUserTokens, (*Caller).openProducer)
+
+	IssueUserToken = unary("IssueUserToken", users, 0, (*Caller).issueUserToken)
 )
 
 // Calls of consumer groups. Their handlers check the group's name and filters.
@@ -166,7 +168,7 @@ const (
 	overseers           // both operating and admins
 	admins              // administrators of at least one subtree; the handler checks which subtree
 	publishers          // tokens that may publish to some topic; the handler checks the topics
-	users               // all valid tokens
+	users               // all valid tokens; user tokens also need the trait allowsUserTokens
 )
 
 // traits is a set of the constants below.
@@ -187,6 +189,9 @@ const (
 	// the call. Each call that reads replicated state needs it, unless its handler asks the leader itself.
 	// TestNoCallAnswersFromOldState checks that, and lists the exceptions.
 	current
+	// allowsUserTokens opens the call to end users, who can make no other calls. It must reveal nothing but the topics
+	// that the caller has a right to, and must keep nothing per caller without a bound.
+	allowsUserTokens
 )
 
 func (r *rule) has(t traits) bool { return r.traits&t != 0 }
@@ -194,6 +199,9 @@ func (r *rule) has(t traits) bool { return r.traits&t != 0 }
 // checkAudience returns an error unless the caller belongs to the audience of a call.
 func (s *Caller) checkAudience(r *rule) error {
 	switch t := s.token; {
+	case t.User() != "" && !r.has(allowsUserTokens):
+		return fmt.Errorf("%w: a user token can only publish and read messages, over HTTP or gRPC: use an ordinary token",
+			access.ErrDenied)
 	case r.audience == nodes && !s.node:
 		return fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, r.name)
 	case r.audience == operators && !t.Operator():

@@ -20,7 +20,7 @@ import (
 // need them when the cluster has no leader.
 var withoutLeader = []string{
 	"GetStatus", "GetOverview", "GetCaller", "GetLayout", "ListMembers", "ListCertificates", "ListSubscriptions",
-	"ReportHandled", "VerifyFiles", "ReadFile", "Init",
+	"ReportHandled", "VerifyFiles", "ReadFile", "Init", "IssueUserToken",
 }
 
 // leaderLink is how a follower asks its leader where the stream ends.

@@ -10,6 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/node/admission/budget"
 	"chorale/node/service/openid"
+	"chorale/node/service/usertoken"
 )
 
 // This file authenticates a person by a JWT from an OpenID Connect provider. Package openid checks the signature. The
@@ -46,7 +47,8 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 	provider := s.options.Provider
 	if provider == nil {
 		return nil, unauthenticated("the token is a JWT, but this node has no OpenID Connect provider: " +
-			"start all nodes with --oidc-issuer, or use a token from chorale tokens create")
+			"start all nodes with --oidc-issuer, or use a token from chorale tokens create. " +
+			"A user token needs the header typ: " + usertoken.Type)
 	}
 
 	cost := verifyCost + time.Duration(len(jwt))*jwtByteCost

@@ -139,6 +139,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 				s.noteRefusal("Publish", err)
 			}
 			s.metrics.Published(len(batch), time.Since(start), r.Error)
+			s.hideClusterInResult(r.Error)
 			_ = call.Resize(&charged, resultBytes(r))
 			result <- r
 		}

@@ -50,12 +50,18 @@ func (s *Caller) subscribe(ctx context.Context, q *api.SubscribeRequest, send fu
 	if err := q.CheckForStream(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+	if err := s.checkUserRead(q); err != nil {
+		return err
+	}
 	return s.delivery.Subscribe(ctx, reading{s}, q, send)
 }
 
 func (s *Caller) read(ctx context.Context, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
 	if err := q.CheckForRead(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	if err := s.checkUserRead(q); err != nil {
+		return err
 	}
 	return s.delivery.Read(ctx, reading{s}, q, send)
 }
@@ -96,8 +102,7 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		return nil, errNoSubscription
 	}
 
-	owner := raft.ServerID(node)
-	if owner == s.replica.ID() {
+	if node == delivery.NodeLabel(s.token, string(s.replica.ID())) {
 		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
 		if !ok {
 			return nil, errNoSubscription
@@ -105,13 +110,17 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		return &api.ReportHandledResponse{ReportEvery: api.Duration(interval)}, nil
 	}
 
-	if s.forwarded || !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == owner }) {
+	servers := s.replica.Raft().Servers()
+	owner := slices.IndexFunc(servers, func(m raft.Server) bool {
+		return node == delivery.NodeLabel(s.token, string(m.ID))
+	})
+	if s.forwarded || owner < 0 {
 		return nil, errNoSubscription
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	answer := new(api.ReportHandledResponse)
-	q = &api.ReportHandledRequest{SubscriptionId: fmt.Sprintf("%d.%s", id, owner), Seq: q.Seq} // without unknown fields
-	return answer, s.forward(ctx, owner, "ReportHandled", q, answer)
+	q = &api.ReportHandledRequest{SubscriptionId: fmt.Sprintf("%d.%s", id, node), Seq: q.Seq} // without unknown fields
+	return answer, s.forward(ctx, servers[owner].ID, "ReportHandled", q, answer)
 }

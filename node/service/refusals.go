@@ -150,6 +150,10 @@ func (s *Caller) noteRefusal(action string, err error) {
 	if s.token != nil && e.Reason == api.ReasonTokenExpired { // all long streams end like this, and their clients go on
 		return
 	}
+	// End users are many, and come back with expired tokens all the time. Only tokens that aren't genuine are recorded.
+	if s.endUser && (s.token != nil || e.Reason == api.ReasonTokenExpired) {
+		return
+	}
 
 	r := refusal{token: s.token, auditRecord: auditRecord{
 		Action: action, By: s.who, Person: s.person, Certificate: s.key.Fingerprint, From: s.address,

@@ -13,6 +13,7 @@ import (
 	"chorale/internal/access"
 	"chorale/node/replica"
 	"chorale/node/service/openid"
+	"chorale/node/service/usertoken"
 )
 
 // This file creates, rotates, revokes and lists tokens. The cluster stores only the hash of a secret, so the caller
@@ -72,6 +73,7 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 	t.Group = q.Group
 	if !q.Certificate && q.Group == "" {
 		out.Secret, t.Hash = newSecret()
+		t.PublicKey = usertoken.PublicKey(out.Secret)
 	}
 
 	if err := s.changeAccess(ctx, access.Change{Create: &t, Now: now}); err != nil {
@@ -82,7 +84,8 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 
 func (s *Caller) rotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
 	secret, hash := newSecret()
-	if err := s.changeAccess(ctx, access.Change{Rotate: &access.Rotation{Name: q.Name, Hash: hash}}); err != nil {
+	rotation := &access.Rotation{Name: q.Name, Hash: hash, PublicKey: usertoken.PublicKey(secret)}
+	if err := s.changeAccess(ctx, access.Change{Rotate: rotation}); err != nil {
 		return nil, uncertain(err)
 	}
 	return &api.TokenSecret{Secret: secret}, nil

@@ -39,6 +39,9 @@ func (s *core) byClock(reason, problem, advice string) error {
 // A person's token (one with a Subject) combines those of their groups at the provider. A new connection gets a token
 // from the remaining groups, so the error is one that clients retry.
 func (s *core) checkToken(p *access.Policy, t *access.Token) error {
+	if t.User() != "" {
+		return hideIssuer(s.checkToken(p, t.Issuer()))
+	}
 	if t.Subject() != "" && (!p.Accepts(t.Credential()) || s.checkExpiry(t) != nil) { // other groups may suffice
 		return s.unavailable("the token of one of your groups has expired or was revoked: connect again")
 	}
@@ -111,7 +114,7 @@ func (s *core) awaitInvalid(ctx context.Context, t *access.Token, fingerprint st
 	}
 }
 
-// tokenWatch represents a goroutine that runs awaitInvalid. All streams of a token share one tokenWatch.
+// tokenWatch represents a goroutine that runs awaitInvalid. All streams of a token and of its users share one.
 type tokenWatch struct {
 	valid   context.Context
 	end     context.CancelFunc
@@ -159,7 +162,7 @@ func (s *Caller) whileValid(ctx context.Context, handle func(context.Context) er
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
 		defer cancel()
-		defer s.onInvalid(watched{s.token, s.key.Fingerprint}, cancel)()
+		defer s.onInvalid(watched{s.token.Issuer(), s.key.Fingerprint}, cancel)()
 		if s.validity != nil {
 			s.onValidityEnd(ctx, s.validity, cancel)
 		}

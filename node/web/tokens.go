@@ -10,7 +10,8 @@ import (
 	"chorale/node/service"
 )
 
-// This file serves /v1/tokens and /v1/rotate. Only the response to a creation or a rotation has the token's secret.
+// This file serves /v1/tokens, /v1/rotate and /v1/user-tokens. Only the response to a creation or a rotation has
+// the token's secret.
 
 // rightParameters lists the parameters that grant rights to a token. Each is a list of filters.
 var rightParameters = []string{"publish", "subscribe", "admin"}
@@ -62,4 +63,16 @@ func (x *exchange) rotateToken() error {
 
 func (x *exchange) revokeToken() error {
 	return x.replyObject(unary(x, service.RevokeToken, x.tokenName()))
+}
+
+func (x *exchange) issueUserToken() error {
+	ttl, err := x.duration("ttl")
+	if err != nil {
+		return err
+	}
+
+	// The service refuses a name that isn't UTF-8. Repairing it could give two users the same name.
+	return x.replyObject(unary(x, service.IssueUserToken, &api.IssueUserTokenRequest{
+		User: x.query.Get("user"), Publish: x.query["publish"], Subscribe: x.query["subscribe"], Ttl: api.Duration(ttl),
+	}))
 }

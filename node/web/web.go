@@ -113,6 +113,7 @@ var routes = []route{
 	{"POST", "/v1/tokens/{name}", (*exchange).createToken},
 	{"DELETE", "/v1/tokens/{name}", (*exchange).revokeToken},
 	{"POST", "/v1/rotate/{name}", (*exchange).rotateToken},
+	{"POST", "/v1/user-tokens", (*exchange).issueUserToken},
 	{"GET", "/v1/certificates", (*exchange).certificates},
 	{"POST", "/v1/revocations", (*exchange).revokeCertificates},
 	{"DELETE", "/v1/revocations/{fingerprint}", (*exchange).reinstateCertificate},

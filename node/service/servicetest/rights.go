@@ -87,6 +87,7 @@ var Rights = map[string]struct {
 	"BeginErasures":        {"nor", `{}`, true},
 	"RecordBackup":         {"no", `{}`, true},
 	"CreateToken":          {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
+	"IssueUserToken":       {"oas", `{"user":"u","subscribe":["a/x"]}`, false},
 	"RotateToken":          {"noab", `{"name":"nobody"}`, true},
 	"RevokeToken":          {"noab", `{"name":"nobody"}`, true},
 	"SetQuota":             {"noa", `{"subtree":"a/x/**"}`, true},
