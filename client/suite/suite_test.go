@@ -128,6 +128,7 @@ func TestClients(t *testing.T) {
 	}
 	binary := procstest.Build(t)
 	shared := startCluster(t, binary, 3)
+	drivers["java"] = javaDialer(t)
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
 	var all sync.WaitGroup
 	defer all.Wait()

@@ -14,7 +14,7 @@ const module = "chorale/"
 var layers = [][]string{
 	{"api", "client/python", "internal/installed", "internal/plot"},
 	{"internal/bom", "internal/memory", "internal/strictjson", "internal/tidy", "internal/wait"},
-	{"internal/idmap", "internal/must"},
+	{"client/java/javatest", "internal/idmap", "internal/must"},
 	{"client/typescript", "internal/jump", "internal/message", "internal/ports", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
 	{"internal/verify"},

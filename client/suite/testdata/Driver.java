@@ -1,0 +1,209 @@
+package chorale;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.io.OutputStream;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+
+/**
+ * Drives the Java client for java_test.go. It prints a port, and creates a client for each connection to that port. The
+ * first line has the options. The calls and events after it are those of process_test.go.
+ *
+ * <p>It is in the client's package only to borrow the class Json.
+ */
+final class Driver {
+    private static final Map<Class<?>, String> KINDS = Map.ofEntries(
+            Map.entry(ConditionException.class, "changed"),
+            Map.entry(DeniedException.class, "denied"),
+            Map.entry(ExpiredException.class, "expired"),
+            Map.entry(FencedException.class, "fenced"),
+            Map.entry(InvalidException.class, "invalid"),
+            Map.entry(NoGroupException.class, "no group"),
+            Map.entry(NumberReusedException.class, "number reused"),
+            Map.entry(OtherClusterException.class, "other cluster"),
+            Map.entry(OutOfRangeException.class, "out of range"),
+            Map.entry(ProducerException.class, "number gap"),
+            Map.entry(QuotaException.class, "over quota"));
+
+    private final OutputStream output;
+    private final Json settings;
+    private final Client client;
+    private final Map<String, Publisher> publishers = new ConcurrentHashMap<>();
+
+    private Driver(OutputStream output, Json settings) {
+        this.output = output;
+        this.settings = settings;
+        client = Client.dial(options());
+    }
+
+    public static void main(String[] args) throws IOException {
+        ProcessHandle.current().parent().orElseThrow().onExit().thenRun(() -> System.exit(1));
+        var server = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"));
+        System.out.println(server.getLocalPort());
+        while (true) {
+            var socket = server.accept();
+            var lines = new BufferedReader(new InputStreamReader(socket.getInputStream(), UTF_8));
+            var driver = new Driver(socket.getOutputStream(), parse(lines.readLine()));
+            new Thread(() -> driver.serveAll(lines)).start();
+        }
+    }
+
+    private static Json parse(String line) throws IOException {
+        byte[] bytes = line.getBytes(UTF_8);
+        return Json.parse(bytes, 0, bytes.length);
+    }
+
+    private DialOptions options() {
+        var options = new DialOptions(settings.list("Addresses", String.class).toArray(String[]::new))
+                .tlsCa(Path.of(settings.text("CA")))
+                .connectTimeout(Duration.ofNanos(settings.number("ConnectTimeout")))
+                .onWait(wait -> emit("", false, Map.of("Text", wait.reason() == Wait.Reason.QUOTA ? "quota" : "")));
+        if (settings.text("Token").isEmpty()) {
+            return options.tlsCert(Path.of(settings.text("Cert")), Path.of(settings.text("Key")));
+        }
+        return options.token(settings.text("Token"));
+    }
+
+    private void serveAll(BufferedReader lines) {
+        try (client; lines) {
+            for (String line = lines.readLine(); line != null; line = lines.readLine()) {
+                Json call = parse(line);
+                new Thread(() -> emit(call.text("ID"), false, serve(call))).start();
+            }
+        } catch (IOException e) {
+            // The scenario has ended.
+        }
+    }
+
+    private Map<String, Object> serve(Json call) {
+        try {
+            return switch (call.text("Name")) {
+                case "publish" -> publish(call);
+                case "subscribe" -> subscribe(call);
+                case "consume" -> consume(call);
+                case "latest" -> client.get(topic(call)).map(Driver::describe).orElse(Map.of("Kind", "no message"));
+                default -> throw new IllegalArgumentException(call.text("Name"));
+            };
+        } catch (RuntimeException e) {
+            return failure(e);
+        }
+    }
+
+    private Map<String, Object> publish(Json call) {
+        Message message = Message.of(topic(call), bytes(call, "Payload"));
+        if (bytes(call, "Header").length > 0) {
+            message = message.withHeader("h", bytes(call, "Header"));
+        }
+        if (!call.text("Unchanged").isEmpty()) {
+            message = message.withUnchanged(call.number("Since"), call.text("Unchanged"));
+        }
+
+        var publisher = publishers.computeIfAbsent(call.text("Publisher"), id -> publisher(call.object("Publishing")));
+        Ack ack = publisher.publish(message);
+        return Map.of("Kind", ack.duplicate() ? "duplicate" : "stored", "Seq", ack.seq());
+    }
+
+    private Publisher publisher(Json o) {
+        Duration limit = Duration.ofNanos(o.number("GiveUpAfter"));
+        Client own = limit.isZero() ? client : Client.dial(options().giveUpAfter(limit));
+        if (o.number("FirstNumber") > 0) {
+            return own.publisher(o.text("Producer"), o.number("FirstNumber"));
+        }
+        return o.text("Producer").isEmpty() ? own.publisher() : own.publisher(o.text("Producer"));
+    }
+
+    private Map<String, Object> subscribe(Json call) {
+        Json o = call.object("Reading");
+        var options = new SubscribeOptions(topic(call));
+        if (!o.text("Position").isEmpty()) {
+            options.start(Start.resume(o.text("Position")));
+        }
+        if (!o.text("Where").isEmpty()) {
+            options.where(o.text("Where"));
+        }
+        if (o.flag("UntilTip")) {
+            options.untilTip();
+        }
+        if (o.flag("AllowGaps")) {
+            options.allowGaps();
+        }
+        if (o.flag("StopAtDeleted")) {
+            options.stopAtDeleted();
+        }
+
+        Map<String, Object> last = new HashMap<>(Map.of("Kind", "end"));
+        Subscription subscription = client.subscribe(options);
+        try (subscription) {
+            subscription.forEach(event -> emit(call.text("ID"), true, describe(event)));
+        } catch (ChoraleException e) {
+            last.putAll(failure(e));
+        }
+        last.put("Position", subscription.position());
+        return last;
+    }
+
+    private Map<String, Object> consume(Json call) {
+        Json o = call.object("Consuming");
+        client.consumer(new ConsumerOptions(o.text("Group"), o.text("Filter"))).run(input -> {
+            emit(call.text("ID"), true, describe(input.message()));
+            return List.of(Message.of(o.text("Output"), input.message().payload()));
+        });
+        return Map.of("Kind", "end");
+    }
+
+    private static Map<String, Object> describe(Event event) {
+        if (event instanceof Gap gap) {
+            String kind = gap.cause() == Gap.Cause.REPLACED ? "replaced" : "gap";
+            return Map.of("Kind", kind, "Topic", gap.filter(), "Seq", gap.last());
+        }
+        if (event instanceof Deletion deletion) {
+            return Map.of("Kind", "deleted", "Topic", deletion.filter(), "Seq", deletion.seq());
+        }
+        var m = (Delivery) event;
+        byte[] header = m.headers().stream().filter(h -> Arrays.equals(h.key(), new byte[] {'h'}))
+                .map(Header::value).findFirst().orElse(new byte[0]);
+        return Map.of("Kind", "delivered", "Seq", m.seq(), "Topic", m.topic(), "Payload", m.payload(),
+                "Header", header);
+    }
+
+    private static Map<String, Object> failure(RuntimeException e) {
+        // A token that is revoked during a publish leaves its outcome unknown.
+        Throwable cause = e.getCause() instanceof DeniedException ? e.getCause() : e;
+        return Map.of("Kind", KINDS.getOrDefault(cause.getClass(), "unexpected error"), "Text", e.toString());
+    }
+
+    /** Java's counterpart of invalid UTF-8 is a lone surrogate. */
+    private static String topic(Json call) {
+        return new String(bytes(call, "Topic"), UTF_8).replace('\ufffd', '\udcff');
+    }
+
+    private static byte[] bytes(Json call, String name) {
+        return Base64.getDecoder().decode(call.text(name));
+    }
+
+    private synchronized void emit(String id, boolean more, Map<String, Object> fields) {
+        try {
+            output.write(Json.line(out -> {
+                out.writeStringField("ID", id);
+                out.writeBooleanField("More", more);
+                for (var field : fields.entrySet()) {
+                    out.writeObjectField(field.getKey(), field.getValue());
+                }
+            }));
+        } catch (IOException e) {
+            // The scenario has ended.
+        }
+    }
+}
