@@ -127,6 +127,9 @@ func TestExportImport(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+				if way != "pipe" { // an import adds the original time
+					d.Headers = d.Headers[:len(d.Headers)-1]
+				}
 				got = append(got, content(client.Message{Topic: d.Topic, Headers: d.Headers, Payload: d.Payload}))
 			}
 			if !slices.Equal(got, want) {
@@ -230,12 +233,14 @@ func TestParquetKeepsHeaders(t *testing.T) {
 func FuzzParseJSON(f *testing.F) {
 	f.Add(`{"topic":"a","headers":[{"key_base64":"/w==","value":""}],"payload":"x\u0000"}`)
 	f.Fuzz(func(t *testing.T, line string) {
-		m, err := parseJSON([]byte(line))
+		e, err := parseJSON([]byte(line))
 		if err != nil {
 			return
 		}
-		if again, err := parseJSON(fileOf(formatJSON, []client.Message{m})); err != nil || content(again) != content(m) {
-			t.Fatalf("%s has become %s: %v", content(m), content(again), err)
+		m := e.Message
+		again, err := parseJSON(fileOf(formatJSON, []client.Message{m}))
+		if err != nil || content(again.Message) != content(m) {
+			t.Fatalf("%s has become %s: %v", content(m), content(again.Message), err)
 		}
 	})
 }

@@ -31,8 +31,9 @@ import (
 
 const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
 Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
-order, topics, headers and payloads. They get new seqs and times. Retained MQTT messages stay
-retained. Chorale's other own topics, such as the audit log, are left out.
+order, topics, headers and payloads. They get new seqs and times, and keep their original time in
+the header chorale-original-time. Retained MQTT messages stay retained. Chorale's other own
+topics, such as the audit log, are left out.
 
 Other programs can write such a file, too. Each line or row needs a topic and a payload:
 
@@ -47,6 +48,12 @@ If a line is malformed, nothing is imported. Use --skip-bad to leave such lines 
 The import stops before a line that would exceed the topic limit. Raise the limit and import again.
 Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.
 
+--kafka reads the output of kcat -J instead, and stores it as it arrives. Its template names the
+topics, with {key}, {topic} and {partition}. A key becomes one level, percent-encoded if necessary.
+Headers, binary data and the order of each partition are kept. The import stops at the first line
+that it can't store intact. It records the stored offsets in a topic below --checkpoints, so a
+second run stores only the newer records. Don't let a retention policy delete that topic.
+
 --sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 
   unix seconds   topic   size in bytes   short payload
@@ -56,6 +63,7 @@ It stores the lines up to the first malformed one.`
 
 const importExample = `  chorale import orders.parquet
   chorale export 'config/**' | chorale import - --context staging
+  kcat -C -b kafka:9092 -t orders -J -e | chorale import - --kafka 'shop/orders/{key}'
   chorale import --sample internal/tsv/testdata/forge.tsv.zst`
 
 const defaultSampleCap = 1024
@@ -68,13 +76,16 @@ type importCmd struct {
 	skipBad bool
 	json    bool
 	timeout time.Duration
+
+	kafka       string // the template
+	checkpoints string
 }
 
 func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish the messages of an export, skipping those already imported",
+		Short:   "Publish an export or a Kafka topic, skipping what is already imported",
 		Long:    importLong,
 		Example: importExample,
 		Args:    cobra.ExactArgs(1),
@@ -86,7 +97,9 @@ func newImportCmd() *cobra.Command {
 	f.StringVar(&p.name, "name", "", "count as another import than those with a different `name`")
 	f.BoolVar(&p.sample, "sample", false, "read a sample stream, and generate its payloads")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
-	cli.ExperimentalFlags(cmd, "sample", "cap")
+	f.StringVar(&p.kafka, "kafka", "", "read kcat -J, and name the topics by this `template`")
+	f.StringVar(&p.checkpoints, "checkpoints", "imports/kafka", "with --kafka, keep offsets below this `topic`")
+	cli.ExperimentalFlags(cmd, "sample", "cap", "kafka", "checkpoints")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	p.Connection.Timeout = &p.timeout
@@ -97,6 +110,12 @@ func newImportCmd() *cobra.Command {
 func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
 	if cmd.Flags().Changed("cap") && !p.sample {
 		return cli.Usagef("--cap only applies to a sample stream: add --sample")
+	}
+	if cmd.Flags().Changed("kafka") {
+		return p.runKafka(cmd, c, args[0])
+	}
+	if cmd.Flags().Changed("checkpoints") {
+		return cli.Usagef("--checkpoints only applies to the output of kcat: add --kafka")
 	}
 
 	file, err := openText(cmd, args[0])
@@ -125,10 +144,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 
 	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "messages")}
 	pub, err := newPublisher(cmd, c, client.PublisherOptions{
-		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
-			run.bar.Close()
-			cli.Waiting(cmd.ErrOrStderr())(w)
-		},
+		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: run.onWait(cmd),
 	})
 	if err != nil {
 		return err
@@ -226,12 +242,14 @@ func exportEntries(f *os.File) (entries, error) {
 	}
 	defer text.Close()
 
-	head, _ := io.ReadAll(io.LimitReader(text, 64)) // the loop reports a damaged file
+	head, _ := io.ReadAll(io.LimitReader(text, 512)) // the loop reports a damaged file
 	switch {
 	case bytes.HasPrefix(head, []byte(parquetMagic)):
 		return parquetEntries(f, info.Size()), nil
 	case textOutput.Match(head):
 		return nil, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
+	case kcatOutput.Match(head):
+		return nil, cli.Usagef("this is the output of kcat: to import it, add --kafka with a template such as 'orders/{key}'")
 	case sampleStream.Match(head):
 		return nil, errSampleStream
 	}
@@ -240,6 +258,7 @@ func exportEntries(f *os.File) (entries, error) {
 
 var (
 	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT`)
+	kcatOutput   = regexp.MustCompile(`^\{"topic":"[^"]*","partition":`)
 	sampleStream = regexp.MustCompile(`^\d+\t`)
 )
 
@@ -317,12 +336,31 @@ type importRun struct {
 	fits   func(topic string) bool
 	before uint64 // lines that earlier runs have stored
 
-	skipped  uint64 // malformed lines
-	reserved uint64 // messages that stay in their cluster, such as those of the audit log
+	skipped      uint64 // malformed lines
+	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
+	timesDropped uint64 // messages whose headers have no room for the original time
 
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
+	timesKept     uint64 // stored messages with an original time
 	refusedTopic  string // of a line that the cluster has refused, although it has recorded the number
+}
+
+// onWait returns the function that tells the user why the publisher waits.
+func (r *importRun) onWait(cmd *cobra.Command) func(client.Wait) {
+	return func(w client.Wait) {
+		r.bar.Close()
+		cli.Waiting(cmd.ErrOrStderr())(w)
+	}
+}
+
+func (r *importRun) countStored(payloadBytes int, hasTime bool) {
+	r.stored++
+	r.bytes += uint64(payloadBytes)
+	if hasTime {
+		r.timesKept++
+	}
+	r.bar.Add(1)
 }
 
 // publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
@@ -365,8 +403,17 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 				line.number, client.ErrTooManyTopics)
 		}
 
+		// Every export must be importable, even if a message's headers are at their limit.
+		hasTime := line.time != ""
+		if headers := line.headersWithTime(); checkHeaderLimits(headers) == nil {
+			line.Headers = headers
+		} else {
+			hasTime = false
+			r.timesDropped++
+		}
+
 		// The callback uses these copies, so that it doesn't keep the payload.
-		size := uint64(len(line.Payload))
+		size := len(line.Payload)
 		name := line.Topic
 		place := line.number
 		err = pub.PublishFunc(ctx, line.Message, func(_ client.Ack, err error) {
@@ -381,9 +428,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 				return
 			}
 
-			r.bytes += size
-			r.stored++
-			r.bar.Add(1)
+			r.countStored(size, hasTime)
 		})
 		if err != nil {
 			return fmt.Errorf("line %d: %w", line.number, err)
@@ -395,13 +440,15 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
-			Stored   uint64  `json:"stored"`
-			Bytes    uint64  `json:"bytes"`
-			Seconds  float64 `json:"seconds"`
-			Before   uint64  `json:"stored_before"`
-			Skipped  uint64  `json:"skipped_lines"`
-			Reserved uint64  `json:"reserved_messages"`
-		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved})
+			Stored       uint64  `json:"stored"`
+			Bytes        uint64  `json:"bytes"`
+			Seconds      float64 `json:"seconds"`
+			Before       uint64  `json:"stored_before"`
+			Skipped      uint64  `json:"skipped_lines"`
+			Reserved     uint64  `json:"reserved_messages"`
+			TimesKept    uint64  `json:"times_kept"`
+			TimesDropped uint64  `json:"times_dropped"`
+		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped})
 	}
 
 	text := cli.Plural(r.stored, "message") + " stored"
@@ -417,6 +464,14 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	}
 	if r.reserved > 0 {
 		text += fmt.Sprintf("; %s of reserved topics left out", cli.Plural(r.reserved, "message"))
+	}
+
+	if r.timesKept > 0 {
+		text += fmt.Sprintf("\nMessages get the time of the import. The original time of %s is in the header %s.",
+			cli.Plural(r.timesKept, "message"), originalTimeHeader)
+	}
+	if r.timesDropped > 0 {
+		text += fmt.Sprintf("\nThe headers of %s had no room for the original time.", cli.Plural(r.timesDropped, "message"))
 	}
 	_, err := fmt.Fprintln(cmd.ErrOrStderr(), text)
 	return err

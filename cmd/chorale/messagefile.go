@@ -10,6 +10,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"chorale/client"
@@ -30,13 +31,14 @@ const maxJSONLineBytes = 7 * message.MaxRecordBytes
 type entry struct {
 	client.Message
 	number uint64 // of its line or row, from 1
+	time   string // as the file has it, or ""
 }
 
 // entries iterates over a file. For a malformed entry, it yields a *tsv.LineError and continues. It stops after any
 // other error. A message is valid until the next one.
 type entries = iter.Seq2[entry, error]
 
-// jsonLine is what subscribe --json, export and the HTTP API write. Only topic, headers and payload can be published.
+// jsonLine is what subscribe --json, export and the HTTP API write. Only topic, headers, payload and time are used.
 // The other fields are declared so that parseJSON doesn't refuse them as unknown.
 type jsonLine struct {
 	jsonMessage
@@ -54,7 +56,7 @@ var errNoMessage = errors.New("the line has no message")
 var otherEvents = []string{"opened", "epoch", "trimmed", "expired", "deleted", "progress", "live", "end"}
 
 // parseJSON returns the message of a line. It refuses unknown fields, because a misspelled one would lose data.
-func parseJSON(text []byte) (m client.Message, err error) {
+func parseJSON(text []byte) (m entry, err error) {
 	if !utf8.Valid(text) { // encoding/json would replace such bytes
 		return m, errors.New("invalid UTF-8: put a binary payload into payload_base64")
 	}
@@ -82,7 +84,10 @@ func parseJSON(text []byte) (m client.Message, err error) {
 	if line.Topic == "" {
 		return m, errors.New(`no topic: want an object such as {"topic": "a/b", "payload": "text"}`)
 	}
-	return line.decode()
+
+	m.time = line.Time
+	m.Message, err = line.decode()
+	return m, err
 }
 
 // decode is the inverse of printJSON, without seq, prev, time and publisher.
@@ -137,22 +142,24 @@ func jsonEntries(r io.Reader) entries {
 
 		lines := bufio.NewScanner(text)
 		lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
-		e := entry{}
+		number := uint64(0)
 		for lines.Scan() {
-			e.number++
+			number++
+			var e entry
 			line, err := bom.Strip(lines.Text())
 			if err == nil && strings.TrimSpace(line) == "" {
 				continue
 			} else if err == nil {
-				e.Message, err = parseJSON([]byte(line))
+				e, err = parseJSON([]byte(line))
 			}
+			e.number = number
 			if err != errNoMessage && !yield(e, malformed(e.number, err)) {
 				return
 			}
 		}
 
 		if err := lines.Err(); err != nil {
-			yield(entry{}, fmt.Errorf("after line %d: %w", e.number, err))
+			yield(entry{}, fmt.Errorf("after line %d: %w", number, err))
 		}
 	}
 }
@@ -173,7 +180,8 @@ func sampleEntries(r io.Reader, size int64) entries {
 			if err == nil {
 				payload = line.Payload(payload[:0], size)
 			}
-			if !yield(entry{client.Message{Topic: line.Topic, Payload: payload}, line.Number}, err) {
+			m := client.Message{Topic: line.Topic, Payload: payload}
+			if !yield(entry{m, line.Number, formatOriginalTime(time.Unix(line.Time, 0))}, err) {
 				return
 			}
 		}

@@ -32,7 +32,7 @@ type parquetRow struct {
 	parquetContent
 }
 
-// parquetContent has the columns that an import reads.
+// parquetContent has the columns that an import reads, except for the time.
 type parquetContent struct {
 	Topic         string          `parquet:"topic,dict"`
 	Headers       []parquetHeader `parquet:"headers,list"`
@@ -95,23 +95,36 @@ func (p *parquetWriter) Close() error { return p.rows.Close() }
 func parquetEntries(r io.ReaderAt, size int64) entries {
 	return func(yield func(entry, error) bool) {
 		var rows *parquet.GenericReader[parquetContent]
-		err := guarded(func() (err error) {
-			rows, err = openParquet(r, size)
+		var times parquetTimes
+		err := guarded(func() error {
+			file, err := openParquet(r, size)
+			if err != nil {
+				return err
+			}
+			rows = parquet.NewGenericReader[parquetContent](file)
+			times, err = openParquetTimes(file)
 			return err
 		})
 
 		for number := uint64(0); err == nil; {
 			batch := make([]parquetContent, rowsPerRead)
-			n := 0
-			err = guarded(func() (err error) {
-				n, err = rows.Read(batch)
+			var batchTimes []string // one for each row that was read
+			err = guarded(func() error {
+				n, err := rows.Read(batch)
+				for range n {
+					at, err := times.next()
+					if err != nil {
+						return err
+					}
+					batchTimes = append(batchTimes, at)
+				}
 				return err
 			})
 
-			for _, row := range batch[:n] {
+			for i, at := range batchTimes {
 				number++
-				m, bad := row.decode()
-				if !yield(entry{m, number}, malformed(number, bad)) {
+				m, bad := batch[i].decode()
+				if !yield(entry{m, number, at}, malformed(number, bad)) {
 					return
 				}
 			}
@@ -123,7 +136,7 @@ func parquetEntries(r io.ReaderAt, size int64) entries {
 	}
 }
 
-func openParquet(r io.ReaderAt, size int64) (*parquet.GenericReader[parquetContent], error) {
+func openParquet(r io.ReaderAt, size int64) (*parquet.File, error) {
 	file, err := parquet.OpenFile(r, size, parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
 	if err != nil {
 		return nil, err
@@ -142,7 +155,7 @@ func openParquet(r io.ReaderAt, size int64) (*parquet.GenericReader[parquetConte
 		return nil, errors.New("its headers must be a standard list of structs with key and value: " +
 			"convert the column, or leave it out")
 	}
-	return parquet.NewGenericReader[parquetContent](file), nil
+	return file, nil
 }
 
 // guarded turns a panic into an error. The Parquet library panics if a file's columns have unexpected types.

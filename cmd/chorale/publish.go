@@ -278,7 +278,7 @@ func (p *publishCmd) parseLine(line string) (client.Message, error) {
 		} else if err != nil && err != errNoMessage {
 			err = fmt.Errorf("%w. If the whole line is the payload, give the topic as an argument", err)
 		}
-		return m, err
+		return m.Message, err
 	case !hasTab:
 		return client.Message{}, errors.New("no tab: want topic, tab, payload, or give the topic as an argument")
 	}

@@ -1,0 +1,344 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"chorale/client"
+	"chorale/client/admin"
+	"chorale/cmd/internal/cli"
+	"chorale/cmd/internal/kcat"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/tsv"
+
+	"github.com/spf13/cobra"
+)
+
+// This file is "chorale import --kafka". kcat's output differs from run to run, so its hash can't identify it. Instead,
+// each atomic batch ends with a checkpoint that says which offsets are stored, as in a mirror. Its condition is the seq
+// of the previous checkpoint, so two imports can't both store the same records.
+
+// An import stores its pending messages when they reach one of these limits.
+const (
+	kafkaBatchBytes    = 1 << 20
+	kafkaBatchMessages = 4096
+	kafkaBatchDelay    = 100 * time.Millisecond
+)
+
+// kafkaImport is the state of one import from Kafka.
+type kafkaImport struct {
+	importRun
+	client       *client.Client
+	publisher    *publisher
+	template     kcat.Template
+	payloadLimit int
+
+	sources                       map[string]*kafkaSource // by Kafka topic
+	pendingBytes, pendingMessages int                     // of all sources
+}
+
+// kafkaSource is the state of one Kafka topic.
+type kafkaSource struct {
+	checkpointTopic string
+	checkpointSeq   uint64
+	progress        *kcat.Progress // includes the pending messages
+	pending         []entry
+}
+
+// kafkaLine has a record, a *tsv.LineError, or the error that has ended the input.
+type kafkaLine struct {
+	kcat.Record
+	number uint64
+	err    error
+}
+
+func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, file string) error {
+	k := kafkaImport{client: c, template: kcat.Template(p.kafka), sources: map[string]*kafkaSource{}}
+	if p.sample || p.name != "" {
+		return cli.Usagef("--sample and --name don't apply to --kafka: to store records once more, choose new --checkpoints")
+	}
+	if err := k.template.Check(); err != nil {
+		return cli.Usagef("--kafka: %v", err)
+	}
+	if err := topic.CheckPublishable(p.checkpoints); err != nil {
+		return cli.Usagef("--checkpoints: %v", err)
+	}
+
+	in := cmd.InOrStdin()
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return &cli.UsageError{Err: err}
+		}
+		defer f.Close()
+		in = f
+	}
+
+	ctx, stop := context.WithCancel(cmd.Context())
+	defer stop()
+	status, err := admin.New(c).Status(ctx, "")
+	if err != nil {
+		return err
+	}
+	k.payloadLimit = cmp.Or(int(status.GetSettings().GetPayloadLimit()), message.MaxPayloadBytes)
+
+	k.importRun = importRun{importCmd: p, bar: cli.NewProgress(cmd.ErrOrStderr(), 0, "messages")}
+	k.publisher, err = newPublisher(cmd, c, client.PublisherOptions{GiveUpAfter: p.timeout, OnWait: k.onWait(cmd)})
+	if err != nil {
+		return err
+	}
+	defer k.publisher.Close(ctx)
+
+	lines := make(chan kafkaLine, 16)
+	go readKafkaLines(ctx, in, lines)
+
+	begun := time.Now()
+	err = k.storeLines(ctx, lines)
+	k.bar.Close()
+	return cmp.Or(err, k.report(cmd, time.Since(begun)))
+}
+
+// readKafkaLines sends the lines of a plain or compressed input, and then closes the channel.
+func readKafkaLines(ctx context.Context, in io.Reader, out chan<- kafkaLine) {
+	defer close(out)
+	send := func(line kafkaLine) {
+		select {
+		case out <- line:
+		case <-ctx.Done():
+		}
+	}
+
+	text, err := tsv.Decompress(in)
+	if err != nil {
+		send(kafkaLine{err: err})
+		return
+	}
+	defer text.Close()
+
+	lines := bufio.NewScanner(text)
+	lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
+	number := uint64(0)
+	for ctx.Err() == nil && lines.Scan() {
+		number++
+		if len(bytes.TrimSpace(lines.Bytes())) > 0 {
+			record, err := kcat.Parse(lines.Bytes())
+			send(kafkaLine{record, number, malformed(number, err)})
+		}
+	}
+	if err := lines.Err(); err != nil {
+		send(kafkaLine{err: fmt.Errorf("after line %d: %w", number, err)})
+	}
+}
+
+// storeLines imports the lines up to the first one that it refuses.
+func (k *kafkaImport) storeLines(ctx context.Context, lines <-chan kafkaLine) error {
+	var due <-chan time.Time // nil while nothing waits
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+
+		case <-due:
+			due = nil
+			if err := k.flush(ctx); err != nil {
+				return err
+			}
+
+		case line, open := <-lines:
+			if !open {
+				return cmp.Or(ctx.Err(), k.flush(ctx))
+			}
+			if err := k.storeLine(ctx, line); err != nil {
+				return err
+			}
+			if due == nil {
+				due = time.After(kafkaBatchDelay)
+			}
+		}
+	}
+}
+
+// storeLine handles one line. If it refuses the line, it stores the earlier ones first.
+func (k *kafkaImport) storeLine(ctx context.Context, line kafkaLine) error {
+	if k.pendingMessages == kafkaBatchMessages || k.pendingBytes+len(line.Payload) > kafkaBatchBytes {
+		if err := k.flush(ctx); err != nil {
+			return err
+		}
+	}
+
+	err := k.add(ctx, line)
+	switch bad := errors.As(err, new(*tsv.LineError)); {
+	case err == nil:
+		return nil
+	case bad && k.skipBad:
+		k.skipped++
+		return nil
+	case bad:
+		err = fmt.Errorf("%w\nThe earlier lines are stored, and you can repeat the import. "+
+			"Use --skip-bad to leave such lines out", err)
+	}
+	return cmp.Or(k.flush(ctx), err)
+}
+
+// add appends a line to the pending messages, unless it is stored already.
+func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
+	if line.err != nil {
+		return line.err
+	}
+	source, err := k.source(ctx, line.Topic)
+	if err != nil {
+		return err
+	}
+
+	switch stored, err := source.progress.Has(line.Record); {
+	case errors.Is(err, kcat.ErrOutOfOrder):
+		return malformed(line.number, fmt.Errorf("offset %d of partition %d would be out of order: %w. "+
+			"To start over, delete the imported topics and %s", line.Offset, line.Partition, err, source.checkpointTopic))
+	case err != nil:
+		return fmt.Errorf("line %d: %w. If the Kafka topic %s was created again or is in another cluster, "+
+			"choose new --checkpoints", line.number, err, line.Topic)
+	case stored:
+		k.before++
+		k.bar.Add(1)
+		return nil
+	}
+
+	e, err := k.entryOf(line)
+	if err != nil {
+		return malformed(line.number, err)
+	}
+	source.progress.Add(line.Record)
+	source.pending = append(source.pending, e)
+	k.pendingMessages++
+	k.pendingBytes += len(e.Topic) + message.Draft{Headers: e.Headers, Payload: e.Payload}.EncodedBytes()
+	return nil
+}
+
+// entryOf returns the message of a line. It checks the limits, because the cluster would refuse the whole atomic batch.
+func (k *kafkaImport) entryOf(line kafkaLine) (e entry, err error) {
+	e.number = line.number
+	if line.Time != kcat.NoTime {
+		e.time = formatOriginalTime(time.UnixMilli(line.Time))
+	}
+	e.Message, err = k.template.Message(line.Record)
+	if err != nil {
+		return e, err
+	}
+	e.Headers = e.headersWithTime()
+
+	switch {
+	case strings.HasPrefix(e.Topic, k.checkpoints+"/"):
+		return e, fmt.Errorf("the topic %s is among the checkpoints: choose another template or other --checkpoints", e.Topic)
+	case len(e.Payload) > k.payloadLimit:
+		return e, fmt.Errorf("the payload has %s, but the limit is %s: raise it with chorale settings set payload-limit",
+			message.Size(len(e.Payload)), message.Size(k.payloadLimit))
+	}
+	return e, checkHeaderLimits(e.Headers)
+}
+
+// source returns the state of a Kafka topic. The first call for a topic reads its checkpoints.
+func (k *kafkaImport) source(ctx context.Context, name string) (*kafkaSource, error) {
+	if s := k.sources[name]; s != nil {
+		return s, nil
+	}
+
+	s := &kafkaSource{checkpointTopic: k.checkpoints + "/" + name, progress: kcat.NewProgress(k.template)}
+	err := k.restore(ctx, s, client.Latest())
+	if err == nil && !s.progress.Complete() {
+		err = k.restore(ctx, s, client.First())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("can't use the topic %s for checkpoints: %w\n"+
+			"Other --checkpoints start a separate import, which stores all records", s.checkpointTopic, err)
+	}
+
+	k.sources[name] = s
+	return s, nil
+}
+
+// restore applies the checkpoints of a source. It accepts gaps, because Progress refuses the offsets that it lacks.
+func (k *kafkaImport) restore(ctx context.Context, s *kafkaSource, from client.Start) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(k.timeout, func() { cancel(client.ErrUnavailable) })
+	defer silence.Stop()
+
+	sub, err := k.client.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{s.checkpointTopic}, From: from, Until: client.AtTip(), OnExpired: func(client.Gap) {},
+	})
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+	defer sub.Close()
+
+	for d, err := range sub.Messages(ctx) {
+		if err != nil {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+		if err := s.progress.Restore(d.Payload); err != nil {
+			return err
+		}
+		s.checkpointSeq = d.Seq
+		silence.Reset(k.timeout)
+	}
+	return nil
+}
+
+// flush stores all pending messages. After an error, the import must end. The next one learns from the checkpoints
+// what was stored.
+func (k *kafkaImport) flush(ctx context.Context) error {
+	for _, s := range k.sources {
+		if len(s.pending) == 0 {
+			continue
+		}
+		if err := k.commit(ctx, s); err != nil {
+			return fmt.Errorf("lines %d to %d: %w", s.pending[0].number, s.pending[len(s.pending)-1].number, err)
+		}
+
+		for _, e := range s.pending {
+			k.countStored(len(e.Payload), e.time != "")
+		}
+		s.pending = nil
+	}
+
+	k.pendingBytes, k.pendingMessages = 0, 0
+	return nil
+}
+
+// commit stores the pending messages of a source atomically with a checkpoint.
+func (k *kafkaImport) commit(ctx context.Context, s *kafkaSource) error {
+	checkpoint, err := s.progress.Checkpoint()
+	if err != nil {
+		return err
+	}
+
+	batch := make([]client.Message, 0, len(s.pending)+1)
+	for _, e := range s.pending {
+		batch = append(batch, e.Message)
+	}
+	batch = append(batch, client.Message{Topic: s.checkpointTopic, Payload: checkpoint, ExpectedLastSeq: &s.checkpointSeq})
+
+	ack, err := k.publisher.PublishAtomic(ctx, batch...).Wait(ctx)
+	switch conflict, failed := errors.AsType[*client.ConditionError](err); {
+	case failed && conflict.LastSeq == 0:
+		return fmt.Errorf("the checkpoints in %s have expired or were deleted, so a new run would store all input: "+
+			"start kcat after the stored offsets, with -o",
+			s.checkpointTopic)
+	case failed:
+		return fmt.Errorf("another import has written to %s: run only one at a time", s.checkpointTopic)
+	case err != nil:
+		return fmt.Errorf("%w\nYou can repeat the import: it continues after its last checkpoint", err)
+	}
+
+	s.checkpointSeq = ack.Seq + uint64(len(s.pending))
+	return nil
+}
