@@ -52,6 +52,7 @@ type kafkaSource struct {
 	checkpointSeq   uint64
 	progress        *kcat.Progress // includes the pending messages
 	pending         []entry
+	incomplete      bool // retention has removed checkpoints that progress needs
 }
 
 // kafkaLine has a record, a *tsv.LineError, or the error that has ended the input.
@@ -200,6 +201,9 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 	}
 
 	switch stored, err := source.progress.Has(line.Record); {
+	case errors.Is(err, kcat.ErrOutOfOrder) && source.incomplete:
+		return malformed(line.number, fmt.Errorf("can't tell whether offset %d of partition %d is stored: "+
+			"retention has removed older checkpoints from %s", line.Offset, line.Partition, source.checkpointTopic))
 	case errors.Is(err, kcat.ErrOutOfOrder):
 		return malformed(line.number, fmt.Errorf("offset %d of partition %d would be out of order: %w. "+
 			"To start over, delete the imported topics and %s", line.Offset, line.Partition, err, source.checkpointTopic))
@@ -261,6 +265,7 @@ func (k *kafkaImport) source(ctx context.Context, name string) (*kafkaSource, er
 			"Other --checkpoints start a separate import, which stores all records", s.checkpointTopic, err)
 	}
 
+	s.incomplete = !s.progress.Complete()
 	k.sources[name] = s
 	return s, nil
 }
