@@ -2,6 +2,7 @@ package main
 
 import (
 	"archive/tar"
+	"archive/zip"
 	"bytes"
 	"cmp"
 	"compress/gzip"
@@ -13,7 +14,7 @@ import (
 	"time"
 )
 
-// This file builds the .tar.gz of a release, and has the helpers that images and charts share with it. Two builds of a
+// This file builds the .tar.gz of a release, and has the helpers that other artifacts share with it. Two builds of a
 // commit must have the same bytes. So files are sorted, get the commit's time (p.time), and take no owner or mode from
 // the disk.
 
@@ -37,6 +38,20 @@ func (f file) writeTo(dir string) error {
 		return err
 	}
 	return os.WriteFile(name, f.data, f.perm())
+}
+
+// readTree returns the files below dir. Their names include dir.
+func readTree(fsys fs.FS, dir string) ([]file, error) {
+	var files []file
+	err := fs.WalkDir(fsys, dir, func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := fs.ReadFile(fsys, name)
+		files = append(files, file{name: name, data: data})
+		return err
+	})
+	return files, err
 }
 
 // archive returns the binary and its documents as a compressed tar file with one directory.
@@ -66,6 +81,26 @@ func tarFiles(prefix string, files []file, modified time.Time) ([]byte, error) {
 			return nil, err
 		}
 		if _, err := w.Write(f.data); err != nil {
+			return nil, err
+		}
+	}
+
+	err := w.Close()
+	return buf.Bytes(), err
+}
+
+// zipFiles returns a zip file with the files in the given order.
+func zipFiles(files []file, modified time.Time) ([]byte, error) {
+	var buf bytes.Buffer
+	w := zip.NewWriter(&buf)
+	for _, f := range files {
+		h := &zip.FileHeader{Name: f.name, Method: zip.Deflate, Modified: modified}
+		h.SetMode(f.perm())
+		entry, err := w.CreateHeader(h)
+		if err != nil {
+			return nil, err
+		}
+		if _, err := entry.Write(f.data); err != nil {
 			return nil, err
 		}
 	}

@@ -146,7 +146,7 @@ func (p *project) legalFiles(b *binary) ([]file, error) {
 // documentPatterns selects the documents that come with a binary, in git's syntax. Errors and alerts name their paths.
 // It includes the files that the guides tell users to copy, and those from which other languages generate a client.
 var documentPatterns = []string{
-	":(glob)*.md", "docs/*.md", "docs/img", "docs/examples", "client/python/README.md", "jepsen/README.md",
+	":(glob)*.md", "docs/*.md", "docs/img", "docs/examples", "client/*/README.md", "jepsen/README.md",
 	"deploy/*.md", "deploy/monitoring", "deploy/proxy", "deploy/compose.yaml", "deploy/helm/chorale/values.yaml",
 	"deploy/packaging/cluster.conf", "deploy/packaging/chorale.service", "deploy/packaging/preinstall.sh",
 	"api/*.proto", "node/web/openapi.json",

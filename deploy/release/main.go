@@ -1,7 +1,7 @@
-// Release builds the files of a release: archives, packages, container images, the Python wheel, the Helm chart,
+// Release builds the files of a release: archives, packages, container images, the clients, the Helm chart,
 // notices, bills of materials and checksums. Run it with make release; RELEASING.md explains the steps.
 //
-// The output depends only on the commit, the version and the Go toolchain. So every file gets the time of the commit
+// The output depends only on the commit, the version and the compilers. So every file gets the time of the commit
 // and a fixed mode, and lists are sorted.
 package main
 
@@ -13,6 +13,7 @@ import (
 	"io/fs"
 	"log"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,9 +29,13 @@ var allTargets = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/
 type artifact struct {
 	name      string
 	linuxOnly bool
+	tools     []tool
 	once      func(*project) (file, error)
 	perTarget func(*project, *binary) (file, error)
 }
+
+// A tool is a program that an artifact needs, apart from Go and git.
+type tool struct{ program, debianPackage string }
 
 var allArtifacts = []artifact{
 	{name: "archive", perTarget: archive},
@@ -40,6 +45,10 @@ var allArtifacts = []artifact{
 	{name: "sbom", perTarget: sbom},
 	{name: "notices", perTarget: notices},
 	{name: "wheel", once: wheel},
+	{name: "npm", once: npmArchive, tools: []tool{{"node", "nodejs"}, {"tsc", "node-typescript"}}},
+	{name: "jar", once: jar, tools: []tool{{"javac", "default-jdk-headless"}, {"mvn", "maven"}}},
+	{name: "pom", once: pom},
+	{name: "sources-jar", once: sourcesJar},
 	{name: "chart", once: chart},
 }
 
@@ -112,6 +121,9 @@ func choose[T any](what, list string, all []T, name func(T) string) ([]T, error)
 
 // build writes the artifacts and their checksums to the directory out. It builds them concurrently.
 func build(p *project, out string, targets []string, artifacts []artifact) error {
+	if err := checkTools(artifacts); err != nil {
+		return err
+	}
 	jobs := plan(p, targets, artifacts)
 	if len(jobs) == 0 {
 		return errors.New("nothing to build: packages and images exist only for Linux targets")
@@ -145,6 +157,33 @@ func build(p *project, out string, targets []string, artifacts []artifact) error
 		log.Print(filepath.Join(out, f.name))
 	}
 	return nil
+}
+
+// checkTools reports all missing tools, before the compilers have run for minutes.
+func checkTools(artifacts []artifact) error {
+	var missing string
+	var possible []string
+	for _, a := range artifacts {
+		complete := true
+		for _, t := range a.tools {
+			if _, err := exec.LookPath(t.program); err != nil {
+				missing += fmt.Sprintf("\n  - The artifact %s needs %s (in Debian: %s).", a.name, t.program, t.debianPackage)
+				complete = false
+			}
+		}
+		if complete {
+			possible = append(possible, a.name)
+		}
+	}
+	if missing == "" {
+		return nil
+	}
+
+	advice := "Install them"
+	if len(possible) > 0 {
+		advice += ", or build the rest with ARTIFACTS=" + strings.Join(possible, ",")
+	}
+	return fmt.Errorf("programs are missing:%s\n%s", missing, advice)
 }
 
 // plan returns a function for each file to build.

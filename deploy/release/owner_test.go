@@ -37,6 +37,8 @@ func TestOwnersDecisions(t *testing.T) {
 	repo.run(t, "make set-license FILE=bin/terms SPDX=LicenseRef-Test; ! git grep LicenseRef-Mistake -- ':!*_test.go'")
 	repo.run(t, "make set-module MODULE=$M")
 	repo.run(t, `sed -i 's/^version = .*/version = "0.1.0"/' `+pyprojectFile)
+	repo.run(t, `sed -i 's/^  "version": .*/  "version": "0.1.0",/' `+packageFile)
+	repo.run(t, `sed -i 's|^  <version>.*|  <version>0.1.0</version>|' `+pomFile)
 	repo.run(t, "sed -i 's/TO BE FILLED IN.*/security@example.com**/' SECURITY.md")
 	repo.run(t, "git add -A; git commit -q -m Release; git tag v0.1.0")
 
@@ -49,6 +51,16 @@ func TestOwnersDecisions(t *testing.T) {
 	t.Run("protobuf", func(t *testing.T) {
 		need(t, "protoc --version")
 		repo.run(t, "make generate NAME=proto; git diff --exit-code -I '^//.*protoc'; git checkout -q .")
+	})
+	t.Run("clients", func(t *testing.T) {
+		repo.run(t, "cat "+packageFile+" "+pomFile, `"license": "LicenseRef-Test"`, "<name>LicenseRef-Test<")
+		need(t, "tsc --version && jar --version")
+		repo.run(t, "make release FINAL=1 ARTIFACTS=npm,pom,sources-jar OUT=bin/clients")
+		out := shell{dir: filepath.Join(repo.dir, "bin/clients")}
+		out.run(t, "tar xzf *.tgz; cd package; cat LICENSE package.json; ! grep private package.json",
+			"Terms for a test.", `"license": "LicenseRef-Test"`, "https://"+testModule)
+		out.run(t, "jar xf *.jar; cat META-INF/LICENSE *.pom; test $(grep -c '<licenses>' *.pom) = 1",
+			"Terms for a test.", "<name>LicenseRef-Test<", "https://"+testModule)
 	})
 	t.Run("release", func(t *testing.T) {
 		repo.run(t, "make release FINAL=1 ARTIFACTS=archive,sbom,wheel TARGETS="+hostTarget)
@@ -74,7 +86,8 @@ func install(t *testing.T, repo shell) {
 
 	must.OK(t, file{name: "main.go", data: []byte(strings.ReplaceAll(useClient, "MODULE", testModule))}.writeTo(user.dir))
 	user.run(t, "go mod init hello; go get $M/client@v0.1.0; go build")
-	user.run(t, "./hello "+serve(t, filepath.Join(user.dir, "chorale")), "a hello")
+	api, _ := serve(t, filepath.Join(user.dir, "chorale"))
+	user.run(t, "./hello "+api, "a hello")
 	required := user.run(t, "cat go.mod")
 	t.Log("a program with the client has this go.mod:\n", required)
 	if heavy := regexp.MustCompile(`hashicorp/raft|cel-go|parquet|minio|prometheus`).FindString(required); heavy != "" {
@@ -102,8 +115,8 @@ func publish(t *testing.T, repo string) string {
 	return proxy
 }
 
-// serve runs a cluster of one node until the test ends, and returns its address.
-func serve(t *testing.T, program string) string {
+// serve runs a cluster of one node until the test ends, and returns its addresses.
+func serve(t *testing.T, program string) (api, http string) {
 	args := []string{"serve", "--data", t.TempDir(), "--bootstrap-expect", "1"}
 	var listeners []net.Listener
 	for _, flag := range []string{"--api-addr", "--http-addr", "--raft-addr", "--gossip-addr"} {
@@ -117,9 +130,9 @@ func serve(t *testing.T, program string) string {
 	node := exec.CommandContext(t.Context(), program, args...)
 	must.OK(t, node.Start())
 	t.Cleanup(func() { _ = node.Wait() }) // the end of the test kills it
-	addr := listeners[0].Addr().String()
-	shell{}.run(t, program+" status --ready --wait 2m --addr "+addr)
-	return addr
+	api = listeners[0].Addr().String()
+	shell{}.run(t, program+" status --ready --wait 2m --addr "+api)
+	return api, listeners[1].Addr().String()
 }
 
 const useClient = `package main

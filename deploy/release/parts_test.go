@@ -61,4 +61,15 @@ func TestInvalidArguments(t *testing.T) {
 	wantError(t, run("../..", out, "0.1.0", "", "msi", false), "Choose from: archive")
 	wantError(t, run("../..", out, "0.1.0", "darwin/arm64", "deb", false), "nothing to build")
 	wantError(t, run("../..", out, "0.0.0", "", "wheel", true), "doesn't have the tag v0.0.0")
+	for _, name := range []string{pyprojectFile, packageFile, pomFile} {
+		wantError(t, run("../..", out, "0.0.0", "", "wheel", true), name+" doesn't have the version 0.0.0")
+	}
+}
+
+func TestMissingTools(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	err := build(nil, t.TempDir(), allTargets, allArtifacts)
+	wantError(t, err, "npm needs tsc (in Debian: node-typescript)")
+	wantError(t, err, "jar needs mvn")
+	wantError(t, err, ",wheel,pom,")
 }

@@ -44,7 +44,7 @@ type project struct {
 	manuals  func() ([]file, error)
 }
 
-// versionPattern allows only versions that Go, Debian, RPM and Python all put in the same order.
+// versionPattern allows only versions that Go, Debian, RPM, Python, npm and Maven all put in the same order.
 var versionPattern = regexp.MustCompile(`^(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-(alpha|beta|rc)\.[1-9]\d*)?$`)
 
 // openProject reads the settings and the commit of a checkout. An empty version means the commit's tag, or else 0.0.0.
@@ -131,12 +131,30 @@ func (p *project) blockers() ([]string, error) {
 		list = append(list, "The commit doesn't have the tag v"+p.version+".")
 	}
 
-	py, err := p.pyproject()
-	if err != nil {
-		return nil, err
-	}
-	if want := pythonVersion(p.version); py.Version != want {
-		list = append(list, fmt.Sprintf("%s has the version %s, not %s.", pyprojectFile, py.Version, want))
+	outdated, err := p.outdatedClients()
+	return append(list, outdated...), err
+}
+
+// outdatedClients describes each client whose sources name another version than the release. Its artifact has the right
+// one anyway, but a client that is installed from the tag wouldn't.
+func (p *project) outdatedClients() ([]string, error) {
+	var list []string
+	for _, client := range []struct {
+		file    string
+		version *regexp.Regexp
+		want    string
+	}{
+		{pyprojectFile, regexp.MustCompile(`(?m)^version = "(.*)"`), pythonVersion(p.version)},
+		{packageFile, regexp.MustCompile(`(?m)^  "version": "(.*)"`), p.version},
+		{pomFile, pomVersion, p.version},
+	} {
+		text, err := p.read(client.file)
+		if err != nil {
+			return nil, err
+		}
+		if match := client.version.FindSubmatch(text); match == nil || string(match[1]) != client.want {
+			list = append(list, fmt.Sprintf("%s doesn't have the version %s.", client.file, client.want))
+		}
 	}
 	return list, nil
 }
@@ -195,6 +213,23 @@ func (p *project) tracked(dir string, patterns ...string) ([]file, error) {
 	return files, nil
 }
 
+// copyTracked copies the files below dir that git knows to a temporary directory, and returns it. A compiler then sees
+// no leftovers of earlier builds, and leaves none.
+func (p *project) copyTracked(dir string) (string, error) {
+	files, err := p.tracked(dir)
+	if err != nil {
+		return "", err
+	}
+
+	target := filepath.Join(p.tmp, dir)
+	for _, f := range files {
+		if err := f.writeTo(target); err != nil {
+			return "", err
+		}
+	}
+	return target, nil
+}
+
 func (p *project) git(args ...string) (string, error) {
 	out, err := p.output(nil, "git", args...)
 	return string(bytes.TrimSpace(out)), err
@@ -207,7 +242,8 @@ func (p *project) output(env []string, program string, args ...string) ([]byte, 
 	cmd.Dir, cmd.Env, cmd.Stderr = p.root, env, &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w\n%s", cmd, err, bytes.TrimSpace(stderr.Bytes()))
+		// Maven and tsc print their errors to standard output.
+		return nil, fmt.Errorf("%s: %w\n%s\n%.4000s", cmd, err, bytes.TrimSpace(stderr.Bytes()), bytes.TrimSpace(out))
 	}
 	return out, nil
 }

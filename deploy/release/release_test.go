@@ -55,12 +55,13 @@ func slowOnLinux(t *testing.T) {
 }
 
 // TestArtifacts builds a release for this machine, and opens each file with the program that a user would use.
+// The artifacts that need other compilers are left to TestClients.
 func TestArtifacts(t *testing.T) {
 	slowOnLinux(t)
 	// No real release has this version, so docker load replaces no real image.
 	const version, base = "0.0.1-rc.2", "chorale_0.0.1-rc.2_linux_" + runtime.GOARCH
 	out := shell{dir: t.TempDir()}
-	must.OK(t, run("../..", out.dir, version, hostTarget, "", false))
+	must.OK(t, run("../..", out.dir, version, hostTarget, "archive,deb,rpm,image,sbom,notices,wheel,chart", false))
 	out.run(t, "sha256sum --check --strict SHA256SUMS; test $(ls | wc -l) = $(($(wc -l <SHA256SUMS) + 1))")
 	out.run(t, "tar xzf "+base+".tar.gz; "+base+"/chorale version", "chorale v"+version+" ")
 	out.run(t, "cd "+base+"; cmp THIRD-PARTY-NOTICES ../*.notices.txt; cat THIRD-PARTY-NOTICES",

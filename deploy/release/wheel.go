@@ -1,8 +1,6 @@
 package main
 
 import (
-	"archive/zip"
-	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
@@ -103,21 +101,8 @@ func wheel(p *project) (file, error) {
 	}
 	files = append(files, file{name: info + "RECORD", data: append(record, info+"RECORD,,\n"...)})
 
-	var buf bytes.Buffer
-	w := zip.NewWriter(&buf)
-	for _, f := range files {
-		h := &zip.FileHeader{Name: f.name, Method: zip.Deflate, Modified: p.time}
-		h.SetMode(f.perm())
-		entry, err := w.CreateHeader(h)
-		if err != nil {
-			return file{}, err
-		}
-		if _, err := entry.Write(f.data); err != nil {
-			return file{}, err
-		}
-	}
-	err = w.Close()
-	return file{name: base + "-py3-none-any.whl", data: buf.Bytes()}, err
+	data, err := zipFiles(files, p.time)
+	return file{name: base + "-py3-none-any.whl", data: data}, err
 }
 
 func (p *project) wheelMetadata(py pyproject) ([]byte, error) {

@@ -1,7 +1,7 @@
 // Setlicense gives the project a licence. Run it with make set-license.
 //
-// It copies the text to the root of the repository and to the Python client, which can be installed on its own. It
-// writes the identifier to pyproject.toml, and to project.json, from which make release takes it for all metadata.
+// It copies the text to the root of the repository and to each client that can be installed on its own. It writes the
+// identifier to the clients' metadata, and to project.json, from which make release takes it for all artifacts.
 package main
 
 import (
@@ -28,7 +28,7 @@ func main() {
 	if err := setLicense(*root, *file, *spdx); err != nil {
 		log.Fatal("set-license: ", err)
 	}
-	log.Printf("The licence is %s. Commit the changes and the two new files: git add -A", *spdx)
+	log.Printf("The licence is %s. Commit the changes and the new files: git add -A", *spdx)
 }
 
 // setLicense writes nothing unless it can convert all files.
@@ -53,12 +53,25 @@ func setLicense(root, file, spdx string) error {
 	}
 
 	const pyproject = "client/python/pyproject.toml"
-	files := map[string][]byte{"LICENSE": text, "client/python/LICENSE": text}
+	files := map[string][]byte{
+		"LICENSE":                   text,
+		"client/java/LICENSE":       text,
+		"client/python/LICENSE":     text,
+		"client/typescript/LICENSE": text,
+	}
 	for _, e := range []struct{ file, pattern, replacement string }{
 		{"deploy/release/project.json", `"license": ".*"`, `"license": "SPDX"`},
 		{pyproject, `(?m)^(readme = .*\n)(license = .*\n)?`, "${1}license = \"SPDX\"\n"},
 		// Older versions of setuptools refuse an SPDX expression.
 		{pyproject, `"setuptools>=(61|77)"`, `"setuptools>=77"`},
+		{
+			"client/typescript/package.json", `(?m)^(  "description": .*\n)(  "license": .*\n)?`,
+			"${1}  \"license\": \"SPDX\",\n",
+		},
+		{
+			"client/java/pom.xml", `(?m)^(  <description>.*\n)(  <licenses>.*\n)?`,
+			"${1}  <licenses><license><name>SPDX</name></license></licenses>\n",
+		},
 		{"README.md", `(\n+Licence: .*)?\n*\z`, "\n\nLicence: [SPDX](LICENSE).\n"}, // the last line
 	} {
 		if files[e.file] == nil {
