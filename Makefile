@@ -56,7 +56,7 @@ test: ## run the quick tests, with three simulated histories and a failover of r
 	  '  - 100 simulated histories, and the planted bugs (jepsen/sim, jepsen/mutations)' \
 	  '  - all other faults of real processes (jepsen/e2e)' \
 	  '  - most scripts of the command line, and the guides that they follow (cmd/chorale/testdata)' \
-	  '  - the Python client, and the suite that all clients must pass (client/interop, client/suite)' \
+	  '  - the clients for Python, TypeScript and Java, and the suite for all clients (client/interop, client/suite)' \
 	  '  - the console in a browser, other MQTT clients, a real S3 server and the alert rules' \
 	  'Only make suite runs the rest, such as compat, deploy and release.'
 
@@ -163,7 +163,7 @@ freeze: build ## keep the data and the interfaces of this tree as those of VERSI
 OUT ?= bin/release
 GIVEN_VERSION := $(if $(filter file,$(origin VERSION)),,$(VERSION))
 
-release: ## build archives, packages, images and the wheel in bin/release; VERSION=0.1.0 TARGETS=linux/amd64
+release: ## build archives, packages, images and clients in bin/release (needs tsc, mvn); VERSION=0.1.0 TARGETS=linux/amd64
 	@$(GO) run -C deploy/release . -root ../.. -out '$(abspath $(OUT))' -version '$(GIVEN_VERSION)' \
 	  -targets '$(TARGETS)' -artifacts '$(ARTIFACTS)' $(if $(FINAL),-final)
 
