@@ -18,7 +18,7 @@ export GO
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath -gcflags=all=-dwarf=false
 
-.PHONY: help build demo image clean test test-all suite lint format generate sim chaos table siege fuzz bench
+.PHONY: help build demo chat image clean test test-all suite lint format generate sim chaos table siege fuzz bench
 .PHONY: freeze release reproducible set-license set-module
 
 ##@ Build and try
@@ -32,6 +32,12 @@ build: ## build the static binary bin/chorale
 
 demo: build ## start three nodes, import a stream, kill the leader, compact, let 1,000 clients recover
 	@$(GO) build -ldflags '-s -w' -o bin/demo ./cmd/demo && exec bin/demo
+
+chat: build ## start the example chat, with three nodes (needs node, tsc); PORT=3000 CLUSTER_PORT=7170
+	@command -v node >/dev/null || { echo 'node is not installed: install Node.js 18 or later (package nodejs)'; exit 1; }
+	@command -v tsc >/dev/null || \
+	  { echo 'tsc is not installed: install the package node-typescript, or run npm install -g typescript'; exit 1; }
+	@exec node docs/examples/chat/demo.mjs bin/chorale $(or $(CLUSTER_PORT),7170)
 
 image: build ## build the container image chorale:dev (needs docker)
 	mkdir -p bin/image/data && cp bin/chorale bin/image/

@@ -1,0 +1,133 @@
+import {callBackend} from "./backend.js";
+import {UncertainError} from "./chorale/index.js";
+
+const pageSize = 50;
+const timeFormat = new Intl.DateTimeFormat(undefined, {dateStyle: "medium", timeStyle: "short"});
+
+const fromTemplate = (id) => document.getElementById(id).content.firstElementChild.cloneNode(true);
+
+// Shows the messages of one topic, and sends new ones. All text goes through textContent, so it can't run a script.
+export class Conversation {
+  constructor({topic, title, members}, session) {
+    this.topic = topic;
+    this.session = session;
+
+    this.link = Object.assign(document.createElement("a"), {href: `#${topic}`, textContent: title});
+    document.querySelector("nav").append(this.link);
+
+    this.section = fromTemplate("conversation");
+    this.$("h2").textContent = title;
+    this.$(".members").textContent = members.join(", ");
+    this.$(".older").onclick = () => this.loadOlder();
+    this.$(".erase").onclick = () => confirm(`Erase "${title}" for all members?`) && this.erase();
+    this.$("form").onsubmit = (event) => {
+      event.preventDefault();
+      this.send();
+    };
+    document.querySelector("#chat").append(this.section);
+  }
+
+  // Shows the last messages up to a seq. The caller passes all later ones to `add`.
+  start(client, seq) {
+    this.client = client;
+    this.before = seq + 1n;
+    this.paging = new AbortController();
+    this.$(".send").disabled = false;
+    this.loadOlder();
+  }
+
+  add(message) {
+    this.$(".live").append(this.render(message));
+    this.link.classList.toggle("unread", this.section.hidden);
+  }
+
+  async loadOlder() {
+    const {signal} = this.paging;
+    const button = this.$(".older");
+    button.hidden = false;
+    button.disabled = true;
+
+    try {
+      const messages = await this.client.page(this.topic, {limit: pageSize, before: this.before, signal});
+      this.$(".history").prepend(...messages.map((message) => this.render(message)));
+      this.before = messages[0]?.seq;
+      button.hidden = messages.length < pageSize || messages[0].prev === 0n;
+    } catch (error) {
+      if (signal.aborted) return;
+      this.report(`Can't load older messages: ${error.message}`);
+    }
+    button.disabled = false;
+  }
+
+  // The draft stays until the message is stored. The subscription then shows it, in the same place for everyone.
+  async send() {
+    const input = this.$("input");
+    if (input.readOnly) return;
+    input.readOnly = true;
+    this.$(".send").textContent = "Sending";
+    this.report("");
+
+    try {
+      await this.client.publish(this.topic, input.value); // retries on other nodes, and stores it only once
+      input.value = "";
+      this.$(".scroller").scrollTop = 0; // the bottom; see chat.css
+    } catch (error) {
+      const uncertain = error instanceof UncertainError;
+      this.report(uncertain ? "This may have been sent. Check before you repeat it." : `Not sent: ${error.message}`);
+    }
+    input.readOnly = false;
+    this.$(".send").textContent = "Send";
+  }
+
+  // This page learns of the erasure like all others, from its subscription.
+  async erase() {
+    this.report("");
+    try {
+      await callBackend("DELETE", `conversation?topic=${encodeURIComponent(this.topic)}`);
+    } catch (error) {
+      this.report(`Can't erase the conversation: ${error.message}`);
+    }
+  }
+
+  render(message) {
+    // A user can put anything into a payload, but only the cluster sets the publisher. Check the issuer in it, because
+    // another token could issue user tokens with the same names.
+    const prefix = `user:${this.session.issuerId}:`;
+    const author = message.publisher?.startsWith(prefix) ? message.publisher.slice(prefix.length) : "(unknown)";
+
+    const article = fromTemplate("message");
+    article.classList.toggle("own", author === this.session.user);
+    article.querySelector("b").textContent = author;
+    article.querySelector("time").textContent = timeFormat.format(message.time);
+    // message.text() throws for invalid UTF-8, so one member could break the page for all.
+    article.querySelector("p").textContent = new TextDecoder().decode(message.payload);
+    return article;
+  }
+
+  select(selected) {
+    this.section.hidden = !selected;
+    this.link.setAttribute("aria-current", selected);
+    if (selected) this.link.classList.remove("unread");
+  }
+
+  // Drops all messages, also those that are being loaded.
+  clear() {
+    this.paging?.abort();
+    this.$(".older").hidden = true;
+    this.$(".history").replaceChildren();
+    this.$(".live").replaceChildren();
+  }
+
+  remove() {
+    this.link.remove();
+    this.section.remove();
+  }
+
+  report(problem) {
+    this.$(".problem").textContent = problem;
+  }
+
+  $(selector) {
+    return this.section.querySelector(selector);
+  }
+}
