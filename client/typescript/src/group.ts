@@ -55,14 +55,14 @@ export interface ConsumeOptions {
   /** The default is 3. The pause after a failure begins with 0.1 s, and doubles up to 10 s. */
   attempts?: number;
   /** Gets each failed attempt. The default calls console.warn. If it throws, `consume` rejects. */
-  onFailure?: (failure: Failure) => unknown;
+  onFailure?: (failure: Failure) => void;
   /** Gets each gap, and is retried like a handler. Without it, a gap holds up its slot until it is skipped. */
-  onExpired?: (gap: Gap) => unknown;
+  onExpired?: (gap: Gap) => void;
   /**
    * Gets each deletion, once per slot that may have such topics, and is retried like a handler. Remove only what came
    * from messages before its seq. Erasures wait for groups that have this option.
    */
-  onDeleted?: (deletion: Deletion) => unknown;
+  onDeleted?: (deletion: Deletion) => void;
 }
 
 /** What a member and its leases share. */

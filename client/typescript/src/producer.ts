@@ -39,22 +39,22 @@ export class Producer {
   }
 
   /** Fences earlier instances if necessary, and returns the last number of earlier publishers. */
-  async open(): Promise<bigint> {
+  async open(signal?: AbortSignal): Promise<bigint> {
     if (this.#failure) throw this.#failure;
-    if (!this.#isOpen) await this.#openInstance();
+    if (!this.#isOpen) await this.#openInstance(signal);
     return this.#inherited!;
   }
 
   /** Publishes a batch that has `count` outcomes. If it throws anything but UncertainError, nothing was stored. */
-  async send(body: string, count: number, atomic: boolean): Promise<Outcome[]> {
-    await this.open();
+  async send(body: string, count: number, atomic: boolean, signal?: AbortSignal): Promise<Outcome[]> {
+    await this.open(signal);
     const number = this.#nextNumber;
     const headers = {
       "Chorale-Producer": this.#name,
       "Chorale-Instance": String(this.#instance),
       "Chorale-Number": String(number),
     };
-    const request: Request = {path: "messages", query: atomic ? {atomic} : {}, headers, body, minLines: count};
+    const request: Request = {path: "messages", query: {atomic}, headers, body, signal, minLines: count};
 
     let answer;
     try {
@@ -83,21 +83,22 @@ export class Producer {
     }
     this.#startOver();
     const wasIdleTooLong = error.code === "PRODUCER_UNKNOWN" && number > 1n;
-    if (wasIdleTooLong) return this.send(body, count, atomic);
+    if (wasIdleTooLong) return this.send(body, count, atomic, signal);
     throw error;
   }
 
   /** Opens #instance, and returns the producer's last number. */
-  async #openInstance(): Promise<bigint> {
+  async #openInstance(signal?: AbortSignal): Promise<bigint> {
     const name = this.#name;
     if (this.#instance === 0n) {
       // The random step separates publishers that start together, and exceeds the steps of 1 that #fence takes.
-      const current = await this.cluster.ask({path: "producers/", query: {name}});
+      const current = await this.cluster.ask({path: "producers/", query: {name}, signal});
       const step = 2 ** 10 + Math.floor(Math.random() * (2 ** 20 - 2 ** 10));
       this.#instance = BigInt(current.instance) + BigInt(step);
     }
 
-    const opened = await this.cluster.ask({path: "producers/", query: {name, instance: this.#instance}, body: ""});
+    const query = {name, instance: this.#instance};
+    const opened = await this.cluster.ask({path: "producers/", query, body: "", signal});
     const lastNumber = BigInt(opened.last_number);
     this.#isOpen = true;
     this.#inherited ??= lastNumber;

@@ -1,4 +1,4 @@
-import {abortable, type Abortable, throwIfAborted} from "./async.js";
+import {abortable, type Abortable, onAbort} from "./async.js";
 import type {Cluster} from "./cluster.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import type {ChoraleError} from "./errors.js";
@@ -85,8 +85,7 @@ export class Publisher {
 
   /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
   async open({signal}: Abortable = {}): Promise<bigint> {
-    throwIfAborted([signal]);
-    return abortable(this.#schedule(() => this.#producer.open()), [signal]);
+    return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
   }
 
   /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
@@ -144,8 +143,7 @@ export class Publisher {
       if (entries.length === 0) continue;
 
       try {
-        const body = entries.map(({lines}) => lines).join("");
-        const outcomes = await this.#producer.send(body, entries.length, batch.atomic);
+        const outcomes = await this.#send(entries, batch.atomic);
         entries.forEach((entry, i) => this.#settle(entry, outcomes[i]));
       } catch (thrown) {
         const error = thrown as ChoraleError;
@@ -167,6 +165,20 @@ export class Publisher {
         }
       }
     }
+  }
+
+  /** Sends one request. It gives up if all callers have aborted, so that nothing keeps retrying for nobody. */
+  #send(entries: Entry[], atomic: boolean): Promise<Outcome[]> {
+    const body = entries.map(({lines}) => lines).join("");
+    const signals = new Set(entries.map(({signal}) => signal));
+    if (signals.has(undefined)) return this.#producer.send(body, entries.length, atomic);
+
+    const abandoned = new AbortController();
+    let waiting = signals.size;
+    const stopListening = onAbort([...signals], () => {
+      if (--waiting === 0) abandoned.abort();
+    });
+    return this.#producer.send(body, entries.length, atomic, abandoned.signal).finally(stopListening);
   }
 
   #withoutAborted(entries: Entry[]): Entry[] {

@@ -15,13 +15,13 @@ export interface SubscribeOptions extends Abortable {
   /** Identifies the subscription in the console. */
   name?: string;
   /** Is called once, after all messages that were acknowledged before the call. */
-  onLive?: () => unknown;
+  onLive?: () => void;
   /** Gets each gap that retention has left. Without it, the loop throws ExpiredError at the first gap. */
-  onExpired?: (gap: Gap) => unknown;
+  onExpired?: (gap: Gap) => void;
   /** Is called instead of `onExpired` for messages that newer ones have replaced. They are never an error. */
-  onReplaced?: (gap: Gap) => unknown;
+  onReplaced?: (gap: Gap) => void;
   /** Gets each deletion that overlaps the filters. With or without it, the loop leaves out the deleted messages. */
-  onDeleted?: (deletion: Deletion) => unknown;
+  onDeleted?: (deletion: Deletion) => void;
   /** Makes the loop throw ExpiredError instead of leaving out deleted messages. */
   stopAtDeleted?: boolean;
 }

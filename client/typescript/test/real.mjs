@@ -1,0 +1,260 @@
+// Tests against a real node without TLS, whose HTTP address is in $TEST_NODE. client/suite has those with faults.
+
+import assert from "node:assert/strict";
+import {describe, it} from "node:test";
+import {setTimeout as sleep} from "node:timers/promises";
+import {ConditionError, dial, InvalidError, UncertainError} from "chorale";
+import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
+
+const address = process.env.TEST_NODE;
+
+async function operate(method, target) {
+  const response = await fetch(`http://${address}/v1/${target}`, {method});
+  const body = await response.json();
+  assert.ok(response.ok, body.message);
+  return body;
+}
+
+for (const [root, dial] of transports) {
+  describe(root, () => {
+    const client = dial(address);
+
+    it("keeps all bytes and odd names", async () => {
+      const payload = Uint8Array.from(range(20001)).subarray(1);
+      const headers = [["k", Uint8Array.of(97)], ["k", Uint8Array.of()], [Uint8Array.of(255), Uint8Array.of(254)]];
+      const {seq} = await client.publish("..", payload, {headers});
+      await client.publish("..", "newer");
+
+      const got = await client.get("..", {at: seq});
+      assert.deepEqual([got.payload, got.headers, got.header("k")], [payload, headers, "a"]);
+      assert.throws(() => got.text(), InvalidError);
+    });
+
+    it("fails only the bad messages among concurrent ones", async () => {
+      const topic = `${root}/mixed`;
+      const calls = [
+        client.publish(topic, "a"),
+        client.publish("bad/*"),
+        client.publish(topic, "b"),
+        client.publish(topic, "", {expectedLastSeq: 0n}),
+        client.publish(topic, "\ud800"),
+        client.publish(topic, {}),
+        client.publish(topic, "x".repeat(2 << 20)),
+        client.publish(topic, "c"),
+      ];
+      const outcomes = await Promise.all(calls.map((call) => call.then(() => "ok", (e) => e.code || e.name)));
+      assert.equal(outcomes.join(" "), "ok INVALID ok CONDITION_FAILED INVALID InvalidError TOO_LARGE ok");
+      assert.deepEqual(texts((await client.load(topic)).messages), ["a", "b", "c"]);
+    });
+
+    it("stores an atomic batch as a whole, and other batches in part", async () => {
+      const publisher = client.publisher();
+      const batch = [{topic: `${root}/first`}, {topic: `${root}/second`, expectedLastSeq: 1n}];
+      await assert.rejects(publisher.publishAtomic(batch), {name: "ConditionError", index: 1, lastSeq: 0n});
+      assert.equal(await client.get(batch[0].topic), undefined);
+
+      const {outcomes} = await publisher.publishMany(batch).catch((error) => error);
+      assert.equal(outcomes[0].seq, (await client.get(batch[0].topic)).seq);
+      assert.ok(outcomes[1] instanceof ConditionError);
+    });
+
+    it("loads and appends an entity of several pages", async () => {
+      const topic = `${root}/entity`;
+      assert.deepEqual(await client.load(topic), {messages: [], version: 0n});
+      const version = await client.append(topic, 0n, range(4).map(() => "x".repeat(600000)));
+      await assert.rejects(client.append(topic, 0n, "late"), {lastSeq: version});
+      const next = await client.append(topic, version, {payload: "last", headers: {k: "v"}});
+
+      const entity = await client.load(topic);
+      assert.deepEqual([entity.messages.length, entity.version, entity.messages[4].header("k")], [5, next, "v"]);
+      assert.deepEqual(texts((await client.load(topic, {after: version})).messages), ["last"]);
+    });
+
+    it("pages through messages and topics", async () => {
+      const filter = `${root}/pages/*`;
+      const payloads = range(1100).map(String);
+      await client.publisher().publishMany(payloads.map((payload) => ({topic: `${root}/pages/${payload}`, payload})));
+
+      const pages = [await client.page(filter, {limit: 500})];
+      while (pages[0].length > 0) pages.unshift(await client.page(filter, {limit: 500, before: pages[0][0].seq}));
+      assert.deepEqual(pages.map(({length}) => length), [0, 100, 500, 500]);
+      assert.deepEqual(texts(pages.flat()), payloads);
+      assert.deepEqual(await client.page(filter, {before: 1n}), []);
+      assert.equal((await collect(client.topics(filter))).length, 1100);
+    });
+  });
+}
+
+it("resumes each kind of start and end after every message", async (t) => {
+  const [, dialWithFetch] = transports[1];
+  const client = dialWithFetch(address);
+  const messages = ["a1", "b1", "a2", "c1"].map((payload) => ({topic: `starts/${payload[0]}`, payload}));
+  const acks = await client.publisher().publishMany(messages);
+
+  const {fetch} = global;
+  t.mock.method(global, "fetch", async (...request) => {
+    const response = await fetch(...request);
+    return new Response((await response.text()).replace(/("event":"message".*\n)[^]*/, "$1"), response);
+  });
+  const read = async (options) => texts(await collect(client.subscribe("starts/*", options))).join(" ");
+
+  assert.equal(await read({until: "tip", onLive: () => {}}), "a1 b1 a2 c1");
+  assert.equal(await read({until: "tip", start: "tip"}), "");
+  assert.equal(await read({until: "tip", start: "latest"}), "b1 a2 c1");
+  assert.equal(await read({until: "tip", where: 'payload != "b1"'}), "a1 a2 c1");
+  assert.equal(await read({until: acks[1].seq, start: "latest"}), "a1 b1");
+  assert.equal(await read({until: acks[2].seq, start: {last: 2}}), "b1 a2");
+  assert.equal(await read({until: acks[2].seq, start: {afterSeq: acks[1].seq}}), "a2");
+  assert.equal(await read({until: new Date(), start: {time: new Date(1000)}}), "a1 b1 a2 c1");
+});
+
+describe("groups", {concurrency: true}, () => {
+  const client = dial(address);
+
+  // Returns the helpers for a group that reads NAME/in/*, and writes to NAME/out.
+  function newGroup(name) {
+    const outputs = async () => texts((await client.load(`${name}/out`)).messages);
+    return {
+      outputs,
+      put: (...payloads) => Promise.all(payloads.map((text) => client.publish(`${name}/in/${text[0]}`, text))),
+      copy: (input) => ({topic: `${name}/out`, payload: input.payload}),
+      awaitOutputs: (count) => until(async () => (await outputs()).length >= count),
+      awaitReport: (text) => until(async () => JSON.stringify(await operate("GET", "groups")).includes(text)),
+
+      // Starts a member, and returns the function that stops it.
+      join(handler, options) {
+        const stop = new AbortController();
+        const defaults = {signal: stop.signal, timeoutMs: 120000, onFailure: () => {}};
+        const done = client.consume(name, `${name}/in/*`, handler, {...defaults, ...options});
+        return () => {
+          stop.abort();
+          return done;
+        };
+      },
+    };
+  }
+
+  it("passes slots between members without repeating a call", async () => {
+    const group = newGroup("shared");
+    const calls = [0, 0];
+    const handlerOf = (member) => async (input) => {
+      calls[member]++;
+      await sleep(5);
+      return group.copy(input);
+    };
+    const inputs = [];
+    const feedUntilCalled = (member) => until(async () => {
+      const payloads = range(10).map((key) => `${key}-${inputs.length}`);
+      inputs.push(...payloads);
+      await group.put(...payloads);
+      return calls[member] > 30;
+    });
+
+    const stopFirst = group.join(handlerOf(0), {slots: 4});
+    await feedUntilCalled(0);
+    const stopSecond = group.join(handlerOf(1), {slots: 4});
+    await feedUntilCalled(1);
+    await stopFirst();
+    await group.awaitOutputs(inputs.length);
+    await stopSecond();
+
+    const byKey = (a, b) => a[0] - b[0];
+    assert.deepEqual((await group.outputs()).sort(byKey), inputs.sort(byKey));
+    assert.equal(calls[0] + calls[1], inputs.length);
+  });
+
+  it("renews the lease of a slow handler", async () => {
+    const group = newGroup("slow");
+    await group.put("a");
+    const stop = group.join((input) => sleep(5000, group.copy(input)), {timeoutMs: 2000});
+    await group.awaitOutputs(1); // without renewals, no call would ever commit
+    await stop().catch((error) => assert.ok(error instanceof UncertainError)); // on a slow machine
+  });
+
+  it("reports a failing, a refused and a hanging message, until each is skipped", async () => {
+    const group = newGroup("stuck");
+    const [, failing, refused, hanging] = await group.put("a", "failing", "refused", "hanging", "z");
+    let signal;
+    const stop = group.join((input) => {
+      if (input.seq === failing.seq) throw new Error(`attempt ${Math.min(input.attempt, 2)} \ud800`);
+      if (input.seq === refused.seq) return {topic: "bad/*"};
+      if (input.seq !== hanging.seq) return group.copy(input);
+      signal = input.signal;
+      return forever();
+    });
+
+    for (const [{seq}, report] of [[failing, "attempt 2"], [refused, "bad/*"], [hanging, "stuck/in/h"]]) {
+      await group.awaitReport(report);
+      assert.deepEqual(await group.outputs(), ["a"]);
+      await operate("POST", `skip/stuck?seq=${seq}`);
+    }
+    await group.awaitOutputs(2);
+    assert.ok(signal.aborted);
+    await stop();
+  });
+
+  it("makes dead letters, and retries them", async () => {
+    const group = newGroup("letters");
+    await group.put("a", "failing", "b", "refused", "c");
+    const handler = (input) => {
+      if (!input.letter && input.text() === "failing") throw new Error();
+      return !input.letter && input.text() === "refused" ? {topic: "a//b"} : [group.copy(input)];
+    };
+    const attempts = [];
+    const onFailure = ({attempt}) => attempts.push(attempt);
+    const stop = group.join(handler, {deadLetter: "letters/failed", attempts: 2, onFailure});
+
+    await group.awaitOutputs(3);
+    await operate("POST", "retry/letters");
+    await group.awaitOutputs(5);
+    await stop();
+    assert.deepEqual(await group.outputs(), ["a", "b", "c", "failing", "refused"]);
+    assert.deepEqual(attempts, [1, 2, 1, 2]);
+  });
+
+  it("commits nothing after a refused output when it stops", async () => {
+    const group = newGroup("refusal");
+    await group.put("a", "b", "c");
+    let stop = group.join((input) => input.text() === "b" ? {topic: "wrong/*"} : group.copy(input));
+    await group.awaitReport("wrong/*");
+    await stop();
+
+    stop = group.join(group.copy);
+    await group.awaitOutputs(3);
+    await stop();
+    assert.deepEqual(await group.outputs(), ["a", "b", "c"]);
+  });
+
+  it("waits at a gap unless it accepts gaps, and gets deletions", async () => {
+    const group = newGroup("gaps");
+    await operate("POST", "groups/gaps?filter=gaps/in/*");
+    await group.put("a", "x");
+    await operate("POST", "retention?filter=gaps/in/x&age=1s");
+    await until(async () => !(await client.get("gaps/in/x")));
+    let stop = group.join(group.copy);
+    await group.awaitReport("before the group handled them");
+    await stop();
+
+    const seen = [];
+    const note = ({filter}) => seen.push(filter);
+    stop = group.join(group.copy, {onExpired: note, onDeleted: note});
+    await until(() => seen.length === 1);
+    await operate("POST", "deletions?filter=gaps/in/a");
+    await until(() => seen.length === 2);
+    await stop();
+    assert.deepEqual(seen, ["gaps/in/x", "gaps/in/a"]);
+  });
+
+  it("stops although a handler hangs", async () => {
+    const group = newGroup("hung");
+    await group.put("a");
+    let stopped;
+    const handler = () => {
+      stopped = stop().catch((error) => error);
+      return forever();
+    };
+    const stop = group.join(handler, {timeoutMs: 5000});
+    await until(() => stopped);
+    assert.ok(await stopped instanceof UncertainError);
+  });
+});

@@ -1,0 +1,318 @@
+// Tests against scripted nodes, for what real ones rarely do. The process must end by itself, so a timer or a
+// connection that the client leaks fails the run, as does an unhandled rejection.
+
+import assert from "node:assert/strict";
+import {getEventListeners, once} from "node:events";
+import {createServer} from "node:http";
+import {text} from "node:stream/consumers";
+import {test} from "node:test";
+import {setTimeout as sleep} from "node:timers/promises";
+import * as chorale from "chorale";
+import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
+import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
+
+// Starts a node that answers each request with the next function of a script. The last one repeats.
+async function startNode(t, ...script) {
+  const requests = [];
+  const server = createServer(async (incoming, response) => {
+    const url = new URL(incoming.url, "http://node");
+    const request = {path: url.pathname, query: Object.fromEntries(url.searchParams), headers: incoming.headers};
+    response.on("close", () => request.closed = true);
+    request.lines = (await text(incoming).catch(() => "")).split("\n").filter(Boolean);
+    requests.push(request);
+    script[Math.min(requests.length, script.length) - 1](response, request);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+
+  const stop = () => server.close().closeAllConnections();
+  t.after(stop);
+  return {address: `127.0.0.1:${server.address().port}`, requests, stop};
+}
+
+// Lines of a response.
+const line = (fields) => JSON.stringify(fields) + "\n";
+const event = (kind, seq, fields) => `{"seq":${seq},` + line({event: kind, position: `p${seq}`, ...fields}).slice(1);
+const opened = (seq, end = 0) => `{"event":"opened","after_seq":${seq},"until_seq":${end},"position":"p${seq}"}\n`;
+const message = (seq, payload = "") => event("message", seq, {topic: "t", payload});
+
+// Steps of a script.
+const send = (...lines) => (response) => response.setHeader("Chorale-Cluster", "c1").end(lines.join(""));
+const sendAndHang = (...lines) => (response) => response.write(lines.join(""));
+const refuse = (status, code, fields) => (response) => response.writeHead(status).end(line({code, ...fields}));
+const hang = () => {};
+const cut = (response) => response.destroy();
+
+function store(response, {headers, lines}) {
+  const number = BigInt(headers["chorale-number"]);
+  response.setHeader("Chorale-Next-Number", String(number + BigInt(lines.length)));
+  response.end(lines.map((_, i) => `{"seq":${number + BigInt(i)}}\n`).join(""));
+}
+
+const header = (node, name) => node.requests.map(({headers}) => headers[name]);
+
+// Runs a test with each transport.
+function testBoth(name, body) {
+  for (const [transport, dial] of transports) test(`${name} (${transport})`, (t) => body(t, dial));
+}
+
+testBoth("seqs above 2^53 and characters survive any split into chunks", async (t, dial) => {
+  const seq = 2n ** 62n + 1n;
+  const payload = `\ufeff🎵é{"seq":${seq},"a":1}`;
+  const node = await startNode(t, async (response) => {
+    const lines = opened(seq - 1n, seq) + line({event: "unknown"}) + message(seq, payload) + event("end", seq);
+    for (const byte of Buffer.from(lines)) {
+      response.write(Uint8Array.of(byte));
+      await sleep(1);
+    }
+    response.end();
+  });
+
+  const [got] = await collect(dial(node.address).subscribe("t", {until: seq}));
+  assert.deepEqual([got.seq, got.text(), got.payload], [seq, payload, new TextEncoder().encode(payload)]);
+});
+
+testBoth("numbers and conditions above 2^53 are exact", async (t, dial) => {
+  const large = 2n ** 60n + 1n;
+  const node = await startNode(t, send('{"instance":0}'), send(`{"last_number":${large}}`), store);
+  const ack = await dial(node.address).publisher({producer: "p"}).publish({topic: "t", expectedLastSeq: large});
+  assert.equal(ack.seq, large + 1n);
+  assert.ok(node.requests[2].lines[0].includes(`"expect":${large}`));
+});
+
+testBoth("a subscription leaves a silent node, and says that it waits", async (t, dial) => {
+  const first = sendAndHang(opened(0, 2), message(1, "a"), message(2, "b").slice(0, 20));
+  const resumed = send(opened(1, 2), message(2, "b"), event("end", 2));
+  const node = await startNode(t, (response, {query}) => (query.position === "p1" ? resumed : first)(response));
+  const waits = [];
+  const client = dial(node.address, {stallTimeoutMs: 200, onWait: (wait) => waits.push(wait && wait.cause)});
+
+  assert.deepEqual(texts(await collect(client.subscribe("t", {until: "tip"}))), ["a", "b"]);
+  assert.deepEqual(waits.slice(-2), ["outage", undefined]);
+  await until(() => node.requests[0].closed);
+});
+
+testBoth("a publish is repeated unchanged after silence, a cut and a proxy's error", async (t, dial) => {
+  const node = await startNode(t, hang, cut, (response) => response.writeHead(502).end("<html>"), store);
+  await dial(`http://${node.address}/prefix/`, {stallTimeoutMs: 200, connectTimeoutMs: 1e6}).publish("t", "a");
+  assert.deepEqual(header(node, "chorale-number").slice(0, 4), ["1", "1", "1", "1"]);
+  assert.equal(new Set(header(node, "chorale-producer")).size, 1);
+  assert.equal(node.requests[0].path, "/prefix/v1/messages");
+});
+
+testBoth("a failover keeps the end, and repeats no gap, deletion or live", async (t, dial) => {
+  const reports = line({event: "expired", topic: "t", last: 2}) + event("deleted", 3, {filter: "a", more: true});
+  const node = await startNode(t, send(opened(1, 4), event("live", 1), line({event: "trimmed", until: 5}), reports),
+    send(opened(1, 5), reports, event("deleted", 3, {filter: "b"}), event("live", 5), event("end", 5)));
+  const seen = [];
+  const note = (report) => seen.push(report ? report.filter : "live");
+
+  const options = {start: {last: 9}, until: "tip", onExpired: note, onDeleted: note, onLive: note};
+  await collect(dial(node.address).subscribe("t", options));
+  assert.deepEqual(seen, ["live", "t", "a", "b"]);
+  const {query} = node.requests[1];
+  assert.deepEqual([query.last, query.position, query.until, query.extend], [undefined, "p1", "5", "true"]);
+  assert.deepEqual(header(node, "chorale-cluster"), [undefined, "c1"]);
+});
+
+testBoth("a repeated seq, a jump and an early end are violations", async (t, dial) => {
+  for (const wrong of [opened(1) + message(1), opened(2), opened(1) + event("end", 2)]) {
+    const node = await startNode(t, send(opened(0, 3), message(1)), send(wrong));
+    const subscription = await dial(node.address).subscribe("t", {until: 3n});
+    await assert.rejects(collect(subscription), chorale.ViolationError);
+    assert.equal(subscription.position, "p1");
+  }
+});
+
+testBoth("an open subscription never gives up", async (t, dial) => {
+  const outage = [cut, refuse(503, "UNAVAILABLE"), refuse(429, "QUOTA_EXCEEDED")];
+  const node = await startNode(t, send(opened(0, 1)), ...outage, send(opened(0, 1), message(1), event("end", 1)));
+  assert.equal((await collect(dial(node.address, {giveUpAfterMs: 1}).subscribe("t", {until: 1n}))).length, 1);
+});
+
+testBoth("a subscription that isn't read stops receiving", async (t, dial) => {
+  let sentMiB = 0;
+  const node = await startNode(t, async (response) => {
+    response.write(opened(0));
+    while (sentMiB < 64) {
+      if (!response.write(message(++sentMiB, "x".repeat(1 << 20)))) await once(response, "drain");
+    }
+  });
+  const subscription = await dial(node.address).subscribe("t");
+  for (let before; before !== sentMiB; await sleep(300)) before = sentMiB;
+  subscription.close();
+  assert.ok(sentMiB < 64);
+});
+
+testBoth("each way to end a subscription closes its connection, and keeps its position", async (t, dial) => {
+  for (const way of ["break", "close", "close the client", "abort"]) {
+    const node = await startNode(t, sendAndHang(opened(0), message(1), message(2)));
+    const client = dial(node.address);
+    const stop = new AbortController();
+    const subscription = await client.subscribe("t", {signal: stop.signal});
+
+    const read = async () => {
+      for await (const {seq} of subscription) {
+        assert.equal(seq, 1n);
+        if (way === "break") break;
+        if (way === "close") subscription.close();
+        if (way === "close the client") client.close();
+        if (way === "abort") stop.abort();
+      }
+    };
+    assert.equal(await read().catch((error) => error), stop.signal.reason);
+    assert.equal(subscription.position, "p1");
+    assert.deepEqual(getEventListeners(stop.signal, "abort"), []);
+    await until(() => node.requests[0].closed);
+  }
+});
+
+testBoth("an abort ends calls that wait, and leaves no listener", async (t, dial) => {
+  const node = await startNode(t, sendAndHang(opened(0)), hang);
+  const client = dial(node.address, {stallTimeoutMs: Infinity});
+  const stop = new AbortController();
+  const {signal} = stop;
+  const calls = [collect(await client.subscribe("t", {signal})), client.subscribe("t", {signal})];
+  calls.push(client.publish("t", "", {signal}), ...range(12).map(() => client.get("t", {signal})));
+  await until(() => node.requests.length === calls.length);
+  assert.equal(getEventListeners(signal, "abort").length, 1);
+
+  stop.abort();
+  calls.push(client.subscribe("t", {signal}), client.publish("t", "", {signal}), client.load("t", {signal}));
+  for (const {reason} of await Promise.allSettled(calls)) assert.equal(reason, signal.reason);
+  await until(() => node.requests.every(({closed}) => closed));
+  assert.deepEqual(getEventListeners(signal, "abort"), []);
+});
+
+testBoth("concurrent publishes share a request, within the buffer's limit", async (t, dial) => {
+  const node = await startNode(t, store);
+  const publisher = dial(node.address).publisher({maxBufferedBytes: 3000});
+  const publish = (signal) => publisher.publish({topic: "t", payload: "x".repeat(1000)}, {signal});
+  const stop = new AbortController();
+
+  const calls = [publish(), publish(stop.signal), publish(), publish()];
+  stop.abort();
+  const outcomes = await Promise.all(calls.map((call) => call.then((ack) => ack.seq, (error) => error.name)));
+  assert.deepEqual(outcomes, [1n, "AbortError", 2n, "BufferFullError"]);
+  assert.equal(node.requests.length, 1);
+  await Promise.all([publish(), publish(), publish()]);
+});
+
+testBoth("after giving up, a publisher fails its queue, and fences the request", async (t, dial) => {
+  const node = await startNode(t, (response) => sleep(5).then(() => cut(response)), send('{"last_number":1}'), store);
+  const client = dial(node.address, {giveUpAfterMs: 1});
+  const [sent, queued] = await Promise.allSettled([client.append("t", 0n, ["a", "b"]), client.publish("t")]);
+  assert.deepEqual([sent.reason.name, queued.reason.name], ["UncertainError", "UnavailableError"]);
+
+  await client.publish("t");
+  assert.equal(node.requests[1].query.instance, "1");
+  assert.deepEqual(header(node, "chorale-instance"), ["0", undefined, "1"]);
+  assert.deepEqual(header(node, "chorale-number"), ["1", undefined, "2"]);
+});
+
+testBoth("an aborted request is fenced, unless another caller still waits for it", async (t, dial) => {
+  let stop = new AbortController();
+  const abortAndStore = (response, request) => {
+    stop.abort();
+    store(response, request);
+  };
+  const node = await startNode(t, abortAndStore, () => stop.abort(), send('{"last_number":2}'), store);
+  const client = dial(node.address);
+  const publish = () => assert.rejects(client.publish("t", "", {signal: stop.signal}), {name: "AbortError"});
+
+  await Promise.all([publish(), client.publish("t")]);
+  stop = new AbortController();
+  await publish();
+  await client.publish("t");
+  assert.deepEqual(header(node, "chorale-instance"), ["0", "0", undefined, "1"]);
+});
+
+testBoth("a refusal after a lost answer is certain only if the number is unused", async (t, dial) => {
+  for (const [last_number, want] of [[0, chorale.DeniedError], [1, chorale.UncertainError]]) {
+    const node = await startNode(t, refuse(504, "TIMEOUT"), refuse(403, "DENIED"), send(line({last_number})));
+    await assert.rejects(dial(node.address).publish("t"), want);
+  }
+});
+
+testBoth("a forgotten producer continues under a new name", async (t, dial) => {
+  const node = await startNode(t, store, refuse(409, "PRODUCER_UNKNOWN"), store);
+  const client = dial(node.address);
+  await client.publish("t");
+  await client.publish("t");
+  assert.deepEqual(header(node, "chorale-number"), ["1", "2", "1"]);
+  assert.equal(new Set(header(node, "chorale-producer")).size, 2);
+});
+
+testBoth("concurrent calls share the renewal of a token, and retry one that fails", async (t, dial) => {
+  const node = await startNode(t, (response, {headers}) => {
+    const step = headers.authorization === "Bearer t3" ? send(message(1)) : refuse(401, "TOKEN_EXPIRED");
+    step(response);
+  });
+  let calls = 0;
+  const client = dial(node.address, {token: async () => ++calls === 2 ? assert.fail("offline") : `t${calls}`});
+  await Promise.all(range(5).map(() => client.get("t")));
+  assert.equal(calls, 3);
+});
+
+testBoth("a subscription continues with a new token, until a fresh one is refused", async (t, dial) => {
+  const expired = line({event: "error", code: "TOKEN_EXPIRED"});
+  const node = await startNode(
+    t, send(opened(0), message(1), expired), send(opened(1), message(2), expired), refuse(401, "TOKEN_EXPIRED"));
+  let calls = 0;
+  const subscription = await dial(node.address, {token: () => `t${++calls}`, onWait: assert.fail}).subscribe("t");
+
+  await assert.rejects(collect(subscription), chorale.DeniedError);
+  assert.equal(subscription.position, "p2");
+  assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2", "Bearer t3", "Bearer t4"]);
+});
+
+test("a token function that hangs is called again, and DeniedError ends the call", async () => {
+  const results = [forever, () => Promise.reject(new chorale.DeniedError("signed out"))];
+  const client = chorale.dial("localhost:1", {token: () => results.shift()(), stallTimeoutMs: 20});
+  await assert.rejects(client.get("t"), /signed out/);
+});
+
+testBoth("a wrong address fails with a hint, but a busy node is awaited", async (t, dial) => {
+  const busy = await startNode(t, hang, send(message(1)));
+  const down = await startNode(t);
+  down.stop();
+
+  const options = {connectTimeoutMs: 1, stallTimeoutMs: 300};
+  await assert.rejects(dial(down.address, {connectTimeoutMs: 1}).get("t"), /Unavailable.*(--http-origins|tlsCa)/);
+  await dial([down.address, busy.address], options).get("t");
+});
+
+testBoth("invalid settings are refused", (t, dial) => {
+  for (const address of [[], "host", "a:1,b:2", "ftp://host", "https://user:secret@host"]) {
+    assert.throws(() => dial(address), chorale.InvalidError);
+  }
+  for (const options of [{token: "in-plain-text"}, {stallTimeoutMs: 0}, {tlsCa: "missing.crt"}]) {
+    assert.throws(() => dial("example.org:7071", options), chorale.InvalidError);
+  }
+});
+
+test("clients spread over the nodes", async (t) => {
+  const nodes = await Promise.all(range(2).map(() => startNode(t, send(message(1)))));
+  await Promise.all(range(30).map(() => chorale.dial(nodes.map(({address}) => address)).get("t")));
+  assert.ok(nodes.every(({requests}) => requests.length > 0));
+});
+
+test("a quota and a stream that keeps breaking cause no hot loop", async (t) => {
+  const quota = refuse(429, "QUOTA_EXCEEDED", {retry_after: 0.3});
+  const node = await startNode(t, quota, ...range(6).map(() => send(opened(0))), refuse(403, "DENIED"));
+  const began = Date.now();
+  await assert.rejects(collect(chorale.dial(node.address).subscribe("t")), chorale.DeniedError);
+  assert.ok(Date.now() - began > 550); // a slow machine only takes longer
+});
+
+test("pauses grow to two seconds, with jitter", () => {
+  const backoff = new Backoff();
+  const pauses = range(40).map(() => backoff.nextMs());
+  assert.ok(pauses[0] <= 50 && pauses.slice(20).every((ms) => ms >= 1000 && ms <= 2000));
+  assert.equal(new Set(pauses).size, pauses.length);
+});
+
+test("a blocked event loop isn't silence", async () => {
+  const waiting = unlessStalled(sleep(110), 100);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+  await waiting;
+});
