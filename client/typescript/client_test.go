@@ -90,4 +90,13 @@ func TestReadme(t *testing.T) {
 			t.Errorf("example %d prints %q, want %q", i, got, want)
 		}
 	}
+
+	t.Run("an unknown CA is refused before anything is sent", func(t *testing.T) {
+		const script = `import {dial} from "chorale";
+			dial(process.argv[1], {tlsCa: "system", connectTimeoutMs: 1}).publish("t").catch((e) => console.log(e + ""));`
+		got := run(t, dir, env, "node", "--input-type=module", "-e", script, cluster.Nodes[0].HTTP)
+		if !strings.HasPrefix(got, "UnavailableError") || !strings.Contains(got, "certificate") {
+			t.Errorf("got %q", got)
+		}
+	})
 }

@@ -28,7 +28,7 @@ export class Answer {
     }
 
     let body = "";
-    for (let text; (text = await unlessStalled(this.exchange.read(), timeoutMs)) !== undefined; ) {
+    for (let text; (text = await this.#read(timeoutMs)) !== undefined; ) {
       body += text;
     }
     this.close();
@@ -43,7 +43,7 @@ export class Answer {
   /** Returns at least one more line of a stream. A stream ends with an event, so the end of the body is a failure. */
   async nextLines(timeoutMs: number): Promise<Json[]> {
     for (;;) {
-      const text = await unlessStalled(this.exchange.read(), timeoutMs);
+      const text = await this.#read(timeoutMs);
       if (text === undefined) throw new Error("the stream has ended early");
 
       const end = text.lastIndexOf("\n");
@@ -59,6 +59,11 @@ export class Answer {
   close(): void {
     this.#stopListening();
     this.exchange.close();
+  }
+
+  #read(timeoutMs: number): ReturnType<Exchange["read"]> {
+    const text = this.exchange.read();
+    return typeof text === "object" ? unlessStalled(text, timeoutMs) : text; // what has arrived needs no timer
   }
 }
 

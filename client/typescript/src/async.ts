@@ -22,8 +22,9 @@ export function onAbort(signals: Signals, callback: (reason: unknown) => void): 
     if (signal?.aborted) {
       callback(signal.reason);
     } else if (signal) {
-      callbacks.set(signal, (callbacks.get(signal) ?? new Set()).add(callback));
-      signal.addEventListener("abort", dispatch);
+      const all = callbacks.get(signal) ?? new Set();
+      if (all.size === 0) signal.addEventListener("abort", dispatch);
+      callbacks.set(signal, all.add(callback));
     }
   }
 

@@ -1,7 +1,7 @@
 // Calls to a cluster: failover, waiting for quotas, and renewing tokens. Every request is safe to repeat.
 
 import {Answer} from "./answer.js";
-import {Backoff, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
+import {Backoff, onAbort, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
 import {checkPositive, type Options, parseAddress, type Wait} from "./options.js";
 import {Tokens} from "./tokens.js";
@@ -59,6 +59,7 @@ export class Cluster {
     checkPositive({connectTimeoutMs, stallTimeoutMs, giveUpAfterMs});
     this.#stallTimeoutMs = stallTimeoutMs;
     this.#tokens = new Tokens(token);
+    onAbort([this.closed], () => transport.close());
 
     if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
     for (const address of addresses) {
@@ -69,7 +70,6 @@ export class Cluster {
 
   close(): void {
     this.#closing.abort(new ClosedError("the client is closed"));
-    this.transport.close();
   }
 
   /** Makes a call whose answer is one object, and throws if the cluster refuses it. */
@@ -214,7 +214,7 @@ export class Cluster {
       throw new InvalidError("the messages have more than 32 MiB as JSON: send smaller ones");
     }
 
-    headers = {...headers, Prefer: "wait=0"}; // a node that held the request for a quota would seem to have stalled
+    headers = {Prefer: "wait=0", ...headers}; // a node that held the request for a quota would seem to have stalled
     if (token) headers["Authorization"] = "Bearer " + token;
     if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
 

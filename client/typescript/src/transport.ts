@@ -1,4 +1,4 @@
-// The little that the client needs from HTTP, and its implementation with fetch. node.ts has the other one.
+// The little that the client needs from HTTP, and its implementation with fetch. node-transport.ts has the other one.
 
 export interface Transport {
   /** The scheme for an address that has none. */
@@ -18,7 +18,7 @@ export interface Exchange {
   /** Waits for the start of the response. Call it once, right after `send`. */
   head(): Promise<Head>;
   /** Returns more of the body, or undefined at its end. While nobody reads, the node gets backpressure. */
-  read(): Promise<string | undefined>;
+  read(): string | undefined | Promise<string | undefined>;
   /** Ends the exchange. A call that is waiting rejects. */
   close(): void;
 }

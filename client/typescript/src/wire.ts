@@ -12,7 +12,8 @@ export type Query = Record<string, string | number | bigint | boolean | Date | r
 export function encodeQuery(query: Query): string {
   const pairs = [];
   for (const [key, values] of Object.entries(query)) {
-    for (const value of [values ?? []].flat()) {
+    if (values === undefined || values === null) continue;
+    for (const value of Array.isArray(values) ? values : [values]) {
       try {
         // URLSearchParams would replace a lone surrogate, and so name another topic.
         pairs.push(`${key}=${encodeURIComponent(value instanceof Date ? value.toISOString() : String(value))}`);
