@@ -55,14 +55,14 @@ export interface ConsumeOptions {
   /** The default is 3. The pause after a failure begins with 0.1 s, and doubles up to 10 s. */
   attempts?: number;
   /** Gets each failed attempt. The default calls console.warn. If it throws, `consume` rejects. */
-  onFailure?: (failure: Failure) => void;
+  onFailure?: (failure: Failure) => unknown;
   /** Gets each gap, and is retried like a handler. Without it, a gap holds up its slot until it is skipped. */
-  onExpired?: (gap: Gap) => void;
+  onExpired?: (gap: Gap) => unknown;
   /**
    * Gets each deletion, once per slot that may have such topics, and is retried like a handler. Remove only what came
    * from messages before its seq. Erasures wait for groups that have this option.
    */
-  onDeleted?: (deletion: Deletion) => void;
+  onDeleted?: (deletion: Deletion) => unknown;
 }
 
 /** What a member and its leases share. */

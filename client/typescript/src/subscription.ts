@@ -15,13 +15,13 @@ export interface SubscribeOptions extends Abortable {
   /** Identifies the subscription in the console. */
   name?: string;
   /** Is called once, after all messages that were acknowledged before the call. */
-  onLive?: () => void;
+  onLive?: () => unknown;
   /** Gets each gap that retention has left. Without it, the loop throws ExpiredError at the first gap. */
-  onExpired?: (gap: Gap) => void;
+  onExpired?: (gap: Gap) => unknown;
   /** Is called instead of `onExpired` for messages that newer ones have replaced. They are never an error. */
-  onReplaced?: (gap: Gap) => void;
+  onReplaced?: (gap: Gap) => unknown;
   /** Gets each deletion that overlaps the filters. With or without it, the loop leaves out the deleted messages. */
-  onDeleted?: (deletion: Deletion) => void;
+  onDeleted?: (deletion: Deletion) => unknown;
   /** Makes the loop throw ExpiredError instead of leaving out deleted messages. */
   stopAtDeleted?: boolean;
 }
