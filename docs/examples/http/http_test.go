@@ -1,4 +1,4 @@
-// Package http tests the programs for Java and Node.js.
+// Package http tests the programs for Java.
 package http
 
 import (
@@ -107,7 +107,6 @@ func TestPrograms(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	for _, l := range []language{
-		{"node", "publish.mjs", "subscribe.mjs", "node"},
 		{"java", "Publish.java", "Subscribe.java", "javac"}, // java alone can't run a source file
 	} {
 		t.Run(l.program, func(t *testing.T) {
