@@ -63,7 +63,8 @@ It stores the lines up to the first malformed one.`
 
 const importExample = `  chorale import orders.parquet
   chorale export 'config/**' | chorale import - --context staging
-  kcat -C -b kafka:9092 -t orders -J -e | chorale import - --kafka 'shop/orders/{key}'
+  kcat -C -b kafka:9092 -t orders -J -e -X auto.offset.reset=error |
+    chorale import - --kafka 'shop/orders/{key}'
   chorale import --sample internal/tsv/testdata/forge.tsv.zst`
 
 const defaultSampleCap = 1024
@@ -339,6 +340,7 @@ type importRun struct {
 	skipped      uint64 // malformed lines
 	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
 	timesDropped uint64 // messages whose headers have no room for the original time
+	missing      uint64 // Kafka offsets that lie between two imported records
 
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
@@ -448,7 +450,8 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			Reserved     uint64  `json:"reserved_messages"`
 			TimesKept    uint64  `json:"times_kept"`
 			TimesDropped uint64  `json:"times_dropped"`
-		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped})
+			Missing      uint64  `json:"missing_offsets,omitzero"`
+		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped, r.missing})
 	}
 
 	text := cli.Plural(r.stored, "message") + " stored"
@@ -472,6 +475,10 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	}
 	if r.timesDropped > 0 {
 		text += fmt.Sprintf("\nThe headers of %s had no room for the original time.", cli.Plural(r.timesDropped, "message"))
+	}
+	if r.missing > 0 {
+		text += fmt.Sprintf("\nThe import has no record for %s. That is normal with compaction, transactions or "+
+			"skipped lines. Otherwise Kafka has removed records, or kcat has left them out.", cli.Plural(r.missing, "offset"))
 	}
 	_, err := fmt.Fprintln(cmd.ErrOrStderr(), text)
 	return err

@@ -136,12 +136,12 @@ func TestImportKafkaRepeats(t *testing.T) {
 	// The first input is cut off. The later ones have another order, lack old records, and have new ones.
 	r.importsKafka(kcatLines(0, 2, 3, 5)+kcatLines(1, 0)+kcatLines(0, 8)[:60], "^exit 1.*4 messages stored.*line 5")
 	r.importsKafka(kcatLines(1, 0, 1)+kcatLines(0, 3, 8), "^exit 0.*2 messages stored.*2 were")
-	r.importsKafka(kcatLines(0, 2, 5, 20, 20), "^exit 0.*1 message stored.*3 were")
+	r.importsKafka(kcatLines(0, 2, 5, 20, 20), "^exit 0.*1 message stored.*3 were.*no record for 11 offsets")
 
 	// Records that weren't stored never count as stored.
 	r.importsKafka(kcatLines(0, 1), "^exit 1.*line 1: offset 1 .*out of order")
 	r.importsKafka(kcatLines(0, 3, 4), "^exit 1.*line 2: offset 4 .*out of order")
-	r.importsKafka(kcatLines(0, 4, 19, 21), "^exit 0.*1 message stored.*2 bad lines", "--skip-bad")
+	r.importsKafka(kcatLines(0, 4, 19, 21), "^exit 0.*skipped line 2: .*1 message stored.*2 bad lines", "--skip-bad")
 	r.importsKafka(strings.Replace(kcatLines(0, 2), "1000", "2000", 1), "^exit 1.*created again", "--skip-bad")
 	r.importsKafka(strings.Replace(kcatLines(0, 21), `"21"`, `"x"`, 1), "^exit 1.*created again")
 	r.importsKafka(kcatLines(0, 2), "^exit 1.*with the template", "--kafka=other/{key}")
@@ -162,6 +162,23 @@ func TestImportKafkaRepeats(t *testing.T) {
 	r.importsKafka(kcatLines(0, 1, 4)+strings.Replace(kcatLines(0, 1), `"t"`, `"u"`, 1), "^exit 0.*3 messages stored")
 	r.importsKafka(kcatLines(0, 6), "^exit 0.*1 message stored")
 	r.importsKafka(kcatLines(0, 1, 2), "^exit 1.*line 2: offset 2 .*out of order")
+}
+
+// TestImportKafkaCheckpointErrors checks the advice. It matters, because new checkpoints store everything again.
+func TestImportKafkaCheckpointErrors(t *testing.T) {
+	r := newImportRig(t)
+	r.importsKafka(kcatLines(0, 0), "^exit 0")
+	r.importsKafka(kcatLines(0, 0), "^exit 1.*use that template, or [^\n]*once more\n$", "--kafka=other")
+
+	var lines strings.Builder
+	for partition := range 1000 {
+		lines.WriteString(kcatLines(partition, 1))
+	}
+	runAt(t, r.cluster, nil, "settings", "set", "payload-limit", "64KiB")
+	r.importsKafka(lines.String(), "^exit 1.*the checkpoint has.*payload-limit")
+	runAt(t, r.cluster, nil, "settings", "set", "payload-limit", "1MiB")
+	r.importsKafka(lines.String(), "^exit 0")
+	r.wantPayloads("k/0", "0 1")
 }
 
 func TestImportKafkaManyHoles(t *testing.T) {
@@ -241,7 +258,7 @@ func TestImportKafkaWithKcat(t *testing.T) {
 	kcat(strings.Join(lines[:200], ""), "-P", "-K:")
 	r.importsKafka(kcat("", "-C", "-J", "-e", "-c", "70"), "^exit 0.*70 messages stored")
 	kcat(strings.Join(lines[200:], ""), "-P", "-K:")
-	r.importsKafka(kcat("", "-C", "-J", "-e"), "^exit 0.*230 messages stored.*70 were")
+	r.importsKafka(kcat("", "-C", "-J", "-e", "-X", "auto.offset.reset=error"), "^exit 0.*230 messages stored.*70 were")
 
 	var allBytes []byte
 	for b := range 256 {

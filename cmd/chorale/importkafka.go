@@ -31,8 +31,11 @@ import (
 const (
 	kafkaBatchBytes    = 1 << 20
 	kafkaBatchMessages = 4096
-	kafkaBatchDelay    = 100 * time.Millisecond
+	kafkaBatchDelay    = time.Second // each batch leaves a checkpoint with all partitions, however few records it has
 )
+
+// maxNamedLines is how many skipped lines an import names. It only counts the others.
+const maxNamedLines = 10
 
 // kafkaImport is the state of one import from Kafka.
 type kafkaImport struct {
@@ -41,9 +44,11 @@ type kafkaImport struct {
 	publisher    *publisher
 	template     kcat.Template
 	payloadLimit int
+	cmd          *cobra.Command
 
 	sources                       map[string]*kafkaSource // by Kafka topic
 	pendingBytes, pendingMessages int                     // of all sources
+	due                           <-chan time.Time        // when to store the pending messages, or nil
 }
 
 // kafkaSource is the state of one Kafka topic.
@@ -63,7 +68,7 @@ type kafkaLine struct {
 }
 
 func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, file string) error {
-	k := kafkaImport{client: c, template: kcat.Template(p.kafka), sources: map[string]*kafkaSource{}}
+	k := kafkaImport{cmd: cmd, client: c, template: kcat.Template(p.kafka), sources: map[string]*kafkaSource{}}
 	if p.sample || p.name != "" {
 		return cli.Usagef("--sample and --name don't apply to --kafka: to store records once more, choose new --checkpoints")
 	}
@@ -142,14 +147,12 @@ func readKafkaLines(ctx context.Context, in io.Reader, out chan<- kafkaLine) {
 
 // storeLines imports the lines up to the first one that it refuses.
 func (k *kafkaImport) storeLines(ctx context.Context, lines <-chan kafkaLine) error {
-	var due <-chan time.Time // nil while nothing waits
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 
-		case <-due:
-			due = nil
+		case <-k.due:
 			if err := k.flush(ctx); err != nil {
 				return err
 			}
@@ -161,8 +164,8 @@ func (k *kafkaImport) storeLines(ctx context.Context, lines <-chan kafkaLine) er
 			if err := k.storeLine(ctx, line); err != nil {
 				return err
 			}
-			if due == nil {
-				due = time.After(kafkaBatchDelay)
+			if k.due == nil {
+				k.due = time.After(kafkaBatchDelay)
 			}
 		}
 	}
@@ -182,6 +185,10 @@ func (k *kafkaImport) storeLine(ctx context.Context, line kafkaLine) error {
 		return nil
 	case bad && k.skipBad:
 		k.skipped++
+		if k.skipped <= maxNamedLines {
+			k.bar.Close()
+			fmt.Fprintln(k.cmd.ErrOrStderr(), "chorale: skipped", err)
+		}
 		return nil
 	case bad:
 		err = fmt.Errorf("%w\nThe earlier lines are stored, and you can repeat the import. "+
@@ -220,7 +227,7 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 	if err != nil {
 		return malformed(line.number, err)
 	}
-	source.progress.Add(line.Record)
+	k.missing += source.progress.Add(line.Record)
 	source.pending = append(source.pending, e)
 	k.pendingMessages++
 	k.pendingBytes += len(e.Topic) + message.Draft{Headers: e.Headers, Payload: e.Payload}.EncodedBytes()
@@ -260,9 +267,11 @@ func (k *kafkaImport) source(ctx context.Context, name string) (*kafkaSource, er
 	if err == nil && !s.progress.Complete() {
 		err = k.restore(ctx, s, client.First())
 	}
+	if errors.Is(err, client.ErrDenied) {
+		err = fmt.Errorf("%w\nIf this is the first run, choose --checkpoints that your token may use", err)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("can't use the topic %s for checkpoints: %w\n"+
-			"Other --checkpoints start a separate import, which stores all records", s.checkpointTopic, err)
+		return nil, fmt.Errorf("can't use the topic %s for checkpoints: %w", s.checkpointTopic, err)
 	}
 
 	s.incomplete = !s.progress.Complete()
@@ -278,7 +287,8 @@ func (k *kafkaImport) restore(ctx context.Context, s *kafkaSource, from client.S
 	defer silence.Stop()
 
 	sub, err := k.client.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{s.checkpointTopic}, From: from, Until: client.AtTip(), OnExpired: func(client.Gap) {},
+		Filters: []string{s.checkpointTopic}, From: from, Until: client.AtTip(),
+		OnExpired: func(client.Gap) {}, OnWait: k.onWait(k.cmd),
 	})
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
@@ -316,6 +326,7 @@ func (k *kafkaImport) flush(ctx context.Context) error {
 	}
 
 	k.pendingBytes, k.pendingMessages = 0, 0
+	k.due = nil
 	return nil
 }
 
@@ -324,6 +335,10 @@ func (k *kafkaImport) commit(ctx context.Context, s *kafkaSource) error {
 	checkpoint, err := s.progress.Checkpoint()
 	if err != nil {
 		return err
+	}
+	if len(checkpoint) > k.payloadLimit {
+		return fmt.Errorf("the checkpoint has %s, but the limit is %s: raise it with chorale settings set payload-limit",
+			message.Size(len(checkpoint)), message.Size(k.payloadLimit))
 	}
 
 	batch := make([]client.Message, 0, len(s.pending)+1)

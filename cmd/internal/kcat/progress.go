@@ -95,14 +95,17 @@ func checksum(r Record) uint32 {
 	return crc32.Update(crc32.ChecksumIEEE(r.Key), crc32.IEEETable, r.Payload)
 }
 
-// Add counts a record as stored. Its offset must be the highest of its partition so far.
-func (p *Progress) Add(r Record) {
+// Add counts a record as stored. Its offset must be the highest of its partition so far. Add returns how many
+// offsets lie between the record and the previous one.
+func (p *Progress) Add(r Record) (missing uint64) {
 	part, known := p.partitions[r.Partition]
-	if !known {
+	if known {
+		missing = uint64(r.Offset - part.last().Last - 1)
+	} else {
 		part = partition{MinTime: r.Time, MaxTime: r.Time}
 	}
 
-	if known && r.Offset == part.last().Last+1 {
+	if known && missing == 0 {
 		part.last().Last = r.Offset
 	} else {
 		part.Ranges = append(part.Ranges, offsetRange{r.Offset, r.Offset})
@@ -113,6 +116,7 @@ func (p *Progress) Add(r Record) {
 	part.MaxTime = max(part.MaxTime, r.Time)
 	part.LastChecksum = checksum(r)
 	p.partitions[r.Partition] = part
+	return missing
 }
 
 // Checkpoint returns the next checkpoint. The caller must store it atomically with the records that were added since
@@ -139,7 +143,8 @@ func (p *Progress) Restore(payload []byte) error {
 		return errForeign
 	}
 	if c.Template != p.template {
-		return fmt.Errorf("it belongs to an import with the template %q", c.Template)
+		return fmt.Errorf("it belongs to an import with the template %q: "+
+			"use that template, or choose new --checkpoints to store all records once more", c.Template)
 	}
 
 	for id, part := range c.Partitions {
