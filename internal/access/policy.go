@@ -165,8 +165,8 @@ func (p *Policy) Tokens(by *Token) []*Token {
 }
 
 // Tenant returns the top token of t's tenant. That is t's oldest ancestor that isn't an operator, or t itself if there
-// is no such ancestor. A tenant consists of the top token and its descendants. The limits on the number of tokens,
-// quotas and retention rules apply to a tenant as a whole, so creating more tokens doesn't get around them.
+// is no such ancestor. A tenant consists of the top token and its descendants. Nodes count stored bytes and share
+// their capacity by tenant, so creating more tokens doesn't give a tenant a larger share.
 func (p *Policy) Tenant(t *Token) *Token {
 	for up := range p.lineage(t.ID) {
 		if !up.Operator() {
