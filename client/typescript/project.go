@@ -13,7 +13,6 @@ import (
 	"testing/fstest"
 
 	"chorale/internal/installed"
-	"chorale/internal/must"
 )
 
 //go:embed package.json tsconfig.json src
@@ -26,17 +25,29 @@ func NewProject(t testing.TB, files ...string) string {
 	installed.Program(t, "node")
 	installed.Program(t, "tsc")
 
-	built, err := build()
-	must.OK(t, err)
 	dir := t.TempDir()
-	must.OK(t, os.CopyFS(filepath.Join(dir, "node_modules", "chorale"), built))
-
-	for _, file := range files {
-		content, err := os.ReadFile(file)
-		must.OK(t, err)
-		must.OK(t, os.WriteFile(filepath.Join(dir, filepath.Base(file)), content, 0o600))
+	if err := install(dir, files); err != nil {
+		t.Fatal(err)
 	}
 	return dir
+}
+
+func install(dir string, files []string) error {
+	for _, file := range files {
+		content, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(dir, filepath.Base(file)), content, 0o600); err != nil {
+			return err
+		}
+	}
+
+	built, err := build()
+	if err != nil {
+		return err
+	}
+	return os.CopyFS(filepath.Join(dir, "node_modules", "chorale"), built)
 }
 
 // build returns the compiled package. It is kept in memory, because no test knows when to remove a shared directory.
