@@ -14,11 +14,13 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/credentials/local"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 )
 
 // learnEvery is the longest time between two refreshes of an active client's list of members. In a rolling restart,
@@ -238,6 +240,10 @@ func (s *nodes) learn(from *node) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if status.Code(err) == codes.PermissionDenied { // a user token may not see the members, so don't ask again at once
+		s.learnAt = nextLearning()
+		return
+	}
 	if err != nil || st.ClusterId == "" {
 		s.learnAt = time.Time{} // ask the next node that works
 		return

@@ -35,6 +35,7 @@ var scenarios = []struct {
 	{name: "search", run: search},
 	{name: "groups", run: groups},
 	{name: "revocation", run: revocation},
+	{name: "users", run: users},
 	{name: "names", run: names, alone: true},
 }
 
@@ -278,6 +279,30 @@ func revocation(s *scene) {
 	s.expect(d.latest(a.Topic), event{Kind: denied})
 	s.read(d, "", event{Kind: denied})
 	s.holds(a, secret)
+}
+
+// users gives the client a user token, with which it can't ask for the status or the members. It retries as usual, and
+// can't use the other topics of its issuer.
+func users(s *scene) {
+	if strings.HasSuffix(s.t.Name(), "/sse") {
+		s.t.Skip("EventSource needs a session, which a user token can't begin")
+	}
+
+	issuer := dialGo(s.settings).(goDriver).client
+	foreign := s.message("foreign", "")
+	s.root += "/alice"
+	own := []string{s.all()}
+	issued, err := issuer.IssueUserToken(s.ctx, "alice", client.UserTokenOptions{Publish: own, Subscribe: own})
+	must.OK(s.t, err)
+	s.token = issued.Token
+
+	retries(s)
+
+	d := s.dial()
+	s.expect(d.publisher(publishing{})(foreign), event{Kind: denied})
+	s.receive(follow(d, reading{Filter: foreign.Topic}), event{Kind: denied})
+	last := s.publish(d.publisher(publishing{}), s.message("t", "last"))
+	s.expect(d.latest(last.Topic), last)
 }
 
 // certificates renews the files of a client certificate. The client continues after the old one has expired.

@@ -43,7 +43,7 @@ var otherFilters = []string{
 // withoutTarget lists the other commands that have arguments, by the reason.
 var withoutTarget = map[string][]string{
 	"it creates what it names": {
-		"backup", "certs client", "certs node", "mirrors create", "publish", "tokens create",
+		"backup", "certs client", "certs node", "mirrors create", "publish", "tokens create", "tokens issue",
 	},
 	"it needs two clusters, so testdata/mirror.txtar checks it": {"mirrors run"},
 	"it names nothing in the cluster": {

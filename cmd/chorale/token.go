@@ -91,7 +91,8 @@ func newTokenCmd() *cobra.Command {
 		Short:             "Replace the secret of a token",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: completeTokens(&t.Connection),
-		Long: "Replace the secret of a token and print the new one. The old secret stops working at once.\n" +
+		Long: "Replace the secret of a token and print the new one. The old secret stops working at once,\n" +
+			"and so do the user tokens that it has issued.\n" +
 			"The token keeps its rights, its quota, its producers and the tokens that it has created.\n" +
 			"Contexts keep the old secret: save the new one with chorale contexts create --overwrite.",
 	}
@@ -103,7 +104,7 @@ func newTokenCmd() *cobra.Command {
 	cli.AddYes(rotate)
 	cli.AddYes(revoke)
 	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate),
-		t.command(revoke, t.revoke))
+		t.command(revoke, t.revoke), newIssueCmd())
 	return cmd
 }
 

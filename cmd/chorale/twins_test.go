@@ -88,6 +88,7 @@ var withoutTwin = map[string][]string{
 	"it prints the messages of the stream, or its own progress; get stands for their form": {
 		"diff", "export", "groups consume", "import", "mirrors create", "mirrors run", "publish", "subscribe",
 	},
+	"it needs a token, so testdata/endusers.txtar checks both": {"tokens issue"},
 	"HTTP has no such operation": {
 		"backup", "erasures forget-backup", "init", "objects", "verify",
 	},

@@ -72,6 +72,7 @@ from ._types import (
     resume,
     tip,
 )
+from ._users import UserToken
 
 __all__ = [
     "Ack",
@@ -131,6 +132,7 @@ __all__ = [
     "TopicStats",
     "UnavailableError",
     "UncertainError",
+    "UserToken",
     "Unchanged",
     "ViolationError",
     "after_seq",

@@ -176,7 +176,7 @@ class Cluster:
             response = yield from self.attempt(given, Request("status"))
         except errors.UnavailableError:  # the node may still serve a stale read
             return
-        except errors.Error:  # a proxy may hide the status
+        except errors.Error:  # a proxy may hide the status, and a user token may not see it
             self._learns = False
             return
         status = json.loads(b"".join(response.lines))

@@ -79,7 +79,9 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	err = OneCluster(nodes)
 
 	// A node that isn't ready may refuse to show its status, and still serve stale reads.
-	usable := func(s NodeStatus) bool { return s.Err == nil || (n.Stale && errors.Is(s.Err, client.ErrNotReady)) }
+	usable := func(s NodeStatus) bool {
+		return s.Err == nil || StatusHidden(s.Err) || (n.Stale && errors.Is(s.Err, client.ErrNotReady))
+	}
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
 		if err = n.awaitNode(ctx, c); err != nil {
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
@@ -90,6 +92,10 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	}
 	return c, nil
 }
+
+// StatusHidden reports whether a request for the status has failed only because the caller has a user token. All other
+// valid tokens may see the status.
+func StatusHidden(err error) bool { return api.Reason(err) == "DENIED" }
 
 // awaitNode waits until any node answers. A busy node looks like a frozen one, so it tells the user, and has a limit.
 func (n *Connection) awaitNode(ctx context.Context, c *client.Client) error {
@@ -103,6 +109,9 @@ func (n *Connection) awaitNode(ctx context.Context, c *client.Client) error {
 	answer := make(chan error, 1)
 	go func() {
 		_, err := admin.New(c).Status(limited, "")
+		if StatusHidden(err) {
+			err = nil
+		}
 		answer <- err
 	}()
 

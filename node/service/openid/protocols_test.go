@@ -211,6 +211,29 @@ func TestExpiredForgedAndForeignJWTs(t *testing.T) {
 	}
 }
 
+// TestUserTokenBesideProvider uses a token of nearly the largest size.
+func TestUserTokenBesideProvider(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, openidtest.Start(t), 1)
+	o := client.UserTokenOptions{Subscribe: append(slices.Repeat([]string{strings.Repeat("x", 49)}, 200), "a/**")}
+	_, err := c.Dial(client.Options{Token: c.issuer.JWT("ops")}).IssueUserToken(t.Context(), "bob", o)
+	must.Fail(t, err, client.ErrDenied)
+
+	secret := must.Get(admin.New(c.Client()).CreateToken(t.Context(), "backend",
+		admin.TokenOptions{Rights: admin.Rights{Subscribe: []string{"**"}}}))
+	token := must.Get(c.Dial(client.Options{Token: secret}).IssueUserToken(t.Context(), "bob", o)).Token
+	for name, try := range protocols {
+		var got verdict
+		var text string
+		c.until(name, func() bool { got, text = try(c, token); return got != comeBack })
+
+		open := name == "gRPC" || name == "HTTP"
+		if (got == accepted) != open || strings.Contains(text, "a user token can only") == open {
+			t.Errorf("%s: %q with %s", name, got, text)
+		}
+	}
+}
+
 func TestRotatedSigningKey(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")

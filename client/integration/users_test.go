@@ -1,0 +1,234 @@
+package integration
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/client/admin"
+	"chorale/internal/must"
+	"chorale/node/choraletest"
+	"chorale/raftfsm"
+)
+
+var (
+	manyUsers   = flag.Int("users", 1500, "how many users connect in turn in TestManyUsers")
+	usersAtOnce = flag.Int("users-at-once", 200, "how many users stay connected in TestUsersAtOnce")
+)
+
+// backend issues user tokens for the topics below chat.
+type backend struct {
+	*choraletest.Cluster
+	t      *testing.T
+	issuer *client.Client
+}
+
+func startBackend(t *testing.T, nodes int) backend {
+	c := choraletest.Start(t, choraletest.Nodes(nodes))
+	rights := admin.Rights{Publish: []string{"chat/**"}, Subscribe: []string{"chat/**"}}
+	secret := must.Get(admin.New(c.Client()).CreateToken(t.Context(), "chat", admin.TokenOptions{Rights: rights}))
+	return backend{c, t, c.Dial(client.Options{Token: secret})}
+}
+
+func (b backend) issue(user string, ttl time.Duration) client.UserToken {
+	filters := []string{"chat/lobby", "chat/users/" + user}
+	return must.Get(b.issuer.IssueUserToken(b.t.Context(), user,
+		client.UserTokenOptions{Publish: filters, Subscribe: filters, TTL: ttl}))
+}
+
+// request sends an HTTP request on a new connection. A publish is the first one of the producer p.
+func (b backend) request(token, method, path string) *http.Response {
+	q := must.Get(http.NewRequestWithContext(b.t.Context(), method, "http://"+b.HTTPAddresses()[0]+path, nil))
+	q.Header = http.Header{"Authorization": {"Bearer " + token}, "Chorale-Producer": {"p"}, "Chorale-Number": {"1"}}
+	q.Close = true
+	for {
+		r := must.Get(http.DefaultClient.Do(q))
+		if busy := r.StatusCode == http.StatusTooManyRequests || r.StatusCode >= http.StatusServiceUnavailable; !busy {
+			return r
+		}
+		r.Body.Close()
+	}
+}
+
+// expect reads a response up to a line that has a text, and closes it.
+func (b backend) expect(r *http.Response, text string) {
+	defer r.Body.Close()
+	last := ""
+	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
+		if last = lines.Text(); strings.Contains(last, text) {
+			return
+		}
+	}
+	b.t.Errorf("%s ends with %s, want %s", r.Request.URL, last, text)
+}
+
+// awaitExpiry subscribes with a token that lasts for a second, and waits until the node ends the subscription.
+func (b backend) awaitExpiry() {
+	b.expect(b.request(b.issue("bob", time.Second).Token, "GET", "/v1/messages?filter=chat/lobby"), "TOKEN_EXPIRED")
+}
+
+// footprint is what a node keeps. The heap includes that of the test.
+type footprint struct{ stateBytes, producers, heapBytes int }
+
+func (b backend) footprint() (f footprint) {
+	state := must.Get(api.NewAdminClient(b.Client().Conn()).ReadState(b.t.Context(), &api.ReadStateRequest{}))
+	for part, err := state.Recv(); err != io.EOF; part, err = state.Recv() {
+		f.stateBytes += len(must.Get(part, err).Data)
+	}
+	f.producers = int(must.Get(admin.New(b.Client()).Status(b.t.Context(), "")).Producers)
+	f.heapBytes = liveHeap()
+	return f
+}
+
+func liveHeap() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.GC() // the first one only ages the pools
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// inTurn calls visit n times, with a limited number of calls at once.
+func inTurn(n, atOnce int, visit func()) {
+	var begun atomic.Int64
+	var all sync.WaitGroup
+	for range atOnce {
+		all.Go(func() {
+			for begun.Add(1) <= int64(n) {
+				visit()
+			}
+		})
+	}
+	all.Wait()
+}
+
+// TestManyUsers lets different users connect in turn. It isn't parallel, because it measures the heap.
+func TestManyUsers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	const (
+		stateSlack, heapSlack = 4 << 10, 1 << 20 // for the audit records of ReadState, and for buffers
+		producerBytes         = 100              // in a snapshot; ten times that is enough on the heap
+	)
+
+	for _, publishes := range []bool{false, true} {
+		t.Run(fmt.Sprint("publishes=", publishes), func(t *testing.T) {
+			b := startBackend(t, 1)
+			must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
+			visit := func() {
+				user := rand.Text()
+				token := b.issue(user, 0).Token
+				b.expect(b.request(token, "GET", "/v1/messages?filter=chat/lobby&filter=chat/users/"+user), "welcome")
+				if publishes { // a failed condition leaves a producer with an outcome, but no message that takes space
+					b.expect(b.request(token, "POST", "/v1/messages/chat/lobby?expect=0"), "CONDITION_FAILED")
+				}
+			}
+
+			inTurn(*manyUsers/5, 16, visit)
+			b.footprint()   // its first call allocates buffers
+			b.awaitExpiry() // the timers of ended streams last for a second, and would hide a leak
+			before := b.footprint()
+			inTurn(*manyUsers, 16, visit)
+
+			after := b.footprint()
+			added := after.producers - before.producers
+			defer func() { t.Logf("%d users: from %+v to %+v", *manyUsers, before, after) }()
+			must.Eventually(t, "the heap is as small as before", func() bool {
+				after.heapBytes = liveHeap()
+				return after.heapBytes <= before.heapBytes+heapSlack+added*10*producerBytes
+			})
+			tooMany := after.producers > 1+raftfsm.MaxUserProducersPerTenant || (!publishes && added > 0)
+			longerTimes := 2 * before.producers // each has the cluster's uptime as a varint
+			if tooMany || after.stateBytes > before.stateBytes+stateSlack+longerTimes+added*producerBytes {
+				t.Error("the replicated state has grown with the users")
+			}
+		})
+	}
+}
+
+func TestUsersAtOnce(t *testing.T) {
+	b := startBackend(t, 1)
+	var streams []*http.Response
+	for range *usersAtOnce {
+		streams = append(streams, b.request(b.issue(rand.Text(), 0).Token, "GET", "/v1/messages?filter=chat/lobby"))
+	}
+
+	must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
+	for _, r := range streams {
+		b.expect(r, "welcome")
+	}
+}
+
+// TestUserFloodsProducers makes the cluster forget the producer of an idle user, but not that of the backend.
+func TestUserFloodsProducers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	b := startBackend(t, 1)
+	alice := b.Dial(client.Options{Token: b.issue("alice", time.Hour).Token})
+	publishers := []*client.Publisher{
+		must.Get(b.issuer.Publisher(client.PublisherOptions{Producer: client.ProducerID{1}})),
+		must.Get(alice.Publisher(client.PublisherOptions{})),
+	}
+	publish := func() {
+		for _, p := range publishers {
+			must.Get(p.Publish(t.Context(), client.Message{Topic: "chat/lobby"}).Wait(t.Context()))
+		}
+	}
+	publish()
+
+	mallory := api.NewMessagesClient(b.Dial(client.Options{Token: b.issue("mallory", time.Hour).Token}).Conn())
+	inTurn(raftfsm.MaxUserProducersPerTenant, 64, func() {
+		q := &api.SendRequest{Producer: rand.Text(), Number: 1, Messages: []*api.Message{{Topic: "chat/users/mallory"}}}
+		must.Get(mallory.Send(t.Context(), q))
+	})
+
+	publish()
+	must.Equal(t, b.footprint().producers, 1+raftfsm.MaxUserProducersPerTenant)
+	must.Equal(t, len(must.Get(alice.Load(t.Context(), "chat/lobby", client.LoadOptions{})).Messages), 4)
+}
+
+// TestUserRenewsToken has a named publisher and a subscription that outlive several tokens, and a leader.
+func TestUserRenewsToken(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	t.Parallel()
+	b := startBackend(t, 3)
+	lobby := []string{"chat/lobby"}
+	alice := b.Dial(client.Options{ConnectTimeout: time.Minute, TokenSource: func(ctx context.Context) (string, error) {
+		o := client.UserTokenOptions{Publish: lobby, Subscribe: lobby, TTL: time.Second}
+		issued, err := b.issuer.IssueUserToken(ctx, "alice", o)
+		return issued.Token, err
+	}})
+	p := must.Get(alice.Publisher(client.PublisherOptions{Producer: client.ProducerID{1}}))
+	s := must.Get(alice.Subscribe(t.Context(), client.SubscribeOptions{Filters: lobby}))
+	defer s.Close()
+
+	// Each node passes a report on to that of the subscription, although the ID doesn't name it.
+	bob := api.NewStreamClient(b.Dial(client.Options{Token: b.issue("bob", 0).Token}).Conn())
+	stream := must.Get(bob.Subscribe(t.Context(), &api.SubscribeRequest{Filters: lobby, ReportHandled: true}))
+	report := &api.ReportHandledRequest{SubscriptionId: must.Get(stream.Recv()).Opened.GetSubscriptionId()}
+	for _, address := range b.Addresses() {
+		must.Get(bob.ReportHandled(t.Context(), report, client.OnNode(address)))
+	}
+
+	for _, disturb := range []func(){func() {}, b.awaitExpiry, func() { b.KillLeader() }} {
+		disturb()
+		ack := must.Get(p.Publish(t.Context(), client.Message{Topic: "chat/lobby"}).Wait(t.Context()))
+		must.Equal(t, must.Get(s.Next(t.Context())).Seq, ack.Seq)
+	}
+}

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"fmt"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const issueLong = `Print a user token: a short-lived JWT that gives an end user some of your token's rights. The
+cluster stores nothing, so there can be any number of users.
+
+You must use the secret of a token, the issuer, which needs no admin right. Its users can only
+publish and read messages, and they share its quotas. You can't revoke a single user token, but
+all of them end when you rotate or revoke the issuer.`
+
+type issueCmd struct {
+	adminCmd
+	options client.UserTokenOptions
+}
+
+func newIssueCmd() *cobra.Command {
+	var i issueCmd
+	cmd := &cobra.Command{
+		Use:               "issue USER",
+		Short:             "Print a short-lived token for an end user",
+		Long:              issueLong,
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		Example:           "  chorale tokens issue alice --subscribe 'chat/lobby/**' --publish chat/lobby/alice",
+	}
+
+	f := cmd.Flags()
+	f.StringArrayVar(&i.options.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
+	f.StringArrayVar(&i.options.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
+	f.Var(cli.PositiveDuration(&i.options.TTL), "ttl", "make the token expire after this time, at most 24h (default 15m)")
+	return i.command(cmd, i.issue)
+}
+
+func (i *issueCmd) issue(cmd *cobra.Command, c *client.Client, args []string) error {
+	issued, err := c.IssueUserToken(cmd.Context(), args[0], i.options)
+	if err != nil {
+		return err
+	}
+
+	if i.json {
+		return printObject(cmd, &api.UserToken{Token: issued.Token, ExpireTime: api.Timestamp(issued.Expires.UnixNano())})
+	}
+	_, err = fmt.Fprintln(cmd.OutOrStdout(), issued.Token)
+	return err
+}

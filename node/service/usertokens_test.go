@@ -1,0 +1,289 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/must"
+	"chorale/internal/retention"
+	"chorale/internal/verify"
+	"chorale/node/delivery"
+	"chorale/node/service/servicetest"
+	"chorale/node/service/usertoken"
+)
+
+// In these tests, all that a user must not learn has "hidden" in its name. TestUserTokenMakesEveryCall in package node
+// tries all calls through the adapters.
+
+const issuerName = "hidden-issuer"
+
+// userRig has an issuer that administers a/** and hidden/** for two days.
+type userRig struct {
+	*rig
+	issuer *Caller
+}
+
+func newUserRig(t *testing.T) userRig {
+	t.Parallel()
+	r := newRig(t, true)
+	return userRig{r, r.with(must.Get(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{
+		Name: issuerName, Rights: &api.Rights{Admin: []string{"a/**", "hidden/**"}}, Ttl: api.Duration(48 * time.Hour),
+	})))}
+}
+
+// issue returns a user token that reads a/x, and publishes to a/*.
+func (r userRig) issue(user string) string {
+	q := &api.IssueUserTokenRequest{User: user, Publish: []string{"a/*"}, Subscribe: []string{"a/x"}}
+	return must.Get(IssueUserToken.Do(r.t.Context(), r.issuer, q)).Token
+}
+
+func (r userRig) authenticate(jwt string) (*Caller, error) {
+	return r.service.Authenticate(r.t.Context(), Credentials{Authorization: "Bearer " + jwt, Address: "host:1"}, Read)
+}
+
+func (r userRig) user(name string) *Caller { return must.Get(r.authenticate(r.issue(name))) }
+
+// refuses expects an error with a reason, which reveals nothing.
+func (r userRig) refuses(what string, err error, reason string) {
+	r.t.Helper()
+	e, ok := errors.AsType[*Error](err)
+	if !ok || e.Reason != reason || strings.Contains(fmt.Sprint(e, e.Details), "hidden") {
+		r.t.Errorf("%s: got %#v, want %s", what, err, reason)
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func readOwn() *api.SubscribeRequest { return &api.SubscribeRequest{Filters: []string{"a/x"}} }
+
+func TestWhoIssuesUserTokens(t *testing.T) {
+	r := newUserRig(t)
+	session := must.Get(SignIn.Do(t.Context(), r.issuer, &SignInRequest{}))
+	for what, s := range map[string]*Caller{
+		"anonymous":   r.root,
+		"a session":   r.with(&api.TokenSecret{Secret: session.Secret}),
+		"a user":      r.user("alice"),
+		"a publisher": r.token(r.root, "p", &api.Rights{Publish: []string{"a/**"}}),
+	} {
+		if got := try(t.Context(), s, "IssueUserToken"); got != Denied {
+			t.Errorf("%s: got %q", what, got)
+		}
+	}
+
+	operator := r.token(r.root, "o", adminOf("**"))
+	reader := r.token(r.root, "s", &api.Rights{Subscribe: []string{"a/**"}})
+	must.Equal(t, tryWith(t.Context(), operator, "IssueUserToken", `{"user":"u","subscribe":["_audit"]}`), Denied)
+	must.Equal(t, tryWith(t.Context(), reader, "IssueUserToken", `{"user":"u","publish":["a/x"]}`), Denied)
+
+	rooms := &api.IssueUserTokenRequest{User: "alice"}
+	for i := range 200 {
+		rooms.Subscribe = append(rooms.Subscribe, fmt.Sprintf("chat/rooms/%036d", i))
+	}
+	must.Get(r.authenticate(must.Get(IssueUserToken.Do(t.Context(), operator, rooms)).Token))
+	rooms.Publish = rooms.Subscribe
+	r.refuses("too many rooms", errorOf(IssueUserToken.Do(t.Context(), operator, rooms)), "INVALID")
+}
+
+// TestUserTokensSignedOffline has genuine signatures under claims that no node would sign.
+func TestUserTokensSignedOffline(t *testing.T) {
+	r := newUserRig(t)
+	now := r.Clock().Time()
+	valid := usertoken.Claims{User: "alice", Subscribe: []string{"a/x"}, Expires: now.Add(maxUserTTL)}
+	must.Get(r.authenticate(must.Get(usertoken.Sign(r.issuer.secret, valid))))
+
+	for what, edit := range map[string]func(*usertoken.Claims){
+		"reads more":       func(c *usertoken.Claims) { c.Subscribe = []string{"a/x", "*/x"} },
+		"publishes more":   func(c *usertoken.Claims) { c.Publish = []string{"**"} },
+		"a reserved topic": func(c *usertoken.Claims) { c.Publish = []string{"_retained/a/x"} },
+		"a bad filter":     func(c *usertoken.Claims) { c.Subscribe = []string{"a/**/x"} },
+		"no filter":        func(c *usertoken.Claims) { c.Subscribe = nil },
+		"a bad name":       func(c *usertoken.Claims) { c.User = "a\nb" },
+		"lasts too long":   func(c *usertoken.Claims) { c.Expires = now.Add(25 * time.Hour) },
+		"not valid yet":    func(c *usertoken.Claims) { c.NotBefore = now.Add(time.Hour) },
+	} {
+		claims := valid
+		edit(&claims)
+		r.refuses(what, errorOf(r.authenticate(must.Get(usertoken.Sign(r.issuer.secret, claims)))), "UNAUTHENTICATED")
+	}
+
+	fromBackup := must.Get(usertoken.Sign(r.issuer.token.Hash, valid))
+	r.refuses("another key", errorOf(r.authenticate(fromBackup)), "UNAUTHENTICATED")
+	header, _, _ := strings.Cut(r.issue("alice"), ".")
+	_, rest, _ := strings.Cut(fromBackup, ".")
+	r.refuses("another signature", errorOf(r.authenticate(header+"."+rest)), "UNAUTHENTICATED")
+}
+
+func TestUserStaysWithinFilters(t *testing.T) {
+	r := newUserRig(t)
+	r.Publish("", "a/x", "a/y")
+	must.Get(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: "a/g", Filters: []string{"a/**"}}))
+	alice := r.user("alice")
+
+	own := must.Get(open(r.rig, Read, alice, readOwn()).Recv()).Position
+	forged := verify.Position{Cluster: r.service.cluster(), Filters: []string{"a/y"}}.String()
+	for _, c := range []struct{ call, request string }{
+		{"Read", `{"filters":["a/*"]}`},
+		{"Read", `{"filters":["a/x","a/y"],"backward":true}`},
+		{"Read", `{"filters":["_retained/a/x"]}`},
+		{"Read", fmt.Sprintf(`{"position":%q}`, forged)},
+		{"Read", fmt.Sprintf(`{"filters":["a/x"],"position":%q,"add_filters":["a/y"]}`, own)},
+		{"Read", `{"filters":["a/x"],"slot":{"count":1,"group":"a/g"}}`},
+		{"Subscribe", `{"filters":["a/x"],"slot":{"count":1,"group":"a/g"}}`},
+		{"Subscribe", `{"filters":["a/x","a/y"]}`},
+		{"Get", `{"topic":"a/y"}`},
+		{"Get", `{"topic":"a/y","at":{}}`},
+		{"Load", `{"topic":"a/y"}`},
+		{"ListTopics", `{"filters":["a/**"]}`},
+		{"Send", `{"messages":[{"topic":"a/x"},{"topic":"a/x/y"}]}`},
+		{"Send", `{"messages":[{"topic":"_retained/a/x"}]}`},
+		{"Send", `{"messages":[{"topic":"a/x","unchanged":{"filters":["a/y"]}}]}`},
+	} {
+		byUser, byIssuer := tryWith(t.Context(), alice, c.call, c.request), tryWith(t.Context(), r.issuer, c.call, c.request)
+		if byUser != Denied || byIssuer != "" {
+			t.Errorf("%s %s: the user got %q, and the issuer %q", c.call, c.request, byUser, byIssuer)
+		}
+	}
+	must.Equal(t, tryWith(t.Context(), alice, "Read", fmt.Sprintf(`{"filters":["a/x"],"position":%q}`, forged)), Invalid)
+	must.Equal(t, r.outcomes(alice, servicetest.Batch("", "a/x/y")), "DENIED")
+
+	// These calls have no method in package api.
+	for _, call := range []Call{
+		GetMetrics, Profile, Describe, SignIn, SignOut, Attach, GetIdentity, CheckIntent, Store, RecordDrops, JoinShared,
+		CommitShared,
+	} {
+		r.refuses(call.rules().name, call.Precheck(t.Context(), alice), "DENIED")
+	}
+	must.Equal(t, r.service.refusedKnown.len(), 0)
+}
+
+func TestUserLearnsNoOtherNames(t *testing.T) {
+	r := newUserRig(t)
+	r.Publish("", "a/x", "a/hidden")
+	for _, filter := range []string{"a/hidden", "a/**"} {
+		must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter}))
+	}
+	r.Publish("", "a/x", "a/hidden")
+	alice := r.user("alice")
+
+	seen := fmt.Sprint(must.Get(open(r.rig, ListTopics, alice, &api.ListTopicsRequest{}).Recv()))
+	q := readOwn()
+	q.UntilTip = true
+	must.OK(t, Read.Do(t.Context(), alice, q, func(response *api.ReadResponse) error {
+		seen += fmt.Sprint(response)
+		return nil
+	}))
+	seen += fmt.Sprint(delivery.TrimPoints(alice.token, []retention.TrimPoint{{Filter: "a/hidden", Seq: 1}}, 0))
+	for word, want := range map[string]bool{"deletions": true, "hidden": false, "a/**": false, "node_id": false} {
+		if strings.Contains(seen, word) != want {
+			t.Errorf("has %s: %v, in %s", word, !want, seen)
+		}
+	}
+
+	r.service.options.Members = func() []*api.MemberStatus {
+		return []*api.MemberStatus{{NodeId: "hidden", Gossip: "alive", ApiAddress: "hidden:1"}}
+	}
+	outage := alice.run(t.Context(), &Get.rule, nil, func(context.Context) error {
+		return alice.noLeader("hidden is down")
+	})
+	r.refuses("an outage", outage, "UNAVAILABLE")
+}
+
+func TestUserTokenEnds(t *testing.T) {
+	name := &api.TokenName{Name: issuerName}
+	for what, c := range map[string]struct {
+		end    func(userRig)
+		reason string
+	}{
+		"expiry":          {func(r userRig) { r.setTime(47 * time.Hour) }, api.ReasonTokenExpired},
+		"issuer's expiry": {func(r userRig) { r.setTime(49 * time.Hour) }, "UNAUTHENTICATED"},
+		"rotation":        {func(r userRig) { must.Get(RotateToken.Do(r.t.Context(), r.root, name)) }, "UNAUTHENTICATED"},
+		"revocation":      {func(r userRig) { must.Get(RevokeToken.Do(r.t.Context(), r.root, name)) }, "UNAUTHENTICATED"},
+	} {
+		t.Run(what, func(t *testing.T) {
+			r := newUserRig(t)
+			r.token(r.root, "other", nil) // without any token, this cluster would keep no audit log
+			r.setTime(40 * time.Hour)
+			jwt := r.issue("alice")
+			if c.reason != api.ReasonTokenExpired { // only a backend can sign a token that would outlast its issuer
+				jwt = must.Get(usertoken.Sign(r.issuer.secret, usertoken.Claims{
+					User: "alice", Subscribe: []string{"a/x"}, Expires: r.Clock().Time().Add(maxUserTTL),
+				}))
+			}
+			stream := open(r.rig, Subscribe, must.Get(r.authenticate(jwt)), readOwn())
+			must.Get(stream.Recv())
+
+			c.end(r)
+			r.refuses("an open stream", finalError(stream), c.reason)
+			r.refuses("a new caller", errorOf(r.authenticate(jwt)), c.reason)
+			recorded := r.service.refusedKnown.len()+r.service.refusedUnauthenticated.len() > 0
+			must.Equal(t, recorded, c.reason != api.ReasonTokenExpired)
+		})
+	}
+}
+
+func TestUsersHaveOwnIdentities(t *testing.T) {
+	r := newUserRig(t)
+	must.Get(ChangeSettings.Do(t.Context(), r.root, &api.ChangeSettingsRequest{RecordPublisher: new(true)}))
+	send := func(s *Caller) api.Outcome_Kind {
+		q := &api.SendRequest{Producer: "p", Number: 1, Messages: []*api.Message{{Topic: "a/x"}}}
+		return must.Get(Send.Do(t.Context(), s, q)).Acks[0].Outcome
+	}
+	const name = "a/l+i:c.é" // with all separators
+	for _, s := range []*Caller{r.issuer, r.user("bob"), r.user(name)} {
+		must.Equal(t, send(s), api.Outcome_STORED)
+	}
+	last := must.Get(Get.Do(t.Context(), r.root, &api.GetRequest{Topic: "a/x", Text: true}))
+	must.Equal(t, last.Headers[0].Text, fmt.Sprintf("user:%d:%s", r.issuer.token.ID, name))
+
+	// Neither another user's instance nor a new secret of the issuer disturbs a producer.
+	must.Get(OpenProducer.Do(t.Context(), r.user("bob"), &api.OpenProducerRequest{Producer: "p"}))
+	r.issuer = r.with(must.Get(RotateToken.Do(t.Context(), r.root, &api.TokenName{Name: issuerName})))
+	alice := r.user(name)
+	must.Equal(t, send(alice), api.Outcome_DUPLICATE)
+
+	q := readOwn()
+	q.ReportHandled = true
+	id := must.Get(open(r.rig, Read, alice, q).Recv()).Opened.GetSubscriptionId()
+	report := &api.ReportHandledRequest{SubscriptionId: id}
+	must.Get(ReportHandled.Do(t.Context(), r.user(name), report))
+	r.refuses("another user's report", errorOf(ReportHandled.Do(t.Context(), r.user("bob"), report)), "NOT_FOUND")
+	listed := must.Get(ListSubscriptions.Do(t.Context(), r.issuer, &api.ListSubscriptionsRequest{}))
+	must.Equal(t, listed.Subscriptions[0].Client, "token hidden-issuer (user "+name+")")
+
+	onBehalf := Credentials{Forwarded: true, OnBehalf: new(alice.token.Credential())}
+	forwarded := must.Get(r.service.Authenticate(t.Context(), onBehalf, GetProducer))
+	must.Equal(t, forwarded.token.Identity(), alice.token.Identity())
+	must.Equal(t, forwarded.token.Rights, access.Rights{})
+	must.Equal(t, try(t.Context(), forwarded, "GetEnd"), Denied)
+}
+
+func TestUsersShareQuotasOfIssuer(t *testing.T) {
+	r := newUserRig(t)
+	alice, bob := r.user("alice"), r.user("bob")
+	r.Publish(strings.Repeat("x", 50_000), "a/x")
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{
+		Token: issuerName, Subscriptions: 1, StoredBytes: 1000, BytesPerSecond: 1, ReadBytesPerSecond: 1,
+	}))
+
+	must.Equal(t, r.outcomes(alice, servicetest.Batch(strings.Repeat("x", 50_000), "a/x")), "STORAGE_FULL")
+	p := &oneBatch{batch: servicetest.Batch("", "a/x")}
+	must.OK(t, Publish.Do(t.Context(), bob, p))
+	must.Equal(t, p.result.Error.GetMessage(), delivery.UnnamedQuota)
+	_, err := Send.Do(t.Context(), bob, &api.SendRequest{Messages: []*api.Message{{Topic: "a/x"}}})
+	r.refuses("a publish", err, api.ReasonQuota)
+
+	stream := open(r.rig, Subscribe, alice, readOwn())
+	throttled := ""
+	for throttled == "" {
+		throttled = must.Get(stream.Recv()).Throttled
+		r.Publish("", "a/x")
+	}
+	must.Equal(t, throttled, delivery.UnnamedQuota)
+	r.refuses("a second subscription", errorOf(open(r.rig, Read, bob, readOwn()).Recv()), api.ReasonQuota)
+}
