@@ -1,0 +1,151 @@
+package chorale;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.IntStream;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+
+/** Tests retries, tokens and the end of calls against a scripted node. */
+@Timeout(180)
+class CallTest {
+    private static final String NO_MESSAGE = "{'code':'NO_MESSAGE'}";
+    private static final String EXPIRED = "{'code':'TOKEN_EXPIRED'}";
+
+    private final ScriptedNode node = new ScriptedNode();
+
+    @AfterEach
+    void stop() {
+        node.close();
+    }
+
+    @Test
+    void leavesANodeThatIsSilentBeforeOrAfterItsHeaders() {
+        List<String> targets = new CopyOnWriteArrayList<>();
+        node.serve(request -> {
+            targets.add(request.target());
+            if (targets.size() == 2) {
+                request.stream();
+            } else if (targets.size() > 2) {
+                request.reply(404, NO_MESSAGE);
+            }
+        });
+
+        var options = new DialOptions(node.address() + "/a/", "http://" + node.address() + "/b");
+        try (Client client = Client.dial(options.stallTimeout(Duration.ofMillis(300)).onWait(wait -> { }))) {
+            assertEquals(Optional.empty(), client.get("t"));
+        }
+        assertEquals(Set.of("/a/v1/messages/?topic=t", "/b/v1/messages/?topic=t"), Set.copyOf(targets));
+    }
+
+    @Test
+    void aWrongAddressFailsWithoutUncertainty() {
+        var options = new DialOptions("127.0.0.1:1").connectTimeout(Duration.ofMillis(1));
+        try (Client client = Client.dial(options.giveUpAfter(Duration.ofHours(1)))) {
+            var error = assertThrows(UnavailableException.class, () -> client.publish(Message.of("t", "")));
+            assertTrue(error.getMessage().contains("127.0.0.1:1"), error.getMessage());
+        }
+    }
+
+    @Test
+    void refusesUnsafeOptionsWithoutShowingSecrets() {
+        for (DialOptions options : List.of(
+                new DialOptions(),
+                new DialOptions("example.org:7071").token("secret"),
+                new DialOptions("127.0.0.1.example.org:7071").token("secret"),
+                new DialOptions("https://user:secret@example.org"),
+                new DialOptions("example.org").tlsCa(Path.of("missing.crt")))) {
+            var error = assertThrows(InvalidException.class, () -> Client.dial(options));
+            assertFalse(error.getMessage().contains("secret"));
+        }
+    }
+
+    @Test
+    void pausesGrowToALimitAndVary() {
+        var backoff = new Backoff(20);
+        List<Long> pauses = IntStream.range(0, 100).mapToObj(i -> backoff.next().toMillis()).toList();
+        assertTrue(pauses.get(0) <= 20);
+        assertTrue(pauses.subList(60, 100).stream().allMatch(millis -> millis >= 1000 && millis <= 2000));
+        assertTrue(Set.copyOf(pauses.subList(60, 100)).size() > 10);
+    }
+
+    @Test
+    void waitsAsLongAsAQuotaAsks() throws Exception {
+        List<Wait.Reason> reasons = new CopyOnWriteArrayList<>();
+        try (Client client = Client.dial(node.options().onWait(wait -> reasons.add(wait.reason())))) {
+            var call = Background.start(() -> client.get("t"));
+            node.take().reply(502, "<html>Bad Gateway</html>");
+            var throttled = node.take();
+            long before = System.nanoTime();
+            throttled.reply(429, "{'code':'QUOTA_EXCEEDED','retry_after':0.3}");
+            node.take().reply(404, NO_MESSAGE);
+
+            call.get();
+            assertTrue(System.nanoTime() - before >= 290_000_000);
+            assertEquals(List.of(Wait.Reason.OUTAGE, Wait.Reason.QUOTA), reasons);
+        }
+    }
+
+    @Test
+    void concurrentCallsShareOneRenewal() throws Exception {
+        var calls = new AtomicInteger();
+        try (Client client = Client.dial(node.options().token(() -> "t" + calls.incrementAndGet()))) {
+            var a = Background.start(() -> client.get("a"));
+            var b = Background.start(() -> client.get("b"));
+            for (var request : List.of(node.take(), node.take())) {
+                request.reply(401, EXPIRED);
+                var retry = node.take();
+                assertEquals("Bearer t2", retry.header("Authorization"));
+                retry.reply(404, NO_MESSAGE);
+            }
+            assertEquals(a.get(), b.get());
+        }
+    }
+
+    @Test
+    void retriesTheTokenFunctionButNotARefusedFreshToken() {
+        var calls = new AtomicInteger();
+        Callable<String> function = () -> {
+            if (calls.incrementAndGet() == 1) {
+                throw new IOException("the backend is down");
+            }
+            return "t" + calls.get();
+        };
+        node.serve(request -> request.reply(401, EXPIRED));
+
+        try (Client client = Client.dial(node.options().token(function))) {
+            assertEquals("TOKEN_EXPIRED", assertThrows(DeniedException.class, () -> client.get("t")).code());
+            assertEquals(3, calls.get());
+        }
+    }
+
+    @Test
+    void anInterruptKeepsItsFlagAndCloseSetsNone() throws Exception {
+        Client client = Client.dial(node.options());
+        Callable<List<Object>> call = () -> List.of(
+                assertThrows(ChoraleException.class, () -> client.get("t")).getClass(), Thread.interrupted());
+
+        var interrupted = Background.start(call);
+        node.take();
+        interrupted.thread().interrupt();
+        assertEquals(List.of(InterruptException.class, true), interrupted.get());
+
+        var closed = Background.start(call);
+        node.take();
+        client.close();
+        assertEquals(List.of(ClosedException.class, false), closed.get());
+    }
+}

@@ -1,0 +1,187 @@
+package chorale;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.Collectors;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+
+/** Tests consumer groups with real nodes. Most handlers copy the topics in/N to the topic out. */
+@EnabledIfEnvironmentVariable(named = "TEST_NODES", matches = ".+")
+class GroupTest extends RealCluster {
+    private final String group = root + "group";
+    private final ConsumerOptions options = new ConsumerOptions(group, root + "in/*").onFailure((event, e) -> { });
+    private final Map<GroupConsumer, Background<?>> members = new HashMap<>();
+
+    @AfterEach
+    void noMemberHasFailed() throws Exception {
+        for (var member : members.entrySet()) {
+            member.getKey().close();
+            member.getValue().get();
+        }
+    }
+
+    private GroupConsumer join(ConsumerOptions with, Handler handler) {
+        GroupConsumer consumer = client.consumer(with);
+        members.put(consumer, Background.start(Executors.callable(() -> consumer.run(handler))));
+        return consumer;
+    }
+
+    private List<Message> copy(Input input) {
+        return List.of(message("out", input.message().text()));
+    }
+
+    /** Returns the seq of the first message. */
+    private long send(String... texts) {
+        return client.publishAtomic(Arrays.stream(texts).map(text -> message("in/0", text)).toList()).seq();
+    }
+
+    private List<String> awaitOutputs(int count) throws InterruptedException {
+        Background.awaitThat(
+                () -> stored("out").size() >= count || members.values().stream().allMatch(m -> m.future().isDone()));
+        return stored("out");
+    }
+
+    private Request request(String method, String path) {
+        return new Request(method, path).with("group", group);
+    }
+
+    /** Waits until operators see a failure with this reason. */
+    private void awaitReport(String reason) throws InterruptedException {
+        Background.awaitThat(() -> admin.call(request("GET", "skip/"), admin.scope).lines.toString().contains(reason));
+    }
+
+    @Test
+    void membersShareSlotsAndStoreEachOutputOnce() throws Exception {
+        Set<String> busy = ConcurrentHashMap.newKeySet();
+        List<String> sent = new ArrayList<>();
+        Runnable round = () -> {
+            for (int topic = 0; topic < 40; topic++) {
+                sent.add(topic + ":" + sent.size());
+                client.publishAsync(message("in/" + topic, sent.get(sent.size() - 1)));
+            }
+            client.publish(message("other", "")); // waits for the earlier ones
+        };
+
+        List<GroupConsumer> both = new ArrayList<>();
+        for (String name : List.of("a", "b")) {
+            both.add(join(options.slots(4).member(name), input -> {
+                busy.add(name);
+                return copy(input);
+            }));
+            while (!busy.contains(name)) {
+                round.run();
+                Thread.sleep(20);
+            }
+        }
+        both.get(0).close();
+        round.run();
+
+        var byTopic = Collectors.groupingBy((String text) -> text.split(":")[0]);
+        assertEquals(sent.stream().collect(byTopic), awaitOutputs(sent.size()).stream().collect(byTopic));
+    }
+
+    @Test
+    void aHungHandlerKeepsItsLeaseUntilASkipInterruptsIt() throws Exception {
+        long first = send("a", "hangs", "b");
+        var interrupted = new CountDownLatch(1);
+        join(options.timeout(Duration.ofSeconds(4)), input -> {
+            if (input.message().text().equals("hangs")) {
+                assertThrows(InterruptedException.class, new CountDownLatch(1)::await);
+                interrupted.countDown();
+            }
+            return copy(input);
+        });
+
+        awaitReport("hasn't returned"); // after 5 s, which is longer than the timeout
+        assertEquals(List.of("a"), stored("out"));
+        admin.ask(request("POST", "skip/").with("seq", first + 1));
+        interrupted.await();
+        assertEquals(List.of("a", "b"), awaitOutputs(2));
+    }
+
+    @Test
+    void aFailingMessageHoldsUpItsSlotEvenAcrossAStop() throws Exception {
+        send("a", "fails", "b");
+        GroupConsumer failing = join(options, input -> {
+            if (input.message().text().equals("fails")) {
+                throw new IOException("attempt " + Math.min(input.attempt(), 2));
+            }
+            return copy(input);
+        });
+        awaitReport("attempt 2");
+        failing.close();
+        assertEquals(List.of("a"), stored("out"));
+
+        join(options, this::copy);
+        assertEquals(List.of("a", "fails", "b"), awaitOutputs(3));
+    }
+
+    @Test
+    void exceptionsAndRefusedOutputsBecomeDeadLetters() throws Exception {
+        send("a", "refused", "b", "throws", "c");
+        var repaired = new AtomicBoolean();
+        join(options.deadLetter(root + "failed", 2), input -> switch (repaired.get() ? "" : input.message().text()) {
+            case "refused" -> List.of(message("in//valid", ""));
+            case "throws" -> throw new IOException("no");
+            default -> copy(input);
+        });
+        assertEquals(List.of("a", "b", "c"), awaitOutputs(3));
+
+        repaired.set(true);
+        admin.ask(request("POST", "retry/"));
+        assertEquals(List.of("a", "b", "c", "refused", "throws"), awaitOutputs(5));
+    }
+
+    @Test
+    void reportsAnErasureAndDoesNotUndoIt() throws Exception {
+        send("secret");
+        var deletion = new CompletableFuture<Deletion>();
+        join(options.onDeleted(deletion::complete), input -> {
+            if (input.message().text().equals("secret")) {
+                admin.ask(new Request("POST", "deletions").with("filter", root + "**").with("erase", true));
+            }
+            return copy(input);
+        });
+
+        assertTrue(deletion.get().erased() && deletion.get().exact());
+        send("later");
+        assertEquals(List.of("later"), awaitOutputs(1));
+    }
+
+    @Test
+    void aGapHoldsUpItsSlotUnlessItIsAllowed() throws Exception {
+        String brief = "brief/" + root + "t"; // its messages expire at once
+        long before = client.publish(message("other", "")).seq();
+        var both = new ConsumerOptions(group, brief, root + "in/*").onFailure((event, e) -> { });
+        admin.ask(request("POST", "groups/").with("filter", both.filters).with("after", before));
+        long lost = client.publish(Message.of(brief, "lost")).seq();
+        Background.awaitThat(() -> client.get(brief).isEmpty());
+
+        GroupConsumer strict = join(both, this::copy);
+        awaitReport("retention has deleted");
+        strict.close();
+
+        var gap = new CompletableFuture<Gap>();
+        join(both.onExpired(gap::complete), this::copy);
+        assertEquals(lost, gap.get().last());
+        send("later");
+        assertEquals(List.of("later"), awaitOutputs(1));
+    }
+}

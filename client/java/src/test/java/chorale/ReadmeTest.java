@@ -1,0 +1,63 @@
+package chorale;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.regex.Pattern;
+import javax.tools.ToolProvider;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Runs the code of the README in order, and compares its output with the comments that begin with "prints". */
+@EnabledIfEnvironmentVariable(named = "TEST_NODES", matches = ".+")
+@Timeout(300)
+class ReadmeTest {
+    /** The first block is a whole program. The others are statements that use a client. */
+    private static final String PROGRAM = """
+            import java.nio.file.*;
+            import java.time.*;
+            import java.util.*;
+            import java.util.concurrent.*;
+            %s
+            class Readme {
+                public static void main(String[] args) throws Exception {
+                    Hello.main(args);
+                    try (Client client = Client.dial("localhost:7071")) {
+                        {%s}
+                    }
+                }
+            }
+            """;
+
+    private static List<String> find(String pattern, String text) {
+        return Pattern.compile(pattern).matcher(text).results().map(match -> match.group(1)).toList();
+    }
+
+    @Test
+    void printsWhatItSays(@TempDir Path dir) throws Exception {
+        String readme = Files.readString(Path.of("README.md"));
+        List<String> blocks = find("(?s)```java\n(.*?)```", readme);
+        String source = PROGRAM.formatted(blocks.get(0), String.join("} {", blocks.subList(1, blocks.size())))
+                .replace("localhost:7071", System.getenv("TEST_PLAIN_NODE"))
+                .replaceAll("n\\d.example.org:7071", RealCluster.options().addresses.get(0));
+
+        String classPath = dir + ":" + System.getProperty("java.class.path");
+        Path file = Files.writeString(dir.resolve("Hello.java"), source);
+        assertEquals(0, ToolProvider.getSystemJavaCompiler().run(null, null, null, "-cp", classPath, file.toString()));
+
+        Path output = dir.resolve("output");
+        Path errors = dir.resolve("errors");
+        Process java = new ProcessBuilder("java", "-XX:TieredStopAtLevel=1", "-cp", classPath, "Readme")
+                .directory(dir.toFile()).redirectOutput(output.toFile()).redirectError(errors.toFile()).start();
+        try {
+            assertEquals(0, java.waitFor(), Files.readString(errors));
+        } finally {
+            java.destroyForcibly();
+        }
+        assertEquals(find("// prints (.*)", readme), Files.readAllLines(output));
+    }
+}

@@ -1,0 +1,105 @@
+package chorale;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.sun.net.httpserver.HttpExchange;
+import com.sun.net.httpserver.HttpServer;
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.net.InetSocketAddress;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.stream.IntStream;
+
+/** An HTTP server whose answers the test writes, one request at a time. */
+final class ScriptedNode implements AutoCloseable {
+    /** A request that waits for its answer. In the lines of an answer, a single quote stands for a double one. */
+    record Exchange(HttpExchange http, List<String> body) {
+        String target() {
+            return http.getRequestURI().toString();
+        }
+
+        String header(String name) {
+            return http.getRequestHeaders().getFirst(name);
+        }
+
+        /** Sends lines, and leaves the response open. */
+        Exchange stream(String... lines) throws IOException {
+            if (http.getResponseCode() < 0) {
+                http.sendResponseHeaders(200, 0);
+            }
+            for (String line : lines) {
+                http.getResponseBody().write((line.replace('\'', '"') + "\n").getBytes(UTF_8));
+            }
+            http.getResponseBody().flush();
+            return this;
+        }
+
+        void reply(int status, String... lines) throws IOException {
+            http.sendResponseHeaders(status, 0);
+            stream(lines).http.close();
+        }
+
+        /** Accepts a publish. Each message gets its number as its seq. */
+        void store() throws IOException {
+            long first = Long.parseLong(header("Chorale-Number"));
+            http.getResponseHeaders().set("Chorale-Next-Number", Long.toString(first + body.size()));
+            var acks = IntStream.range(0, body.size()).mapToObj(i -> "{'seq':" + (first + i) + "}");
+            reply(201, acks.toArray(String[]::new));
+        }
+    }
+
+    private final BlockingQueue<Exchange> requests = new LinkedBlockingQueue<>();
+    private final HttpServer server;
+
+    ScriptedNode() {
+        try {
+            server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+        server.createContext("/", http -> {
+            String body = new String(http.getRequestBody().readAllBytes(), UTF_8);
+            requests.add(new Exchange(http, body.lines().toList()));
+        });
+        server.start();
+    }
+
+    String address() {
+        return "127.0.0.1:" + server.getAddress().getPort();
+    }
+
+    /** Returns options with which a slow machine causes no retries. */
+    DialOptions options() {
+        Duration hour = Duration.ofHours(1);
+        return new DialOptions(address()).stallTimeout(hour).connectTimeout(hour).onWait(wait -> { });
+    }
+
+    Exchange take() throws InterruptedException {
+        return requests.take();
+    }
+
+    /** Answers all further requests in the background. Tests with short timeouts use it, as retries can vary. */
+    void serve(Script script) {
+        Background.start(() -> {
+            while (true) {
+                try {
+                    script.answer(take());
+                } catch (IOException e) {
+                    // The client has left.
+                }
+            }
+        });
+    }
+
+    interface Script {
+        void answer(Exchange exchange) throws IOException;
+    }
+
+    @Override
+    public void close() {
+        server.stop(0);
+    }
+}
