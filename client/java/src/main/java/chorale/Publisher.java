@@ -20,8 +20,8 @@ import java.util.function.Supplier;
  * Stores messages exactly once, in the order of the calls. It is safe for concurrent use.
  *
  * <p>It has one request in flight. Messages that arrive meanwhile go into the next one, so use {@link #publishAsync}
- * for throughput. A message that the cluster refuses fails alone. If the client gives up in an outage, all messages
- * that are waiting fail, too.
+ * for throughput. A message that the cluster refuses fails alone. If the client gives up in an outage, the messages
+ * that are waiting can fail, too.
  */
 public final class Publisher implements AutoCloseable {
     private static final int BATCH_BYTES = 1 << 20;
@@ -93,7 +93,7 @@ public final class Publisher implements AutoCloseable {
      * @throws InterruptException if the thread is interrupted. The message may still be stored, in its order.
      */
     public Ack publish(Message message) {
-        return await(enqueue(new Entry(Json.line(message::write), false, null)));
+        return store(new Entry(Json.line(message::write), false, null));
     }
 
     /**
@@ -109,7 +109,7 @@ public final class Publisher implements AutoCloseable {
 
     /** Like {@link #publish}, but stores all messages or none. They get consecutive seqs, and the ack has the first. */
     public Ack publishAtomic(List<Message> messages) {
-        return await(enqueue(new Entry(encode(messages), true, null)));
+        return store(new Entry(encode(messages), true, null));
     }
 
     /** Combines {@link #publishAtomic} and {@link #publishAsync}. */
@@ -155,16 +155,48 @@ public final class Publisher implements AutoCloseable {
         }
     }
 
-    private static Ack await(Entry entry) {
-        try {
-            entry.done.await();
-        } catch (InterruptedException e) {
-            throw Scope.interrupted();
+    /** Waits for an entry's outcome. If the publisher is idle, the caller sends it, which saves two thread switches. */
+    private Ack store(Entry entry) {
+        if (tryStartSending()) {
+            try {
+                send(List.of(entry));
+            } catch (UncertainException e) {
+                throw e.getCause() instanceof InterruptException interrupt ? interrupt : e;
+            } finally {
+                handOver();
+            }
+        } else {
+            try {
+                enqueue(entry).done.await();
+            } catch (InterruptedException e) {
+                throw Scope.interrupted();
+            }
         }
+
         if (entry.failure != null) {
             throw entry.failure;
         }
         return entry.ack;
+    }
+
+    private boolean tryStartSending() {
+        synchronized (queue) {
+            if (sending || closed) {
+                return false;
+            }
+            sending = true;
+            return true;
+        }
+    }
+
+    /** Leaves the entries that have arrived meanwhile to the sender. */
+    private void handOver() {
+        synchronized (queue) {
+            sending = !queue.isEmpty();
+            if (sending) {
+                sender.execute(this::drain);
+            }
+        }
     }
 
     private Entry enqueue(Entry entry) {

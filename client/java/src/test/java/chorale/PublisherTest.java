@@ -101,6 +101,19 @@ class PublisherTest {
     }
 
     @Test
+    void anInterruptFailsOnlyItsOwnCaller() throws Exception {
+        var interrupted = Background.start(() -> publisher.publish(MESSAGE));
+        node.take();
+        var other = publisher.publishAsync(MESSAGE);
+        interrupted.thread().interrupt();
+        Background.assertFails(InterruptException.class, interrupted.future());
+
+        node.take().reply(200, "{'instance':1,'last_number':1}");
+        node.take().store();
+        assertEquals(2, other.get().seq());
+    }
+
+    @Test
     void replacesAForgottenProducerOnlyIfNothingCanBeStored() throws Exception {
         var safe = publisher.publishAsync(MESSAGE);
         var first = node.take();
