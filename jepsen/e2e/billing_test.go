@@ -2,19 +2,40 @@ package e2e
 
 import (
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"chorale/client/java/javatest"
 	"chorale/client/typescript"
+	"chorale/internal/must"
 	"chorale/jepsen/chaos/testbed"
 )
 
-// TestTypeScriptApplication runs a worker with the TypeScript client. Its check must pass, and then notice a duplicate.
+// TestTypeScriptApplication runs a worker with the TypeScript client.
 func TestTypeScriptApplication(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
 	t.Parallel()
 	run := "node " + filepath.Join(typescript.NewProject(t, "../../client/typescript/test/chaos.mjs"), "chaos.mjs")
+	checkBilling(t, run)
+}
+
+// TestJavaApplication runs a worker with the Java client.
+func TestJavaApplication(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	t.Parallel()
+	javatest.Require(t)
+	args, err := javatest.Compile("../../client/java", "testdata/Billing.java", t.TempDir())
+	must.OK(t, err)
+	checkBilling(t, "java "+strings.Join(args, " ")+" Billing")
+}
+
+// checkBilling runs an application under faults. The command run takes a role as its argument. The application's check
+// must pass, and then notice the duplicate that the role "spoil" stores.
+func checkBilling(t *testing.T, run string) {
 	application := &testbed.Application{
 		Exec:  []string{run + " work"},
 		Load:  "until chorale groups show shop/billing; do sleep 1; done; exec " + run + " load",
