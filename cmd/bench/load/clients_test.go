@@ -16,15 +16,14 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/java/javatest"
+	"chorale/client/typescript"
 	"chorale/cmd/bench/live"
 	"chorale/internal/installed"
 	"chorale/internal/must"
 )
 
-var (
-	jacksonJar = flag.String("jackson", "/usr/share/java/jackson-core.jar", "for BenchmarkClients: the JSON library")
-	warmUp     = flag.Int("warm-up", 3, "for BenchmarkClients: how many rounds run before those that count")
-)
+var warmUp = flag.Int("warm-up", 3, "for BenchmarkClients: how many rounds run before those that count")
 
 // The programs in testdata have the same constants.
 const (
@@ -34,8 +33,8 @@ const (
 )
 
 const (
-	recoveredMessages = 40_000
-	loadedOrders      = 300
+	recoveredMessages = 20_000
+	loadedOrders      = 200
 )
 
 // A clientTask is work that each program in testdata can do. All payloads have 128 bytes.
@@ -46,7 +45,7 @@ type clientTask struct {
 
 var clientTasks = []clientTask{
 	{"publish", 400},                      // waits for each message
-	{"publish-batches", 20_000},           // waits after every 500 messages
+	{"publish-batches", 10_000},           // waits after every 500 messages
 	{"recover-text", recoveredMessages},   // compares each topic and payload
 	{"recover-binary", recoveredMessages}, // the same with payloads that HTTP carries in base64
 	{"load", loadedOrders},                // loads one order at a time, and compares each payload
@@ -140,28 +139,19 @@ type clientProgram struct {
 
 // startClientPrograms builds the clients, and starts their programs with default settings. Python's is the first.
 func startClientPrograms(b *testing.B, address string) []*clientProgram {
-	const clients = "../../../client/"
-	dir := b.TempDir()
-	build := func(program string, args ...string) {
-		if out, err := exec.Command(installed.Program(b, program), args...).CombinedOutput(); err != nil {
-			b.Fatalf("%s: %v\n%s", program, err, out)
-		}
-	}
-
 	installed.Python(b)
-	b.Setenv("PYTHONPATH", clients+"python")
+	b.Setenv("PYTHONPATH", "../../../client/python")
 
-	// A module can import the package that it is in by its name.
-	build("tsc", "--project", clients+"typescript", "--outDir", filepath.Join(dir, "dist"))
-	build("cp", clients+"typescript/package.json", "testdata/clients.mjs", dir)
+	project := typescript.NewProject(b, "testdata/clients.mjs")
 
-	classPath := dir + ":" + *jacksonJar
-	build("javac", "-d", dir, "-cp", classPath, "-sourcepath", clients+"java/src/main/java", "testdata/Clients.java")
+	javatest.Require(b)
+	javaArgs := must.Get(javatest.Compile("../../../client/java", "testdata/Clients.java", b.TempDir()))
+	javaArgs = slices.DeleteFunc(javaArgs, func(arg string) bool { return strings.HasPrefix(arg, "-XX:") })
 
 	return []*clientProgram{
 		startClientProgram(b, "Python", "python3", "-B", "testdata/clients.py", address),
-		startClientProgram(b, "TypeScript", "node", filepath.Join(dir, "clients.mjs"), address),
-		startClientProgram(b, "Java", "java", "-cp", classPath, "Clients", address),
+		startClientProgram(b, "TypeScript", "node", filepath.Join(project, "clients.mjs"), address),
+		startClientProgram(b, "Java", "java", append(javaArgs, "Clients", address)...),
 	}
 }
 
