@@ -24,8 +24,8 @@ case $name in
   splits) ## what readers pay for one history under three splits; ARGS='-stream FILE -length 3laps'
     $GO build -o bin/splits ./cmd/bench/splits
     bin/splits -stream internal/tsv/testdata/forge.tsv.zst -json bin/splits.json "$@" ;;
-  clients) ## the clients for Python, TypeScript and Java in turn (needs python3, tsc, javac, Jackson); ARGS='-warm-up 30'
-    measure cmd/bench/load 'BenchmarkClients$' 9x "$@" ;;
+  clients) ## the clients for Python, TypeScript and Java in turn (needs python3, tsc, javac, Jackson); ARGS='-task load'
+    measure cmd/bench/load 'BenchmarkClients$' 7x "$@" ;;
   console) ## the console among a million topics, and what it costs a publisher (needs chromium)
     measure node/web/console/browsertest Console 8x -timeout 30m "$@" ;;
   deletions) ## a cluster that has deleted 100,000 topics one by one, and one that never had them

@@ -23,7 +23,10 @@ import (
 	"chorale/internal/must"
 )
 
-var warmUp = flag.Int("warm-up", 3, "for BenchmarkClients: how many rounds run before those that count")
+var (
+	onlyTask = flag.String("task", "", "for BenchmarkClients: run only this task")
+	warmUp   = flag.Int("warm-up", 3, "for BenchmarkClients: how many rounds run before those that count")
+)
 
 // The programs in testdata have the same constants.
 const (
@@ -55,6 +58,13 @@ var clientTasks = []clientTask{
 // they take turns at each task. Node.js and Java compile code while it runs, so the first rounds don't count. The very
 // first one is reported separately, because it is what a short program gets.
 func BenchmarkClients(b *testing.B) {
+	tasks := slices.DeleteFunc(slices.Clone(clientTasks), func(task clientTask) bool {
+		return *onlyTask != "" && task.name != *onlyTask
+	})
+	if len(tasks) == 0 {
+		b.Fatalf("unknown task %q. Run without -task to see all", *onlyTask)
+	}
+
 	cluster := startCluster(b, false, "--tip-size", "8MiB", "--segment-size", "4MiB")
 	t := newTenant(b, cluster, "", "")
 	t.fillForClients(b)
@@ -62,10 +72,10 @@ func BenchmarkClients(b *testing.B) {
 
 	order := slices.Clone(programs)
 	round := func() {
-		for _, task := range clientTasks {
+		for _, task := range tasks {
 			t.takeTurns(b, task, order)
 		}
-		order = append(order[1:], order[0]) // so that each is the first equally often
+		order = append(order[1:], order[0]) // so that none is always the first
 	}
 	for range *warmUp {
 		round()
@@ -73,7 +83,7 @@ func BenchmarkClients(b *testing.B) {
 	for b.Loop() {
 		round()
 	}
-	printClientRates(programs)
+	printClientRates(tasks, programs)
 }
 
 // fillForClients publishes the messages that the programs read, and pushes them out of the tip.
@@ -185,12 +195,12 @@ func (p *clientProgram) run(b *testing.B, task clientTask) {
 }
 
 // printClientRates prints the medians of the rates, and of each round's ratio to the first program.
-func printClientRates(programs []*clientProgram) {
+func printClientRates(tasks []clientTask, programs []*clientProgram) {
 	median := func(v []float64) float64 { return slices.Sorted(slices.Values(v))[len(v)/2] }
 
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "task\tclient\tper second\tratio to Python\tlowest\thighest\twithout warm-up")
-	for _, task := range clientTasks {
+	for _, task := range tasks {
 		for _, p := range programs {
 			rates := p.rates[task.name]
 			var ratios []float64
