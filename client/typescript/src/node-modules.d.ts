@@ -1,45 +1,46 @@
 // The parts of Node.js that the client uses. With them, the build needs only the compiler, and not @types/node.
 
 declare module "node:buffer" {
-  export class Buffer {
-    static alloc(length: number): Buffer;
-    static byteLength(text: string): number;
-    static concat(parts: Buffer[]): Buffer;
-    readonly length: number;
-    indexOf(text: string): number;
-    subarray(start: number, end?: number): Buffer;
-    toString(encoding: "latin1", start: number, end: number): string;
-  }
+  export const Buffer: {byteLength(text: string): number};
 }
 
-declare module "node:string_decoder" {
-  export class StringDecoder {
-    write(bytes: import("node:buffer").Buffer): string;
-  }
-}
-
-declare module "node:net" {
+declare module "node:http" {
   export interface Socket {
-    readonly writable: boolean;
-    readonly writableLength: number;
-    on(event: "data", listener: (bytes: import("node:buffer").Buffer) => void): void;
-    on(event: "error", listener: (error: Error & {errors?: Error[]}) => void): void;
-    on(event: "connect" | "secureConnect" | "close", listener: () => void): void;
-    write(text: string): void;
-    setNoDelay(): void;
+    authorized?: boolean;
+    once(event: "connect", listener: () => void): void;
+  }
+  export interface IncomingMessage {
+    statusCode: number;
+    headers: Record<string, string | undefined>;
+    setEncoding(encoding: "utf8"): void;
     pause(): void;
     resume(): void;
-    ref(): void;
-    unref(): void;
+    on(event: "data", listener: (text: string) => void): void;
+    on(event: "end", listener: () => void): void;
+    on(event: "error", listener: (error: Error) => void): void;
+  }
+  export interface ClientRequest {
+    reusedSocket: boolean;
+    socket?: Socket;
+    end(body?: string): void;
+    destroy(): void;
+    on(event: "socket", listener: (socket: Socket) => void): void;
+    on(event: "response", listener: (response: IncomingMessage) => void): void;
+    on(event: "error", listener: (error: Error & {errors?: Error[]}) => void): void;
+  }
+  export class Agent {
+    constructor(options: object);
+    createConnection(options: object): Socket;
     destroy(): void;
   }
-  export function connect(options: {host: string; port: number}): Socket;
-  export function isIP(host: string): number;
+  export function request(options: object): ClientRequest;
+}
+
+declare module "node:https" {
+  export {Agent} from "node:http";
 }
 
 declare module "node:tls" {
-  import {Socket} from "node:net";
-  export function connect(options: {host: string; port: number; servername?: string; secureContext?: object}): Socket;
   export function createSecureContext(options: {ca?: string; cert?: string; key?: string}): object;
 }
 

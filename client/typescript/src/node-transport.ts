@@ -1,178 +1,152 @@
-// HTTP/1.1 on the sockets of Node.js. DESIGN.md says why this uses neither fetch nor node:http.
+// The transport for Node.js. It uses node:http, because fetch can't be given a CA there.
 
 import {Buffer} from "node:buffer";
 import {readFileSync} from "node:fs";
-import * as net from "node:net";
-import * as tls from "node:tls";
+import {Agent, type ClientRequest, type IncomingMessage, request} from "node:http";
+import {Agent as HttpsAgent} from "node:https";
+import {createSecureContext} from "node:tls";
 
 import {InvalidError} from "./errors.js";
-import {ResponseParser} from "./node-response.js";
 import type {Exchange, Head, Transport} from "./transport.js";
 import {describe} from "./wire.js";
 
-const maxIdleConnections = 64;
-const maxIdleMs = 30_000; // nodes close idle connections after a minute
-const maxUnreadLength = 64 << 10;
-
 export class NodeTransport implements Transport {
   readonly hint = "and that tlsCa is set if and only if the nodes use TLS";
-  readonly #idle: Connection[] = [];
-  #secureContext?: object;
+  readonly #plain = new Agent(agentOptions);
+  readonly #secure: TlsAgent;
 
-  constructor(readonly scheme: "http" | "https", private readonly files: [ca?: string, cert?: string, key?: string]) {
-    if (files.some(Boolean)) this.#loadFiles();
+  constructor(readonly scheme: "http" | "https", files: TlsFiles) {
+    this.#secure = new TlsAgent(files);
   }
 
-  /** The path and the headers must be printable ASCII. Their sources check that, or escape them. */
   send(node: URL, path: string, headers: Record<string, string>, body?: string): Exchange {
-    let request = `${body === undefined ? "GET" : "POST"} ${path} HTTP/1.1\r\nHost: ${node.host}\r\n`;
-    for (const name of Object.keys(headers)) request += `${name}: ${headers[name]}\r\n`;
-    request += body === undefined ? "\r\n" : `Content-Length: ${Buffer.byteLength(body)}\r\n\r\n${body}`;
+    const {protocol, hostname, port} = node;
+    const agent = protocol === "https:" ? this.#secure : this.#plain;
+    const host = hostname.startsWith("[") ? hostname.slice(1, -1) : hostname;
+    const method = body === undefined ? "GET" : "POST";
 
-    const connection = this.#takeIdle(node) ?? new Connection(node, this.#connect(node), this.#idle);
-    return connection.start(request);
+    // Node.js writes a list of headers directly, while it would first copy and index an object.
+    const list = ["Host", node.host];
+    for (const name of Object.keys(headers)) list.push(name, headers[name]);
+    if (body !== undefined) list.push("Content-Length", String(Buffer.byteLength(body)));
+
+    return new NodeExchange(request({agent, protocol, host, port, method, path, headers: list}), body);
   }
 
   close(): void {
-    for (const {socket} of this.#idle.splice(0)) socket.destroy();
+    this.#plain.destroy();
+    this.#secure.destroy();
+  }
+}
+
+const agentOptions = {
+  keepAlive: true, // an idle connection doesn't keep the process alive
+  noDelay: true,
+  timeout: 30_000, // for idle connections, which nodes close after a minute
+};
+
+type TlsFiles = [ca?: string, cert?: string, key?: string];
+
+/** Reads the TLS files for each new connection, so that a renewal needs no restart. */
+class TlsAgent extends HttpsAgent {
+  #context?: object;
+
+  constructor(private readonly files: TlsFiles) {
+    super({
+      ...agentOptions,
+      maxCachedSessions: 0, // a resumed session would keep the old client certificate
+      rejectUnauthorized: true, // whatever the environment says: NodeExchange relies on it
+    });
+    if (files.some(Boolean)) this.#load();
   }
 
-  #takeIdle(node: URL): Connection | undefined {
-    for (let connection; (connection = this.#idle.pop()); ) {
-      const isFresh = Date.now() - connection.idleSince < maxIdleMs;
-      if (connection.node === node && connection.socket.writable && isFresh) return connection;
-      connection.socket.destroy();
-    }
-    return undefined;
+  override createConnection(options: object) {
+    this.#load();
+    return super.createConnection({...options, secureContext: this.#context});
   }
 
-  #connect({protocol, hostname, port}: URL): net.Socket {
-    const host = hostname.startsWith("[") ? hostname.slice(1, -1) : hostname;
-    if (protocol === "http:") return net.connect({host, port: Number(port || 80)});
-
-    this.#loadFiles(); // so a renewal of the certificates needs no restart
-    const servername = net.isIP(host) ? undefined : host;
-    return tls.connect({host, port: Number(port || 443), servername, secureContext: this.#secureContext});
-  }
-
-  #loadFiles(): void {
+  #load(): void {
     try {
       const [ca, cert, key] = this.files.map((file) => (file ? readFileSync(file, "utf8") : undefined));
-      this.#secureContext = tls.createSecureContext({ca, cert, key});
+      this.#context = createSecureContext({ca, cert, key});
     } catch (cause) {
-      if (this.#secureContext) return; // a renewal has replaced only some of the files so far
+      if (this.#context) return; // a renewal has replaced only some of the files so far
       throw new InvalidError(`can't load tlsCa, tlsCert and tlsKey: ${describe(cause)}`, {cause});
     }
   }
 }
 
-/** A socket that carries one exchange at a time, and waits in a pool in between. */
-class Connection {
-  /** The node has accepted the connection, and the TLS handshake hasn't failed. */
-  connected = false;
-  idleSince = 0;
-  exchange?: NodeExchange;
-  #isReady = false;
+const maxUnreadLength = 64 << 10;
 
-  constructor(readonly node: URL, readonly socket: net.Socket, private readonly pool: Connection[]) {
-    socket.setNoDelay();
-    socket.on("connect", () => (this.connected = true));
-    socket.on("data", (bytes) => (this.exchange ? this.exchange.receive(bytes) : socket.destroy()));
-    socket.on("close", () => this.exchange?.receiveEnd());
-    socket.on("error", (error) => {
-      this.connected = this.#isReady;
-      this.exchange?.fail(error.errors?.[0] ?? error); // a host with several IP addresses has an error for each
-    });
-  }
-
-  start(request: string): Exchange {
-    if (this.#isReady) {
-      this.socket.ref();
-      this.socket.write(request);
-    } else {
-      // The request has the token, so it waits until the node's certificate is verified.
-      this.socket.on(this.node.protocol === "https:" ? "secureConnect" : "connect", () => {
-        this.#isReady = true;
-        this.socket.write(request);
-      });
-    }
-
-    this.exchange = new NodeExchange(this);
-    return this.exchange;
-  }
-
-  /** Ends the current exchange. */
-  release(reusable: boolean): void {
-    this.exchange = undefined;
-    const isSent = this.socket.writableLength === 0; // a node can refuse a request before it has read the body
-    if (reusable && isSent && this.pool.length < maxIdleConnections) {
-      this.idleSince = Date.now();
-      this.socket.unref(); // an idle connection doesn't keep the process alive
-      this.pool.push(this);
-    } else {
-      this.socket.destroy();
-    }
-  }
-}
-
-/** It owns its connection until the response is complete, or has failed. */
 class NodeExchange implements Exchange {
-  readonly #response = new ResponseParser();
+  connected: boolean;
+
+  // Events change these fields, and then wake the call that waits for them.
+  #response?: IncomingMessage;
+  #unread = "";
+  #ended = false;
   #failure?: Error;
-  #wake?: () => void;
+  #wake = () => {};
 
-  constructor(private readonly connection: Connection) {}
+  constructor(private readonly request: ClientRequest, body?: string) {
+    this.connected = request.reusedSocket;
+    if (!this.connected) request.on("socket", (socket) => socket.once("connect", () => (this.connected = true)));
 
-  get connected(): boolean {
-    return this.connection.connected;
+    request.on("response", (response) => this.#receive(response));
+    request.on("error", (error) => {
+      const handshakeFailed = request.socket?.authorized === false;
+      if (handshakeFailed) this.connected = false;
+      this.#fail(error.errors?.[0] ?? error); // a host with several IP addresses has an error for each
+    });
+    request.end(body);
   }
 
   async head(): Promise<Head> {
-    while (!this.#response.head) await this.#nextEvent();
-    return this.#response.head;
+    while (!this.#response) await this.#nextEvent();
+    const {statusCode, headers} = this.#response;
+    return {status: statusCode, header: (name) => headers[name]};
   }
 
   read(): ReturnType<Exchange["read"]> {
-    const {text, complete} = this.#response;
-    if (!text && !complete) return this.#nextEvent().then(() => this.read());
+    if (!this.#unread && !this.#ended) return this.#nextEvent().then(() => this.read());
 
-    this.#response.text = "";
-    if (!complete) this.connection.socket.resume();
+    const text = this.#unread;
+    this.#unread = "";
+    this.#response?.resume();
     return text || undefined;
   }
 
   close(): void {
-    if (this.connection.exchange === this) this.fail(new Error("the request was canceled"));
+    const reusable = this.#ended;
+    if (reusable) return;
+    this.request.destroy();
+    this.#fail(new Error("the request was canceled"));
   }
 
-  receive(bytes: Buffer): void {
-    const response = this.#response;
-    try {
-      response.push(bytes);
-    } catch (error) {
-      return this.fail(error as Error);
-    }
+  #receive(response: IncomingMessage): void {
+    response.setEncoding("utf8");
+    response.on("data", (text) => {
+      this.#unread += text;
+      if (this.#unread.length > maxUnreadLength) response.pause();
+      this.#wake();
+    });
+    response.on("end", () => {
+      this.#ended = true;
+      this.#wake();
+    });
+    response.on("error", (cause) => this.#fail(new Error("the connection broke", {cause})));
 
-    if (response.complete) {
-      this.connection.release(response.reusable);
-    } else if (response.text.length > maxUnreadLength) {
-      this.connection.socket.pause();
-    }
-    this.#wake?.();
+    this.#response = response;
+    this.#wake();
   }
 
-  receiveEnd(): void {
-    this.#response.complete = this.#response.endsAtClose; // `read` then ignores the failure
-    this.fail(new Error("the connection was closed"));
-  }
-
-  fail(error: Error): void {
-    this.#failure = error;
-    this.connection.release(false);
-    this.#wake?.();
+  #fail(error: Error): void {
+    this.#failure ??= error;
+    this.#wake();
   }
 
   #nextEvent(): Promise<void> {
-    return this.#failure ? Promise.reject(this.#failure) : new Promise((resolve) => (this.#wake = resolve));
+    if (this.#failure) return Promise.reject(this.#failure);
+    return new Promise((resolve) => (this.#wake = resolve));
   }
 }

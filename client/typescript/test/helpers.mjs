@@ -3,7 +3,7 @@ import {dial} from "chorale";
 import {dial as dialWithFetch} from "./node_modules/chorale/dist/index.js";
 
 // The entry points for Node.js and for browsers.
-export const transports = Object.entries({"sockets": dial, "fetch": dialWithFetch});
+export const transports = Object.entries({"node:http": dial, "fetch": dialWithFetch});
 
 export const range = (length) => Array.from({length}, (_, i) => i);
 export const texts = (messages) => messages.map((message) => message.text());

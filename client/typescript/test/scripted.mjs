@@ -10,7 +10,6 @@ import {setTimeout as sleep} from "node:timers/promises";
 import * as chorale from "chorale";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
-import {ResponseParser} from "./node_modules/chorale/dist/node-response.js";
 
 // Starts a node that answers each request with the next function of a script. The last one repeats.
 async function startNode(t, ...script) {
@@ -317,32 +316,6 @@ test("a blocked event loop isn't silence", async () => {
   const waiting = unlessStalled(sleep(110), 100);
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
   await waiting;
-});
-
-test("responses are parsed at any split, and malformed ones are refused", () => {
-  const ok = "HTTP/1.1 200 OK\r\n";
-  const chunked = `${ok}Transfer-Encoding: chunked\r\n\r\n`;
-  const reusableAfter = {
-    [`HTTP/1.1 103 Early Hints\r\n\r\n${ok}X-Content-Length: 9\r\ncontent-LENGTH:3\r\n\r\naé`]: true,
-    [`${chunked}1;extension\r\na\r\n2\r\né\r\n0\r\nTrailer: x\r\n\r\n`]: true,
-    [`${ok}Connection: Close\r\nContent-Length: 3\r\n\r\naé`]: false,
-    ["HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\naé"]: false,
-  };
-  for (const [response, reusable] of Object.entries(reusableAfter)) {
-    const bytes = Buffer.from(response);
-    for (const split of range(bytes.length)) {
-      const parser = new ResponseParser();
-      parser.push(bytes.subarray(0, split));
-      assert.ok(!parser.complete);
-      parser.push(bytes.subarray(split));
-      assert.deepEqual(
-        [parser.head.status, parser.text, parser.complete, parser.reusable], [200, "aé", true, reusable]);
-    }
-  }
-
-  for (const response of ["SSH-2.0\r\n\r\n", `${chunked}-1\r\n`, `${chunked}1\r\nab\r\n`, "x".repeat(70000)]) {
-    assert.throws(() => new ResponseParser().push(Buffer.from(response)), /valid HTTP/);
-  }
 });
 
 test("calls and reads with an end share a connection, until a proxy closes it", async (t) => {
