@@ -16,6 +16,11 @@ public class ChoraleException extends RuntimeException {
         return code;
     }
 
+    /** Reports whether one message of a publish can have caused this refusal of the whole request. */
+    boolean isAboutMessage() {
+        return this instanceof InvalidException || code.equals("DENIED");
+    }
+
     ChoraleException causedBy(Throwable cause) {
         initCause(cause);
         return this;

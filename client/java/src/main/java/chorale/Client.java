@@ -200,6 +200,7 @@ public final class Client implements AutoCloseable {
      */
     @Override
     public void close() {
+        cluster.closing = true;
         try {
             shared.close();
         } catch (InterruptException e) {

@@ -26,6 +26,8 @@ final class Cluster {
     final AtomicReference<String> id = new AtomicReference<>();
     /** Whether any address has ever answered. */
     volatile boolean reached;
+    /** Whether {@link Client#close} has begun. It refuses publishes for a while before it closes the scope. */
+    volatile boolean closing;
 
     Cluster(DialOptions options) {
         this.options = options;

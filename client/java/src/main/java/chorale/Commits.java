@@ -20,7 +20,7 @@ final class Commits {
     private Mark committed;
     private Mark handled; // null if there is nothing to commit
     private final ByteArrayOutputStream outputs = new ByteArrayOutputStream();
-    private long oldestAt;
+    private long committedAt = System.nanoTime();
 
     Commits(GroupConsumer consumer, Json leased, Scope scope) {
         this.consumer = consumer;
@@ -38,15 +38,12 @@ final class Commits {
         }
     }
 
-    /** Notes that everything up to a position is handled. Commits if the batch is large or old enough. */
+    /** Notes that everything up to a position is handled. Commits if the batch is large, or the last commit old. */
     synchronized void add(Mark mark, byte[] lines) throws OutputsRefused {
-        if (handled == null) {
-            oldestAt = System.nanoTime();
-        }
         handled = mark;
         outputs.writeBytes(lines);
 
-        if (outputs.size() >= BATCH_BYTES || System.nanoTime() - oldestAt >= BATCH_NANOS) {
+        if (outputs.size() >= BATCH_BYTES || System.nanoTime() - committedAt >= BATCH_NANOS) {
             flush();
         }
     }
@@ -63,6 +60,7 @@ final class Commits {
     synchronized void commit(Mark mark, byte[] lines) throws OutputsRefused {
         store(request().with("position", mark.position()).with("after", committed.seq()), lines);
         committed = mark;
+        committedAt = System.nanoTime();
     }
 
     /** Drops the batch, and returns the committed position. */

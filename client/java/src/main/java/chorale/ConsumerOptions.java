@@ -57,7 +57,7 @@ public final class ConsumerOptions implements Cloneable {
 
     /**
      * Sets when a paused member loses its slots, from 1 s to 10 minutes. It is also the time to finish a message when
-     * another member needs the slot. The default is 10 s.
+     * another member needs the slot, or when this one stops. The default is 10 s.
      */
     public ConsumerOptions timeout(Duration timeout) {
         this.timeout = timeout;

@@ -49,8 +49,9 @@ public final class GroupConsumer implements AutoCloseable {
                 stopping.await();
                 List<Lease> last = activeLeases();
                 last.forEach(Lease::stop);
+                long deadline = System.nanoTime() + options.timeout.toNanos();
                 for (Lease lease : last) {
-                    lease.awaitEnd();
+                    lease.awaitEnd(deadline);
                 }
                 return null;
             });
@@ -66,7 +67,10 @@ public final class GroupConsumer implements AutoCloseable {
         }
     }
 
-    /** Makes {@link #run} finish the current messages, commit, and return. It doesn't wait for that. */
+    /**
+     * Makes {@link #run} finish the current messages, commit, and return. It doesn't wait for that. A handler that
+     * still runs after {@link ConsumerOptions#timeout} is interrupted, and the next owner gets its message.
+     */
     public void stop() {
         stopping.countDown();
     }

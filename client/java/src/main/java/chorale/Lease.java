@@ -23,7 +23,7 @@ final class Lease {
     private static final int MAX_REASON_CHARS = 300;
     private static final byte[] NO_OUTPUTS = {};
 
-    private record RunningCall(Event event, long since) {}
+    private record RunningCall(Event event, boolean firstAttempt, long since) {}
 
     final int slot;
     final long token;
@@ -40,7 +40,7 @@ final class Lease {
     private long lastLetter;
     private final AtomicBoolean renewing = new AtomicBoolean();
     private final AtomicBoolean committingAside = new AtomicBoolean(); // for a worker whose handler is slow
-    private volatile RunningCall running; // the first attempt for a message, or null
+    private volatile RunningCall running; // null between calls of the handler
     private volatile Thread worker;
 
     /**
@@ -81,8 +81,13 @@ final class Lease {
         scope.close();
     }
 
-    void awaitEnd() throws InterruptedException {
-        ended.await();
+    /** Waits for the end. After the deadline, it still waits for the last commit, but no longer for the handler. */
+    void awaitEnd(long deadline) throws InterruptedException {
+        while (!ended.await(IDLE_POLL.toNanos(), TimeUnit.NANOSECONDS)) {
+            if (running != null && System.nanoTime() - deadline > 0) {
+                abort();
+            }
+        }
     }
 
     boolean isActive() {
@@ -111,7 +116,7 @@ final class Lease {
             renewing.set(false); // the commit below may have to wait for a quota
 
             RunningCall call = running;
-            if (call == null || committingAside.getAndSet(true)) {
+            if (call == null || !call.firstAttempt() || committingAside.getAndSet(true)) {
                 return;
             }
             try {
@@ -231,7 +236,12 @@ final class Lease {
                 return;
             }
 
-            scope.checkOpen(); // if the lease is lost, the message isn't to blame
+            // The message isn't to blame if the lease is lost, or if the handler has used a client that is closing.
+            if (consumer.cluster.closing) {
+                abort();
+            }
+            scope.checkOpen();
+
             commits.flush();
             options.onFailure.accept(event, failure);
             boolean givesUp = (options.deadLetter != null || letter != 0) && attempt >= options.attempts;
@@ -258,7 +268,7 @@ final class Lease {
         boolean first = attempt == 1 && letter == 0;
         byte[] outputs;
         try {
-            running = first ? new RunningCall(event, System.nanoTime()) : null;
+            running = new RunningCall(event, first, System.nanoTime());
             outputs = scope.await(() -> call(event, attempt));
         } catch (Exception e) {
             return e;

@@ -47,8 +47,7 @@ final class Producer {
             long current = cluster.ask(new Request("GET", "producers/").with("name", name)).number("instance");
             instance = current + ThreadLocalRandom.current().nextLong(1 << 10, 1 << 20);
         }
-        var request = new Request("POST", "producers/").with("name", name).with("instance", instance);
-        long last = cluster.ask(request).number("last_number");
+        long last = fence();
 
         isOpen = true;
         number = firstNumber > 0 ? firstNumber : last + 1;
@@ -100,14 +99,33 @@ final class Producer {
             if (!request.unanswered) {
                 throw e;
             }
+
+            // An attempt may still be on its way. Once the next instance is open, the cluster refuses it.
+            instance++;
+            if (e instanceof ChoraleException refusal && refusal.isAboutMessage() && fenceFindsNothingStored()) {
+                throw e;
+            }
             abandonRequest();
             throw new UncertainException("the messages may or may not be stored: " + e.getMessage()).causedBy(e);
         }
     }
 
-    /** The request may still be on its way. Once the next instance is open, the cluster refuses it. */
+    /** Opens the instance, and returns the producer's last number. No earlier instance can change that any more. */
+    private long fence() {
+        var request = new Request("POST", "producers/").with("name", name).with("instance", instance);
+        return cluster.ask(request).number("last_number");
+    }
+
+    /** That a node refuses a retry proves nothing about the first attempt, because rights and limits can change. */
+    private boolean fenceFindsNothingStored() {
+        try {
+            return fence() == number - 1;
+        } catch (ChoraleException e) {
+            return false;
+        }
+    }
+
     private void abandonRequest() {
-        instance++;
         isOpen = false;
         if (firstNumber > 0) { // the program relies on the number of each message
             failure = new ClosedException("the outcome of number " + number

@@ -8,10 +8,10 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Executor;
-import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
@@ -45,11 +45,6 @@ public final class Publisher implements AutoCloseable {
             this.future = future;
         }
 
-        /** {@link Publisher#flush} queues an entry without messages, and waits for its turn. */
-        boolean isMarker() {
-            return lines.length == 0;
-        }
-
         /** An entry that is larger than the buffer takes all of it. */
         int weight() {
             return Math.min(lines.length + ENTRY_BYTES, BUFFER_BYTES);
@@ -59,19 +54,16 @@ public final class Publisher implements AutoCloseable {
     private final Producer producer;
     private final Semaphore room = new Semaphore(BUFFER_BYTES, true);
 
-    // The threads of both executors end when they are idle, so they need no shutdown.
-    private final Executor sender = new ThreadPoolExecutor(
-            0, 1, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> Scope.daemon("publisher", task));
-    /**
-     * Completes the futures, and so runs the program's callbacks. If a callback waits for a later future, this kind of
-     * pool starts another thread. Any other executor with one thread would deadlock.
-     */
-    private final Executor callbacks = new ForkJoinPool(1, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, true);
+    private final ExecutorService sender = singleThread(task -> Scope.daemon("publisher", task));
+    /** Completes the futures, and so runs the program's callbacks. */
+    private final ExecutorService callbacks = singleThread(this::newCallbackThread);
+    private volatile Thread callbackThread;
 
     // Guarded by queue. If the queue has entries, sending is true.
     private final Deque<Entry> queue = new ArrayDeque<>();
     private boolean sending;
     private boolean closed;
+    private CountDownLatch lastDone = new CountDownLatch(0); // of the newest entry
 
     Publisher(Producer producer) {
         this.producer = producer;
@@ -79,7 +71,7 @@ public final class Publisher implements AutoCloseable {
 
     /**
      * Takes over the producer now, instead of at the first publish. Returns the last number that earlier publishers
-     * have used, or 0. Each message or atomic batch uses one number.
+     * have used, or 0. Each message or atomic batch that is stored uses one number. One that fails may use none.
      */
     public long open() {
         return producer.open();
@@ -100,8 +92,9 @@ public final class Publisher implements AutoCloseable {
      * Like {@link #publish}, but waits only while 8 MiB of earlier messages have no outcome yet. The future has the
      * errors. Canceling it doesn't withdraw the message.
      *
-     * <p>One thread completes the futures in order, and runs their callbacks. A callback can publish, and wait for
-     * that. A slow callback delays later futures, but not their messages.
+     * <p>One thread completes the futures in order, and runs their callbacks. A slow callback delays later futures, but
+     * not their messages. A callback can call all methods of the publisher. It must not wait for a later future, which
+     * would never complete: use {@link #publish} or {@code thenCompose} instead.
      */
     public CompletableFuture<Ack> publishAsync(Message message) {
         return start(() -> Json.line(message::write), false);
@@ -117,11 +110,21 @@ public final class Publisher implements AutoCloseable {
         return start(() -> encode(messages), true);
     }
 
-    /** Waits until the futures of all earlier messages are complete. It doesn't throw their errors. */
+    /**
+     * Waits until all earlier messages have an outcome. Unless a callback calls it, it also waits for their futures and
+     * callbacks. It doesn't throw their errors.
+     */
     public void flush() {
-        var marker = new Entry(new byte[0], true, new CompletableFuture<>());
+        CountDownLatch done;
+        synchronized (queue) {
+            done = lastDone;
+        }
+
         try {
-            enqueue(marker).future.exceptionally(failure -> null).get();
+            done.await();
+            if (Thread.currentThread() != callbackThread) {
+                callbacks.submit(() -> { }).get();
+            }
         } catch (InterruptedException e) {
             throw Scope.interrupted();
         } catch (ExecutionException e) {
@@ -136,6 +139,16 @@ public final class Publisher implements AutoCloseable {
             closed = true;
         }
         flush();
+    }
+
+    /** Returns an executor whose thread ends when it is idle, so it needs no shutdown. */
+    private static ExecutorService singleThread(ThreadFactory factory) {
+        return new ThreadPoolExecutor(0, 1, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), factory);
+    }
+
+    private Thread newCallbackThread(Runnable task) {
+        callbackThread = Scope.daemon("callbacks", task);
+        return callbackThread;
     }
 
     private static byte[] encode(List<Message> messages) {
@@ -157,12 +170,11 @@ public final class Publisher implements AutoCloseable {
 
     /** Waits for an entry's outcome. If the publisher is idle, the caller sends it, which saves two thread switches. */
     private Ack store(Entry entry) {
-        if (tryStartSending()) {
+        if (tryStartSending(entry)) {
             try {
                 send(List.of(entry));
-            } catch (UncertainException e) {
-                throw e.getCause() instanceof InterruptException interrupt ? interrupt : e;
             } finally {
+                entry.done.countDown();
                 handOver();
             }
         } else {
@@ -174,17 +186,18 @@ public final class Publisher implements AutoCloseable {
         }
 
         if (entry.failure != null) {
-            throw entry.failure;
+            throw entry.failure.getCause() instanceof InterruptException interrupt ? interrupt : entry.failure;
         }
         return entry.ack;
     }
 
-    private boolean tryStartSending() {
+    private boolean tryStartSending(Entry entry) {
         synchronized (queue) {
             if (sending || closed) {
                 return false;
             }
             sending = true;
+            lastDone = entry.done;
             return true;
         }
     }
@@ -207,11 +220,12 @@ public final class Publisher implements AutoCloseable {
         }
 
         synchronized (queue) {
-            if (closed && !entry.isMarker()) {
+            if (closed) {
                 room.release(entry.weight());
                 throw new ClosedException("the publisher or its client is closed: create another one");
             }
             queue.add(entry);
+            lastDone = entry.done;
             if (!sending) {
                 sending = true;
                 sender.execute(this::drain);
@@ -223,9 +237,7 @@ public final class Publisher implements AutoCloseable {
     private void drain() {
         for (List<Entry> batch = nextBatch(); !batch.isEmpty(); batch = nextBatch()) {
             try {
-                if (!batch.get(0).isMarker()) {
-                    send(batch);
-                }
+                send(batch);
             } catch (RuntimeException | Error e) { // such as an Error from the token function: no caller may hang
                 giveUp(batch, e);
             }
@@ -250,7 +262,7 @@ public final class Publisher implements AutoCloseable {
         }
     }
 
-    /** Gives each entry an outcome. Throws a failure that later entries would meet, too. */
+    /** Gives each entry an outcome. Throws if it has waited in vain, as later entries would, too. */
     private void send(List<Entry> batch) {
         var body = new ByteArrayOutputStream();
         batch.forEach(entry -> body.writeBytes(entry.lines));
@@ -260,14 +272,14 @@ public final class Publisher implements AutoCloseable {
             response = producer.send(body.toByteArray(), batch.size(), batch.get(0).atomic);
         } catch (ChoraleException e) {
             // A node refuses a whole request for one bad message. Halving finds that message, and keeps the order.
-            boolean badMessage = e instanceof InvalidException || e.code().equals("DENIED");
-            if (badMessage && batch.size() > 1) {
+            if (e.isAboutMessage() && batch.size() > 1) {
                 send(batch.subList(0, batch.size() / 2));
                 send(batch.subList(batch.size() / 2, batch.size()));
                 return;
             }
             batch.forEach(entry -> entry.failure = e);
-            if (!badMessage) {
+            Throwable cause = e instanceof UncertainException ? e.getCause() : e;
+            if (cause instanceof UnavailableException || cause instanceof QuotaException) {
                 throw e;
             }
             return;
@@ -309,13 +321,12 @@ public final class Publisher implements AutoCloseable {
             CompletableFuture<Ack> future = entry.future; // the tasks must not keep the entry's lines in memory
             Ack ack = entry.ack;
             RuntimeException failure = entry.failure;
-            if (future == null) {
-                entry.done.countDown();
-            } else if (failure == null) {
+            if (future != null && failure == null) {
                 callbacks.execute(() -> future.complete(ack));
-            } else {
+            } else if (future != null) {
                 callbacks.execute(() -> future.completeExceptionally(failure));
             }
+            entry.done.countDown();
         }
         room.release(weight);
     }

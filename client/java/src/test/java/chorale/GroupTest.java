@@ -117,6 +117,68 @@ class GroupTest extends RealCluster {
     }
 
     @Test
+    void aHungHandlerDoesNotHoldUpAStop() throws Exception {
+        send("a");
+        var called = new CountDownLatch(1);
+        GroupConsumer hung = join(options.copy().timeout(Duration.ofSeconds(2)), input -> {
+            called.countDown();
+            new CountDownLatch(1).await();
+            return List.of();
+        });
+        called.await();
+        hung.close();
+
+        join(options, this::copy);
+        assertEquals(List.of("a"), awaitOutputs(1));
+    }
+
+    @Test
+    void aSlowMessageIsCommittedBeforeTheNext() throws Exception {
+        send("a", "b");
+        join(options, input -> {
+            Thread.sleep(150);
+            return List.of(message("out", "after " + stored("out").size()));
+        });
+        assertEquals(List.of("after 0", "after 1"), awaitOutputs(2));
+    }
+
+    @Test
+    void closingTheClientMakesNoDeadLetters() throws Exception {
+        send("a");
+        Client closing = Client.dial(options());
+        var mayClose = new CompletableFuture<Void>();
+        holdUpClose(closing, mayClose);
+
+        var called = new CountDownLatch(1);
+        GroupConsumer consumer = closing.consumer(options.deadLetter(root + "failed", 1));
+        Background.start(Executors.callable(() -> consumer.run(input -> {
+            called.countDown();
+            Background.start(Executors.callable(closing::close));
+            while (true) {
+                closing.publish(message("other", "")); // until it throws
+            }
+        })));
+        called.await();
+        consumer.close();
+        mayClose.complete(null);
+
+        send("b");
+        join(options, this::copy);
+        assertEquals("a", awaitOutputs(1).get(0));
+    }
+
+    /** Blocks the thread of the client's callbacks, for which close waits. */
+    private void holdUpClose(Client of, CompletableFuture<Void> until) {
+        Thread test = Thread.currentThread();
+        Runnable block = () -> {
+            if (Thread.currentThread() != test) { // a future that is already complete runs it in the caller
+                until.join();
+            }
+        };
+        of.publishAsync(message("other", "")).thenRun(block);
+    }
+
+    @Test
     void aFailingMessageHoldsUpItsSlotEvenAcrossAStop() throws Exception {
         send("a", "fails", "b");
         GroupConsumer failing = join(options, input -> {

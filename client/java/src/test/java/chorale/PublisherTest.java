@@ -7,6 +7,9 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -66,16 +69,67 @@ class PublisherTest {
     @Test
     void aCallbackCanWaitForThePublisher() throws Exception {
         var first = publisher.publishAsync(MESSAGE);
-        var second = publisher.publishAsync(MESSAGE);
-        var nested = first.thenApply(ack -> {
-            second.join();
+        publisher.publishAsync(MESSAGE);
+        var nested = first.thenCompose(ack -> {
             publisher.publish(MESSAGE);
             publisher.flush();
-            return publisher.publishAsync(MESSAGE).join();
+            return publisher.publishAsync(MESSAGE);
         });
 
         node.serve(ScriptedNode.Exchange::store);
         assertEquals(4, nested.get().seq());
+    }
+
+    @Test
+    void callbacksRunInOrderEvenIfOneWaits() throws Exception {
+        List<Long> seqs = new CopyOnWriteArrayList<>();
+        for (long millis : List.of(300L, 0L)) {
+            publisher.publishAsync(MESSAGE).thenAccept(ack -> {
+                new CompletableFuture<>().completeOnTimeout(null, millis, TimeUnit.MILLISECONDS).join();
+                seqs.add(ack.seq());
+            });
+        }
+
+        node.serve(ScriptedNode.Exchange::store);
+        publisher.flush();
+        assertEquals(List.of(1L, 2L), seqs);
+    }
+
+    @Test
+    void aBadMessageFailsAloneAfterAFailover() throws Exception {
+        publisher.publishAsync(MESSAGE);
+        var first = node.take();
+        var bad = publisher.publishAsync(MESSAGE);
+        var good = publisher.publishAsync(MESSAGE);
+        first.store();
+
+        refuseARetry(node.take(), 1);
+        node.take().reply(403, "{'code':'DENIED'}");
+        node.take().store();
+        Background.assertFails(DeniedException.class, bad);
+        assertEquals(2, good.get().seq());
+    }
+
+    @Test
+    void aRefusedRetryIsUncertainIfItsNumberIsUsed() throws Exception {
+        var sent = publisher.publishAsync(MESSAGE);
+        var first = node.take();
+        var queued = publisher.publishAsync(MESSAGE);
+
+        refuseARetry(first, 1);
+        Background.assertFails(UncertainException.class, sent);
+        node.take().reply(200, "{'last_number':1}");
+        node.take().store();
+        assertEquals(2, queued.get().seq());
+    }
+
+    /** Leaves a publish without an outcome, refuses its retry, and answers the request that fences it. */
+    private void refuseARetry(ScriptedNode.Exchange publish, long lastNumber) throws Exception {
+        publish.reply(504, "{'code':'UNKNOWN_OUTCOME'}");
+        node.take().reply(403, "{'code':'DENIED'}");
+        var fence = node.take();
+        assertTrue(fence.target().endsWith("&instance=1"), fence.target());
+        fence.reply(200, "{'last_number':" + lastNumber + "}");
     }
 
     @Test
