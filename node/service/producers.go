@@ -74,7 +74,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	return &api.GetProducerResponse{LastNumber: last, Instance: q.Instance}, nil
 }
 
-// shareIn returns the share of the table of producers that the caller uses, within a tenant.
+// shareIn returns the caller's share of the table of producers and of the memory for connections, within a tenant.
 func (s *Caller) shareIn(tenant access.ID) access.ID {
 	if s.token.User() != "" {
 		return raftfsm.UsersOf(tenant)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -13,9 +14,12 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/verify"
+	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/service/servicetest"
 	"chorale/node/service/usertoken"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // In these tests, all that a user must not learn has "hidden" in its name. TestUserTokenMakesEveryCall in package node
@@ -261,6 +265,49 @@ func TestUsersHaveOwnIdentities(t *testing.T) {
 	must.Equal(t, forwarded.token.Identity(), alice.token.Identity())
 	must.Equal(t, forwarded.token.Rights, access.Rights{})
 	must.Equal(t, try(t.Context(), forwarded, "GetEnd"), Denied)
+}
+
+// TestUserCannotKeepOthersOut fills a node's connections with those of one user.
+func TestUserCannotKeepOthersOut(t *testing.T) {
+	r := newUserRig(t)
+	b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 100, Processors: 1}, hclog.NewNullLogger())
+	connect := func(s *Caller) (call *budget.Call) {
+		conn, _ := net.Pipe()
+		budget.Serve(t.Context(), b.Add(conn), func(ctx context.Context, _ net.Conn) {
+			s.identify(ctx)
+			call = budget.From(ctx)
+		})
+		return call
+	}
+	mallory := r.user("mallory")
+	flood := func() {
+		for range 100 {
+			connect(mallory)
+		}
+	}
+
+	flood()
+	for i := range 20 {
+		other := connect(r.user(fmt.Sprint(i)))
+		flood()
+		must.Equal(t, other.Evicted(), "")
+	}
+
+	// Nor can a crowd of users keep out their backend.
+	crowd := func() {
+		for i := range 100 {
+			connect(r.user(fmt.Sprint(i)))
+		}
+	}
+	crowd()
+	var backend []*budget.Call
+	for range 20 {
+		backend = append(backend, connect(r.issuer))
+	}
+	crowd()
+	for _, call := range backend {
+		must.Equal(t, call.Evicted(), "")
+	}
 }
 
 func TestUsersShareQuotasOfIssuer(t *testing.T) {

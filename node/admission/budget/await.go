@@ -11,7 +11,7 @@ import (
 // the call's connection has shown valid credentials.
 //
 // It is for expensive checks of credentials, such as the signature of a JWT. Anybody can cause that work, so all
-// unauthenticated callers share a small part of the processors.
+// unauthenticated callers share a small part of the processors. They get the time back if the credentials are valid.
 func ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
 	return Await(ctx, func(limited context.Context) error { return From(ctx).awaitWork(limited, cost) })
 }

@@ -92,6 +92,7 @@ func (b *Budget) newThrottle(share float64) *throttle {
 // Owner is a caller with valid credentials.
 type Owner struct {
 	Tenant, Token uint64
+	User          string // the end user of Token, or ""
 	Name          string // for the log
 	// Valid reports whether the credentials still work. It must be safe for concurrent use.
 	Valid func() bool

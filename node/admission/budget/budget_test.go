@@ -10,6 +10,8 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -115,6 +117,27 @@ func TestFullNodeAdmitsOtherTenantsAndNodes(t *testing.T) {
 	wantClosed(t, []*Conn{chargedConn(b, owner(2, 2), 0), chargedConn(b, nil, 0)})
 }
 
+func TestEndUserDisplacesOnlyItself(t *testing.T) {
+	for name, b := range map[string]*Budget{"descriptors": newBudget(1<<30, 200), "memory": newBudget(8<<20, 1<<20)} {
+		t.Run(name, func(t *testing.T) {
+			connect := func(user string) *Conn { return chargedConn(b, &Owner{Tenant: 1, Token: 1, User: user}, 0) }
+			var others []*Conn
+			for i := range 50 {
+				for range 20 {
+					connect("mallory")
+				}
+				others = append(others, connect(fmt.Sprint(i)))
+			}
+			wantClosed(t, others)
+
+			for i := range 1000 { // a crowd that doesn't fit loses its newest members
+				connect(fmt.Sprint("late", i))
+			}
+			wantClosed(t, others)
+		})
+	}
+}
+
 // greet sends a first byte, and returns how long the handshake had to wait.
 func greet(b *Budget, from string) (*Conn, time.Duration) {
 	s, start := &script{from: from}, time.Now()
@@ -159,6 +182,49 @@ func TestCrowdIsNoFlood(t *testing.T) {
 			t.Errorf("a crowd waited %v", waited)
 		}
 	})
+}
+
+// TestCrowdWithJWTsIsNoFlood has browsers that connect at once, each with two calls and a large JWT. Then all JWTs
+// expire, and the browsers come back on the same connections. At the throttle's rate, each round would take a minute.
+func TestCrowdWithJWTsIsNoFlood(t *testing.T) {
+	for _, hosts := range []int{1, 1000} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBudget(1<<40, 1<<20)
+			shortLived := &Owner{Valid: func() bool { return false }}
+			var crowd sync.WaitGroup
+			var refused atomic.Int64
+			request := func(c *Conn) {
+				k := c.beginHandler()
+				defer k.endHandler()
+				if ThrottleUnauthenticated(context.WithValue(t.Context(), callKey{}, k), 2*time.Millisecond) != nil {
+					refused.Add(1)
+					return
+				}
+				time.Sleep(time.Millisecond)
+				k.Identify(shortLived)
+			}
+
+			conns := make([]*Conn, 1000)
+			for _, round := range []string{"connect", "renew"} {
+				start := time.Now()
+				for i := range conns {
+					crowd.Go(func() {
+						if conns[i] == nil {
+							conns[i], _ = greet(b, fmt.Sprintf("2001:%x::1", i%hosts))
+						}
+						crowd.Go(func() { request(conns[i]) })
+						request(conns[i])
+					})
+				}
+				crowd.Wait()
+
+				if took := time.Since(start); took > time.Second || refused.Load() > 0 { // in virtual time
+					t.Errorf("%d hosts took %v to %s, and %d calls were refused", hosts, took, round, refused.Swap(0))
+				}
+				b.Sweep()
+			}
+		})
+	}
 }
 
 func TestOnlyUnauthenticatedCallersWaitForProcessorTime(t *testing.T) {

@@ -264,19 +264,22 @@ func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
 	}
 
 	// This work has its own queue in the throttle, so that it doesn't delay the handshakes from the same source.
-	t := c.budget.unknown.take(c.source+" work", cost)
-	if t == nil {
-		return nil
+	q := queue{c.budget.unknown, c.source + " work"}
+	t := q.throttle.take(q.key, cost)
+	if t != nil {
+		defer c.budget.countWait(time.Now())
+		select {
+		case <-t.granted:
+		case <-ctx.Done():
+			q.throttle.cancel(t)
+			return ctx.Err()
+		}
 	}
 
-	defer c.budget.countWait(time.Now())
-	select {
-	case <-t.granted:
-		return nil
-	case <-ctx.Done():
-		c.budget.unknown.cancel(t)
-		return ctx.Err()
-	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.notePayment(q, t, cost)
+	return nil
 }
 
 // progress notes that the caller has taken bytes of a response. The caller of this method holds conn.mu.

@@ -52,7 +52,7 @@ type Conn struct {
 	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.
 	// Only an unauthenticated caller pays.
 	credit   time.Duration
-	paid     time.Duration // while unauthenticated
+	paid     map[queue]time.Duration // while unauthenticated; it is refunded when the caller shows valid credentials
 	payments int
 
 	// While a write is under way, gRPC can't drop anything from its queue. So parkedBytes holds what
@@ -63,6 +63,12 @@ type Conn struct {
 	stalled int   // sweeps since the caller has last read anything, while something was unsent
 	age     int   // in sweeps
 	newest  *Call // the last call that has arrived over gRPC
+}
+
+// queue identifies a line of a throttle.
+type queue struct {
+	throttle *throttle
+	key      string
 }
 
 // Add counts a connection, and returns a wrapper to use in its place. It may close other connections to make room.
@@ -150,10 +156,6 @@ func (c *Conn) transfer(to *account, o *Owner) {
 		return
 	}
 
-	queue := b.unknown
-	if c.regular {
-		queue = b.regulars
-	}
 	b.book(from, c.charged.negated())
 	b.book(to, c.charged)
 	c.account = to
@@ -161,10 +163,12 @@ func (c *Conn) transfer(to *account, o *Owner) {
 
 	if from == b.unauthenticated {
 		// Unauthenticated callers get their time back, so an honest crowd isn't held to their share.
-		queue.reward(c.source, c.paid)
+		for q, cost := range c.paid {
+			q.throttle.reward(q.key, cost)
+		}
 		b.familiar.add(c.host)
 	}
-	c.credit, c.paid, c.unpaid = 0, 0, 0
+	c.credit, c.paid, c.unpaid = 0, nil, 0
 	c.changed.Notify()
 }
 
@@ -250,15 +254,29 @@ func (c *Conn) pay(buffered bool) error {
 			continue
 		}
 
-		// paid is what can be refunded later. It leaves out a ticket that throttle.reward has granted for free.
 		c.mu.Lock()
 		c.payments++
 		c.credit += debt + advance
-		if c.account == c.budget.unauthenticated && (t == nil || t.cost > 0) {
-			c.paid += debt + advance
-		}
+		c.notePayment(queue{m, c.source}, t, debt+advance)
 		c.mu.Unlock()
 	}
+}
+
+// notePayment remembers what a throttle has granted, for the refund. The ticket is nil if the connection hasn't waited.
+// The caller holds c.mu.
+func (c *Conn) notePayment(q queue, t *ticket, cost time.Duration) {
+	if t != nil {
+		cost = t.cost // 0 if throttle.reward has granted it
+	}
+	if c.account != c.budget.unauthenticated { // another call has shown valid credentials meanwhile
+		q.throttle.reward(q.key, cost)
+		return
+	}
+
+	if c.paid == nil {
+		c.paid = map[queue]time.Duration{}
+	}
+	c.paid[q] += cost
 }
 
 // await waits for a ticket. It returns false if the connection is closed or gets another owner first.
@@ -309,7 +327,12 @@ func (c *Conn) release() bool {
 	for k := range c.calls {
 		k.closeStream()
 	}
-	unused := min(c.credit-time.Duration(c.unpaid)*byteCost, c.paid)
+
+	var paid time.Duration
+	for _, cost := range c.paid {
+		paid += cost
+	}
+	unused := min(c.credit-time.Duration(c.unpaid)*byteCost, paid)
 	if c.account == c.budget.unauthenticated && unused > 0 {
 		c.throttle().refund(unused)
 	}

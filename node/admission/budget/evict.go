@@ -41,6 +41,8 @@ const (
 	// The sizes of a token's connections are compared in steps of sizeStep. So if a crowd doesn't fit, its newest clients
 	// try again later, and those that are being served can finish.
 	sizeStep = 2 << 20
+	// connectionStep is like sizeStep, for the number of an end user's connections.
+	connectionStep = 32
 )
 
 // evict closes the connection, unless it belongs to another node.
@@ -118,6 +120,7 @@ type candidate struct {
 	conn    *Conn
 	account *account
 	member  member
+	user    string  // see Owner.User
 	amount  int64   // of the resource that is short
 	rank    float64 // the highest is closed first
 }
@@ -137,6 +140,7 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 		x := candidate{conn: c, account: c.account, amount: amount(c)}
 		if c.owner != nil {
 			x.member.token = c.owner.Token
+			x.user = c.owner.User
 			x.rank = float64(x.amount / sizeStep)
 		} else {
 			x.member.source = c.source
@@ -156,6 +160,7 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 // An unauthenticated connection is regular if its host has shown valid credentials lately (is familiar). It is probably
 // a client that reconnects, so it goes after the strangers.
 func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
+	rankUsers(list, why)
 	rankBy(list, func(c candidate) member { return c.member })
 	for i, c := range list {
 		if c.account == b.unauthenticated && c.conn.regular {
@@ -177,6 +182,30 @@ func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 		}
 		c.conn.evict(why)
 		amount -= c.amount
+	}
+}
+
+// rankUsers ranks the connection of an end user by what that user holds, including its older connections. Otherwise one
+// user with thousands of small connections would keep out all newcomers, because the newest connection goes first.
+// Ordinary users hold less than one step, so that order still applies to them.
+func rankUsers(list []candidate, why Reason) {
+	step := int64(sizeStep)
+	if why == Descriptors {
+		step = connectionStep
+	}
+
+	type user struct {
+		issuer uint64
+		name   string
+	}
+	held := map[user]int64{}
+	sortByRank(list)
+	for i, c := range list {
+		if c.user != "" {
+			u := user{c.member.token, c.user}
+			held[u] += c.amount
+			list[i].rank = float64(held[u] / step)
+		}
 	}
 }
 
