@@ -70,12 +70,12 @@ var (
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
 	// its topic limit. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: "+
-		"use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quotas set. "+
-		"Deleted topics can count for another 30 s", ErrRefused)
+		"use an existing topic, or ask an operator to raise the limit (chorale settings set topic-limit, "+
+		"or chorale quotas set). Deleted topics can count for another 30 s", ErrRefused)
 	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its tenant or its
 	// subtree. Later messages are stored again when retention has made room.
-	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quotas list): "+
-		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
+	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up: "+
+		"try again later, or ask an operator to delete messages or raise the quota (chorale quotas list)", ErrRefused)
 	// ErrNoGroup: the consumer group doesn't exist, or was deleted.
 	ErrNoGroup = errors.New("no such group")
 	// ErrLastCopy is an ErrRefused: a stopped node may have the last copy of a file. See admin.ForceRemoveMember.

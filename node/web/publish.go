@@ -318,8 +318,7 @@ func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 		}
 	case api.Outcome_STORAGE_FULL:
 		p = refuse(http.StatusConflict, a.Outcome.String(),
-			"the quota for stored bytes is used up (see /v1/quotas): delete messages with a retention policy, "+
-				"or ask for a higher quota")
+			"the quota for stored bytes is used up: try again later, or ask an operator to delete messages or raise the quota")
 	case api.Outcome_TOO_MANY_TOPICS:
 		p = refuse(http.StatusConflict, a.Outcome.String(),
 			"the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit. "+
