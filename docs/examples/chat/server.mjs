@@ -15,7 +15,11 @@ const nodes = CHAT_NODES.split(",");
 const ttlMs = CHAT_TOKEN_SECONDS * 1000;
 
 const client = dial(nodes, {token: CHORALE_TOKEN});
-const issuer = await callApi("GET", "session"); // describes our own token
+
+// Pages need the ID of our token to check authors. It comes first in its own list, unless it is an operator's.
+const {tokens} = await callApi("GET", "tokens");
+if (tokens.some(({rights}) => rights.admin.includes("**"))) throw new Error("use a token for chat/**: see README.md");
+const issuer = tokens[0];
 
 // DEMO DATA: keep this in your database.
 const conversations = new Set([
