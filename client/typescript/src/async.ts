@@ -58,6 +58,26 @@ export function sleep(ms: number, signals: Signals = []): Promise<void> {
   return abortable(elapsed, signals).finally(() => clearTimeout(timer));
 }
 
+// Node.js can run one timer after another without reading its sockets in between. Browsers have no setImmediate.
+const afterPendingEvents: (callback: () => void) => void = Reflect.get(globalThis, "setImmediate") ?? setTimeout;
+
+const timeSliceMs = 50;
+let timeSlice: {began: number; ended: Promise<void>} | undefined;
+
+/**
+ * Returns a promise if the callers have kept the event loop busy for too long. Wait for it, and then ask again.
+ *
+ * Handlers that never wait would keep commits and renewals from running. All slots share one time slice: if each of
+ * 256 slots had its own 50 ms, the rest of the program would wait for 13 s.
+ */
+export function yieldIfBusy(): Promise<void> | undefined {
+  timeSlice ??= {
+    began: performance.now(),
+    ended: new Promise<void>((resolve) => afterPendingEvents(resolve)).then(() => (timeSlice = undefined)),
+  };
+  return performance.now() - timeSlice.began > timeSliceMs ? timeSlice.ended : undefined;
+}
+
 /** Something has been silent for too long. */
 export class Stalled extends Error {}
 

@@ -1,9 +1,11 @@
 import {type Abortable, throwIfAborted} from "./async.js";
+import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import {Cluster} from "./cluster.js";
+import {InvalidError} from "./errors.js";
 import type {ConsumeOptions, Handler} from "./group.js";
 import {Member} from "./member.js";
 import {type Ack, type Data, Delivery, type Filters, type Message} from "./message.js";
-import {checkPositive, type Options} from "./options.js";
+import type {Options} from "./options.js";
 import {Publisher, type PublisherOptions} from "./publisher.js";
 import {type SubscribeOptions, Subscription} from "./subscription.js";
 import type {Transport} from "./transport.js";
@@ -77,8 +79,10 @@ export class Client {
   }
 
   /** Publishes a message exactly once, with the client's own Publisher. */
-  publish(topic: string, payload?: Data, options: PublishOptions = {}): Promise<Ack> {
-    return this.#publisher.publish({...options, topic, payload}, options);
+  async publish(topic: string, payload?: Data, options: PublishOptions = {}): Promise<Ack> {
+    checkFields(options, ["headers", "expectedLastSeq", "unchanged", "signal"]);
+    const {headers, expectedLastSeq, unchanged, signal} = options;
+    return this.#publisher.publish({topic, payload, headers, expectedLastSeq, unchanged}, {signal});
   }
 
   /** Returns a new publisher. Keep it, because the cluster remembers each one that has published. */
@@ -95,12 +99,14 @@ export class Client {
    * Pages backwards: it returns the newest messages before a seq, oldest first. For the next page, pass the seq of
    * the first one as `before`. The page is empty if no older message is kept.
    */
-  async page(filters: Filters, {limit = 50, before, ...options}: PageOptions = {}): Promise<Delivery[]> {
-    checkPositive({limit, before});
-    const until = before === undefined ? "tip" : BigInt(before) - 1n;
+  async page(filters: Filters, options: PageOptions = {}): Promise<Delivery[]> {
+    checkFields(options, ["limit", "before", "onExpired", "onReplaced", "onDeleted", "signal"]);
+    const {limit = 50, before, ...others} = options;
+    checkPositive({limit});
+    const until = before === undefined ? "tip" : checkedInteger("before", before, 1n) - 1n;
 
     const messages = [];
-    for await (const message of await this.subscribe(filters, {...options, start: {last: limit}, until})) {
+    for await (const message of await this.subscribe(filters, {...others, start: {last: limit}, until})) {
       messages.push(message);
     }
     throwIfAborted([this.#cluster.closed]); // the page may be incomplete
@@ -108,7 +114,10 @@ export class Client {
   }
 
   /** Returns the last message of a topic, if it has one. It sees all that was acknowledged before the call. */
-  async get(topic: string, {at, signal}: GetOptions = {}): Promise<Delivery | undefined> {
+  async get(topic: string, options: GetOptions = {}): Promise<Delivery | undefined> {
+    checkFields(options, ["at", "signal"]);
+    const {at, signal} = options;
+
     const {lines, error} = await this.#cluster.call({path: "messages/", query: {topic, at}, signal});
     if (error?.code === "NO_MESSAGE") return undefined;
     if (error) throw error;
@@ -117,6 +126,7 @@ export class Client {
 
   /** Returns the messages of one topic, and its version. It sees all that was acknowledged before the call. */
   async load(topic: string, options: LoadOptions = {}): Promise<Entity> {
+    checkFields(options, ["after", "allowGaps", "signal"]);
     const {after = 0n, allowGaps, signal} = options;
     let messages: Delivery[] = [];
     let version = after;
@@ -143,11 +153,12 @@ export class Client {
    * if the topic no longer has the given version. It uses the same Publisher as `publish`.
    */
   async append(topic: string, version: bigint, items: Appended | Appended[], options?: Abortable): Promise<bigint> {
+    const expectedLastSeq = checkedInteger("version", version);
     const messages = (Array.isArray(items) ? items : [items]).map((item, i): Message => {
-      const isMessage = typeof item === "object" && ("payload" in item || "headers" in item);
-      const content = isMessage ? (item as Message) : {payload: item as Data};
+      const content: Partial<Message> = typeof item === "string" || ArrayBuffer.isView(item) ? {payload: item} : item;
+      if (!(content instanceof Delivery)) checkFields(content, ["payload", "headers", "unchanged"]);
       const {payload, headers, unchanged}: Partial<Message> = content;
-      return {topic, payload, headers, unchanged, expectedLastSeq: i === 0 ? BigInt(version) : undefined};
+      return {topic, payload, headers, unchanged, expectedLastSeq: i === 0 ? expectedLastSeq : undefined};
     });
 
     const first = await this.#publisher.publishAtomic(messages, options);
@@ -155,7 +166,11 @@ export class Client {
   }
 
   /** Lists the matching topics, sorted by name. */
-  async *topics(filters: Filters, {depth, signal}: TopicsOptions = {}): AsyncGenerator<TopicStats, void> {
+  async *topics(filters: Filters, options: TopicsOptions = {}): AsyncGenerator<TopicStats, void> {
+    checkFields(options, ["depth", "signal"]);
+    const {depth, signal} = options;
+    if (!filters?.length) throw new InvalidError('missing filter: pass "**" to list all topics');
+
     let after: string | undefined;
     do {
       const page = await this.#cluster.ask({path: "topics", query: {filter: filters, depth, after}, signal});
@@ -175,8 +190,11 @@ export class Client {
   }
 
   /** Returns a short-lived token for an end user, with a part of this client's rights. Call it in your backend. */
-  async issueUserToken(user: string, {subscribe, publish, ttlMs, signal}: UserTokenOptions): Promise<UserToken> {
+  async issueUserToken(user: string, options: UserTokenOptions): Promise<UserToken> {
+    checkFields(options, ["subscribe", "publish", "ttlMs", "signal"]);
+    const {subscribe, publish, ttlMs, signal} = options;
     checkPositive({ttlMs});
+
     const query = {user, subscribe, publish, ttl: ttlMs && `${ttlMs}ms`};
     const issued = await this.#cluster.ask({path: "user-tokens", query, body: "", signal});
     return {token: issued.token, expireTime: new Date(issued.expire_time)};

@@ -3,7 +3,7 @@
 import {Answer} from "./answer.js";
 import {Backoff, onAbort, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
-import {checkPositive, type Options, parseAddress, type Wait} from "./options.js";
+import {type Options, parseAddress, type Wait} from "./options.js";
 import {Tokens} from "./tokens.js";
 import type {Transport} from "./transport.js";
 import {decodeError, describe, encodeQuery, type Json, type Query} from "./wire.js";
@@ -55,8 +55,7 @@ export class Cluster {
   #reportedWait?: Wait;
 
   constructor(addresses: readonly string[], private readonly options: Options, private readonly transport: Transport) {
-    const {token, connectTimeoutMs, stallTimeoutMs = 10_000, giveUpAfterMs} = options;
-    checkPositive({connectTimeoutMs, stallTimeoutMs, giveUpAfterMs});
+    const {token, stallTimeoutMs = 10_000} = options;
     this.#stallTimeoutMs = stallTimeoutMs;
     this.#tokens = new Tokens(token);
     onAbort([this.closed], () => transport.close());
@@ -97,10 +96,13 @@ export class Cluster {
 
         if (!(result instanceof Answer)) {
           throwIfAborted(signals);
-          failures.set(node, result);
           if (result.kind === "busy") stalls++;
-          this.#failOver(node, request, result.reason);
-          if (!request.retryForever) this.#checkOutage([...failures.values()], performance.now() - outageBegan);
+          if (result.kind !== "no token") {
+            failures.set(node, result);
+            this.#leave(node);
+          }
+          this.#setWait(request, {cause: "outage", reason: result.reason});
+          if (!request.retryForever) this.#checkOutage(result, [...failures.values()], performance.now() - outageBegan);
         } else if (result.error instanceof QuotaError) {
           failures.clear();
           outageBegan = performance.now();
@@ -141,7 +143,10 @@ export class Cluster {
         const opened = performance.now();
         const failure = yield* this.#events(request, answer);
         throwIfAborted(signals);
-        if (failure) this.#failOver(answer.node, request, `node ${answer.node.host}: ${failure}`);
+        if (failure) {
+          this.#leave(answer.node);
+          this.#setWait(request, {cause: "outage", reason: `node ${answer.node.host}: ${failure}`});
+        }
 
         if (performance.now() - opened > stableStreamMs) backoff = new Backoff();
         await sleep(backoff.nextMs(), signals);
@@ -238,11 +243,12 @@ export class Cluster {
     return this.options.giveUpAfterMs ?? (limitsRate ? Infinity : defaultGiveUpAfterMs);
   }
 
-  /** Throws if a call must give up, given the last failure of each node that it has tried. */
-  #checkOutage(failures: Failure[], elapsedMs: number): void {
+  /** Throws if a call must give up, given its latest failure, and the last one of each node that it has tried. */
+  #checkOutage(latest: Failure, failures: Failure[], elapsedMs: number): void {
+    const {connectTimeoutMs = 5000, giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
+    if (latest.kind === "no token" && elapsedMs >= giveUpAfterMs) throw new UnavailableError(latest.reason);
     if (failures.length < this.#nodes.length) return;
 
-    const {connectTimeoutMs = 5000, giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
     const seemsWrong = !this.#reached && failures.every(({kind}) => kind === "broken");
     const overdue = elapsedMs >= giveUpAfterMs || (seemsWrong && elapsedMs >= connectTimeoutMs);
     if (!overdue) return;
@@ -252,9 +258,8 @@ export class Cluster {
     throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
   }
 
-  #failOver(failed: URL, request: Request, reason: string): void {
+  #leave(failed: URL): void {
     this.#nodes = [...this.#nodes.filter((node) => node !== failed), failed];
-    this.#setWait(request, {cause: "outage", reason});
   }
 
   /** Records why a request waits, and tells the application if that changes the client's reason for waiting. */

@@ -65,6 +65,11 @@ export interface ConsumeOptions {
   onDeleted?: (deletion: Deletion) => unknown;
 }
 
+export const consumeOptionNames: (keyof ConsumeOptions)[] = [
+  "signal", "slots", "keyLevels", "start", "member", "timeoutMs", "deadLetter", "attempts",
+  "onFailure", "onExpired", "onDeleted",
+];
+
 /** What a member and its leases share. */
 export interface Group {
   name: string;

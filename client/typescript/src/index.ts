@@ -2,7 +2,7 @@
 
 import {Client} from "./client.js";
 import {InvalidError} from "./errors.js";
-import type {Options} from "./options.js";
+import {checkOptions, type Options} from "./options.js";
 import {fetchTransport} from "./transport.js";
 
 export * from "./errors.js";
@@ -34,6 +34,7 @@ export type {SubscribeOptions, Subscription} from "./subscription.js";
  * does or, in Node.js, if `tlsCa` or `tlsCert` is set.
  */
 export function dial(addresses: string | readonly string[], options: Options = {}): Client {
+  checkOptions(options);
   if (options.tlsCa || options.tlsCert || options.tlsKey) {
     throw new InvalidError("tlsCa, tlsCert and tlsKey work only in Node.js: install the certificates in the browser");
   }

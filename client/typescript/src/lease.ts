@@ -1,7 +1,7 @@
 // A member's work on one slot. One loop reads and handles messages. Another commits what was handled meanwhile, so a
 // commit covers more messages the longer the previous one took.
 
-import {abortable, onAbort, sleep} from "./async.js";
+import {abortable, onAbort, sleep, yieldIfBusy} from "./async.js";
 import type {Cluster} from "./cluster.js";
 import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
 import type {Failure, Group, Outputs} from "./group.js";
@@ -25,7 +25,6 @@ const maxUncommittedBytes = 4 << 20;
 
 const defaultAttempts = 3;
 const lingerMs = 20; // a position without outputs waits this long for later ones
-const yieldEveryMs = 50; // a handler that never waits would otherwise keep commits and renewals from running
 const slowHandlerMs = 5000; // a call is reported to operators after once to twice this time
 
 export class Lease {
@@ -150,7 +149,6 @@ export class Lease {
 
   async #handleSteps(steps: Step[]): Promise<void> {
     const {onExpired, onDeleted} = this.group.options;
-    let yielded = performance.now();
 
     for (const {seq, position, gaps, deletions, message} of steps) {
       const task = {seq, position, outputs: ""};
@@ -161,11 +159,6 @@ export class Lease {
         await this.#handleMessage({seq, position, message, outputs: ""});
       } else if (gaps.length > 0 || deletions.length > 0) {
         await this.#commitLater(task); // mere progress isn't committed, so an idle group writes nothing
-      }
-
-      if (performance.now() - yielded > yieldEveryMs) {
-        await sleep(0);
-        yielded = performance.now();
       }
     }
   }
@@ -182,7 +175,9 @@ export class Lease {
   /** Calls the application until it succeeds, or the task becomes a dead letter. */
   async #call(task: Task, callback: (attempt: number) => unknown): Promise<void> {
     for (let attempt = 1; ; attempt++) {
+      for (let pause; (pause = yieldIfBusy()); ) await pause;
       this.#finishing.signal.throwIfAborted();
+
       let error;
       try {
         if (attempt === 1) this.#running = task;

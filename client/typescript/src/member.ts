@@ -2,12 +2,12 @@
 // request to renew or release a lease would wait behind the backlog.
 
 import {onAbort, unlessStalled} from "./async.js";
+import {checkFields, checkFunction, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {InvalidError, UncertainError} from "./errors.js";
-import type {Group} from "./group.js";
+import {consumeOptionNames, type Group} from "./group.js";
 import {Lease} from "./lease.js";
 import type {Filters} from "./message.js";
-import {checkPositive} from "./options.js";
 import {encodeStart} from "./reader.js";
 import {type Json, type Query, randomId} from "./wire.js";
 
@@ -21,6 +21,9 @@ export class Member {
   readonly #errors: unknown[] = [];
 
   constructor(private readonly cluster: Cluster, private readonly group: Group, private readonly filters: Filters) {
+    checkFunction("handler", group.handler); // or each message would fail, and become a dead letter
+    checkFields(group.options, consumeOptionNames);
+
     const {attempts, deadLetter, timeoutMs} = group.options;
     checkPositive({attempts, timeoutMs});
     if (attempts !== undefined && !deadLetter) {

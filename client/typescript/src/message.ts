@@ -1,3 +1,5 @@
+import {checkedInteger, checkFields} from "./check.js";
+import {InvalidError} from "./errors.js";
 import {decodeBytes, decodeText, encodeData, type Json} from "./wire.js";
 
 /** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
@@ -93,7 +95,10 @@ export class Delivery {
     return found && decodeText(found, "value");
   }
 
-  /** Returns the payload as text. It throws InvalidError if the payload isn't UTF-8. */
+  /**
+   * Returns the payload as text. It throws InvalidError if the payload isn't UTF-8. To show what end users have
+   * published, use `new TextDecoder().decode(message.payload)`, which replaces invalid bytes.
+   */
   text(): string {
     return decodeText(this.#json, "payload");
   }
@@ -104,21 +109,32 @@ export class Delivery {
   }
 }
 
+const messageFields: (keyof Message)[] = ["topic", "payload", "headers", "expectedLastSeq", "unchanged"];
+
 /** Returns a line of a batch. It is written by hand, because JSON.stringify can't write a bigint. */
 export function encodeMessage(message: Message, moreFields = ""): string {
-  const {topic, payload, headers, expectedLastSeq, unchanged} = message;
+  // A Delivery can be published again. A copy such as {...delivery} has no payload, and is refused for its seq.
+  if (!(message instanceof Delivery)) checkFields(message, messageFields);
+
+  const {topic, payload, headers, expectedLastSeq, unchanged}: Message = message;
   let fields = `"topic":${JSON.stringify(topic ?? "")},${encodeData("payload", payload ?? "")}`;
 
   if (headers) {
-    const pairs = Symbol.iterator in headers ? [...(headers as Iterable<[Data, Data]>)] : Object.entries(headers);
+    const isIterable = Symbol.iterator in Object(headers);
+    const pairs: [Data, Data][] = isIterable ? [...(headers as Iterable<[Data, Data]>)] : Object.entries(headers);
+    if (!pairs.every((pair) => Array.isArray(pair))) {
+      throw new InvalidError("headers has the wrong type: pass an object, or a list of pairs");
+    }
     const objects = pairs.map(([key, value]) => `{${encodeData("key", key)},${encodeData("value", value)}}`);
     fields += `,"headers":[${objects.join(",")}]`;
   }
   if (expectedLastSeq !== undefined) {
-    fields += `,"expect":${BigInt(expectedLastSeq)}`;
+    fields += `,"expect":${checkedInteger("expectedLastSeq", expectedLastSeq)}`;
   }
-  if (unchanged) {
-    fields += `,"unchanged":${JSON.stringify([unchanged.filters].flat())},"since":${BigInt(unchanged.since)}`;
+  if (unchanged !== undefined) {
+    checkFields(unchanged, ["filters", "since"]);
+    fields += `,"unchanged":${JSON.stringify([unchanged.filters].flat())}`;
+    fields += `,"since":${checkedInteger("since", unchanged.since)}`;
   }
   return `{${fields}${moreFields}}\n`;
 }

@@ -6,12 +6,13 @@ import {readFileSync} from "node:fs";
 import {Client} from "./client.js";
 import {InvalidError} from "./errors.js";
 import {NodeTransport} from "./node-transport.js";
-import type {Options} from "./options.js";
+import {checkOptions, type Options} from "./options.js";
 
 export * from "./index.js";
 
 /** Like `dial` in index.ts, but with TLS files, and with defaults from the environment. */
 export function dial(addresses: string | readonly string[], options: Options = {}): Client {
+  checkOptions(options);
   globalThis.crypto ??= webcrypto; // Node.js 18 lacks the global
 
   const {env} = process;

@@ -1,3 +1,4 @@
+import {checkFields, checkPositive} from "./check.js";
 import {InvalidError} from "./errors.js";
 
 /** The options of `dial`. */
@@ -38,11 +39,11 @@ export interface Wait {
   reason: string;
 }
 
-/** Throws InvalidError unless each of the options is undefined or above 0. */
-export function checkPositive(options: Record<string, number | bigint | undefined>): void {
-  for (const [name, value] of Object.entries(options)) {
-    if (value !== undefined && !(value > 0)) throw new InvalidError(`${name} is ${value}: pass a number above 0`);
-  }
+/** Throws InvalidError for options that `dial` doesn't know, or can't use. */
+export function checkOptions(options: Options): void {
+  const timeouts = ["connectTimeoutMs", "stallTimeoutMs", "giveUpAfterMs"] as const;
+  checkFields(options, ["token", "tlsCa", "tlsCert", "tlsKey", ...timeouts, "onWait"]);
+  for (const name of timeouts) checkPositive({[name]: options[name]});
 }
 
 /** Returns the URL of a node's API, which ends with /v1/. */

@@ -1,9 +1,9 @@
 import {abortable, type Abortable, onAbort} from "./async.js";
+import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import type {ChoraleError} from "./errors.js";
 import {type Ack, encodeMessage, type Message} from "./message.js";
-import {checkPositive} from "./options.js";
 import {type Outcome, Producer} from "./producer.js";
 
 export interface PublisherOptions {
@@ -52,9 +52,13 @@ export class Publisher {
   #lastTask: Promise<unknown> = Promise.resolve(); // never rejects
 
   /** @internal */
-  constructor(cluster: Cluster, {producer, firstNumber, maxBufferedBytes = 32 << 20}: PublisherOptions) {
-    checkPositive({firstNumber, maxBufferedBytes});
-    this.#producer = new Producer(cluster, producer, firstNumber === undefined ? undefined : BigInt(firstNumber));
+  constructor(cluster: Cluster, options: PublisherOptions) {
+    checkFields(options, ["producer", "firstNumber", "maxBufferedBytes"]);
+    const {producer, firstNumber, maxBufferedBytes = 32 << 20} = options;
+    checkPositive({maxBufferedBytes});
+
+    const first = firstNumber === undefined ? undefined : checkedInteger("firstNumber", firstNumber, 1n);
+    this.#producer = new Producer(cluster, producer, first);
     this.#maxBufferedBytes = maxBufferedBytes;
   }
 
@@ -64,17 +68,19 @@ export class Publisher {
   }
 
   /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
-  async publishAtomic(messages: readonly Message[], {signal}: Abortable = {}): Promise<Ack> {
-    if (messages.length === 0) throw new InvalidError("nothing to publish: pass at least one message");
+  async publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
+    if (!messages?.length) throw new InvalidError("nothing to publish: pass a list with at least one message");
     const lines = messages.map((message) => encodeMessage(message)).join("");
 
-    const [outcome] = await this.#submit([lines], messages.length > 1, signal);
+    const [outcome] = await this.#submit([lines], messages.length > 1, signalOf(options));
     if (outcome instanceof Error) throw outcome;
     return outcome;
   }
 
   /** Publishes independent messages. If any of them fails, it rejects with a BatchError that has all outcomes. */
-  async publishMany(messages: Iterable<Message>, {signal}: Abortable = {}): Promise<Ack[]> {
+  async publishMany(messages: Iterable<Message>, options?: Abortable): Promise<Ack[]> {
+    const signal = signalOf(options);
+    if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
     const lines = Array.from(messages, (message) => encodeMessage(message));
     const outcomes = lines.length > 0 ? await this.#submit(lines, false, signal) : [];
 
@@ -84,13 +90,14 @@ export class Publisher {
   }
 
   /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
-  async open({signal}: Abortable = {}): Promise<bigint> {
+  async open(options?: Abortable): Promise<bigint> {
+    const signal = signalOf(options);
     return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
   }
 
   /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
-  async flush({signal}: Abortable = {}): Promise<void> {
-    await abortable(this.#lastTask, [signal]);
+  async flush(options?: Abortable): Promise<void> {
+    await abortable(this.#lastTask, [signalOf(options)]);
   }
 
   /** Queues an entry for each item, and returns their outcomes. */
@@ -192,4 +199,9 @@ export class Publisher {
     this.#bufferedBytes -= entry.lines.length;
     entry.settle(outcome);
   }
+}
+
+function signalOf(options: Abortable = {}): AbortSignal | undefined {
+  checkFields(options, ["signal"]);
+  return options.signal;
 }

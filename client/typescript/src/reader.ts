@@ -1,6 +1,7 @@
 // Reads messages across failovers, for subscriptions and for the slots of a group. The nodes find gaps and compute
 // positions, so the client checks only that seqs increase, and that each connection continues the last one.
 
+import {checkFields} from "./check.js";
 import type {Cluster, Request} from "./cluster.js";
 import {InvalidError, ViolationError} from "./errors.js";
 import type {Deletion, Gap} from "./message.js";
@@ -19,8 +20,9 @@ export type Start =
 export function encodeStart(start: Start | undefined): Query {
   if (typeof start !== "object") return {from: start};
 
-  const {last, afterSeq, time, position} = (start ?? {}) as Json;
-  if ((last ?? afterSeq ?? time ?? position ?? null) === null) {
+  checkFields(start as Json, ["last", "afterSeq", "time", "position"]);
+  const {last, afterSeq, time, position} = start as Json;
+  if ((last ?? afterSeq ?? time ?? position) === undefined) {
     throw new InvalidError("start has no value: set last, afterSeq, time or position");
   }
   return {last, after: afterSeq, from: time, position};

@@ -1,4 +1,5 @@
 import {type Abortable, onAbort} from "./async.js";
+import {checkFields} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {ClosedError} from "./errors.js";
 import {type Deletion, Delivery, type Filters, type Gap} from "./message.js";
@@ -26,6 +27,10 @@ export interface SubscribeOptions extends Abortable {
   stopAtDeleted?: boolean;
 }
 
+const optionNames: (keyof SubscribeOptions)[] = [
+  "start", "until", "where", "name", "onLive", "onExpired", "onReplaced", "onDeleted", "stopAtDeleted", "signal",
+];
+
 /**
  * Delivers each matching message once and in order, also if nodes fail. Read it with one `for await` loop. It receives
  * only as fast as that loop runs, and leaving the loop closes it.
@@ -41,6 +46,7 @@ export class Subscription implements AsyncIterable<Delivery> {
 
   /** @internal */
   constructor(cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
+    checkFields(options, optionNames);
     const query = {
       filter: filters,
       until: options.until,

@@ -14,9 +14,14 @@ export function encodeQuery(query: Query): string {
   for (const [key, values] of Object.entries(query)) {
     if (values === undefined || values === null) continue;
     for (const value of Array.isArray(values) ? values : [values]) {
+      // As text, all objects are the same. So all users would have the name "[object Object]", for example.
+      if (value === undefined || (typeof value === "object" && !value?.toISOString)) {
+        throw new errors.InvalidError(`${key} has the wrong type: pass a single value, such as a string`);
+      }
+
       try {
         // URLSearchParams would replace a lone surrogate, and so name another topic.
-        pairs.push(`${key}=${encodeURIComponent(value instanceof Date ? value.toISOString() : String(value))}`);
+        pairs.push(`${key}=${encodeURIComponent(value.toISOString?.() ?? value)}`);
       } catch {
         throw new errors.InvalidError(`${key} is invalid: pass a valid date, or text without a lone surrogate`);
       }

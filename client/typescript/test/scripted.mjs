@@ -23,11 +23,14 @@ async function startNode(t, ...script) {
     requests.push(request);
     script[Math.min(requests.length, script.length) - 1](response, request);
   });
+  server.keepAliveTimeout = 0; // on a slow machine, a timeout would add a retry
   await once(server.listen(0, "127.0.0.1"), "listening");
 
-  const stop = () => server.close().closeAllConnections();
-  t.after(stop);
-  return {address: `127.0.0.1:${server.address().port}`, requests, stop};
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
+  return {address: `127.0.0.1:${server.address().port}`, requests};
 }
 
 // Lines of a response.
@@ -274,12 +277,11 @@ test("a token function that hangs is called again, and DeniedError ends the call
 
 testBoth("a wrong address fails with a hint, but a busy node is awaited", async (t, dial) => {
   const busy = await startNode(t, hang, send(message(1)));
-  const down = await startNode(t);
-  down.stop();
+  const down = "127.0.0.1:2"; // another test could take a port that we have closed
 
   const options = {connectTimeoutMs: 1, stallTimeoutMs: 300};
-  await assert.rejects(dial(down.address, {connectTimeoutMs: 1}).get("t"), /Unavailable.*(--http-origins|tlsCa)/);
-  await dial([down.address, busy.address], options).get("t");
+  await assert.rejects(dial(down, {connectTimeoutMs: 1}).get("t"), /Unavailable.*(--http-origins|tlsCa)/);
+  await dial([down, busy.address], options).get("t");
 });
 
 testBoth("invalid settings are refused", (t, dial) => {
@@ -327,4 +329,83 @@ test("calls and reads with an end share a connection, until a proxy closes it", 
   await client.get("t");
   await client.publish("t");
   assert.deepEqual(node.requests.map(({port}) => port === node.requests[0].port), [true, true, true, false]);
+});
+
+testBoth("mistakes of callers without types are refused before anything is sent", async (t, dial) => {
+  const node = await startNode(t, send(message(1, "a")), refuse(403, "DENIED"));
+  const client = dial(node.address);
+  const publisher = client.publisher();
+  const delivery = await client.get("t");
+
+  const mistakes = [
+    () => dial(node.address, {tlsCA: "ca.crt"}),
+    () => dial(node.address, {giveUpAfterMs: "5000"}),
+    () => client.publish("t", "", {expect: 0n}),
+    () => client.publish("t", "", 7n),
+    () => client.publish("t", "", {expectedLastSeq: ""}),
+    () => client.publish("t", "", {expectedLastSeq: 2 ** 53}),
+    () => client.publish("t", "", {headers: ["key", "value"]}),
+    () => client.publish("t", "", {signal: new AbortController()}),
+    () => client.append("t", undefined, ""),
+    () => client.append("t", 0n, {type: "paid", payload: ""}),
+    () => client.publisher("billing"),
+    () => publisher.publish({topic: "t", data: "a"}),
+    () => publisher.publish({...delivery, topic: "copy"}),
+    () => publisher.publish({topic: "t"}, {expectedLastSeq: 0n}),
+    () => publisher.publishMany({topic: "t"}),
+    () => client.subscribe("t", () => {}),
+    () => client.subscribe("t", {position: "p1"}),
+    () => client.subscribe("t", {until: null}),
+    () => client.subscribe("t", {onExpired: true}),
+    () => client.page("t", {after: 1n}),
+    () => client.get("t", {seq: 1n}),
+    () => client.load("t", {since: 1n}),
+    () => collect(client.topics([])),
+    () => client.consume("g", "t", undefined, {deadLetter: "failed"}),
+    () => client.consume("g", "t", () => {}, {onDelete: () => {}}),
+    () => client.issueUserToken("alice", {subscribe: "t", ttl: 60}),
+    () => client.issueUserToken({id: "alice"}, {subscribe: "t"}),
+  ];
+  for (const mistake of mistakes) await assert.rejects(async () => mistake(), chorale.InvalidError, String(mistake));
+  assert.equal(node.requests.length, 1);
+
+  await assert.rejects(publisher.publish(delivery), chorale.DeniedError);
+  assert.match(node.requests[1].lines[0], /YQ==/);
+});
+
+test("a token function that fails isn't the failure of a node", async (t) => {
+  const script = [refuse(401, "TOKEN_EXPIRED"), send(message(1))];
+  const nodes = await Promise.all(range(2).map(() => startNode(t, ...script)));
+  const addresses = nodes.map(({address}) => address);
+  let calls = 0;
+  await chorale.dial(addresses, {token: () => ++calls === 2 ? assert.fail("offline") : `t${calls}`}).get("t");
+  assert.deepEqual(nodes.map(({requests}) => requests.length).sort(), [0, 2]);
+
+  const offline = chorale.dial(addresses, {token: () => assert.fail("offline"), giveUpAfterMs: 1});
+  await assert.rejects(offline.get("t"), {name: "UnavailableError", message: "can't get a token: offline"});
+});
+
+test("handlers that block let the event loop run, however many slots they have", async (t) => {
+  const slots = range(12);
+  const leased = slots.map((slot) => event("leased", 0, {slot, lease: 1, filters: ["t"]}));
+  const readers = [];
+  const node = await startNode(t, (response, {path}) => {
+    if (path === "/v1/join/") return response.write(leased.join(""));
+    if (path === "/v1/commit/") return response.end("{}");
+    readers.push(response);
+    if (readers.length === slots.length) readers.forEach(sendAndHang(opened(0), message(1)));
+  });
+
+  const stop = new AbortController();
+  const callsInARow = [];
+  let calls = 0;
+  function handler() {
+    callsInARow.push(++calls);
+    setImmediate(() => calls = 0);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 60);
+    if (callsInARow.length === slots.length) stop.abort();
+  }
+  const client = chorale.dial(node.address, {stallTimeoutMs: Infinity});
+  await client.consume("g", "t", handler, {signal: stop.signal, timeoutMs: 120000});
+  assert.ok(Math.max(...callsInARow) <= 3, String(callsInARow)); // a slow machine only yields sooner
 });
