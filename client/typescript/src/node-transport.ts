@@ -71,6 +71,10 @@ class TlsAgent extends HttpsAgent {
       this.#context = createSecureContext({ca, cert, key});
     } catch (cause) {
       if (this.#context) return; // a renewal has replaced only some of the files so far
+
+      // The cause quotes the name of the file, which would be a private key here.
+      const isPem = this.files.some((file) => String(file).includes("-----BEGIN"));
+      if (isPem) throw new InvalidError("tlsCa, tlsCert or tlsKey has PEM text: pass the name of its file");
       throw new InvalidError(`can't load tlsCa, tlsCert and tlsKey: ${describe(cause)}`, {cause});
     }
   }

@@ -48,7 +48,7 @@ export function checkOptions(options: Options): void {
 
 /** Returns the URL of a node's API, which ends with /v1/. */
 export function parseAddress(address: string, scheme: string, hasToken: boolean): URL {
-  const invalid = () => new InvalidError("an address is invalid: want host:7071 or https://host/prefix");
+  const invalid = () => new InvalidError("an address is invalid: want host:7071, a URL, or an array of them");
   let url;
   try {
     url = new URL(/^[^/]+:\d+$/.test(address) ? `${scheme}://${address}` : address);

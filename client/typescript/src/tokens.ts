@@ -1,5 +1,5 @@
 import {abortable, type Signals, unlessStalled} from "./async.js";
-import {InvalidError} from "./errors.js";
+import {DeniedError, InvalidError} from "./errors.js";
 import type {Options} from "./options.js";
 
 /** Holds the current token, and gets a new one from the application when a node has refused it. */
@@ -35,7 +35,13 @@ export class Tokens {
   }
 
   async #callSource(): Promise<string> {
-    this.current = checked(await this.#source?.());
+    // An empty text may be a file that is being replaced, but another type is a mistake that no retry corrects.
+    const token: unknown = await this.#source?.();
+    if (typeof token !== "string") {
+      throw new DeniedError(`the token function has returned the type ${typeof token}: return a string`);
+    }
+
+    this.current = checked(token);
     return this.current;
   }
 }

@@ -7,6 +7,7 @@ import {createServer} from "node:http";
 import {text} from "node:stream/consumers";
 import {test} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
+import {inspect} from "node:util";
 import * as chorale from "chorale";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
@@ -408,4 +409,15 @@ test("handlers that block let the event loop run, however many slots they have",
   const client = chorale.dial(node.address, {stallTimeoutMs: Infinity});
   await client.consume("g", "t", handler, {signal: stop.signal, timeoutMs: 120000});
   assert.ok(Math.max(...callsInARow) <= 3, String(callsInARow)); // a slow machine only yields sooner
+});
+
+test("credentials of the wrong kind fail at once, and stay out of the error", async (t) => {
+  const node = await startNode(t, (response) => response.end("{}"));
+  const isDiscreet = (type) => (error) => error instanceof type && !inspect(error).includes("SECRET");
+
+  const pem = "-----BEGIN PRIVATE KEY-----\nSECRET";
+  assert.throws(() => chorale.dial(node.address, {tlsCert: pem, tlsKey: pem}), isDiscreet(chorale.InvalidError));
+
+  const client = chorale.dial(node.address, {token: () => ({token: "SECRET"})});
+  await assert.rejects(client.get("t"), isDiscreet(chorale.DeniedError));
 });
