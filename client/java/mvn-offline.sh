@@ -9,6 +9,9 @@ set -eu
 
 repository=${MAVEN_REPOSITORY:-}
 if [ -z "$repository" ]; then
+  case " $* " in
+    *' install '*) echo 'install would go to a temporary repository: set MAVEN_REPOSITORY to a directory' >&2; exit 2 ;;
+  esac
   repository=$(mktemp -d)
   trap 'rm -rf "$repository"' EXIT
 fi

@@ -215,7 +215,6 @@ public final class Client implements AutoCloseable {
         try (Subscription subscription = subscribe(options)) {
             subscription.messages().forEach(messages::add);
         }
-        cluster.scope.checkOpen(); // closing the client has ended the iteration early
         return messages;
     }
 

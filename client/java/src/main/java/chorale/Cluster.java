@@ -79,7 +79,10 @@ final class Cluster {
 
     static String describe(URI node, Exception why) {
         String fallback = why instanceof ConnectException ? "can't connect" : why.toString();
-        return "node " + node.getAuthority() + ": " + Objects.requireNonNullElse(why.getMessage(), fallback);
+        String text = Objects.requireNonNullElse(why.getMessage(), fallback);
+
+        // The JDK quotes an answer that isn't HTTP, such as the binary one from a gRPC port.
+        return "node " + node.getAuthority() + ": " + text.replaceAll("\\p{Cntrl}", "?");
     }
 
     static void warn(String text, Throwable cause) {

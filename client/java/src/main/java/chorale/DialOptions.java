@@ -128,6 +128,10 @@ public final class DialOptions implements Cloneable {
     }
 
     private URI node(String address) {
+        if (address.contains(",")) {
+            throw new InvalidException("an address has a comma: pass each address as an argument of its own");
+        }
+
         String url = address.contains("://") ? address : (tls ? "https://" : "http://") + address;
         if (!url.matches("https?://[^/@?#][^@?#]*")) { // it may have a password, so the error doesn't show it
             throw new InvalidException("invalid address: use host:port, or an HTTP URL without a user or a query");

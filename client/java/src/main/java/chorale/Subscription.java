@@ -42,6 +42,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     /** Events without a position. They wait for the next position, because a failover would repeat them. */
     private final List<Step> held = new ArrayList<>();
     private boolean ended;
+    private volatile boolean closedItself; // by the program or at the end, and not only together with the client
 
     // At most one of stream and connecting is set.
     private Response stream;
@@ -95,6 +96,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     /**
      * Waits for the next event. Returns null at the end, or if the subscription or its client is closed.
      *
+     * @throws ClosedException if the subscription has an end, and its client is closed before that
      * @throws ExpiredException at a gap, unless you allow gaps
      * @throws OutOfRangeException if the cluster has lost messages before the position
      */
@@ -126,6 +128,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     /** Ends the subscription, and closes its connection. The position stays valid. */
     @Override
     public void close() {
+        closedItself = true;
         scope.close();
     }
 
@@ -174,6 +177,10 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
                 break;
             }
         }
+
+        if (hasEnd && !closedItself) { // the program must not take a part of its range for all of it
+            cluster.scope.checkOpen();
+        }
         return null;
     }
 
@@ -194,7 +201,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
             }
             disconnect();
         } catch (ClosedException e) {
-            close();
+            scope.close();
         } catch (RuntimeException e) {
             disconnect();
             throw e;

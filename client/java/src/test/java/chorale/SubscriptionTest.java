@@ -123,6 +123,13 @@ class SubscriptionTest {
             implements HttpResponse.ResponseInfo {}
 
     @Test
+    void closingTheClientDoesNotCompleteARead() throws Exception {
+        Subscription subscription = open(new SubscribeOptions("t").untilTip());
+        client.close();
+        assertThrows(ClosedException.class, subscription::next);
+    }
+
+    @Test
     void anUnreadSubscriptionHoldsUpTheNodeUntilItIsClosed() throws Exception {
         Subscription subscription = open(new SubscribeOptions("t"));
         var flood = Background.start(() -> {
