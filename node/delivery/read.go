@@ -162,7 +162,7 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 		return err
 	}
 	if err := r.position.CheckFilters(filters.Canonical()); err != nil {
-		return fmt.Errorf("%w: %w; to add a filter, use add_filter; for other changes, start after seq %d",
+		return fmt.Errorf("%w: %w; start after seq %d instead, or add filters with add_filter",
 			replica.ErrInvalid, err, r.position.Seq)
 	}
 

@@ -197,7 +197,7 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 		return &Caller{core: s, token: access.Root, who: anonymous, node: s.options.Plaintext}, nil
 	}
 	return nil, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +
-		`or send the header "Authorization: Bearer SECRET". See chorale tokens --help`)
+		`pass one to your client, or send the header "Authorization: Bearer SECRET". See chorale tokens --help`)
 }
 
 func (s *core) recognizeSecret(ctx context.Context, r *rule, secret string) (*Caller, error) {

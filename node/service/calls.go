@@ -213,6 +213,10 @@ func (s *Caller) checkAudience(r *rule) error {
 		return fmt.Errorf("%w: token %s may not operate the cluster: use a token with --operate, or with --admin '**'",
 			access.ErrDenied, t.Name)
 	case r.audience == publishers && !publishes(t):
+		if t.User() != "" {
+			return fmt.Errorf("%w: user %q may not publish to any topic: get a user token with that right",
+				access.ErrDenied, t.User())
+		}
 		return t.CheckPublish("**")
 	}
 	return nil
