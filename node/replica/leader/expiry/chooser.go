@@ -102,20 +102,7 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 // expired. Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
 func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
 	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
-	task, due := compactor.Choose(ranges, s)
-	for i, r := range ranges {
-		x, known := c.ranges[r.Files[0].First]
-		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds
-		// the limit on the size of a job: it might fail again and again.
-		if !known || (due && (!s.Top(r) || r.Bytes > s.RangeBytes)) || x.files != filesOf(r.Files) {
-			continue
-		}
-		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
-			task = rewrite
-			due = true
-			break
-		}
-	}
+	task, due := c.choose(ranges, s)
 	if !due {
 		return job, false, nil
 	}
@@ -124,6 +111,32 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: c.state.Topics()}
 	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
 	return job, err == nil, err
+}
+
+// choose decides between the oldest merge and the oldest rewrite that are due.
+func (c *Chooser) choose(ranges []compactor.Range, s compactor.Settings) (task compactor.Task, due bool) {
+	merge, mergeDue := compactor.Choose(ranges, s)
+
+	// One deletion can make hundreds of rewrites due. They don't shorten the backlog, so publishing would stall until
+	// the last of them. A lower threshold would let a lasting load put off the rewrites until the disk is full.
+	backlog, _ := compactor.Backlog(ranges, s)
+	if nearWriteStall := backlog+s.FanOut >= s.MaxBacklog; mergeDue && nearWriteStall {
+		return merge, true
+	}
+
+	for i, r := range ranges {
+		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds
+		// the limit on the size of a job: it might fail again and again.
+		yields := mergeDue && (!s.Top(r) || r.Bytes > s.RangeBytes)
+		x, known := c.ranges[r.Files[0].First]
+		if !known || yields || x.files != filesOf(r.Files) {
+			continue
+		}
+		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
+			return rewrite, true
+		}
+	}
+	return merge, mergeDue
 }
 
 // update recounts the ranges whose files or trim points have changed since the last call.

@@ -281,3 +281,26 @@ func TestPartlyExpired(t *testing.T) {
 		}
 	}
 }
+
+// TestRewritesCauseNoWriteStall lets segments pile up behind a range of the top tier that is always due for a rewrite.
+func TestRewritesCauseNoWriteStall(t *testing.T) {
+	for _, fanOut := range []int{2, 3, 32} {
+		s := compactor.Settings{FanOut: fanOut, MaxBacklog: 100, StoreBytes: 1, MaxStores: 1, RangeBytes: 1000}
+		top := compactor.Range{Bytes: 1000, Files: []segments.FileMeta{{First: 1}}}
+		expired := remains{version: version{files: filesOf(top.Files)}, affected: top.Bytes}
+		c := Chooser{ranges: map[uint64]remains{1: expired}}
+
+		ranges := []compactor.Range{top}
+		for waiting := range 2 * s.MaxBacklog {
+			task, due := c.choose(ranges, s)
+			rewrites := due && task.From == 0
+			if waiting <= s.MaxBacklog/2 && !rewrites {
+				t.Fatalf("fan-out %d: the rewrite yields to only %d segments", fanOut, waiting)
+			}
+			if waiting >= s.MaxBacklog-1 && (rewrites || !due) {
+				t.Fatalf("fan-out %d: no merge, although %d segments wait", fanOut, waiting)
+			}
+			ranges = append(ranges, compactor.Range{Bytes: 1, Files: []segments.FileMeta{{First: uint64(2 + waiting)}}})
+		}
+	}
+}
