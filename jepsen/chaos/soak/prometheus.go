@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
 	"chorale/jepsen/procs"
@@ -49,8 +50,8 @@ func startPrometheus(ctx context.Context, o Options) (*prometheus, error) {
 	cmd := exec.CommandContext(ctx, "prometheus", "--config.file", config, "--web.listen-address", addresses[0],
 		"--storage.tsdb.path", filepath.Join(o.Dir, "prometheus"))
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := netns.Start(cmd); err != nil {
 		return nil, err
 	}
 

@@ -298,8 +298,7 @@ func launch(h *netns.Host, cmd *exec.Cmd) error {
 	if h != nil {
 		return h.Start(cmd)
 	}
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	return cmd.Start()
+	return netns.Start(cmd)
 }
 
 // Close kills the programs and the nodes that Open started, and unmounts the disks. Data directories and logs remain.
