@@ -70,7 +70,10 @@ class ClusterTest(unittest.TestCase):
         def token():
             return backend.issue_user_token("alice", publish="users/a", subscribe=["users/a"], ttl=1).token
 
-        alice = self.enterContext(chorale.dial(NODES[0], token=token, connect_timeout=120))
+        # With one address, the client tries to discover the others. Another test has killed a node.
+        backend.get("users/a")
+        running = NODES[backend._cluster.nodes.index(backend._cluster.node)]
+        alice = self.enterContext(chorale.dial(running, token=token, connect_timeout=120))
         self.assertRaises(chorale.DeniedError, alice.get, "users/b")
         messages = self.enterContext(alice.subscribe("users/a"))
         first = alice.append("users/a", 0, "one")
