@@ -19,6 +19,16 @@ const crowdLong = `Rehearse a mass restart. Many clients start at once, each wit
 one topic of a history, and stays subscribed while new messages keep coming for it. Every
 message is checked. The exit code is 1 if a client fails or gets a wrong message.
 
+With another --shape than "restart", there is no history, and the clients' own topics are busy:
+
+  catch-up  3,000 clients each read 0.1 % of 50,000 messages per second, in 100,000 topics
+  fan-out   2,000 clients start 5 ms apart, and all read the same 200 messages per second
+  shared    1,000 clients read the same 10 % of 5,000 messages per second, in 100,000 topics
+
+Use --clients, --rate and --topics to change these numbers. The clients start about four
+seconds behind (1.5 times --baseline), and have a minute (--timeout) to get within a second
+of the publisher's schedule. Two such drills at the same time need different --topic values.
+
 The report says when half and all of the clients were live, and counts errors and elections.
 It also has the latencies of a publisher and of a subscriber that was live already, before
 and during the recovery. A latency counts from when its message was due. These two clients use
@@ -30,12 +40,16 @@ can slow down other clients, and its messages count towards quotas and retention
 Later runs with the same --messages, --topics and --size reuse the history. To remove
 everything, run "chorale delete 'bench/crowd/**'".`
 
+// restartShape is the crowd that recovers a history. The other shapes are in crowd.Shapes.
+const restartShape = "restart"
+
 // crowdCmd is "chorale bench crowd". It starts its own program a second time, with asProbe set. That process, the
 // probe, publishes the new messages and measures their latencies.
 type crowdCmd struct {
 	cli.Connection
 	options crowd.Options
 	history crowd.History
+	shape   string
 	clients int
 	size    cli.Size
 	http    []string
@@ -52,6 +66,7 @@ func newCrowdCmd() *cobra.Command {
 		Example: `  chorale bench crowd                                 # 1,000 clients recover 100 messages each
   chorale bench crowd --clients 5000 --messages 40000000
   chorale bench crowd --rate 0                        # on a quiet cluster, for comparison
+  chorale bench crowd --shape catch-up --rate 20000
   chorale bench crowd --over-http n1:7071,n2:7071,n3:7071`,
 		Args: cobra.NoArgs,
 		RunE: c.Connected(c.run),
@@ -59,9 +74,10 @@ func newCrowdCmd() *cobra.Command {
 	c.AddFlags(cmd)
 
 	f := cmd.Flags()
+	f.StringVar(&c.shape, "shape", restartShape, "restart, catch-up, fan-out or shared")
 	f.IntVar(&c.clients, "clients", 1000, "number of clients")
 	f.IntVar(&c.history.Messages, "messages", 1_000_000, "number of messages in the history")
-	f.IntVar(&c.history.Topics, "topics", 10_000, "number of topics in the history")
+	f.IntVar(&c.history.Topics, "topics", 10_000, "number of topics")
 	f.Var(&c.size, "size", "payload size")
 	f.BoolVar(&c.fresh, "fresh", false, "publish a new history instead of reusing one")
 	f.IntVar(&c.options.Rate, "rate", 5000, "new messages per second; 0 means none")
@@ -85,6 +101,9 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 		return crowd.ServeProbe(cmd.Context(), cluster, cmd.InOrStdin(), cmd.OutOrStdout())
 	}
 
+	if err := c.applyShape(cmd); err != nil {
+		return err
+	}
 	if err := c.checkFlags(); err != nil {
 		return err
 	}
@@ -111,10 +130,12 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 
 	stderr := cmd.ErrOrStderr()
 	fmt.Fprintf(stderr, "The drill writes only to %s/**. Its messages stay until you delete them.\n", o.Prefix)
-	if err := c.prepareHistory(cmd, conn); err != nil {
-		return fmt.Errorf("prepare the history: %w", err)
+	if o.Shape == nil {
+		if err := c.prepareHistory(cmd, conn); err != nil {
+			return fmt.Errorf("prepare the history: %w", err)
+		}
+		o.Parts = c.history.Parts(c.clients)
 	}
-	o.Parts = c.history.Parts(c.clients)
 
 	fmt.Fprintf(stderr, "Measuring the usual latencies, and then starting %s.\n", cli.Plural(c.clients, "client"))
 	bar := cli.NewProgress(stderr, int64(c.clients), "clients")
@@ -124,6 +145,47 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 		return err
 	}
 	return report.Err()
+}
+
+// applyShape combines the numbers of a busy shape with the flags that the user has set.
+func (c *crowdCmd) applyShape(cmd *cobra.Command) error {
+	if c.shape == restartShape {
+		return nil
+	}
+	shape, ok := crowd.Shapes[c.shape]
+	if !ok {
+		return cli.Usagef("unknown --shape %q: want restart, catch-up, fan-out or shared", c.shape)
+	}
+
+	given := cmd.Flags().Changed
+	if given("clients") {
+		shape.Clients = c.clients
+	}
+	if given("rate") {
+		shape.Rate = c.options.Rate
+	}
+	if given("topics") {
+		shape.Topics = c.history.Topics
+	}
+	if !given("baseline") {
+		c.options.Baseline = 2700 * time.Millisecond // with its margins, the crowd starts after four seconds
+	}
+	if !given("timeout") {
+		c.options.Timeout = time.Minute // the stream fills the disks for as long as a client is behind
+	}
+
+	switch {
+	case given("messages") || given("fresh"):
+		return cli.Usagef("the shape %s has no history: leave out --messages and --fresh", c.shape)
+	case shape.Rate < 1:
+		return cli.Usagef("the shape %s needs new messages: --rate must be at least 1", c.shape)
+	case shape.Topics%shape.Subtrees != 0:
+		return cli.Usagef("the shape %s has %d equal subtrees: --topics must be a multiple of that", c.shape, shape.Subtrees)
+	}
+
+	c.clients = shape.Clients
+	c.options.Shape = &shape
+	return nil
 }
 
 func (c *crowdCmd) checkFlags() error {

@@ -1,5 +1,6 @@
 // Package crowd is a drill for a mass restart. Many clients connect at once, recover their part of a history, and stay
 // subscribed while publishing goes on. Each client compares every message with what was published.
+// A busy crowd has no history. It catches up with new messages, of which it gets many; see Shapes.
 package crowd
 
 import (
@@ -14,12 +15,15 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/wait"
 )
 
 // Options describe a drill.
 type Options struct {
 	// Parts has what each client recovers, so its length is the size of the crowd.
-	Parts     []Part
+	Parts []Part
+	// Shape, if not nil, makes it a busy crowd, and replaces Parts and Rate.
+	Shape     *Shape
 	Transport Transport
 
 	// Prefix is the subtree for new messages. The drill writes nowhere else.
@@ -39,15 +43,21 @@ type Options struct {
 	Progress func(live int, elapsed time.Duration)
 }
 
-// Run runs a drill. It uses c only to count elections. Clients that fail don't end the drill; see Report.Err.
+// Run runs a drill. It uses c to create topics and to count elections. Clients that fail don't end the drill; see
+// Report.Err.
 func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 
-	// Each drill has its own topics for new messages, so that it doesn't add to what the next one recovers.
-	stream := liveStream{
-		Subtree: o.Prefix + "/live/" + randomID(), Clients: len(o.Parts), Rate: o.Rate, Size: o.Size, Baseline: o.Baseline,
+	stream, err := prepareStream(ctx, c, o)
+	if err != nil {
+		return nil, fmt.Errorf("create the topics: %w", err)
 	}
+	if stream.Busy {
+		o.Parts = make([]Part, stream.Clients)
+	}
+	topics := stream.names()
+
 	termBefore := raftTerm(ctx, c)
 	// The probe publishes the new messages. startProbe returns when it has measured the baseline.
 	probe, err := startProbe(ctx, o.Probe, stream, abort)
@@ -57,11 +67,12 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 
 	limited, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("not done after %v", o.Timeout))
 	defer cancel()
-	crowd := &crowd{Options: o, stream: stream}
+	begun := time.Now().Add(-stream.crowdStart())
+	crowd := &crowd{Options: o, stream: &schedule{liveStream: stream, topics: topics, begun: begun}}
 	crowd.start(limited)
 	crowd.recovering.Wait()
 
-	// The probe now publishes an end marker for each client, at which that client stops.
+	// The probe now publishes an end marker for each subtree, at which its clients stop.
 	latencies, err := probe.finish()
 	crowd.running.Wait()
 	if ctx.Err() != nil {
@@ -78,10 +89,27 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 	return report, nil
 }
 
+// prepareStream describes the new messages. For a busy crowd, it also creates their topics.
+func prepareStream(ctx context.Context, c *client.Client, o Options) (s liveStream, err error) {
+	s = liveStream{Baseline: o.Baseline, Busy: o.Shape != nil}
+	if s.Busy {
+		// These topics are many, so all drills use the same ones. Each skips the messages of the earlier drills.
+		s.Stream = Stream{Shape: *o.Shape, Root: fmt.Sprintf("%s/busy/%d", o.Prefix, o.Shape.Subtrees), Size: o.Size}
+		s.After, err = s.createTopics(ctx, c)
+		return s, err
+	}
+
+	// Each drill has a new topic for each client, so that it doesn't add to what the next one recovers.
+	n := len(o.Parts)
+	shape := Shape{Clients: n, Rate: o.Rate, Topics: n, Subtrees: n}
+	s.Stream = Stream{Shape: shape, Root: o.Prefix + "/live/" + randomID(), Size: o.Size}
+	return s, nil
+}
+
 // crowd is the set of running clients.
 type crowd struct {
 	Options
-	stream liveStream
+	stream *schedule
 
 	begun      time.Time
 	recovering sync.WaitGroup // the clients that are neither live nor have failed
@@ -94,13 +122,14 @@ type crowd struct {
 	errors    []string
 }
 
-// start starts all clients at the same moment.
+// start starts all clients at the same moment, unless the shape spreads them.
 func (c *crowd) start(ctx context.Context) {
 	gate := make(chan struct{})
 	c.recovering.Add(len(c.Parts))
 	for i := range c.Parts {
 		c.running.Go(func() {
 			<-gate
+			wait.Sleep(ctx, time.Duration(i)*c.stream.Spread)
 			c.runClient(ctx, i)
 		})
 	}
@@ -110,7 +139,7 @@ func (c *crowd) start(ctx context.Context) {
 }
 
 func (c *crowd) runClient(ctx context.Context, i int) {
-	m := newMember(i, c.Parts[i], c.stream, c.countLive)
+	m := &member{index: i, part: c.Parts[i], stream: c.stream, onLive: c.countLive}
 	err := c.Transport.follow(ctx, m)
 	if err != nil && ctx.Err() != nil {
 		err = fmt.Errorf("%w, with %d of %d old messages and %d new ones",
@@ -125,7 +154,7 @@ func (c *crowd) runClient(ctx context.Context, i int) {
 	c.messages += m.oldMessages + m.newMessages
 	c.retries += m.retries
 	if err != nil {
-		c.errors = append(c.errors, fmt.Sprintf("client %d (%s): %v", i, m.part.Filter, err))
+		c.errors = append(c.errors, fmt.Sprintf("client %d (%s): %v", i, m.filters()[0], err))
 	}
 }
 

@@ -15,7 +15,29 @@ import (
 // newTestMember returns the second of two clients. Its old and its new messages both have the numbers 1 and 3.
 func newTestMember() *member {
 	h := History{Prefix: "p", Messages: 5, Topics: 2, Size: MinSize, id: "x"}
-	return newMember(1, h.Parts(2)[1], liveStream{Subtree: "p/live", Clients: 2, Size: MinSize}, func() {})
+	s := liveStream{Stream: Stream{Shape: Shape{Topics: 2, Subtrees: 2}, Root: "p/live", Size: MinSize}}
+	return &member{index: 1, part: h.Parts(2)[1], stream: &schedule{liveStream: s, topics: s.names()}, onLive: func() {}}
+}
+
+// TestBusyMemberIsLiveOnlyNearTheEnd has a client of the odd messages. It starts when message 5 is due.
+func TestBusyMemberIsLiveOnlyNearTheEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := liveStream{Stream: Stream{Shape: Shape{Rate: 1, Topics: 4, Subtrees: 2}, Root: "p", Size: MinSize}, Busy: true}
+		m := member{index: 3, stream: &schedule{s, s.names(), time.Now().Add(-5 * time.Second)}, onLive: func() {}}
+
+		if err := m.caughtUp(); err != nil || m.live {
+			t.Fatalf("4 s behind: live is %v, error %v", m.live, err)
+		}
+		if err := m.receive(1, "p/000001/0", s.AppendPayload(nil, 1)); err != nil || m.live {
+			t.Fatalf("2 s behind: live is %v, error %v", m.live, err)
+		}
+		if m.receive(2, "p/000001/0", s.AppendPayload(nil, 3)) == nil {
+			t.Fatal("no error for the wrong topic of the right subtree")
+		}
+		if err := m.receive(2, "p/000001/1", s.AppendPayload(nil, 3)); err != nil || !m.live {
+			t.Fatalf("not behind: live is %v, error %v", m.live, err)
+		}
+	})
 }
 
 func TestMemberNoticesEachMistake(t *testing.T) {
@@ -29,9 +51,9 @@ func TestMemberNoticesEachMistake(t *testing.T) {
 			"old1":    message(m.part.Filter, payload(1)),
 			"old3":    message(m.part.Filter, payload(3)),
 			"damaged": message(m.part.Filter, append(payload(3)[:MinSize-1], '!')),
-			"new1":    message(m.liveTopic, payload(1)),
-			"new3":    message(m.liveTopic, payload(3)),
-			"end":     message(m.liveTopic, endMarker(2)),
+			"new1":    message("p/live/000001", payload(1)),
+			"new3":    message("p/live/000001", payload(3)),
+			"end":     message("p/live/000001", endMarker(2)),
 			"live":    m.caughtUp,
 		}
 
@@ -76,7 +98,8 @@ func TestHTTPResumesUntilAnErrorIsFinal(t *testing.T) {
 // TestLatencyCountsFromDueTime answers three messages a minute after the start, as if the cluster had stalled.
 func TestLatencyCountsFromDueTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := probe{liveStream: liveStream{Rate: 1, Baseline: 20 * time.Second}, begun: time.Now().Add(-time.Minute)}
+		s := liveStream{Stream: Stream{Shape: Shape{Rate: 1}}, Baseline: 20 * time.Second}
+		p := probe{liveStream: s, begun: time.Now().Add(-time.Minute)}
 		h := newHistograms()
 		for _, n := range []int{0, 10, 40} { // in the margin, in the baseline, and beside the crowd
 			p.record(h, n)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"chorale/client"
 	"chorale/cmd/bench/load"
@@ -75,45 +76,63 @@ func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
 
 // Publish writes the history to new topics. It calls progress with the number of messages since the last call.
 func (h *History) Publish(ctx context.Context, c *client.Client, progress func(messages int)) error {
-	const progressEvery = 1024
-
 	h.id = randomID()
 	topics := make([]string, h.Topics)
 	for i := range topics {
 		topics[i] = h.topic(i)
 	}
 
+	if _, err := publishInTurn(ctx, c, topics, h.Messages, h.Size, progress); err != nil {
+		return err
+	}
+
+	// The marker comes last, so that no drill reuses an incomplete history.
 	publisher, err := c.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return err
 	}
+	defer publisher.Close(ctx)
+	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.id)}).Wait(ctx)
+	return err
+}
+
+// publishInTurn publishes numbered messages to the topics in turn, and returns the last seq.
+func publishInTurn(
+	ctx context.Context, c *client.Client, topics []string, messages, size int, progress func(messages int),
+) (uint64, error) {
+	const progressEvery = 1024
+
+	publisher, err := c.Publisher(client.PublisherOptions{})
+	if err != nil {
+		return 0, err
+	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	defer publisher.Close(ctx)
-	answered := func(_ client.Ack, err error) {
+
+	var last atomic.Uint64
+	answered := func(ack client.Ack, err error) {
 		if err != nil {
 			fail(err)
 		}
+		last.Store(ack.Seq)
 	}
 
 	var payload []byte
-	for n := range h.Messages {
-		payload = appendPayload(payload[:0], n, h.Size)
-		err := publisher.PublishFunc(ctx, client.Message{Topic: topics[n%h.Topics], Payload: payload}, answered)
+	for n := range messages {
+		payload = appendPayload(payload[:0], n, size)
+		err := publisher.PublishFunc(ctx, client.Message{Topic: topics[n%len(topics)], Payload: payload}, answered)
 		if err != nil || ctx.Err() != nil {
-			return cmp.Or(context.Cause(ctx), err)
+			return 0, cmp.Or(context.Cause(ctx), err)
 		}
 		if (n+1)%progressEvery == 0 {
 			progress(progressEvery)
 		}
 	}
 	if err := publisher.Flush(ctx); err != nil || ctx.Err() != nil {
-		return cmp.Or(context.Cause(ctx), err)
+		return 0, cmp.Or(context.Cause(ctx), err)
 	}
-
-	// The marker comes last, so that no drill reuses an incomplete history.
-	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.id)}).Wait(ctx)
-	return err
+	return last.Load(), nil
 }
 
 // Parts gives one topic to each client. The clients are spread evenly, and share topics if there are too few.

@@ -4,9 +4,20 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"time"
 )
 
-// Part is what one client recovers.
+// maxLiveLag is how far a client of a busy crowd may be behind the publisher's schedule when it becomes live.
+const maxLiveLag = time.Second
+
+// schedule is what all clients know about the new messages.
+type schedule struct {
+	liveStream
+	topics []string  // see Stream.names
+	begun  time.Time // when the first message was due
+}
+
+// Part is what one client recovers of a history. It is empty in a busy crowd.
 type Part struct {
 	Filter   string
 	Messages int
@@ -17,37 +28,40 @@ type Part struct {
 // member is one client of the crowd, without its transport. It expects the messages of its part, then its share of the
 // live stream, and then an end marker.
 type member struct {
-	index     int
-	part      Part
-	stream    liveStream
-	liveTopic string
-	onLive    func()
+	index  int
+	part   Part
+	stream *schedule
+	onLive func()
 
 	oldMessages, newMessages int // received and correct
 	retries                  int
+	notified                 bool // the node has said that the subscription is live
 	live, done               bool
 	want                     []byte
 }
 
-func newMember(index int, part Part, stream liveStream, onLive func()) *member {
-	return &member{index: index, part: part, stream: stream, liveTopic: stream.topic(index), onLive: onLive}
+func (m *member) filters() []string {
+	live := m.stream.Filter(m.stream.SubtreeOf(m.index))
+	if m.stream.Busy {
+		return []string{live}
+	}
+	return []string{m.part.Filter, live}
 }
 
-func (m *member) filters() []string { return []string{m.part.Filter, m.liveTopic} }
+// nextNew returns the number of the next new message for this client.
+func (m *member) nextNew() int { return m.stream.SubtreeOf(m.index) + m.newMessages*m.stream.Subtrees }
 
 // receive checks the next message.
 func (m *member) receive(seq uint64, topic string, payload []byte) error {
-	wantTopic, counter := m.liveTopic, &m.newMessages
+	wantTopic, counter := m.stream.topics[m.nextNew()%m.stream.Topics], &m.newMessages
 	switch {
 	case m.oldMessages < m.part.Messages:
 		wantTopic, m.want = m.part.Message(m.oldMessages, m.want[:0])
 		counter = &m.oldMessages
-	case topic == m.liveTopic && bytes.HasPrefix(payload, []byte(endPrefix)):
+	case bytes.HasPrefix(payload, []byte(endPrefix)) && topic == m.stream.topics[m.stream.SubtreeOf(m.index)]:
 		return m.end(payload)
 	default:
-		// New messages go to the clients in turn, and each payload follows from its number. Of 10 clients, client 3 gets
-		// the numbers 3, 13, 23 and so on.
-		m.want = appendPayload(m.want[:0], m.index+m.newMessages*m.stream.Clients, m.stream.Size)
+		m.want = m.stream.AppendPayload(m.want[:0], m.nextNew())
 	}
 
 	if topic != wantTopic || !bytes.Equal(payload, m.want) {
@@ -55,6 +69,7 @@ func (m *member) receive(seq uint64, topic string, payload []byte) error {
 			seq, topic, payload, len(payload), wantTopic, m.want, len(m.want))
 	}
 	*counter++
+	m.updateLive()
 	return nil
 }
 
@@ -76,9 +91,21 @@ func (m *member) caughtUp() error {
 	if m.oldMessages < m.part.Messages {
 		return fmt.Errorf("reported as live after only %d of %d old messages", m.oldMessages, m.part.Messages)
 	}
-	if !m.live {
-		m.live = true
-		m.onLive()
-	}
+	m.notified = true
+	m.updateLive()
 	return nil
+}
+
+// updateLive decides whether the client has become live. The node's notice means only that the client has reached the
+// moment of its request. If that took 20 s, a client of a busy subtree is still 20 s behind, and may never catch up.
+func (m *member) updateLive() {
+	if m.live || !m.notified {
+		return
+	}
+	if m.stream.Busy && time.Since(m.stream.begun)-m.stream.Due(m.nextNew()) > maxLiveLag {
+		return
+	}
+
+	m.live = true
+	m.onLive()
 }

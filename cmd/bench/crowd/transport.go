@@ -44,7 +44,12 @@ func (g GRPC) follow(ctx context.Context, m *member) error {
 			fail(err)
 		}
 	}
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: m.filters(), From: client.First(), OnLive: onLive})
+
+	from := client.First()
+	if m.stream.Busy {
+		from = client.AfterSeq(m.stream.After)
+	}
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: m.filters(), From: from, OnLive: onLive})
 	if err != nil {
 		return err
 	}
@@ -106,6 +111,10 @@ func (h HTTP) Check(ctx context.Context, filter string) error {
 
 func (h HTTP) follow(ctx context.Context, m *member) error {
 	query := url.Values{"filter": m.filters(), "report_live": {"true"}}
+	if m.stream.Busy {
+		query.Set("from", fmt.Sprint(m.stream.After+1))
+	}
+
 	handle := func(e event) (done bool, err error) {
 		switch e.Event {
 		case "message":
@@ -114,6 +123,7 @@ func (h HTTP) follow(ctx context.Context, m *member) error {
 			err = m.caughtUp()
 		}
 		if e.Position != "" {
+			query.Del("from")
 			query.Set("position", e.Position)
 		}
 		return m.done, err
