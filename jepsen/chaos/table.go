@@ -38,7 +38,7 @@ var rowEvents = map[string]string{
 	"consumer-cut":   "at 2s consumer-cut for=5s consumer={c2,c3}",
 	"consumer-kill":  "at 2s consumer-kill for=500ms\nrepeat 3 every 1s",
 	"consumer-pause": "at 2s consumer-pause for=5s consumer={c2,c3}",
-	"crowd":          "at 5s crowd for=500ms clients=1000",
+	"crowd":          "at 5s crowd for=500ms clients=1000 shape={restart,catch-up,fan-out,shared}",
 	"crowd-kill":     "at 5s crowd-kill {leader,follower} for=500ms clients=1000",
 	"disk-error":     "at 3s disk-error for=1s times=once call={sync,read,write,create,rename}",
 	"disk-full":      "at 2s disk-full for=2s",

@@ -68,21 +68,26 @@ func TestClone(t *testing.T) {
 	}
 }
 
-// TestCrowd starts two small crowds, and kills a node under the second one.
+// TestCrowd starts a small crowd of each shape, and kills a node under the last one.
 func TestCrowd(t *testing.T) {
 	t.Parallel()
-	r := runScenario(t, "rate 50\nat 500ms crowd clients=10 for=100ms\n"+
-		"at 600ms crowd-kill follower clients=20 after=last for=100ms", testbed.Config{Binary: chorale})
+	r := runScenario(t, "rate 50\nat 500ms crowd clients=10 shape=restart for=100ms\n"+
+		"at 500ms crowd clients=5 shape=catch-up for=100ms\nat 500ms crowd clients=5 shape=shared for=100ms\n"+
+		"at 600ms crowd-kill follower clients=10 shape=fan-out after=last for=100ms", testbed.Config{Binary: chorale})
 
-	judged := 0
+	isBusy := func(m history.Message) bool { return strings.Contains(m.Topic, "/crowd/") }
+	judged, busy := 0, 0
 	for _, read := range r.Evidence.History.Reads {
 		inCrowd := len(read.Filters) == 2 && read.Filters[1] == traffic.OwnRoot+"/probe"
 		if inCrowd && len(read.Messages) > 0 {
 			judged++
 		}
+		if inCrowd && slices.ContainsFunc(read.Messages, isBusy) {
+			busy++
+		}
 	}
-	if judged != 30 {
-		t.Errorf("the judge got the messages of %d clients, want 30", judged)
+	if judged != 30 || busy != 20 {
+		t.Errorf("the judge got the messages of %d clients, and %d had busy topics; want 30 and 20", judged, busy)
 	}
 }
 

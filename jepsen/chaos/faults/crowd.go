@@ -3,6 +3,7 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,13 +25,17 @@ var clientsOption = Option{
 	},
 }
 
+var crowdShapeOption = Option{
+	Name: "shape", Help: "what the clients read, as in chorale bench crowd", Values: traffic.CrowdShapes,
+}
+
 func init() {
 	register(Fault{
 		Name:    "crowd",
 		Summary: "start many subscribers at once, which recover and stay live",
 		Details: "Each has its own connection. All must catch up, without an error or a wrong message. " +
 			"The duration starts when they have.",
-		Options: []Option{clientsOption},
+		Options: []Option{clientsOption, crowdShapeOption},
 		Inject:  injectCrowd,
 	})
 
@@ -40,7 +45,7 @@ func init() {
 		Details: "The node stays down until the whole crowd is live on the other nodes, and then for the duration.",
 		Needs:   testbed.Kills,
 		Targets: oneNode,
-		Options: []Option{clientsOption, {
+		Options: []Option{clientsOption, crowdShapeOption, {
 			Name: "after", Help: "kill when the first or the last client is live", Values: []string{"first", "last"},
 		}},
 		// The other nodes must be a working majority.
@@ -50,13 +55,16 @@ func init() {
 	})
 }
 
-func injectCrowd(ctx context.Context, e *Event) error {
+func injectCrowd(ctx context.Context, e *Event) (err error) {
 	size, err := e.crowdSize()
 	if err != nil {
 		return err
 	}
-	crowd := e.Traffic.StartCrowd(size)
-	defer crowd.Stop()
+	crowd, err := e.Traffic.StartCrowd(ctx, e.Options[crowdShapeOption.Name], size)
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, crowd.Stop(ctx)) }()
 
 	if err := e.awaitCrowd(ctx, crowd, size, "the start"); err != nil {
 		return err
@@ -67,7 +75,7 @@ func injectCrowd(ctx context.Context, e *Event) error {
 	return crowd.AwaitLive(ctx, size) // another fault may have disconnected the clients meanwhile
 }
 
-func injectCrowdKill(ctx context.Context, e *Event) error {
+func injectCrowdKill(ctx context.Context, e *Event) (err error) {
 	if 2*len(e.Nodes) >= len(e.Cluster.Nodes) {
 		return errors.New("the crowd needs a majority of the nodes: choose a smaller target")
 	}
@@ -76,8 +84,11 @@ func injectCrowdKill(ctx context.Context, e *Event) error {
 	if err != nil {
 		return err
 	}
-	crowd := e.Traffic.StartCrowd(size)
-	defer crowd.Stop()
+	crowd, err := e.Traffic.StartCrowd(ctx, e.Options[crowdShapeOption.Name], size)
+	if err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, crowd.Stop(ctx)) }()
 
 	liveBeforeKill := size
 	if e.Options["after"] == "first" {

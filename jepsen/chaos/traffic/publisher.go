@@ -25,6 +25,7 @@ type Publisher struct {
 	// Payload is the number of additional bytes in each payload. They don't compress, unless json is set.
 	Payload int
 	json    bool
+	topics  []string // if not empty, the messages go to these in turn
 
 	id, maxPending int
 	rec            *Record
@@ -119,6 +120,9 @@ func (p *Publisher) Draw() client.Message {
 		m.Topic = p.rec.root + "/shared/by/all"
 	case 1:
 		m.Headers = []client.Header{{Key: "n", Value: fmt.Append(nil, p.drawn)}}
+	}
+	if len(p.topics) > 0 {
+		m.Topic = p.topics[p.drawn%len(p.topics)]
 	}
 	return m
 }
