@@ -5,13 +5,14 @@ import (
 	"errors"
 
 	"chorale/client"
+	drill "chorale/cmd/bench/crowd"
 	"chorale/jepsen/procs"
 )
 
 // The comparison's scenarios drive Chorale and NATS JetStream through one interface, system, so that both do the same
 // work. This file is Chorale's side. In both systems, publishers connect to the leader, which saves a hop.
 
-// chorale is the system that runs three real Chorale nodes, and drives them through the Go client.
+// chorale is the system that runs real Chorale nodes, and drives them through the Go client.
 type chorale struct {
 	binary string
 	*procs.Cluster
@@ -32,6 +33,18 @@ func (c *chorale) StartMQTT(ctx context.Context, dir string) (addresses []string
 	}
 	addresses = c.ServeMQTT()
 	return addresses, c.Cluster.Start(ctx)
+}
+
+func (c *chorale) StartSingle(ctx context.Context, dir string, _ drill.Stream) (address string, err error) {
+	c.Cluster, err = procs.New(c.binary, dir, 1)
+	if err != nil {
+		return "", err
+	}
+	return c.Nodes[0].API, c.Cluster.Start(ctx)
+}
+
+func (c *chorale) Follow(ctx context.Context, s drill.Stream, subtree int, receive func([]byte)) (func(), error) {
+	return c.Subscribe(ctx, 0, s.Filter(subtree), false, receive)
 }
 
 func (c *chorale) PIDs() (out []int) {
@@ -56,7 +69,11 @@ func (c *chorale) Publisher(ctx context.Context) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, err := client.Dial([]string{leader.API}, client.Options{Nodes: client.GivenFirst})
+	return newChoralePublisher(leader.API)
+}
+
+func newChoralePublisher(address string) (publisher, error) {
+	conn, err := client.Dial([]string{address}, client.Options{Nodes: client.GivenFirst})
 	if err != nil {
 		return nil, err
 	}

@@ -166,9 +166,12 @@ func (j *jetStream) Publisher(ctx context.Context) (publisher, error) {
 	if err != nil {
 		return nil, err
 	}
+	return j.publisherAt(leader)
+}
 
+func (j *jetStream) publisherAt(node int) (_ publisher, err error) {
 	p := &natsPublisher{}
-	p.conn, p.js, err = j.connect(leader, jetstream.WithPublishAsyncMaxPending(maxPending),
+	p.conn, p.js, err = j.connect(node, jetstream.WithPublishAsyncMaxPending(maxPending),
 		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) {
 			p.failed.CompareAndSwap(nil, &err)
 		}))

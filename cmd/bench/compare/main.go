@@ -4,6 +4,7 @@
 // the other systems.
 // The scenario mqtt also measures Mosquitto, which is one node and doesn't sync.
 // The scenario crowd compares single servers of Chorale, JetStream and PostgreSQL.
+// The scenarios catch-up and fan-out compare single servers of Chorale, JetStream and core NATS, which stores nothing.
 // The scenario entities compares three nodes of Chorale with one server of PostgreSQL.
 package main
 
@@ -27,14 +28,22 @@ const scenarioTimeout = 10 * time.Minute
 
 func main() {
 	log.SetFlags(log.Ltime)
+	if description := os.Getenv(publisherVariable); description != "" {
+		if err := runPublisher(description); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+
 	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
-		"what to compare, separated by commas; there are also crowd and entities")
-	systems := flag.String("systems", "chorale,js-fsync,js,js-batch,mosquitto,postgres",
+		"what to compare, separated by commas; there are also crowd, catch-up, fan-out and entities")
+	systems := flag.String("systems", "chorale,nats,js-fsync,js,js-batch,js-republish,mosquitto,postgres",
 		"systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
 	total := flag.Int("messages", 3_000_000, "messages to store in recover, crowd and entities")
 	backlog := flag.Int("backlog", 500_000, "messages for each group")
+	scale := flag.Float64("scale", 1, "in catch-up and fan-out, multiply the clients and the rate by this")
 	only := flag.String("only", "",
 		"in publish, live, recover, groups, mqtt and entities, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
@@ -50,7 +59,7 @@ func main() {
 	}
 
 	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary,
-		run{busy: *busy, total: *total, backlog: *backlog, seed: 1, only: *only}, c); err != nil {
+		run{busy: *busy, total: *total, backlog: *backlog, scale: *scale, seed: 1, only: *only}, c); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -81,7 +90,7 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 
 	all := brokers(dir, binary)
 	for _, name := range systems {
-		if all[name] == nil && crowdSystems[name] == "" {
+		if all[name] == nil && crowdSystems[name] == "" && busySystems[name] == "" {
 			return fmt.Errorf("unknown system %q", name)
 		}
 	}
@@ -117,6 +126,8 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 				switch scenario {
 				case "crowd":
 					err = c.run(context.Background(), name, r.add)
+				case "catch-up", "fan-out":
+					err = r.busyCrowd(scenario, name, binary, dir)
 				case "entities":
 					err = r.entities(name, binary, filepath.Join(dir, "orders"))
 				default:
@@ -133,7 +144,11 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 	if c.plot != "" {
 		failures = append(failures, c.writePlot(results))
 	}
-	return errors.Join(append(failures, results.writeTable(os.Stdout))...)
+	failures = append(failures, results.writeTable(os.Stdout))
+	if slices.ContainsFunc(scenarios, isBusy) {
+		printBusyNotes(systems)
+	}
+	return errors.Join(failures...)
 }
 
 // takesPart reports whether a system is measured in a scenario.
@@ -141,11 +156,14 @@ func takesPart(system, scenario string) bool {
 	if scenario == "crowd" {
 		return crowdSystems[system] != ""
 	}
+	if isBusy(scenario) {
+		return busySystems[system] != ""
+	}
 	if scenario == "entities" {
 		return system == "chorale" || system == "postgres"
 	}
 	switch system {
-	case "postgres":
+	case "postgres", "nats", "js-republish":
 		return false
 	case "js-batch":
 		return scenario == "publish" // js-batch differs from js only in how it publishes
@@ -159,6 +177,7 @@ func takesPart(system, scenario string) bool {
 func build(dir string, names []string) error {
 	for _, p := range []struct{ prefix, file, pkg string }{
 		{"js", "nats-server", "github.com/nats-io/nats-server/v2"},
+		{"nats", "nats-server", "github.com/nats-io/nats-server/v2"},
 		{"crowd", "history", "chorale/cmd/bench/history"},
 	} {
 		if !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, p.prefix) }) {

@@ -30,7 +30,8 @@ type run struct {
 	seed  uint64
 	total int // messages to recover
 
-	backlog int // messages for each group
+	backlog int     // messages for each group
+	scale   float64 // of the clients and the rate of a busy crowd
 }
 
 // begin sets the label of the next results, and reports whether they are wanted.

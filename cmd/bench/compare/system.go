@@ -12,12 +12,17 @@ import (
 
 const nodes = 3
 
-// broker is a server or a cluster on loopback that can speak MQTT.
-type broker interface {
-	// StartMQTT starts the nodes without data, and returns their MQTT addresses. They may still refuse clients.
-	StartMQTT(ctx context.Context, dir string) (addresses []string, err error)
+// processes are the servers of a system.
+type processes interface {
 	Stop()
 	PIDs() []int
+}
+
+// broker is a server or a cluster on loopback that can speak MQTT.
+type broker interface {
+	processes
+	// StartMQTT starts the nodes without data, and returns their MQTT addresses. They may still refuse clients.
+	StartMQTT(ctx context.Context, dir string) (addresses []string, err error)
 }
 
 // system is a cluster of three nodes on loopback.
@@ -56,7 +61,7 @@ type usage struct {
 }
 
 // measure reads the usage of the servers from /proc. It doesn't include the clients, which run in this process.
-func measure(s broker) (u usage, err error) {
+func measure(s processes) (u usage, err error) {
 	for _, pid := range s.PIDs() {
 		p, err := procfs.NewProc(pid)
 		if err != nil {
