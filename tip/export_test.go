@@ -2,7 +2,8 @@ package tip
 
 // AddEntry adds an index entry without a message, for measurements.
 func (t *Tip) AddEntry(partition, topic uint32) {
-	t.current.Load().index.add(&t.current.Load().ring, partition, topic)
+	g := t.current.Load()
+	g.index.add(&g.ring, partition, topic, g.ring.position())
 }
 
 // PublishEntries makes these entries visible.

@@ -31,10 +31,12 @@ import (
 // Rules 1 and 3 are those of read-copy-update (RCU); see McKenney and Slingwine, "Read-Copy Update: Using Execution
 // History to Solve Concurrency Problems", 1998.
 type generation struct {
-	ring   ring
-	index  index
-	chains chains
-	grace  grace
+	ring    ring
+	index   index // by partition
+	filters filterIndexes
+	pool    pool // of both kinds of indexes
+	chains  chains
+	grace   grace
 
 	// These fields form a seqlock. The writer stores the newest seq in headBegin, then sets headPosition, then stores the
 	// seq again in headEnd. If a reader loads the same seq from both fields, the position belongs to that seq.
@@ -58,13 +60,17 @@ func newGeneration(capacity int64) *generation {
 	if mapped := g.ring.reserve(); mapped != nil {
 		runtime.AddCleanup(g, memory.Unmap, mapped)
 	}
-	g.index.init(defaultSizes)
+
+	g.pool.sizes = defaultSizes
+	g.index.init(byPartition, &g.pool)
+	g.filters.init(byFilter, &g.pool)
+	g.filters.limit = max(capacity/filterIndexShare, minFilterIndexBytes)
 	g.firstSeq.Store(1)
 	return g
 }
 
 // append adds a record that readers can't see until the next publish.
-func (g *generation) append(partition uint32, r message.Record, reserved bool) {
+func (g *generation) append(partition uint32, r message.Record, reserved bool) (position uint64) {
 	if r.Seq() != g.nextSeq {
 		panic(fmt.Sprintf("tip: append of seq %d, want %d", r.Seq(), g.nextSeq))
 	}
@@ -75,13 +81,15 @@ func (g *generation) append(partition uint32, r message.Record, reserved bool) {
 	}
 
 	// The index and the chains note the ring's current position, so they come before the record advances it.
-	g.index.add(&g.ring, partition, r.Topic())
+	position = g.ring.position()
+	g.index.add(&g.ring, partition, r.Topic(), position)
 	g.chains.add(&g.ring, r.Topic(), r.Seq())
 	g.ring.put(r, stride)
 	if reserved {
 		g.ring.cur.noteReserved(r.Seq())
 	}
 	g.nextSeq++
+	return position
 }
 
 // openChunk starts a chunk, after evicting as many old ones as necessary.
@@ -102,6 +110,9 @@ func (g *generation) evict() {
 		seq = g.ring.slot(number + 1).Load().first
 	}
 
+	if g.filters.first.Load()>>g.ring.shift == number {
+		g.evictMatches()
+	}
 	g.firstPosition.Store((number + 1) << g.ring.shift)
 	g.firstSeq.Store(seq)
 
@@ -120,7 +131,7 @@ func (g *generation) recycle() {
 			break
 		}
 
-		g.index.pool.give(g.old.blocks)
+		g.pool.give(g.old.blocks)
 		for _, c := range g.old.chunks {
 			g.ring.keep(c)
 		}
@@ -128,7 +139,7 @@ func (g *generation) recycle() {
 		g.old, g.young = g.young, garbage{chunks: g.old.chunks[:0]}
 	}
 
-	g.index.pool.trim()
+	g.pool.trim()
 }
 
 func (g *generation) publish() {
@@ -138,6 +149,7 @@ func (g *generation) publish() {
 
 	g.chains.flush()
 	g.index.publish()
+	g.filters.publish()
 	g.setHead(g.nextSeq-1, g.ring.position())
 	g.wake()
 }
@@ -171,6 +183,7 @@ func (g *generation) reset(next uint64) {
 	g.ring.next++
 	g.ring.oldest++
 
+	g.filters.first.Store(g.ring.position())
 	g.firstPosition.Store(g.ring.position())
 	g.firstSeq.Store(next)
 	g.nextSeq = next
@@ -212,7 +225,7 @@ func (g *generation) stats() Stats {
 	side := g.grace.enter()
 	defer g.grace.leave(side)
 
-	pool := &g.index.pool
+	pool := &g.pool
 	s := Stats{
 		First:      g.firstSeq.Load(),
 		Capacity:   g.ring.capacity,

@@ -3,11 +3,14 @@ package tip
 import (
 	"math"
 	"sync/atomic"
+	"unsafe"
 )
 
 // This file has the index of each topic partition, which lets a reader find its messages without scanning the ring. An
 // index is a linked list of blocks, oldest first, with one entry per message. The tip's one writer appends entries, and
 // removes blocks when the ring evicts their messages. Readers walk the lists at the same time, without a lock.
+//
+// The filter indexes use the same types. For them, read "filter" where this file says "partition".
 
 // block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the
 // position of the message, relative to base. A reader must call grace.enter before it accesses a block, and
@@ -35,6 +38,8 @@ type block struct {
 }
 
 func (b *block) position(i int) uint64 { return b.base + uint64(uint32(b.entries[i])) }
+
+func (b *block) bytes() int64 { return int64(unsafe.Sizeof(*b)) + 8*int64(len(b.entries)) }
 
 // partition is the index of a topic partition.
 type partition struct {
@@ -101,20 +106,32 @@ type indexPage struct {
 	active     int // number of partitions with blocks; only the writer uses it
 }
 
-// index holds all partition indexes, by partition id.
+// indexKind says what the ids of an index stand for.
+type indexKind int
+
+const (
+	byPartition indexKind = iota
+	byFilter
+	indexKinds
+)
+
+// index holds all indexes of one kind, by id.
 type index struct {
 	pages  atomic.Pointer[[]atomic.Pointer[indexPage]]
-	pool   pool
+	kind   indexKind
+	pool   *pool
 	active atomic.Int64 // number of partitions with blocks
 
 	// Accessed only by the writer:
+	bytes   int64    // of all blocks
 	batch   uint64   // number of the current batch; each Publish ends a batch
 	touched []*block // blocks with entries of this batch
 }
 
-func (x *index) init(s sizes) {
+func (x *index) init(kind indexKind, p *pool) {
 	x.batch = 1 // a new block has batch 0, and must count as untouched
-	x.pool.sizes = s
+	x.kind = kind
+	x.pool = p
 }
 
 func (x *index) page(id uint32) *indexPage {
@@ -133,9 +150,8 @@ func (x *index) partition(id uint32) *partition {
 	return nil
 }
 
-// add adds an entry for the next message in the ring.
-func (x *index) add(r *ring, id, topic uint32) {
-	position := r.position()
+// add adds an entry for a message in the ring. Positions must ascend.
+func (x *index) add(r *ring, id, topic uint32, position uint64) {
 	p := x.partition(id)
 	if p == nil {
 		p = x.grow(id)
@@ -144,7 +160,7 @@ func (x *index) add(r *ring, id, topic uint32) {
 	// A block also ends when the distance from its base no longer fits into the 32 bits of an entry.
 	b := p.newest.Load()
 	if b == nil || int(b.filled) == len(b.entries) || position-b.base > math.MaxUint32 {
-		b = x.open(r, id, b)
+		b = x.open(r, id, b, position)
 	}
 
 	b.entries[b.filled] = uint64(topic)<<32 | (position - b.base)
@@ -174,11 +190,11 @@ func (x *index) grow(id uint32) *partition {
 }
 
 // open appends a block to a partition. last is the newest block so far, or nil if the partition has no blocks.
-func (x *index) open(r *ring, id uint32, last *block) *block {
+func (x *index) open(r *ring, id uint32, last *block, base uint64) *block {
 	p := x.partition(id)
 	b := x.pool.take(x.pool.sizes.of(p.estimate(r.oldest > 0)))
 	b.owner = id
-	b.base = r.position()
+	b.base = base
 	b.filled = 0
 	b.batch = 0
 	b.number = p.blocks
@@ -190,6 +206,7 @@ func (x *index) open(r *ring, id uint32, last *block) *block {
 	b.visible.Store(0)
 	b.next.Store(nil)
 	p.blocks++
+	x.bytes += b.bytes()
 
 	// Only now may readers reach the block.
 	if last == nil {
@@ -201,10 +218,12 @@ func (x *index) open(r *ring, id uint32, last *block) *block {
 	}
 	p.newest.Store(b)
 
-	// When the current chunk is evicted, index.evict finds the block in this list.
-	b.link, r.cur.blocks = r.cur.blocks, b
+	x.checkWith(r.slot(base>>r.shift).Load(), b)
 	return b
 }
+
+// checkWith makes index.evict look at a block when a chunk is evicted.
+func (x *index) checkWith(c *chunk, b *block) { b.link, c.blocks[x.kind] = c.blocks[x.kind], b }
 
 // jump returns the block that b.jump must point to, or nil if that block was evicted.
 func (p *partition) jump(b *block) *block {
@@ -234,13 +253,12 @@ func (x *index) publish() {
 // this chunk, the block moves from the index to the list *out. Otherwise it moves to the list of the chunk that
 // holds its last message.
 func (x *index) evict(r *ring, c *chunk, out **block) {
-	b := c.blocks
-	c.blocks = nil
+	b := c.blocks[x.kind]
+	c.blocks[x.kind] = nil
 	for b != nil {
 		link := b.link
 		if last := b.position(int(b.filled)-1) >> r.shift; last > c.number {
-			to := r.slot(last).Load()
-			b.link, to.blocks = to.blocks, b
+			x.checkWith(r.slot(last).Load(), b)
 		} else {
 			x.remove(b)
 			b.link, *out = *out, b
@@ -253,6 +271,7 @@ func (x *index) evict(r *ring, c *chunk, out **block) {
 // a chunk in any order.
 func (x *index) remove(b *block) {
 	b.version.Add(1)
+	x.bytes -= b.bytes()
 
 	page := x.page(b.owner)
 	if page == nil {

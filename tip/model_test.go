@@ -28,10 +28,11 @@ func selection(t testing.TB, table *topic.Table, filters ...string) *topic.Selec
 	return topic.NewSelection(table, f)
 }
 
-// small returns a tip with index blocks of two, four and eight entries.
+// small returns a tip with index blocks of two, four and eight entries. Its filter indexes often reach their limit.
 func small(ringBytes int64) *Tip {
 	tip := New(ringBytes)
-	tip.current.Load().index.init(sizes{small: 2, medium: 4, large: 8, crowded: 24})
+	tip.current.Load().pool.sizes = sizes{small: 2, medium: 4, large: 8, crowded: 24}
+	tip.current.Load().filters.limit = ringBytes
 	return tip
 }
 
@@ -43,21 +44,24 @@ func withTiny(tip *Tip) *Tip {
 
 // model has all messages in a slice.
 type model struct {
-	t       *testing.T
-	rnd     *rand.Rand
-	seed    uint64
-	table   *topic.Table
-	tip     *Tip
-	first   uint64 // seq of records[0]
-	records []message.Record
-	head    uint64 // published
-	last    map[uint32]uint64
-	readers []*modelReader
+	t          *testing.T
+	rnd        *rand.Rand
+	seed       uint64
+	table      *topic.Table
+	tip        *Tip
+	first      uint64 // seq of records[0]
+	records    []message.Record
+	head       uint64   // published
+	partitions []uint32 // of each record, when it was appended
+	names      []string // the topic of each record, when it was appended
+	last       map[uint32]uint64
+	readers    []*modelReader
 }
 
 type modelReader struct {
 	filters *topic.Filters
 	reader  *Reader
+	watcher *Watcher // nil for some readers
 	scanned uint64
 }
 
@@ -90,7 +94,7 @@ func (m *model) append() {
 	for i := range payload {
 		payload[i] = byte(m.rnd.Uint32())
 	}
-	id, _ := m.table.Intern([]byte(name))
+	id, _ := m.table.InternAt([]byte(name), m.next())
 	if m.rnd.IntN(20) == 0 {
 		m.last[id] = 0 // as after a deletion, or when an id is used again
 	}
@@ -98,7 +102,29 @@ func (m *model) append() {
 	m.last[id] = r.Seq()
 	m.tip.Append(m.table.Partition(id), r, topic.Reserved(name))
 	m.records = append(m.records, r)
+	m.names = append(m.names, name)
+	m.partitions = append(m.partitions, m.table.Partition(id))
 }
+
+// forget deletes a topic, and frees its id for the next new one. Like a cursor, each reader then takes the new view of
+// the topics, and keeps its watcher.
+func (m *model) forget() {
+	id := m.rnd.Uint32N(m.table.Len() + 1)
+	name := m.table.Name(id)
+	if name == "" {
+		return
+	}
+
+	m.tip.Alert([]string{name})
+	m.table.Forget([]uint32{id}, m.next()-1)
+	for _, r := range m.readers {
+		m.openReader(r)
+	}
+}
+
+// deleted reports whether the topic of a record was forgotten. The tip may return such a record to any reader, because
+// the cursor drops it.
+func (m *model) deleted(r message.Record) bool { return r.Seq() < m.table.View().First(r.Topic()) }
 
 func (m *model) publish() {
 	m.tip.Publish()
@@ -119,7 +145,9 @@ func (m *model) reset() {
 	for range 1 + m.rnd.IntN(2) {
 		next := m.next() + uint64(m.rnd.IntN(3))*uint64(m.rnd.IntN(100))
 		m.tip.Reset(next)
-		m.first, m.records, m.head = next, nil, next-1
+		m.first, m.head = next, next-1
+		m.records, m.names = nil, nil
+		m.partitions = nil
 		for _, r := range m.readers {
 			m.read(r)
 		}
@@ -133,7 +161,8 @@ func (m *model) replace() {
 	from := m.first + m.rnd.Uint64N(m.next()-m.first+1)
 	other.Reset(from)
 	for _, r := range m.records[from-m.first:] {
-		other.Append(m.table.Partition(r.Topic()), r, m.table.View().Reserved(r.Topic()))
+		i := r.Seq() - m.first
+		other.Append(m.partitions[i], r, topic.Reserved(m.names[i]))
 	}
 	other.Publish()
 	if m.rnd.IntN(4) == 0 {
@@ -154,6 +183,7 @@ func (m *model) replace() {
 var modelFilters = [][]string{
 	{"**"}, {"t/**"}, {"t/1/**"}, {"t/0/0"}, {"t/*/1"}, {"s1", "s2"}, {"t/0/**", "t/3/2", "s0"}, {"t/7/3", "t/9/**"},
 	{"none/at/all"}, {"*/t/**"}, {"**", "_retained/t/0/**"}, topic.Everything(),
+	{"t/0/*", "t/*/0"}, {"*/*/*"}, {"_retained/**"},
 }
 
 func (m *model) subscribe() {
@@ -161,6 +191,10 @@ func (m *model) subscribe() {
 	if err != nil {
 		m.fatalf("%v", err)
 	}
+	if m.rnd.IntN(4) == 0 {
+		f = f.InSlot(topic.Slot{Number: m.rnd.IntN(2), Count: 2 + m.rnd.IntN(2), KeyLevels: m.rnd.IntN(3)})
+	}
+
 	after := m.tip.First() - 1
 	if span := m.head - min(after, m.head); span > 0 {
 		after += m.rnd.Uint64N(span + 1)
@@ -168,12 +202,29 @@ func (m *model) subscribe() {
 	if m.rnd.IntN(10) == 0 {
 		after = m.rnd.Uint64N(m.next() + 20)
 	}
-	r := &modelReader{filters: f, scanned: after, reader: m.tip.NewReader(topic.NewSelection(m.table, f), after)}
-	r.reader.Force(Method(m.rnd.IntN(4)))
+
+	r := &modelReader{filters: f, scanned: after}
+	if m.rnd.IntN(2) == 0 {
+		r.watcher = m.tip.Watch(m.table, f)
+	}
+	m.openReader(r)
+
 	if len(m.readers) < 6 {
 		m.readers = append(m.readers, r)
-	} else {
-		m.readers[m.rnd.IntN(len(m.readers))] = r
+		return
+	}
+	i := m.rnd.IntN(len(m.readers))
+	if w := m.readers[i].watcher; w != nil {
+		w.Close()
+	}
+	m.readers[i] = r
+}
+
+func (m *model) openReader(r *modelReader) {
+	r.reader = m.tip.NewReader(topic.NewSelection(m.table, r.filters), r.scanned)
+	r.reader.Use(r.watcher)
+	if r.watcher == nil {
+		r.reader.Force(Method(m.rnd.IntN(4)))
 	}
 }
 
@@ -195,7 +246,11 @@ func (m *model) read(r *modelReader) {
 			break
 		}
 		want := message.AppendPadded(nil, m.records[seq-m.first])
-		if !r.filters.Match(m.table.Name(message.Record(want).Topic())) {
+		selected := r.filters.Match(m.names[seq-m.first])
+		if m.deleted(want) {
+			selected = bytes.HasPrefix(got, want)
+		}
+		if !selected {
 			continue
 		}
 		if size += len(want); size > limit && count > 0 {
@@ -232,7 +287,7 @@ func (m *model) checkStop(r *modelReader, p message.Progress, err error, room in
 		m.fatalf("%v", err)
 	case p.Scanned < m.head:
 		seq := p.Scanned + 1
-		for seq <= m.head && !r.filters.Match(m.table.Name(m.records[seq-m.first].Topic())) {
+		for seq <= m.head && !m.mayStopAt(r, seq, room) {
 			seq++
 		}
 		// The reader may be at the end of a window without having left it.
@@ -240,6 +295,14 @@ func (m *model) checkStop(r *modelReader, p message.Progress, err error, room in
 			m.fatalf("%v: stopped at %d of %d with room for %d bytes", r.filters.Canonical(), p.Scanned, m.head, room)
 		}
 	}
+}
+
+// mayStopAt reports whether a message is one that the reader must take, or a deleted one for which it has no room.
+func (m *model) mayStopAt(r *modelReader, seq uint64, room int) bool {
+	if record := m.records[seq-m.first]; m.deleted(record) {
+		return message.Stride(len(record)) > room
+	}
+	return r.filters.Match(m.names[seq-m.first])
 }
 
 // check compares the ring, the indexes and the pool with the slice.
@@ -264,7 +327,7 @@ func (m *model) check() {
 			if r.Seq() != seq {
 				m.fatalf("chunk %d holds seq %d at %d, want %d", n, r.Seq(), off, seq)
 			}
-			p := m.table.Partition(r.Topic())
+			p := m.partitions[seq-m.first]
 			want[p] = append(want[p], uint64(r.Topic())<<40|(n<<g.shift+uint64(off/unitBytes)))
 			active[p] = true
 			seq++
@@ -274,9 +337,11 @@ func (m *model) check() {
 		m.fatalf("the ring ends before %d, want %d", seq, m.next())
 	}
 	used := 0
-	for p := range m.table.Partitions() {
+	for p := range uint32(pageLen) {
 		m.checkIndex(p, want[p], &used)
 	}
+	used += m.checkFilterIndexes()
+
 	s := m.tip.Stats()
 	if s.Partitions != len(active) {
 		m.fatalf("%d partitions are active, want %d", s.Partitions, len(active))
@@ -293,6 +358,28 @@ func (m *model) check() {
 	if s.FreeBlocks != x.pool.blocks(int64(free)) {
 		m.fatalf("%d free blocks, want %d entries", s.FreeBlocks, free)
 	}
+}
+
+// checkFilterIndexes checks the memory of the filter indexes. It returns the entries that they have from the pool.
+func (m *model) checkFilterIndexes() (used int) {
+	g := m.tip.current.Load()
+	var bytes int64
+	for id := range m.tip.watchers.trie.nextID {
+		if p := g.filters.partition(id); p != nil {
+			for b := p.oldest.Load(); b != nil; b = b.next.Load() {
+				bytes += b.bytes()
+				used += len(b.entries)
+			}
+		}
+	}
+	if bytes != g.filters.bytes || bytes > g.filters.limit {
+		m.fatalf("the filter indexes have %d bytes, count %d, and may have %d", bytes, g.filters.bytes, g.filters.limit)
+	}
+
+	for b := g.young.blocks; b != nil; b = b.link { // evicted since the last chunk was opened
+		used += len(b.entries)
+	}
+	return used
 }
 
 func (m *model) checkIndex(id uint32, want []uint64, used *int) {
@@ -343,6 +430,8 @@ func (m *model) step() {
 		m.replace()
 	case n < 685:
 		m.check()
+	case n < 690:
+		m.forget()
 	case len(m.readers) > 0:
 		m.read(m.readers[m.rnd.IntN(len(m.readers))])
 	}

@@ -11,6 +11,8 @@ import (
 // all records, or look up its own in the indexes of the selected partitions. A scan wins if most messages are selected,
 // and the indexes win if few are. Chains, which link the records of one topic, win for a few topics of a crowded
 // partition. All methods return the same messages, so a wrong choice only costs time.
+//
+// The planner is for the messages that no filter index covers, such as those from before a subscription began.
 
 // The costs of scanning and of index reads, in nanoseconds, measured with `chorale bench tip`. Only
 // their ratios matter.
@@ -66,6 +68,9 @@ type plan struct {
 	wanted  float64 // target number of selected messages per window
 }
 
+// want sets the target size of a window that is gathered from so many indexes.
+func (p *plan) want(indexes int) { p.wanted = float64(max(windowWanted, windowVisit*indexes)) }
+
 // saw updates the density estimate. The arguments are the number of messages that the reader has just moved past, and
 // how many of those were selected.
 func (p *plan) saw(messages, wanted int) {
@@ -107,7 +112,7 @@ func (r *Reader) indexed(head, end uint64) bool {
 	ids := r.sel.Partitions()
 	messages, partitions := float64(head-r.scanned), float64(len(ids))
 	stride := float64(end-r.at) * unitBytes / messages
-	p.wanted = max(windowWanted, windowVisit*partitions)
+	p.want(len(ids))
 
 	forced := r.method == Indexed || r.method == Chained
 	if p.density != unknown {
@@ -151,7 +156,7 @@ func (r *Reader) cheaper(messages, partitions, stride float64) bool {
 	if r.gathered != r.at { // the cursors aren't where the reader is
 		visit += costFind
 	}
-	blockSize := r.gen.index.pool.sizes.of(int(p.looked * messages / partitions))
+	blockSize := r.gen.pool.sizes.of(int(p.looked * messages / partitions))
 	entry := costEntry + costBlock/float64(blockSize)
 	breaks := p.density * (1 - p.density) * max(costBreak-costBreakByte*stride, 0)
 

@@ -2,7 +2,7 @@ package tip
 
 import "sync/atomic"
 
-// This file recycles the blocks that make up the partition indexes. A block is an array with one entry per message. The
+// This file recycles the blocks that make up the indexes. A block is an array with one entry per message. The
 // ring evicts messages as fast as new ones arrive, so the writer can reuse blocks instead of allocating them.
 // Readers take no lock, so an evicted block returns to the pool only after a grace period.
 
@@ -34,7 +34,7 @@ func (s sizes) of(n int) int {
 	return s.large
 }
 
-// pool is the shared pool of blocks for all partition indexes. Only the writer uses it, but any goroutine may read the
+// pool is the shared pool of blocks for all indexes. Only the writer uses it, but any goroutine may read the
 // atomic counters. They count entries, not blocks.
 type pool struct {
 	sizes                sizes

@@ -41,6 +41,9 @@ func TestLapped(t *testing.T) {
 				l.reader = tip.NewReader(topic.NewSelection(table, l.filters), 0)
 				l.reader.Force(method)
 				for !t.Failed() && tip.Wait(ctx, l.scanned) == nil {
+					if method == Planned && rand.IntN(20) == 0 {
+						l.replaceWatcher()
+					}
 					l.read()
 				}
 				evicted.Add(l.evicted)
@@ -132,6 +135,7 @@ type lapReader struct {
 	table   *topic.Table
 	filters *topic.Filters
 	reader  *Reader
+	watcher *Watcher
 	limit   int
 	scanned uint64
 	last    map[uint32]uint64 // by topic, since the reader was last overtaken
@@ -139,6 +143,18 @@ type lapReader struct {
 	buf     []byte
 
 	evicted, delivered int64
+}
+
+// replaceWatcher makes filter indexes come and go, and pass their ids to other filters.
+func (l *lapReader) replaceWatcher() {
+	if l.watcher != nil {
+		l.watcher.Close()
+	}
+	runtime.Gosched()
+
+	l.watcher = l.tip.Watch(l.table, l.filters)
+	l.reader = l.tip.NewReader(topic.NewSelection(l.table, l.filters), l.scanned)
+	l.reader.Use(l.watcher)
 }
 
 func (l *lapReader) read() {

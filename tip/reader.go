@@ -11,10 +11,11 @@ import (
 // of the ring, or delivers from a window: a list of the positions of selected records, found in the indexes or chains.
 // The writer doesn't know about a reader between two steps, so the next message may have been evicted by then.
 type Reader struct {
-	tip    *Tip
-	gen    *generation
-	sel    *topic.Selection
-	method Method
+	tip     *Tip
+	gen     *generation
+	sel     *topic.Selection
+	watcher *Watcher // see Use
+	method  Method
 
 	scanned uint64 // last seq that was read
 	at      uint64 // position of the next record; only valid if placed is true
@@ -22,7 +23,8 @@ type Reader struct {
 
 	plan     plan
 	window   window
-	cursors  []cursor // for the selected partitions, in the order of their ids
+	index    *index   // the one in which the cursors are
+	cursors  []cursor // for the watcher's filters, or for the selected partitions in the order of their ids
 	gathered uint64   // the cursors have passed all index entries before this position
 
 	unchained uint64 // the reader doesn't try the chains before this position
@@ -45,6 +47,7 @@ func (r *Reader) Seek(after uint64) {
 	r.placed = false
 	if r.gen != g {
 		r.gen = g
+		r.index = nil
 		r.cursors = nil
 		r.gathered = 0
 		r.unchained = 0
@@ -121,10 +124,13 @@ func (r *Reader) step(out *output) (more bool, err error) {
 		return false, nil
 	}
 
+	// If gathering meets an eviction, the next step reports it, or uses another method.
 	all := r.sel.Filters().AllOrdinary()
+	if !all && r.matched(head) {
+		return !r.gatherMatches(head, end) || r.deliver(out), nil
+	}
 	if !all && r.indexed(head, end) {
-		// If gather meets an eviction, the next step reports it.
-		return !r.gather(head, end) || r.deliver(out), nil
+		return !r.gatherPartitions(head, end) || r.deliver(out), nil
 	}
 
 	c := r.gen.ring.chunk(r.at >> r.gen.ring.shift)

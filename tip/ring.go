@@ -49,8 +49,8 @@ type chunk struct {
 	// A reader of all ordinary topics copies the other records in bulk, without looking at each.
 	reserved []atomic.Uint64
 
-	heap   bool   // buf is on the Go heap
-	blocks *block // writer only: index blocks to check when this chunk is evicted
+	heap   bool               // buf is on the Go heap
+	blocks [indexKinds]*block // writer only: index blocks to check when this chunk is evicted
 }
 
 // stride returns the size of the padded record at the given byte offset.
@@ -177,7 +177,7 @@ func (r *ring) open(stride int, seq uint64) {
 	c.number = r.next
 	c.first = seq
 	c.used = 0
-	c.blocks = nil
+	clear(c.blocks[:])
 	clear(c.reserved)
 
 	r.cur = c

@@ -1,6 +1,7 @@
 // Package tip keeps the newest messages in a ring buffer, so clients that fall behind can catch up from
-// memory. Each topic partition has an index of its messages, so a read costs what the client asked for
-// rather than what the buffer holds. There is one writer. Reads are lock-free and never block it.
+// memory. Each topic partition has an index of its messages, and so has each filter with live subscribers. So a read
+// costs what the client asked for rather than what the buffer holds. There is one writer. Reads are lock-free and never
+// block it.
 //
 // The comment on the type generation explains why that is safe.
 package tip
@@ -47,16 +48,13 @@ func New(size int64) *Tip {
 // Append adds a stamped record, which must have the next seq. Readers see the record after Publish. The last
 // argument says whether its topic is reserved.
 func (t *Tip) Append(partition uint32, r message.Record, reserved bool) {
-	t.current.Load().append(partition, r, reserved)
-	t.watchers.appended = append(t.watchers.appended, r.Topic())
+	position := t.current.Load().append(partition, r, reserved)
+	t.watchers.appended = append(t.watchers.appended, appended{r.Topic(), position})
 }
 
 // Publish makes all appended messages visible. It wakes the goroutines in Wait, and the watchers
 // that the messages match.
-func (t *Tip) Publish() {
-	t.current.Load().publish()
-	t.watchers.publish()
-}
+func (t *Tip) Publish() { t.watchers.publish(t.current.Load()) }
 
 // Reset removes all messages. The next message appended must have the given seq.
 // The state machine calls it when it restores a snapshot.
@@ -76,6 +74,7 @@ func (t *Tip) ReplaceWith(other *Tip) bool {
 		return false
 	}
 
+	next.filters.first.Store(next.ring.position()) // its messages weren't matched against this tip's filters
 	t.current.Store(next)
 	old.replaced.Store(true)
 	old.wake()
@@ -108,7 +107,7 @@ func (t *Tip) Wait(ctx context.Context, after uint64) error {
 type Stats struct {
 	First, Head        uint64
 	Bytes, Capacity    int64
-	Blocks, FreeBlocks int // used and free memory of the partition indexes, in 8 KiB blocks
+	Blocks, FreeBlocks int // used and free memory of the indexes, in 8 KiB blocks
 	HighWater          int // the highest value that Blocks has reached
 	Partitions         int // with messages in the ring
 }

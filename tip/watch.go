@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"container/list"
 	"context"
-	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -21,45 +19,6 @@ import (
 // For example, a watcher sleeps at seq 100, and 5,000 is its next match. It wakes up and skips to 4,999, even if the
 // ring has evicted the messages in between.
 
-// These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced
-// with shorter filters that match more topics. The watcher then wakes more often than necessary. Since that can
-// leave just "**", a leading wildcard wakes for reserved topics too.
-const (
-	watchedLevels = 8    // per filter
-	watchedStars  = 2    // per filter; each "*" can double the work per message
-	watchedNodes  = 4096 // levels of all filters together
-)
-
-// widen returns distinct filters that match at least the same topics, and that are within the limits.
-func widen(filters []string) []string {
-	for depth := watchedLevels; ; depth-- {
-		wide := make([]string, len(filters))
-		for i, f := range filters {
-			wide[i] = shorten(f, depth)
-		}
-
-		slices.Sort(wide)
-		if wide = slices.Compact(wide); strings.Count(strings.Join(wide, "/"), "/") < watchedNodes {
-			return wide
-		}
-	}
-}
-
-// shorten replaces the end of a filter with "**" if it has too many levels or stars.
-func shorten(filter string, depth int) string {
-	levels := strings.Split(filter, "/")
-	stars := 0
-	for i, level := range levels {
-		if level == "*" {
-			stars++
-		}
-		if i == depth || stars > watchedStars {
-			return strings.Join(append(levels[:i], "**"), "/")
-		}
-	}
-	return filter
-}
-
 // Watcher waits for messages that match a set of filters, and sleeps through all others. It is not
 // safe for concurrent use.
 type Watcher struct {
@@ -67,33 +26,36 @@ type Watcher struct {
 	wake    wait.Signal
 	entries []entry
 
+	// Unless a filter was widened, the indexes of the entries have exactly the matching messages after the seq since.
+	widened bool
+	since   uint64
+
 	// The range [first, last] includes all unread matching messages up to all.head. If there are none, first may be 0.
 	// Each watcher has its own mutex. With a shared mutex, the writer would have to wait for thousands of woken readers.
 	mu          sync.Mutex
 	first, last uint64
 }
 
-// entry is a watcher's membership in a group.
+// entry is a watcher's place in the list of one of its filters.
 type entry struct {
-	node    *filterNode
-	group   *watchGroup
+	filter  *watchedFilter
 	element *list.Element
 }
 
 // Watch returns a watcher, which the caller must close. All watchers of a tip must use the same table.
 func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 	all := &t.watchers
-	w := &Watcher{all: all, wake: wait.NewSignal()}
-	for _, filter := range widen(f.Canonical()) {
+	filters := widen(f.Canonical())
+	w := &Watcher{all: all, wake: wait.NewSignal(), widened: !slices.Equal(filters, f.Canonical())}
+	for _, filter := range filters {
 		all.mu.Lock() // for one filter at a time, so that a long list doesn't delay the writer
 		all.topics = topics
-		w.join(all.root.add(filter))
+		w.join(filter, f.Slot())
 		all.mu.Unlock()
 	}
 
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	w.join(&all.root, &all.everyone)
 	w.mark(1, all.head.Load()) // any earlier message may match
 	return w
 }
@@ -103,16 +65,22 @@ func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 // Only the writer may call it.
 func (t *Tip) Alert(filters []string) { t.watchers.alerts = append(t.watchers.alerts, filters...) }
 
-func (w *Watcher) join(n *filterNode, g *watchGroup) {
-	w.entries = append(w.entries, entry{n, g, g.PushBack(w)})
+// join adds the watcher to a filter. The caller holds all.mu.
+func (w *Watcher) join(filter string, slot topic.Slot) {
+	f, exact := w.all.trie.add(filter, slot, w.all.head.Load())
+	w.entries = append(w.entries, entry{f, f.watchers.PushBack(w)})
+	w.widened = w.widened || !exact
+	w.since = max(w.since, f.since)
 }
 
 // Close unregisters the watcher. Don't call Wait afterwards.
 func (w *Watcher) Close() {
 	for _, e := range w.entries {
 		w.all.mu.Lock()
-		e.group.Remove(e.element)
-		e.node.prune()
+		e.filter.watchers.Remove(e.element)
+		if e.filter.watchers.Len() == 0 {
+			w.all.trie.remove(e.filter)
+		}
 		w.all.mu.Unlock()
 	}
 	w.entries = nil
@@ -163,143 +131,77 @@ func (w *Watcher) mark(first, last uint64) {
 	w.wake.Notify()
 }
 
-// watchers holds the filters of all watchers in one trie.
+// watchers matches the messages of a tip against the filters of all its watchers.
 type watchers struct {
-	head     atomic.Uint64 // watchers are marked for all messages up to this seq; written under mu
-	appended []uint32      // the topic of each message after head; only the writer uses it
-	alerts   []string      // filters whose watchers the next publish wakes in any case; only the writer uses it
+	head atomic.Uint64 // watchers are marked for all messages up to this seq; written under mu
 
-	mu       sync.Mutex // guards the fields below; take it before a Watcher's mutex
-	topics   *topic.Table
-	root     filterNode
-	everyone watchGroup
-	round    uint64 // counts the calls of publish and reset
+	// Only the writer uses these:
+	appended []appended       // the messages after head
+	alerts   []string         // filters whose watchers the next publish wakes in any case
+	hits     []*watchedFilter // the filters whose watchers must wake
+
+	mu     sync.Mutex // guards the fields below; take it before a Watcher's mutex
+	topics *topic.Table
+	trie   trie
 }
 
-// publish wakes the watchers that the appended messages match. The caller must first make these
-// messages visible to readers.
-func (all *watchers) publish() {
+// appended is a message that isn't published yet.
+type appended struct {
+	topic    uint32
+	position uint64
+}
+
+// publish makes the appended messages visible, and wakes the watchers that they match.
+func (all *watchers) publish(g *generation) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 
-	all.round++
-	first := all.head.Load() + 1
-	last := first + uint64(len(all.appended)) - 1
-	if all.everyone.Len() > 0 {
-		for i, id := range all.appended {
-			all.root.match(all.topics.Name(id), hit{all.round, first + uint64(i), last})
+	// The filter indexes must be complete before readers can see the new head.
+	head := all.head.Load()
+	for _, filter := range all.alerts {
+		all.trie.root.overlap(filter, func(f *watchedFilter) { all.hit(f, head+1) })
+	}
+	if !all.trie.empty() {
+		for i, m := range all.appended {
+			all.trie.match(all.topics.Name(m.topic), func(f *watchedFilter) {
+				g.addMatch(f.id, m)
+				all.hit(f, head+1+uint64(i))
+			})
 		}
 	}
-	for _, filter := range all.alerts {
-		all.root.overlap(filter, hit{all.round, first, last})
-	}
 
-	all.appended = all.appended[:0]
+	g.publish()
 	all.alerts = nil
-	all.head.Store(last) // after the marks, or a watcher could skip a matching message
+	all.advance(head + uint64(len(all.appended)))
 }
 
 // reset wakes all watchers, because the topics of the messages up to the new head are unknown.
 func (all *watchers) reset(head uint64) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.round++
-	all.everyone.mark(hit{all.round, 1, head})
+	all.trie.root.overlap("**", func(f *watchedFilter) { all.hit(f, 1) })
+	all.advance(head)
+}
+
+// hit notes that a filter matches a seq. Only its first hit counts, because a mark reaches from there to the head.
+func (all *watchers) hit(f *watchedFilter, seq uint64) {
+	if f.hit == 0 {
+		f.hit = seq
+		all.hits = append(all.hits, f)
+	}
+}
+
+// advance marks the watchers of all hits, and moves the head.
+func (all *watchers) advance(head uint64) {
+	for _, f := range all.hits {
+		for e := f.watchers.Front(); e != nil; e = e.Next() {
+			e.Value.(*Watcher).mark(f.hit, head)
+		}
+		f.hit = 0
+	}
+
+	clear(all.hits)
+	all.hits = all.hits[:0]
 	all.appended = all.appended[:0]
-	all.head.Store(head)
-}
-
-// hit is a range of seqs. It starts at a matching message, and ends at the last message of the same round (one call
-// of publish or reset).
-type hit struct{ round, first, last uint64 }
-
-// watchGroup lists the watchers that have the same filter. It is a list rather than a map, because the deterministic
-// simulation needs watchers to wake in a fixed order.
-type watchGroup struct {
-	list.List
-	marked uint64 // the last round with a hit
-}
-
-// mark passes the first hit of each round to the watchers. Later hits of that round lie within the first hit's range,
-// so mark ignores them.
-func (g *watchGroup) mark(h hit) {
-	if g.marked == h.round {
-		return
-	}
-	g.marked = h.round
-	for e := g.Front(); e != nil; e = e.Next() {
-		e.Value.(*Watcher).mark(h.first, h.last)
-	}
-}
-
-// filterNode is a node of the trie.
-type filterNode struct {
-	parent      *filterNode
-	level       string                 // the key in parent.children
-	children    map[string]*filterNode // "*" is a key like any other
-	here, below watchGroup             // filters that end here, without and with "**"
-}
-
-// add returns the node and the group of a filter, and creates the node if necessary.
-func (n *filterNode) add(filter string) (*filterNode, *watchGroup) {
-	for level := range strings.SplitSeq(filter, "/") {
-		if level == "**" {
-			return n, &n.below
-		}
-
-		if n.children == nil {
-			n.children = map[string]*filterNode{}
-		}
-		if n.children[level] == nil {
-			n.children[level] = &filterNode{parent: n, level: level}
-		}
-		n = n.children[level]
-	}
-	return n, &n.here
-}
-
-// prune removes n if it is unused, and then each ancestor that has become unused.
-func (n *filterNode) prune() {
-	for ; n.parent != nil && len(n.children)+n.here.Len()+n.below.Len() == 0; n = n.parent {
-		delete(n.parent.children, n.level)
-	}
-}
-
-// match marks the groups whose filter matches the rest of a topic's name.
-func (n *filterNode) match(rest string, h hit) {
-	n.below.mark(h)
-	if rest == "" {
-		n.here.mark(h)
-	} else if len(n.children) > 0 {
-		level, rest, _ := strings.Cut(rest, "/")
-		for _, key := range [...]string{level, "*"} {
-			if c := n.children[key]; c != nil {
-				c.match(rest, h)
-			}
-		}
-	}
-}
-
-// overlap is like match, for the rest of a filter.
-func (n *filterNode) overlap(filter string, h hit) {
-	n.below.mark(h)
-	level, rest, _ := strings.Cut(filter, "/")
-	keys := []string{level, "*"}
-	switch level {
-	case "":
-		n.here.mark(h)
-		return
-	case "**":
-		n.here.mark(h)
-		rest = level
-		fallthrough
-	case "*":
-		keys = slices.Sorted(maps.Keys(n.children)) // the simulation needs a fixed order
-	}
-
-	for _, key := range keys {
-		if c := n.children[key]; c != nil {
-			c.overlap(rest, h)
-		}
-	}
+	all.head.Store(head) // after the marks, or a watcher could skip a matching message
 }

@@ -123,7 +123,7 @@ func TestWatchersBesideWriter(t *testing.T) {
 		}
 		cancel()
 		running.Wait()
-		if all := &s.watchers; len(all.root.children)+all.root.below.Len()+all.everyone.Len() > 0 {
+		if !s.watchers.trie.empty() {
 			t.Error("closed watchers are still registered")
 		}
 	})
@@ -189,8 +189,9 @@ func BenchmarkSleepers(b *testing.B) {
 func TestWiden(t *testing.T) {
 	for pattern, want := range map[string]string{
 		"t/a/a/a/a/a/a/a/%d": "t/a/a/a/a/a/a/a/**",
-		"t/*/a/*/*/%d":       "t/*/a/*/**",
+		"t/*/a/*/*/%d":       "t/*/a/*/*/**",
 		"t/%d/a/a":           "t/**",
+		"_retained/%d":       "_retained/**",
 		"%d":                 "**",
 	} {
 		var filters []string
@@ -211,7 +212,7 @@ func TestAlertWakesOverlappingWatchers(t *testing.T) {
 			after := s.Head()
 			s.Alert([]string{filter})
 			s.publish("x/y")
-			if _, woken := w.Poll(after); woken != topic.Overlap(shorten(own, watchedLevels), filter) {
+			if _, woken := w.Poll(after); woken != topic.Overlap(own, filter) {
 				t.Errorf("%s, alert for %s: woken is %v", own, filter, woken)
 			}
 		}

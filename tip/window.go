@@ -1,7 +1,9 @@
 package tip
 
 import (
+	"slices"
 	"sync"
+	"sync/atomic"
 	"unsafe"
 
 	"chorale/internal/memory"
@@ -94,14 +96,21 @@ func (w *window) sort() {
 	sorters.Put(sorter)
 }
 
-// updateCursors adds cursors for new partitions. If the reader was moved back, all cursors are reset.
-func (r *Reader) updateCursors() {
+// useIndex drops the cursors if they are in another index. If the reader was moved back, it resets them.
+func (r *Reader) useIndex(x *index) {
+	if r.index != x {
+		r.index = x
+		r.cursors = nil
+	}
 	if r.gathered > r.at {
 		for i := range r.cursors {
 			r.cursors[i].block = nil
 		}
 	}
+}
 
+// updateCursors adds cursors for new partitions.
+func (r *Reader) updateCursors() {
 	ids := r.sel.Partitions()
 	if len(ids) == len(r.cursors) {
 		return
@@ -121,14 +130,17 @@ func (r *Reader) updateCursors() {
 	}
 }
 
-// gather finds the selected records of the next window in the chains or indexes, and sorts their positions. It
-// returns false if a part of the window was evicted meanwhile.
-func (r *Reader) gather(head, end uint64) bool {
+// gatherPartitions finds the selected records of the next window in the chains or the partition indexes. It returns
+// false if a part of the window was evicted meanwhile.
+func (r *Reader) gatherPartitions(head, end uint64) bool {
+	r.useIndex(&r.gen.index)
 	r.updateCursors()
-	if r.follow(head, end) {
-		return true
-	}
+	return r.follow(head, end) || r.gather(head, end, &r.gen.firstPosition)
+}
 
+// gather fills the next window from the cursors, and sorts it. Their indexes are complete from the position first on.
+// It returns false if that has passed the start of the window meanwhile.
+func (r *Reader) gather(head, end uint64, first *atomic.Uint64) bool {
 	// The window ends at the head or at the start of a chunk, because only there is its last seq known.
 	ring, w := &r.gen.ring, &r.window
 	w.lo = r.at
@@ -158,13 +170,16 @@ func (r *Reader) gather(head, end uint64) bool {
 	r.examined += w.entries
 
 	// An evicted index block looks like a partition without messages. Without this check, they would be skipped silently.
-	if r.gen.firstPosition.Load() > w.lo {
+	if first.Load() > w.lo {
 		w.end()
 		return false
 	}
 
 	if !w.sorted {
 		w.sort()
+	}
+	if r.index.kind == byFilter { // a/*/c and a/b/* both list the messages of a/b/c
+		w.units = slices.Compact(w.units)
 	}
 	for n := w.lo >> ring.shift; n<<ring.shift < w.hi; n++ {
 		memory.Prefetch(unsafe.Pointer(ring.slot(n).Load()))
@@ -191,7 +206,7 @@ func (r *Reader) collect(c *cursor) {
 	b, i := c.block, int(c.i)
 	if b == nil || b.version.Load() != c.version { // the saved block may have been evicted, or even reused
 		c.block = nil
-		c.partition = r.gen.index.partition(c.id)
+		c.partition = r.index.partition(c.id)
 		if c.partition == nil {
 			return
 		}

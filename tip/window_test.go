@@ -30,7 +30,7 @@ func TestCursorsStayInTheWindow(t *testing.T) {
 		t.Fatal(err)
 	}
 	publish("a/b/other", 2000) // fills the block in which the window ends
-	r.gather(head, end)
+	r.gatherPartitions(head, end)
 	if c := r.cursors[0]; c.block.position(int(c.i)) != end {
 		t.Errorf("the cursor is at %d, want the end of the window, %d", c.block.position(int(c.i)), end)
 	}

@@ -81,6 +81,9 @@ func (s Slot) MayHave(filter string) bool {
 	return Root(key) != key || s.Has(key)
 }
 
+// IsUnion reports whether the slot stands for several; see SlotSet.Union. Its Number then means nothing.
+func (s Slot) IsUnion() bool { return s.union != nil }
+
 // whole reports whether the slot has all topics.
 func (s Slot) whole() bool { return s.Count <= 1 }
 

@@ -280,6 +280,7 @@ func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error
 	if c.tip == nil {
 		c.tip = c.source.Tip.NewReader(c.sel, c.pos)
 	}
+	c.tip.Use(c.watcher)
 
 	before := len(dst)
 	dst, p, err := c.tip.Read(dst, limit)
