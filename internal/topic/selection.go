@@ -96,25 +96,19 @@ func (s *Selection) check(id uint32) bool {
 
 // markAll marks all matching topics, unless finding them takes more than limit lookups, or they don't fit the cache.
 func (s *Selection) markAll(limit int) {
-	if limit <= s.failed {
-		return
-	}
-
-	d := &s.view.topics
-	free := d.free.Load() // no new topic will get a lower id
-	ids, ok := d.find(s.filters, MaxLevels, limit, s.matchesName)
-	pages := countPages(ids)
-	if !ok || pages+softPages > hardPages {
+	found := s.search(limit)
+	pages := countPages(found.ids)
+	if !found.begun || pages+softPages > hardPages {
 		return
 	}
 
 	// The results replace the cache, so that they are sure to fit.
 	s.results.Drop()
 	s.marked = pages
-	for _, id := range ids {
+	for _, id := range found.ids {
 		s.mark(id, matching)
 	}
-	s.complete = free
+	s.complete = found.free // no new topic will get a lower id
 }
 
 // countPages returns the number of pages that ascending ids need.
@@ -169,8 +163,15 @@ func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 		return nil, false
 	}
 
-	m.free = d.free.Load()
-	m.ids, m.begun = s.view.Find(s.filters, limit)
+	if s.filters.wildcards {
+		*m = s.search(limit)
+	} else {
+		m.free = d.free.Load()
+		m.ids, m.begun = s.view.Find(s.filters, limit)
+	}
+	if len(m.ids) > max(limit, keptTopics) { // another selection has paid for it, but it would take this one's memory
+		*m = matches{}
+	}
 	if !m.begun {
 		s.failed = limit
 	}

@@ -55,6 +55,7 @@ type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
 	reserved   idSet      // the topics with reserved names
+	searches   searches
 
 	end atomic.Uint64
 }
