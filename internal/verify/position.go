@@ -137,9 +137,11 @@ func (p Position) Short() Position {
 		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
 	}
 
-	if len(p.String()) > maxShortBytes {
-		p.Spans = join(p.Spans)
+	if len(p.String()) <= maxShortBytes {
+		return p
 	}
+
+	p.Spans = join(p.Spans)
 	if len(p.String()) > maxShortBytes {
 		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version > 0 })
 	}
