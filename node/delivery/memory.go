@@ -16,6 +16,8 @@ const (
 	filterBytes, levelBytes = 512, 64
 	// topicNameBytes is the memory for an entry of api.Frame.Topics. Its text belongs to the topic table.
 	topicNameBytes = 80
+	// decodedFactor is the memory for a byte of a payload that the node decodes: a copy, and up to six bytes of JSON.
+	decodedFactor = 7
 )
 
 // FiltersBytes estimates the memory of a set of filters.

@@ -85,6 +85,7 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 			return r.open(request, f, q.AllowGaps)
 		}
 
+		r.call.Expect(int64(len(f.RecordBytes())) * decodedFactor)
 		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.decode(f) })
 		if id != "" && r.position.NotBefore != 0 { // the client won't report messages that were too early for it
 			r.client.ReportHandled(ctx, &api.ReportHandledRequest{SubscriptionId: id, Seq: r.position.Seq})

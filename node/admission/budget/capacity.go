@@ -64,6 +64,20 @@ func (k *Call) Reserve(ctx context.Context) error {
 	}
 }
 
+// Expect raises the call's reservation to the size of the response that its handler is about to build. Call it as soon
+// as that size is known, because it also warns the tenant's other handlers. Otherwise 800 subscribers would each encode
+// the first large message, before the first of them has written it.
+func (k *Call) Expect(bytes int64) {
+	if k == nil || bytes <= smallBytes {
+		return
+	}
+
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	k.conn.account.noteResponse(bytes)
+	k.setReserved(max(bytes, k.charged.reserved))
+}
+
 // Unreserve ends the call's reservation, if it has one.
 func (k *Call) Unreserve() {
 	if k != nil {
@@ -94,12 +108,16 @@ func (k *Call) setReserved(bytes int64) {
 	}
 }
 
-// produced counts a response in place of the reservation. It also raises the tenant's largest recent response, which
-// Budget.Sweep lowers by an eighth each second.
-func (k *Call) produced(bytes int64) {
-	if a := k.conn.account; bytes > smallBytes && bytes > a.largest.Load() {
+// noteResponse raises the tenant's largest recent response, which Budget.Sweep lowers by an eighth each second.
+func (a *account) noteResponse(bytes int64) {
+	if bytes > smallBytes && bytes > a.largest.Load() {
 		a.largest.Store(bytes)
 	}
+}
+
+// produced counts a response in place of the reservation.
+func (k *Call) produced(bytes int64) {
+	k.conn.account.noteResponse(bytes)
 	k.add(charges{total: bytes, unsent: bytes})
 	k.setReserved(0)
 }
