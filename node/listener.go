@@ -80,7 +80,7 @@ func (l *countingListener) Accept() (net.Conn, error) {
 
 		// In a flood of unauthenticated callers, the budget's queue is fairer than the kernel's backlog.
 		if l.admission != nil && !l.budget.Flooded() {
-			_ = l.admission.NewTask(admission.Start, 0).Acquire(context.Background()) // fails only with its context
+			_ = l.admission.NewTask(admission.Start, admission.Listeners).Acquire(context.Background()) // can't fail
 		}
 
 		// Add fails after CloseAll, when the node stops. It has then closed the connection.

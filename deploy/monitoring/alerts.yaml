@@ -43,7 +43,7 @@ groups:
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
             kind!~"write_stall_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
-            kind!~"not_ready|disk_full|disk_slow|files_damaged|object_store|clock_wrong|mqtt_drops"})
+            kind!~"not_ready|disk_full|disk_slow|delivery_late|files_damaged|object_store|clock_wrong|mqtt_drops"})
         for: 15m
         annotations:
           summary: "{{ $labels.job }} reports the problem {{ $labels.kind }}."
@@ -205,6 +205,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is more than two minutes behind the leader."
           description: Its subscribers get messages late. Check its disk, its processors and its network.
+
+      - alert: ChoraleDeliveryLate
+        # last_over_time bridges the moments in which a node at its limit catches up.
+        expr: last_over_time(chorale_problem{kind="delivery_late"}[1m])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has too few processors for its live subscribers, and delivers late."
+          description: Nothing is lost. Give it more processors, or add a node. See /usr/share/doc/chorale/docs/how-to/sizing.md.
 
       - alert: ChoraleDiskFull
         expr: chorale_disk_low == 1

@@ -207,6 +207,17 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleGroupMessagesExpired",job="c",group="*"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupMetricsLate",job="late"}'}
 
+  - name: late delivery must last
+    interval: 1m
+    input_series:
+      - {series: 'chorale_problem{job="overloaded",kind="delivery_late",severity="warning"}', values: 1x20}
+      - {series: 'chorale_problem{job="burst",kind="delivery_late",severity="warning"}', values: _x18 1x2}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {value: 1, labels: '{alertname="ChoraleDeliveryLate",job="overloaded"}'}
+
   - name: MQTT
     interval: 1m
     input_series:

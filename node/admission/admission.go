@@ -2,7 +2,7 @@
 //
 // Go's scheduler has no priorities. If 5,000 recoveries are ready to run, a heartbeat of Raft waits behind all of them,
 // and the leader is deposed. So work that can wait asks a Queue for a permit, and the queue grants one only when a
-// processor has nothing else to do. Raft, publishing and live delivery never ask, and therefore go first.
+// processor has nothing else to do. Raft and publishing never ask, and therefore go first.
 //
 // A permit is the right to run for one time slice. It expires by itself and is never released. A task that blocks on a
 // disk, an object store or a slow client leaves its processor idle, and the queue then admits the next task.
@@ -31,9 +31,11 @@ const timeSlice = 500 * time.Microsecond
 type Class int
 
 const (
-	// Start is accepting a connection or opening a subscription. It goes first because it is short, and because a client
+	// Live is sending a frame to a subscriber that has caught up. See live.go for its share.
+	Live Class = iota
+	// Start is accepting a connection or opening a subscription. It goes early because it is short, and because a client
 	// hears nothing from its node until then.
-	Start Class = iota
+	Start
 	// Recovery is reading old messages.
 	Recovery
 	// Compute is testing the predicate of a search, or going through all topics.
@@ -47,7 +49,7 @@ const (
 
 // String returns the name of the class in metrics.
 func (c Class) String() string {
-	return [Classes]string{"start", "recovery", "compute", "background"}[c]
+	return [Classes]string{"live", "start", "recovery", "compute", "background"}[c]
 }
 
 // Queue holds the tasks that wait for a permit. It is safe for concurrent use.
@@ -58,6 +60,8 @@ type Queue struct {
 	order       order
 	dispatching bool // a goroutine runs dispatch; always true while a task waits
 	waited      [Classes]time.Duration
+	burst       int       // live frames that have gone at once since a processor was last idle; see liveBurst
+	lastLate    time.Time // see ReportLate
 }
 
 // NewQueue returns an empty queue for the processors.
@@ -74,17 +78,22 @@ func (q *Queue) Stats(c Class) (waiting int, waited time.Duration) {
 // goroutine may use it at a time.
 type Task struct {
 	queue     *Queue
-	expires   time.Time     // of the last permit
-	nextYield time.Time     // see yieldToProcesses
-	granted   chan struct{} // gets an element when a wait is over
+	expires   time.Time      // of the last permit
+	passes    bool           // the permit stands for an idle processor, so Sent passes it on
+	nextYield time.Time      // see yieldToProcesses
+	granted   chan time.Time // ends a wait; has the expiry of a permit that was passed on, or zero
 
 	rank // guarded by Queue.mu while the task waits
 }
 
+// Listeners is the tenant that accepts connections. It takes turns with the real ones, so a health check doesn't wait
+// behind the thousands of subscriptions that a crowd is opening.
+const Listeners = ^access.ID(0)
+
 // NewTask returns a task without a permit. Work that is done for no tenant belongs to tenant 0.
 func (q *Queue) NewTask(c Class, tenant access.ID) *Task {
 	first := rank{class: c, tenant: tenant, arrival: q.order.arrivals.Add(1)}
-	return &Task{queue: q, granted: make(chan struct{}, 1), rank: first}
+	return &Task{queue: q, granted: make(chan time.Time, 1), rank: first}
 }
 
 // CaughtUp makes the task count as short again, and keeps its time of arrival. So a live subscription that falls behind
@@ -115,9 +124,7 @@ func (t *Task) acquire(ctx context.Context, midStep bool) error {
 
 	t.yieldToProcesses()
 	if mustWait := t.queue.request(t, midStep); mustWait {
-		if err := t.queue.await(ctx, t); err != nil {
-			return err
-		}
+		return t.queue.await(ctx, t)
 	}
 	t.expires = time.Now().Add(timeSlice)
 	return nil
@@ -140,7 +147,7 @@ func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
 	defer q.mu.Unlock()
 
 	q.order.update(t, midStep)
-	if !q.dispatching && q.processors.Idle() > 0 {
+	if q.inBurst(t) || q.hasIdleProcessor() {
 		t.permits++
 		return false
 	}
@@ -153,11 +160,24 @@ func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
 	return true
 }
 
+// hasIdleProcessor reports whether a processor is idle, and no task waits for it. The caller holds q.mu.
+func (q *Queue) hasIdleProcessor() bool {
+	idle := !q.dispatching && q.processors.Idle() > 0
+	if idle {
+		q.burst = 0
+	}
+	return idle
+}
+
 // await waits until a queued task has its permit, or takes it out of the queue when ctx ends.
 func (q *Queue) await(ctx context.Context, t *Task) (err error) {
 	since := time.Now()
 	select {
-	case <-t.granted:
+	case t.expires = <-t.granted:
+		if t.expires.IsZero() {
+			t.expires = time.Now().Add(timeSlice)
+		}
+		t.passes = true
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
@@ -189,10 +209,11 @@ func (q *Queue) grant(n int) (more bool) {
 	defer q.mu.Unlock()
 
 	for ; n > 0 && q.order.waiting > 0; n-- {
-		t := q.order.pop()
+		t := q.order.pop(q.order.nextClass(time.Now()))
 		t.permits++
-		t.granted <- struct{}{}
+		t.granted <- time.Time{}
 	}
+	q.burst = 0
 	q.dispatching = q.order.waiting > 0
 	return q.dispatching
 }

@@ -146,6 +146,9 @@ func TestClassesHavePrioritiesButNoneStarves(t *testing.T) {
 		m.pass(1000)
 
 		for c, least := range [Classes]int64{Start: 500, Recovery: 150, Compute: 100, Background: 100} {
+			if Class(c) == Live {
+				continue // see TestLiveDeliverySharesTheTime
+			}
 			if got := jobs[c].worked.Load(); got < least {
 				m.t.Errorf("%v got %d of 1,000 slices, want at least %d", Class(c), got, least)
 			}

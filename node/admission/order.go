@@ -4,13 +4,14 @@ import (
 	"container/heap"
 	"container/list"
 	"sync/atomic"
+	"time"
 
 	"chorale/internal/access"
 )
 
 // This file chooses the task that gets the next permit: first a class, then a tenant, then a level, then a task.
 
-// maxPassed is how many permits in a row can go to other classes while a class waits.
+// maxPassed is how many permits in a row can go to other classes while a class waits. Live has its own rule.
 var maxPassed = [Classes]int{Recovery: 4, Compute: 8, Background: 8}
 
 // levelEnds sorts tasks by the number of permits that they have used, as in a multilevel feedback queue (Corbató,
@@ -35,7 +36,7 @@ type rank struct {
 
 	permits int    // granted so far
 	level   int    // changes only between steps
-	arrival uint64 // its number in order.arrivals
+	arrival uint64 // its number in order.arrivals; for Live, see Task.Sent
 	turnEnd int    // in the last level, the value of permits at which the task goes to the back
 	midStep bool   // it holds the buffers of a half-done step, so it goes first in its level; see Task.Yield
 
@@ -47,6 +48,7 @@ type order struct {
 	classes  [Classes]classQueue
 	waiting  int
 	arrivals atomic.Uint64
+	frames   uint64 // counts the calls of Task.Sent
 }
 
 type classQueue struct {
@@ -110,16 +112,21 @@ func (o *order) remove(t *Task) {
 	}
 }
 
-// pop removes and returns the next task. At least one must be waiting.
-func (o *order) pop() *Task {
-	t := o.nextClass().nextTenant().nextLevel()[0]
+// pop removes and returns the next task of a class. At least one must be waiting.
+func (o *order) pop(c *classQueue) *Task {
+	t := c.nextTenant().nextLevel()[0]
 	o.remove(t)
 	return t
 }
 
-// nextClass returns the highest class that waits, unless a lower one has been passed over too often.
-func (o *order) nextClass() (chosen *classQueue) {
-	for c := range Classes {
+// nextClass returns Live if it has its turn. Otherwise it returns the highest other class that waits, unless a lower
+// one has been passed over too often.
+func (o *order) nextClass(now time.Time) (chosen *classQueue) {
+	if o.liveGoesFirst(now) {
+		return &o.classes[Live]
+	}
+
+	for c := Start; c < Classes; c++ {
 		class := &o.classes[c]
 		if class.waiting == 0 {
 			continue

@@ -1,10 +1,12 @@
 package delivery
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/message"
@@ -12,22 +14,28 @@ import (
 	"chorale/node/recovery/subscription"
 )
 
-func TestCatchingUp(t *testing.T) {
+func TestLateness(t *testing.T) {
+	const ms = time.Millisecond
 	for _, c := range []struct {
-		what          string
-		position, end uint64
-		full, want    bool
+		what       string
+		wasLive    bool
+		frames     int
+		wait, work time.Duration // per frame
+		want       bool
 	}{
-		{"at the end", 7, 7, false, false},
-		{"at the end, after a full read", 7, 7, true, false},
-		{"beyond the end of an until-tip", 9, 7, true, false},
-		{"follows", 7, 8, false, false},
-		{"follows with some lag", 7, 7 + liveLag, false, false},
-		{"much is left", 7, 8, true, true},
-		{"far behind", 7, 8 + liveLag, false, true},
+		{"a busy node", true, 1, 300 * ms, ms, false},
+		{"one long wait", true, 1, 1500 * ms, ms, true},
+		{"full frames that never reach the end", true, 100, 20 * ms, ms, true},
+		{"a slow client", true, 5000, ms, 20 * ms, false},
+		{"a recovery in a crowd", false, 1, 30_000 * ms, ms, false},
 	} {
-		if got := catchingUp(c.position, c.end, c.full); got != c.want {
-			t.Errorf("%s: catching up: %v, want %v", c.what, got, c.want)
+		l, now, late := lateness{wasLive: c.wasLive}, time.Now(), false
+		for range c.frames {
+			late = l.addWait(now, now.Add(c.wait))
+			now = now.Add(c.wait + c.work)
+		}
+		if late != c.want {
+			t.Errorf("%s: late is %v, want %v", c.what, late, c.want)
 		}
 	}
 }
@@ -71,7 +79,7 @@ func subscribeOnBusyNode(t *testing.T, r rig, after uint64, onFrame func(message
 
 func TestRecoveryWaitsAndHearsFromItsNode(t *testing.T) {
 	r := newRig(t)
-	const published = liveLag + 1
+	const published = fewMessages + 1
 	r.Publish("x", slices.Repeat([]string{"a"}, published)...)
 
 	keepAlives := 0
@@ -91,7 +99,7 @@ func TestRecoveryWaitsAndHearsFromItsNode(t *testing.T) {
 	}
 }
 
-func TestLiveDeliveryNeedsNoPermit(t *testing.T) {
+func TestSingleLiveFrameGoesAtOnce(t *testing.T) {
 	r := newRig(t)
 	r.Publish("x", "a", "a", "a")
 
@@ -100,6 +108,65 @@ func TestLiveDeliveryNeedsNoPermit(t *testing.T) {
 			t.Errorf("got a frame with %d messages, want 1", messages)
 			free()
 		}
+	})
+}
+
+var errEnough = errors.New("the test has seen enough")
+
+// followLive subscribes to the topic "a" at the end of the stream, until onFrame returns false.
+func followLive(t *testing.T, r rig, onFrame func(f *api.Frame, messages int) (more bool)) {
+	q := &api.SubscribeRequest{Filters: []string{"a"}, Start: &api.SubscribeRequest_FromTip{FromTip: true}}
+	err := r.node.Subscribe(t.Context(), root{}, q, func(f *api.Frame) error {
+		if !onFrame(f, len(slices.Collect(message.Records(f.RecordBytes())))) {
+			return errEnough
+		}
+		return nil
+	})
+	if err != errEnough {
+		t.Fatal(err)
+	}
+}
+
+func TestBusyNodeSendsLargerFramesAndReportsThatItIsLate(t *testing.T) {
+	r, processors := newRig(t), new(busyProcessors)
+	r.node.Admission = admission.NewQueue(processors)
+	free := sync.OnceFunc(processors.Unlock)
+	defer free()
+
+	// Each frame, even a keep-alive, causes one more message.
+	published := 0
+	followLive(t, r, func(f *api.Frame, messages int) bool {
+		if f.Opened != nil {
+			processors.Lock()
+		}
+		if published++; published > 100 {
+			t.Fatal("a node without an idle processor sends a frame for each message")
+		}
+
+		r.Publish("x", "a")
+		if r.node.Admission.Late() {
+			free()
+		}
+		return messages < 2
+	})
+}
+
+func TestOtherTopicsDontMakeASubscriptionCatchUp(t *testing.T) {
+	r := newRig(t)
+	others := slices.Repeat([]string{"b"}, fewMessages+1)
+
+	got := 0
+	followLive(t, r, func(f *api.Frame, messages int) bool {
+		if n := r.node.Metrics.Recovering.Load(); n > 0 && got > 0 {
+			t.Errorf("after %d messages, the subscription is catching up", got)
+		}
+
+		if f.Opened != nil || messages > 0 {
+			r.Publish("x", others...)
+			r.Publish("x", "a")
+		}
+		got += messages
+		return got < 3
 	})
 }
 
@@ -119,8 +186,8 @@ func TestFullRead(t *testing.T) {
 	for _, full := range []bool{true, false} {
 		frame, count, err := d.read(t.Context())
 		frame.Release()
-		if count != 2 || err != nil || d.full != full {
-			t.Errorf("up to %d: %d messages, full %v, %v; want full %v", sub.Position(), count, d.full, err, full)
+		if count != 2 || err != nil || d.behind != full {
+			t.Errorf("up to %d: %d messages, full %v, %v; want full %v", sub.Position(), count, d.behind, err, full)
 		}
 	}
 }

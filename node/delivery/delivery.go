@@ -26,7 +26,7 @@ type Node struct {
 	Subscriptions *monitor.Subscriptions
 	// Meter has the quotas.
 	Meter *quota.Meter
-	// Admission has the permits for all reads but live delivery.
+	// Admission has the permits for all reads.
 	Admission *admission.Queue
 	// Life ends when the node stops. All reads then end.
 	Life context.Context

@@ -51,6 +51,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer d.search.close(d.call)
 	defer func() { d.call.Release(d.charged) }()
 
+	endAtRequest := n.Replica.State().End()
 	sub, err := a.Open(ctx, q, d.queued.Load)
 	if err != nil {
 		return err
@@ -60,6 +61,9 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer n.Metrics.Subscriptions.Add(-1)
 
 	d.sub = sub
+	d.live = n.Admission.NewLiveTask(a.Tenant())
+	// The first read has no filter index yet. So it is only sure to be short if it begins near its end.
+	d.behind = sub.After+fewMessages < min(endAtRequest, d.end()) || sub.FindingValues()
 	if d.search != nil {
 		d.search.caughtUp = d.end()
 	}

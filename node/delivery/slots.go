@@ -82,11 +82,11 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 }
 
 // hasRecent reports whether a slot that lags has one of the newest messages. That saves a read of the files.
-// It looks only at the last liveLag seqs in the tip, so false proves nothing.
+// It looks only at the last fewMessages seqs in the tip, so false proves nothing.
 func (n *Node) hasRecent(ctx context.Context, q subscription.Request, allowed *ReadQuota) (bool, error) {
 	tip := n.Replica.Stream().Source().Tip
 	end := tip.Head()
-	after := max(end-min(end, liveLag), tip.First()-1)
+	after := max(end-min(end, fewMessages), tip.First()-1)
 	if after <= max(q.After, q.Latest) || after >= end {
 		return false, nil
 	}

@@ -35,8 +35,8 @@ const (
 	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
 	// interrupt and a system call.
 	progressGrid = 100 * time.Millisecond
-	// A subscription counts as catching up, and needs permits, if it lags by more than liveLag messages.
-	liveLag = 4096
+	// fewMessages is how many messages of the tip, of any topics, a reader passes in about the time of one frame.
+	fewMessages = 4096
 )
 
 // NextKeepAlive returns when an idle stream must send again, if the node has that many streams. stallMillis is from the
@@ -80,12 +80,14 @@ type stream struct {
 	charged int64 // bytes of the cursor and of named that are charged to the call
 	limit   int   // bytes per batch
 
-	// recovering is true while the metrics count the subscription as catching up.
+	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
+	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
 	recovering bool
-	queued     atomic.Bool // the subscription is waiting for a permit
+	behind     bool            // the last read has stopped before the end
+	live       *admission.Task // gets the permits while the subscription is live
+	queued     atomic.Bool     // the subscription is waiting for a permit
+	lateness   lateness
 	progress   *monitor.Subscription
-	// full is true if the last read filled more than half of the buffer and more messages are waiting.
-	full bool
 
 	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
 	named  namedTopics
@@ -94,6 +96,7 @@ type stream struct {
 	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
 	sent        uint64
 	due         time.Time
+	timer       dueTimer
 	stallMillis uint64 // from the request
 	allowStale  bool   // from the request
 
@@ -108,16 +111,18 @@ type stream struct {
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
 func (d *stream) run(ctx context.Context) error {
 	defer d.allowed.reader.End()
+	defer d.timer.stop()
 	for {
 		d.call.Unreserve() // the last read may have found nothing to send
-		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
-		d.setRecovering(catchingUp(d.position(), d.end(), d.full) || d.sub.FindingValues())
+		d.setRecovering(d.behind)
 
 		d.progress.Begin(api.SubscriptionStatus_IDLE)
 		if err := d.await(ctx); err != nil {
 			return err
 		}
 
+		// Only the wait reveals whether the next matching message is still in the tip.
+		d.setRecovering(d.behind || d.sub.InHistory())
 		examined := d.sub.BytesExamined()
 		if err := d.acquire(ctx); err != nil {
 			return err
@@ -132,27 +137,36 @@ func (d *stream) run(ctx context.Context) error {
 			return err
 		}
 
+		queueNow := !d.recovering && d.live.Sent(count)
+
 		if errors.Is(readErr, io.EOF) {
 			return nil
 		}
 		if readErr != nil {
 			return readErr
 		}
+
+		if queueNow && !d.behind {
+			if err := d.awaitPermit(ctx, d.live); err != nil {
+				return err
+			}
+		}
 	}
 }
 
-// acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response. A live
-// subscription doesn't queue for a processor, and so goes before all recoveries.
+// acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response.
 func (d *stream) acquire(ctx context.Context) error {
 	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
 	if err := d.allowed.Take(ctx, d.prepaidBytes(), d.keepAlive); err != nil {
 		return err
 	}
 
+	task := d.live
 	if d.recovering {
-		if err := d.awaitPermit(ctx, d.allowed.recovery); err != nil {
-			return err
-		}
+		task = d.allowed.recovery
+	}
+	if err := d.awaitPermit(ctx, task); err != nil {
+		return err
 	}
 
 	if err := d.awaitReading(ctx); err != nil {
@@ -182,7 +196,13 @@ func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
 	return d.keepingAlive(ctx, func(untilDue context.Context) error {
 		d.queued.Store(true)
 		defer d.queued.Store(false)
-		return task.Acquire(untilDue)
+
+		began := time.Now()
+		err := task.Acquire(untilDue)
+		if d.lateness.addWait(began, time.Now()) {
+			d.node.Admission.ReportLate()
+		}
+		return err
 	})
 }
 
@@ -190,16 +210,38 @@ func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
 // fail only if its context ends.
 func (d *stream) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
 	for {
-		untilDue, cancel := context.WithDeadline(ctx, d.due)
-		err := wait(untilDue)
-		cancel()
-		if err == nil || ctx.Err() != nil {
+		if err := wait(d.timer.until(ctx, d.due)); err == nil || ctx.Err() != nil {
 			return ctx.Err()
+		}
+		if time.Now().Before(d.due) {
+			continue
 		}
 
 		if err := d.keepAlive(); err != nil {
 			return err
 		}
+	}
+}
+
+// dueTimer ends the waits of a stream when a keep-alive may be due. Each frame postpones the keep-alive, but a new
+// timer for each would be a good part of a small frame's cost. So the timer runs on, and can end a wait early.
+type dueTimer struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+// until returns a context that ends at the time due, or earlier. The parent must always be the same.
+func (t *dueTimer) until(parent context.Context, due time.Time) context.Context {
+	if t.ctx == nil || t.ctx.Err() != nil {
+		t.stop()
+		t.ctx, t.cancel = context.WithDeadline(parent, due)
+	}
+	return t.ctx
+}
+
+func (t *dueTimer) stop() {
+	if t.cancel != nil {
+		t.cancel()
 	}
 }
 
@@ -258,11 +300,6 @@ func (d *stream) keepAlive() error {
 // stale returns the value of api.Frame.Stale.
 func (d *stream) stale() bool { return d.allowStale && !d.node.Replica.Readiness().Ready() }
 
-// catchingUp reports whether a subscription is far from the end, or has a lot left to read (see stream.full).
-func catchingUp(position, end uint64, full bool) bool {
-	return position < end && (full || position+liveLag < end)
-}
-
 // end returns the seq of the last message that the subscription can deliver now.
 func (d *stream) end() uint64 {
 	end := d.node.Replica.State().End()
@@ -276,9 +313,14 @@ func (d *stream) end() uint64 {
 func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 	limit := crowdedBatchBytes(d.limit, d.node.Metrics.Recovering.Load())
 	buffer := api.Buffers.Get(limit)
+	end := min(d.end(), d.sub.Head())
 	records, p, err := d.readAlive(ctx, (*buffer)[:0], limit)
 	*buffer = records
-	d.full = len(records) > limit/2 && d.sub.Position() < d.end()
+	d.behind = d.sub.Position() < end || d.sub.FindingValues()
+	if !d.behind {
+		d.lateness.caughtUp()
+	}
+
 	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network
 		defer api.Buffers.Put(buffer)
 		buffer = api.Buffers.Get(len(records))
@@ -348,6 +390,7 @@ func (d *stream) deliver(frame *api.Frame, count int, last bool) error {
 	}
 
 	d.node.Metrics.Delivered(count, frame.RecordBytes(), d.progress.Opened.UnixNano())
+	d.call.Expect(int64(len(frame.RecordBytes())))
 	d.progress.Sending(frame.RecordBytes())
 	d.node.Traces.Deliver(frame.RecordBytes(), d.sub.Topics().Name)
 	return d.send(frame)

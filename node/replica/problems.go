@@ -45,6 +45,12 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		add(status.KindDiskSlow, status.Warning, "has a slow disk", text)
 	}
 
+	if r.env.Admission.Late() {
+		add(status.KindDeliveryLate, status.Warning, "delivers live messages late",
+			"subscribers wait more than a second for its processors. Nothing is lost, and they catch up when the load falls. "+
+				"If it lasts, give the node more processors, or add a node with chorale serve --join")
+	}
+
 	if s.Fetch.Missing > 0 && s.Readiness.Reason != status.CatchingUp {
 		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
 	}

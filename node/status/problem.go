@@ -81,6 +81,7 @@ const (
 	KindNotReady     Kind = "not_ready"
 	KindDiskFull     Kind = "disk_full"
 	KindDiskSlow     Kind = "disk_slow"
+	KindDeliveryLate Kind = "delivery_late"
 	KindLowMemory    Kind = "low_memory"
 	KindFilesMissing Kind = "files_missing"
 	KindFilesDamaged Kind = "files_damaged"

@@ -188,8 +188,11 @@ func (s *Subscription) Epoch(position uint64) uint64 {
 // FindingValues reports whether Next may read much without moving Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
 
-// InHistory reports whether the next message is older than the tip.
-func (s *Subscription) InHistory() bool { return s.cursor.Position()+1 < s.source.Tip.First() }
+// InHistory reports whether the next message that may match is older than the tip.
+func (s *Subscription) InHistory() bool { return s.cursor.Done()+1 < s.source.Tip.First() }
+
+// Head returns the newest seq that Next can reach now.
+func (s *Subscription) Head() uint64 { return s.source.Tip.Head() }
 
 // Bytes returns the memory that the subscription keeps between two reads; see recovery.Cursor.Bytes.
 func (s *Subscription) Bytes() int64 { return s.cursor.Bytes() + int64(cap(s.ahead)) }
