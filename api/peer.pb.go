@@ -222,7 +222,13 @@ func (x *GetHealthResponse) GetHealth() []byte {
 }
 
 type GetEndRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The calling node, and its Raft term from after its reads began. The leader counts that like the answer to a
+	// heartbeat. Both are unset if the node may not vote yet.
+	WitnessId   string `protobuf:"bytes,1,opt,name=witness_id,json=witnessId,proto3" json:"witness_id,omitempty"`
+	WitnessTerm uint64 `protobuf:"varint,2,opt,name=witness_term,json=witnessTerm,proto3" json:"witness_term,omitempty"`
+	// The leader commits an empty entry first. A node needs one to purge its log after an erasure.
+	Barrier       bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -255,6 +261,27 @@ func (x *GetEndRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetEndRequest.ProtoReflect.Descriptor instead.
 func (*GetEndRequest) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetEndRequest) GetWitnessId() string {
+	if x != nil {
+		return x.WitnessId
+	}
+	return ""
+}
+
+func (x *GetEndRequest) GetWitnessTerm() uint64 {
+	if x != nil {
+		return x.WitnessTerm
+	}
+	return 0
+}
+
+func (x *GetEndRequest) GetBarrier() bool {
+	if x != nil {
+		return x.Barrier
+	}
+	return false
 }
 
 type GetEndResponse struct {
@@ -458,8 +485,12 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"\x0f\n" +
-	"\rGetEndRequest\"\xab\x01\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"k\n" +
+	"\rGetEndRequest\x12\x1d\n" +
+	"\n" +
+	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
+	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x18\n" +
+	"\abarrier\x18\x03 \x01(\bR\abarrier\"\xab\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12+\n" +
 	"\x11registers_version\x18\x02 \x01(\x04R\x10registersVersion\x12#\n" +

@@ -25,7 +25,7 @@ type delayed struct {
 func (d *delayed) Servers() []raft.Server                   { return nil }
 func (d *delayed) StoredIndex(members.Run) uint64           { return 0 }
 func (d *delayed) CheckLeader() error                       { return nil }
-func (d *delayed) ConfirmLeader(context.Context) error      { return nil }
+func (d *delayed) CommitBarrier(context.Context) error      { return nil }
 func (d *delayed) View() raftfsm.View                       { return raftfsm.View{} }
 func (d *delayed) Members() (members.List, <-chan struct{}) { return d.list, nil }
 func (d *delayed) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
@@ -133,7 +133,7 @@ func TestJoinWhileOriginalRuns(t *testing.T) {
 // deposed is a node that doesn't know yet that another one leads.
 type deposed struct{ answering }
 
-func (*deposed) ConfirmLeader(context.Context) error { return raft.ErrLeadershipLost }
+func (*deposed) CommitBarrier(context.Context) error { return raft.ErrLeadershipLost }
 
 // TestDeposedLeaderRefusesNobody checks that a node doesn't stop because of an outdated member list.
 func TestDeposedLeaderRefusesNobody(t *testing.T) {

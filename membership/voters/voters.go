@@ -62,8 +62,8 @@ type Raft interface {
 	IsElected() bool
 	// CheckLeader returns an error if this node isn't the leader or doesn't take commands yet.
 	CheckLeader() error
-	// ConfirmLeader returns an error unless a majority confirms that this node leads.
-	ConfirmLeader(context.Context) error
+	// CommitBarrier returns an error unless this node leads, and a majority stores its entries.
+	CommitBarrier(context.Context) error
 	// Commit commits an entry after all earlier ones, and returns its result. A nil entry is a barrier.
 	Commit(ctx context.Context, entry []byte) (raftfsm.Result, error)
 

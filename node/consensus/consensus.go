@@ -152,6 +152,7 @@ func (n *Node) Start() error {
 
 	in := newInbox(n.transport, n.options.Stable, n.running)
 	in.joinIndex = n.joinIndex
+	in.mayVote = n.mayVote
 	in.check = n.checkHistory
 	in.unique = n.options.Unique
 	in.leaderCommit = &n.leaderCommit
@@ -229,6 +230,7 @@ func (n *Node) Shutdown() {
 
 	n.committer.raftStopped()
 	<-n.answered
+	n.transport.confirmations.close()
 }
 
 // Abandon fails the entries in flight with failure.ErrUnknown. Call it if Shutdown hangs.

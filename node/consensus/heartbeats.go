@@ -25,6 +25,7 @@ type inbox struct {
 	// Older entries may list an earlier node with its ID as a voter, allowing a second majority; see SetJoinIndex.
 	joinIndex uint64
 	unique    <-chan struct{}      // closed when it is known that no other process runs as this node
+	mayVote   func() bool          // see Node.mayVote
 	check     func(raft.RPC) error // refuses a leader with another history; see Node.checkHistory
 	// leaderCommit is where the inbox notes the commit indexes that it gets.
 	leaderCommit *leaderCommit
@@ -53,6 +54,7 @@ func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Ra
 		raftTransport: t,
 		terms:         terms,
 		running:       running,
+		mayVote:       func() bool { return true },
 		check:         func(raft.RPC) error { return nil },
 		calls:         make(chan raft.RPC),
 		leaderCommit:  new(leaderCommit),
@@ -66,6 +68,7 @@ func (in inbox) Consumer() <-chan raft.RPC { return in.calls }
 // inbox passes calls to Raft until the transport is closed.
 func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 	in.Transport.SetHeartbeatHandler(func(call raft.RPC) {
+		call = in.abstain(call)
 		r := in.running()
 		term := call.Command.(*raft.AppendEntriesRequest).Term
 		follows := r != nil && r.State() == raft.Follower && r.CurrentTerm() == term
@@ -78,7 +81,7 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 		for {
 			select {
 			case call := <-in.Transport.Consumer():
-				in.pass(call)
+				in.pass(in.abstain(call))
 			case <-in.closed:
 				return
 			}

@@ -54,6 +54,13 @@ func (l *leadership) set(leader raft.ServerID, serving bool) {
 	l.changed = make(chan struct{})
 }
 
+// nextChange returns a channel that is closed when the result of leadership.now changes.
+func (l *leadership) nextChange() <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.changed
+}
+
 // await is like leadership.now, but waits for a leader if none is known.
 func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raft.ServerID, local bool) {
 	leader, local = l.now()
@@ -93,7 +100,7 @@ func (n *Node) AwaitLeader(ctx context.Context) (id raft.ServerID, local bool) {
 }
 
 // CheckLeader returns failure.ErrNotLeader if this node isn't the leader or doesn't take commands yet. It doesn't ask
-// other nodes; see ConfirmLeader.
+// other nodes; see ConfirmRead.
 func (n *Node) CheckLeader() error {
 	if _, leads := n.leadership.now(); !leads {
 		return failure.ErrNotLeader
@@ -101,12 +108,10 @@ func (n *Node) CheckLeader() error {
 	return nil
 }
 
-// ConfirmLeader returns nil if this node leads and has applied everything that was committed before the call. The node
-// can then answer for the cluster. Errors wrap failure.ErrUnavailable.
-//
-// It commits a barrier, which a deposed leader can't do. raft.VerifyLeader would be cheaper, but it counts replies to
-// heartbeats sent before the call. If the process was paused, another node may have been elected since those replies.
-func (n *Node) ConfirmLeader(ctx context.Context) error {
+// CommitBarrier returns nil if this node leads, and has committed and applied a barrier. Unlike ConfirmRead, it costs
+// each node a sync. In return, all earlier proposals have their results, and a majority is known to store entries.
+// Errors wrap failure.ErrUnavailable.
+func (n *Node) CommitBarrier(ctx context.Context) error {
 	if err := n.CheckLeader(); err != nil {
 		return err
 	}

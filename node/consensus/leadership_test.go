@@ -20,7 +20,7 @@ func TestDeposedLeaderIsNotConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := startNodes(t, 3, withFaultyTransport)
 		old, next := nodes[0], nodes[1]
-		old.must(old.ConfirmLeader(t.Context()))
+		old.must(old.ConfirmRead(t.Context()))
 
 		timeout := DefaultConfig().HeartbeatTimeout
 		arrival := time.Now().Add(timeout / 2)
@@ -41,7 +41,7 @@ func TestDeposedLeaderIsNotConfirmed(t *testing.T) {
 		next.publish(1)
 
 		old.must(old.CheckLeader()) // it hasn't noticed
-		if err := old.ConfirmLeader(t.Context()); !errors.Is(err, failure.ErrUnavailable) {
+		if err := old.ConfirmRead(t.Context()); !errors.Is(err, failure.ErrUnavailable) {
 			t.Errorf("confirming the deposed leader: got %v, want %v", err, failure.ErrUnavailable)
 		}
 	})

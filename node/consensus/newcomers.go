@@ -34,9 +34,16 @@ func (n *Node) SetJoinIndex(index uint64) { n.joinIndex = index }
 // Passive reports whether another process may still turn out to run as this node; see Options.Unique.
 func (n *Node) Passive() bool { return n.options.Unique != nil && !wait.Closed(n.options.Unique) }
 
-// allowElections allows elections once the log has the entry that added this node, and the node isn't passive.
+// mayVote reports whether the log has the entry that added this node, and the node isn't passive. Until then, another
+// process with its ID may have voted in a later term than this one knows.
+func (n *Node) mayVote() bool {
+	r := n.running()
+	return r != nil && r.LastIndex() >= n.joinIndex && !n.Passive()
+}
+
+// allowElections allows elections once the node may vote.
 func (n *Node) allowElections(ctx context.Context) error {
-	for n.running().LastIndex() < n.joinIndex || n.Passive() {
+	for !n.mayVote() {
 		if !wait.Sleep(ctx, joinCheck) {
 			return nil
 		}
@@ -61,6 +68,27 @@ func (in inbox) refuses(call raft.RPC) bool {
 
 	r := in.running()
 	return in.joinIndex > 0 && (r == nil || r.LastIndex() < in.joinIndex)
+}
+
+// abstain keeps a node that may not vote from confirming reads (see reads.go). It still answers heartbeats, because it
+// would get no entries otherwise, but without Success. Raft ignores that field of a heartbeat's answer.
+func (in inbox) abstain(call raft.RPC) raft.RPC {
+	if q, ok := call.Command.(*raft.AppendEntriesRequest); !ok || !isHeartbeat(q) || in.mayVote() {
+		return call
+	}
+
+	answers := make(chan raft.RPCResponse, 1)
+	go func() {
+		select {
+		case answer := <-answers:
+			if a, ok := answer.Response.(*raft.AppendEntriesResponse); ok {
+				a.Success = false
+			}
+			call.Respond(answer.Response, answer.Error)
+		case <-in.closed:
+		}
+	}()
+	return raft.RPC{Command: call.Command, RespChan: answers}
 }
 
 // decides reports whether the answer to a call can elect a leader or commit an entry. A passive node delays such calls.

@@ -66,8 +66,8 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 		}
 
 		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log
-		// would still hold the messages that retention deletes. Readers also keep adding barriers, which the state
-		// machine doesn't count.
+		// would still hold the messages that retention deletes. Clients can also keep adding barriers, which the
+		// state machine doesn't count.
 		applied := raftNode.AppliedIndex()
 		publishingStopped := entries > 0 && quiet > 0
 		paddingFillsDisk := int64(applied-covered)*EntryPadding > space.Free/2

@@ -398,10 +398,12 @@ func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.Hea
 }
 
 // LeaderEnd implements Peers.
-func (n *testNode) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error) {
+func (n *testNode) LeaderEnd(
+	ctx context.Context, leader raft.ServerID, q EndRequest,
+) (end, deletion, index uint64, err error) {
 	for _, m := range n.c.machines() {
 		if m.id == leader && m.replica != nil {
-			end, err = m.replica.AsLeader().End(ctx)
+			end, err = m.replica.AsLeader().End(ctx, q)
 			return end, m.replica.State().TrimPoints().Deletions().Last(), m.replica.State().View().Index, err
 		}
 	}

@@ -189,14 +189,14 @@ func TestFullLeaderTriesAll(t *testing.T) {
 	}
 }
 
-// TestBarriersOnFullDisk checks that a node truncates its log before the barriers of readers use up its reserve.
+// TestBarriersOnFullDisk checks that a node truncates its log before the barriers of clients use up its reserve.
 func TestBarriersOnFullDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.full(true)
 		for range n.free.Load() / consensus.EntryPadding {
 			pass(100 * time.Millisecond)
-			if _, err := n.replica.AsLeader().End(context.Background()); err != nil {
+			if err := n.replica.Raft().CommitBarrier(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 		}

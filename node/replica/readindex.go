@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/node/consensus"
 
 	"github.com/hashicorp/raft"
 )
@@ -27,11 +28,13 @@ type leaderEnd struct{ end, lastDeletion, index uint64 }
 // A read only joins a request that hasn't been sent yet. Suppose that the answer "7" is on its way, and the leader
 // acknowledges message 8. A read that begins now must see that message, so it needs the next request.
 type readIndexRequests struct {
-	life  context.Context // of the calls, so that no single read can cancel one
-	peers Peers
+	life    context.Context // of the calls, so that no single read can cancel one
+	peers   Peers
+	witness func() consensus.Witness
 
-	mu     sync.Mutex
-	newest *readIndexRequest
+	mu         sync.Mutex
+	newest     *readIndexRequest
+	highestEnd uint64 // of all answers
 }
 
 // readIndexRequest is one call of Peers.LeaderEnd.
@@ -83,7 +86,22 @@ func (rs *readIndexRequests) send(q, previous *readIndexRequest) {
 	q.sent = true
 	rs.mu.Unlock()
 
+	// No more reads can join, so the witness is valid for all of them.
+	request := EndRequest{Witness: rs.witness()}
 	ctx, cancel := context.WithTimeout(rs.life, endWait)
 	defer cancel()
-	q.answer.end, q.answer.lastDeletion, q.answer.index, q.err = rs.peers.LeaderEnd(ctx, q.leader)
+	q.answer.end, q.answer.lastDeletion, q.answer.index, q.err = rs.peers.LeaderEnd(ctx, q.leader, request)
+
+	if q.err == nil {
+		rs.mu.Lock()
+		defer rs.mu.Unlock()
+		rs.highestEnd = max(rs.highestEnd, q.answer.end)
+	}
+}
+
+// knowsCommitted reports whether an earlier answer has shown that the stream reaches a seq.
+func (rs *readIndexRequests) knowsCommitted(seq uint64) bool {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return seq <= rs.highestEnd
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/node/consensus"
 
 	"github.com/hashicorp/raft"
 )
@@ -22,7 +23,9 @@ type countingLeader struct {
 	asked atomic.Uint64
 }
 
-func (l *countingLeader) LeaderEnd(ctx context.Context, id raft.ServerID) (end, deletion, index uint64, err error) {
+func (l *countingLeader) LeaderEnd(
+	ctx context.Context, id raft.ServerID, _ EndRequest,
+) (end, deletion, index uint64, err error) {
 	number := l.asked.Add(1)
 	if id == "silent" {
 		<-ctx.Done()
@@ -31,11 +34,13 @@ func (l *countingLeader) LeaderEnd(ctx context.Context, id raft.ServerID) (end, 
 	return number, 0, 0, ctx.Err()
 }
 
+func noWitness() consensus.Witness { return consensus.Witness{} }
+
 // TestReadsShareLaterReadIndexRequests starts ten reads per round trip. Each follows a read that gives up.
 func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := new(countingLeader)
-		rs := &readIndexRequests{life: t.Context(), peers: leader}
+		rs := &readIndexRequests{life: t.Context(), peers: leader, witness: noWitness}
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 
@@ -63,7 +68,7 @@ func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 // TestReadIndexRequestToNewLeader checks that a read doesn't depend on the sent and unsent requests to the old leader.
 func TestReadIndexRequestToNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader)}
+		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader), witness: noWitness}
 		for range 2 {
 			rs.join("silent")
 			synctest.Wait()

@@ -91,8 +91,11 @@ type Peers interface {
 	Health(ctx context.Context, id raft.ServerID, leader voters.HealthRequest) (voters.Health, error)
 	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion, and the
 	// index of the last applied command.
-	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error)
+	LeaderEnd(ctx context.Context, leader raft.ServerID, q EndRequest) (end, deletion, index uint64, err error)
 }
+
+// EndRequest is the argument of Peers.LeaderEnd.
+type EndRequest = leader.EndRequest
 
 // Replica is the Raft state machine of one node, with its log and files. It is safe for concurrent use.
 type Replica struct {

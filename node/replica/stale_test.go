@@ -69,7 +69,7 @@ func TestStaleAfterBarriers(t *testing.T) {
 	inBubble(t, 2, nil, func(c *cluster) {
 		n := c.leader()
 		for range 3 {
-			if _, err := n.replica.AsLeader().End(context.Background()); err != nil {
+			if err := n.replica.Raft().CommitBarrier(context.Background()); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -12,8 +12,8 @@ import (
 )
 
 // This file makes reads linearizable on any node. The node asks the leader where the stream ends, and waits until it
-// has applied that much. The leader first proves that it still leads, by committing an entry (a barrier). Otherwise a
-// deposed leader could answer with an old end. A leader that is the only voter needs no proof for its own reads.
+// has applied that much. The leader first confirms that it still leads, because a deposed leader could answer with an
+// old end. node/consensus/reads.go explains how.
 
 const (
 	// arrivalWait is how long a reader waits for this node to catch up to a position. After that, the client tries
@@ -39,11 +39,8 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
-	if local && r.raft.ConfirmAlone(ctx) {
-		return r.fsm.End(), 0, nil
-	}
 	if local {
-		end, err = r.calls.End(ctx)
+		end, err = r.calls.End(ctx, EndRequest{})
 		return end, 0, err
 	}
 
@@ -60,14 +57,18 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 // commitBarrier makes the leader commit an entry. The purge of the log after an erasure can need one more applied
 // entry, which an idle cluster would never produce.
 func (r *Replica) commitBarrier(ctx context.Context) error {
-	if _, local := r.raft.Leader(); !local {
-		_, err := r.ClusterEnd(ctx) // the leader commits one before it answers another node
-		return err
+	leader, local := r.raft.AwaitLeader(ctx)
+	if leader == "" {
+		return errNoLeader
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
-	return r.raft.ConfirmLeader(ctx)
+	if local {
+		return r.raft.CommitBarrier(ctx)
+	}
+	_, _, _, err := r.env.Peers.LeaderEnd(ctx, leader, EndRequest{Barrier: true})
+	return err
 }
 
 // SyncCommands is like Sync, but also waits for the commands after the last message.
@@ -88,8 +89,8 @@ func (r *Replica) SyncCommands(ctx context.Context) error {
 // AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before
 // seq. It returns ErrUnavailable if the message exists but doesn't reach this node in time.
 func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
-	if seq <= r.fsm.End() {
-		return nil
+	if seq <= r.fsm.End() || r.readIndexRequests.knowsCommitted(seq) {
+		return r.AwaitCommitted(ctx, seq)
 	}
 
 	end, err := r.ClusterEnd(ctx)
@@ -98,6 +99,14 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	}
 	if seq > end {
 		return &subscription.BeyondEndError{After: seq, End: end}
+	}
+	return r.AwaitCommitted(ctx, seq)
+}
+
+// AwaitCommitted is like AwaitSeq for a seq that is known to exist, so it doesn't ask the leader.
+func (r *Replica) AwaitCommitted(ctx context.Context, seq uint64) error {
+	if seq <= r.fsm.End() {
+		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
@@ -116,7 +125,7 @@ func (r *Replica) Sync(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.AwaitSeq(ctx, end)
+	return r.AwaitCommitted(ctx, end)
 }
 
 // Snapshot returns a snapshot of the replicated state, with every change that was acknowledged before the call. If

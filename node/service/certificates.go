@@ -108,7 +108,7 @@ func (s *Caller) revokeCertificates(
 		return nil, err
 	}
 	// This fails on a follower, which then forwards the call. So the checks below see the leader's state.
-	if _, err := s.replica.AsLeader().End(ctx); err != nil {
+	if err := s.replica.Raft().ConfirmRead(ctx); err != nil {
 		return nil, err
 	}
 

@@ -30,7 +30,9 @@ type leaderLink struct {
 	index  atomic.Uint64 // of the leader's last command
 }
 
-func (l *leaderLink) LeaderEnd(context.Context, raft.ServerID) (end, lastDeletion, index uint64, err error) {
+func (l *leaderLink) LeaderEnd(
+	context.Context, raft.ServerID, replica.EndRequest,
+) (end, lastDeletion, index uint64, err error) {
 	if l.broken.Load() {
 		return 0, 0, 0, replica.ErrUnavailable
 	}

@@ -244,7 +244,7 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	had := b.End()
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout+applyWait)
 	defer cancel()
-	answer, err := GetEnd.atLeader(ctx, b.s.asNode(), &api.GetEndRequest{})
+	answer, err := b.s.leaderEnd(ctx)
 	if err != nil {
 		return 0, b.s.unavailable("the leader did not say where the stream ends: " + err.Error())
 	}
@@ -252,7 +252,7 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	if err := b.s.registers().Await(ctx, answer.RegistersVersion); err != nil {
 		return 0, b.s.toError(err)
 	}
-	return max(had, answer.ArrivalSeq), b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
+	return max(had, answer.ArrivalSeq), b.s.toError(b.s.replica.AwaitCommitted(ctx, answer.Seq))
 }
 
 // Watcher tells a caller when a read would find something; see tip.Watcher. It takes far less memory than a read.

@@ -44,7 +44,7 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 
 func (s *Caller) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api.ListQuotasResponse, error) {
 	// This fails on a follower, which then forwards the call. So the list has all acknowledged changes.
-	if _, err := s.replica.AsLeader().End(ctx); err != nil {
+	if err := s.replica.Raft().ConfirmRead(ctx); err != nil {
 		return nil, err
 	}
 	return &api.ListQuotasResponse{Quotas: s.quotas()}, nil

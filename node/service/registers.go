@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/replica"
 	"chorale/node/replica/registers"
@@ -28,7 +27,7 @@ func (s *core) registers() registers.Table {
 func (s *core) leaderVersion(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	end, err := GetEnd.atLeader(ctx, s.asNode(), &api.GetEndRequest{})
+	end, err := s.leaderEnd(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("%w: the leader did not confirm the state of the groups: %w", replica.ErrUnavailable, err)
 	}

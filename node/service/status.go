@@ -8,20 +8,24 @@ import (
 	"chorale/api"
 	"chorale/membership/voters"
 	"chorale/node/admission"
+	"chorale/node/consensus"
 	"chorale/node/replica"
 	"chorale/node/status"
+
+	"github.com/hashicorp/raft"
 )
 
 // getEnd tells another node how far the leader has got. That node waits until it has applied as much, and then has all
 // that was acknowledged before its request. This is Raft's read index.
-func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
+func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndResponse, error) {
 	if err := s.replica.Raft().CheckLeader(); err != nil {
 		return nil, err
 	}
 
 	state := s.replica.State()
 	arrival := state.End() // without what is committed while End confirms that this node still leads
-	end, err := s.replica.AsLeader().End(ctx)
+	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Term: q.WitnessTerm}
+	end, err := s.replica.AsLeader().End(ctx, replica.EndRequest{Witness: witness, Barrier: q.Barrier})
 	if err != nil {
 		return nil, err
 	}
@@ -30,6 +34,12 @@ func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndRes
 		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Last(),
 		ArrivalSeq: arrival, Index: state.View().Index,
 	}, nil
+}
+
+// leaderEnd calls getEnd at the leader, for a read that has begun on this node.
+func (s *core) leaderEnd(ctx context.Context) (*api.GetEndResponse, error) {
+	w := s.replica.Raft().Witness()
+	return GetEnd.atLeader(ctx, s.asNode(), &api.GetEndRequest{WitnessId: string(w.ID), WitnessTerm: w.Term})
 }
 
 // getHealth answers the leader's health request. The field Clock has the whole request, as JSON.

@@ -105,7 +105,7 @@ func (s *Caller) revokeToken(ctx context.Context, q *api.TokenName) (*api.Revoke
 
 func (s *Caller) listTokens(ctx context.Context, _ *api.ListTokensRequest) (*api.ListTokensResponse, error) {
 	// This fails on a follower, which then forwards the call. So the list has all acknowledged changes.
-	if _, err := s.replica.AsLeader().End(ctx); err != nil {
+	if err := s.replica.Raft().ConfirmRead(ctx); err != nil {
 		return nil, err
 	}
 

@@ -21,8 +21,8 @@ import (
 // Calls are the requests that only the leader can answer. On other nodes, each method returns failure.ErrNotLeader.
 // It is safe for concurrent use.
 //
-// A read calls ConfirmLeader, which commits a barrier: a deposed leader could otherwise answer from an old state.
-// CheckLeader commits nothing. It is enough before a write, whose own commit is the proof.
+// A read calls ConfirmRead, which asks a majority: a deposed leader could otherwise answer from an old state.
+// CheckLeader asks no other node. It is enough before a write, whose own commit is the proof.
 type Calls struct {
 	raft   *consensus.Node
 	duties *Duties
@@ -51,7 +51,7 @@ type RetentionStatus struct {
 
 // Retention returns the retention status, including all changes committed before the call.
 func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.ConfirmRead(ctx); err != nil {
 		return RetentionStatus{}, err
 	}
 
@@ -72,7 +72,7 @@ func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
 
 // Preview returns what a policy would delete now.
 func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Deletion, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.ConfirmRead(ctx); err != nil {
 		return expiry.Deletion{}, err
 	}
 	d, err := c.duties.expirer().Preview(ctx, policy)
@@ -118,10 +118,10 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 // configure commits a command that changes the retention, rules or settings of the cluster.
 //
 // A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
-// cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is
+// cancellation then arrives right after it. Committing a barrier first leaves time for that, so the old change is
 // dropped. A change of retention with a version doesn't depend on that.
 func (c *Calls) configure(ctx context.Context, command any) error {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.CommitBarrier(ctx); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
@@ -144,7 +144,7 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 // Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in
 // flight.
 func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.CommitBarrier(ctx); err != nil {
 		return raftfsm.Producer{}, err
 	}
 	p, _ := c.state.Producer(id)
@@ -214,9 +214,22 @@ func (c *Calls) CheckDisks(bytes int) error {
 	return c.duties.CheckDisks(bytes)
 }
 
-// End returns the end of the stream, which covers everything that was acknowledged before the call.
-func (c *Calls) End(ctx context.Context) (uint64, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+// EndRequest is how another node asks for the end of the stream.
+type EndRequest struct {
+	// Witness can save the leader a round trip.
+	Witness consensus.Witness
+	// Barrier makes the leader commit an entry first. Reads don't need that.
+	Barrier bool
+}
+
+// End returns the end of the stream, which covers everything that was acknowledged before the request was made.
+func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
+	if q.Barrier {
+		err = c.raft.CommitBarrier(ctx)
+	} else {
+		err = c.raft.ConfirmReadOf(ctx, q.Witness)
+	}
+	if err != nil {
 		return 0, err
 	}
 	return c.state.End(), nil

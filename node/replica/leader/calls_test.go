@@ -75,7 +75,7 @@ func errorOf[V any](_ V, err error) error { return err }
 
 // reads has the calls that answer from the leader's own state.
 var reads = map[string]func(context.Context, *Calls) error{
-	"End":       func(ctx context.Context, c *Calls) error { return errorOf(c.End(ctx)) },
+	"End":       func(ctx context.Context, c *Calls) error { return errorOf(c.End(ctx, EndRequest{})) },
 	"Retention": func(ctx context.Context, c *Calls) error { return errorOf(c.Retention(ctx)) },
 	"Producer":  func(ctx context.Context, c *Calls) error { return errorOf(c.Producer(ctx, message.ProducerID{1})) },
 	"Preview":   func(ctx context.Context, c *Calls) error { return errorOf(c.Preview(ctx, retention.Rule{Filter: "a"})) },
@@ -147,6 +147,6 @@ func TestOperatorActsOnFullDisks(t *testing.T) {
 
 		must.OK(t, leader.Audit(t.Context(), []byte("{}")))
 		must.OK(t, errorOf(leader.Delete(t.Context(), raftfsm.Delete{Filter: "a", Announce: true})))
-		must.Equal(t, must.Get(leader.End(t.Context())), 2)
+		must.Equal(t, must.Get(leader.End(t.Context(), EndRequest{})), 2)
 	})
 }

@@ -19,7 +19,7 @@ import (
 // PreviewDeletion returns what a command would delete now. It ignores the command's AsOf, the seq that keeps a retry
 // from deleting again.
 func (c *Calls) PreviewDeletion(ctx context.Context, command raftfsm.Delete) (expiry.Victims, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.ConfirmRead(ctx); err != nil {
 		return expiry.Victims{}, err
 	}
 	return c.duties.expirer().PreviewDeletion(ctx, command)

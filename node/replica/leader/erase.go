@@ -21,7 +21,7 @@ type ErasureStatus struct {
 
 // Erasures returns the status of erasures, including all that were accepted before the call.
 func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
+	if err := c.raft.ConfirmRead(ctx); err != nil {
 		return ErasureStatus{}, err
 	}
 	all, err := c.duties.Erasures.Status(ctx)

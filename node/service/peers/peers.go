@@ -229,12 +229,16 @@ func (p *Peers) Health(
 }
 
 // LeaderEnd implements replica.Peers.
-func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error) {
+func (p *Peers) LeaderEnd(
+	ctx context.Context, leader raft.ServerID, q replica.EndRequest,
+) (end, deletion, index uint64, err error) {
 	n, err := p.peer(leader)
 	if err != nil {
 		return 0, 0, 0, err
 	}
-	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, &api.GetEndRequest{})
+
+	request := &api.GetEndRequest{WitnessId: string(q.Witness.ID), WitnessTerm: q.Witness.Term, Barrier: q.Barrier}
+	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, request)
 	return r.GetSeq(), r.GetLastDeletion(), r.GetIndex(), err
 }
 

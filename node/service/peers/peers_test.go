@@ -332,7 +332,7 @@ func TestAddressChange(t *testing.T) {
 	address := d.addresses["a"]
 	for _, at := range []string{"127.0.0.1:1", address} {
 		d.addresses["a"] = at
-		end, _, _, err := p.LeaderEnd(t.Context(), "a")
+		end, _, _, err := p.LeaderEnd(t.Context(), "a", replica.EndRequest{})
 		if at == address && (err != nil || end != 7) || at != address && err == nil {
 			t.Errorf("%s: %d, %v", at, end, err)
 		}

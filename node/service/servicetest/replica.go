@@ -234,6 +234,6 @@ func (NoPeers) Health(context.Context, raft.ServerID, voters.HealthRequest) (vot
 }
 
 // LeaderEnd implements replica.Peers.
-func (NoPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, uint64, uint64, error) {
+func (NoPeers) LeaderEnd(context.Context, raft.ServerID, replica.EndRequest) (uint64, uint64, uint64, error) {
 	return 0, 0, 0, errAlone
 }
