@@ -52,6 +52,13 @@ func (n *Node) Explain(
 	}
 	defer sub.Close()
 
+	// A follower may not have the end yet. A read would wait for it, so the explanation must include it.
+	if q.UntilSeq == 0 {
+		if err := n.Replica.AwaitSeq(ctx, sub.Until); err != nil {
+			return err
+		}
+	}
+
 	x := explanation{
 		withSizes: withSizes,
 		allowed:   allowed,

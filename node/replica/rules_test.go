@@ -32,6 +32,7 @@ func (n *testNode) left(filter string) (seqs []uint64, bytes int) {
 		n.c.t.Fatal(err)
 	}
 	defer s.Close()
+	n.c.succeeds(n.replica.AwaitSeq(context.Background(), s.Until))
 	var told segments.Amount
 	if err := s.Explain(func(p recovery.Part) error { told = told.Plus(p.Messages); return nil }); err != nil {
 		n.c.t.Fatal(err)
