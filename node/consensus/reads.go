@@ -39,17 +39,17 @@ import (
 //     and neither do repeats, because each voter counts once.
 //   - A new term. A commits entry 9 and fails. B wins with entry 9 in its log, but with commit index 8. B's first entry
 //     follows all that earlier leaders have committed, which is why condition 1 waits for it.
-//   - Transfers. The successor doesn't wait for a timeout, which would break a lease. But it needs a majority's votes in
-//     a later term, like any other candidate.
+//   - Transfers. The successor doesn't wait for a timeout, which would break a lease. But it needs a majority's votes
+//     in a later term, like any other candidate.
 //   - Changes of the voters. The leader counts in its newest configuration, from after the read began. Raft changes one
 //     voter at a time, and only after it has committed the previous change and an entry of the term. The next leader
 //     has all committed entries. So it was elected in that configuration, or in one that differs by one voter. Their
 //     majorities still share a voter. A leader that is giving up its vote doesn't count itself.
 //   - Non-voters. An election doesn't need them, so their terms prove nothing. They never count.
-//   - Reused IDs. B votes in term 6, and is replaced by an empty node with its ID. That node would accept a heartbeat of
-//     term 5, as if B's term had fallen. So a node confirms nothing until it has the entry that added it (mayVote). If a
-//     later leader wrote that entry, the node then has a later term. If A or an earlier leader wrote it, the old B was
-//     removed first, and had no part in replacing A.
+//   - Reused IDs. B votes in term 6, and is replaced by an empty node with its ID. That node would accept a heartbeat
+//     of term 5, as if B's term had fallen. So a node confirms nothing until it has the entry that added it (mayVote).
+//     If a later leader wrote that entry, the node then has a later term. If A or an earlier leader wrote it, the old B
+//     was removed first, and had no part in replacing A.
 //   - Copies of a data directory. A copy has an old term, too. It confirms nothing for as long as it may not vote.
 //
 // Tests: reads_test.go has these cases, and the simulation checks loads on all nodes (jepsen/sim/loads.go).

@@ -57,7 +57,7 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 // commitBarrier makes the leader commit an entry. The purge of the log after an erasure can need one more applied
 // entry, which an idle cluster would never produce.
 func (r *Replica) commitBarrier(ctx context.Context) error {
-	leader, local := r.raft.AwaitLeader(ctx)
+	leader, local := r.raft.Leader()
 	if leader == "" {
 		return errNoLeader
 	}
