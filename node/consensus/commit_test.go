@@ -115,7 +115,7 @@ func TestNextEntry(t *testing.T) {
 			if waits := len(taken) == 0; waits != c.waits {
 				t.Errorf("%s: waits for the pending entry: %v, want %v", c.what, waits, c.waits)
 			}
-			k.finish()
+			k.finish(nil)
 			if got := <-taken; got != c.want {
 				t.Errorf("%s: the entry has %d proposals, want %d", c.what, got, c.want)
 			}
@@ -136,4 +136,24 @@ func TestMalformedEntryIsNotProposed(t *testing.T) {
 			t.Errorf("%q%q: got %v, want a refusal", p.batch, p.command, err)
 		}
 	}
+}
+
+// TestLoadDependsOnTheDisk forms an entry 20 ms after the previous one.
+func TestLoadDependsOnTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCommitter(nil, nil, nil)
+		time.Sleep(20 * time.Millisecond)
+		for _, x := range []struct {
+			messages int
+			write    time.Duration
+			crowded  bool
+		}{
+			{5, time.Millisecond, false}, {5, 10 * time.Millisecond, true}, {50, 0, true}, {1, time.Second, false},
+		} {
+			c.writeTime.Store(int64(x.write))
+			if got := c.isCrowded(x.messages); got != x.crowded {
+				t.Errorf("%+v: got %v", x, got)
+			}
+		}
+	})
 }

@@ -115,6 +115,7 @@ func New(o Options) *Node {
 	n.transport.replicates = n.replicates
 
 	n.committer = newCommitter(o.Now, o.Fail, n.transport.commit)
+	n.committer.writeTime = &n.transport.writeTime
 	return n
 }
 
