@@ -3,6 +3,7 @@ package voters
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +20,8 @@ type Quorum struct {
 	Unhealthy []string `json:",omitempty"`
 	// Silent lists the members that don't answer, including those without a vote.
 	Silent []raft.ServerID `json:",omitempty"`
+	// MajoritySeq is the highest seq that more than half of the members have applied, including those without a vote.
+	MajoritySeq uint64 `json:",omitzero"`
 }
 
 // Healthy returns how many voters could carry on.
@@ -47,7 +50,7 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 		v = v.withAliveOnly(running)
 	}
 
-	q := Quorum{Voters: len(v.voters), Unhealthy: v.unhealthyVoters("")}
+	q := Quorum{Voters: len(v.voters), Unhealthy: v.unhealthyVoters(""), MajoritySeq: v.majoritySeq()}
 	unhealthy := make(map[raft.ServerID]string)
 	for _, s := range v.servers {
 		unhealthy[s.ID] = v.unhealthy(s)
@@ -61,6 +64,21 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 	vs.quorum = q
 	vs.unhealthy = unhealthy
 	vs.counted = v.now
+}
+
+// majoritySeq returns Quorum.MajoritySeq. A silent member counts with its last report, because it can't take the
+// clients of a slow one.
+func (v view) majoritySeq() uint64 {
+	var seqs []uint64
+	for _, s := range v.servers {
+		seqs = append(seqs, v.reports[s.ID].LastSeq)
+	}
+	if len(seqs) == 0 {
+		return 0
+	}
+
+	slices.Sort(seqs)
+	return seqs[(len(seqs)-1)/2]
 }
 
 // Unhealthy says why a member wasn't healthy when this leader counted its Quorum, or returns "" if it was.

@@ -146,6 +146,13 @@ func (d *stream) run(ctx context.Context) error {
 			return readErr
 		}
 
+		// A node that is behind the others still has messages to send, so the subscription may never become idle.
+		if d.node.Replica.Behind() {
+			if err := d.node.Readable(d.allowStale); err != nil {
+				return err
+			}
+		}
+
 		if queueNow && !d.behind {
 			if err := d.awaitPermit(ctx, d.live); err != nil {
 				return err

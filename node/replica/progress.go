@@ -43,6 +43,8 @@ type progress struct {
 	lastRequest atomic.Pointer[lastHealthRequest]
 	// due is this node's commit index lagChecks ago. If this node leads, a follower that hasn't applied it lags.
 	due atomic.Uint64
+	// behind is the latest result of lagMeter.check.
+	behind atomic.Bool
 
 	// These count the checks for which a condition has lasted.
 	stalled    atomic.Int64 // batches waited or failed, and none was answered
@@ -72,12 +74,15 @@ func (r *Replica) watchProgress(ctx context.Context) error {
 	var commits [lagChecks]uint64
 	var lastAnswered, lastFailed, lastEnd uint64
 	var lastAttempt int
+	var lag lagMeter
 	var seen map[problemKey]bool
 
 	tick := time.Tick(checkEvery)
 	for check := 1; wait.For(ctx, tick); check++ {
 		p.due.Store(commits[check%lagChecks])
 		commits[check%lagChecks] = r.raft.CommitIndex()
+		majoritySeq := r.leaderHealthRequest().Quorum.MajoritySeq
+		p.behind.Store(lag.check(r.fsm.End(), majoritySeq))
 
 		accepted, answered, failed := p.accepted.Load(), p.answered.Load(), p.failed.Load()
 		switch {

@@ -118,6 +118,9 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 	case d > contactWait:
 		const why = "no contact with a leader for %v: check that it can reach a majority of the voters"
 		return status.NotReady(status.NoLeader, fmt.Sprintf(why, d.Round(time.Second)))
+	case r.Behind():
+		const why = "it has fallen more than %v behind the other nodes: check its disk, its processors and its network"
+		return status.NotReady(status.Behind, fmt.Sprintf(why, lagChecks*checkEvery))
 	}
 	return status.Readiness{}
 }

@@ -28,6 +28,7 @@ const (
 	Passive           // another process may run as this node
 	NoLeader          // it knows no leader, or has lost contact
 	CatchingUp        // it is applying the log or fetching files, for the first time since its start
+	Behind            // it lacks messages that most members had many seconds ago
 
 	// With these reasons, the node serves the requests that it can. It still reports them, so that clients prefer other
 	// nodes, and a rolling restart doesn't stop the next one yet.
