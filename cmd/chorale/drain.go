@@ -81,7 +81,7 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 	}
 
 	// Docker or Kubernetes can restart the node between two polls, so its port may never be seen closed. The node has
-	// restarted if it answers and no longer drains, or if gossip shows it alive after it had left.
+	// restarted if it answers and no longer drains, or if it is alive after it had left.
 	left, restarted := false, false
 	err = poll(ctx, endTimeout, func(ctx context.Context) bool {
 		if direct {
@@ -111,26 +111,43 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 	return m.report(cmd, id, "has stopped. It is still a member")
 }
 
-// checkRuns returns an error unless the cluster knows a running node with this ID.
+// checkRuns returns an error if a node is unknown, or doesn't answer the leader. Being unhealthy in another way is no
+// obstacle: it is a common reason for a drain. Without a leader, the node itself decides.
 func checkRuns(ctx context.Context, c *client.Client, id string) error {
-	list, err := admin.New(c).Members(ctx)
-	if err != nil {
-		return err
-	}
+	// A new leader, or the leader of a node that has just started, needs a moment to ask it.
+	const patience, pause = 2 * time.Second, 100 * time.Millisecond
 
-	i := slices.IndexFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id })
-	switch {
-	case i < 0:
-		return fmt.Errorf("node %s is unknown: see chorale members list", id)
-	case !isAlive(list, id):
-		return fmt.Errorf("node %s isn't running (gossip: %s)", id, list.Members[i].Gossip)
+	for end := time.Now().Add(patience); ; {
+		list, err := admin.New(c).Members(ctx)
+		if err != nil {
+			return err
+		}
+
+		i := slices.IndexFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id })
+		switch {
+		case i < 0:
+			return fmt.Errorf("node %s is unknown: see chorale members list", id)
+		case list.LeaderId == "" || list.Members[i].Heard:
+			return nil
+		case time.Now().After(end):
+			return fmt.Errorf("node %s doesn't answer the leader: if it is running, add its address to --addr", id)
+		case !wait.Sleep(ctx, pause):
+			return ctx.Err()
+		}
 	}
-	return nil
 }
 
-// isAlive reports whether gossip says that a node's process runs.
+// isAlive reports whether the list has a node whose process may be running.
 func isAlive(list *api.ListMembersResponse, id string) bool {
-	return slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
+	return slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && mayRun(m) })
+}
+
+// mayRun reports whether a member's process may be running. Health can't tell when a process exits, because a node
+// stops reporting as soon as it begins to shut down. So what the node itself announces by gossip counts. Silence in
+// gossip doesn't, because a firewall can cause it.
+func mayRun(m *api.Member) bool {
+	announcedExit := m.Gossip == "left" || m.Gossip == "drained"
+	return m.Gossip == "alive" || (m.Heard && !announcedExit)
 }
 
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the

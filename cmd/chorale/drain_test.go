@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"chorale/api"
 	"chorale/client"
 )
 
@@ -22,5 +23,17 @@ func TestHasEnded(t *testing.T) {
 	defer cancel()
 	if hasEnded(expired, c, "a", closed) {
 		t.Error("got true, although both checks timed out")
+	}
+}
+
+// TestMayRun checks that a node which answers the leader runs, unless it has announced its exit.
+func TestMayRun(t *testing.T) {
+	for gossip, want := range map[string]bool{"dead": true, "unknown": true, "left": false, "drained": false} {
+		if got := mayRun(&api.Member{Gossip: gossip, Heard: true}); got != want {
+			t.Errorf("%s, and answers: got %v", gossip, got)
+		}
+		if mayRun(&api.Member{Gossip: gossip}) {
+			t.Errorf("%s, and silent: got true", gossip)
+		}
 	}
 }

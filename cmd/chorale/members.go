@@ -167,7 +167,7 @@ func removalOf(id string, list *api.ListMembersResponse) (r removal, member bool
 		switch {
 		case m.NodeId == id:
 			r.Role = roleOf(m)
-			r.Runs = m.Gossip == "alive"
+			r.Runs = mayRun(m)
 			member = m.Role != api.Member_NONE && m.DesiredRole != api.Member_NONE
 		case m.Role == api.Member_VOTER && m.DesiredRole == api.Member_VOTER:
 			r.Voters = append(r.Voters, m.NodeId)
