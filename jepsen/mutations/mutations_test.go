@@ -153,10 +153,12 @@ func plant(t *testing.T, patches map[string][]fixed.Edit) (all []fixed.Edit, fla
 	for _, name := range slices.Sorted(maps.Keys(patches)) {
 		edits := slices.Clone(patches[name])
 		flags = append(flags, replaceLibrary(t, edits)...)
-		dir := filepath.Dir(edits[0].File)
-		added := fixed.Edit{File: filepath.Join(dir, "planted.go"), New: fmt.Sprintf(plantedFile, filepath.Base(dir))}
-		if !slices.Contains(all, added) {
-			all = append(all, added)
+		for _, e := range edits {
+			dir := filepath.Dir(e.File)
+			added := fixed.Edit{File: filepath.Join(dir, "planted.go"), New: fmt.Sprintf(plantedFile, filepath.Base(dir))}
+			if !slices.Contains(all, added) {
+				all = append(all, added)
+			}
 		}
 		all = append(all, edits...)
 	}

@@ -65,7 +65,8 @@ type world struct {
 }
 
 // cluster holds the simulated machines and records everything that happens to them. A run has a main cluster. The
-// target of its mirror, and what is restored from its backups, are further clusters with one machine each.
+// target of its mirror, and what is restored from its backups, are further clusters with one machine each. A
+// loadDrill has its own, too.
 type cluster struct {
 	*world
 	site   string // where the machines are
@@ -152,8 +153,8 @@ type process struct {
 	recheck  wait.Signal
 	identity atomic.Pointer[membership.Identity] // as it is on disk
 	// Only the joiner uses these.
-	meta  membership.Meta // what this process has announced
-	heard [nodes]rumour   // by machine
+	meta  membership.Meta    // what this process has announced
+	heard [drillNodes]rumour // by machine
 
 	life  context.Context // canceled when the process is stopped or killed
 	kill  context.CancelFunc
@@ -178,7 +179,7 @@ func newCluster(o Options) *cluster {
 func (w *world) cluster(site string, machines int, p plan) *cluster {
 	w.clusters++
 	c := &cluster{
-		world: w, site: site, number: w.clusters, plan: p, net: wire.New(nodes, w.seed),
+		world: w, site: site, number: w.clusters, plan: p, net: wire.New(max(nodes, machines), w.seed),
 		ledger: ledger.New(machines, p.outcomes), known: map[string]uint64{},
 	}
 	c.clients = c.net.Clients()

@@ -10,7 +10,7 @@ import (
 // of another machine only while packets from that machine reach it; see process.Gossip. It is safe for concurrent use.
 type gossip struct {
 	mu      sync.Mutex
-	records [nodes]rumour
+	records [drillNodes]rumour
 	changed chan struct{} // closed at the next change
 }
 
@@ -36,7 +36,7 @@ func (g *gossip) announce(r rumour) {
 }
 
 // read returns the record of each machine, and a channel that is closed when one changes.
-func (g *gossip) read() ([nodes]rumour, <-chan struct{}) {
+func (g *gossip) read() ([drillNodes]rumour, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.records, g.changed
@@ -50,7 +50,7 @@ func (p *process) Gossip() (membership.GossipView, <-chan struct{}) {
 	c := p.m.c
 	records, changed := c.gossip.read()
 	var alive, dead []membership.Member
-	for i, newest := range records {
+	for i, newest := range records[:len(c.machines)] {
 		reachable := !c.net.IsCut(i, p.m.index)
 		if reachable {
 			p.heard[i] = newest

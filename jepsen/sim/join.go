@@ -59,7 +59,7 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	m.c.sawIf(id.Bootstrapping() && !s.HasData, "an initial member restarted before it had data")
 	m.c.sawIf(id.Joining, "a node restarted while it was joining")
 
-	run := members.Run(1 + 2*(p.start*nodes+m.index)) // real nodes use random numbers
+	run := members.Run(1 + 2*(p.start*drillNodes+m.index)) // real nodes use random numbers
 	if m.copied {
 		run++
 	}

@@ -66,7 +66,7 @@ func (d directory) Hello(to raft.ServerID) handshake.Hello {
 // Others implements peers.Directory.
 func (d directory) Others() (out []raft.ServerID) {
 	for i := 1; i < len(d.c.machines); i++ {
-		out = append(out, serverID(d.c.machines[(d.index+i)%nodes].name))
+		out = append(out, serverID(d.c.machines[(d.index+i)%len(d.c.machines)].name))
 	}
 	return out
 }

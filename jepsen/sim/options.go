@@ -60,6 +60,7 @@ type plan struct {
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
 	leaderLeaves bool
 	copied       bool // at the end, a process starts on a copy of a data directory
+	loadDrill    bool // at the end, another cluster runs a loadDrill
 
 	retainEvery    time.Duration // the longest time between two changes of the retention
 	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
@@ -153,6 +154,7 @@ func newPlan(rng *rand.Rand) plan {
 		p.quotas = append(p.quotas, pick(rng, uint64(noQuota), noQuota, 4<<10, 16<<10))
 	}
 	p.topicsPerEntry = pick(rng, 2, 4, 16, raftfsm.DefaultTopicsPerEntry)
+	p.loadDrill = rng.IntN(3) == 0
 	return p
 }
 

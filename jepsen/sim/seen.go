@@ -54,7 +54,7 @@ var events = []string{
 	"an input became a dead letter", "a dead letter was erased", "a topic moved to another slot",
 	"the filters of a group were rolled back", "a group skipped a message", "a group skipped a gap",
 	"a will and a retained message were erased",
-	"erasures had a short deadline for groups",
+	"erasures had a short deadline for groups", "a replaced leader got loads",
 }
 
 // saw records an event.

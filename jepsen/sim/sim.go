@@ -94,6 +94,10 @@ func Run(o Options) Report {
 	c.checkIdentities()
 
 	views, oldest := c.shutDown()
+	if c.plan.loadDrill {
+		c.drillLoads()
+	}
+
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// After this sleep, synctest reports any remaining goroutine as a leak.
 	time.Sleep(2 * lingering)
@@ -180,6 +184,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 		clients.Go(func() { c.probe(ctx, i) })
 	}
 	clients.Go(func() { c.traveller().run(ctx) })
+	clients.Go(func() { c.loadEverywhere(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
 	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
 
