@@ -40,6 +40,7 @@ type cluster struct {
 	jump             atomic.Int64  // of the clocks, in ns
 	unhandled        atomic.Bool   // all slots have unhandled messages
 	unreadable       atomic.Bool   // the nodes can't find that out
+	stalled          atomic.Bool   // barriers fail, but reads succeed
 	end              atomic.Uint64 // of the stream
 
 	mu       sync.Mutex
@@ -82,7 +83,7 @@ func newFSM(t *testing.T) *raftfsm.FSM {
 
 func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 	return New(Options{
-		Node: id, Write: c.write, Deletions: state,
+		Node: id, Write: c.write, Barrier: c.barrier, Deletions: state,
 		Now:    func() time.Time { return time.Now().Add(time.Duration(c.jump.Load())) },
 		Uptime: func() time.Duration { return 0 },
 		End:    func(context.Context) (uint64, error) { return c.end.Load(), nil },
@@ -113,6 +114,13 @@ func (c *cluster) write(_ context.Context, entries []message.Entry) (raftfsm.Out
 		return raftfsm.Outcome{}, r.Err
 	}
 	return r.Outcomes[0][0], nil
+}
+
+func (c *cluster) barrier(context.Context) error {
+	if c.stalled.Load() {
+		return context.DeadlineExceeded
+	}
+	return nil
 }
 
 func anybody(Group) error { return nil }

@@ -54,6 +54,8 @@ type Options struct {
 	Write Write
 	// End returns a seq that includes all messages acknowledged before the call.
 	End func(context.Context) (uint64, error)
+	// Barrier waits for the writes that the leader has accepted. It fails unless the cluster stores an entry in time.
+	Barrier func(context.Context) error
 	// Now returns the cluster's time.
 	Now func() time.Time
 	// Uptime returns the cluster's uptime, which doesn't jump with the clocks.

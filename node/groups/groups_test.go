@@ -172,6 +172,24 @@ func TestSilentMemberIsRemoved(t *testing.T) {
 	})
 }
 
+// TestMemberOutlastsWriteStall checks that a member isn't removed while the cluster couldn't store its commits.
+func TestMemberOutlastsWriteStall(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		a := c.join(c.follower, "a", nil)
+		a.expect(moment, "0:Leased@0")
+
+		c.stalled.Store(true)
+		c.unhandled.Store(true)
+		time.Sleep(2 * DefaultTimeout)
+		if len(a.ended) > 0 {
+			c.t.Fatalf("during the stall: %v", <-a.ended)
+		}
+
+		c.stalled.Store(false)
+		c.wantError("a member that stays silent", <-a.ended, ErrRemoved)
+	})
+}
+
 // TestMemberBehindItsMessages is about a member that commits one slot, and hasn't yet read that it has another one.
 func TestMemberBehindItsMessages(t *testing.T) {
 	renew := func(c *cluster, a *client) error {

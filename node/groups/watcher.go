@@ -201,7 +201,8 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 	}
 
 	// The member may have been unable to commit because the cluster was down, or this node may have missed the commit.
-	if w.m.groups.Sync(ctx) != nil {
+	// Sync alone wouldn't tell, because reads succeed while the commit waits for slow disks.
+	if w.m.groups.o.Barrier(ctx) != nil || w.m.groups.Sync(ctx) != nil {
 		w.evictAt = time.Time{}
 		w.quietSince = time.Now()
 		return nil

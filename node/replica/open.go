@@ -277,7 +277,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 		Raft:     r.raft,
 		Root:     r.watchdog.Files(r.env.Files),
 		PurgeTip: r.warmUp.purge,
-		Barrier:  r.commitBarrier,
+		Barrier:  r.CommitBarrier,
 		CaughtUp: r.caughtUp.Done(),
 		Log:      r.log,
 	}

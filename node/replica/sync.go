@@ -54,9 +54,9 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 	return answer.end, answer.index, nil
 }
 
-// commitBarrier makes the leader commit an entry. The purge of the log after an erasure can need one more applied
-// entry, which an idle cluster would never produce.
-func (r *Replica) commitBarrier(ctx context.Context) error {
+// CommitBarrier makes the leader commit an entry. Unlike a read, that shows that the cluster can store entries. The
+// purge of the log after an erasure can also need one more applied entry, which an idle cluster would never produce.
+func (r *Replica) CommitBarrier(ctx context.Context) error {
 	leader, local := r.raft.Leader()
 	if leader == "" {
 		return errNoLeader

@@ -29,6 +29,7 @@ func (s *core) newGroups() *groups.Groups {
 		Deletions: s.replica.State(),
 		Write:     s.asNode().writeAtomic,
 		End:       s.replica.ClusterEnd,
+		Barrier:   s.replica.CommitBarrier,
 		Now:       s.replica.Clock().Time,
 		Uptime: func() time.Duration {
 			if clock := s.replica.Clock(); clock.Known() {
