@@ -227,7 +227,9 @@ type GetEndRequest struct {
 	// heartbeat. Both are unset if the node may not vote yet.
 	WitnessId   string `protobuf:"bytes,1,opt,name=witness_id,json=witnessId,proto3" json:"witness_id,omitempty"`
 	WitnessTerm uint64 `protobuf:"varint,2,opt,name=witness_term,json=witnessTerm,proto3" json:"witness_term,omitempty"`
-	// The leader commits an empty entry first. A node needs one to purge its log after an erasure.
+	// The random ID of this start of the calling node.
+	WitnessRun uint64 `protobuf:"varint,4,opt,name=witness_run,json=witnessRun,proto3" json:"witness_run,omitempty"`
+	// The leader commits an empty entry first. Reads don't need that.
 	Barrier       bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -273,6 +275,13 @@ func (x *GetEndRequest) GetWitnessId() string {
 func (x *GetEndRequest) GetWitnessTerm() uint64 {
 	if x != nil {
 		return x.WitnessTerm
+	}
+	return 0
+}
+
+func (x *GetEndRequest) GetWitnessRun() uint64 {
+	if x != nil {
+		return x.WitnessRun
 	}
 	return 0
 }
@@ -485,11 +494,13 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"k\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"\x8c\x01\n" +
 	"\rGetEndRequest\x12\x1d\n" +
 	"\n" +
 	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
-	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x18\n" +
+	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x1f\n" +
+	"\vwitness_run\x18\x04 \x01(\x04R\n" +
+	"witnessRun\x12\x18\n" +
 	"\abarrier\x18\x03 \x01(\bR\abarrier\"\xab\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12+\n" +

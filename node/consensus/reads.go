@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/node/status/failure"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
 )
@@ -49,7 +50,8 @@ import (
 //   - Reused IDs. B votes in term 6, and is replaced by an empty node with its ID. That node would accept a heartbeat
 //     of term 5, as if B's term had fallen. So a node confirms nothing until it has the entry that added it (mayVote).
 //     If a later leader wrote that entry, the node then has a later term. If A or an earlier leader wrote it, the old B
-//     was removed first, and had no part in replacing A.
+//     was removed first, and had no part in replacing A. But it may still run in term 5 while the new B votes in term
+//     6. So a Witness only counts if the member list has its run, which leader.Calls.End checks.
 //   - Copies of a data directory. A copy has an old term, too. It confirms nothing for as long as it may not vote.
 //
 // Tests: reads_test.go has these cases, and the simulation checks loads on all nodes (jepsen/sim/loads.go).
@@ -59,6 +61,7 @@ var errTermEnded = errors.New("it has lost the leadership, or hasn't taken over 
 // A Witness says that a node was in a term after a read began. The zero value says nothing.
 type Witness struct {
 	ID   raft.ServerID
+	Run  members.Run
 	Term uint64
 }
 
@@ -67,7 +70,7 @@ func (n *Node) Witness() Witness {
 	if !n.mayVote() {
 		return Witness{}
 	}
-	return Witness{ID: n.options.ID, Term: n.running().CurrentTerm()}
+	return Witness{ID: n.options.ID, Run: n.options.Run, Term: n.running().CurrentTerm()}
 }
 
 // ConfirmRead returns nil if this node leads, and has applied everything that was committed before the call. The node
@@ -76,6 +79,7 @@ func (n *Node) Witness() Witness {
 func (n *Node) ConfirmRead(ctx context.Context) error { return n.ConfirmReadOf(ctx, Witness{}) }
 
 // ConfirmReadOf is ConfirmRead for the read of another node. It covers what was committed before that node made w.
+// The caller must have checked w.Run.
 func (n *Node) ConfirmReadOf(ctx context.Context, w Witness) error {
 	if err := n.CheckLeader(); err != nil {
 		return err
@@ -126,7 +130,8 @@ func (n *Node) awaitMajority(ctx context.Context, term uint64, w Witness) error 
 	missing := slices.DeleteFunc(slices.Clone(n.Servers()), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	minority := (len(missing) - 1) / 2
 	hasConfirmed := func(s raft.Server) bool {
-		return s.ID == n.options.ID || w == Witness{s.ID, term} || heartbeats.confirms(s.ID, read)
+		isWitness := w.ID == s.ID && w.Term == term
+		return s.ID == n.options.ID || isWitness || heartbeats.confirms(s.ID, read)
 	}
 
 	for {

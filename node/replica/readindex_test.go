@@ -82,6 +82,24 @@ func TestReadIndexRequestToNewLeader(t *testing.T) {
 	})
 }
 
+// TestReplacedProcessIsNoWitness asks a leader that is cut off, so only the witness can confirm the read.
+func TestReplacedProcessIsNoWitness(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader := c.leader()
+		pass(time.Second)
+		q := EndRequest{Witness: c.follower().replica.raft.Witness()}
+		leader.isolate()
+
+		_, err := leader.replica.AsLeader().End(c.t.Context(), q)
+		c.succeeds(err)
+
+		q.Witness.Run++
+		if _, err := leader.replica.AsLeader().End(c.t.Context(), q); !errors.Is(err, ErrUnavailable) {
+			c.t.Errorf("with another run: got %v, want %v", err, ErrUnavailable)
+		}
+	})
+}
+
 // TestOnlyVoterReadsWithoutTheLog checks that a read neither writes an entry, nor waits for one that is being written.
 func TestOnlyVoterReadsWithoutTheLog(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {

@@ -11,6 +11,7 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/replica"
 	"chorale/node/status"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
 )
@@ -24,7 +25,7 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 
 	state := s.replica.State()
 	arrival := state.End() // without what is committed while End confirms that this node still leads
-	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Term: q.WitnessTerm}
+	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Run: members.Run(q.WitnessRun), Term: q.WitnessTerm}
 	end, err := s.replica.AsLeader().End(ctx, replica.EndRequest{Witness: witness, Barrier: q.Barrier})
 	if err != nil {
 		return nil, err
@@ -39,7 +40,8 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 // leaderEnd calls getEnd at the leader, for a read that has begun on this node.
 func (s *core) leaderEnd(ctx context.Context) (*api.GetEndResponse, error) {
 	w := s.replica.Raft().Witness()
-	return GetEnd.atLeader(ctx, s.asNode(), &api.GetEndRequest{WitnessId: string(w.ID), WitnessTerm: w.Term})
+	q := &api.GetEndRequest{WitnessId: string(w.ID), WitnessRun: uint64(w.Run), WitnessTerm: w.Term}
+	return GetEnd.atLeader(ctx, s.asNode(), q)
 }
 
 // getHealth answers the leader's health request. The field Clock has the whole request, as JSON.

@@ -224,6 +224,12 @@ type EndRequest struct {
 
 // End returns the end of the stream, which covers everything that was acknowledged before the request was made.
 func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
+	// A process that was replaced may still run. Its term says nothing about the votes of the member with its ID.
+	list, _ := c.state.Members()
+	if m, _ := list.Find(string(q.Witness.ID)); m.Run != q.Witness.Run {
+		q.Witness = consensus.Witness{}
+	}
+
 	if q.Barrier {
 		err = c.raft.CommitBarrier(ctx)
 	} else {

@@ -237,7 +237,9 @@ func (p *Peers) LeaderEnd(
 		return 0, 0, 0, err
 	}
 
-	request := &api.GetEndRequest{WitnessId: string(q.Witness.ID), WitnessTerm: q.Witness.Term, Barrier: q.Barrier}
+	request := &api.GetEndRequest{
+		WitnessId: string(q.Witness.ID), WitnessRun: uint64(q.Witness.Run), WitnessTerm: q.Witness.Term, Barrier: q.Barrier,
+	}
 	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, request)
 	return r.GetSeq(), r.GetLastDeletion(), r.GetIndex(), err
 }
