@@ -27,7 +27,8 @@ const (
 
 type GetStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If true, the response has only node_id, cluster_id and members. That is much cheaper for the node.
+	// If true, the response has only node_id, cluster_id, members and not_ready. That is much cheaper for the node.
+	// not_ready is then set only if the node refuses clients, and not while it merely waits for its vote.
 	MembersOnly bool `protobuf:"varint,1,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
 	// If true, a node that has a cluster first applies all that was acknowledged before the call. That needs a leader.
 	Current       bool `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
@@ -132,6 +133,8 @@ type GetStatusResponse struct {
 	Recovering uint64 `protobuf:"varint,29,opt,name=recovering,proto3" json:"recovering,omitempty"`
 	// The reads of old messages that are waiting for a processor. Experimental.
 	RecoveriesWaiting uint64 `protobuf:"varint,30,opt,name=recoveries_waiting,json=recoveriesWaiting,proto3" json:"recoveries_waiting,omitempty"`
+	// The open subscriptions on this node. Experimental.
+	Subscriptions uint64 `protobuf:"varint,35,opt,name=subscriptions,proto3" json:"subscriptions,omitempty"`
 	// The jumps of the stream, oldest first. last_seq can be the end of one.
 	Jumps         []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -374,6 +377,13 @@ func (x *GetStatusResponse) GetRecovering() uint64 {
 func (x *GetStatusResponse) GetRecoveriesWaiting() uint64 {
 	if x != nil {
 		return x.RecoveriesWaiting
+	}
+	return 0
+}
+
+func (x *GetStatusResponse) GetSubscriptions() uint64 {
+	if x != nil {
+		return x.Subscriptions
 	}
 	return 0
 }
@@ -1518,7 +1528,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"chorale.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"O\n" +
 	"\x10GetStatusRequest\x12!\n" +
 	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\x12\x18\n" +
-	"\acurrent\x18\x02 \x01(\bR\acurrent\"\xf8\t\n" +
+	"\acurrent\x18\x02 \x01(\bR\acurrent\"\x9e\n" +
+	"\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -1558,7 +1569,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\n" +
 	"recovering\x18\x1d \x01(\x04R\n" +
 	"recovering\x12-\n" +
-	"\x12recoveries_waiting\x18\x1e \x01(\x04R\x11recoveriesWaiting\x12&\n" +
+	"\x12recoveries_waiting\x18\x1e \x01(\x04R\x11recoveriesWaiting\x12$\n" +
+	"\rsubscriptions\x18# \x01(\x04R\rsubscriptions\x12&\n" +
 	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\"g\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +

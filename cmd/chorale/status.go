@@ -339,7 +339,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	}
 
 	t := cli.Table(w)
-	fmt.Fprintln(t, "\nNODE\tROLE\tHEALTH\tLAST SEQ\tBEHIND\tFILES\tDISK FREE\tAPI")
+	fmt.Fprintln(t, "\nNODE\tROLE\tHEALTH\tLAST SEQ\tBEHIND\tFILES\tDISK FREE\tSUBSCRIPTIONS\tAPI")
 	asked := map[string]bool{}
 	for _, n := range nodes {
 		if n.Err == nil {
@@ -356,7 +356,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 			} else if health == "alive" {
 				health = "unreachable" // the other nodes can reach it, but this command can't
 			}
-			fmt.Fprintf(t, "%s\t%s\t%s\t\t\t\t\t%s\n", m.NodeId, memberRole(m), health, m.ApiAddress)
+			fmt.Fprintf(t, "%s\t%s\t%s\t\t\t\t\t\t%s\n", m.NodeId, memberRole(m), health, m.ApiAddress)
 		}
 	}
 	if err := t.Flush(); err != nil {
@@ -448,7 +448,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	s := n.Status
 	if s.State == string(status.RoleRefused) { // it hasn't opened its data, and must not look empty
-		return fmt.Sprintf("%s\t%s\tnot ready\t-\t-\t-\t-\t%s", s.NodeId, s.State, n.Address)
+		return fmt.Sprintf("%s\t%s\tnot ready\t-\t-\t-\t-\t-\t%s", s.NodeId, s.State, n.Address)
 	}
 
 	health := "ready"
@@ -466,7 +466,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 
 	return strings.Join([]string{
 		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(jump.ListOf(newest.Jumps).Count(s.LastSeq, newest.LastSeq)),
-		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, n.Address,
+		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, cli.Count(s.Subscriptions), n.Address,
 	}, "\t")
 }
 

@@ -48,7 +48,7 @@ func TestPrintStatus(t *testing.T) {
 	err := printStatus(&out, []cli.NodeStatus{
 		{Address: "a:1", Status: &api.GetStatusResponse{
 			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
-			LastTime: api.Timestamp(1),
+			LastTime: api.Timestamp(1), Subscriptions: 1200,
 			Disk:     &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30},
 			Quorum:   &api.Quorum{Voters: 1, HealthyVoters: 1},
 			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "hearsay"}},
@@ -68,10 +68,10 @@ topics   0
 No leader is known. To elect one, a majority of the voters must run and reach each other.
 Until then, clients can't publish, and the nodes may have more messages than they show.
 
-NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES    DISK FREE  API
-a     follower   ready      100       0       0 B      1 GiB      a:1
-b     non-voter  not ready  90        10      100 MiB  -          b:1
-c     non-voter  drained                                          c:1
+NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES    DISK FREE  SUBSCRIPTIONS  API
+a     follower   ready      100       0       0 B      1 GiB      1,200          a:1
+b     non-voter  not ready  90        10      100 MiB  -          0              b:1
+c     non-voter  drained                                                         c:1
 
 critical: b is refused: details
 

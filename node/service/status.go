@@ -72,6 +72,7 @@ func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.Get
 	if q.GetMembersOnly() {
 		return &api.GetStatusResponse{
 			NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members(),
+			NotReady: s.replica.Readiness().Text,
 		}, nil
 	}
 
@@ -83,6 +84,7 @@ func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.Get
 	out.Settings = clusterSettings(s.replica.State().Settings())
 
 	waiting, _ := s.replica.Admission().Stats(admission.Recovery)
+	out.Subscriptions = uint64(s.metrics.Subscriptions.Load())
 	out.Recovering = uint64(s.metrics.Recovering.Load())
 	out.RecoveriesWaiting = uint64(waiting)
 

@@ -83,7 +83,11 @@ func (x *exchange) openProducer() error {
 }
 
 func (x *exchange) status() error {
-	return x.replyObject(unary(x, service.GetStatus, &api.GetStatusRequest{}))
+	membersOnly, err := x.flag("members_only")
+	if err != nil {
+		return err
+	}
+	return x.replyObject(unary(x, service.GetStatus, &api.GetStatusRequest{MembersOnly: membersOnly}))
 }
 
 func (x *exchange) explain() error {
