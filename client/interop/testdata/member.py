@@ -10,8 +10,8 @@ import chorale.aio
 
 name, mode, *nodes = sys.argv[1:]
 module = chorale.aio if mode == "asyncio" else chorale
-client = module.dial(*nodes, connect_timeout=300, stall_timeout=60)
-client._cluster.node = client._cluster.nodes[0]
+client = module.dial(*nodes, connect_timeout=300, stall_timeout=60, fixed=True)
+client._cluster.nodes.preferred = {client._cluster.nodes.all[0]}
 consumer = client.consumer("group", member=name, timeout=2)
 signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
 

@@ -4,12 +4,11 @@ import json
 import logging
 import math
 import os
-import random
 import re
 import ssl
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -18,19 +17,22 @@ from urllib.parse import quote, urlencode
 from . import _errors as errors
 from . import _http, _settings
 from ._http import Response
-from ._io import BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection, sleep
+from ._io import Background, BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection, sleep
+from ._nodes import Nodes, chance
 from ._settings import Node, Options
 from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
 
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
 _MAX_STALL_FACTOR = 4  # how far repeated stalls stretch stall_timeout
+_REFRESH_SECONDS = 10, 15  # the range of the pauses between asking for the members, and between probes of failed nodes
+_FIRST_DIAL_SECONDS = 0.25  # how long a call tries to connect to a member that may be out of the client's reach
+_MEMBERS = "status?members_only=true"
 _PORTS = ". The client needs a node's HTTP port: 7071 by default, not the gRPC port 7070"
 _GUESSED = ". The client has tried the port after each in CHORALE_ADDR: pass HTTP addresses to dial"
 
 _log = logging.getLogger("chorale")
 _logging = threading.local()
-chance = random.SystemRandom()  # neither random.seed nor a fork makes two clients choose alike
 
 
 class Backoff:
@@ -56,6 +58,8 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     stream: Scope | None = None  # if set, the call returns after the first line
     ends: bool = False  # the stream ends by itself, so it borrows an idle connection
+    key: int | None = None  # ranks the nodes, instead of the client's key
+    probe: bool = False  # no caller waits for it
     lines: int = 1  # a successful response with fewer lines is truncated
     method: str = ""  # if the body doesn't imply it
     once: bool = False  # don't repeat it if it may have taken effect
@@ -64,7 +68,6 @@ class Request:
 
 class _Idle(NamedTuple):
     connection: Connection
-    node: Node
     since: float
 
 
@@ -72,12 +75,12 @@ class Cluster:
     """It has no locks, so that threads, signal handlers and forks can use it at any moment."""
 
     def __init__(self, addresses: tuple[str, ...], options: Options) -> None:
-        self.nodes = _settings.nodes(addresses, options)
-        self._given = tuple(self.nodes)
+        self.nodes = Nodes(_settings.nodes(addresses, options))
         self._id = ""  # of the first cluster that has answered; a restore changes it
         self._hint = _GUESSED if not addresses and os.environ.get("CHORALE_ADDR") else _PORTS
-        self.node = chance.choice(self.nodes)
-        self._learns = len(self.nodes) == 1 and not options.get("fixed")
+        self._learn_at = math.inf if options.get("fixed") else -math.inf  # when to ask for the members
+        self._probe_at = _next_refresh()  # when to ask the failed nodes whether they are back
+        self._background = Background()
         self.connect_timeout = _settings.seconds(options, "connect_timeout", 5)
         self._silence_timeout = _settings.seconds(options, "connect_timeout", 30)
         self.stall_timeout = _settings.seconds(options, "stall_timeout", 10)
@@ -85,7 +88,7 @@ class Cluster:
         self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
         self.scope, self.reached = Scope(), False
         self._stall_factors: dict[Node, int] = {}  # of the nodes that have stalled since any last answered
-        self._idle: deque[_Idle] = deque(maxlen=16)
+        self._idle: dict[Node, deque[_Idle]] = defaultdict(lambda: deque(maxlen=16))
         self._notes: deque[tuple[int, str]] = deque(maxlen=1)
 
     def close(self) -> None:
@@ -112,8 +115,7 @@ class Cluster:
 
     def leave(self, node: Node, why: Exception) -> str:
         """Fail over to another node, and return a description of the failure."""
-        if self.node is node:  # a random one, or all clients of a killed node would go to the same
-            self.node = chance.choice([n for n in self.nodes if n is not node] or [node])
+        self.nodes.failed(node)
         text = f"node {node.address}: {why}"
         self.note(logging.WARNING if isinstance(why, Stalled) else logging.INFO, text + "; trying the next node")
         return text
@@ -125,15 +127,17 @@ class Cluster:
         backoff, kind = Backoff(0.02), errors.UnavailableError
         failures: dict[Node, str] = {}
         busy: set[Node] = set()  # their last attempt has stalled
+        key = self.nodes.key if request.key is None else request.key
         while not (self.scope.closed or request.stream and request.stream.closed):
-            node, seconds = self.node, backoff.pause()
-            if node in failures and len(failures) < len(self.nodes):  # other calls move self.node
-                node = chance.choice([n for n in self.nodes if n not in failures])
+            yield from self.refresh()
+            node, seconds = self.nodes.choose(key, failures), backoff.pause()
             factor = self._stall_factors.get(node, 1)
             try:
-                if self._learns:
+                if time.monotonic() >= self._learn_at:
                     yield from self._learn(node)
-                    node = self.node
+                    asked, node = node, self.nodes.choose(key, failures)
+                    if node is not asked:
+                        self._idle.pop(asked, None)  # the given nodes must not keep a connection of every client
                 return node, (yield from self.attempt(node, request))
             except errors.QuotaError as e:
                 healthy, failures = time.monotonic(), {}
@@ -148,7 +152,7 @@ class Cluster:
                 failures[node] = self.leave(node, e)
                 if request.once and request.unanswered:
                     raise errors.UncertainError(f"the change may or may not be made: {e}") from None
-                if isinstance(e, BadCertificate):
+                if isinstance(e, BadCertificate) and node in self.nodes.given:
                     kind = errors.TLSError
                 elif isinstance(e, Silent):
                     wrong_at = max(wrong_at, start + self._silence_timeout)
@@ -163,47 +167,81 @@ class Cluster:
 
                 wrong = not (self.reached or busy) and time.monotonic() >= wrong_at
                 overdue = time.monotonic() - healthy >= min(patience, self.give_up_after)
-                if (wrong or overdue) and len(failures) == len(self.nodes):
+                if (wrong or overdue) and all(n in failures for n in self.nodes.all):
                     clear = kind is errors.TLSError or isinstance(e, _settings.NoToken)
                     hint = "" if self.reached or clear else self._hint
                     raise kind("; ".join(failures.values()) + hint) from None
             yield from sleep(seconds)
         raise errors.ClosedError("the client is closed")
 
-    def _learn(self, given: Node) -> Steps[None]:
-        """Add the other voters, and choose one, if the only address leads straight to a voter."""
+    def _learn(self, node: Node) -> Steps[None]:
+        """Ask a node for the members. Behind a proxy, or without the right to see them, ask only once."""
         try:
-            response = yield from self.attempt(given, Request("status"))
-        except errors.UnavailableError:  # the node may still serve a stale read
+            response = yield from self.attempt(node, Request(_MEMBERS))
+            status = _status(response)
+            if not status.get("members"):  # the node has no cluster yet
+                return
+            self.nodes.update(node, response.connection.remote, status)
+        except (errors.UnavailableError, errors.QuotaError):  # the node may still serve the call
             return
         except errors.Error:  # a proxy may hide the status, and a user token may not see it
-            self._learns = False
-            return
-        status = json.loads(b"".join(response.lines))
-        voters = {
-            m["node_id"]: m["http_address"] for m in status.get("members", ()) if m["voter"] and m["gossip"] == "alive"
-        }
-        own = voters.pop(status.get("node_id"), None)
-        if self._learns and own in (given.address, response.connection.remote):
-            self.nodes = [given, *filter(None, map(given.sibling, voters.values()))]
-            self.node = chance.choice(self.nodes)
-        self._learns = False
+            pass
+
+        self._learn_at = _next_refresh() if self.nodes.direct else math.inf
+        for former in self._idle.copy().keys() - self.nodes.all:
+            self._idle.pop(former, None)
+
+    def refresh(self, working: Node | None = None) -> Steps[None]:
+        """Keep the nodes up to date in the background. A stream passes its node, which is asked for the members."""
+        now = time.monotonic()
+        if self._background.idle and working and now >= self._learn_at:
+            self._learn_at = _next_refresh()
+            self._background.start(self._try_to_learn(working))
+        elif self._background.idle and now >= self._probe_at:
+            self._probe_at = _next_refresh()
+            self._background.start(self._probe_failed())
+        yield from self._background.advance()
+
+    def _try_to_learn(self, node: Node) -> Steps[None]:
+        with suppress(Broken):
+            yield from self._learn(node)
+
+    def _probe_failed(self) -> Steps[None]:
+        """While other nodes work, no call would find out that a failed one is back."""
+        for node in self.nodes.preferred:
+            if node in self.nodes.failed_at and len(self.nodes.all) > 1:
+                yield from self.probe(node)
+
+    def probe(self, node: Node) -> Steps[bool]:
+        """Report whether a node can be reached and is ready. If so, forget its failure."""
+        try:
+            if _status((yield from self.attempt(node, Request(_MEMBERS, probe=True)))).get("not_ready"):
+                return False
+        except errors.DeniedError:  # a user token learns only that the node answers
+            pass
+        except (Broken, errors.Error):
+            return False
+
+        self.nodes.worked(node)
+        return True
 
     def _connect(self, node: Node, tls: ssl.SSLContext | None, request: Request) -> Steps[Connection]:
         own = request.stream
         while not own or request.ends:
             try:
-                idle = self._idle.pop()
+                idle = self._idle[node].pop()
             except IndexError:
                 break
             fresh = time.monotonic() - idle.since < _IDLE_SECONDS
-            if idle.node is node and idle.connection.context is tls and fresh and idle.connection.is_idle():
+            if idle.connection.context is tls and fresh and idle.connection.is_idle():
                 if own:
                     idle.connection.enter(own)
                 return idle.connection
         scopes = (self.scope, own) if own else (self.scope,)
         timeout = self.stall_timeout * self._stall_factors.get(node, 1)
         connection = TLSConnection(scopes, timeout, tls) if tls else Connection(scopes, timeout)
+        if not (node.reached or request.probe or node in self.nodes.given):
+            connection.dial_timeout = _FIRST_DIAL_SECONDS
         yield from connection.connect(node.host, node.port)
         return connection
 
@@ -213,7 +251,7 @@ class Cluster:
             return
         r.reusable = False  # it must not be released twice
         if not stream or r.connection.leave(stream):
-            self._idle.append(_Idle(r.connection, node, time.monotonic()))
+            self._idle[node].append(_Idle(r.connection, time.monotonic()))
 
     def attempt(self, node: Node, request: Request) -> Steps[Response]:
         """Send a request to one node, once."""
@@ -238,7 +276,10 @@ class Cluster:
             raise _settings.NoToken(str(error))  # connect_timeout applies, in case no JWT works
         self.reached = True
         self._id = self._id or r.cluster_id
-        self._stall_factors.clear()
+        if request.target != _MEMBERS:  # or a call in a long queue would lose its patience at each refresh
+            self._stall_factors.clear()
+        if r.status < 500 and not request.probe:
+            self.nodes.worked(node)
         connection.timeout = self.stall_timeout
         if not request.stream or request.ends:
             self.release(node, r, request.stream)
@@ -254,7 +295,7 @@ class Cluster:
 
     def _other_cluster(self, node: Node, r: Response) -> Exception:
         """Return the error for a node that has refused the ID of our cluster."""
-        if node not in self._given:  # another cluster may have reused a learned address
+        if node not in self.nodes.given:  # another cluster may have reused a learned address
             return Broken(str(_failure(r)))
         text = (
             f"node {node.address}: {_failure(r)}. After a restore or recovery, acknowledged messages may be "
@@ -289,6 +330,17 @@ class Cluster:
             if "next" not in page:
                 return out
             query["after"] = page["next"]
+
+
+def _next_refresh() -> float:
+    return time.monotonic() + chance.uniform(*_REFRESH_SECONDS)
+
+
+def _status(response: Response) -> dict[str, Any]:
+    try:
+        return dict(json.loads(b"".join(response.lines)))
+    except ValueError as e:
+        raise Broken(f"the status is damaged: {e}") from None
 
 
 def check_filters(filters: tuple[str, ...]) -> None:

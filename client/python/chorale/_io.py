@@ -13,13 +13,12 @@ import socket
 import ssl
 import time
 import weakref
+from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 T = TypeVar("T")
-
-_DIAL_SECONDS = 3  # how long an attempt to connect waits for an answer from TCP
 
 
 class Broken(Exception):
@@ -87,6 +86,39 @@ def sleep(seconds: float) -> Steps[None]:
     until = time.monotonic() + seconds
     while time.monotonic() < until:
         yield Wait(until)
+
+
+class Background:
+    """Steps that nobody waits for. The client has no thread, so other work advances them on its way.
+
+    Only during the first `grace` seconds does that work wait. A nearby node answers within them,
+    so the steps also get done in a program that seldom uses its client.
+    """
+
+    def __init__(self) -> None:
+        self._paused: deque[tuple[Steps[None], float]] = deque(maxlen=1)  # only one thread can pop them
+
+    @property
+    def idle(self) -> bool:
+        return not self._paused
+
+    def start(self, steps: Steps[None], grace: float = 0.02) -> None:
+        self._paused.append((steps, time.monotonic() + grace))
+
+    def advance(self) -> Steps[None]:
+        try:
+            steps, until = self._paused.pop()
+        except IndexError:
+            return
+
+        for step in steps:
+            if isinstance(step, Lookup):
+                yield step
+            elif time.monotonic() < until:
+                yield step._replace(until=min(step.until, until))
+            else:
+                self._paused.append((steps, until))
+                return
 
 
 # A socket is closed when its last reference is gone, and no earlier. So a thread can never use a
@@ -158,6 +190,7 @@ class Connection:
     socket: Socket
     remote: str  # the IP address and the port
     context: ssl.SSLContext | None = None
+    dial_timeout = 3.0  # how long an attempt to connect waits for an answer from TCP
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
         self._scopes, self.timeout, self._process = scopes, timeout, process()
@@ -192,7 +225,7 @@ class Connection:
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
-            yield from self._when_ready(connect, writing=True, limit=_DIAL_SECONDS)
+            yield from self._when_ready(connect, writing=True, limit=self.dial_timeout)
         except Stalled:
             raise Silent("the address doesn't answer") from None
         self.remote = ("[%s]:%d" if family == socket.AF_INET6 else "%s:%d") % address[:2]

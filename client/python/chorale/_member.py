@@ -9,11 +9,12 @@ from typing import Any, TypedDict
 
 from . import _errors as errors
 from . import _groups, _loop, _outputs
-from ._cluster import Cluster, Request, chance, escape
+from ._cluster import Cluster, Request, escape
 from ._groups import Query
 from ._http import Response
 from ._io import Broken, Scope, Steps
 from ._lease import DEFAULT_ATTEMPTS, Lease, OnFailure, Settings, TakeTurn
+from ._nodes import chance
 from ._settings import Node
 from ._subscribe import OnDeleted, OnExpired, parse_event
 from ._types import Start

@@ -7,8 +7,9 @@ from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 from . import _errors as errors
-from ._cluster import Cluster, Request, chance, escape
+from ._cluster import Cluster, Request, escape
 from ._io import Steps, process
+from ._nodes import chance
 from ._settings import WORD
 from ._types import Ack
 

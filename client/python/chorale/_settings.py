@@ -38,7 +38,8 @@ class Options(TypedDict, total=False):
     give_up_after: how long a call retries or waits for a quota. By default, it retries for 120,
         and waits as long as a rate quota requires. A subscription that has been opened retries
         forever.
-    fixed: use only the given address. By default, a client with one address learns the others.
+    fixed: use only the given addresses, such as those of a region. By default, the client follows
+        the list of members, and spreads over all of them, unless it talks to a proxy.
     """
 
     token: str | Callable[[], str] | None
@@ -172,6 +173,8 @@ class Node:
         self._token, self._files = token, tls
         self.prefix = url.path.rstrip("/") + "/v1/"
         login, _, self.address = url.netloc.rpartition("@")
+        self.member = self.address  # becomes the address that the node advertises, if that differs
+        self.reached = False
         if self.tls:
             self.tls.context()
         elif (token or login) and not _is_loopback(self.host):

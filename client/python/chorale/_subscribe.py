@@ -8,14 +8,16 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any, TypedDict
 from urllib.parse import urlencode
 
 from . import _errors as errors
-from ._cluster import Backoff, Cluster, Request, chance, check_filters
+from ._cluster import Backoff, Cluster, Request, check_filters
 from ._handled import Reporter
 from ._http import Response
-from ._io import Broken, Scope, Step, Steps, Wait, sleep
+from ._io import Background, Broken, Scope, Step, Steps, Wait, sleep
+from ._nodes import chance, new_key
 from ._settings import Node
 from ._types import (
     Deletion,
@@ -38,7 +40,8 @@ Query = list[tuple[str, str]]
 
 _WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
 _NO_WAIT = Wait(0)  # lets other tasks run
-_SEEK_LEADER_SECONDS = 2  # how often a stale subscription asks another node whether it has a leader
+_SEARCH_SECONDS = 60, 180  # the range of the pauses between two searches for a better node
+_STALE_SEARCH_SECONDS = 2  # the pause while the subscription is stale
 
 
 class DiffOptions(TypedDict, total=False):
@@ -136,6 +139,42 @@ class Event:
     next: "Event | None" = None
 
 
+class _Search:
+    """Looks for a better node for one stream. Its pauses are random, so that a new node gets its share gradually."""
+
+    def __init__(self, cluster: Cluster, key: int) -> None:
+        self._cluster, self._key = cluster, key
+        self._background = Background()
+        self._found: Node | None = None
+        self._due_at = time.monotonic() + chance.uniform(*_SEARCH_SECONDS)
+        self._stale_due_at = -math.inf
+
+    def poll(self, current: Node, cut_off: bool) -> Steps[Node | None]:
+        """Return a better node that is ready, if one was found.
+
+        If the current node is cut off from the leader, any ready node is better. No messages
+        arrive then, so the stream can wait for the search.
+        """
+        now = time.monotonic()
+        if cut_off and now >= self._stale_due_at:
+            yield from self._run([n for n in self._cluster.nodes.ranked(self._key) if n is not current])
+            self._stale_due_at = time.monotonic() + _STALE_SEARCH_SECONDS
+        elif now >= self._due_at:
+            self._due_at = now + chance.uniform(*_SEARCH_SECONDS)
+            better = takewhile(lambda n: n is not current, self._cluster.nodes.ranked(self._key))
+            self._background.start(self._run(list(better)))
+
+        yield from self._background.advance()
+        found, self._found = self._found, None
+        return found
+
+    def _run(self, nodes: list[Node]) -> Steps[None]:
+        for node in nodes:
+            if (yield from self._cluster.probe(node)):
+                self._found = node
+                return
+
+
 class Source:
     """Reads events from the nodes. It has no reference to its subscription.
 
@@ -168,7 +207,7 @@ class Source:
         self._parameters["backward" if self._backward else "report_handled"] = "true"
 
         self._stale_end = False  # a node without a leader has chosen the end
-        self._sought, self._seek_at = 0, 0.0  # see _leave_if_cut_off
+        self._key = cluster.nodes.key if self._ends else new_key()
 
     @property
     def closed(self) -> bool:
@@ -176,7 +215,7 @@ class Source:
 
     def open(self, start: Start) -> Steps[tuple[Event, Steps[None]]]:
         """Return the first event, and the steps that append the following ones."""
-        node, response = yield from self._connect([start._parameter], self._until, math.inf)
+        node, response = yield from self.cluster.call(self._request([start._parameter], self._until))
         opened = json.loads(response.lines.popleft())
         self.cluster_id, self.filters = opened["cluster_id"], tuple(opened["filters"])
         self._added, self.reporter = (), Reporter(self.cluster, node, opened)
@@ -205,7 +244,7 @@ class Source:
             raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
         return seq - 1 if e.get("more") else seq
 
-    def _connect(self, start: Query, until: str, patience: float) -> Steps[tuple[Node, Response]]:
+    def _request(self, start: Query, until: str) -> Request:
         query = [("filter", f) for f in self.filters] + [*start, *self._parameters.items()]
         query += [("add_filter", f) for f in self._added]
         if self._ends:
@@ -215,20 +254,28 @@ class Source:
         if self._since:
             query.append(("diff", self._since))
         request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope, ends=self._ends)
+        request.key = self._key
         if "compress" in self._parameters:
             request.headers["Accept-Encoding"] = "gzip"
-        return self.cluster.call(request, patience)
+        return request
+
+    def _request_after(self, tail: Event, until: int) -> Request:
+        if tail.live:
+            self._parameters.pop("report_live", None)
+        return self._request(*self._resume(tail, until))
 
     def follow(self, tail: Event, stream: tuple[Node, Response] | None = None) -> Steps[None]:
         """Append events to the list. Yield after each read, and end after the last event."""
         gaps: list[Gap] = []
         same_seq: list[dict[str, Any]] = []  # wait for the rest, or a failover would repeat them
         until = tail.until
+        search = _Search(self.cluster, self._key)
         while not (self.closed or tail.last):
             if not stream and self._reached(tail.seq, until):
                 return
             if not stream:
                 stream, gaps, same_seq = (yield from self._reconnect(tail, until)), [], []
+                search = _Search(self.cluster, self._key)
                 continue
             node, response = stream
             try:
@@ -262,9 +309,14 @@ class Source:
                         if warning := e.get("warning"):
                             self.cluster.note(logging.WARNING, warning)
                 yield _NO_WAIT
+                if self._ends:
+                    continue
+
+                yield from self.cluster.refresh(node)
                 idle = e["event"] == "progress" and e["seq"] == e.get("tip_seq")
-                if idle and tail.stale and not self._ends:  # asking can take long
-                    yield from self._leave_if_cut_off(node)
+                better = yield from search.poll(node, cut_off=idle and tail.stale)
+                if better and not (gaps or same_seq):  # the next node would repeat those
+                    stream = (yield from self._try_move(better, tail, until)) or stream
             except Broken as e:
                 stream = None
                 if not self.closed:
@@ -272,28 +324,19 @@ class Source:
                     del response
                     yield from sleep(chance.uniform(0.05, 0.2))
 
-    def _leave_if_cut_off(self, node: Node) -> Steps[None]:
-        """Ask the next of the other nodes for its status, and raise Broken if it has a leader."""
-        others = [n for n in self.cluster.nodes if n is not node]
-        if not others or time.monotonic() < self._seek_at:
-            return
-        other, status = others[self._sought % len(others)], {}
-        self._sought += 1
+    def _try_move(self, node: Node, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
+        """Continue on another node. If that refuses for any reason, such as a quota, the old stream goes on."""
         with suppress(Broken, errors.Error):
-            response = yield from self.cluster.attempt(other, Request("status"))
-            status = parse_event(bytearray().join(response.lines))
-        self._seek_at = time.monotonic() + _SEEK_LEADER_SECONDS
-        if status.get("leader_id") and status.get("cluster_id") == self.cluster_id:
-            self.cluster.node = other
-            raise Broken("it can't reach the leader, but another node can")
+            response = yield from self.cluster.attempt(node, self._request_after(tail, until))
+            if not parse_event(response.lines[0]).get("stale"):
+                return node, response
+        return None
 
     def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
         warned, backoff = "", Backoff(0.2)
-        if tail.live:
-            self._parameters.pop("report_live", None)
         while not self.closed:
             try:
-                return (yield from self._connect(*self._resume(tail, until), 0))
+                return (yield from self.cluster.call(self._request_after(tail, until), 0))
             except errors.ClosedError:
                 break
             except (errors.UnavailableError, errors.QuotaError) as e:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Self
 
 from . import _errors as errors
-from ._cluster import chance
+from ._nodes import chance
 from ._settings import Options
 from ._sync import Client, dial
 

@@ -7,7 +7,7 @@ from collections import Counter
 from unittest import mock
 
 import chorale
-from chorale import _cluster, _io
+from chorale import _cluster, _io, _nodes
 
 from .test_core import PLAIN, answer
 
@@ -22,7 +22,7 @@ class Network:
         self.queue, self.full_until, self.down, self.down_until = queue, full_until, down, down_until
         self.now, self.dials = 0, 0
         test.enterContext(mock.patch.object(_io, "Socket", lambda _: FakeSocket(self)))
-        for module in _io, _cluster:
+        for module in _io, _cluster, _nodes:
             test.enterContext(mock.patch.object(module, "time", self))
 
     def monotonic(self):
@@ -79,7 +79,7 @@ class BusyTest(unittest.TestCase):
             (3, dict(queue=35)),
             (3, dict(queue=35, down=[1])),
             (1, dict(full_until=25)),
-        ):
+        ) * 10:  # the probes come at random times
             with self.subTest(nodes=nodes, **trouble):
                 network = Network(self, **trouble)
                 network.call(network.client(nodes))

@@ -31,9 +31,9 @@ def control(command):
 
 
 def dial(module, first=None):
-    client = module.dial(*NODES, connect_timeout=120)
+    client = module.dial(*NODES, connect_timeout=120, fixed=bool(first))
     if first:
-        client._cluster.node = client._cluster.nodes[NODES.index(first)]
+        client._cluster.nodes.preferred = {client._cluster.nodes.all[NODES.index(first)]}
     return client
 
 
@@ -72,7 +72,7 @@ class ClusterTest(unittest.TestCase):
 
         # With one address, the client tries to discover the others. Another test has killed a node.
         backend.get("users/a")
-        running = NODES[backend._cluster.nodes.index(backend._cluster.node)]
+        running = backend._cluster.nodes.choose(backend._cluster.nodes.key, ()).address
         alice = self.enterContext(chorale.dial(running, token=token, connect_timeout=120))
         self.assertRaises(chorale.DeniedError, alice.get, "users/b")
         messages = self.enterContext(alice.subscribe("users/a"))

@@ -23,7 +23,7 @@ from chorale._io import Broken
 from .interrupt import Alarm, Interruption
 
 PLAIN = dict(token="", tls_ca="", tls_cert="", tls_key="")
-PATIENT = dict(PLAIN, connect_timeout=600, stall_timeout=600)
+PATIENT = dict(PLAIN, connect_timeout=600, stall_timeout=600, fixed=True)
 SILENCE = None  # as a response: keep the connection open until the client closes it
 
 
@@ -143,7 +143,7 @@ class FirstStepsTest(unittest.TestCase):
 
     def test_addresses_of_the_command(self):
         with mock.patch.dict(os.environ, CHORALE_ADDR="n1:7070, [::1]:7080"):
-            nodes = chorale.dial(**PLAIN)._cluster.nodes
+            nodes = chorale.dial(**PLAIN)._cluster.nodes.all
         self.assertEqual([n.address for n in nodes], ["n1:7071", "[::1]:7081"])
         with socket.socket() as refusing:
             refusing.bind(("127.0.0.1", 0))
@@ -194,7 +194,7 @@ class SubscriptionTest(unittest.TestCase):
 
     def test_stale_subscription_moves_to_a_leader(self):
         idle = dict(event="progress", seq=0, tip_seq=0, position="p0", stale=True)
-        status = answer(dict(cluster_id="c", leader_id="n2"))
+        status = answer(dict(cluster_id="c", not_ready=""))
         script = Script(self, [(stream(idle), SILENCE), status, (stream(message(1)), SILENCE)])
         s = script.client.subscribe("**", allow_stale=True)
         self.assertEqual((s.next(timeout=120).seq, s.stale), (1, False))
@@ -213,7 +213,7 @@ class SubscriptionTest(unittest.TestCase):
 
         def status(_):
             asked.set()
-            return answer(dict(cluster_id="c", leader_id=""))
+            return answer(dict(cluster_id="c", not_ready="no leader"))
 
         script = Script(self, [parts(), status])
         s = script.client.subscribe("**", allow_stale=True)
@@ -541,7 +541,7 @@ class ConnectionTest(unittest.TestCase):
         self.assertEqual(client._cluster.scope.sockets(), [])
 
     def test_system_roots(self):
-        self.assertTrue(chorale.dial("n1:1", **dict(PLAIN, tls_ca="system"))._cluster.node.tls)
+        self.assertTrue(chorale.dial("n1:1", **dict(PLAIN, tls_ca="system"))._cluster.nodes.all[0].tls)
 
     def test_truncated_response(self):
         parser = _http.Parser()

@@ -1,0 +1,61 @@
+"""Chooses nodes by rendezvous hashing: a random key ranks them, and the first that works is used.
+
+client/rank.go explains why that evens out the load.
+"""
+
+import math
+import random
+import time
+from collections.abc import Container, Sequence
+from typing import Any
+
+from ._settings import Node
+
+chance = random.SystemRandom()  # neither random.seed nor a fork makes two clients choose alike
+
+
+def new_key() -> int:
+    return chance.getrandbits(64)
+
+
+class Nodes:
+    """The nodes that a client knows. Each change is one assignment, so it needs no lock."""
+
+    def __init__(self, given: Sequence[Node]) -> None:
+        self.given = self.all = tuple(given)
+        self.key = new_key()  # of all requests that end, so that they can share connections
+        self.direct = False  # a given address has led straight to a member, and not to a proxy
+        self.preferred = frozenset(given)  # the client uses the others only while these fail
+        self.failed_at: dict[Node, float] = {}  # of the nodes that haven't worked since
+
+    def ranked(self, key: int) -> list[Node]:
+        """Return all nodes, the best one first."""
+        return sorted(self.all, key=lambda n: (n not in self.preferred, hash(f"{key} {n.member}")))
+
+    def choose(self, key: int, tried: Container[Node]) -> Node:
+        """Return the best working node that a call hasn't tried, or the one that has failed longest ago."""
+        return min(self.ranked(key), key=lambda n: (n in tried, self.failed_at.get(n, -math.inf)))
+
+    def failed(self, node: Node) -> None:
+        self.failed_at[node] = time.monotonic()
+
+    def worked(self, node: Node) -> None:
+        node.reached = True
+        self.failed_at.pop(node, None)
+
+    def update(self, asked: Node, remote: str, status: dict[str, Any]) -> None:
+        """Follow the list of members in a node's status. `remote` is the node's IP address and port."""
+        members = {m["http_address"]: m for m in status["members"]}
+        if remote in members and members[remote]["node_id"] == status["node_id"]:
+            asked.member = remote  # for example, the program has given a host name for it
+        self.direct = self.direct or any(n.member in members for n in self.given)
+        if not self.direct:
+            return
+
+        kept = [n for n in self.all if n in self.given or n.address in members]
+        added = members.keys() - {n.address for n in kept}
+        nodes = self.all = (*kept, *filter(None, map(asked.sibling, added)))
+
+        # A member with two addresses must not get two shares. The given address wins.
+        by_member = {n.member: n for n in reversed(nodes)}
+        self.preferred = frozenset(n for m, n in by_member.items() if m in members and members[m]["gossip"] == "alive")
