@@ -3,6 +3,7 @@
 import {Answer} from "./answer.js";
 import {Backoff, onAbort, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
+import {Nodes, type Ranking, Search} from "./nodes.js";
 import {type Options, parseAddress, type Wait} from "./options.js";
 import {Tokens} from "./tokens.js";
 import type {Transport} from "./transport.js";
@@ -21,6 +22,8 @@ export interface Request {
   minLines?: number;
   isStream?: boolean;
   retryForever?: boolean;
+  /** The stream has its own ranking of the nodes, and moves if a better one becomes ready. */
+  moves?: boolean;
   /** `call` sets this if an attempt may have taken effect without an answer. */
   uncertain?: boolean;
 }
@@ -34,6 +37,7 @@ interface Failure {
 const defaultGiveUpAfterMs = 120_000;
 const maxBodyLength = 32 << 20; // a node closes the connection for more, which would look like an outage
 const maxQuotaPauseMs = 5000; // an operator may raise the quota in the meantime
+const probeTimeoutMs = 3000;
 const stableStreamMs = 5000; // a stream that breaks sooner doesn't reset the backoff
 const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKED"];
 
@@ -45,9 +49,7 @@ export class Cluster {
   readonly #tokens: Tokens;
   readonly #stallTimeoutMs: number;
 
-  // The first node gets all requests, and moves to the end if it fails. Each client has its own random order, so the
-  // clients of a failed node spread over all others.
-  #nodes: URL[] = [];
+  readonly #nodes: Nodes;
   #reached = false; // a node has answered, so the addresses aren't wrong
   #clusterId?: string; // from the first answer; a restored cluster refuses it
 
@@ -61,10 +63,8 @@ export class Cluster {
     onAbort([this.closed], () => transport.close());
 
     if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
-    for (const address of addresses) {
-      const place = Math.floor(Math.random() * (this.#nodes.length + 1));
-      this.#nodes.splice(place, 0, parseAddress(address, transport.scheme, Boolean(token)));
-    }
+    const urls = addresses.map((address) => parseAddress(address, transport.scheme, Boolean(token)));
+    this.#nodes = new Nodes(urls, (node) => this.#isReady(node));
   }
 
   close(): void {
@@ -79,7 +79,7 @@ export class Cluster {
   }
 
   /** Repeats a request until a node gives a final answer, which can be a refusal. It throws if it gives up. */
-  async call(request: Request): Promise<Answer> {
+  async call(request: Request, ranking = this.#nodes.shared): Promise<Answer> {
     const signals = [this.closed, request.signal];
     const backoff = new Backoff();
     const failures = new Map<URL, Failure>();
@@ -90,8 +90,9 @@ export class Cluster {
 
     try {
       for (;;) {
-        const node = this.#nodes.find((node) => !failures.has(node)) ?? this.#nodes[0];
+        const node = this.#nodes.choose(ranking, failures);
         const result = await this.#attempt(node, request, this.#timeoutMs(request, stalls), signals);
+        if (result instanceof Answer) this.#nodes.worked(node);
         let pauseMs = backoff.nextMs();
 
         if (!(result instanceof Answer)) {
@@ -99,7 +100,7 @@ export class Cluster {
           if (result.kind === "busy") stalls++;
           if (result.kind !== "no token") {
             failures.set(node, result);
-            this.#leave(node);
+            this.#nodes.failed(node);
           }
           this.#setWait(request, {cause: "outage", reason: result.reason});
           if (!request.retryForever) this.#checkOutage(result, [...failures.values()], performance.now() - outageBegan);
@@ -132,20 +133,23 @@ export class Cluster {
   async *stream(options: Request): AsyncGenerator<Json[], never> {
     const request = {...options, isStream: true};
     const signals = [this.closed, request.signal];
+    const ranking = request.moves ? this.#nodes.newRanking() : this.#nodes.shared;
     let backoff = new Backoff();
 
     try {
       for (;;) {
-        const answer = await this.call(request);
+        let answer = await this.call(request, ranking);
         if (answer.error) throw answer.error;
         request.retryForever = true;
 
         const opened = performance.now();
-        const failure = yield* this.#events(request, answer);
+        let end;
+        while ((end = yield* this.#events(request, answer, ranking)) instanceof Answer) answer = end;
+
         throwIfAborted(signals);
-        if (failure) {
-          this.#leave(answer.node);
-          this.#setWait(request, {cause: "outage", reason: `node ${answer.node.host}: ${failure}`});
+        if (end) {
+          this.#nodes.failed(answer.node);
+          this.#setWait(request, {cause: "outage", reason: `node ${answer.node.host}: ${end}`});
         }
 
         if (performance.now() - opened > stableStreamMs) backoff = new Backoff();
@@ -156,14 +160,24 @@ export class Cluster {
     }
   }
 
-  /** Yields the events of one connection. It returns why the node has failed, or "" if only the credentials have. */
-  async *#events(request: Request, answer: Answer): AsyncGenerator<Json[], string> {
+  /**
+   * Yields the events of one connection. It returns the answer of the node to which the stream has moved, or why the
+   * node has failed, or "" if only the credentials have.
+   */
+  async *#events(request: Request, answer: Answer, ranking: Ranking): AsyncGenerator<Json[], Answer | string> {
+    const search = request.moves ? new Search(this.#nodes, ranking, answer.node) : undefined;
     let events = answer.lines.splice(0);
     try {
       while (events.at(-1)?.event !== "error") {
         const quota = events.at(-1)?.throttled;
         this.#setWait(request, quota ? {cause: "quota", reason: quota} : undefined);
         yield events;
+
+        // The old stream stays open until the new one is, because the better node may refuse, for example for a quota.
+        const better = search?.poll();
+        const moved = better && (await this.#tryOnce(better, request, this.#stallTimeoutMs));
+        if (moved && !moved.error) return moved;
+
         events = await answer.nextLines(this.#stallTimeoutMs);
       }
     } catch (error) {
@@ -180,6 +194,18 @@ export class Cluster {
     }
     if (!problem.retry) throw decodeError(problem);
     return problem.message;
+  }
+
+  async #isReady(node: URL): Promise<boolean> {
+    const answer = await this.#tryOnce(node, {path: "status", query: {members_only: true}}, probeTimeoutMs);
+    if (answer?.error) return answer.head.status === 403; // a user token learns only that the node answers
+    return answer !== undefined && !answer.lines[0].not_ready;
+  }
+
+  /** Makes an attempt whose failure the application needn't know. */
+  async #tryOnce(node: URL, request: Request, timeoutMs: number): Promise<Answer | undefined> {
+    const result = await this.#attempt(node, request, timeoutMs, [this.closed, request.signal]).catch(() => undefined);
+    return result instanceof Answer ? result : undefined;
   }
 
   /** Sends a request to one node, once. */
@@ -232,7 +258,7 @@ export class Cluster {
    * after all nodes have stalled, at most twice. An upload shows no progress, so it gets more time for each MiB.
    */
   #timeoutMs(request: Request, stalls: number): number {
-    const rounds = Math.min(Math.floor(stalls / this.#nodes.length), 2);
+    const rounds = Math.min(Math.floor(stalls / this.#nodes.all.length), 2);
     const mebibytes = (request.body?.length ?? 0) / (1 << 20);
     return this.#stallTimeoutMs * 2 ** rounds * (1 + mebibytes);
   }
@@ -247,7 +273,7 @@ export class Cluster {
   #checkOutage(latest: Failure, failures: Failure[], elapsedMs: number): void {
     const {connectTimeoutMs = 5000, giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
     if (latest.kind === "no token" && elapsedMs >= giveUpAfterMs) throw new UnavailableError(latest.reason);
-    if (failures.length < this.#nodes.length) return;
+    if (failures.length < this.#nodes.all.length) return;
 
     const seemsWrong = !this.#reached && failures.every(({kind}) => kind === "broken");
     const overdue = elapsedMs >= giveUpAfterMs || (seemsWrong && elapsedMs >= connectTimeoutMs);
@@ -256,10 +282,6 @@ export class Cluster {
     const reasons = [...new Set(failures.map(({reason}) => reason))].join("; ");
     const hint = `. Check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
     throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
-  }
-
-  #leave(failed: URL): void {
-    this.#nodes = [...this.#nodes.filter((node) => node !== failed), failed];
   }
 
   /** Records why a request waits, and tells the application if that changes the client's reason for waiting. */

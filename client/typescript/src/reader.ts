@@ -53,7 +53,8 @@ export class Reader {
 
   /** Yields as many steps as have arrived. The very first step has only the position of the start. */
   async *steps(cluster: Cluster, options: Pick<Request, "signal" | "retryForever">): AsyncGenerator<Step[], void> {
-    for await (const events of cluster.stream({...options, path: "messages", query: () => this.#nextQuery()})) {
+    const moves = this.query.until === undefined;
+    for await (const events of cluster.stream({...options, path: "messages", query: () => this.#nextQuery(), moves})) {
       const steps = [];
       for (const event of events) {
         const step = this.#take(event);

@@ -96,6 +96,68 @@ testBoth("a subscription leaves a silent node, and says that it waits", async (t
   await until(() => node.requests[0].closed);
 });
 
+// Starts two nodes that share a script, and returns their addresses and the URLs of their requests.
+async function startPair(t, ...script) {
+  const urls = [];
+  const next = (response, request) => {
+    urls.push(request.headers.host + request.path);
+    script[Math.min(urls.length, script.length) - 1](response, request);
+  };
+  return {urls, addresses: [(await startNode(t, next)).address, (await startNode(t, next)).address]};
+}
+
+// Stops the client's clock, and returns a function that advances it.
+function stopClock(t) {
+  let now = performance.now();
+  performance.now = () => now;
+  t.after(() => delete performance.now);
+  return (ms) => now += ms;
+}
+
+testBoth("a subscription returns to its best node once that accepts it", async (t, dial) => {
+  const advance = stopClock(t);
+  let left = false;
+  const quiet = (response) => {
+    response.write(opened(0) + message(1, "a"));
+    const timer = setInterval(() => response.write(event("progress", 1)), 2);
+    response.on("close", () => clearInterval(timer)).on("close", () => left = true);
+  };
+  const ready = send(line({not_ready: ""}));
+  const {urls, addresses} = await startPair(t, refuse(503, "UNAVAILABLE"), quiet, send(line({not_ready: "starting"})),
+    ready, refuse(429, "QUOTA_EXCEEDED"), ready, sendAndHang(opened(1), message(2, "b")));
+
+  const waits = [];
+  const client = dial(addresses, {onWait: (wait) => waits.push(wait && wait.cause)});
+  const messages = (await client.subscribe("t"))[Symbol.asyncIterator]();
+  await messages.next();
+  const second = messages.next();
+  for (const requests of [3, 5, 7]) {
+    advance(180_000);
+    await until(() => urls.length >= requests);
+  }
+  assert.equal((await second).value.text(), "b");
+  await until(() => left);
+  client.close();
+
+  const [best, probe] = [urls[0], urls[0].replace("messages", "status")];
+  assert.deepEqual(urls.slice(2), [probe, probe, best, probe, best]);
+  assert.deepEqual(waits, ["outage", undefined]);
+});
+
+testBoth("calls return to a node that has failed", async (t, dial) => {
+  const advance = stopClock(t);
+  const serve = (response, request) => (request.path === "/v1/status" ? send("{}") : store)(response, request);
+  const {urls, addresses} = await startPair(t, refuse(503, "UNAVAILABLE"), serve);
+  const client = dial(addresses);
+  for (const payload of "ab") await client.publish("t", payload);
+  assert.equal(urls.lastIndexOf(urls[0]), 0);
+
+  while (urls.lastIndexOf(urls[0]) === 0) {
+    advance(10_000);
+    await client.publish("t", "c");
+  }
+});
+
 testBoth("a publish is repeated unchanged after silence, a cut and a proxy's error", async (t, dial) => {
   const node = await startNode(t, hang, cut, (response) => response.writeHead(502).end("<html>"), store);
   await dial(`http://${node.address}/prefix/`, {stallTimeoutMs: 200, connectTimeoutMs: 1e6}).publish("t", "a");

@@ -44,7 +44,7 @@ final class Call {
             throw new InvalidException("the messages have more than 32 MiB in base64: send fewer or smaller ones");
         }
 
-        URI node = cluster.preferred.get();
+        URI node = nextNode();
         while (true) {
             try {
                 Response response = authenticated(node);
@@ -56,12 +56,27 @@ final class Call {
                     request.unanswered |= !refusedByNode;
                     node = failOver(node, ChoraleException.from(response.status, error));
                 } else {
+                    cluster.nodes.worked(node);
                     return response;
                 }
             } catch (IOException e) {
                 node = failOver(node, e);
             }
         }
+    }
+
+    /** Makes an attempt whose failure the program needn't know. Returns null if there is no answer. */
+    Response tryOnce(URI node) {
+        try {
+            return authenticated(node);
+        } catch (IOException | RuntimeException e) {
+            return null;
+        }
+    }
+
+    private URI nextNode() {
+        var ranking = request.ranking == null ? cluster.nodes.shared : request.ranking;
+        return cluster.nodes.choose(ranking, failures.keySet());
     }
 
     /** Sends the request, and once more with a new token if the node refuses the current one. */
@@ -156,7 +171,7 @@ final class Call {
             stallFactors.put(node, Math.min(2 * stallFactors.getOrDefault(node, 1), MAX_STALL_FACTOR));
         }
 
-        boolean triedAll = failures.size() == cluster.nodes.size();
+        boolean triedAll = failures.size() == cluster.nodes.all.size();
         boolean overdue = left(healthyAt, limit(options.giveUpAfter)).isNegative();
         if (triedAll && (overdue || addressesAreWrong())) {
             String all = failures.entrySet().stream().map(f -> Cluster.describe(f.getKey(), f.getValue()))
@@ -165,9 +180,9 @@ final class Call {
             throw new UnavailableException(all + hint).causedBy(why);
         }
 
-        URI next = cluster.leave(node, why);
+        cluster.leave(node, why);
         scope.sleep(backoff.next());
-        return next;
+        return nextNode();
     }
 
     /** A node that accepts a connection but doesn't answer is busy, and worth waiting for. */

@@ -3,8 +3,6 @@ package chorale;
 import java.net.ConnectException;
 import java.net.URI;
 import java.time.Duration;
-import java.util.ArrayList;
-import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.atomic.AtomicReference;
@@ -15,13 +13,11 @@ final class Cluster {
     static final Duration FOREVER = Duration.ofDays(50 * 365);
 
     final DialOptions options;
-    final List<URI> nodes; // shuffled, so that the clients of a failed node spread over the others
+    final Nodes nodes;
     final Tokens tokens;
     final Connections connections;
     final Scope scope = new Scope();
 
-    /** The node that calls try first. */
-    final AtomicReference<URI> preferred;
     /** The ID of the first cluster that has answered, or null. A restore changes a cluster's ID. */
     final AtomicReference<String> id = new AtomicReference<>();
     /** Whether any address has ever answered. */
@@ -31,9 +27,7 @@ final class Cluster {
 
     Cluster(DialOptions options) {
         this.options = options;
-        nodes = new ArrayList<>(options.nodes());
-        Collections.shuffle(nodes);
-        preferred = new AtomicReference<>(nodes.get(0));
+        nodes = new Nodes(List.copyOf(options.nodes()), this::isReady);
         tokens = new Tokens(options.token);
         connections = new Connections(options);
         scope.onClose(connections::close);
@@ -49,12 +43,20 @@ final class Cluster {
         return call(request, scope).result();
     }
 
-    /** Reports that a node has failed, and returns the next one. */
-    URI leave(URI node, Exception why) {
-        URI next = nodes.get((nodes.indexOf(node) + 1) % nodes.size());
-        preferred.compareAndSet(node, next);
+    private boolean isReady(URI node) {
+        Response status = new Call(this, new Request("GET", "status").with("members_only", true), scope).tryOnce(node);
+        if (status == null) {
+            return false;
+        }
+
+        boolean hidden = status.status == 403; // a user token learns only that the node answers
+        return hidden || (status.status == 200 && status.result().text("not_ready").isEmpty());
+    }
+
+    /** Reports that a node has failed. */
+    void leave(URI node, Exception why) {
+        nodes.failed(node);
         report(Wait.Reason.OUTAGE, describe(node, why) + "; trying the next node");
-        return next;
     }
 
     /** Handles the error event of a stream. Returns if the caller should connect again, and throws otherwise. */

@@ -2,6 +2,7 @@ package chorale;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.net.URI;
 import java.net.URLEncoder;
 import java.time.Duration;
 import java.util.HashMap;
@@ -22,6 +23,8 @@ final class Request {
 
     /** If set, the call returns after the first line, and the caller reads and closes the response. */
     boolean stream;
+    /** If set, it replaces {@link Nodes#shared}. */
+    List<URI> ranking;
     /** A successful response with fewer lines is truncated. */
     int lines = 1;
     /** If set, it replaces {@link DialOptions#giveUpAfter}. It can change during the call. */

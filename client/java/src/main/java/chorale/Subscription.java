@@ -1,6 +1,7 @@
 package chorale;
 
 import java.io.IOException;
+import java.net.URI;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -44,7 +45,10 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     private boolean ended;
     private volatile boolean closedItself; // by the program or at the end, and not only together with the client
 
-    // At most one of stream and connecting is set.
+    private final List<URI> ranking;
+    private Nodes.Search search; // for the current stream; null until it is read
+
+    // Both stream and connecting are set only during a move. The stream isn't read then.
     private Response stream;
     private CompletableFuture<Response> connecting;
     private Backoff backoff; // null unless a stream has failed, and none has made progress since
@@ -55,6 +59,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
         scope = parent.child();
         parameters = new LinkedHashMap<>(options.parameters);
         hasEnd = options.until != null;
+        ranking = hasEnd ? cluster.nodes.shared : cluster.nodes.newRanking();
         untilTip = "tip".equals(options.until);
         wantsLive = options.reportLive;
     }
@@ -187,7 +192,8 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     /** Reads one line, or connects. Returns false at the deadline. */
     private boolean read(long deadline) {
         try {
-            if (stream == null) {
+            considerMoving();
+            if (stream == null || connecting != null) {
                 return connect(deadline);
             }
             Json line = stream.next(deadline);
@@ -207,6 +213,25 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
             throw e;
         }
         return true;
+    }
+
+    /** Starts to connect to a better node, if one is ready. If that refuses, as for a quota, the old stream goes on. */
+    private void considerMoving() {
+        if (hasEnd || stream == null || connecting != null) {
+            return;
+        }
+        if (search == null) {
+            search = cluster.nodes.new Search(ranking, stream.node);
+        }
+
+        URI better = search.poll();
+        if (better != null) {
+            var call = new Call(cluster, request(Start.resume(position)), scope);
+            connecting = CompletableFuture.supplyAsync(() -> {
+                Response response = call.tryOnce(better);
+                return response != null && response.status == 200 ? response : null;
+            }, task -> Scope.daemon("move", task).start());
+        }
     }
 
     private void accept(Json line) throws IOException {
@@ -277,12 +302,17 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
         }
     }
 
-    private void disconnect() {
+    private void replaceStream(Response next) {
         if (stream != null) {
             stream.close();
-            stream = null;
         }
+        stream = next;
+        search = null;
         held.clear();
+    }
+
+    private void disconnect() {
+        replaceStream(null);
         if (backoff == null) {
             backoff = new Backoff(200);
         }
@@ -298,8 +328,9 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
             connecting = startConnecting();
         }
 
+        Response next;
         try {
-            stream = connecting.get(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
+            next = connecting.get(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
             connecting = null;
         } catch (TimeoutException e) {
             return false;
@@ -310,6 +341,11 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
             throw e.getCause() instanceof RuntimeException failure ? failure : new CompletionException(e.getCause());
         }
 
+        if (next == null) { // a move has failed
+            return true;
+        }
+
+        replaceStream(next);
         long after = stream.result().number("after_seq");
         if (after != seq) {
             throw violation("opened", after);
@@ -336,6 +372,7 @@ public final class Subscription implements Iterable<Event>, AutoCloseable {
     private Request request(Start start) {
         var request = new Request("GET", "messages").with(parameters).with(start.parameter, start.value);
         request.stream = true;
+        request.ranking = ranking;
         return request.with("report_live", wantsLive ? true : null);
     }
 }

@@ -16,8 +16,11 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -47,6 +50,48 @@ class SubscriptionTest {
         var opening = Background.start(() -> client.subscribe(options));
         stream = node.take().stream(opened(0));
         return opening.get();
+    }
+
+    @Test
+    void returnsToItsBestNodeOnceThatAccepts() throws Exception {
+        var waits = new AtomicInteger();
+        var now = new AtomicLong();
+        var requests = new CopyOnWriteArrayList<String>();
+        ScriptedNode.Script script = exchange -> {
+            requests.add(exchange.header("Host") + exchange.http().getRequestURI().getPath());
+            switch (requests.size()) {
+                case 1 -> exchange.reply(503, "{'code':'UNAVAILABLE'}");
+                case 2 -> exchange.stream(opened(0), event("message", 1));
+                case 3 -> exchange.reply(200, "{'not_ready':'starting'}");
+                case 4, 6 -> exchange.reply(200, "{'not_ready':''}");
+                case 5 -> exchange.reply(429, "{'code':'QUOTA_EXCEEDED'}");
+                default -> exchange.stream(opened(1), event("message", 2));
+            }
+        };
+
+        try (var other = new ScriptedNode()) {
+            node.serve(script);
+            other.serve(script);
+            var cluster = new Cluster(new DialOptions(node.address(), other.address())
+                    .stallTimeout(Duration.ofHours(1)).onWait(wait -> waits.incrementAndGet()));
+            cluster.nodes.clock = now::get;
+            var options = new SubscribeOptions("t");
+            Subscription subscription = new Subscription(cluster, cluster.scope, options).open(options.start, null);
+            subscription.next();
+
+            for (int expected : List.of(3, 5, 7)) {
+                now.addAndGet(Duration.ofMinutes(3).toNanos());
+                while (requests.size() < expected || (expected == 7 && subscription.seq() < 2)) {
+                    subscription.poll(Duration.ofMillis(5));
+                }
+            }
+            cluster.scope.close();
+        }
+
+        String best = requests.get(0);
+        String probe = best.replace("messages", "status");
+        assertEquals(List.of(probe, probe, best, probe, best), requests.subList(2, 7));
+        assertEquals(1, waits.get());
     }
 
     @Test

@@ -1,0 +1,88 @@
+// Chooses nodes by rendezvous hashing: a random key ranks them, and the first that works is used. client/rank.go
+// explains why that evens out the load. This client's nodes never change, so a shuffle stands for the key and its hash.
+
+/** All nodes, the best one first. */
+export type Ranking = readonly URL[];
+
+const probeEveryMs = 10_000;
+const minSearchPauseMs = 60_000;
+const maxSearchPauseMs = 180_000;
+
+export class Nodes {
+  /** The ranking of all requests that end, so that they can share connections. */
+  readonly shared: Ranking;
+  /** When each failed node has last failed or was probed. The oldest failure comes first. */
+  readonly #failed = new Map<URL, number>();
+
+  /** `isReady` asks a node, and never rejects. */
+  constructor(readonly all: readonly URL[], readonly isReady: (node: URL) => Promise<boolean>) {
+    this.shared = this.newRanking();
+  }
+
+  newRanking(): Ranking {
+    const ranking: URL[] = [];
+    for (const node of this.all) ranking.splice(Math.floor(Math.random() * (ranking.length + 1)), 0, node);
+    return ranking;
+  }
+
+  /** Returns the best working node that a call hasn't tried, or else the one that has failed longest ago. */
+  choose(ranking: Ranking, tried: ReadonlyMap<URL, unknown>): URL {
+    const working = ranking.filter((node) => !this.#failed.has(node));
+    if (working.length > 0) this.#probeFailed();
+
+    const order = [...working, ...this.#failed.keys()];
+    return order.find((node) => !tried.has(node)) ?? order[0];
+  }
+
+  failed(node: URL): void {
+    this.#failed.delete(node);
+    this.#failed.set(node, performance.now());
+  }
+
+  worked(node: URL): void {
+    this.#failed.delete(node);
+  }
+
+  /** While other nodes work, no call would find out that a failed one is back. */
+  #probeFailed(): void {
+    for (const [node, since] of this.#failed) {
+      if (performance.now() - since < probeEveryMs) continue;
+      this.#failed.set(node, performance.now());
+      void this.isReady(node).then((ready) => ready && this.worked(node));
+    }
+  }
+}
+
+/** Looks for a better node for one stream. Its pauses are random, so that a node gets its share back gradually. */
+export class Search {
+  readonly #better: Ranking;
+  #dueAt = nextSearch();
+  #found?: URL;
+
+  constructor(private readonly nodes: Nodes, ranking: Ranking, current: URL) {
+    this.#better = ranking.slice(0, ranking.indexOf(current));
+  }
+
+  /** Returns a better node that is ready, if one was found. It starts a search if one is due, and never waits. */
+  poll(): URL | undefined {
+    if (performance.now() >= this.#dueAt) void this.#run();
+
+    const found = this.#found;
+    this.#found = undefined;
+    return found;
+  }
+
+  async #run(): Promise<void> {
+    this.#dueAt = nextSearch();
+    for (const node of this.#better) {
+      if (await this.nodes.isReady(node)) {
+        this.#found = node;
+        return;
+      }
+    }
+  }
+}
+
+function nextSearch(): number {
+  return performance.now() + minSearchPauseMs + Math.random() * (maxSearchPauseMs - minSearchPauseMs);
+}
