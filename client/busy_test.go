@@ -378,27 +378,11 @@ func TestOutage(t *testing.T) {
 	})
 }
 
-// TestNoCallsAtTheStart: a client with several addresses asks for the members later, when its crowd has recovered.
-func TestNoCallsAtTheStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newNetwork(t, 3, 0).client(t, 2, Options{})
-		s := subscribe(t, c, SubscribeOptions{Filters: []string{"none"}})
-		go s.Next(ctx)
-
-		time.Sleep(5 * time.Second)
-		early := len(c.nodes.all())
-		time.Sleep(learnEvery)
-		if late := len(c.nodes.all()); early != 2 || late != 3 {
-			t.Errorf("the client knew %d and then %d nodes, want 2 and 3", early, late)
-		}
-	})
-}
-
 // TestStoppingNodeCompletesCalls: a refused attempt to connect doesn't end the calls on the previous connection.
 func TestStoppingNodeCompletesCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newNetwork(t, 1, 0)
-		c := w.client(t, 1, Options{})
+		c := w.client(t, 1, Options{GiveUpAfter: -1})
 		s := subscribe(t, c, SubscribeOptions{Filters: []string{"last"}})
 
 		go w.cluster.nodes[0].server.GracefulStop()

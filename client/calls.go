@@ -12,41 +12,59 @@ import (
 	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 )
 
 // This file has the failover of single calls, such as Get or Topics. Unlike a publisher or a subscription, such a call
-// doesn't wait out an outage: it returns an error after about one attempt per node.
+// doesn't wait out an outage: it waits long enough for an election, and then returns an error.
 
 var errStalled = errors.New("no answer in time")
 
-// try makes a call on each node in turn until one succeeds. It also waits for nodes that are too busy to connect.
+// try makes a call on one node after the other until one succeeds. It tries each about once, and goes on while the
+// cluster may be changing its leader. It also waits for nodes that are too busy to connect.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
-	var last error
+	r, done := c.nodes.callRoute()
+	defer done()
+
+	var last *nodeError
 	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
 	sent := false // true if the call has got a connection
 	begin := time.Now()
+	var firstFailure time.Time
 
 	awaitsConnection := func() bool { return !told && !sent && c.mayConnect(time.Since(begin)) }
-	for tries := 0; tries < len(c.nodes.all()) || awaitsConnection(); tries++ {
-		_, err := c.tryNext(ctx, func(ctx context.Context, n *node) error {
+	awaitsLeader := func() bool { return c.mayPass(last) && time.Since(firstFailure) < c.giveUp }
+	for tries := 0; tries < len(c.nodes.all()) || awaitsConnection() || awaitsLeader(); tries++ {
+		_, err := c.tryNext(ctx, r, func(ctx context.Context, n *node) error {
 			sent = true
 			return call(ctx, n)
 		})
 		e, ok := errors.AsType[*nodeError](err)
-		if !ok {
+		switch {
+		case err != nil && err == ctx.Err() && last != nil:
+			return fmt.Errorf("%w; last error: %w", err, last)
+		case !ok:
 			return err
+		case last == nil:
+			firstFailure = time.Now() // not the beginning, because a frozen leader can take all of StallAfter
 		}
 
 		// An error of the client's token or TLS settings also says more than a later failure to connect.
 		if !told || e.answered || e.noToken {
-			last = e.full()
+			last = e
 			told = e.answered || e.noToken || e.kind == ErrTLS
 		}
 		if !e.retry {
 			break
 		}
 	}
-	return last
+	return last.full()
+}
+
+// mayPass reports whether a failure may end by itself, unlike a mistake in the addresses or the credentials.
+func (c *Client) mayPass(e *nodeError) bool {
+	mistake := e.kind == ErrTLS || e.noToken || e.status.Code() == codes.Unimplemented
+	return !mistake && (c.connect < 0 || c.nodes.contact().reached)
 }
 
 // mayConnect reports whether a single call should go on waiting for a connection. Such a call has no OnWait, so its
@@ -62,9 +80,9 @@ func (c *Client) mayConnect(waited time.Duration) bool {
 	return false
 }
 
-// tryNext is tryOne on the next node.
-func (c *Client) tryNext(ctx context.Context, call func(context.Context, *node) error) (*node, error) {
-	n, err := c.nodes.next(ctx)
+// tryNext is tryOne on the next node of a route.
+func (c *Client) tryNext(ctx context.Context, r *route, call func(context.Context, *node) error) (*node, error) {
+	n, err := c.nodes.next(ctx, r)
 	if n == nil {
 		return nil, err
 	}

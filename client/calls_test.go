@@ -61,7 +61,7 @@ func TestCallsFindALivingNode(t *testing.T) {
 
 func TestNobodyAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl := newCluster(t, 0).dial(t, Options{}, "dead1", "dead2")
+		cl := newCluster(t, 0).dial(t, Options{ConnectTimeout: time.Hour}, "dead1", "dead2")
 		begin := time.Now()
 		if _, err := statusOf(cl, ""); !errors.Is(err, ErrUnavailable) {
 			t.Fatal(err)
@@ -79,6 +79,45 @@ func TestNobodyAnswers(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
+}
+
+// TestCallsOutlastAnElection: while all nodes refuse, a call retries for GiveUpAfter, and then says what they said.
+func TestCallsOutlastAnElection(t *testing.T) {
+	for _, test := range []struct {
+		name           string
+		outage, giveUp time.Duration
+		want           error
+	}{
+		{"an election", 8 * time.Second, 0, nil},
+		{"no majority", 12 * time.Second, 0, ErrNotReady},
+		{"a patient client", 50 * time.Second, time.Hour, nil},
+		{"an impatient client", time.Second, -1, ErrNotReady},
+		{"the context ends first", time.Hour, time.Hour, context.DeadlineExceeded},
+	} {
+		inBubble(t, test.name, func(t *testing.T) {
+			elected := time.Now().Add(test.outage)
+			refuse := func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+				if time.Now().Before(elected) {
+					return nil, api.Error(codes.Unavailable, "UNAVAILABLE", "no leader", nil)
+				}
+				return serve(ctx, q)
+			}
+			c := newCluster(t, 2)
+			for _, n := range c.nodes {
+				n.stop()
+				n.options = []grpc.ServerOption{grpc.UnaryInterceptor(refuse)}
+				n.start()
+			}
+
+			limited, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			conn := c.dial(t, Options{GiveUpAfter: test.giveUp}, "dead").Conn()
+			_, err := api.NewStreamClient(conn).GetStatus(limited, &api.GetStatusRequest{})
+			if !errors.Is(err, test.want) || (err != nil && !strings.Contains(err.Error(), "no leader")) {
+				t.Errorf("got %v, want %v", err, test.want)
+			}
+		})
+	}
 }
 
 // hangingTopics answers the first page of topics and no more.

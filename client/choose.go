@@ -10,7 +10,7 @@ import (
 	"chorale/internal/wait"
 )
 
-// This file chooses the node for each call, publisher or subscription. Working nodes are used in round-robin order, and
+// This file chooses the node for each call, publisher or subscription. It takes the best working node (rank.go), and
 // a failed node is avoided until its backoff ends (node.rest). An attempt to connect (a dial) is slow once it has been
 // pending for connectGrace. It then continues in the background, while the client hedges: it also dials another node,
 // and uses the one that connects first.
@@ -38,25 +38,47 @@ const (
 
 // next returns a connected node. If a node couldn't be connected, or not yet, next returns it with the reason, and the
 // caller treats that like a failed call. The node is nil only if ctx has ended, or the client is closed.
-func (s *nodes) next(ctx context.Context) (*node, error) {
-	n, err := s.choose(ctx)
-	if err != nil || !s.spreads || wait.Closed(s.learnedFirst) {
-		return n, err
+func (s *nodes) next(ctx context.Context, r *route) (n *node, err error) {
+	knowsMembers := s.choice != AllNodes || wait.Closed(s.learnedFirst)
+	n, err = s.choose(ctx, r)
+	if err == nil && !knowsMembers {
+		s.awaitMembers(ctx, n)
+		s.leaveUnlessBest(n, r)
+		n, err = s.choose(ctx, r)
 	}
 
-	// A client that spreads was given one address, and may use all voters. It waits once to learn their addresses.
-	// Otherwise, all programs with a single subscription would end up on the same node.
+	if err == nil && !slices.Contains(r.tried, n) {
+		r.tried = append(r.tried, n)
+	}
+	return n, err
+}
+
+// awaitMembers waits until the client has asked a node for the members once. Without that wait, a crowd of new clients
+// would recover on the given nodes alone.
+func (s *nodes) awaitMembers(ctx context.Context, n *node) {
 	s.learnFirst.Do(func() {
 		if s.client.start(func() { s.learn(n); close(s.learnedFirst) }) != nil {
 			close(s.learnedFirst)
 		}
 	})
 	wait.For(ctx, s.learnedFirst)
-	return s.choose(ctx)
+}
+
+// leaveUnlessBest closes a new client's first connection if the client has learned of a better node. That can't wait
+// until the other one has connected. In a crowd, all nodes are slow to connect, so every client would fall back to the
+// connection that it has.
+func (s *nodes) leaveUnlessBest(given *node, r *route) {
+	s.mu.Lock()
+	best, _ := s.pick(r)
+	s.mu.Unlock()
+
+	if best != given {
+		given.conn.closeWhenIdle()
+	}
 }
 
 // choose is next, among the nodes that the client knows.
-func (s *nodes) choose(ctx context.Context) (*node, error) {
+func (s *nodes) choose(ctx context.Context, r *route) (*node, error) {
 	reportAt := time.Now().Add(pendingEvery)
 	slow := map[*node]*dial{}
 
@@ -82,10 +104,11 @@ func (s *nodes) choose(ctx context.Context) (*node, error) {
 			return n, err
 		}
 
-		n, wakeAt := s.pick()
+		n, wakeAt := s.pick(r)
 		var d *dial
 		switch {
 		case n != nil && !time.Now().Before(wakeAt):
+			n.conn.unwanted = false
 			d = n.conn.connect()
 		case n == nil, len(slow) > 0 && reportAt.Before(wakeAt):
 			wakeAt = reportAt
@@ -135,23 +158,23 @@ func closesBefore(ctx context.Context, c <-chan struct{}, deadline time.Time) bo
 	return wait.For(ctx, c)
 }
 
-// pick returns the node whose backoff ends first, and when the client may use it. Working nodes have no backoff, and
-// take turns. It leaves out nodes that are slow to connect, so it may return nil. The caller holds the lock.
-func (s *nodes) pick() (*node, time.Time) {
-	list := slices.DeleteFunc(slices.Clone(s.list), func(n *node) bool { return n.conn.dial.slow() })
+// pick returns the best working node, or else the one whose backoff ends first, and when the client may use it. It
+// leaves out nodes that are slow to connect, so it may return nil. The caller holds the lock.
+func (s *nodes) pick(r *route) (*node, time.Time) {
+	list := slices.DeleteFunc(s.ranked(r.key), func(n *node) bool { return n.conn.dial.slow() })
 	if len(list) == 0 {
 		return nil, time.Time{}
 	}
 
-	rest := slices.MinFunc(list, byRest).rest
-	list = slices.DeleteFunc(list, func(n *node) bool { return n.rest.After(rest) })
-	s.turn++
-	n := list[s.turn%len(list)]
+	n := s.best(list, r)
+	if n == nil {
+		n = slices.MinFunc(list, byRest)
+	}
 
-	if hedge := s.hedgeAt(); hedge.After(rest) {
+	if hedge := s.hedgeAt(); hedge.After(n.rest) {
 		return n, hedge
 	}
-	return n, rest
+	return n, n.rest
 }
 
 func byRest(a, b *node) int { return a.rest.Compare(b.rest) }
@@ -196,13 +219,14 @@ func (s *nodes) dialEnded(n *node, d *dial) {
 	}
 
 	s.silent = s.silent || d.err == errSilent
+	wasSlow := time.Since(d.began) > connectGrace
 	if d.err != nil {
+		n.hangs = !time.Now().Before(d.slowAt)
 		n.backOff()
 		return
 	}
 
-	wasSlow := time.Since(d.began) > connectGrace
-	if wasSlow {
+	if wasSlow && d.callers.Load() == 0 {
 		s.awaited = n
 	}
 
@@ -235,12 +259,20 @@ func (n *node) backOff() {
 	n.rest = now.Add(rest*3/4 + rand.N(rest/2))
 }
 
+// forgetFailures makes the node count as working. The caller holds nodes.mu.
+func (n *node) forgetFailures() {
+	n.failures = 0
+	n.rest = time.Time{}
+	n.hangs = false
+}
+
 // failed records that a call to a node has failed.
 func (s *nodes) failed(n *node, e *nodeError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	s.reached = s.reached || e.answered
+	n.hangs = n.hangs || e.timedOut
 	if e.timedOut && n.conn.dial != nil && n.conn.dial.accepted() {
 		s.busyAt = time.Now()
 	}

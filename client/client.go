@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	defaultStallAfter     = 10 * time.Second
-	defaultConnectTimeout = 5 * time.Second
-	defaultSilenceTimeout = 30 * time.Second
+	defaultStallAfter      = 10 * time.Second
+	defaultCallGiveUpAfter = 10 * time.Second
+	defaultConnectTimeout  = 5 * time.Second
+	defaultSilenceTimeout  = 30 * time.Second
 )
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
@@ -42,6 +43,10 @@ type Options struct {
 	// 0 means 5 s, or 30 s if an address doesn't answer at all, because a node with a full listen backlog doesn't either.
 	// A negative value means no limit, for programs that may start long before the cluster.
 	ConnectTimeout time.Duration
+	// GiveUpAfter is how long a single call, such as Get or Load, retries after its first failure. The default is 10 s,
+	// which outlasts a change of the leader. With a negative value, a call tries each node once. Publishers have their
+	// own limit, and Append has its default.
+	GiveUpAfter time.Duration
 	// Nodes says which nodes the client uses. The default is AllNodes.
 	Nodes NodeChoice
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
@@ -50,16 +55,16 @@ type Options struct {
 	DialOptions []grpc.DialOption
 }
 
-// NodeChoice says which nodes a client uses besides those whose addresses it is given. It learns of them from the first
-// node that answers.
+// NodeChoice says which nodes a client uses besides those whose addresses it is given. It follows the cluster's list of
+// members while it is in use.
 type NodeChoice int
 
 const (
-	// AllNodes makes a client with one address spread its publishers and subscriptions over all voters. It never does so
-	// if the address leads to a non-voter, or isn't the one that the node advertises, as with a proxy. A client with
-	// several addresses spreads over these. Any client uses the other nodes when those fail.
+	// AllNodes spreads the work over all members, including non-voters. Open subscriptions move to a new or restarted
+	// node within about three minutes. If no given address leads straight to a member, as with a proxy, it acts like
+	// GivenFirst.
 	AllNodes NodeChoice = iota
-	// GivenFirst uses the other nodes only when the given addresses fail.
+	// GivenFirst spreads over the given addresses, such as those of a region. It uses other nodes only while these fail.
 	GivenFirst
 	// GivenOnly never uses another node.
 	GivenOnly
@@ -70,6 +75,7 @@ const (
 type Client struct {
 	nodes   *nodes
 	stall   time.Duration // StallAfter
+	giveUp  time.Duration // GiveUpAfter
 	connect time.Duration // ConnectTimeout
 	silence time.Duration // ConnectTimeout for an address that doesn't answer at all
 
@@ -86,6 +92,7 @@ type Client struct {
 func Dial(addresses []string, o Options) (*Client, error) {
 	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
 	c.silence = cmp.Or(o.ConnectTimeout, defaultSilenceTimeout)
+	c.giveUp = cmp.Or(o.GiveUpAfter, defaultCallGiveUpAfter)
 	if c.stall <= 0 {
 		c.stall = defaultStallAfter
 	}

@@ -18,7 +18,7 @@ import (
 //
 //	overview, err := api.NewAdminClient(c.Conn()).GetOverview(ctx, &api.GetOverviewRequest{})
 //
-// A call has the client's credentials, and tries the nodes in turn until one answers. It waits for quotas, and repeats
+// A call has the client's credentials, and tries the nodes until Options.GiveUpAfter. It waits for quotas, and repeats
 // no change that must not be made twice. It waits up to two minutes for a busy node to complete the connection. Then
 // each response must come within Options.StallAfter. The errors are those of this package, and also have the node's
 // gRPC status.

@@ -94,6 +94,7 @@ func TestCredentialsReachTheNode(t *testing.T) {
 		"unknown node":   {with(&tls.Config{ServerName: "node"}, "secret"), ErrUnavailable},
 		"plain text":     {Options{}, ErrUnavailable},
 	} {
+		test.o.ConnectTimeout = defaultConnectTimeout
 		if _, err := statusOf(c.dial(t, test.o), ""); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}

@@ -5,7 +5,8 @@
 //
 // Any node can serve any request. Each publisher or subscription uses one node at a time, and fails over to another.
 // The client learns the addresses of all nodes from the first one that answers. So one address is enough, as long as
-// that node is running when the program starts. DialEnv takes the addresses and credentials from the environment.
+// that node is running when the program starts. The client spreads its work over all nodes; see Options.Nodes.
+// DialEnv takes the addresses and credentials from the environment.
 //
 // # TLS and tokens
 //
@@ -117,6 +118,8 @@
 // If the client has never reached any node, publishers and subscriptions fail after a few seconds, because the
 // addresses are probably wrong. But they wait for a node that accepts the connection and is slow to answer, because it
 // is probably busy. See Options.ConnectTimeout.
+//
+// A single call, such as Load, waits long enough for a change of the leader. See Options.GiveUpAfter.
 //
 // # Other packages
 //

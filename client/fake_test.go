@@ -253,8 +253,10 @@ type fakeNode struct {
 	onSubscribe func(r *api.SubscribeRequest) error
 	// lag is how many of the newest messages the node does not know.
 	lag atomic.Int64
-	// cutOff makes the node mark its positions as stale, and name no members.
+	// cutOff makes the node mark its positions as stale, and say that it isn't ready.
 	cutOff atomic.Bool
+	// asked counts the calls of GetStatus, opened all subscriptions, and serving the open ones.
+	asked, opened, serving atomic.Int64
 	// frameMessages bounds the messages of a response; 0 means 100.
 	frameMessages int
 	topicLimit    int // if not 0, a subscription resets its topics when it has named so many
@@ -452,6 +454,10 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 	}
 	first := &api.SubscribeResponse{TipSeq: tip, Opened: &api.Opened{
 		ClusterId: n.cluster.id, NodeId: n.name, Filters: filters.Canonical(), AfterSeq: after, UntilSeq: tip, OldestSeq: 1}}
+
+	n.opened.Add(1)
+	n.serving.Add(1)
+	defer n.serving.Add(-1)
 	return n.deliver(r, s, first, filters)
 }
 
@@ -540,11 +546,15 @@ func (n *fakeNode) ListTopics(r *api.ListTopicsRequest, s grpc.ServerStreamingSe
 }
 
 func (n *fakeNode) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
-	members := n.cluster.members
+	n.asked.Add(1)
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+
+	st := &api.GetStatusResponse{NodeId: n.name, ClusterId: n.cluster.id, Members: n.cluster.members}
 	if n.cutOff.Load() {
-		members = nil
+		st.NotReady = "no leader"
 	}
-	return &api.GetStatusResponse{NodeId: n.name, ClusterId: n.cluster.id, Members: members}, nil
+	return st, nil
 }
 
 func (n *fakeNode) GetProducer(_ context.Context, r *api.GetProducerRequest) (*api.GetProducerResponse, error) {

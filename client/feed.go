@@ -8,12 +8,10 @@ import (
 	"io"
 	"math"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"chorale/api"
 	"chorale/internal/verify"
-	"chorale/internal/wait"
 
 	"google.golang.org/grpc"
 	_ "google.golang.org/grpc/encoding/gzip" // for SubscribeOptions.Compress
@@ -21,11 +19,6 @@ import (
 
 // framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.
 const framesAhead = 2
-
-// seekLeaderEvery is how often a stale subscription asks the other nodes whether they have a leader.
-const seekLeaderEvery = 2 * time.Second
-
-var errCutOff = errors.New("it can't reach the leader, but another node can")
 
 // feed reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been
 // read, but leaves it to the subscription to verify the messages.
@@ -44,6 +37,7 @@ var errCutOff = errors.New("it can't reach the leader, but another node can")
 type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
+	key     uint64                // ranks the nodes
 	request *api.SubscribeRequest // for the next stream
 	resume  *api.ResumePosition   // follows the frames, and becomes the start of the request after a failure
 	frames  chan feedResult
@@ -69,7 +63,7 @@ type source struct {
 	first  api.Frame // the response that has opened the stream, without records
 	cancel context.CancelCauseFunc
 	late   *time.Timer // ends a silent stream
-	stale  atomic.Bool // the last frame was stale
+	search search
 }
 
 func (s *source) close() {
@@ -81,7 +75,7 @@ func (s *source) close() {
 func (s *source) receive(frame *api.Frame) error {
 	err := s.stream.RecvMsg(frame)
 	s.late.Stop()
-	if why := context.Cause(s.stream.Context()); errors.Is(why, errStalled) || why == errCutOff {
+	if why := context.Cause(s.stream.Context()); errors.Is(why, errStalled) {
 		return why
 	}
 	if err == io.EOF {
@@ -95,12 +89,14 @@ func (f *feed) run(s *source) {
 	defer close(f.frames)
 	for {
 		f.reports.follow(s)
-		if current := s; f.request.AllowStale && f.until == math.MaxUint64 {
-			_ = f.client.start(func() { f.leaveIfCutOff(current) }) // fails only if the client is closed
+		moved, err := f.relay(s)
+		s.close()
+		if moved != nil {
+			s.node.conn.closeWhenIdle()
+			s = moved
+			continue
 		}
 
-		err := f.relay(s)
-		s.close()
 		if f.ctx.Err() != nil || f.scanned >= f.until {
 			return
 		}
@@ -112,7 +108,7 @@ func (f *feed) run(s *source) {
 		// This always returns nil, because the client has reached this node before.
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
 		f.prepareResume(s.first.Opened)
-		if s, err = f.open(f.ctx); err != nil {
+		if s, err = f.open(f.ctx, s.node); err != nil {
 			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
 				f.pass(feedResult{err: err})
 			}
@@ -121,7 +117,7 @@ func (f *feed) run(s *source) {
 	}
 }
 
-// prepareResume makes the request continue a stream that has failed.
+// prepareResume makes the request continue a stream after its last frame.
 func (f *feed) prepareResume(opened *api.Opened) {
 	f.resume.Seq = f.scanned
 	f.resume.AllTrimPoints = false
@@ -139,28 +135,16 @@ func (f *feed) prepareResume(opened *api.Opened) {
 	}
 }
 
-// leaveIfCutOff ends a stream that is stale while another node has a leader. It returns when the stream has ended.
-func (f *feed) leaveIfCutOff(s *source) {
-	ctx := s.stream.Context()
-	better := func(n *node) bool { return n != s.node && n.hasLeader(ctx, s.first.Opened.ClusterId) }
-	for wait.Sleep(ctx, seekLeaderEvery) {
-		// Asking the other nodes takes time, so check again afterwards: this node may have found the leader.
-		if s.stale.Load() && slices.ContainsFunc(f.client.nodes.all(), better) && s.stale.Load() {
-			s.cancel(errCutOff)
-		}
-	}
-}
-
-// relay passes frames on until the stream ends or the subscription is complete.
-func (f *feed) relay(s *source) error {
+// relay passes frames on until the stream ends, or the subscription is complete or has moved to another stream.
+func (f *feed) relay(s *source) (moved *source, err error) {
+	s.search = nextSearch()
 	for first := true; f.scanned < f.until; first = false {
 		out := feedResult{node: s.node.address, first: first}
 		s.late.Reset(f.client.stall)
 		if err := s.receive(&out.frame); err != nil {
-			return err
+			return nil, err
 		}
 
-		s.stale.Store(out.frame.Stale)
 		if out.frame.Throttled != "" {
 			f.waits.throttle(s.node.throttled(out.frame.Throttled, 0))
 		}
@@ -185,10 +169,19 @@ func (f *feed) relay(s *source) error {
 			f.reports.received(f.scanned)
 		}
 		if !f.pass(out) {
-			return f.ctx.Err()
+			return nil, f.ctx.Err()
+		}
+
+		if hasEnd := f.until != math.MaxUint64; hasEnd {
+			continue
+		}
+		if n := f.betterNode(s, out.frame.Stale); n != nil {
+			if moved := f.tryMove(s, n); moved != nil {
+				return moved, nil
+			}
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 // pass gives a frame to the subscriber. It returns false if the subscription has ended.
@@ -203,15 +196,16 @@ func (f *feed) pass(out feedResult) bool {
 }
 
 // open opens a stream on some node. It tries until ctx ends or a node returns an error that isn't
-// retryable.
-func (f *feed) open(ctx context.Context) (*source, error) {
+// retryable. It prefers other nodes to those that have just failed.
+func (f *feed) open(ctx context.Context, failed ...*node) (*source, error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
 
+	r := &route{key: f.key, tried: failed}
 	for {
 		var s *source
-		n, err := f.client.nodes.next(attempts)
+		n, err := f.client.nodes.next(attempts, r)
 		if err == nil {
 			s, err = f.tryPatiently(attempts, n)
 		}

@@ -127,8 +127,9 @@ func (m *groupMember) fail(err error) {
 
 // stayJoined joins at one node after the other. It returns nil when ctx ends, unless the client was closed.
 func (m *groupMember) stayJoined(ctx context.Context) error {
+	r := m.client.nodes.streamRoute()
 	for {
-		n, err := m.client.nodes.next(ctx)
+		n, err := m.client.nodes.next(ctx, r)
 		if err == nil {
 			err = m.join(ctx, n)
 		}

@@ -136,8 +136,11 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Lease = c.Token
 	q.DeadLetter = c.deadLetter
 
+	r, done := c.client.nodes.callRoute()
+	defer done()
+
 	for patience := min(c.timeout/3, c.client.stall); ; {
-		n, err := c.client.tryNext(ctx, func(ctx context.Context, n *node) error {
+		n, err := c.client.tryNext(ctx, r, func(ctx context.Context, n *node) error {
 			ctx, cancel := context.WithTimeout(ctx, patience)
 			defer cancel()
 			_, err := n.groups.Commit(ctx, q)

@@ -51,9 +51,11 @@ type link struct {
 	node  *node
 
 	// Guarded by nodes.mu:
-	channel *channel // may be nil
-	dial    *dial    // the latest attempt, or nil
-	closed  bool
+	channel  *channel // may be nil
+	dial     *dial    // the latest attempt, or nil
+	closed   bool
+	calls    int  // the running calls and streams
+	unwanted bool // the connection ends with the last of them, unless the node is chosen again
 }
 
 // channel is a gRPC channel that shows how far an attempt to connect has got.
@@ -239,8 +241,44 @@ func (l *link) await(ctx context.Context) (*channel, error) {
 	}
 }
 
+// use counts a call until the returned function is called.
+func (l *link) use() (done func()) {
+	l.nodes.mu.Lock()
+	defer l.nodes.mu.Unlock()
+	l.calls++
+
+	return func() {
+		l.nodes.mu.Lock()
+		defer l.nodes.mu.Unlock()
+		l.calls--
+		l.closeIfUnwanted()
+	}
+}
+
+// closeWhenIdle ends the connection as soon as no call uses it. Otherwise a node would keep the memory for the
+// connections of all clients that have gone elsewhere. A later call connects again.
+func (l *link) closeWhenIdle() {
+	l.nodes.mu.Lock()
+	defer l.nodes.mu.Unlock()
+	l.unwanted = true
+	l.closeIfUnwanted()
+}
+
+// closeIfUnwanted closes in the background, because that can take seconds. The caller holds nodes.mu.
+func (l *link) closeIfUnwanted() {
+	if !l.unwanted || l.calls > 0 {
+		return
+	}
+
+	l.unwanted = false
+	if c := l.channel; l.connected() && l.nodes.client.start(func() { c.Close() }) == nil {
+		l.channel = nil
+	}
+}
+
 // Invoke makes a unary call.
 func (l *link) Invoke(ctx context.Context, method string, q, answer any, options ...grpc.CallOption) error {
+	defer l.use()()
 	c, err := l.await(ctx)
 	if err != nil {
 		return err
@@ -248,10 +286,11 @@ func (l *link) Invoke(ctx context.Context, method string, q, answer any, options
 	return c.Invoke(ctx, method, q, answer, options...)
 }
 
-// NewStream opens a stream.
+// NewStream opens a stream. The caller must cancel ctx when the stream has ended.
 func (l *link) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
+	context.AfterFunc(ctx, l.use())
 	c, err := l.await(ctx)
 	if err != nil {
 		return nil, err

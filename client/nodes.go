@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/api"
@@ -40,35 +41,34 @@ type node struct {
 	groups  api.GroupsClient
 
 	// Guarded by nodes.mu:
+	member   string    // the advertised address of the member behind address, or address itself if that is unknown
+	fallback bool      // the client uses it only while all other nodes fail
 	failures int       // in a row
 	rest     time.Time // end of the backoff; zero if the node works
+	hangs    bool      // it has failed by not answering
+	probedAt time.Time // when reconsider has last started a probe
 }
 
-// hasLeader asks the node whether it belongs to the cluster, and knows a leader.
-func (n *node) hasLeader(ctx context.Context, cluster string) bool {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	st, err := n.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
-	return err == nil && st.ClusterId == cluster && slices.ContainsFunc(st.Members, (*api.MemberStatus).GetLeader)
-}
-
-// nodes is the list of nodes that a client knows. The client sends calls to the working nodes in round-robin order.
+// nodes is the list of nodes that a client knows.
 type nodes struct {
 	client      *Client
-	fixed       bool        // use only the addresses that the program gave
-	spreads     bool        // the program gave one address, and lets the client spread over the other nodes
+	choice      NodeChoice
 	source      TokenSource // that of the options, or nil
 	options     []grpc.DialOption
 	credentials credentials.TransportCredentials
 	jitter      float64 // scales this client's delays of hedging
 
+	key     uint64        // random; see streamRoute and callRoute
+	streams atomic.Uint64 // how many streams have got a key
+	calls   atomic.Int64  // how many single calls are running
+
 	learnFirst   sync.Once
-	learnedFirst chan struct{} // closed when a client that spreads has asked for the members
+	learnedFirst chan struct{} // closed when a client with AllNodes has asked for the members
 
 	mu      sync.Mutex
 	list    []*node       // copy-on-write; the program's addresses come before the learned ones
-	turn    int           // the counter of the round robin
-	direct  bool          // the given address is the advertised one of a voter
+	turn    int           // the counter of inTurn
+	direct  bool          // a given address has led straight to a member, so the client can probably reach the others, too
 	reached bool          // a node has ever answered
 	cluster string        // ID of the cluster, "" until a node reports it
 	learnAt time.Time     // when the client asks for the members again
@@ -86,12 +86,11 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}
 
 	s := &nodes{
-		client: c, fixed: o.Nodes == GivenOnly, spreads: len(addresses) == 1 && o.Nodes == AllNodes,
+		client: c, choice: o.Nodes, key: rand.Uint64(),
 		source: o.TokenSource, credentials: insecure.NewCredentials(), jitter: 0.5 + rand.Float64(),
 		learnedFirst: make(chan struct{}), changed: make(chan struct{}),
-		turn: rand.IntN(1 << 16), // a wide range, so that the first node doesn't determine the one after a failover
 	}
-	if len(addresses) > 1 { // the client can fail over already, so it spares the nodes a call while it starts
+	if len(addresses) > 1 && o.Nodes == GivenFirst { // it can fail over already, so it spares the nodes a call at first
 		s.learnAt = nextLearning()
 	}
 
@@ -135,6 +134,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 
 // add adds a node to the list.
 func (s *nodes) add(n *node) (err error) {
+	n.member = n.address
 	n.renews = s.source != nil
 	n.conn = &link{nodes: s, node: n}
 	n.stream, n.groups = api.NewStreamClient(n.conn), api.NewGroupsClient(n.conn)
@@ -190,13 +190,18 @@ func (s *nodes) all() []*node {
 	return s.list
 }
 
-// inTurn returns the addresses of all nodes, in the order in which their backoffs end. The working ones take turns.
+// inTurn returns the addresses of all nodes for the download of a file. The working ones come first, and take turns.
 func (s *nodes) inTurn() (addresses []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	list := s.ranked(s.key)
+	preferred := slices.DeleteFunc(slices.Clone(list), func(n *node) bool { return n.fallback })
+
 	s.turn++
-	first := s.turn % len(s.list)
-	list := slices.Concat(s.list[first:], s.list[:first])
+	for i := range preferred { // they are at the front of the list
+		list[i] = preferred[(i+s.turn)%len(preferred)]
+	}
+
 	slices.SortStableFunc(list, byRest)
 	for _, n := range list {
 		addresses = append(addresses, n.address)
@@ -208,14 +213,13 @@ func (s *nodes) inTurn() (addresses []string) {
 func (s *nodes) worked(n *node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n.failures = 0
-	n.rest = time.Time{}
+	n.forgetFailures()
 	s.reached = true
 	s.silent = false
 
 	needsClusterID := s.cluster == "" && !s.asked // most unary calls don't report it
 	due := needsClusterID || time.Now().After(s.learnAt)
-	if due && !s.fixed && s.client.start(func() { s.learn(n) }) == nil {
+	if due && s.choice != GivenOnly && s.client.start(func() { s.learn(n) }) == nil {
 		s.learnAt = nextLearning()
 		s.asked = true
 	}
@@ -264,26 +268,32 @@ func (s *nodes) learn(from *node) {
 		return gone
 	})
 
-	// If the given address leads straight to a voter, the client can probably reach the others, too.
-	if !from.learned {
-		s.direct = slices.ContainsFunc(st.Members, func(m *api.MemberStatus) bool {
-			return m.NodeId == st.NodeId && m.Voter && (m.ApiAddress == from.address || m.ApiAddress == fmt.Sprint(remote.Addr))
-		})
-	}
-
-	// Unless the client spreads, learned nodes start with a backoff that has ended. So they are tried only when the other
-	// nodes fail. It is the same for all, so that they take turns.
-	now := time.Now()
 	for _, m := range st.Members {
-		if !unknown[m.ApiAddress] {
-			continue
+		if unknown[m.ApiAddress] {
+			delete(unknown, m.ApiAddress)
+			_ = s.add(&node{address: m.ApiAddress, learned: true}) // skip invalid addresses
 		}
-		delete(unknown, m.ApiAddress)
-		n := &node{address: m.ApiAddress, learned: true, rest: now}
-		if s.spreads && s.direct && m.Voter && m.Gossip == "alive" && m.NodeId != st.NodeId {
-			n.rest = time.Time{}
+		if m.NodeId == st.NodeId && !from.learned && m.ApiAddress == fmt.Sprint(remote.Addr) {
+			from.member = m.ApiAddress // for example, the program has given a host name for the advertised IP address
 		}
-		_ = s.add(n) // skip invalid addresses
+	}
+	s.markFallbacks(st.Members)
+}
+
+// markFallbacks decides over which nodes the client spreads. The caller holds the lock.
+func (s *nodes) markFallbacks(members []*api.MemberStatus) {
+	alive := map[string]bool{} // by advertised address
+	for _, m := range members {
+		alive[m.ApiAddress] = m.Gossip == "alive"
+	}
+	s.direct = s.direct || slices.ContainsFunc(s.list, func(n *node) bool { return !n.learned && alive[n.member] })
+
+	for _, n := range s.list {
+		n.fallback = n.learned
+		if s.choice == AllNodes && s.direct {
+			n.fallback = !alive[n.member]
+			delete(alive, n.member) // a member with two addresses must not get two shares
+		}
 	}
 }
 

@@ -35,7 +35,7 @@ func set(t *testing.T, n int, silent ...string) *nodes {
 
 func next(t *testing.T, s *nodes) *node {
 	t.Helper()
-	n, err := s.next(context.Background())
+	n, err := s.next(context.Background(), new(route))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,21 +56,6 @@ func TestHostIsResolvedWhenDialing(t *testing.T) {
 	if _, err := statusOf(c, "localhost:1"); err == nil || !strings.Contains(err.Error(), "dialed localhost:1") {
 		t.Errorf("got %v, want the name", err)
 	}
-}
-
-func TestLivingNodesTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := set(t, 3)
-		seen := map[*node]int{}
-		for range 30 {
-			seen[next(t, s)]++
-		}
-		for n, times := range seen {
-			if times != 10 {
-				t.Fatalf("%s had %d of 30 turns", n.address, times)
-			}
-		}
-	})
 }
 
 func TestFailedNodesRestLongerEachTimeAndOthersComeFirst(t *testing.T) {
@@ -107,7 +92,7 @@ func TestNextEndsWithItsContext(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
-		if n, err := s.next(ctx); err != context.DeadlineExceeded {
+		if n, err := s.next(ctx, new(route)); err != context.DeadlineExceeded {
 			t.Fatal(n, err)
 		}
 	})
@@ -132,7 +117,7 @@ func TestWhereAllAreSilentOneIsGiven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := set(t, 2, "n0", "n1")
 		begin := time.Now()
-		if n, err := s.next(ctx); n == nil || err != errSilent || time.Since(begin) > pendingEvery {
+		if n, err := s.next(ctx, new(route)); n == nil || err != errSilent || time.Since(begin) > pendingEvery {
 			t.Fatalf("got %v after %v", err, time.Since(begin))
 		}
 	})
@@ -143,7 +128,7 @@ func TestNextEndsWhileNobodyConnects(t *testing.T) {
 		s := set(t, 2, "n0", "n1")
 		ctx, cancel := context.WithTimeout(context.Background(), connectGrace/2)
 		defer cancel()
-		if n, err := s.next(ctx); err != context.DeadlineExceeded {
+		if n, err := s.next(ctx, new(route)); err != context.DeadlineExceeded {
 			t.Fatal(n, err)
 		}
 	})

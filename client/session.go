@@ -36,8 +36,10 @@ var errNewToken = errors.New("the token was replaced")
 func (p *Publisher) run() {
 	defer close(p.ended)
 	defer p.abandon() // also if a callback ends this goroutine
+
+	r := p.client.nodes.streamRoute()
 	for p.pending() {
-		n, err := p.client.nodes.next(p.ctx)
+		n, err := p.client.nodes.next(p.ctx, r)
 		if n == nil {
 			break
 		}

@@ -216,6 +216,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 
 	f := &feed{
 		client:  c,
+		key:     c.nodes.streamRoute().key,
 		request: request,
 		resume:  request.StartPosition(),
 		frames:  make(chan feedResult, framesAhead),

@@ -546,7 +546,6 @@ func TestFromTimeAhead(t *testing.T) {
 func TestStaleSubscriptionMovesToALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := filled(t, 3, 1)
-		c.members = []*api.MemberStatus{{Leader: true}}
 		opened := make(chan *fakeNode, 1000)
 		for _, n := range c.nodes {
 			n.cutOff.Store(true)

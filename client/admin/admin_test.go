@@ -37,7 +37,7 @@ func fakeAdmin(t *testing.T, handle func(request any) (any, error)) *Admin {
 		t.Cleanup(s.Stop)
 		addresses = append(addresses, l.Addr().String())
 	}
-	c, err := client.Dial(addresses, client.Options{Nodes: client.GivenOnly})
+	c, err := client.Dial(addresses, client.Options{Nodes: client.GivenOnly, GiveUpAfter: -1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -81,7 +81,7 @@ func serve(t *testing.T, all ...*store) *Admin {
 		n.address = l.Addr().String()
 		addresses = append(addresses, n.address)
 	}
-	from, err := client.Dial(addresses, client.Options{Nodes: client.GivenOnly})
+	from, err := client.Dial(addresses, client.Options{Nodes: client.GivenOnly, GiveUpAfter: -1})
 	if err != nil {
 		t.Fatal(err)
 	}

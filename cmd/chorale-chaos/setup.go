@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/client"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/bom"
 	"chorale/internal/certs"
@@ -20,6 +19,7 @@ import (
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/chaos/testbed"
+	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
 
 	"github.com/spf13/cobra"
@@ -149,9 +149,9 @@ func (s *setup) prepareApplication(cmd *cobra.Command) error {
 }
 
 func (s *setup) prepareAttach() (err error) {
-	o := client.Options{Nodes: client.GivenOnly, ConnectTimeout: -1, Token: os.Getenv(cli.EnvName("token"))}
+	dialer := traffic.Dialer{Token: os.Getenv(cli.EnvName("token"))}
 	if s.tls != (certs.Files{}) {
-		o.TLS, err = s.tls.ClientConfig()
+		dialer.TLS, err = s.tls.ClientConfig()
 		if err != nil {
 			return &cli.UsageError{Err: err}
 		}
@@ -172,11 +172,7 @@ func (s *setup) prepareAttach() (err error) {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}
 
-	s.Attach = &testbed.Attachment{
-		Addresses: s.attach, Hooks: hooks, Dial: func(addresses ...string) (*client.Client, error) {
-			return client.Dial(addresses, o)
-		},
-	}
+	s.Attach = &testbed.Attachment{Addresses: s.attach, Hooks: hooks, Dialer: dialer}
 	return nil
 }
 

@@ -45,7 +45,7 @@ func start(t *testing.T, o procstest.Options) *cluster {
 		Cluster: nodes,
 		t:       t,
 		rng:     rand.New(rand.NewPCG(*seed, 7)),
-		rec:     traffic.NewRecord(traffic.OwnRoot, traffic.DialPlain),
+		rec:     traffic.NewRecord(traffic.OwnRoot, traffic.Dialer{}),
 		all:     slices.Clone(nodes.Nodes),
 	}
 	t.Cleanup(func() { // procstest stops only the current members

@@ -40,14 +40,7 @@ func TestRolling(t *testing.T) {
 		t.Skip("use make suite NAME=rolling")
 	}
 	r := newRolling(t)
-	r.rec = traffic.NewRecord(traffic.OwnRoot, func(addresses ...string) (*client.Client, error) {
-		// Clients with one address check that node. The others must find the new addresses themselves.
-		o := client.Options{ConnectTimeout: -1}
-		if len(addresses) == 1 {
-			o.Nodes = client.GivenOnly
-		}
-		return client.Dial(addresses, o)
-	})
+	r.rec = traffic.NewRecord(traffic.OwnRoot, traffic.Dialer{FindsNodes: true})
 	tr := r.startTraffic(float64(*rate), recoverers, r.Nodes...)
 	tr.phase("three nodes", func() { time.Sleep(2 * time.Second) })
 	var slowest *restart

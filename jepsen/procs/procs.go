@@ -168,6 +168,7 @@ func Dial(nodes ...*Node) (_ *client.Client, err error) {
 	}
 	o.Nodes = client.GivenOnly
 	o.ConnectTimeout = -1
+	o.GiveUpAfter = -1 // a test that asks a stopped node wants to know at once
 
 	var addrs []string
 	for _, n := range nodes {

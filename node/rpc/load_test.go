@@ -31,7 +31,7 @@ func loadedSeqs(e client.Entity) (seqs []uint64) {
 
 // goClient returns a client that uses only this node.
 func (r *rig) goClient(token string, options ...grpc.DialOption) *client.Client {
-	o := client.Options{Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1, DialOptions: options}
+	o := client.Options{Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1, GiveUpAfter: -1, DialOptions: options}
 	c := must.Get(client.Dial([]string{r.conn.Target()}, o))
 	r.t.Cleanup(func() { c.Close() })
 	return c

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -32,10 +33,13 @@ func (n *Connection) DialOnly(addresses ...string) (*client.Client, error) {
 	return n.dial(addresses, client.Options{Nodes: client.GivenOnly})
 }
 
-// DialPatiently is like DialOnly, for calls whose answers can take up to maxWait.
+// DialPatiently is like DialOnly, for calls whose answers can take up to maxWait. It doesn't repeat them.
 func (n *Connection) DialPatiently(address string, maxWait time.Duration) (*client.Client, error) {
-	return n.dial([]string{address}, client.Options{Nodes: client.GivenOnly, StallAfter: maxWait})
+	return n.dial([]string{address}, client.Options{Nodes: client.GivenOnly, StallAfter: maxWait, GiveUpAfter: -1})
 }
+
+// electionWait is how long a call retries. It outlasts an election, but a person soon learns of a longer outage.
+const electionWait = 5 * time.Second
 
 // dial adds the credentials to o, and returns a client.
 func (n *Connection) dial(addresses []string, o client.Options) (*client.Client, error) {
@@ -44,6 +48,7 @@ func (n *Connection) dial(addresses []string, o client.Options) (*client.Client,
 		return nil, err
 	}
 
+	o.GiveUpAfter = cmp.Or(o.GiveUpAfter, electionWait)
 	c, err := client.Dial(addresses, o)
 	if err != nil {
 		return nil, &UsageError{err}

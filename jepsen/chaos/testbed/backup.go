@@ -140,7 +140,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 		return err
 	}
 
-	rec := traffic.NewRecord(c.options.Root, traffic.DialPlain)
+	rec := traffic.NewRecord(c.options.Root, traffic.Dialer{})
 	_, err = rec.Session(ctx, rec.FinalReader(1), true, p)
 	for _, r := range rec.History().Reads {
 		out.Messages = append(out.Messages, r.Messages...)

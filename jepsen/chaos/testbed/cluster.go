@@ -90,12 +90,12 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	var addresses []string
 	for _, n := range c.Nodes {
 		addresses = append(addresses, n.proc.API)
-		n.client, err = config.Dialer()(n.proc.API)
+		n.client, err = config.Dialer().Dial(n.proc.API)
 		if err != nil {
 			return c, err
 		}
 	}
-	c.Client, err = config.Dialer()(addresses...)
+	c.Client, err = config.Dialer().Dial(addresses...)
 	if err != nil {
 		return c, err
 	}
@@ -146,7 +146,7 @@ func (c *Cluster) create(ctx context.Context) error {
 
 func (c *Cluster) attach(ctx context.Context) error {
 	a := c.config.Attach
-	all, err := a.Dial(a.Addresses...)
+	all, err := a.Dialer.Dial(a.Addresses...)
 	if err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (c *Cluster) newNode(name string, place func() (*netns.Host, error)) (n *No
 // adopt gives a node from newNode a client and a supervisor. The caller must close the node.
 func (c *Cluster) adopt(n *Node) (err error) {
 	c.watching.Go(func() { n.supervise(c.watch) })
-	n.client, err = c.config.Dialer()(n.proc.API)
+	n.client, err = c.config.Dialer().Dial(n.proc.API)
 	return err
 }
 
@@ -360,7 +360,7 @@ func (n *Node) status(ctx context.Context) (*api.GetStatusResponse, error) {
 		return clientadmin.New(n.client).Status(ctx, n.proc.API)
 	}
 
-	c, err := n.cluster.config.Dialer()(hidden)
+	c, err := n.cluster.config.Dialer().Dial(hidden)
 	if err != nil {
 		return nil, err
 	}

@@ -46,16 +46,16 @@ func (c Config) Programs() (names []string) {
 // Attachment describes an existing cluster.
 type Attachment struct {
 	Addresses []string // the API addresses of all nodes
-	Dial      traffic.Dialer
+	Dialer    traffic.Dialer
 	Hooks     Hooks
 }
 
-// Dialer returns the function that connects to the cluster's nodes.
+// Dialer returns what connects to the cluster's nodes.
 func (c Config) Dialer() traffic.Dialer {
 	if c.Attach != nil {
-		return c.Attach.Dial
+		return c.Attach.Dialer
 	}
-	return traffic.DialPlain
+	return traffic.Dialer{}
 }
 
 // Need is something that a fault needs from the cluster or the machine.

@@ -74,11 +74,14 @@ type subscription interface {
 type goLibrary struct{ dialer Dialer }
 
 func (l goLibrary) dial(nodes []*procs.Node) (*client.Client, error) {
-	var addresses []string
+	return l.dialer.Dial(apiAddresses(nodes)...)
+}
+
+func apiAddresses(nodes []*procs.Node) (addresses []string) {
 	for _, n := range nodes {
 		addresses = append(addresses, n.API)
 	}
-	return l.dialer(addresses...)
+	return addresses
 }
 
 func (goLibrary) describe(nodes []*procs.Node) string { return namesOf(nodes) }
@@ -94,7 +97,7 @@ func namesOf(nodes []*procs.Node) string {
 func (goLibrary) roundsTimes() bool { return false }
 
 func (l goLibrary) newProducer(nodes []*procs.Node, o producerOptions) (producer, error) {
-	c, err := l.dial(nodes)
+	c, err := l.dialer.dial(apiAddresses(nodes), giveUpAfter)
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 // TestUnsentAtomicBatchHasFailed stops the traffic just before a publish. If its outcome were unknown, the judge
 // couldn't tell the atomic batch from one that retention has deleted.
 func TestUnsentAtomicBatchHasFailed(t *testing.T) {
-	libraries := map[string]library{"Go": goLibrary{DialPlain}}
+	libraries := map[string]library{"Go": goLibrary{Dialer{}}}
 	if python, err := InstallPython(t.TempDir()); err == nil {
 		libraries["Python"] = &pythonLibrary{python: python, module: blockingModule}
 	} else if !errors.Is(err, ErrNoPython) {
@@ -24,7 +24,7 @@ func TestUnsentAtomicBatchHasFailed(t *testing.T) {
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
 	for name, l := range libraries {
-		r := NewRecord(OwnRoot, DialPlain)
+		r := NewRecord(OwnRoot, Dialer{})
 		p, err := r.newPublisher(l, 1, 0, []*procs.Node{down})
 		if err != nil {
 			t.Fatal(err)
@@ -65,7 +65,7 @@ func (l *stoppingLibrary) publish(ctx context.Context, _ []client.Message) func(
 func TestStopDuringRestart(t *testing.T) {
 	sending, stop := context.WithCancel(t.Context())
 	defer stop()
-	r := NewRecord(OwnRoot, DialPlain)
+	r := NewRecord(OwnRoot, Dialer{})
 	p, err := r.newPublisher(&stoppingLibrary{stop: stop}, 1, 0, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -6,6 +6,7 @@ package traffic
 import (
 	"bytes"
 	"cmp"
+	"crypto/tls"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -17,13 +18,28 @@ import (
 	"chorale/jepsen/history"
 )
 
-// Dialer returns a client that uses only the nodes with the given API addresses.
-type Dialer func(addresses ...string) (*client.Client, error)
-
-// DialPlain is the Dialer for nodes without TLS. Its clients wait for nodes as long as it takes.
-func DialPlain(addresses ...string) (*client.Client, error) {
-	return client.Dial(addresses, client.Options{Nodes: client.GivenOnly, ConnectTimeout: -1})
+// Dialer has the credentials for a cluster. The zero value suits nodes without TLS.
+type Dialer struct {
+	TLS   *tls.Config
+	Token string
+	// FindsNodes lets a client with several addresses use all members. One with a single address checks that node.
+	FindsNodes bool
 }
+
+// Dial returns a client for the nodes with the given API addresses. Its publishers and subscriptions wait
+// as long as it takes, but a single call tries each node once.
+func (d Dialer) Dial(addresses ...string) (*client.Client, error) { return d.dial(addresses, -1) }
+
+func (d Dialer) dial(addresses []string, giveUpAfter time.Duration) (*client.Client, error) {
+	o := client.Options{TLS: d.TLS, Token: d.Token, ConnectTimeout: -1, GiveUpAfter: giveUpAfter}
+	if !d.FindsNodes || len(addresses) == 1 {
+		o.Nodes = client.GivenOnly
+	}
+	return client.Dial(addresses, o)
+}
+
+// DialPlain is Dialer.Dial for nodes without TLS.
+func DialPlain(addresses ...string) (*client.Client, error) { return Dialer{}.Dial(addresses...) }
 
 // Record is the history of a cluster's clients. It is safe for concurrent use.
 type Record struct {

@@ -322,7 +322,7 @@ func (p *Publisher) contend(ctx context.Context) error {
 			case err == nil, errors.Is(err, client.ErrNoMessage):
 				answer(seq)
 				known[m.Topic] = seq
-			case ctx.Err() == nil && !errors.Is(err, client.ErrUnavailable): // Get doesn't wait for a cluster that is down
+			case ctx.Err() == nil:
 				return fmt.Errorf("get %s: %w", m.Topic, err)
 			}
 			continue
