@@ -239,6 +239,14 @@ type progress struct {
 
 // take writes a response, and reports whether the subscription continues.
 func (f *feed) take(r *api.ReadResponse) bool {
+	// Growing a new buffer for each response took a fifth of the time of a delivery.
+	pooled := api.Buffers.Get(estimateEventBytes(r.Messages))
+	f.buffer = (*pooled)[:0]
+	defer func() {
+		f.buffer = slices.Clone(f.buffer) // at the limit, finish writes the last events
+		api.Buffers.Put(pooled)
+	}()
+
 	if r.Opened != nil {
 		f.moveTo(r.ScannedSeq, r.Position)
 		opened := api.Object(r.Opened)
@@ -293,6 +301,16 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	}
 	behind := f.seq < f.tip || r.Throttled != ""
 	return !f.broken && (f.wait == 0 || behind || time.Since(f.active) < f.wait)
+}
+
+// estimateEventBytes returns about how long the events of a response with these messages are.
+func estimateEventBytes(messages []*api.Delivery) int {
+	const progressBytes, fieldBytes = 512, 160
+	n := progressBytes
+	for _, m := range messages {
+		n += fieldBytes + len(m.Topic) + len(m.Position) + (len(m.Text)+len(m.Payload))*4/3
+	}
+	return n
 }
 
 // moveTo sets the position. A backward read has only its seq.
