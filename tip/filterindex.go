@@ -37,14 +37,16 @@ func (g *generation) addMatch(filter uint32, m appended) {
 
 	x.add(&g.ring, filter, m.topic, m.position)
 	for x.bytes > x.limit {
-		g.evictMatches()
+		g.evictMatches(m.position + 1)
+		g.recycle()
 	}
 }
 
 // evictMatches removes the oldest chunk that the filter indexes cover from them. The chunk stays in the ring.
-func (g *generation) evictMatches() {
+// They have no entries from the position "end" on, so they can go on there, even if that is in the same chunk.
+func (g *generation) evictMatches(end uint64) {
 	number := g.filters.first.Load() >> g.ring.shift
-	g.filters.first.Store((number + 1) << g.ring.shift)
+	g.filters.first.Store(min((number+1)<<g.ring.shift, end))
 	g.filters.evict(&g.ring, g.ring.slot(number).Load(), &g.young.blocks)
 }
 

@@ -2,6 +2,7 @@ package tip
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -104,5 +105,21 @@ func TestFiltersBeyondTheLimits(t *testing.T) {
 
 	if trie := &s.watchers.trie; !trie.empty() || len(trie.patterns) > 0 || len(trie.freeIDs) != int(trie.nextID) {
 		t.Error("closed watchers are still in the trie")
+	}
+}
+
+// TestIndexesGoOnAfterTheirLimit lets another subscriber's burst exceed the limit within one chunk.
+func TestIndexesGoOnAfterTheirLimit(t *testing.T) {
+	s := watched{New(16 << 20), topic.NewTable()}
+	s.current.Load().filters.limit = 8 << 10
+	s.watch("a/b/burst")
+	w, f := s.watch("a/b/mine")
+	s.publish(slices.Repeat([]string{"a/b/burst"}, 1100)...)
+
+	r := s.NewReader(topic.NewSelection(s.topics, f), s.Head())
+	r.Use(w)
+	s.publish("a/b/other", "a/b/mine", "a/b/other")
+	if got := readAll(t, r); got != 1 || r.examined != 1 || r.gen.filters.first.Load() == 0 {
+		t.Errorf("%d entries for %d messages; the indexes begin at %d", r.examined, got, r.gen.filters.first.Load())
 	}
 }

@@ -3,6 +3,7 @@ package tip
 import (
 	"context"
 	"fmt"
+	"math"
 	"runtime"
 	"sync/atomic"
 
@@ -111,7 +112,7 @@ func (g *generation) evict() {
 	}
 
 	if g.filters.first.Load()>>g.ring.shift == number {
-		g.evictMatches()
+		g.evictMatches(math.MaxUint64)
 	}
 	g.firstPosition.Store((number + 1) << g.ring.shift)
 	g.firstSeq.Store(seq)

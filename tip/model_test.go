@@ -375,10 +375,6 @@ func (m *model) checkFilterIndexes() (used int) {
 	if bytes != g.filters.bytes || bytes > g.filters.limit {
 		m.fatalf("the filter indexes have %d bytes, count %d, and may have %d", bytes, g.filters.bytes, g.filters.limit)
 	}
-
-	for b := g.young.blocks; b != nil; b = b.link { // evicted since the last chunk was opened
-		used += len(b.entries)
-	}
 	return used
 }
 

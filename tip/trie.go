@@ -22,12 +22,13 @@ const (
 	watchedNodes = 4096
 
 	// A filter's pattern says which of its levels are "*". A name follows at most one path through the trie per pattern.
-	// The 37 patterns with up to usualStars in the first usualLevels are always allowed, so that no subscriber can take
-	// them from the others. All watchers share rarePatterns more.
+	// Filters without stars are always allowed, and so are those with up to usualStars and usualLevels, so that no
+	// subscriber can take these from the others. For the rest, all watchers share rarePatterns.
 	usualStars, usualLevels = 2, 8
 	rarePatterns            = 16
 
 	// maxLayouts limits the ways in which one filter is divided into slots. Each costs a hash per matching message.
+	// Filters with more than usualLevels aren't divided.
 	maxLayouts = 8
 )
 
@@ -59,12 +60,13 @@ func shorten(filter string, depth int) string {
 // rarePattern returns 0 if a filter has a usual pattern. Otherwise it returns a bit for each level with "*", and the
 // number of leading levels that still have a usual pattern.
 func rarePattern(filter string) (pattern uint32, usualDepth int) {
-	levels := strings.Split(filter, "/")
+	levels := strings.Split(strings.TrimSuffix(filter, "/**"), "/")
 	for i, level := range levels {
 		if level == "*" {
 			pattern |= 1 << i
 		}
-		if bits.OnesCount32(pattern) <= usualStars && bits.Len32(pattern) <= usualLevels {
+		fewAndShort := bits.OnesCount32(pattern) <= usualStars && i < usualLevels
+		if pattern == 0 || fewAndShort {
 			usualDepth++
 		}
 	}
@@ -90,6 +92,9 @@ type watchedFilter struct {
 	slot    int
 	pattern uint32 // see rarePattern
 }
+
+// everything reports whether the filter is an undivided "**". Its readers copy the ring, and need no index.
+func (f *watchedFilter) everything() bool { return f.node.parent == nil && f.layout.count == 1 }
 
 // layout is a division of a filter into the slots of a consumer group. An undivided filter has one slot.
 type layout struct {
@@ -154,8 +159,9 @@ func (t *trie) empty() bool { return t.root.unused() }
 // add returns the entry for a slot of a filter. A new one is indexed after the seq head. exact is false if add had to
 // widen the filter or the slot.
 func (t *trie) add(filter string, slot topic.Slot, head uint64) (f *watchedFilter, exact bool) {
-	exact = !slot.IsUnion()
-	if slot.Count <= 1 || slot.IsUnion() {
+	undivided := slot.Count <= 1
+	exact = undivided || (!slot.IsUnion() && topic.CountLevels(filter) <= usualLevels)
+	if undivided || !exact {
 		slot = topic.Slot{Count: 1}
 	}
 

@@ -164,7 +164,9 @@ func (all *watchers) publish(g *generation) {
 	if !all.trie.empty() {
 		for i, m := range all.appended {
 			all.trie.match(all.topics.Name(m.topic), func(f *watchedFilter) {
-				g.addMatch(f.id, m)
+				if !f.everything() {
+					g.addMatch(f.id, m)
+				}
 				all.hit(f, head+1+uint64(i))
 			})
 		}
