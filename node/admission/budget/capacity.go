@@ -74,6 +74,7 @@ func (k *Call) Expect(bytes int64) {
 
 	k.conn.mu.Lock()
 	defer k.conn.mu.Unlock()
+	bytes = min(bytes, k.conn.budget.limits.bufferBytes()) // an estimate may make others wait, but must close nothing
 	k.conn.account.noteResponse(bytes)
 	k.setReserved(max(bytes, k.charged.reserved))
 }
