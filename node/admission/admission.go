@@ -18,6 +18,7 @@ package admission
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/access"
@@ -55,6 +56,7 @@ func (c Class) String() string {
 // Queue holds the tasks that wait for a permit. It is safe for concurrent use.
 type Queue struct {
 	processors Processors
+	lingering  atomic.Int64 // tasks in Linger
 
 	mu          sync.Mutex
 	order       order
@@ -79,9 +81,12 @@ func (q *Queue) Stats(c Class) (waiting int, waited time.Duration) {
 type Task struct {
 	queue     *Queue
 	expires   time.Time      // of the last permit
-	passes    bool           // the permit stands for an idle processor, so Sent passes it on
 	nextYield time.Time      // see yieldToProcesses
 	granted   chan time.Time // ends a wait; has the expiry of a permit that was passed on, or zero
+
+	// Only live tasks use these:
+	passes bool // the permit stands for an idle processor, so Sent passes it on
+	linger linger
 
 	rank // guarded by Queue.mu while the task waits
 }
@@ -184,7 +189,9 @@ func (q *Queue) await(ctx context.Context, t *Task) (err error) {
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.waited[t.class] += time.Since(since)
+	waited := time.Since(since)
+	q.waited[t.class] += waited
+	t.linger.waited += waited
 	if err != nil {
 		select {
 		case <-t.granted: // the permit came at the same moment
@@ -198,7 +205,9 @@ func (q *Queue) await(ctx context.Context, t *Task) (err error) {
 // dispatch grants a permit for each processor that becomes idle, until no task waits.
 func (q *Queue) dispatch() {
 	for more := true; more; {
+		began := time.Now()
 		q.processors.AwaitIdle()
+		q.grantMissedTurns(time.Since(began))
 		more = q.grant(1 + q.processors.Idle()) // the 1 is the processor on which this goroutine runs
 	}
 }

@@ -47,7 +47,7 @@ func onMachine(t *testing.T, cores int, test func(*machine)) {
 
 		cancel()
 		m.tasks.Wait()
-		m.pass(1)
+		time.Sleep(time.Second) // for the last call of AwaitIdle
 		if m.grant(0) {
 			t.Error("tasks have stayed in the queue after their context ended")
 		}

@@ -31,11 +31,14 @@ const (
 	// accepting a connection uses a twentieth of its permit.
 	liveTurn, livePeriod = 2 * timeSlice, 6 * timeSlice
 
+	// maxMissedTurns limits how many turns live delivery makes up for at once; see Queue.grantMissedTurns.
+	maxMissedTurns = 8
+
 	// A subscription is busy if its frames have at least busyMessages; see Task.Sent.
-	busyMessages = 4
+	busyMessages = 8
 )
 
-// NewLiveTask returns the task of a subscription's live frames. Call Acquire before each frame, and Sent after it.
+// NewLiveTask returns the task of a subscription's live frames. Each takes the calls Acquire, Sent and Linger.
 // It begins as a quiet one, so a short read or a device that wakes up doesn't wait behind the busy subscriptions.
 func (q *Queue) NewLiveTask(tenant access.ID) *Task {
 	t := q.NewTask(Live, tenant)
@@ -50,15 +53,12 @@ func (q *Queue) NewLiveTask(tenant access.ID) *Task {
 //
 // Its next frame must wait for the tasks that are in the queue now, or for a part of them if this frame was small. Say
 // that 2,000 wait, and that they take 100 ms. A busy subscription then sends every 100 ms. One that had a single
-// message lets 500 go first, so from 25 ms on, its next message passes the whole queue. This is fair queueing (Demers,
+// message lets 250 go first, so from 13 ms on, its next message passes the whole queue. This is fair queueing (Demers,
 // Keshav and Shenker, 1989), except that large frames all cost the same.
 //
 // A frame takes far less than a time slice, and less than finding an idle processor. So Sent passes the rest of the
 // permit on to the next live task.
-//
-// If queueNow is true, the next message will probably arrive before the next permit. The caller should then call
-// Acquire before it waits for that message, which spares the commit a wake-up.
-func (t *Task) Sent(messages int) (queueNow bool) {
+func (t *Task) Sent(messages int) {
 	q, now := t.queue, time.Now()
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -73,7 +73,8 @@ func (t *Task) Sent(messages int) (queueNow bool) {
 	t.expires = time.Time{}
 	t.passes = false
 	t.CaughtUp()
-	return messages >= busyMessages && q.order.classes[Live].waiting > liveBurst
+
+	t.linger.update(messages, q.order.classes[Live].waiting+int(q.lingering.Load()))
 }
 
 // moveBack sets the place of a live task after a frame: the value of o.frames at which it is due again.
@@ -86,6 +87,19 @@ func (o *order) liveGoesFirst(now time.Time) bool {
 	waiting := o.classes[Live].waiting
 	hasTurn := time.Duration(now.UnixNano())%livePeriod < liveTurn
 	return waiting > 0 && (hasTurn || waiting == o.waiting)
+}
+
+// grantMissedTurns grants a live permit for each livePeriod in which no processor was idle. Publishers need no permits,
+// and can keep all processors busy. Live delivery would then get only a few frames per poll of the runtime, and be
+// seconds late. Recoveries can wait for that to end, but live subscribers shouldn't.
+func (q *Queue) grantMissedTurns(busyFor time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	live := &q.order.classes[Live]
+	for range min(int(busyFor/livePeriod), maxMissedTurns, live.waiting) {
+		q.order.pop(live).granted <- time.Time{}
+	}
 }
 
 // inBurst reports whether a task may run as one of liveBurst, and counts it. The caller holds q.mu.

@@ -87,3 +87,65 @@ func TestLateEndsByItself(t *testing.T) {
 		}
 	})
 }
+
+func TestLinger(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct {
+		what             string
+		messages, others int
+		wait, want       time.Duration
+	}{
+		{"an idle node", 10, 1000, 0, 0},
+		{"a quiet subscription", 1, 1000, 5 * ms, 0},
+		{"a few subscribers", 60, 3, 5 * ms, 0},
+		{"a crowd", 10, 1000, 5 * ms, 35 * ms},
+		{"a crowd with more messages", 100, 1000, 5 * ms, 150 * ms},
+		{"an overloaded node", 60, 1000, time.Second, maxLinger},
+	} {
+		l := linger{average: maxLinger} // the node was busy before
+		for range 100 {
+			l.waited = c.wait
+			l.update(c.messages, c.others)
+		}
+		if got := l.next.Round(ms); got != c.want {
+			t.Errorf("%s: a pause of %v, want %v", c.what, got, c.want)
+		}
+	}
+}
+
+func TestSlowStartEnds(t *testing.T) {
+	onMachine(t, 1, func(m *machine) {
+		task := m.NewLiveTask(1)
+		pauseInACrowd := func() time.Duration {
+			for range 100 {
+				task.linger.update(busyMessages, 1000)
+			}
+			return task.linger.next
+		}
+
+		task.SlowStart()
+		first := pauseInACrowd()
+		time.Sleep(slowStartTime)
+		if later := pauseInACrowd(); first != maxLinger || later != 0 {
+			m.t.Errorf("the pauses are %v at first, and %v later", first, later)
+		}
+	})
+}
+
+// neverIdle stands for processors that publishers keep busy. Only the runtime's periodic poll ends a wait.
+type neverIdle struct{}
+
+func (neverIdle) Idle() int  { return 0 }
+func (neverIdle) AwaitIdle() { time.Sleep(20 * time.Millisecond) }
+
+func TestPublishersDontStarveLiveDelivery(t *testing.T) {
+	onMachine(t, 1, func(m *machine) {
+		m.processors = neverIdle{}
+		frames := m.addBusySubscribers(100)
+		time.Sleep(time.Second)
+
+		if got := frames[99].Load(); got < 8 {
+			m.t.Errorf("a subscriber got %d frames in a second", got)
+		}
+	})
+}

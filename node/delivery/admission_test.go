@@ -191,3 +191,22 @@ func TestFullRead(t *testing.T) {
 		}
 	}
 }
+
+// An idle MQTT connection ends its read only when a keep-alive has reached the end of the stream.
+func TestKeepAlivePassesOtherTopics(t *testing.T) {
+	r := newRig(t)
+	followLive(t, r, func(f *api.Frame, _ int) bool {
+		if f.Opened != nil {
+			return true
+		}
+		if f.TipSeq == 0 {
+			r.Publish("x", "b", "b")
+			return true
+		}
+
+		if f.ScannedSeq != f.TipSeq {
+			t.Errorf("the keep-alive has position %d of %d", f.ScannedSeq, f.TipSeq)
+		}
+		return false
+	})
+}

@@ -137,7 +137,9 @@ func (d *stream) run(ctx context.Context) error {
 			return err
 		}
 
-		queueNow := !d.recovering && d.live.Sent(count)
+		if !d.recovering {
+			d.live.Sent(count)
+		}
 
 		if errors.Is(readErr, io.EOF) {
 			return nil
@@ -153,10 +155,8 @@ func (d *stream) run(ctx context.Context) error {
 			}
 		}
 
-		if queueNow && !d.behind {
-			if err := d.awaitPermit(ctx, d.live); err != nil {
-				return err
-			}
+		if !d.recovering && !d.behind && !d.sub.Idle() {
+			d.live.Linger(ctx)
 		}
 	}
 }
@@ -172,8 +172,11 @@ func (d *stream) acquire(ctx context.Context) error {
 	if d.recovering {
 		task = d.allowed.recovery
 	}
-	if err := d.awaitPermit(ctx, task); err != nil {
-		return err
+	// An idle read only moves the position. If it queued, the keep-alive that is due would go first, with the old one.
+	if !d.sub.Idle() {
+		if err := d.awaitPermit(ctx, task); err != nil {
+			return err
+		}
 	}
 
 	if err := d.awaitReading(ctx); err != nil {
@@ -206,7 +209,7 @@ func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
 
 		began := time.Now()
 		err := task.Acquire(untilDue)
-		if d.lateness.addWait(began, time.Now()) {
+		if isSearch := d.search != nil; !isSearch && d.lateness.addWait(began, time.Now()) {
 			d.node.Admission.ReportLate()
 		}
 		return err
@@ -263,6 +266,14 @@ func (d *stream) sendAndRelease(frame *api.Frame, count int, last bool) error {
 	d.progress.Sent(count, frame.ScannedSeq)
 	frame.Release()
 	return err
+}
+
+// caughtUp notes that a read has reached the end.
+func (d *stream) caughtUp() {
+	if hasRecovered := d.recovering && !d.lateness.wasLive; hasRecovered {
+		d.live.SlowStart()
+	}
+	d.lateness.caughtUp()
 }
 
 func (d *stream) setRecovering(now bool) {
@@ -325,7 +336,7 @@ func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 	*buffer = records
 	d.behind = d.sub.Position() < end || d.sub.FindingValues()
 	if !d.behind {
-		d.lateness.caughtUp()
+		d.caughtUp()
 	}
 
 	if len(records) < limit/4 { // move to a small buffer, because thousands of frames can be waiting for the network

@@ -72,7 +72,7 @@ type Cursor struct {
 	tip     *tip.Reader
 
 	// What the cursor can skip without reading.
-	watcher     *tip.Watcher // nil until the first Wait
+	watcher     *tip.Watcher // nil until Watch or Wait
 	slept       uint64       // no message in (pos, slept] matches
 	emptyRanges emptyRanges
 
@@ -302,6 +302,14 @@ func (c *Cursor) leaveHistory() {
 	}
 }
 
+// Watch makes the tip index the cursor's messages from now on. Call it early for a cursor that will stay, so that it
+// needn't search for the messages that arrive while it catches up.
+func (c *Cursor) Watch() {
+	if c.watcher == nil {
+		c.watcher = c.source.Tip.Watch(c.source.Topics, c.filters)
+	}
+}
+
 // Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips
 // the non-matching messages that arrived during the wait, without reading them.
 func (c *Cursor) Wait(ctx context.Context) (err error) {
@@ -310,9 +318,7 @@ func (c *Cursor) Wait(ctx context.Context) (err error) {
 	}
 
 	c.followTopics() // an idle cursor must not keep forgotten names in memory
-	if c.watcher == nil {
-		c.watcher = c.source.Tip.Watch(c.source.Topics, c.filters)
-	}
+	c.Watch()
 	c.slept, err = c.watcher.Wait(ctx, c.pos)
 	return err
 }

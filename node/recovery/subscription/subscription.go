@@ -38,12 +38,13 @@ type Subscription struct {
 	// AllTrimPoints are at least as high as those that any node has used before. Only set if the request asks for them.
 	AllTrimPoints []retention.TrimPoint
 
-	stream  *Stream
-	bounded bool // the subscription ends at Until
-	exact   bool // Until never changes
-	filters *topic.Filters
-	source  recovery.Source
-	cursor  *recovery.Cursor
+	stream   *Stream
+	bounded  bool // the subscription ends at Until
+	timedOut bool // the last Wait has seen no matching message
+	exact    bool // Until never changes
+	filters  *topic.Filters
+	source   recovery.Source
+	cursor   *recovery.Cursor
 
 	// These cache the search for topics that have lost messages.
 	atEnd      *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
@@ -70,19 +71,30 @@ type Subscription struct {
 // don't match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can
 // skip them. If none have arrived, it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
+	s.timedOut = false
 	if s.ended() || s.position < s.scanned() {
 		return nil
 	}
 	if err := s.cursor.AwaitMemory(ctx); err != nil {
 		return err
 	}
+	if !s.bounded {
+		s.cursor.Watch()
+	}
+
 	// Only a live subscription without an end may sleep until a message matches. The others must notice when the stream
 	// reaches Until or Live, with whatever topic.
-	if !s.bounded && s.cursor.Position() >= s.Live && s.cursor.Wait(ctx) == nil {
-		return nil
+	if !s.bounded && s.cursor.Position() >= s.Live {
+		if s.cursor.Wait(ctx) == nil {
+			return nil
+		}
+		s.timedOut = true
 	}
 	return s.source.Tip.Wait(ctx, s.cursor.Position())
 }
+
+// Idle reports whether Next will have no messages, as of the last Wait. It then only moves the position, or ends.
+func (s *Subscription) Idle() bool { return s.timedOut || s.ended() }
 
 func (s *Subscription) ended() bool { return s.bounded && s.position >= s.Until }
 
