@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -237,4 +238,12 @@ func TestRouteVisitsAllNodes(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestClientsShareNoRandomState: a simulation could not repeat a history that depends on such state.
+func TestClientsShareNoRandomState(t *testing.T) {
+	a, b := set(t, 20).ranked(0), set(t, 20).ranked(0)
+	if slices.EqualFunc(a, b, func(a, b *node) bool { return a.address == b.address }) {
+		t.Error("two clients rank the nodes with the same seed")
+	}
 }

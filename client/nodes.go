@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -58,6 +59,7 @@ type nodes struct {
 	credentials credentials.TransportCredentials
 	jitter      float64 // scales this client's delays of hedging
 
+	seed    maphash.Seed  // of the ranking; a global one would be drawn before a simulation fixes the random numbers
 	key     uint64        // random; see streamRoute and callRoute
 	streams atomic.Uint64 // how many streams have got a key
 	calls   atomic.Int64  // how many single calls are running
@@ -86,7 +88,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}
 
 	s := &nodes{
-		client: c, choice: o.Nodes, key: rand.Uint64(),
+		client: c, choice: o.Nodes, seed: maphash.MakeSeed(), key: rand.Uint64(),
 		source: o.TokenSource, credentials: insecure.NewCredentials(), jitter: 0.5 + rand.Float64(),
 		learnedFirst: make(chan struct{}), changed: make(chan struct{}),
 	}

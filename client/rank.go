@@ -25,8 +25,6 @@ import (
 // forgetFailureAfter is how long the client passes over a failed node while others work.
 const forgetFailureAfter = 10 * time.Second
 
-var rankSeed = maphash.MakeSeed()
-
 // route is the way of one call or stream through the nodes. It is not safe for concurrent use.
 type route struct {
 	key uint64
@@ -55,7 +53,7 @@ func (s *nodes) ranked(key uint64) []*node {
 		member string
 	}
 	score := func(n *node) uint64 {
-		hash := maphash.Comparable(rankSeed, pair{key, n.member}) >> 1
+		hash := maphash.Comparable(s.seed, pair{key, n.member}) >> 1
 		if n.fallback {
 			return hash
 		}
