@@ -244,7 +244,10 @@ func (n *node) failure(err error) *nodeError {
 		e.text = strings.TrimSuffix(text, `"`)
 	}
 	if text := explainTLS(e.text); text != "" && e.unreached && !e.answered {
-		e.kind, e.text = ErrTLS, text
+		e.text = text
+		if !n.learned { // the settings needn't suit other addresses: a proxy, for example, has its own certificate
+			e.kind = ErrTLS
+		}
 	}
 
 	switch st.Code() {

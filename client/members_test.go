@@ -126,6 +126,36 @@ func TestMembersOutOfReach(t *testing.T) {
 	}
 }
 
+// TestCallOutlastsMembersOutOfReach: while the given address is down, no failure of a learned one ends a call.
+func TestCallOutlastsMembersOutOfReach(t *testing.T) {
+	for name, failure := range map[string]string{
+		"refused":    "connection refused",
+		"unknown CA": "tls: failed to verify certificate: x509: certificate signed by unknown authority",
+		"other name": "tls: failed to verify certificate: x509: certificate is valid for n1, not node1",
+	} {
+		inBubble(t, name, func(t *testing.T) {
+			w := newNetwork(t, 2, 0)
+			dial := func(ctx context.Context, address string) (net.Conn, error) {
+				if address == "proxy" {
+					return w.connect(ctx, "node0")
+				}
+				return nil, errors.New(failure)
+			}
+			c := dialWith(t, dial, Options{}, "passthrough:///proxy")
+			if _, err := statusOf(c, ""); err != nil {
+				t.Fatal(err)
+			}
+
+			w.cluster.nodes[0].stop()
+			restart := time.AfterFunc(3*time.Second, w.cluster.nodes[0].start)
+			defer restart.Stop()
+			if _, err := statusOf(c, ""); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
 // TestFirstContact: wrong addresses cause an error after the ConnectTimeout. Once a node has answered, the
 // client waits for nodes.
 func TestFirstContact(t *testing.T) {
