@@ -58,7 +58,7 @@ func (m *initCmd) run(cmd *cobra.Command, _ []string) error {
 		return cli.Usagef("--nodes must be the number of voters, 1 to %d", membership.MaxFounders)
 	}
 
-	c, err := m.DialOnly(m.Addrs...)
+	c, err := m.DialWithoutRetries(m.Addrs...)
 	if err != nil {
 		return err
 	}

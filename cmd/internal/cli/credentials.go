@@ -38,6 +38,11 @@ func (n *Connection) DialPatiently(address string, maxWait time.Duration) (*clie
 	return n.dial([]string{address}, client.Options{Nodes: client.GivenOnly, StallAfter: maxWait, GiveUpAfter: -1})
 }
 
+// DialWithoutRetries is like DialOnly, for a command that repeats its calls itself, within its own time limit.
+func (n *Connection) DialWithoutRetries(addresses ...string) (*client.Client, error) {
+	return n.dial(addresses, client.Options{Nodes: client.GivenOnly, GiveUpAfter: -1})
+}
+
 // electionWait is how long a call retries. It outlasts an election, but a person soon learns of a longer outage.
 const electionWait = 5 * time.Second
 

@@ -134,7 +134,7 @@ const accepted, refused, comeBack verdict = "accepted", "refused", "come back"
 // protocols shows a token to the first node in each possible way. It returns the verdict and the node's text.
 var protocols = map[string]func(c cluster, token string) (verdict, string){
 	"gRPC": func(c cluster, token string) (verdict, string) {
-		_, err := c.Dial(client.Options{Token: token}).Get(c.t.Context(), "a/none", client.GetOptions{})
+		_, err := c.Dial(client.Options{Token: token, GiveUpAfter: -1}).Get(c.t.Context(), "a/none", client.GetOptions{})
 		return grpcVerdict(err)
 	},
 	"HTTP": func(c cluster, token string) (verdict, string) {
