@@ -443,8 +443,8 @@ def dial(*addresses: str, **options: Unpack[Options]) -> Client:
     """Return a client for the nodes with these HTTP addresses. It connects on the first call.
 
     An address is host:port, or a URL such as https://user:password@proxy/prefix. The client fails
-    over between the addresses. If you give only one, it also uses the other voters of the cluster,
-    unless that address leads through a proxy.
+    over between the addresses. It also uses the other members of the cluster, unless you set `fixed`,
+    or the addresses lead through a proxy.
 
     The default is localhost:7071. If CHORALE_ADDR names the gRPC ports of nodes, as for the
     command, the default is the port after each of them.
