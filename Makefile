@@ -109,7 +109,7 @@ format: ## format Go, Python (needs black) and JavaScript (needs clang-format-14
 generate: ## rewrite the generated files; NAME=proto (needs protoc), commands or golden rewrites only those
 	@case '$(NAME)' in '' | proto | commands | golden) ;; *) echo 'NAME must be proto, commands or golden'; exit 2 ;; esac
 ifeq ($(filter-out proto,$(NAME)),)
-	@command -v protoc >/dev/null || { echo 'protoc is not installed (package protobuf-compiler)'; exit 1; }
+	@command -v protoc >/dev/null || { echo 'protoc is not installed (packages protobuf-compiler, libprotobuf-dev)'; exit 1; }
 	$(GO) build -o bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	PATH="$(CURDIR)/bin:$$PATH" protoc -I api --go_out=. --go_opt=module=chorale \
 	  --go-grpc_out=. --go-grpc_opt=module=chorale api/chorale/v1/*.proto

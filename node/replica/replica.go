@@ -218,7 +218,7 @@ func (r *Replica) Admission() *admission.Queue { return r.env.Admission }
 func (r *Replica) Fail(err error) { r.stop(err) }
 
 // newMemtableYield returns the function with which the writer of a memtable waits for permits to use a processor. The
-// writer has the highest class, because publishers would stall if it waited behind many readers.
+// writer has a high class, because publishers would stall if it waited behind many readers.
 func (r *Replica) newMemtableYield(ctx context.Context) func() {
 	task := r.env.Admission.NewTask(admission.Start, 0)
 	return func() { _ = task.Yield(ctx) } // the file is finished even if ctx ends
