@@ -20,6 +20,7 @@ type Selection struct {
 	marked  int                   // how many pages markAll has added to the soft limit
 	// All matching topics with lower ids than this are marked in results, so Match needn't check the others.
 	complete uint32
+	bloom    *bloomFilter // has the same topics, unless complete is 0
 
 	partitions matches  // those that may have matching topics
 	missing    []string // partitions that appear in the filters but don't exist yet
@@ -37,6 +38,16 @@ const (
 	matching       = 1
 	other          = 2
 )
+
+// bloomFilter is a Bloom filter of topic ids with one bit each. A reader that scans many messages for a few hundred
+// topics rejects nearly all of them here, which is several times faster than finding their pages.
+type bloomFilter [bloomBits / 8]byte
+
+const bloomBits = 8192
+
+func (b *bloomFilter) add(id uint32) { b[id%bloomBits/8] |= 1 << (id % 8) }
+
+func (b *bloomFilter) mayHave(id uint32) bool { return b[id%bloomBits/8]&(1<<(id%8)) != 0 }
 
 // These limit the pages of a selection; see idmap.Limits. They cover 131,072 and 3 million ids, in 40 and 900 KiB.
 const softPages, hardPages = 256, 6144
@@ -61,6 +72,9 @@ func (s *Selection) Bytes() int64 {
 func (s *Selection) Match(id uint32) bool {
 	if s.filters.ordinary && !s.view.Reserved(id) {
 		return true
+	}
+	if id < s.complete && !s.bloom.mayHave(id) {
+		return false
 	}
 	if page := s.results.Get(id / resultsPerPage); page != nil {
 		if result := (*page)[id%resultsPerPage/4] >> (id % 4 * 2) & 3; result != 0 {
@@ -105,7 +119,9 @@ func (s *Selection) markAll(limit int) {
 	// The results replace the cache, so that they are sure to fit.
 	s.results.Drop()
 	s.marked = pages
+	s.bloom = new(bloomFilter)
 	for _, id := range found.ids {
+		s.bloom.add(id)
 		s.mark(id, matching)
 	}
 	s.complete = found.free // no new topic will get a lower id
