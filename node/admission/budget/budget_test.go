@@ -434,6 +434,27 @@ func TestLargeResponsesAreReserved(t *testing.T) {
 	}
 }
 
+// TestExpectedResponsesCount lets handlers learn of a large message, of which none has been sent yet.
+func TestExpectedResponsesCount(t *testing.T) {
+	for size, want := range map[int64]int{100 << 10: 100, 5 << 20: 5, 200 << 20: 1} {
+		b := newBudget(100<<20, 100)
+		c := b.Add(&script{from: "10.0.0.1"})
+
+		building := 0
+		for range 100 {
+			if k := call(c, owner(1, 1)); k.TryReserve() {
+				k.Expect(size)
+				building++
+			}
+		}
+
+		b.enforce()
+		if building != want || c.isClosed() {
+			t.Errorf("%d handlers build %d bytes, want %d; closed: %v", building, size, want, c.isClosed())
+		}
+	}
+}
+
 func TestFloodFromManyAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<30, 1<<20)
