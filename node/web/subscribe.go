@@ -244,7 +244,11 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	f.buffer = (*pooled)[:0]
 	defer func() {
 		f.buffer = slices.Clone(f.buffer) // at the limit, finish writes the last events
-		api.Buffers.Put(pooled)
+
+		// After a failed write, HTTP/2 may still be sending from the buffer. It must not get another client's messages.
+		if !f.broken {
+			api.Buffers.Put(pooled)
+		}
 	}()
 
 	if r.Opened != nil {
