@@ -156,6 +156,7 @@ func (d *stream) run(ctx context.Context) error {
 		}
 
 		if !d.recovering && !d.behind && !d.sub.Idle() {
+			d.progress.Begin(api.SubscriptionStatus_IDLE) // SENDING would blame the client for the pause
 			d.live.Linger(ctx)
 		}
 	}
