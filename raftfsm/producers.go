@@ -22,34 +22,6 @@ const (
 	MaxOutcomeBytes = 64 << 20
 )
 
-// The producers of end users have limits of their own, which work in the same way. There can be any number of users,
-// and nobody vouches for their programs. So they must neither fill the table, nor push out a backend's producers.
-const (
-	// MaxUserProducersPerTenant is how many producers are remembered for all end users of one tenant.
-	MaxUserProducersPerTenant = 10_000
-
-	maxUserProducers    = 200_000
-	maxUserOutcomeBytes = 8 << 20
-)
-
-// usersBit marks the result of UsersOf. IDs of tokens are Raft indexes, which never get that high.
-const usersBit access.ID = 1 << 62
-
-// UsersOf returns what takes the place of a tenant in the batches and in the OpenProducer of its end users. The table
-// of producers treats the result as a tenant of its own. Everything else counts for the given tenant.
-func UsersOf(tenant access.ID) access.ID { return tenant | usersBit }
-
-func isUsers(id access.ID) bool { return id&usersBit != 0 && id != ExemptTenant }
-
-// tenantOf returns the tenant that a batch counts for. It undoes UsersOf.
-func tenantOf(b *message.Batch) access.ID {
-	id := access.ID(b.Tenant)
-	if isUsers(id) {
-		return id &^ usersBit
-	}
-	return id
-}
-
 // none stands for no slot.
 const none = ^uint32(0)
 
@@ -72,17 +44,25 @@ type tenant struct {
 	placeByProducers, placeByBytes int32
 }
 
-// pool is a set of tenants that share limits.
-type pool struct {
-	size                 int              // the number of producers
-	bytes                int              // sum of p.bytes() over them
+// producers is the table of all producers.
+type producers struct {
+	slots  Pages[producer]
+	index  map[message.ProducerID]uint32
+	free   []uint32
+	active list
+	bytes  int // sum of p.bytes() over all producers
+
+	tenants              map[access.ID]*tenant
 	byProducers, byBytes ranking[*tenant] // the tenant that uses the most comes first
 
-	maxProducers, maxPerTenant, maxBytes int
+	maxProducers, maxBytes int // limits are fields so that tests can make them small
 }
 
-func newPool(maxProducers, maxPerTenant, maxBytes int) pool {
-	return pool{
+func newProducers() *producers {
+	return &producers{
+		index:   make(map[message.ProducerID]uint32),
+		active:  list{none, none, 0},
+		tenants: make(map[access.ID]*tenant),
 		byProducers: ranking[*tenant]{
 			before: func(a, b *tenant) bool { return cmp.Or(b.producers-a.producers, cmp.Compare(a.id, b.id)) < 0 },
 			place:  func(m *tenant) *int32 { return &m.placeByProducers },
@@ -91,37 +71,8 @@ func newPool(maxProducers, maxPerTenant, maxBytes int) pool {
 			before: func(a, b *tenant) bool { return cmp.Or(b.bytes-a.bytes, cmp.Compare(a.id, b.id)) < 0 },
 			place:  func(m *tenant) *int32 { return &m.placeByBytes },
 		},
-		maxProducers: maxProducers, maxPerTenant: maxPerTenant, maxBytes: maxBytes,
+		maxProducers: MaxProducers, maxBytes: MaxOutcomeBytes,
 	}
-}
-
-// producers is the table of all producers.
-type producers struct {
-	slots  Pages[producer]
-	index  map[message.ProducerID]uint32
-	free   []uint32
-	active list
-
-	tenants map[access.ID]*tenant
-	pool         // of all but end users
-	users   pool // see UsersOf
-}
-
-func newProducers() *producers {
-	return &producers{
-		index:   make(map[message.ProducerID]uint32),
-		active:  list{none, none, 0},
-		tenants: make(map[access.ID]*tenant),
-		pool:    newPool(MaxProducers, MaxProducers, MaxOutcomeBytes),
-		users:   newPool(maxUserProducers, MaxUserProducersPerTenant, maxUserOutcomeBytes),
-	}
-}
-
-func (t *producers) poolOf(tenant access.ID) *pool {
-	if isUsers(tenant) {
-		return &t.users
-	}
-	return &t.pool
 }
 
 // find returns a producer for reading.
@@ -145,14 +96,11 @@ func (t *producers) touch(slot uint32, uptime int64) {
 	}
 }
 
-// add adds a producer as the most recently active. At a limit, it first removes another one.
+// add adds a producer as the most recently active. If the table is full, it first removes another one.
 func (t *producers) add(p producer) (slot uint32) {
-	pool, own := t.poolOf(p.tenant), t.tenants[p.tenant]
-	if own != nil && own.producers >= pool.maxPerTenant {
-		t.remove(own.active.oldest)
-	} else if pool.size >= pool.maxProducers {
-		largest := pool.byProducers.first()
-		if own != nil && own.producers+1 >= largest.producers {
+	if len(t.index) >= t.maxProducers {
+		largest := t.byProducers.first()
+		if own := t.tenants[p.tenant]; own != nil && own.producers+1 >= largest.producers {
 			largest = own // with the new producer, no tenant would have more
 		}
 		t.remove(largest.active.oldest)
@@ -169,8 +117,7 @@ func (t *producers) add(p producer) (slot uint32) {
 
 	m := t.tenant(p.tenant)
 	m.producers++
-	pool.size++
-	pool.byProducers.set(m)
+	t.byProducers.set(m)
 	t.link(&t.active, slot)
 	t.link(&m.active, slot)
 	t.count(slot, 0)
@@ -216,15 +163,13 @@ func (t *producers) remove(slot uint32) {
 	*p = producer{}
 	t.free = append(t.free, slot)
 
-	pool := t.poolOf(m.id)
-	pool.size--
 	m.producers--
 	if m.producers > 0 {
-		pool.byProducers.set(m)
+		t.byProducers.set(m)
 		return
 	}
-	pool.byProducers.remove(m)
-	pool.byBytes.remove(m)
+	t.byProducers.remove(m)
+	t.byBytes.remove(m)
 	delete(t.tenants, m.id)
 }
 
@@ -257,11 +202,10 @@ func (t *producers) unlink(l *list, slot uint32) {
 func (t *producers) count(slot uint32, before int) {
 	p := t.slots.At(slot)
 	m := t.tenants[p.tenant]
-	pool := t.poolOf(m.id)
 	now := p.bytes()
-	pool.bytes += now - before
+	t.bytes += now - before
 	m.bytes += now - before
-	pool.byBytes.set(m)
+	t.byBytes.set(m)
 
 	if now > 0 {
 		m.withOutcomes.set(slot)
@@ -278,9 +222,8 @@ func (t *producers) enforceLimits(slot uint32, before int, window uint64) {
 	}
 	t.count(slot, before)
 
-	pool := t.poolOf(t.slots.At(slot).tenant)
-	for pool.bytes > pool.maxBytes {
-		slot := pool.byBytes.first().withOutcomes.first()
+	for t.bytes > t.maxBytes {
+		slot := t.byBytes.first().withOutcomes.first()
 		p := t.slots.Edit(slot)
 		before := p.bytes()
 		p.forgetBefore(min(p.oldestRun().end(), p.last))

@@ -64,7 +64,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		topics = topics[len(b.Topics):]
 
 		if f.published != nil && access.ID(b.Tenant) != ExemptTenant && string(b.Topics[0]) != access.AuditTopic {
-			f.published(tenantOf(b))
+			f.published(access.ID(b.Tenant))
 		}
 	}
 

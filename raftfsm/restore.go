@@ -143,7 +143,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 	r.Begin(frames.Producers)
 	table := s.state.producers
 	seen := int64(0)
-	for count := r.UpTo(MaxProducers + maxUserProducers); count > 0 && r.Err == nil; count-- {
+	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
 		var p producer
 		r.Full(p.id[:])
 		p.tenant = access.ID(r.Uvarint())
@@ -168,8 +168,8 @@ func (s *restored) readProducers(r *frames.Reader) {
 		}
 
 		table.add(p)
-		if pool := table.poolOf(p.tenant); pool.bytes > pool.maxBytes {
-			r.Fail("%d bytes of outcomes: at most %d are possible", pool.bytes, pool.maxBytes)
+		if table.bytes > MaxOutcomeBytes {
+			r.Fail("%d bytes of outcomes: at most %d are possible", table.bytes, MaxOutcomeBytes)
 		}
 	}
 }

@@ -102,7 +102,7 @@ func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 // eachCharge calls charge for each message of an atomic batch and each quota that it counts toward. The audit log is
 // exempt, because raising a full quota needs an audit record.
 func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
-	tenant := f.state.policy.ByID(tenantOf(b))
+	tenant := f.state.policy.ByID(access.ID(b.Tenant))
 	for range n {
 		r := first(records)
 		name := b.Topics[r.Topic()]

@@ -20,7 +20,6 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/must"
 	"chorale/node/choraletest"
-	"chorale/raftfsm"
 )
 
 var (
@@ -48,10 +47,10 @@ func (b backend) issue(user string, ttl time.Duration) client.UserToken {
 		client.UserTokenOptions{Publish: filters, Subscribe: filters, TTL: ttl}))
 }
 
-// request sends an HTTP request on a new connection. A publish is the first one of the producer p.
-func (b backend) request(token, method, path string) *http.Response {
-	q := must.Get(http.NewRequestWithContext(b.t.Context(), method, "http://"+b.HTTPAddresses()[0]+path, nil))
-	q.Header = http.Header{"Authorization": {"Bearer " + token}, "Chorale-Producer": {"p"}, "Chorale-Number": {"1"}}
+// get sends an HTTP request on a new connection.
+func (b backend) get(token, path string) *http.Response {
+	q := must.Get(http.NewRequestWithContext(b.t.Context(), "GET", "http://"+b.HTTPAddresses()[0]+path, nil))
+	q.Header.Set("Authorization", "Bearer "+token)
 	q.Close = true
 	for {
 		r := must.Get(http.DefaultClient.Do(q))
@@ -76,18 +75,17 @@ func (b backend) expect(r *http.Response, text string) {
 
 // awaitExpiry subscribes with a token that lasts for a second, and waits until the node ends the subscription.
 func (b backend) awaitExpiry() {
-	b.expect(b.request(b.issue("bob", time.Second).Token, "GET", "/v1/messages?filter=chat/lobby"), "TOKEN_EXPIRED")
+	b.expect(b.get(b.issue("bob", time.Second).Token, "/v1/messages?filter=chat/lobby"), "TOKEN_EXPIRED")
 }
 
 // footprint is what a node keeps. The heap includes that of the test.
-type footprint struct{ stateBytes, producers, heapBytes int }
+type footprint struct{ stateBytes, heapBytes int }
 
 func (b backend) footprint() (f footprint) {
 	state := must.Get(api.NewAdminClient(b.Client().Conn()).ReadState(b.t.Context(), &api.ReadStateRequest{}))
 	for part, err := state.Recv(); err != io.EOF; part, err = state.Recv() {
 		f.stateBytes += len(must.Get(part, err).Data)
 	}
-	f.producers = int(must.Get(admin.New(b.Client()).Status(b.t.Context(), "")).Producers)
 	f.heapBytes = liveHeap()
 	return f
 }
@@ -119,43 +117,29 @@ func TestManyUsers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
-	const (
-		stateSlack, heapSlack = 4 << 10, 1 << 20 // for the audit records of ReadState, and for buffers
-		producerBytes         = 100              // in a snapshot; ten times that is enough on the heap
-	)
+	const stateSlack, heapSlack = 4 << 10, 1 << 20 // for the audit records of ReadState, and for buffers
 
-	for _, publishes := range []bool{false, true} {
-		t.Run(fmt.Sprint("publishes=", publishes), func(t *testing.T) {
-			b := startBackend(t, 1)
-			must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
-			visit := func() {
-				user := rand.Text()
-				token := b.issue(user, 0).Token
-				b.expect(b.request(token, "GET", "/v1/messages?filter=chat/lobby&filter=chat/users/"+user), "welcome")
-				if publishes { // a failed condition leaves a producer with an outcome, but no message that takes space
-					b.expect(b.request(token, "POST", "/v1/messages/chat/lobby?expect=0"), "CONDITION_FAILED")
-				}
-			}
+	b := startBackend(t, 1)
+	must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
+	visit := func() {
+		user := rand.Text()
+		b.expect(b.get(b.issue(user, 0).Token, "/v1/messages?filter=chat/lobby&filter=chat/users/"+user), "welcome")
+	}
 
-			inTurn(*manyUsers/5, 16, visit)
-			b.footprint()   // its first call allocates buffers
-			b.awaitExpiry() // the timers of ended streams last for a second, and would hide a leak
-			before := b.footprint()
-			inTurn(*manyUsers, 16, visit)
+	inTurn(*manyUsers/5, 16, visit)
+	b.footprint()   // its first call allocates buffers
+	b.awaitExpiry() // the timers of ended streams last for a second, and would hide a leak
+	before := b.footprint()
+	inTurn(*manyUsers, 16, visit)
 
-			after := b.footprint()
-			added := after.producers - before.producers
-			defer func() { t.Logf("%d users: from %+v to %+v", *manyUsers, before, after) }()
-			must.Eventually(t, "the heap is as small as before", func() bool {
-				after.heapBytes = liveHeap()
-				return after.heapBytes <= before.heapBytes+heapSlack+added*10*producerBytes
-			})
-			tooMany := after.producers > 1+raftfsm.MaxUserProducersPerTenant || (!publishes && added > 0)
-			longerTimes := 2 * before.producers // each has the cluster's uptime as a varint
-			if tooMany || after.stateBytes > before.stateBytes+stateSlack+longerTimes+added*producerBytes {
-				t.Error("the replicated state has grown with the users")
-			}
-		})
+	after := b.footprint()
+	defer func() { t.Logf("%d users: from %+v to %+v", *manyUsers, before, after) }()
+	must.Eventually(t, "the heap is as small as before", func() bool {
+		after.heapBytes = liveHeap()
+		return after.heapBytes <= before.heapBytes+heapSlack
+	})
+	if after.stateBytes > before.stateBytes+stateSlack {
+		t.Error("the replicated state has grown with the users")
 	}
 }
 
@@ -163,42 +147,13 @@ func TestUsersAtOnce(t *testing.T) {
 	b := startBackend(t, 1)
 	var streams []*http.Response
 	for range *usersAtOnce {
-		streams = append(streams, b.request(b.issue(rand.Text(), 0).Token, "GET", "/v1/messages?filter=chat/lobby"))
+		streams = append(streams, b.get(b.issue(rand.Text(), 0).Token, "/v1/messages?filter=chat/lobby"))
 	}
 
 	must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
 	for _, r := range streams {
 		b.expect(r, "welcome")
 	}
-}
-
-// TestUserFloodsProducers makes the cluster forget the producer of an idle user, but not that of the backend.
-func TestUserFloodsProducers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow: use make test-all")
-	}
-	b := startBackend(t, 1)
-	alice := b.Dial(client.Options{Token: b.issue("alice", time.Hour).Token})
-	publishers := []*client.Publisher{
-		must.Get(b.issuer.Publisher(client.PublisherOptions{Producer: client.ProducerID{1}})),
-		must.Get(alice.Publisher(client.PublisherOptions{})),
-	}
-	publish := func() {
-		for _, p := range publishers {
-			must.Get(p.Publish(t.Context(), client.Message{Topic: "chat/lobby"}).Wait(t.Context()))
-		}
-	}
-	publish()
-
-	mallory := api.NewMessagesClient(b.Dial(client.Options{Token: b.issue("mallory", time.Hour).Token}).Conn())
-	inTurn(raftfsm.MaxUserProducersPerTenant, 64, func() {
-		q := &api.SendRequest{Producer: rand.Text(), Number: 1, Messages: []*api.Message{{Topic: "chat/users/mallory"}}}
-		must.Get(mallory.Send(t.Context(), q))
-	})
-
-	publish()
-	must.Equal(t, b.footprint().producers, 1+raftfsm.MaxUserProducersPerTenant)
-	must.Equal(t, len(must.Get(alice.Load(t.Context(), "chat/lobby", client.LoadOptions{})).Messages), 4)
 }
 
 // TestUserRenewsToken has a named publisher and a subscription that outlive several tokens, and a leader.

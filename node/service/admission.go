@@ -101,7 +101,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 		return err
 	}
 
-	tenant := s.shareIn(s.storingTenant(p, payers))
+	tenant := s.storingTenant(p, payers)
 	if kind == clearing { // that frees space, so it must work when a quota is full
 		tenant = raftfsm.ExemptTenant
 	}

@@ -36,9 +36,8 @@ func (s *Caller) identify(ctx context.Context) {
 	case s.node && s.sentHello:
 		call.Identify(nil)
 	default:
-		// End users have an account of their own, so that the backend's reads don't wait for stalled browsers.
 		call.Identify(&budget.Owner{
-			Tenant: uint64(s.shareIn(s.tenant())), Token: uint64(s.token.ID), User: s.token.User(), Name: s.who,
+			Tenant: uint64(s.tenant()), Token: uint64(s.token.ID), User: s.token.User(), Name: s.who,
 			Valid: func() bool { return s.checkValid() == nil },
 		})
 	}

@@ -35,15 +35,15 @@ func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*a
 
 func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (*api.GetProducerResponse, error) {
 	id, err := producerID(s.token, q.ProducerId, q.Producer)
-	checked := s.forwarded && s.token.User() != "" // by the other node, which alone knows a user's rights
 	switch {
 	case err != nil:
 		return nil, err
 	case id == message.ProducerID{} || q.Instance > api.MaxInstance:
 		return nil, fmt.Errorf("%w: want a producer and an instance of at most %d",
 			replica.ErrInvalid, uint64(api.MaxInstance))
-	case !checked && !publishes(s.token):
-		return nil, fmt.Errorf("%w: this token can't open a producer, because it may not publish", access.ErrDenied)
+	case !publishes(s.token):
+		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish",
+			access.ErrDenied, s.token.Name)
 	}
 
 	if q.Instance == 0 { // choose before forwarding, so that a request that reaches the leader late fences no successor
@@ -65,21 +65,13 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 		return nil, err
 	}
 
-	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.shareIn(s.tenant()), q.Instance)
+	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.tenant(), q.Instance)
 	if errors.Is(err, raftfsm.ErrFenced) {
 		return nil, errFenced
 	} else if err != nil {
 		return nil, err
 	}
 	return &api.GetProducerResponse{LastNumber: last, Instance: q.Instance}, nil
-}
-
-// shareIn returns the caller's share of the table of producers and of the memory for connections, within a tenant.
-func (s *Caller) shareIn(tenant access.ID) access.ID {
-	if s.token.User() != "" {
-		return raftfsm.UsersOf(tenant)
-	}
-	return tenant
 }
 
 var errFenced = newError(Refused, api.Outcome_FENCED.String(),

@@ -66,7 +66,7 @@ type Budget struct {
 	// Never take mu while holding the mutex of a Conn.
 	mu       sync.Mutex
 	conns    map[*Conn]struct{}
-	tenants  map[uint64]*account
+	tenants  map[accountKey]*account
 	accepted uint64
 }
 
@@ -74,7 +74,7 @@ type Budget struct {
 func New(l Limits, log hclog.Logger) *Budget {
 	b := &Budget{
 		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
-		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, tenants: map[uint64]*account{},
+		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, tenants: map[accountKey]*account{},
 	}
 	b.unauthenticated, b.peers = newAccount(), newAccount()
 	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
@@ -126,14 +126,21 @@ func newAccount() *account {
 	return &account{permit: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
 }
 
+// accountKey separates a tenant's end users from its backends, so that those don't wait for stalled browsers.
+type accountKey struct {
+	tenant   uint64
+	endUsers bool
+}
+
 // tenant returns the account of an owner.
 func (b *Budget) tenant(o *Owner) *account {
+	key := accountKey{tenant: o.Tenant, endUsers: o.User != ""}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	a := b.tenants[o.Tenant]
+	a := b.tenants[key]
 	if a == nil {
 		a = newAccount()
-		b.tenants[o.Tenant] = a
+		b.tenants[key] = a
 	}
 	return a
 }

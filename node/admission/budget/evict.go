@@ -243,7 +243,7 @@ func (b *Budget) Sweep() {
 	for _, a := range b.tenants {
 		a.largest.Store(a.largest.Load() / 8 * 7)
 	}
-	maps.DeleteFunc(b.tenants, func(_ uint64, a *account) bool { return a.total.Load() == 0 })
+	maps.DeleteFunc(b.tenants, func(_ accountKey, a *account) bool { return a.total.Load() == 0 })
 }
 
 // sweep returns why the connection must be closed, or "".
