@@ -20,7 +20,7 @@ const kinds = {
 
 const addresses = process.argv.slice(3);
 const options = JSON.parse(process.argv[2]);
-options.onWait = (wait) => wait && emit({Kind: "log", Text: wait.cause});
+options.onWait = (wait) => wait && emit({Kind: "log", Text: wait.reason});
 const client = dial(addresses, options);
 const publishers = new Map();
 

@@ -1,12 +1,13 @@
-import {type Abortable, throwIfAborted} from "./async.js";
+import {Appender} from "./appender.js";
+import {abortable, type Abortable, throwIfAborted} from "./async.js";
 import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import {Cluster} from "./cluster.js";
 import {InvalidError} from "./errors.js";
 import type {ConsumeOptions, Handler} from "./group.js";
 import {Member} from "./member.js";
-import {type Ack, type Data, Delivery, type Filters, type Message} from "./message.js";
-import type {Options} from "./options.js";
-import {Publisher, type PublisherOptions} from "./publisher.js";
+import {type Ack, type Data, Delivery, type Filters, isDelivery, type Message} from "./message.js";
+import {type CloseOptions, closeTimeoutMs, type Options} from "./options.js";
+import {Publisher, type PublisherOptions, signalOf} from "./publisher.js";
 import {type SubscribeOptions, Subscription} from "./subscription.js";
 import type {Transport} from "./transport.js";
 
@@ -71,11 +72,13 @@ export interface UserToken {
 export class Client {
   readonly #cluster: Cluster;
   readonly #publisher: Publisher;
+  readonly #appender: Appender;
 
   /** @internal */
   constructor(addresses: string | readonly string[], options: Options, transport: Transport) {
     this.#cluster = new Cluster([addresses].flat(), options, transport);
     this.#publisher = this.publisher();
+    this.#appender = new Appender(this.#cluster);
   }
 
   /** Publishes a message exactly once, with the client's own Publisher. */
@@ -83,6 +86,16 @@ export class Client {
     checkFields(options, ["headers", "expectedLastSeq", "unchanged", "signal"]);
     const {headers, expectedLastSeq, unchanged, signal} = options;
     return this.#publisher.publish({topic, payload, headers, expectedLastSeq, unchanged}, {signal});
+  }
+
+  /** Stores all messages with consecutive seqs, or none, in order with `publish`. The result has the first seq. */
+  publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
+    return this.#publisher.publishAtomic(messages, options);
+  }
+
+  /** Waits for all earlier publishes and appends, of all publishers. Only those calls report their errors. */
+  async flush(options?: Abortable): Promise<void> {
+    await abortable(this.#cluster.flush(), [signalOf(options)]);
   }
 
   /** Returns a new publisher. Keep it, because the cluster remembers each one that has published. */
@@ -150,18 +163,18 @@ export class Client {
 
   /**
    * Appends one message or several to a topic atomically, and returns the new version. It rejects with ConditionError
-   * if the topic no longer has the given version. It uses the same Publisher as `publish`.
+   * if the topic no longer has the given version. Up to 64 appends run independently of each other, in no order.
    */
   async append(topic: string, version: bigint, items: Appended | Appended[], options?: Abortable): Promise<bigint> {
     const expectedLastSeq = checkedInteger("version", version);
     const messages = (Array.isArray(items) ? items : [items]).map((item, i): Message => {
       const content: Partial<Message> = typeof item === "string" || ArrayBuffer.isView(item) ? {payload: item} : item;
-      if (!(content instanceof Delivery)) checkFields(content, ["payload", "headers", "unchanged"]);
+      if (!isDelivery(content)) checkFields(content, ["payload", "headers", "unchanged"]);
       const {payload, headers, unchanged}: Partial<Message> = content;
       return {topic, payload, headers, unchanged, expectedLastSeq: i === 0 ? expectedLastSeq : undefined};
     });
 
-    const first = await this.#publisher.publishAtomic(messages, options);
+    const first = await this.#appender.append(messages, signalOf(options));
     return first.seq + BigInt(messages.length - 1);
   }
 
@@ -201,10 +214,11 @@ export class Client {
   }
 
   /**
-   * Ends all subscriptions at once. Other calls reject with ClosedError, or with UncertainError if they have sent
-   * messages. An idle client doesn't keep Node.js running, so a script needn't close it.
+   * Closes all publishers as `Publisher.close` does, so pending publishes and appends are stored first. Subscriptions
+   * end at once, and other calls reject with ClosedError. An idle client doesn't keep Node.js running, so a script
+   * needn't close it.
    */
-  close(): void {
-    this.#cluster.close();
+  async close(options?: CloseOptions): Promise<void> {
+    await this.#cluster.close(closeTimeoutMs(options));
   }
 }

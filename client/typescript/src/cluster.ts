@@ -1,12 +1,14 @@
 // Calls to a cluster: failover, waiting for quotas, and renewing tokens. Every request is safe to repeat.
 
 import {Answer} from "./answer.js";
-import {Backoff, onAbort, type Signals, sleep, Stalled, throwIfAborted} from "./async.js";
+import {abortable, Backoff, type Signals, sleep, Stalled, throwIfAborted, unlessStalled} from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
 import {Nodes, type Ranking, Search} from "./nodes.js";
-import {type Options, parseAddress, type Wait} from "./options.js";
+import {Notices} from "./notices.js";
+import {type Options, parseAddress} from "./options.js";
+import {page} from "./page.js";
 import {Tokens} from "./tokens.js";
-import type {Transport} from "./transport.js";
+import {mayLackConnections, type Transport} from "./transport.js";
 import {decodeError, describe, encodeQuery, type Json, type Query} from "./wire.js";
 
 export interface Request {
@@ -18,57 +20,85 @@ export interface Request {
   /** A body, even an empty one, makes the request a POST. */
   body?: string;
   signal?: AbortSignal;
+  /** These signals end the request instead of `Cluster.closed`. A publish continues while its client closes. */
+  endedBy?: Signals;
   /** A successful answer with fewer lines was truncated. */
   minLines?: number;
   isStream?: boolean;
   retryForever?: boolean;
   /** The stream has its own ranking of the nodes, and moves if a better one becomes ready. */
   moves?: boolean;
+  /** Gets the node of each connection of a stream, before its events. */
+  onConnected?: (node: URL) => void;
   /** `call` sets this if an attempt may have taken effect without an answer. */
   uncertain?: boolean;
 }
 
 /** Why an attempt has failed. A node is busy if it accepts the connection, and then stays silent. */
 interface Failure {
-  kind: "broken" | "busy" | "no token";
+  kind: "broken" | "busy" | "no connection" | "no token";
   reason: string;
 }
 
 const defaultGiveUpAfterMs = 120_000;
 const maxBodyLength = 32 << 20; // a node closes the connection for more, which would look like an outage
 const maxQuotaPauseMs = 5000; // an operator may raise the quota in the meantime
+const lastAttemptMs = 1000; // a shorter attempt would fail even on a working node
 const probeTimeoutMs = 3000;
 const stableStreamMs = 5000; // a stream that breaks sooner doesn't reset the backoff
 const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKED"];
+const connectionsHint = "With HTTP/1.1, all tabs share six connections per host, and each subscription takes one. " +
+  "Browsers need HTTP/2: use TLS, and turn on HTTP/2 in your proxy";
 
 export class Cluster {
   readonly #closing = new AbortController();
-  /** It is aborted when the client is closed. */
+  /** It is aborted when the client begins to close. */
   readonly closed = this.#closing.signal;
 
+  readonly #ending = new AbortController();
+  /** It is aborted when a closing client no longer waits for its publishes. */
+  readonly ended = this.#ending.signal;
+  readonly #pending = new Set<Promise<unknown>>();
+
+  readonly notices: Notices;
   readonly #tokens: Tokens;
   readonly #stallTimeoutMs: number;
 
   readonly #nodes: Nodes;
   #reached = false; // a node has answered, so the addresses aren't wrong
   #clusterId?: string; // from the first answer; a restored cluster refuses it
-
-  readonly #waits = new Map<Request, Wait>();
-  #reportedWait?: Wait;
+  readonly #lastEventAt = new Map<URL, number>(); // of any stream, by node
 
   constructor(addresses: readonly string[], private readonly options: Options, private readonly transport: Transport) {
     const {token, stallTimeoutMs = 10_000} = options;
     this.#stallTimeoutMs = stallTimeoutMs;
     this.#tokens = new Tokens(token);
-    onAbort([this.closed], () => transport.close());
+    this.notices = new Notices(options.onWait);
 
     if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
     const urls = addresses.map((address) => parseAddress(address, transport.scheme, Boolean(token)));
     this.#nodes = new Nodes(urls, (node) => this.#isReady(node));
   }
 
-  close(): void {
+  /** Makes `flush` and `close` wait for a publish. */
+  addPending(publish: Promise<unknown>): void {
+    const remove = () => this.#pending.delete(publish);
+    this.#pending.add(publish);
+    publish.then(remove, remove);
+  }
+
+  /** Waits until the publishes that are pending now have their outcomes. */
+  async flush(): Promise<void> {
+    await Promise.allSettled(this.#pending);
+  }
+
+  async close(timeoutMs: number): Promise<void> {
     this.#closing.abort(new ClosedError("the client is closed"));
+    await unlessStalled(this.flush(), timeoutMs).catch(() => {}); // each publish reports its own failure
+
+    this.#ending.abort(new ClosedError(`the client was closed, and the publish didn't end within ${timeoutMs} ms`));
+    await this.flush();
+    this.transport.close();
   }
 
   /** Makes a call whose answer is one object, and throws if the cluster refuses it. */
@@ -80,37 +110,43 @@ export class Cluster {
 
   /** Repeats a request until a node gives a final answer, which can be a refusal. It throws if it gives up. */
   async call(request: Request, ranking = this.#nodes.shared): Promise<Answer> {
-    const signals = [this.closed, request.signal];
+    const signals = this.#signals(request);
     const backoff = new Backoff();
     const failures = new Map<URL, Failure>();
-    const began = performance.now();
+    const began = page.now();
     let outageBegan = began;
     let stalls = 0;
     let justRenewed = false;
 
     try {
       for (;;) {
+        if (request.isStream && page.left.aborted) await abortable(page.nextVisit(), signals);
+
         const node = this.#nodes.choose(ranking, failures);
-        const result = await this.#attempt(node, request, this.#timeoutMs(request, stalls), signals);
+        const timeoutMs = Math.min(this.#timeoutMs(request, stalls), this.#leftMs(request, outageBegan));
+        const result = await this.#attempt(node, request, timeoutMs, signals);
         if (result instanceof Answer) this.#nodes.worked(node);
         let pauseMs = backoff.nextMs();
 
         if (!(result instanceof Answer)) {
           throwIfAborted(signals);
-          if (result.kind === "busy") stalls++;
+          if (result.kind === "busy" || result.kind === "no connection") stalls++;
           if (result.kind !== "no token") {
             failures.set(node, result);
             this.#nodes.failed(node);
           }
-          this.#setWait(request, {cause: "outage", reason: result.reason});
-          if (!request.retryForever) this.#checkOutage(result, [...failures.values()], performance.now() - outageBegan);
+          const reason = result.kind === "no connection" ? "connections" : "outage";
+          this.notices.setWait(request, {reason, error: new UnavailableError(result.reason)});
+
+          const elapsedAtRetryMs = page.now() + pauseMs - outageBegan;
+          if (!request.retryForever) this.#checkOutage(result, [...failures.values()], elapsedAtRetryMs);
         } else if (result.error instanceof QuotaError) {
           failures.clear();
-          outageBegan = performance.now();
-          const leftMs = began + this.#quotaLimitMs(request, result.error) - performance.now();
+          if (this.options.giveUpAfterMs === undefined) outageBegan = page.now(); // the default counts only outages
+          const leftMs = began + this.#quotaLimitMs(request, result.error) - page.now();
           if (leftMs <= 0) throw result.error;
           pauseMs = Math.min(result.error.retryAfterMs + pauseMs, maxQuotaPauseMs, leftMs);
-          this.#setWait(request, {cause: "quota", reason: result.error.message});
+          this.notices.setWait(request, {reason: "quota", error: result.error});
         } else if (result.head.status === 401 && this.#tokens.discard(result.token) && !justRenewed) {
           justRenewed = true;
           continue;
@@ -122,7 +158,7 @@ export class Cluster {
         justRenewed = false; // the new token can expire during a long wait, too
       }
     } finally {
-      this.#setWait(request, undefined);
+      this.notices.setWait(request, undefined);
     }
   }
 
@@ -132,7 +168,7 @@ export class Cluster {
    */
   async *stream(options: Request): AsyncGenerator<Json[], never> {
     const request = {...options, isStream: true};
-    const signals = [this.closed, request.signal];
+    const signals = this.#signals(request);
     const ranking = request.moves ? this.#nodes.newRanking() : this.#nodes.shared;
     let backoff = new Backoff();
 
@@ -142,46 +178,51 @@ export class Cluster {
         if (answer.error) throw answer.error;
         request.retryForever = true;
 
-        const opened = performance.now();
+        const opened = page.now();
         let end;
         while ((end = yield* this.#events(request, answer, ranking)) instanceof Answer) answer = end;
 
         throwIfAborted(signals);
         if (end) {
           this.#nodes.failed(answer.node);
-          this.#setWait(request, {cause: "outage", reason: `node ${answer.node.host}: ${end}`});
+          const error = new UnavailableError(`node ${answer.node.host}: ${end}`);
+          this.notices.setWait(request, {reason: "outage", error});
         }
 
-        if (performance.now() - opened > stableStreamMs) backoff = new Backoff();
+        if (page.now() - opened > stableStreamMs) backoff = new Backoff();
         await sleep(backoff.nextMs(), signals);
       }
     } finally {
-      this.#setWait(request, undefined);
+      this.notices.setWait(request, undefined);
     }
   }
 
   /**
    * Yields the events of one connection. It returns the answer of the node to which the stream has moved, or why the
-   * node has failed, or "" if only the credentials have.
+   * node has failed, or "" if the node isn't at fault.
    */
   async *#events(request: Request, answer: Answer, ranking: Ranking): AsyncGenerator<Json[], Answer | string> {
     const search = request.moves ? new Search(this.#nodes, ranking, answer.node) : undefined;
+    const {left} = page;
+    request.onConnected?.(answer.node);
+
     let events = answer.lines.splice(0);
     try {
       while (events.at(-1)?.event !== "error") {
+        this.#lastEventAt.set(answer.node, page.now());
         const quota = events.at(-1)?.throttled;
-        this.#setWait(request, quota ? {cause: "quota", reason: quota} : undefined);
+        this.notices.setWait(request, quota ? {reason: "quota", error: new QuotaError(quota)} : undefined);
         yield events;
 
         // The old stream stays open until the new one is, because the better node may refuse, for example for a quota.
         const better = search?.poll();
-        const moved = better && (await this.#tryOnce(better, request, this.#stallTimeoutMs));
+        const moved = better && (await this.tryOnce(better, request));
         if (moved && !moved.error) return moved;
 
         events = await answer.nextLines(this.#stallTimeoutMs);
       }
     } catch (error) {
-      return describe(error);
+      return left.aborted ? "" : describe(error);
     } finally {
       answer.close();
     }
@@ -197,15 +238,19 @@ export class Cluster {
   }
 
   async #isReady(node: URL): Promise<boolean> {
-    const answer = await this.#tryOnce(node, {path: "status", query: {members_only: true}}, probeTimeoutMs);
+    const answer = await this.tryOnce(node, {path: "status", query: {members_only: true}}, probeTimeoutMs);
     if (answer?.error) return answer.head.status === 403; // a user token learns only that the node answers
     return answer !== undefined && !answer.lines[0].not_ready;
   }
 
   /** Makes an attempt whose failure the application needn't know. */
-  async #tryOnce(node: URL, request: Request, timeoutMs: number): Promise<Answer | undefined> {
-    const result = await this.#attempt(node, request, timeoutMs, [this.closed, request.signal]).catch(() => undefined);
+  async tryOnce(node: URL, request: Request, timeoutMs = this.#stallTimeoutMs): Promise<Answer | undefined> {
+    const result = await this.#attempt(node, request, timeoutMs, this.#signals(request)).catch(() => undefined);
     return result instanceof Answer ? result : undefined;
+  }
+
+  #signals({endedBy = [this.closed], signal}: Request): Signals {
+    return [...endedBy, signal];
   }
 
   /** Sends a request to one node, once. */
@@ -221,14 +266,15 @@ export class Cluster {
 
     const answer = this.#send(node, token, request);
     try {
-      await answer.receive(request.isStream ?? false, timeoutMs, signals);
+      const {isStream = false} = request;
+      await answer.receive(isStream, timeoutMs, isStream ? [...signals, page.left] : signals);
       if (!answer.error && answer.lines.length < (request.minLines ?? 1)) throw new Error("the answer is incomplete");
     } catch (error) {
       const {connected} = answer.exchange;
       answer.close();
       request.uncertain ||= connected;
-      const kind = connected && error instanceof Stalled ? "busy" : "broken";
-      return {kind, reason: `node ${node.host}: ${describe(error)}`};
+      if (connected && error instanceof Stalled) return this.#explainSilence(answer, error, timeoutMs);
+      return {kind: "broken", reason: `node ${node.host}: ${describe(error)}`};
     }
 
     this.#reached = true;
@@ -238,6 +284,19 @@ export class Cluster {
     const hadNoEffect = answer.head.status === 503 && answer.error.code !== ""; // a proxy's 503 doesn't promise that
     request.uncertain ||= !hadNoEffect;
     return {kind: "broken", reason: `node ${node.host}: ${answer.error.message}`};
+  }
+
+  /**
+   * A browser silently queues a request for which it has no connection, so that looks like a frozen node. But if a
+   * stream still gets events from the same node, then the node isn't frozen.
+   */
+  #explainSilence({node, head}: Answer, {message}: Stalled, timeoutMs: number): Failure {
+    const silence = `node ${node.host}: ${message}`;
+    if (head || !mayLackConnections(node)) return {kind: "busy", reason: silence};
+
+    const nodeWorks = page.now() - (this.#lastEventAt.get(node) ?? -Infinity) < timeoutMs / 2;
+    if (!nodeWorks) return {kind: "busy", reason: `${silence}, or the browser has no connection. ${connectionsHint}`};
+    return {kind: "no connection", reason: `the browser seems to have no connection left. ${connectionsHint}`};
   }
 
   #send(node: URL, token: string, {path, query, headers, body}: Request): Answer {
@@ -263,6 +322,13 @@ export class Cluster {
     return this.#stallTimeoutMs * 2 ** rounds * (1 + mebibytes);
   }
 
+  /** Returns how long a call may still wait for a silent node before it must give up. */
+  #leftMs(request: Request, began: number): number {
+    if (request.retryForever) return Infinity;
+    const {giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
+    return Math.max(began + giveUpAfterMs - page.now(), Math.min(lastAttemptMs, giveUpAfterMs));
+  }
+
   #quotaLimitMs(request: Request, error: QuotaError): number {
     if (request.retryForever) return Infinity;
     const limitsRate = error.retryAfterMs > 0;
@@ -273,32 +339,14 @@ export class Cluster {
   #checkOutage(latest: Failure, failures: Failure[], elapsedMs: number): void {
     const {connectTimeoutMs = 5000, giveUpAfterMs = defaultGiveUpAfterMs} = this.options;
     if (latest.kind === "no token" && elapsedMs >= giveUpAfterMs) throw new UnavailableError(latest.reason);
-    if (failures.length < this.#nodes.all.length) return;
 
-    const seemsWrong = !this.#reached && failures.every(({kind}) => kind === "broken");
+    const triedAll = failures.length === this.#nodes.all.length;
+    const seemsWrong = triedAll && !this.#reached && failures.every(({kind}) => kind === "broken");
     const overdue = elapsedMs >= giveUpAfterMs || (seemsWrong && elapsedMs >= connectTimeoutMs);
     if (!overdue) return;
 
     const reasons = [...new Set(failures.map(({reason}) => reason))].join("; ");
     const hint = `. Check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
     throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
-  }
-
-  /** Records why a request waits, and tells the application if that changes the client's reason for waiting. */
-  #setWait(request: Request, wait: Wait | undefined): void {
-    const {onWait} = this.options;
-    if (!onWait) return;
-
-    if (wait) {
-      this.#waits.set(request, wait);
-    } else if (!this.#waits.delete(request)) {
-      return;
-    }
-
-    const waits = [...this.#waits.values()];
-    const worst = waits.find(({cause}) => cause === "outage") ?? waits.at(0);
-    if (worst?.reason === this.#reportedWait?.reason) return;
-    this.#reportedWait = worst;
-    queueMicrotask(() => onWait(worst)); // its exception must not become the outcome of a call
   }
 }

@@ -167,7 +167,7 @@ export class Lease {
     await this.#call(task, async (attempt) => {
       const context = {slot: this.slot, lease: this.token, attempt, letter: task.letter, signal: this.#canceled.signal};
       const input = Object.assign(new Delivery(task.message!), context);
-      task.outputs = encodeOutputs(await this.group.handler(input), input);
+      task.outputs = encodeOutputs(await this.group.handler(input), task.message!);
     });
     await this.#commitLater(task);
   }
@@ -213,8 +213,7 @@ export class Lease {
     if (options.onFailure) {
       await options.onFailure(failure);
     } else {
-      const {attempt, seq, error} = failure;
-      console.warn("chorale:", `group ${name}: attempt ${attempt} for seq ${seq} has failed:`, error);
+      logFailure(name, failure);
     }
   }
 
@@ -335,8 +334,17 @@ class LeaseEnded extends Error {
   override message = "the lease has ended";
 }
 
+function logFailure(group: string, {attempt, seq, error}: Failure): void {
+  const text = `group ${group}: attempt ${attempt} for seq ${seq} has failed:`;
+  try {
+    console.warn("chorale:", text, error);
+  } catch {
+    console.warn("chorale:", text, describe(error)); // a getter of the error has thrown
+  }
+}
+
 /** Returns a line for each output. Each names its input, so that it can't undo an erasure of that input. */
-function encodeOutputs(outputs: Outputs, input: Delivery): string {
+function encodeOutputs(outputs: Outputs, input: Json): string {
   let lines = "";
   for (const output of outputs ? [outputs].flat() : []) {
     if (typeof output?.topic !== "string" || output.expectedLastSeq !== undefined || output.unchanged) {

@@ -1,6 +1,6 @@
 import {checkedInteger, checkFields} from "./check.js";
 import {InvalidError} from "./errors.js";
-import {decodeBytes, decodeText, encodeData, type Json} from "./wire.js";
+import {decodeBytes, decodeText, decodeTime, encodeData, type Json} from "./wire.js";
 
 /** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
 export type Data = string | Uint8Array;
@@ -49,58 +49,44 @@ export interface Deletion {
   exact: boolean;
 }
 
-/** A stored message. It decodes its time, headers and payload only if you use them. */
+/** A stored message. All its content is in plain fields, so you can log it, clone it, or keep it in reactive state. */
 export class Delivery {
   /** The message's place in the stream, which all topics share. */
   readonly seq: bigint;
   readonly topic: string;
-  readonly #json: Json;
-  #payload?: Uint8Array;
+  /** The seq of the topic's previous message, or 0n. */
+  readonly prev: bigint;
+  /** When the cluster stored the message, to the millisecond. */
+  readonly time: Date;
+  /** The authenticated name of the publisher, if the cluster has recorded it. */
+  readonly publisher?: string;
+  /** All headers, in order. A key is a string unless it is binary. */
+  readonly headers: [key: Data, value: Uint8Array][];
+  readonly payload: Uint8Array;
 
   /** @internal */
   constructor(json: Json) {
     this.seq = BigInt(json.seq);
     this.topic = json.topic;
-    this.#json = json;
-  }
-
-  /** The seq of the topic's previous message, or 0n. */
-  get prev(): bigint {
-    return BigInt(this.#json.prev);
-  }
-
-  /** When the cluster stored the message, to the millisecond. */
-  get time(): Date {
-    return new Date(this.#json.time);
-  }
-
-  /** The authenticated name of the publisher, if the cluster has recorded it. */
-  get publisher(): string | undefined {
-    return this.#json.publisher;
-  }
-
-  get payload(): Uint8Array {
-    return (this.#payload ??= decodeBytes(this.#json, "payload"));
-  }
-
-  /** All headers, in order. A key is a string unless it is binary. */
-  get headers(): [key: Data, value: Uint8Array][] {
-    const headers: Json[] = this.#json.headers ?? [];
-    return headers.map((header) => [header.key ?? decodeBytes(header, "key"), decodeBytes(header, "value")]);
+    this.prev = BigInt(json.prev ?? 0);
+    this.time = decodeTime(json.time);
+    this.publisher = json.publisher;
+    this.headers = json.headers?.map(decodeHeader) ?? [];
+    this.payload = decodeBytes(json.payload, json.payload_base64);
   }
 
   /** Returns the first header with this key as text. It throws InvalidError if the value isn't UTF-8. */
   header(key: string): string | undefined {
-    const found = this.#json.headers?.find((header: Json) => header.key === key);
-    return found && decodeText(found, "value");
+    const found = this.headers.find(([candidate]) => candidate === key);
+    return found && decodeText(found[1], "header");
   }
 
   /**
-   * Returns the payload as text. It throws InvalidError if the payload isn't UTF-8. To show what end users have
-   * published, use `new TextDecoder().decode(message.payload)`, which replaces invalid bytes.
+   * Returns the payload as text. It throws InvalidError if the payload isn't UTF-8. To show any payload, use
+   * `new TextDecoder().decode(message.payload)`, which replaces invalid bytes.
    */
   text(): string {
-    return decodeText(this.#json, "payload");
+    return decodeText(this.payload, "payload");
   }
 
   /** Parses the payload with JSON.parse. It doesn't check that the result is a T. */
@@ -109,12 +95,22 @@ export class Delivery {
   }
 }
 
+function decodeHeader({key, key_base64, value, value_base64}: Json): [Data, Uint8Array] {
+  return [key ?? decodeBytes(key, key_base64), decodeBytes(value, value_base64)];
+}
+
+/** Reports whether a value is a Delivery, or a copy of one. */
+export function isDelivery(value: unknown): boolean {
+  const {seq, prev} = Object(value);
+  return typeof seq === "bigint" && typeof prev === "bigint";
+}
+
 const messageFields: (keyof Message)[] = ["topic", "payload", "headers", "expectedLastSeq", "unchanged"];
 
 /** Returns a line of a batch. It is written by hand, because JSON.stringify can't write a bigint. */
 export function encodeMessage(message: Message, moreFields = ""): string {
-  // A Delivery can be published again. A copy such as {...delivery} has no payload, and is refused for its seq.
-  if (!(message instanceof Delivery)) checkFields(message, messageFields);
+  // A Delivery can be published again, and so can a copy such as {...delivery, topic}.
+  if (!isDelivery(message)) checkFields(message, messageFields);
 
   const {topic, payload, headers, expectedLastSeq, unchanged}: Message = message;
   let fields = `"topic":${JSON.stringify(topic ?? "")},${encodeData("payload", payload ?? "")}`;

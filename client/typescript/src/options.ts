@@ -1,5 +1,5 @@
 import {checkFields, checkPositive} from "./check.js";
-import {InvalidError} from "./errors.js";
+import {type ChoraleError, InvalidError} from "./errors.js";
 
 /** The options of `dial`. */
 export interface Options {
@@ -24,19 +24,40 @@ export interface Options {
   /** How long a node may be silent. The default is 10,000. A quiet stream has an event every two seconds. */
   stallTimeoutMs?: number;
   /**
-   * How long a call retries or waits for a quota. By default, it retries for 120,000, and waits as long as a rate
-   * quota requires. An open subscription and a member of a group retry forever.
+   * How long a call retries, or waits for a silent node or a quota. By default, it gives up after 120,000, but waits as
+   * long as a rate quota requires. An open subscription and a member of a group retry forever.
    */
   giveUpAfterMs?: number;
-  /** Is called when the reason for waiting changes, and with undefined when no call or subscription waits any more. */
+  /**
+   * Is called when the cause of waiting changes, and with undefined when no call or subscription waits any more. By
+   * default, the client calls console.warn after three seconds of waiting, and at most once per minute.
+   */
   onWait?: (wait: Wait | undefined) => void;
 }
 
-/** Why the client waits. If calls have different causes, it reports the outage. */
+/** Why the client waits. It reports a quota only if no call waits for another reason. */
 export interface Wait {
-  cause: "outage" | "quota";
-  /** The details, for a log. */
-  reason: string;
+  /**
+   * - "outage": a node or the token function has failed, and the client tries again.
+   * - "quota": a quota slows the client down.
+   * - "connections": the node works, but the browser seems to have no free connection to it. Use HTTP/2.
+   */
+  reason: "outage" | "quota" | "connections";
+  /** The cause: a QuotaError for a quota, and otherwise an UnavailableError. */
+  error: ChoraleError;
+}
+
+/** The options for closing a client or a publisher. */
+export interface CloseOptions {
+  /** How long pending publishes may take. The default is 10,000. */
+  timeoutMs?: number;
+}
+
+export function closeTimeoutMs(options: CloseOptions = {}): number {
+  checkFields(options, ["timeoutMs"]);
+  const {timeoutMs = 10_000} = options;
+  checkPositive({timeoutMs});
+  return timeoutMs;
 }
 
 /** Throws InvalidError for options that `dial` doesn't know, or can't use. */

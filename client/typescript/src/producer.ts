@@ -1,5 +1,6 @@
 // Numbers, instances and fencing; see docs/decisions/producers.md.
 
+import type {Signals} from "./async.js";
 import type {Cluster, Request} from "./cluster.js";
 import {ClosedError, InvalidError, ProducerError, UncertainError} from "./errors.js";
 import type {Ack} from "./message.js";
@@ -24,6 +25,7 @@ export class Producer {
 
   constructor(
     private readonly cluster: Cluster,
+    private readonly endedBy: Signals,
     private readonly givenName?: string,
     private readonly firstNumber?: bigint,
   ) {
@@ -54,7 +56,8 @@ export class Producer {
       "Chorale-Instance": String(this.#instance),
       "Chorale-Number": String(number),
     };
-    const request: Request = {path: "messages", query: {atomic}, headers, body, signal, minLines: count};
+    const {endedBy} = this;
+    const request: Request = {path: "messages", query: {atomic}, headers, body, signal, endedBy, minLines: count};
 
     let answer;
     try {
@@ -92,13 +95,13 @@ export class Producer {
     const name = this.#name;
     if (this.#instance === 0n) {
       // The random step separates publishers that start together, and exceeds the steps of 1 that #fence takes.
-      const current = await this.cluster.ask({path: "producers/", query: {name}, signal});
+      const current = await this.cluster.ask({path: "producers/", query: {name}, signal, endedBy: this.endedBy});
       const step = 2 ** 10 + Math.floor(Math.random() * (2 ** 20 - 2 ** 10));
       this.#instance = BigInt(current.instance) + BigInt(step);
     }
 
     const query = {name, instance: this.#instance};
-    const opened = await this.cluster.ask({path: "producers/", query, body: "", signal});
+    const opened = await this.cluster.ask({path: "producers/", query, body: "", signal, endedBy: this.endedBy});
     const lastNumber = BigInt(opened.last_number);
     this.#isOpen = true;
     this.#inherited ??= lastNumber;

@@ -1,9 +1,10 @@
-import {abortable, type Abortable, onAbort} from "./async.js";
+import {abortable, type Abortable, onAbort, unlessStalled} from "./async.js";
 import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
-import type {ChoraleError} from "./errors.js";
+import {type ChoraleError, ClosedError} from "./errors.js";
 import {type Ack, encodeMessage, type Message} from "./message.js";
+import {type CloseOptions, closeTimeoutMs} from "./options.js";
 import {type Outcome, Producer} from "./producer.js";
 
 export interface PublisherOptions {
@@ -45,11 +46,14 @@ const maxBatchBytes = 1 << 20;
  * If you abort a call, its messages may still be stored, but never after those of a later call.
  */
 export class Publisher {
+  readonly #cluster: Cluster;
   readonly #producer: Producer;
   readonly #maxBufferedBytes: number;
   #bufferedBytes = 0;
   readonly #queue: Batch[] = []; // not yet in flight
   #lastTask: Promise<unknown> = Promise.resolve(); // never rejects
+  #isClosed = false;
+  readonly #ending = new AbortController(); // `close` no longer waits
 
   /** @internal */
   constructor(cluster: Cluster, options: PublisherOptions) {
@@ -58,7 +62,8 @@ export class Publisher {
     checkPositive({maxBufferedBytes});
 
     const first = firstNumber === undefined ? undefined : checkedInteger("firstNumber", firstNumber, 1n);
-    this.#producer = new Producer(cluster, producer, first);
+    this.#cluster = cluster;
+    this.#producer = new Producer(cluster, [cluster.ended, this.#ending.signal], producer, first);
     this.#maxBufferedBytes = maxBufferedBytes;
   }
 
@@ -69,16 +74,20 @@ export class Publisher {
 
   /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
   async publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
-    if (!messages?.length) throw new InvalidError("nothing to publish: pass a list with at least one message");
-    const lines = messages.map((message) => encodeMessage(message)).join("");
+    this.#checkOpen();
+    return this.storeAtomic(encodeAtomic(messages), messages.length, signalOf(options));
+  }
 
-    const [outcome] = await this.#submit([lines], messages.length > 1, signalOf(options));
+  /** @internal Stores the result of `encodeAtomic`, even if the client has begun to close since. */
+  async storeAtomic(lines: string, count: number, signal?: AbortSignal): Promise<Ack> {
+    const [outcome] = await this.#submit([lines], count > 1, signal);
     if (outcome instanceof Error) throw outcome;
     return outcome;
   }
 
   /** Publishes independent messages. If any of them fails, it rejects with a BatchError that has all outcomes. */
   async publishMany(messages: Iterable<Message>, options?: Abortable): Promise<Ack[]> {
+    this.#checkOpen();
     const signal = signalOf(options);
     if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
     const lines = Array.from(messages, (message) => encodeMessage(message));
@@ -91,6 +100,7 @@ export class Publisher {
 
   /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
   async open(options?: Abortable): Promise<bigint> {
+    this.#checkOpen();
     const signal = signalOf(options);
     return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
   }
@@ -98,6 +108,24 @@ export class Publisher {
   /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
   async flush(options?: Abortable): Promise<void> {
     await abortable(this.#lastTask, [signalOf(options)]);
+  }
+
+  /**
+   * Refuses new calls, and stores the pending messages. After `timeoutMs`, the remaining calls reject with ClosedError,
+   * or with UncertainError if their messages were sent. Only those calls report their errors.
+   */
+  async close(options?: CloseOptions): Promise<void> {
+    const timeoutMs = closeTimeoutMs(options);
+    this.#isClosed = true;
+    await unlessStalled(this.flush(), timeoutMs).catch(() => {});
+
+    this.#ending.abort(new ClosedError(`the publisher was closed, and the publish didn't end within ${timeoutMs} ms`));
+    await this.flush();
+  }
+
+  #checkOpen(): void {
+    this.#cluster.closed.throwIfAborted();
+    if (this.#isClosed) throw new ClosedError("the publisher is closed");
   }
 
   /** Queues an entry for each item, and returns their outcomes. */
@@ -136,6 +164,7 @@ export class Publisher {
   #schedule<T>(task: () => Promise<T>): Promise<T> {
     const result = this.#lastTask.then(task);
     this.#lastTask = result.catch(() => {});
+    this.#cluster.addPending(result);
     return result;
   }
 
@@ -201,7 +230,13 @@ export class Publisher {
   }
 }
 
-function signalOf(options: Abortable = {}): AbortSignal | undefined {
+/** Returns the lines of an atomic batch. */
+export function encodeAtomic(messages: readonly Message[]): string {
+  if (!messages?.length) throw new InvalidError("nothing to publish: pass a list with at least one message");
+  return messages.map((message) => encodeMessage(message)).join("");
+}
+
+export function signalOf(options: Abortable = {}): AbortSignal | undefined {
   checkFields(options, ["signal"]);
   return options.signal;
 }

@@ -33,11 +33,16 @@ export interface Step {
   gaps: Gap[];
   deletions: Deletion[];
   message?: Json;
+  /** The event with which a connection begins. */
+  opened?: Json;
+  warning?: string;
   /** The reader has caught up. */
   live: boolean;
   seq: bigint;
   position: string;
 }
+
+type ReadOptions = Pick<Request, "signal" | "retryForever" | "onConnected">;
 
 const eventsWithPosition = new Set(["opened", "message", "deleted", "progress", "live", "end"]);
 
@@ -52,7 +57,7 @@ export class Reader {
   constructor(private readonly query: Query, private readonly start: Start | undefined) {}
 
   /** Yields as many steps as have arrived. The very first step has only the position of the start. */
-  async *steps(cluster: Cluster, options: Pick<Request, "signal" | "retryForever">): AsyncGenerator<Step[], void> {
+  async *steps(cluster: Cluster, options: ReadOptions): AsyncGenerator<Step[], void> {
     const moves = this.query.until === undefined;
     for await (const events of cluster.stream({...options, path: "messages", query: () => this.#nextQuery(), moves})) {
       const steps = [];
@@ -104,6 +109,8 @@ export class Reader {
       gaps: this.#gaps,
       deletions: this.#deletions,
       message: kind === "message" ? event : undefined,
+      opened: kind === "opened" ? event : undefined,
+      warning: event.warning,
       live: kind === "live" || kind === "end",
       seq,
       position: event.position,

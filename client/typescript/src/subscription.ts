@@ -4,6 +4,8 @@ import type {Cluster} from "./cluster.js";
 import {ClosedError} from "./errors.js";
 import {type Deletion, Delivery, type Filters, type Gap} from "./message.js";
 import {Reader, type Start, type Step} from "./reader.js";
+import {Reporter} from "./reporter.js";
+import type {Json} from "./wire.js";
 
 /** The iteration calls the callbacks in order with the messages, and awaits them. If one throws, so does the loop. */
 export interface SubscribeOptions extends Abortable {
@@ -13,7 +15,9 @@ export interface SubscribeOptions extends Abortable {
   until?: "tip" | bigint | Date;
   /** Experimental. Selects the messages for which a condition in CEL is true, such as `json.total > 100`. */
   where?: string;
-  /** Identifies the subscription in the console. */
+  /** Is called if `where` has failed for every message, as with a misspelled field. The default calls console.warn. */
+  onWarning?: (text: string) => unknown;
+  /** Identifies the subscription in the console. Its lag counts a message as handled once you ask for the next one. */
   name?: string;
   /** Is called once, after all messages that were acknowledged before the call. */
   onLive?: () => unknown;
@@ -28,7 +32,8 @@ export interface SubscribeOptions extends Abortable {
 }
 
 const optionNames: (keyof SubscribeOptions)[] = [
-  "start", "until", "where", "name", "onLive", "onExpired", "onReplaced", "onDeleted", "stopAtDeleted", "signal",
+  "start", "until", "where", "name", "stopAtDeleted", "signal",
+  "onWarning", "onLive", "onExpired", "onReplaced", "onDeleted",
 ];
 
 /**
@@ -43,9 +48,11 @@ export class Subscription implements AsyncIterable<Delivery> {
   // `open` sets these.
   #messages!: AsyncGenerator<Delivery, void>;
   #current!: Step; // the last one that the application has seen
+  #node!: URL; // of the current connection
+  #reporter?: Reporter;
 
   /** @internal */
-  constructor(cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
+  constructor(private readonly cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
     checkFields(options, optionNames);
     const query = {
       filter: filters,
@@ -53,10 +60,14 @@ export class Subscription implements AsyncIterable<Delivery> {
       where: options.where || undefined,
       name: options.name,
       report_live: options.onLive && true,
+      report_handled: true,
       allow_gaps: options.onExpired && true,
       stop_at_deleted: options.stopAtDeleted,
     };
-    this.#steps = new Reader(query, options.start).steps(cluster, {signal: this.#closing.signal});
+    this.#steps = new Reader(query, options.start).steps(cluster, {
+      signal: this.#closing.signal,
+      onConnected: (node) => (this.#node = node),
+    });
     this.#stopListening = onAbort([cluster.closed, options.signal], (reason) => {
       this.#closing.abort(reason);
       queueMicrotask(() => this.close()); // also if no loop is running
@@ -93,6 +104,7 @@ export class Subscription implements AsyncIterable<Delivery> {
   close(): void {
     this.#stopListening();
     this.#closing.abort(new ClosedError("the subscription is closed"));
+    this.#reporter?.stop();
     void this.#steps.return();
   }
 
@@ -106,20 +118,31 @@ export class Subscription implements AsyncIterable<Delivery> {
     };
   }
 
+  #startReports(opened: Json): void {
+    this.#reporter?.stop();
+    this.#reporter = opened.subscription_id ? new Reporter(this.cluster, this.#node, opened) : undefined;
+  }
+
   async *#deliver(steps: Step[] | void): AsyncGenerator<Delivery, void> {
     const {signal} = this.#closing;
     const {onExpired, onReplaced = onExpired, onDeleted} = this.options;
+    const {onWarning = (text: string) => this.cluster.notices.warn(text)} = this.options;
     let {onLive} = this.options;
 
     try {
       for (; steps; steps = (await this.#steps.next()).value) {
         for (const step of steps) {
           signal.throwIfAborted();
+          if (step.opened) this.#startReports(step.opened);
+          if (step.warning) await onWarning(step.warning);
           for (const gap of step.gaps) await (gap.cause === "replaced" ? onReplaced : onExpired)?.(gap);
           for (const deletion of step.deletions) await onDeleted?.(deletion);
 
           this.#current = step;
-          if (step.message) yield new Delivery(step.message);
+          if (step.message) {
+            yield new Delivery(step.message);
+            this.#reporter?.handled(step.seq);
+          }
           if (step.live) {
             await onLive?.();
             onLive = undefined;

@@ -61,3 +61,14 @@ export const fetchTransport: Transport = {
 
   close() {},
 };
+
+/** Reports whether the program runs in a browser that may be using HTTP/1.1 for this node. */
+export function mayLackConnections(node: URL): boolean {
+  const isBrowser = "document" in globalThis || "importScripts" in globalThis;
+  if (!isBrowser) return false;
+
+  // A browser reveals the protocol only for finished requests to the page's own origin.
+  const requests = performance.getEntries() as PerformanceResourceTiming[];
+  const toNode = requests.filter(({name}) => name.startsWith(node.origin + "/"));
+  return !toNode.some(({nextHopProtocol}) => nextHopProtocol === "h2" || nextHopProtocol === "h3");
+}

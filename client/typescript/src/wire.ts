@@ -67,18 +67,25 @@ function toBase64(bytes: Uint8Array): string {
   return btoa(binary);
 }
 
-/** Returns the field `name` or `name_base64` as bytes. */
-export function decodeBytes(object: Json, name: string): Uint8Array {
-  const base64 = object[name + "_base64"];
-  if (base64 === undefined) return encoder.encode(object[name]);
-  if (NodeBuffer) return new Uint8Array(NodeBuffer.from(base64, "base64"));
+/** Returns the bytes of a field, which a node sends either as text or in base64. They share no buffer with others. */
+export function decodeBytes(text = "", base64?: string): Uint8Array {
+  if (NodeBuffer) return new Uint8Array(base64 ? NodeBuffer.from(base64, "base64") : NodeBuffer.from(text));
+  if (!base64) return encoder.encode(text);
   return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 }
 
-/** Returns the field `name` or `name_base64` as text. */
-export function decodeText(object: Json, name: string): string {
+// Parsing a time is slow, and the messages of a batch have the same one.
+let lastTime = {text: "", ms: NaN};
+
+export function decodeTime(text: string): Date {
+  if (text !== lastTime.text) lastTime = {text, ms: Date.parse(text)};
+  return new Date(lastTime.ms);
+}
+
+/** Returns bytes as text. `name` says what they are, for the error. */
+export function decodeText(bytes: Uint8Array, name: string): string {
   try {
-    return object[name] ?? decoder.decode(decodeBytes(object, name));
+    return decoder.decode(bytes);
   } catch {
     throw new errors.InvalidError(`the ${name} isn't UTF-8: read its bytes from the property payload or headers`);
   }
@@ -137,9 +144,13 @@ export function decodeError(body: Json, status = 0): errors.ChoraleError {
   return error;
 }
 
-/** Returns the message of anything that was thrown. */
+/** Returns the message of anything that was thrown. It never throws. */
 export function describe(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  try {
+    return String(error instanceof Error ? error.message : error);
+  } catch {
+    return "a value that can't be converted to text"; // such as an object without a prototype
+  }
 }
 
 /** Returns random bytes in hexadecimal. Unlike crypto.randomUUID, it also works on pages without TLS. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import {describe, it} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
+import {format} from "node:util";
 import {ConditionError, dial, InvalidError, UncertainError} from "chorale";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 
@@ -68,6 +69,24 @@ for (const [root, dial] of transports) {
       const entity = await client.load(topic);
       assert.deepEqual([entity.messages.length, entity.version, entity.messages[4].header("k")], [5, next, "v"]);
       assert.deepEqual(texts((await client.load(topic, {after: version})).messages), ["last"]);
+    });
+
+    it("reports a message as handled once the loop asks for the next one", async () => {
+      const name = `${root}/lag`;
+      const acks = await Promise.all(range(3).map(() => client.publish(name)));
+      const handled = async () => {
+        const {subscriptions} = await operate("GET", "subscriptions");
+        return BigInt(subscriptions.find((listed) => listed.name === name).handled || 0);
+      };
+
+      const subscription = await client.subscribe(name, {name});
+      const messages = subscription[Symbol.asyncIterator]();
+      await messages.next();
+      for (const {seq} of acks.slice(0, 2)) {
+        await messages.next();
+        await until(async () => await handled() === seq);
+      }
+      subscription.close();
     });
 
     it("pages through messages and topics", async () => {
@@ -210,6 +229,34 @@ describe("groups", {concurrency: true}, () => {
     await stop();
     assert.deepEqual(await group.outputs(), ["a", "b", "c", "failing", "refused"]);
     assert.deepEqual(attempts, [1, 2, 1, 2]);
+  });
+
+  it("makes a dead letter of each way in which a handler can fail", async (t) => {
+    const recurse = () => 1 + recurse();
+    const revoked = Proxy.revocable({}, {});
+    revoked.revoke();
+    const thrown = [
+      undefined,
+      null,
+      "",
+      "\0\n" + "🎵".repeat(1000),
+      Symbol("odd"),
+      Object.create(null),
+      revoked.proxy,
+      Object.assign(new Error(), {message: 7}),
+      Object.defineProperties(new Error(), {stack: {get: assert.fail}, message: {get: assert.fail}}),
+      new UncertainError("from another call"),
+    ];
+    const failures = [recurse, () => "no message", ...thrown.map((value) => () => Promise.reject(value))];
+    t.mock.method(console, "warn", format);
+
+    const group = newGroup("ways");
+    await group.put(...range(failures.length).map(String), "good");
+    const handler = (input) => (failures[input.text()] || group.copy)(input);
+    const stop = group.join(handler, {deadLetter: "ways/failed", attempts: 1, onFailure: undefined});
+    await group.awaitOutputs(1);
+    await stop();
+    assert.equal((await client.page("ways/failed/_dead/**")).length, failures.length);
   });
 
   it("commits nothing after a refused output when it stops", async () => {

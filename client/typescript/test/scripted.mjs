@@ -89,7 +89,7 @@ testBoth("a subscription leaves a silent node, and says that it waits", async (t
   const resumed = send(opened(1, 2), message(2, "b"), event("end", 2));
   const node = await startNode(t, (response, {query}) => (query.position === "p1" ? resumed : first)(response));
   const waits = [];
-  const client = dial(node.address, {stallTimeoutMs: 200, onWait: (wait) => waits.push(wait && wait.cause)});
+  const client = dial(node.address, {stallTimeoutMs: 200, onWait: (wait) => waits.push(wait && wait.reason)});
 
   assert.deepEqual(texts(await collect(client.subscribe("t", {until: "tip"}))), ["a", "b"]);
   assert.deepEqual(waits.slice(-2), ["outage", undefined]);
@@ -114,6 +114,15 @@ function stopClock(t) {
   return (ms) => now += ms;
 }
 
+// Returns a step that fails after so much time that a call gives up.
+function cutAfterAnHour(t) {
+  const advance = stopClock(t);
+  return (response) => {
+    advance(3600_000);
+    cut(response);
+  };
+}
+
 testBoth("a subscription returns to its best node once that accepts it", async (t, dial) => {
   const advance = stopClock(t);
   let left = false;
@@ -127,7 +136,7 @@ testBoth("a subscription returns to its best node once that accepts it", async (
     ready, refuse(429, "QUOTA_EXCEEDED"), ready, sendAndHang(opened(1), message(2, "b")));
 
   const waits = [];
-  const client = dial(addresses, {onWait: (wait) => waits.push(wait && wait.cause)});
+  const client = dial(addresses, {onWait: (wait) => waits.push(wait && wait.reason)});
   const messages = (await client.subscribe("t"))[Symbol.asyncIterator]();
   await messages.next();
   const second = messages.next();
@@ -191,9 +200,9 @@ testBoth("a repeated seq, a jump and an early end are violations", async (t, dia
 });
 
 testBoth("an open subscription never gives up", async (t, dial) => {
-  const outage = [cut, refuse(503, "UNAVAILABLE"), refuse(429, "QUOTA_EXCEEDED")];
+  const outage = [cutAfterAnHour(t), refuse(503, "UNAVAILABLE"), refuse(429, "QUOTA_EXCEEDED")];
   const node = await startNode(t, send(opened(0, 1)), ...outage, send(opened(0, 1), message(1), event("end", 1)));
-  assert.equal((await collect(dial(node.address, {giveUpAfterMs: 1}).subscribe("t", {until: 1n}))).length, 1);
+  assert.equal((await collect(dial(node.address, {giveUpAfterMs: 60_000}).subscribe("t", {until: 1n}))).length, 1);
 });
 
 testBoth("a subscription that isn't read stops receiving", async (t, dial) => {
@@ -265,9 +274,10 @@ testBoth("concurrent publishes share a request, within the buffer's limit", asyn
 });
 
 testBoth("after giving up, a publisher fails its queue, and fences the request", async (t, dial) => {
-  const node = await startNode(t, (response) => sleep(5).then(() => cut(response)), send('{"last_number":1}'), store);
-  const client = dial(node.address, {giveUpAfterMs: 1});
-  const [sent, queued] = await Promise.allSettled([client.append("t", 0n, ["a", "b"]), client.publish("t")]);
+  const node = await startNode(t, cutAfterAnHour(t), send('{"last_number":1}'), store);
+  const client = dial(node.address);
+  const batch = [{topic: "a"}, {topic: "b"}];
+  const [sent, queued] = await Promise.allSettled([client.publishAtomic(batch), client.publish("t")]);
   assert.deepEqual([sent.reason.name, queued.reason.name], ["UncertainError", "UnavailableError"]);
 
   await client.publish("t");
@@ -413,7 +423,7 @@ testBoth("mistakes of callers without types are refused before anything is sent"
     () => client.append("t", 0n, {type: "paid", payload: ""}),
     () => client.publisher("billing"),
     () => publisher.publish({topic: "t", data: "a"}),
-    () => publisher.publish({...delivery, topic: "copy"}),
+    () => publisher.close({timeout: 1}),
     () => publisher.publish({topic: "t"}, {expectedLastSeq: 0n}),
     () => publisher.publishMany({topic: "t"}),
     () => client.subscribe("t", () => {}),
@@ -432,7 +442,7 @@ testBoth("mistakes of callers without types are refused before anything is sent"
   for (const mistake of mistakes) await assert.rejects(async () => mistake(), chorale.InvalidError, String(mistake));
   assert.equal(node.requests.length, 1);
 
-  await assert.rejects(publisher.publish(delivery), chorale.DeniedError);
+  await assert.rejects(publisher.publish({...delivery, topic: "copy"}), chorale.DeniedError);
   assert.match(node.requests[1].lines[0], /YQ==/);
 });
 
@@ -482,4 +492,100 @@ test("credentials of the wrong kind fail at once, and stay out of the error", as
 
   const client = chorale.dial(node.address, {token: () => ({token: "SECRET"})});
   await assert.rejects(client.get("t"), isDiscreet(chorale.DeniedError));
+});
+
+test("a message is plain data", async (t) => {
+  const time = "2030-01-02T03:04:05.678Z";
+  const fields = {topic: "t", prev: 1, time, publisher: "p", payload: "7", headers: [{key: "k", value: "v"}]};
+  const node = await startNode(t, send(event("message", 2, fields)));
+  const got = await chorale.dial(node.address).get("t");
+
+  const decoded = {seq: 2n, prev: 1n, time: new Date(time), payload: Uint8Array.of(55)};
+  for (const copy of [got, new Proxy(got, {}), global.structuredClone(got)]) {
+    assert.deepEqual({...copy}, {...fields, ...decoded, headers: [["k", Uint8Array.of(118)]]});
+  }
+  assert.equal(got.payload.buffer.byteLength, 1, "a clone would include the bytes of other messages");
+
+  const reactive = new Proxy(got, {});
+  assert.deepEqual([reactive.text(), reactive.json(), reactive.header("k")], ["7", 7, "v"]);
+});
+
+// Returns "stored" or the name of the error, for each call.
+const outcomesOf = (calls) => Promise.all(calls.map((call) => call.then(() => "stored", (error) => error.name)));
+
+testBoth("an append that hangs holds up no other call, and appends reuse their producers", async (t, dial) => {
+  const serve = (response, request) => (request.lines[0].includes("slow") ? hang : store)(response, request);
+  const node = await startNode(t, serve);
+  const client = dial(node.address, {stallTimeoutMs: Infinity});
+  const slow = outcomesOf([client.append("slow", 0n, ["a", "b"])]);
+  await until(() => node.requests.length === 1);
+
+  await Promise.all(range(100).map((i) => client.append(`t/${i}`, 0n, "a")));
+  assert.equal(new Set(header(node, "chorale-producer")).size, 64);
+  await client.publish("t");
+
+  await client.close({timeoutMs: 1});
+  assert.deepEqual(await slow, ["UncertainError"]);
+});
+
+testBoth("flushing and closing wait for all pending publishes", async (t, dial) => {
+  const node = await startNode(t, store);
+  const client = dial(node.address);
+  const publisher = client.publisher();
+
+  for (const finish of [() => client.flush(), () => client.close({timeoutMs: Infinity})]) {
+    const appends = range(70).map((i) => client.append(`t/${i}`, 0n, "a"));
+    const calls = [client.publish("t"), publisher.publish({topic: "t"}), ...appends];
+    await finish();
+    assert.ok(node.requests.splice(0).length >= calls.length);
+    await Promise.all(calls);
+  }
+
+  const late = [client.publish("t"), client.append("t", 0n, "a"), publisher.publishMany([]), client.get("t")];
+  assert.deepEqual(new Set(await outcomesOf(late)), new Set(["ClosedError"]));
+});
+
+testBoth("closing fails the publishes that take too long, and says which were sent", async (t, dial) => {
+  for (const closed of ["client", "publisher"]) {
+    const node = await startNode(t, hang);
+    const client = dial(node.address, {stallTimeoutMs: Infinity});
+    const publisher = client.publisher();
+    const sent = publisher.publish({topic: "t"});
+    await until(() => node.requests.length === 1);
+
+    const outcomes = outcomesOf([sent, publisher.publish({topic: "t"})]);
+    await (closed === "client" ? client : publisher).close({timeoutMs: 10});
+    assert.deepEqual(await outcomes, ["UncertainError", "ClosedError"]);
+    await assert.rejects(publisher.publish({topic: "t"}), {message: `the ${closed} is closed`});
+  }
+});
+
+testBoth("each call gives up on frozen nodes, without waiting for the stall timeout", async (t, dial) => {
+  const {addresses} = await startPair(t, hang);
+  const client = dial(addresses, {stallTimeoutMs: Infinity, giveUpAfterMs: 100});
+  const calls = [client.get("t"), client.load("t"), client.subscribe("t"), client.consume("g", "t", hang)];
+  calls.push(client.publish("t"), ...range(70).map((i) => client.append(`t/${i}`, 0n, "a")));
+
+  const outcomes = await outcomesOf(calls);
+  for (const outcome of outcomes) assert.match(outcome, /Unavailable|Uncertain/);
+  assert.equal(outcomes.at(-1), "UnavailableError", "the last append must fail with the others, before it is sent");
+});
+
+test("without callbacks, many subscriptions log a warning and a wait once", async (t) => {
+  const logged = [];
+  t.mock.method(console, "warn", (...parts) => logged.push(parts.join(" ")));
+  const warn = send(opened(0), event("progress", 1, {warning: "no such key"}));
+  const fail = refuse(503, "UNAVAILABLE", {message: "no leader"});
+  const node = await startNode(t, (response, {query}) => (query.position ? fail : warn)(response));
+
+  const client = chorale.dial(node.address);
+  const warnings = [];
+  const subscriptions = await Promise.all(range(10).map(() => client.subscribe("t")));
+  subscriptions.push(await client.subscribe("t", {onWarning: (text) => warnings.push(text)}));
+  const loops = subscriptions.map(collect);
+  await until(() => logged.length >= 2);
+  await Promise.all([client.close(), ...loops]);
+
+  assert.deepEqual(warnings, ["no such key"]);
+  assert.match(logged.join("\n"), /^chorale: no such key\nchorale: waiting \(outage\): node .*$/);
 });

@@ -80,7 +80,7 @@ async function whenVisibility(wanted) {
 }
 
 function describe({live, wait}) {
-  if (wait) return wait.cause === "quota" ? "Slowed down" : "Reconnecting";
+  if (wait) return wait.reason === "quota" ? "Slowed down" : "Reconnecting";
   return live ? "Live" : "Connecting";
 }
 

@@ -1,0 +1,80 @@
+import {onAbort} from "./async.js";
+import type {Cluster} from "./cluster.js";
+import {UnavailableError, UncertainError} from "./errors.js";
+import type {Ack, Message} from "./message.js";
+import {encodeAtomic, Publisher} from "./publisher.js";
+
+const maxPublishers = 64; // each needs a connection, and a producer in the cluster
+
+/** An append that waits for a publisher. */
+interface Waiter {
+  resolve(publisher: Publisher): void;
+  reject(error: unknown): void;
+}
+
+/**
+ * Lends a publisher to one append at a time. A shared publisher would keep the appends in order, so one that waits for
+ * its subtree's quota would hold up all others.
+ */
+export class Appender {
+  readonly #idle: Publisher[] = [];
+  readonly #waiters = new Set<Waiter>(); // the oldest comes first
+  #created = 0;
+
+  constructor(private readonly cluster: Cluster) {}
+
+  /** Stores all messages or none. */
+  append(messages: readonly Message[], signal?: AbortSignal): Promise<Ack> {
+    this.cluster.closed.throwIfAborted();
+    const stored = this.#store(encodeAtomic(messages), messages.length, signal);
+    this.cluster.addPending(stored);
+    return stored;
+  }
+
+  async #store(lines: string, count: number, signal?: AbortSignal): Promise<Ack> {
+    const publisher = await this.#borrow(signal);
+    try {
+      return await publisher.storeAtomic(lines, count, signal);
+    } catch (error) {
+      // If the client has given up in an outage, each waiting append would take as long again.
+      const cause = error instanceof UncertainError ? error.cause : error;
+      if (cause instanceof UnavailableError) this.#waiters.forEach((waiter) => this.#fail(waiter, cause));
+      throw error;
+    } finally {
+      this.#giveBack(publisher);
+    }
+  }
+
+  async #borrow(signal?: AbortSignal): Promise<Publisher> {
+    const idle = this.#idle.pop();
+    if (idle) return idle;
+
+    if (this.#created < maxPublishers) {
+      this.#created++;
+      return new Publisher(this.cluster, {});
+    }
+
+    let stopListening: () => void;
+    const lent = new Promise<Publisher>((resolve, reject) => {
+      const waiter = {resolve, reject};
+      this.#waiters.add(waiter);
+      stopListening = onAbort([signal], (reason) => this.#fail(waiter, reason));
+    });
+    return lent.finally(() => stopListening());
+  }
+
+  #giveBack(publisher: Publisher): void {
+    const [oldest] = this.#waiters;
+    if (oldest) {
+      this.#waiters.delete(oldest);
+      oldest.resolve(publisher);
+    } else {
+      this.#idle.push(publisher);
+    }
+  }
+
+  #fail(waiter: Waiter, error: unknown): void {
+    this.#waiters.delete(waiter);
+    waiter.reject(error);
+  }
+}
