@@ -402,3 +402,21 @@ func TestStoppingNodeCompletesCalls(t *testing.T) {
 		synctest.Wait()
 	})
 }
+
+// TestNewClientQueuesOnce: a client that had to pass over its best node keeps the connection that it got instead.
+// The ranking is random, so it takes many clients to meet each order and each delay.
+func TestNewClientQueuesOnce(t *testing.T) {
+	const queue = 25 * time.Second
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork(t, 3, queue)
+		w.cluster.nodes[0].stop()
+
+		for range 150 {
+			begin, c := time.Now(), w.client(t, 3, Options{})
+			if err := firstMessage(c, func(Wait) {}); err != nil || time.Since(begin) >= 2*queue {
+				t.Fatalf("got %v after %v, with a queue of %v", err, time.Since(begin), queue)
+			}
+			c.Close()
+		}
+	})
+}

@@ -43,8 +43,9 @@ func (s *nodes) next(ctx context.Context, r *route) (n *node, err error) {
 	n, err = s.choose(ctx, r)
 	if err == nil && !knowsMembers {
 		s.awaitMembers(ctx, n)
-		s.leaveUnlessBest(n, r)
-		n, err = s.choose(ctx, r)
+		if !s.keepOrLeave(n, r) {
+			n, err = s.choose(ctx, r)
+		}
 	}
 
 	if err == nil && !slices.Contains(r.tried, n) {
@@ -64,17 +65,26 @@ func (s *nodes) awaitMembers(ctx context.Context, n *node) {
 	wait.For(ctx, s.learnedFirst)
 }
 
-// leaveUnlessBest closes a new client's first connection if the client has learned of a better node. That can't wait
-// until the other one has connected. In a crowd, all nodes are slow to connect, so every client would fall back to the
-// connection that it has.
-func (s *nodes) leaveUnlessBest(given *node, r *route) {
+// keepOrLeave decides about a new client's first connection, and reports whether the route can use it.
+//
+// It closes the connection if the client has learned of a better node. That can't wait until the other one has
+// connected. In a crowd, all nodes are slow to connect, so every client would fall back to the connection that it has.
+//
+// A better node with a given address is no reason to leave, because it has just had its turn. For example, n1 is
+// down, and the client forgets that while it waits 25 s for n2. If it left for n1, it would end up in n2's queue again.
+// Nor does it leave for the second best. In a crowd, many clients pass over a given node, so added nodes would get more
+// than their share.
+func (s *nodes) keepOrLeave(given *node, r *route) (kept bool) {
 	s.mu.Lock()
-	best, _ := s.pick(r)
+	best := s.ranked(r.key)[0]
+	connected := given.conn.connected() // another route may have left it
 	s.mu.Unlock()
 
-	if best != given {
+	if learnedOfBetter := best != given && best.learned; learnedOfBetter {
 		given.conn.closeWhenIdle()
+		return false
 	}
+	return connected
 }
 
 // choose is next, among the nodes that the client knows.
