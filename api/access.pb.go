@@ -261,14 +261,12 @@ func (x *TokenSecret) GetSecret() string {
 
 type IssueUserTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Identifies the end user among those of the caller: 1 to 255 bytes without control characters.
+	// Identifies the end user among those of the caller: 1 to 255 bytes without stars, slashes and control characters.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	// The filters that the user may publish to. The caller must have these rights itself.
-	Publish []string `protobuf:"bytes,2,rep,name=publish,proto3" json:"publish,omitempty"`
 	// The filters that the user may subscribe to. The caller must have these rights itself.
-	Subscribe []string `protobuf:"bytes,3,rep,name=subscribe,proto3" json:"subscribe,omitempty"`
+	Subscribe []string `protobuf:"bytes,2,rep,name=subscribe,proto3" json:"subscribe,omitempty"`
 	// How long the token is valid: at most 24 hours, and no longer than the caller's token. Unset for 15 minutes.
-	Ttl           *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -308,13 +306,6 @@ func (x *IssueUserTokenRequest) GetUser() string {
 		return x.User
 	}
 	return ""
-}
-
-func (x *IssueUserTokenRequest) GetPublish() []string {
-	if x != nil {
-		return x.Publish
-	}
-	return nil
 }
 
 func (x *IssueUserTokenRequest) GetSubscribe() []string {
@@ -946,12 +937,11 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\vcertificate\x18\x04 \x01(\bR\vcertificate\x12\x14\n" +
 	"\x05group\x18\x05 \x01(\tR\x05group\"%\n" +
 	"\vTokenSecret\x12\x16\n" +
-	"\x06secret\x18\x01 \x01(\tR\x06secret\"\x90\x01\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\"v\n" +
 	"\x15IssueUserTokenRequest\x12\x12\n" +
-	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
-	"\apublish\x18\x02 \x03(\tR\apublish\x12\x1c\n" +
-	"\tsubscribe\x18\x03 \x03(\tR\tsubscribe\x12+\n" +
-	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"^\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1c\n" +
+	"\tsubscribe\x18\x02 \x03(\tR\tsubscribe\x12+\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"^\n" +
 	"\tUserToken\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12;\n" +
 	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +

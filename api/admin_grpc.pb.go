@@ -104,8 +104,8 @@ type AdminClient interface {
 	RevokeToken(ctx context.Context, in *TokenName, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// IssueUserToken signs a short-lived token that gives an end user some of the caller's rights. The caller must send
-	// the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	// IssueUserToken signs a short-lived token that lets an end user read some of the caller's topics. The caller must
+	// send the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
 	IssueUserToken(ctx context.Context, in *IssueUserTokenRequest, opts ...grpc.CallOption) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
@@ -601,8 +601,8 @@ type AdminServer interface {
 	RevokeToken(context.Context, *TokenName) (*RevokeTokenResponse, error)
 	// ListTokens returns the caller's token and its descendants, oldest first. The administrator of ** gets all tokens.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// IssueUserToken signs a short-lived token that gives an end user some of the caller's rights. The caller must send
-	// the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	// IssueUserToken signs a short-lived token that lets an end user read some of the caller's topics. The caller must
+	// send the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
 	IssueUserToken(context.Context, *IssueUserTokenRequest) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.

@@ -74,10 +74,9 @@ const (
 	fieldSkipped      = 40
 	fieldWarning      = 41
 
-	fieldID        = 1
-	fieldBatch     = 2
-	fieldTokenID   = 3
-	fieldTokenHash = 4
+	fieldID         = 1
+	fieldBatch      = 2
+	fieldCredential = 3
 )
 
 // marshal encodes the small fields into a head and a tail. The records go between the two, by reference.
@@ -127,9 +126,9 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 }
 
 func (f *BatchFrame) marshal() mem.BufferSlice {
-	tail := appendUint64(nil, fieldTokenID, f.TokenID)
-	if f.TokenHash != "" {
-		tail = protowire.AppendString(protowire.AppendTag(tail, fieldTokenHash, protowire.BytesType), f.TokenHash)
+	var tail []byte
+	if len(f.Credential) > 0 {
+		tail = protowire.AppendBytes(protowire.AppendTag(tail, fieldCredential, protowire.BytesType), f.Credential)
 	}
 	return join(appendUint64(nil, fieldID, f.ID), fieldBatch, f.Batch, tail)
 }
@@ -272,11 +271,8 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 }
 
 func (f *BatchFrame) setUint64(field protowire.Number, v uint64) {
-	switch field {
-	case fieldID:
+	if field == fieldID {
 		f.ID = v
-	case fieldTokenID:
-		f.TokenID = v
 	}
 }
 
@@ -285,8 +281,8 @@ func (f *BatchFrame) setBytes(field protowire.Number, whole mem.Buffer, from, to
 	case fieldBatch:
 		f.Release()
 		f.Batch = whole.Slice(from, to)
-	case fieldTokenHash:
-		f.TokenHash = string(whole.ReadOnlyData()[from:to])
+	case fieldCredential:
+		f.Credential = bytes.Clone(whole.ReadOnlyData()[from:to])
 	}
 	return nil
 }

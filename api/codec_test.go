@@ -125,13 +125,12 @@ func TestFrameIsSubscribeResponseOnTheWire(t *testing.T) {
 func TestBatchFrameIsPublishRequestOnTheWire(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &PublishRequest{Id: rapid.Uint64().Draw(t, "id"), Batch: rapid.SliceOfN(rapid.Byte(), 0, 3000).Draw(t, "batch")}
-		m.TokenId = rapid.Uint64().Draw(t, "token")
-		m.TokenHash = rapid.SliceOfN(rapid.Byte(), 0, 64).Draw(t, "hash")
+		m.Credential = rapid.SliceOfN(rapid.Byte(), 0, 64).Draw(t, "credential")
 		want, err := proto.Marshal(m)
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := &BatchFrame{ID: m.Id, Batch: wrap(m.Batch), TokenID: m.TokenId, TokenHash: string(m.TokenHash)}
+		f := &BatchFrame{ID: m.Id, Batch: wrap(m.Batch), Credential: m.Credential}
 		for range 2 { // a publisher may send the same frame again
 			out, err := Codec().Marshal(f)
 			if err != nil {
@@ -272,7 +271,7 @@ func FuzzFrame(f *testing.F) {
 			t.Fatalf("proto: %v, batch: %v", wantErr, gotErr)
 		}
 		if wantErr == nil && (batch.ID != request.Id || !bytes.Equal(batch.BatchBytes(), request.Batch) ||
-			batch.TokenID != request.TokenId || batch.TokenHash != string(request.TokenHash)) {
+			!bytes.Equal(batch.Credential, request.Credential)) {
 			t.Fatalf("proto: %v, batch: %d %x", &request, batch.ID, batch.BatchBytes())
 		}
 		batch.Release()

@@ -98,9 +98,8 @@ type BatchFrame struct {
 	// frame, copy the reference and set this field to nil.
 	Batch mem.Buffer
 
-	// A node that forwards a batch sets these, so that the leader can check that the publisher's token is still valid.
-	TokenID   uint64
-	TokenHash string
+	// A node that forwards a batch sets this, so that the leader can check that the publisher's token is still valid.
+	Credential []byte
 }
 
 // BatchBytes returns the batch. It is valid until Release.

@@ -251,10 +251,8 @@ type PublishRequest struct {
 	// One encoded batch.
 	Batch []byte `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
 	// A node that forwards a batch identifies the publisher's token here, so that the leader can check that it is still
-	// valid. Nodes ignore these fields in the requests of clients. Experimental.
-	TokenId uint64 `protobuf:"varint,3,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
-	// Experimental.
-	TokenHash     []byte `protobuf:"bytes,4,opt,name=token_hash,json=tokenHash,proto3" json:"token_hash,omitempty"`
+	// valid. Nodes ignore this field in the requests of clients. Experimental.
+	Credential    []byte `protobuf:"bytes,3,opt,name=credential,proto3" json:"credential,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -303,16 +301,9 @@ func (x *PublishRequest) GetBatch() []byte {
 	return nil
 }
 
-func (x *PublishRequest) GetTokenId() uint64 {
+func (x *PublishRequest) GetCredential() []byte {
 	if x != nil {
-		return x.TokenId
-	}
-	return 0
-}
-
-func (x *PublishRequest) GetTokenHash() []byte {
-	if x != nil {
-		return x.TokenHash
+		return x.Credential
 	}
 	return nil
 }
@@ -1966,7 +1957,7 @@ type Opened struct {
 	// Set if the request has report_live. The subscription has caught up when scanned_seq reaches this seq. Until then,
 	// a higher deleted_as_of replaces it, as for until_seq. The node sends the response that reaches it without delay.
 	LiveSeq *uint64 `protobuf:"varint,8,opt,name=live_seq,json=liveSeq,proto3,oneof" json:"live_seq,omitempty"`
-	// Set if the request has report_handled.
+	// Set if the request has report_handled, unless the caller has a user token.
 	SubscriptionId *string              `protobuf:"bytes,9,opt,name=subscription_id,json=subscriptionId,proto3,oneof" json:"subscription_id,omitempty"`
 	ReportEvery    *durationpb.Duration `protobuf:"bytes,10,opt,name=report_every,json=reportEvery,proto3,oneof" json:"report_every,omitempty"`
 	// The seq of SubscribeRequest.since, if that is set. Experimental.
@@ -3117,13 +3108,13 @@ var File_chorale_v1_stream_proto protoreflect.FileDescriptor
 const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/stream.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"p\n" +
+	"chorale.v1\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"V\n" +
 	"\x0ePublishRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05batch\x18\x02 \x01(\fR\x05batch\x12\x19\n" +
-	"\btoken_id\x18\x03 \x01(\x04R\atokenId\x12\x1d\n" +
+	"\x05batch\x18\x02 \x01(\fR\x05batch\x12\x1e\n" +
 	"\n" +
-	"token_hash\x18\x04 \x01(\fR\ttokenHash\"\x82\x01\n" +
+	"credential\x18\x03 \x01(\fR\n" +
+	"credential\"\x82\x01\n" +
 	"\x0fPublishResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12/\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x13.chorale.v1.OutcomeR\boutcomes\x12.\n" +

@@ -23,7 +23,7 @@ import (
 // When a JWT expires, the node ends its publishers and subscriptions. They ask the source again and continue, without
 // losing or repeating a message. If the source fails or has only the expired JWT, they wait as in an outage. They
 // also continue if their token is revoked, provided that the source has had another one for a second. A publisher with
-// PublisherOptions.Producer can continue only with a new secret of the same token, or a new token of the same user.
+// PublisherOptions.Producer can continue only with a new secret of the same token.
 type TokenSource func(ctx context.Context) (string, error)
 
 // TokenFile returns a TokenSource that reads a file each time. To renew the token, write a new file and rename it, so

@@ -195,7 +195,7 @@ func TestClientCA(t *testing.T) {
 	n := bootTLS(t, "info")
 	forged := n.showing(n.clientCA().Node("solo", testValidity))
 	attacker := newVisitor(t, n.Addresses, forged)
-	asNode := metadata.AppendToOutgoingContext(t.Context(), "chorale-on-behalf", "0:")
+	asNode := metadata.AppendToOutgoingContext(t.Context(), "chorale-on-behalf-bin", "{}")
 	_, err := api.NewAdminClient(attacker.conn).ListTokens(asNode, &api.ListTokensRequest{})
 	wants(t, fmt.Sprint(err), "has no rights")
 	wants(t, n.callHTTP(forged, "/v1/tokens"), "has no rights")

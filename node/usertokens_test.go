@@ -13,9 +13,7 @@ import (
 )
 
 // openToUsers matches the only calls and routes that a user token may use.
-var openToUsers = regexp.MustCompile(
-	`^(Publish|Subscribe|Send|Read|Get|Load|ListTopics|ReportHandled|GetProducer|OpenProducer)$` +
-		`|^(GET|POST) /v1/(messages|load|topics|handled|producers)\b`)
+var openToUsers = regexp.MustCompile(`^(Subscribe|Read|Get|Load)$|^GET /v1/(messages|load)\b`)
 
 // TestUserTokenMakesEveryCall uses both adapters of the leader and of the followers. The issuer has all rights, and the
 // user has those to the topics of all requests.
@@ -29,7 +27,7 @@ func TestUserTokenMakesEveryCall(t *testing.T) {
 	var issued *api.UserToken
 	w.until("a user token is issued", func() bool {
 		issued, _ = api.NewAdminClient(visitors['o'].conn).IssueUserToken(visitors['o'].context(t),
-			&api.IssueUserTokenRequest{User: "alice", Publish: []string{"a/**"}, Subscribe: []string{"a/**"}})
+			&api.IssueUserTokenRequest{User: "alice", Subscribe: []string{"a/**"}})
 		return issued != nil
 	})
 

@@ -35,6 +35,8 @@ var (
 	sampleRevocation = access.Revocation{Certificate: sampleKey, Time: 2}
 	sampleNodeKey    = access.NodeCertificate{Certificate: sampleKey, Node: "n1"}
 
+	sampleCredential = access.Credential{ID: 1, Hash: "by", CommonName: "s1", Subject: "ann", Parts: []access.ID{1, 2}}
+
 	sampleUsage = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Tenant: 2, Limit: 3, Bytes: 4, Added: 5}
 	sampleToken = access.Token{
 		ID: 2, Parent: 1, Name: "alice", Hash: "hash", PublicKey: "key", Group: "staff",
@@ -78,13 +80,13 @@ var sampleCommands = map[string]any{
 	"open-producer":  OpenProducer{Producer: message.ProducerID{1, 2}, Tenant: 3, Instance: 4, Uptime: 5},
 	"raise-features": RaiseFeatures{Level: 2},
 	"set-rules": SetRules{
-		ID: ChangeID{2}, By: access.Credential{ID: 1, Hash: "by"}, Rules: []retention.Rule{sampleRule}, Version: 3,
+		ID: ChangeID{2}, By: sampleCredential, Rules: []retention.Rule{sampleRule}, Version: 3,
 	},
 	"trim":       Trim{Uptime: 2, Points: []RulePoint{{Rule: sampleRule, Seq: 4}}},
 	"drop-files": DropFiles{Files: []segments.Hash{{1}}},
 	"settings":   sampleSettings,
 
-	"access-create": access.Change{By: access.Credential{ID: 1, Hash: "by"}, Create: &sampleToken, Now: 2},
+	"access-create": access.Change{By: sampleCredential, Create: &sampleToken, Now: 2},
 	"access-certificates": access.Change{Certificates: &access.CertificateChange{
 		Revoke: []access.Revocation{sampleRevocation}, Reinstate: "key", Use: &sampleNodeKey,
 	}},
@@ -101,7 +103,7 @@ var sampleCommands = map[string]any{
 	"forget":      Forget{Topics: []uint32{0, 2}},
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"delete": Delete{
-		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
+		By: sampleCredential, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
 		Unchanged: true, Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{

@@ -19,6 +19,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/must"
+	"chorale/node/admission/budget"
 	"chorale/node/choraletest"
 )
 
@@ -44,7 +45,7 @@ func startBackend(t *testing.T, nodes int) backend {
 func (b backend) issue(user string, ttl time.Duration) client.UserToken {
 	filters := []string{"chat/lobby", "chat/users/" + user}
 	return must.Get(b.issuer.IssueUserToken(b.t.Context(), user,
-		client.UserTokenOptions{Publish: filters, Subscribe: filters, TTL: ttl}))
+		client.UserTokenOptions{Subscribe: filters, TTL: ttl}))
 }
 
 // get sends an HTTP request on a new connection.
@@ -156,7 +157,35 @@ func TestUsersAtOnce(t *testing.T) {
 	}
 }
 
-// TestUserRenewsToken has a named publisher and a subscription that outlive several tokens, and a leader.
+// TestUserHasFewOpenCalls fills a user's places over HTTP, with a new token and connection each, and then calls gRPC.
+func TestUserHasFewOpenCalls(t *testing.T) {
+	t.Parallel()
+	const lobby = "/v1/messages?filter=chat/lobby"
+	b := startBackend(t, 1)
+	must.Get(b.issuer.Append(t.Context(), "chat/lobby", 0, client.Message{Payload: []byte("welcome")}))
+
+	var last *http.Response
+	for i := range budget.MaxUserCalls {
+		last = b.get(b.issue("alice", time.Duration(i+1)*time.Hour).Token, lobby)
+		defer last.Body.Close()
+	}
+	b.expect(b.get(b.issue("bob", 0).Token, lobby), "welcome")
+
+	// The client says why it waits, and continues once a place is free.
+	var toldWhy atomic.Bool
+	onWait := func(w client.Wait) {
+		if strings.Contains(fmt.Sprint(w), "16 open calls") && !toldWhy.Swap(true) {
+			last.Body.Close()
+		}
+	}
+	alice := b.Dial(client.Options{Token: b.issue("alice", 0).Token})
+	s := must.Get(alice.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"chat/lobby"}, OnWait: onWait}))
+	defer s.Close()
+	must.Get(s.Next(t.Context()))
+	must.Equal(t, toldWhy.Load(), true)
+}
+
+// TestUserRenewsToken has a subscription that outlives several tokens, and a leader.
 func TestUserRenewsToken(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
@@ -165,21 +194,13 @@ func TestUserRenewsToken(t *testing.T) {
 	b := startBackend(t, 3)
 	lobby := []string{"chat/lobby"}
 	alice := b.Dial(client.Options{ConnectTimeout: time.Minute, TokenSource: func(ctx context.Context) (string, error) {
-		o := client.UserTokenOptions{Publish: lobby, Subscribe: lobby, TTL: time.Second}
+		o := client.UserTokenOptions{Subscribe: lobby, TTL: time.Second}
 		issued, err := b.issuer.IssueUserToken(ctx, "alice", o)
 		return issued.Token, err
 	}})
-	p := must.Get(alice.Publisher(client.PublisherOptions{Producer: client.ProducerID{1}}))
+	p := must.Get(b.issuer.Publisher(client.PublisherOptions{}))
 	s := must.Get(alice.Subscribe(t.Context(), client.SubscribeOptions{Filters: lobby}))
 	defer s.Close()
-
-	// Each node passes a report on to that of the subscription, although the ID doesn't name it.
-	bob := api.NewStreamClient(b.Dial(client.Options{Token: b.issue("bob", 0).Token}).Conn())
-	stream := must.Get(bob.Subscribe(t.Context(), &api.SubscribeRequest{Filters: lobby, ReportHandled: true}))
-	report := &api.ReportHandledRequest{SubscriptionId: must.Get(stream.Recv()).Opened.GetSubscriptionId()}
-	for _, address := range b.Addresses() {
-		must.Get(bob.ReportHandled(t.Context(), report, client.OnNode(address)))
-	}
 
 	for _, disturb := range []func(){func() {}, b.awaitExpiry, func() { b.KillLeader() }} {
 		disturb()

@@ -281,8 +281,8 @@ func revocation(s *scene) {
 	s.holds(a, secret)
 }
 
-// users gives the client a user token, with which it can't ask for the status or the members. It retries as usual, and
-// can't use the other topics of its issuer.
+// users gives the client a user token, with which it can't ask for the status or the members. It resumes as usual, but
+// can neither publish, nor read the other topics of its issuer.
 func users(s *scene) {
 	if strings.HasSuffix(s.t.Name(), "/sse") {
 		s.t.Skip("EventSource needs a session, which a user token can't begin")
@@ -292,16 +292,19 @@ func users(s *scene) {
 	foreign := s.message("foreign", "")
 	s.root += "/alice"
 	own := []string{s.all()}
-	issued, err := issuer.IssueUserToken(s.ctx, "alice", client.UserTokenOptions{Publish: own, Subscribe: own})
+	issued, err := issuer.IssueUserToken(s.ctx, "alice", client.UserTokenOptions{Subscribe: own})
 	must.OK(s.t, err)
 	s.token = issued.Token
 
-	retries(s)
+	events := follow(s.dial(), reading{Filter: s.all()})
+	s.receive(events, s.put(s.message("t", "first")))
+	s.relay.cut()
+	last := s.put(s.message("t", "last"))
+	s.receive(events, last)
 
 	d := s.dial()
-	s.expect(d.publisher(publishing{})(foreign), event{Kind: denied})
+	s.expect(d.publisher(publishing{})(last.message), event{Kind: denied})
 	s.receive(follow(d, reading{Filter: foreign.Topic}), event{Kind: denied})
-	last := s.publish(d.publisher(publishing{}), s.message("t", "last"))
 	s.expect(d.latest(last.Topic), last)
 }
 

@@ -411,10 +411,10 @@ func (p *publishCmd) publishAtomic(
 	cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header,
 ) error {
 	status, err := admin.New(c).Status(cmd.Context(), "")
-	if err != nil && !cli.StatusHidden(err) {
+	if err != nil {
 		return err
 	}
-	limit := cmp.Or(int(status.GetSettings().GetPayloadLimit()), message.MaxPayloadBytes)
+	limit := cmp.Or(int(status.Settings.GetPayloadLimit()), message.MaxPayloadBytes)
 
 	var messages []client.Message
 	for m, err := range p.messages(cmd.Context(), cmd.InOrStdin(), args, headers) {

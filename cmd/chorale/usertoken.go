@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const issueLong = `Print a user token: a short-lived JWT that gives an end user some of your token's rights. The
-cluster stores nothing, so there can be any number of users.
+const issueLong = `Print a user token: a short-lived JWT that lets an end user read some of your token's topics.
+The cluster stores nothing, so there can be any number of users.
 
-You must use the secret of a token, the issuer, which needs no admin right. Its users can only
-publish and read messages, and they share its quotas. You can't revoke a single user token, but
+You must use the secret of a token, the issuer, which needs no admin right. Its users can't
+publish or search, and they share its quotas. You can't revoke a single user token, but
 all of them end when you rotate or revoke the issuer.`
 
 type issueCmd struct {
@@ -30,11 +30,10 @@ func newIssueCmd() *cobra.Command {
 		Long:              issueLong,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
-		Example:           "  chorale tokens issue alice --subscribe 'chat/lobby/**' --publish chat/lobby/alice",
+		Example:           "  chorale tokens issue alice --subscribe 'chat/lobby/**'",
 	}
 
 	f := cmd.Flags()
-	f.StringArrayVar(&i.options.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
 	f.StringArrayVar(&i.options.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
 	f.Var(cli.PositiveDuration(&i.options.TTL), "ttl", "make the token expire after this time, at most 24h (default 15m)")
 	return i.command(cmd, i.issue)

@@ -25,7 +25,8 @@ type Change struct {
 	By Credential `json:"by,omitzero"` // of the token that makes the change
 	// Create adds a child of By. Apply sets its ID and Parent, and makes it expire no later than its parent.
 	Create *Token `json:"create,omitzero"`
-	// Now is the leader's time, in ns since 1970 UTC. Create can remove tokens that have expired by then.
+	// Now is the leader's time, in ns since 1970 UTC. Create can remove tokens that have expired by then, and
+	// Rotate refuses them.
 	Now int64 `json:"now,omitzero"`
 	// Revoke deletes the token with this name and its descendants.
 	Revoke string    `json:"revoke,omitzero"`
@@ -69,7 +70,7 @@ func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	case c.Create != nil:
 		return p.create(by, ID(index), *c.Create, c.Now)
 	case c.Rotate != nil:
-		return p.rotate(by, *c.Rotate)
+		return p.rotate(by, *c.Rotate, c.Now)
 	case c.Limit != nil && c.Limit.Default:
 		return p.limitNewTenants(by, *c.Limit, c.Remove)
 	case c.Limit != nil && c.Limit.Token != "":
@@ -152,7 +153,7 @@ func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
 	return p.with(kept, p.subtrees, p.defaults), nil
 }
 
-func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
+func (p *Policy) rotate(by *Token, r Rotation, now int64) (*Policy, error) {
 	t, err := p.managed(by, r.Name)
 	switch {
 	case err != nil:
@@ -165,6 +166,9 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a group", ErrInvalid, t.Name)
 	case t.Hash == "":
 		return nil, fmt.Errorf("%w: token %s has no secret, because it belongs to a client certificate", ErrInvalid, t.Name)
+	case t.Expired(now):
+		return nil, fmt.Errorf("%w: token %s has expired, so a new secret wouldn't work: create the token again",
+			ErrInvalid, t.Name)
 	}
 
 	t.Hash = r.Hash

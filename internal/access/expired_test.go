@@ -26,7 +26,7 @@ func TestExpiredTokensMakeRoom(t *testing.T) {
 	full := newPolicy(tokens, nil, Quota{})
 
 	const refused = "(refused)"
-	team, rival := Credential{5, "team"}, Credential{8, "rival"}
+	team, rival := Credential{ID: 5, Hash: "team"}, Credential{ID: 8, Hash: "rival"}
 	secret := func(name string) *Token { return &Token{Name: name, Hash: "new"} }
 	for name, c := range map[string]struct {
 		policy  *Policy
@@ -63,6 +63,15 @@ func TestExpiredTokensMakeRoom(t *testing.T) {
 		}
 		if got := strings.Join(removed, " "); got != c.removed {
 			t.Errorf("%s: removed %.80q, want %q", name, got, c.removed)
+		}
+	}
+}
+
+func TestExpiredTokenIsNotRotated(t *testing.T) {
+	p := withTokens(t, &Token{Name: "app", Hash: "old", Expires: 20})
+	for now, want := range map[int64]error{19: nil, 20: ErrInvalid, 21: ErrInvalid} {
+		if _, err := p.Apply(9, Change{Now: now, Rotate: &Rotation{Name: "app", Hash: "new"}}); !errors.Is(err, want) {
+			t.Errorf("at %d: got %v, want %v", now, err, want)
 		}
 	}
 }

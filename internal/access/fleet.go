@@ -131,17 +131,13 @@ func (t *Token) CommonName() string { return t.commonName }
 
 // Identity tells callers apart. All certificates of a fleet have the same ID, so whatever belongs to one caller must
 // use the identity instead. It is a valid level of a topic, such as "7" or "7.sensor-12". A person's identity
-// depends only on the subject, so it stays the same when the person's groups change. Likewise, a user's
-// identity depends only on the issuer and the user's name, so it stays the same when the user token is renewed.
+// depends only on the subject, so it stays the same when the person's groups change.
 func (t *Token) Identity() string {
 	if t.person != nil {
 		return t.person.identity
 	}
 
 	id := strconv.FormatUint(uint64(t.ID), 10)
-	if t.user != nil {
-		return id + userMark + HashSecret(t.user.name)[:32]
-	}
 	if t.commonName == "" {
 		return id
 	}
@@ -149,7 +145,7 @@ func (t *Token) Identity() string {
 }
 
 // Oversees returns a function that reports whether a token may see the connections of an Identity. It sees its own and
-// those of its descendants, with their users. A token that operates the cluster sees all.
+// those of its descendants, and a token that operates the cluster sees all.
 func (p *Policy) Oversees(by *Token) func(identity string) bool {
 	if by.Operates() {
 		by = Root
@@ -167,7 +163,7 @@ func (p *Policy) Manages(by *Token) func(identity string) bool {
 	for _, t := range p.Tokens(by) {
 		seen[t.Identity()] = true
 	}
-	return func(identity string) bool { return seen[issuerOf(identity)] }
+	return func(identity string) bool { return seen[identity] }
 }
 
 // writable returns the filters that the token may publish to. For a fleet, they cover all its certificates.

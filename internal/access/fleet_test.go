@@ -77,7 +77,9 @@ func TestCertificateGetsTheClosestToken(t *testing.T) {
 			t.Errorf("%s: its credential gives %s", name, again.Identity())
 		}
 	}
-	for _, c := range []Credential{{1, ""}, {1, "%"}, {1, "s-2"}, {3, "s-12"}, {4, "s-12"}} {
+	for _, c := range []Credential{
+		{ID: 1}, {ID: 1, CommonName: "s-2"}, {ID: 3, CommonName: "s-12"}, {ID: 4, CommonName: "s-12"}, {CommonName: "s-12"},
+	} {
 		if p.Accepts(c) || p.ByCredential(c) != nil {
 			t.Errorf("%+v is accepted", c)
 		}
@@ -105,7 +107,7 @@ func TestHostileNames(t *testing.T) {
 		if token == nil {
 			t.Fatalf("%q has no rights", name)
 		}
-		level, c := strings.TrimSuffix(token.Publish[0], "/**"), token.Credential()
+		level, c := strings.TrimSuffix(token.Publish[0], "/**"), *DecodeCredential(token.Credential().Encode())
 		if topic.Validate(level) != nil || strings.Contains(level+token.Identity(), "/") ||
 			strings.Contains("_$", level[:1]) {
 			t.Errorf("%q becomes %q, which isn't one ordinary level", name, level)
@@ -114,9 +116,8 @@ func TestHostileNames(t *testing.T) {
 			token.CheckPublish("other/x") == nil {
 			t.Errorf("%q has the rights %v", name, token.Rights)
 		}
-		if strings.ContainsFunc(c.Hash, func(r rune) bool { return r <= ' ' || r > '~' }) ||
-			p.ByCredential(c).CommonName() != name || !p.Remains(c) || p.Remains(Credential{2, c.Hash}) {
-			t.Errorf("%q has the credential %q", name, c.Hash)
+		if p.ByCredential(c).CommonName() != name || !p.Remains(c) || p.Remains(Credential{ID: 2, CommonName: name}) {
+			t.Errorf("%q has the credential %+v", name, c)
 		}
 		for _, key := range []string{"level " + level, "identity " + token.Identity(), token.Publisher()} {
 			if other, found := taken[key]; found {

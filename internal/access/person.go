@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -27,11 +25,10 @@ const (
 
 // person is what only the token of a person has.
 type person struct {
-	subject string
-	tokens  []*Token // of the groups; an operator's comes first, and then the oldest
-	// credential is the value of Credential.Hash: the IDs of the tokens, a colon, and the escaped subject.
-	credential string
-	identity   string
+	subject  string
+	tokens   []*Token // of the groups; an operator's comes first, and then the oldest
+	ids      []ID     // of those tokens
+	identity string
 }
 
 // validClaim reports whether a subject or a group can appear in logs and tables as it is.
@@ -112,7 +109,8 @@ func join(subject string, tokens []*Token) (*Token, error) {
 	own := *tokens[0]
 	own.Rights = Rights{}
 
-	var names, ids []string
+	var names []string
+	var ids []ID
 	for _, t := range tokens {
 		own.Rights.add(t.Rights)
 		expiresSooner := t.Expires != 0 && t.Expires < own.Expires
@@ -120,15 +118,15 @@ func join(subject string, tokens []*Token) (*Token, error) {
 			own.Expires = t.Expires
 		}
 		names = append(names, t.Name)
-		ids = append(ids, strconv.FormatUint(uint64(t.ID), 10))
+		ids = append(ids, t.ID)
 	}
 
 	own.Name = strings.Join(names, "+")
 	own.person = &person{
-		subject:    subject,
-		tokens:     tokens,
-		credential: strings.Join(ids, "+") + ":" + url.QueryEscape(subject),
-		identity:   "oidc." + HashSecret(subject)[:32],
+		subject:  subject,
+		tokens:   tokens,
+		ids:      ids,
+		identity: "oidc." + HashSecret(subject)[:32],
 	}
 
 	if err := own.compile(); err != nil {
@@ -151,27 +149,21 @@ func union(a, b []string) []string {
 	return slices.Compact(all)
 }
 
-// personOf returns what a person's credential names. The list is nil if any of its tokens was revoked.
-func (p *Policy) personOf(c Credential) (subject string, tokens []*Token) {
-	ids, escaped, _ := strings.Cut(c.Hash, ":")
-	subject, err := url.QueryUnescape(escaped)
-	if err != nil || !validClaim(subject) {
-		return "", nil
+// partsOf returns the tokens of a person's credential, or nil if any of them was revoked.
+func (p *Policy) partsOf(c Credential) (tokens []*Token) {
+	wellFormed := validClaim(c.Subject) && len(c.Parts) > 0 && len(c.Parts) <= maxJoined && c.Parts[0] == c.ID
+	if !wellFormed {
+		return nil
 	}
 
-	for text := range strings.SplitSeq(ids, "+") {
-		id, err := strconv.ParseUint(text, 10, 64)
-		t := p.byID[ID(id)]
-		if err != nil || t == nil || t.Group == "" || len(tokens) == maxJoined {
-			return "", nil
+	for _, id := range c.Parts {
+		t := p.byID[id]
+		if t == nil || t.Group == "" {
+			return nil
 		}
 		tokens = append(tokens, t)
 	}
-
-	if tokens[0].ID != c.ID {
-		return "", nil
-	}
-	return subject, tokens
+	return tokens
 }
 
 // applyAsPerson makes a change with the first of a person's tokens that allows it alone. So a new token has a parent
@@ -226,13 +218,6 @@ func (t *Token) PartToAdminister(filter string) *Token {
 // Remains reports whether a credential's token still exists, even if it was rotated. For a person, one of the tokens of
 // the groups is enough.
 func (p *Policy) Remains(c Credential) bool {
-	ids, _, isPerson := strings.Cut(c.Hash, ":") // neither a hash nor an escaped name has a colon
-	if !isPerson {
-		return p.ByID(c.ID) != nil
-	}
-
-	return slices.ContainsFunc(strings.Split(ids, "+"), func(text string) bool {
-		id, _ := strconv.ParseUint(text, 10, 64) // no token has the ID of an error
-		return p.byID[ID(id)] != nil
-	})
+	exists := func(id ID) bool { return p.ByID(id) != nil }
+	return exists(c.ID) || slices.ContainsFunc(c.Parts, exists)
 }

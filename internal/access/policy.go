@@ -1,11 +1,9 @@
 package access
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"iter"
-	"net/url"
 	"slices"
 
 	"chorale/internal/strictjson"
@@ -88,36 +86,49 @@ func (p *Policy) ByID(id ID) *Token {
 	return p.byID[id]
 }
 
-// Credential identifies a token and its current secret, without revealing the secret. The zero value is Root.
+// Credential identifies a caller's token, and says how the caller got it. It reveals no secret. Raft commands, sessions
+// and forwarded calls have it as JSON, so that the token can be checked again later. The zero value is Root.
 type Credential struct {
 	ID ID `json:"id,omitzero"`
-	// Hash is the token's Hash. A fleet has none, and uses this field for the name in the caller's certificate. A
-	// person uses it for the subject and the tokens of the groups. A user token adds the user to its issuer's Hash.
-	// Names are escaped, so it fits into a header.
+	// Hash is the token's Hash, if it has a secret. So a rotation ends the credential.
 	Hash string `json:"hash,omitzero"`
+	// CommonName is the name in the caller's certificate, if the token is a fleet's.
+	CommonName string `json:"common_name,omitzero"`
+	// Subject is the identity provider's ID of the caller, if that is a person.
+	Subject string `json:"subject,omitzero"`
+	// Parts lists the tokens of a person's groups, beginning with ID. Copies share the list, so don't change it.
+	Parts []ID `json:"parts,omitempty"`
+}
+
+// Equal reports whether all fields of two credentials are the same.
+func (c Credential) Equal(other Credential) bool {
+	return c.ID == other.ID && c.Hash == other.Hash && c.CommonName == other.CommonName &&
+		c.Subject == other.Subject && slices.Equal(c.Parts, other.Parts)
+}
+
+// Encode returns the credential as JSON, for another node.
+func (c Credential) Encode() []byte {
+	encoded, _ := json.Marshal(c) // numbers and strings can't fail
+	return encoded
+}
+
+// DecodeCredential undoes Encode. It returns nil if the input is empty or malformed.
+func DecodeCredential(encoded []byte) (c *Credential) {
+	if json.Unmarshal(encoded, &c) != nil {
+		return nil
+	}
+	return c
 }
 
 // Credential returns what identifies t until it is rotated or revoked.
 func (t *Token) Credential() Credential {
 	if t.person != nil {
-		return Credential{t.ID, t.person.credential}
+		return Credential{ID: t.ID, Subject: t.person.subject, Parts: t.person.ids}
 	}
-	if t.user != nil {
-		return Credential{t.ID, t.user.credential}
-	}
-	return Credential{t.ID, cmp.Or(url.QueryEscape(t.commonName), t.Hash)}
-}
-
-// commonName returns the name of the certificate in a fleet's credential.
-func (c Credential) commonName() string {
-	name, _ := url.QueryUnescape(c.Hash) // "" after an error, which no certificate with rights has
-	return name
+	return Credential{ID: t.ID, Hash: t.Hash, CommonName: t.commonName}
 }
 
 // ByCredential returns the token that c identifies, or nil if it was revoked or rotated.
-//
-// For a user token, the result has no rights. Only the node that has verified the JWT knows them, and it checks them
-// before it forwards anything.
 func (p *Policy) ByCredential(c Credential) *Token {
 	if !p.Accepts(c) {
 		return nil
@@ -125,28 +136,24 @@ func (p *Policy) ByCredential(c Credential) *Token {
 
 	t := p.ByID(c.ID)
 	if t.Group != "" {
-		joined, _ := join(p.personOf(c)) // nil after an error
+		joined, _ := join(c.Subject, p.partsOf(c)) // nil after an error
 		return joined
 	}
-	if _, name := c.splitUser(); name != "" && !t.isFleet() {
-		return t.userWithoutRights(name)
-	}
-	return t.forName(c.commonName())
+	return t.forName(c.CommonName)
 }
 
 // Accepts reports whether ByCredential would return a token. It is cheaper.
 func (p *Policy) Accepts(c Credential) bool {
 	t := p.ByID(c.ID)
-	if t != nil && t.isFleet() { // a newer token may have taken the certificate out of the fleet
-		return p.forCertificate(c.commonName()) == t
+	switch {
+	case t == nil:
+		return false
+	case t.isFleet(): // a newer token may have taken the certificate out of the fleet
+		return p.forCertificate(c.CommonName) == t
+	case t.Group != "":
+		return p.partsOf(c) != nil
 	}
-	if t != nil && t.Group != "" {
-		_, tokens := p.personOf(c)
-		return tokens != nil
-	}
-
-	hash, _ := c.splitUser()
-	return t != nil && t.Hash == hash
+	return c.Equal(t.Credential())
 }
 
 // BySecret returns the token with this secret, or nil. It compares hashes, so its timing reveals
@@ -198,9 +205,6 @@ func (p *Policy) descends(t, ancestor *Token) bool {
 }
 
 func (p *Policy) manages(by, t *Token) bool {
-	if by.user != nil { // it has its issuer's ID
-		return false
-	}
 	return by.Operator() || slices.ContainsFunc(by.Parts(), func(own *Token) bool { return p.descends(t, own) })
 }
 

@@ -11,8 +11,12 @@ import (
 	"pgregory.net/rapid"
 )
 
-var ops, tenant, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("tenant")},
-	Credential{3, HashSecret("app")}, Credential{ID: 4}
+var (
+	ops    = Credential{ID: 1, Hash: HashSecret("ops")}
+	tenant = Credential{ID: 2, Hash: HashSecret("tenant")}
+	app    = Credential{ID: 3, Hash: HashSecret("app")}
+	other  = Credential{ID: 4}
+)
 
 // delegated returns a policy with the tokens ops (1) > tenant (2) > app (3), and ops > other (4).
 func delegated(t *testing.T) *Policy {
@@ -52,23 +56,25 @@ func TestDelegation(t *testing.T) {
 		"grant an invalid filter":     {Change{By: tenant, Create: grant("a/b/**/x")}, ErrInvalid},
 		"create without admin rights": {Change{By: app, Create: &Token{Name: "new"}}, ErrDenied},
 		"create after revocation":     {Change{By: Credential{ID: 9}, Create: &Token{Name: "new"}}, ErrDenied},
-		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: rotation("tenant", "x")}, ErrDenied},
-		"take a name":                 {Change{By: tenant, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
-		"claim a certificate":         {Change{By: tenant, Create: &Token{Name: "billing"}}, ErrDenied},
-		"bind a certificate":          {Change{By: ops, Create: &Token{Name: "billing"}}, nil},
-		"revoke a child":              {Change{By: tenant, Revoke: "app"}, nil},
-		"revoke the parent":           {Change{By: tenant, Revoke: "ops"}, ErrNotFound},
-		"revoke as an operator":       {Change{By: other, Revoke: "tenant"}, nil},
-		"rotate a child":              {Change{By: tenant, Rotate: rotation("app", "x")}, nil},
-		"rotate the parent":           {Change{By: other, Rotate: rotation("ops", "x")}, ErrDenied},
-		"rotate a certificate":        {Change{Rotate: rotation("other", "x")}, ErrInvalid},
-		"limit a child":               {Change{By: tenant, Limit: limit("app", "")}, nil},
-		"limit itself":                {Change{By: tenant, Limit: limit("tenant", "")}, ErrDenied},
-		"limit a sibling":             {Change{By: tenant, Limit: limit("other", "")}, ErrNotFound},
-		"limit below its subtree":     {Change{By: tenant, Limit: limit("", "a/b/c/**")}, nil},
-		"limit its subtree":           {Change{By: tenant, Limit: limit("", "a/b/**")}, ErrDenied},
-		"limit another subtree":       {Change{By: tenant, Limit: limit("", "a/c/**")}, ErrDenied},
-		"limit a wildcard":            {Change{Limit: limit("", "a/*/**")}, ErrInvalid},
+		"rotate with an old secret": {
+			Change{By: Credential{ID: 2, Hash: "old"}, Rotate: rotation("tenant", "x")}, ErrDenied,
+		},
+		"take a name":             {Change{By: tenant, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
+		"claim a certificate":     {Change{By: tenant, Create: &Token{Name: "billing"}}, ErrDenied},
+		"bind a certificate":      {Change{By: ops, Create: &Token{Name: "billing"}}, nil},
+		"revoke a child":          {Change{By: tenant, Revoke: "app"}, nil},
+		"revoke the parent":       {Change{By: tenant, Revoke: "ops"}, ErrNotFound},
+		"revoke as an operator":   {Change{By: other, Revoke: "tenant"}, nil},
+		"rotate a child":          {Change{By: tenant, Rotate: rotation("app", "x")}, nil},
+		"rotate the parent":       {Change{By: other, Rotate: rotation("ops", "x")}, ErrDenied},
+		"rotate a certificate":    {Change{Rotate: rotation("other", "x")}, ErrInvalid},
+		"limit a child":           {Change{By: tenant, Limit: limit("app", "")}, nil},
+		"limit itself":            {Change{By: tenant, Limit: limit("tenant", "")}, ErrDenied},
+		"limit a sibling":         {Change{By: tenant, Limit: limit("other", "")}, ErrNotFound},
+		"limit below its subtree": {Change{By: tenant, Limit: limit("", "a/b/c/**")}, nil},
+		"limit its subtree":       {Change{By: tenant, Limit: limit("", "a/b/**")}, ErrDenied},
+		"limit another subtree":   {Change{By: tenant, Limit: limit("", "a/c/**")}, ErrDenied},
+		"limit a wildcard":        {Change{Limit: limit("", "a/*/**")}, ErrInvalid},
 	} {
 		if _, err := delegated(t).Apply(10, c.Change); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)

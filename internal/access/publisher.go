@@ -14,8 +14,6 @@ func (t *Token) Publisher() string {
 		return "root"
 	case t.person != nil: // its tokens change with its groups
 		return "oidc:" + t.Subject()
-	case t.user != nil:
-		return fmt.Sprintf("user:%d:%s", t.ID, t.user.name)
 	case t.commonName != "":
 		return fmt.Sprintf("fleet:%d:%s", t.ID, t.commonName)
 	}

@@ -66,7 +66,8 @@ func TestDefaultQuota(t *testing.T) {
 	}
 	for i, c := range []Change{
 		{Limit: &Limit{Scope: Scope{Default: true}, Quota: quota}},
-		create(ops, "new", "n/**"), create(Credential{11, "new"}, "child", "n/**"), create(ops, "operator", "**"),
+		create(ops, "new", "n/**"), create(Credential{ID: 11, Hash: "new"}, "child", "n/**"),
+		create(ops, "operator", "**"),
 	} {
 		var err error
 		if p, err = p.Apply(uint64(10+i), c); err != nil {
@@ -79,7 +80,8 @@ func TestDefaultQuota(t *testing.T) {
 			t.Errorf("%s has the quotas %v, want %v", name, got, want)
 		}
 	}
-	if _, err := p.Apply(20, Change{By: Credential{12, "child"}, Limit: &Limit{Scope: Scope{Token: "new"}}}); err == nil {
+	child := Credential{ID: 12, Hash: "child"}
+	if _, err := p.Apply(20, Change{By: child, Limit: &Limit{Scope: Scope{Token: "new"}}}); err == nil {
 		t.Error("a child has removed the quota of its tenant")
 	}
 }

@@ -140,10 +140,6 @@ func (t *Token) compile() (err error) {
 
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
-	if t.user != nil && topic.Reserved(name) {
-		return denyReserved(name)
-	}
-
 	name = topic.Subject(name)
 	if (topic.Reserved(name) && t.Operator()) || t == Root || (t.publish != nil && t.publish.Match(name)) {
 		return nil
@@ -220,14 +216,14 @@ func (t *Token) Operator() bool { return covers(t.Admin, everything) }
 func (t *Token) Operates() bool { return t.Operate || t.Operator() }
 
 // Readable returns the filters that the token may subscribe to. They include reserved topics, unless that takes more
-// filters than a set can have, or the token is a user token.
+// filters than a set can have.
 func (t *Token) Readable() []string {
 	if t.Operator() {
 		return topic.Everything()
 	}
 
 	granted := slices.Concat(t.Subscribe, t.Admin)
-	if all := topic.WithRetained(granted); t.user == nil && topic.CheckFilters(all...) == nil {
+	if all := topic.WithRetained(granted); topic.CheckFilters(all...) == nil {
 		return all
 	}
 	return granted
@@ -238,9 +234,6 @@ func (t *Token) Readable() []string {
 func (t *Token) Concerns(filter string) bool {
 	filter = topic.Subject(filter)
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
-	if t.user != nil { // the right to publish to inbox/* must not reveal who has an inbox
-		return slices.ContainsFunc(t.Subscribe, overlaps)
-	}
 	return t.Operates() || slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
 		slices.ContainsFunc(t.Publish, overlaps)
 }

@@ -2,12 +2,10 @@ package delivery
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
@@ -242,17 +240,8 @@ func (a *ReadQuota) watchProgress(
 
 	id, interval := a.node.Subscriptions.Add(m, a.node.Replica.State().End())
 	if q.ReportHandled {
-		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, NodeLabel(a.token, string(a.node.Replica.ID()))))
+		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, a.node.Replica.ID()))
 		opened.ReportEvery = api.Duration(interval)
 	}
 	return m
-}
-
-// NodeLabel returns what stands for a node in the IDs of a token's subscriptions. That is the node's ID, but an end
-// user gets a hash of it. The hash includes that of the issuer's secret, so the user can't test guesses.
-func NodeLabel(t *access.Token, node string) string {
-	if t.User() == "" {
-		return node
-	}
-	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(t.Hash+node)))
 }

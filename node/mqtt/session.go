@@ -303,7 +303,7 @@ func takeOver(old *session, next session, clean bool, now moment) *change {
 	if old.Connection != "" {
 		old.Connection, old.Left = "", now.uptime
 	}
-	if old.Caller != next.Caller { // whoever had the token's old secret must not publish with the new one
+	if !old.Caller.Equal(next.Caller) { // whoever had the token's old secret must not publish with the new one
 		old.Will = nil
 	}
 

@@ -11,22 +11,11 @@ import (
 // Publisher identifies the token that publishes a batch. The leader refuses the batch if the token is no longer valid.
 // A follower can't decide that, because it may not have applied a revocation yet.
 //
-// Unlike that of access.Credential, the zero value is nobody. So a batch that has lost its publisher is refused.
-type Publisher struct {
-	ID   access.ID
-	Hash string
-}
+// It is a pointer, because the zero Credential has all rights. A batch that has lost its publisher must be refused.
+type Publisher = *access.Credential
 
-// Root is the Publisher for access.Root, which has no secret.
-var Root = Publisher{ID: access.Root.ID, Hash: "root"}
-
-// PublisherFor returns the Publisher for a token.
-func PublisherFor(t *access.Token) Publisher {
-	if t == access.Root {
-		return Root
-	}
-	return Publisher(t.Credential())
-}
+// Root is the Publisher for access.Root.
+var Root = new(access.Root.Credential())
 
 var errRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrUnavailable)
 
@@ -35,11 +24,13 @@ var errRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replac
 //
 // A deferred batch was accepted earlier and is only stored now, so the token's expiry doesn't apply to it.
 func (r *Replica) checkPublisher(by Publisher, found findings) error {
+	if by == nil {
+		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
+	}
+
 	p, _ := r.fsm.Policy()
 	switch t := p.ByID(by.ID); {
-	case by == Publisher{}:
-		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
-	case by != Root && (t == access.Root || !p.Accepts(access.Credential(by))):
+	case !p.Accepts(*by):
 		return errRevoked
 	case t.Expires != 0 && !found.deferred && t.Expired(r.clock.Time().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
@@ -54,10 +45,8 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 func (r *Replica) withPublisher(by Publisher, batch []byte, found findings) ([]byte, error) {
 	var name string
 	if r.fsm.Settings().RecordPublisher == raftfsm.On {
-		t := access.Root
-		if p, _ := r.fsm.Policy(); by != Root {
-			t = p.ByCredential(access.Credential(by))
-		}
+		p, _ := r.fsm.Policy()
+		t := p.ByCredential(*by)
 		if t == nil {
 			return nil, errRevoked
 		}

@@ -222,7 +222,7 @@ func TestLeaderChecksExpiry(t *testing.T) {
 			t.Fatal(err)
 		}
 		p, _ := r.State().Policy()
-		by, result := PublisherFor(p.ByCertificate("a")), make(chan error, 1)
+		by, result := new(p.ByCertificate("a").Credential()), make(chan error, 1)
 		done := func(_ []raftfsm.Outcome, err error) { result <- err }
 		for _, want := range []error{nil, ErrUnavailable} {
 			r.SubmitLocal(c.t.Context(), by, batchOf(message.ProducerID{}, 0, "a", "x"), done)
@@ -238,7 +238,7 @@ func TestBatchWithoutPublisherIsRefused(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		result := make(chan error, 1)
 		done := func(_ []raftfsm.Outcome, err error) { result <- err }
-		c.leader().replica.SubmitLocal(c.t.Context(), Publisher{}, batchOf(message.ProducerID{}, 0, "a", "x"), done)
+		c.leader().replica.SubmitLocal(c.t.Context(), nil, batchOf(message.ProducerID{}, 0, "a", "x"), done)
 		if err := <-result; !errors.Is(err, ErrInvalid) {
 			t.Errorf("got %v, want %v", err, ErrInvalid)
 		}

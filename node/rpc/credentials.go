@@ -2,9 +2,6 @@ package rpc
 
 import (
 	"context"
-	"fmt"
-	"math"
-	"strconv"
 	"strings"
 
 	"chorale/api"
@@ -21,8 +18,9 @@ import (
 // This file reads a caller's credentials from a gRPC call, for package service to check. It also forwards calls to
 // other nodes. A forwarded call names the original caller's token, so that it doesn't get the rights of the node.
 
-// onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
-const onBehalfKey = "chorale-on-behalf"
+// onBehalfKey is the metadata key for the caller's encoded access.Credential in a forwarded call. Its suffix lets the
+// value have any bytes.
+const onBehalfKey = "chorale-on-behalf-bin"
 
 // authenticate identifies the caller by the metadata and the connection of a call.
 func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.Caller, error) {
@@ -41,7 +39,7 @@ func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.
 
 	// Other nodes send these two: the token for which they forward, and a Hello that names the node that they meant.
 	if value := header(ctx, onBehalfKey); value != "" {
-		c.OnBehalf = parseOnBehalf(value)
+		c.OnBehalf = []byte(value)
 	}
 	if handshake.HasHello(ctx) {
 		c.CheckHello = func() error { return fromStatus(s.self.CheckCall(ctx)) }
@@ -53,17 +51,6 @@ func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.
 // header returns a metadata value of the call, or "".
 func header(ctx context.Context, key string) string {
 	return strings.Join(metadata.ValueFromIncomingContext(ctx, key), ",")
-}
-
-// parseOnBehalf returns a credential that no token has if the value is malformed. Ignoring the value would give the
-// call the rights of the node.
-func parseOnBehalf(value string) *access.Credential {
-	number, hash, _ := strings.Cut(value, ":")
-	id, err := strconv.ParseUint(number, 10, 64)
-	if err != nil {
-		id = math.MaxUint64
-	}
-	return &access.Credential{ID: access.ID(id), Hash: hash}
 }
 
 // Forwarder returns a service.Forward that uses gRPC. The function invoke calls a method at another node, and marks the
@@ -81,8 +68,7 @@ func Forwarder(
 	return func(ctx context.Context, to raft.ServerID, as *access.Token, call string, request, answer any) error {
 		// Root is the token with all rights. This node has those itself, so it needn't name a token.
 		if as != access.Root {
-			c := as.Credential()
-			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", c.ID, c.Hash))
+			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, string(as.Credential().Encode()))
 		}
 
 		err := invoke(ctx, to, methods[call], request, answer)

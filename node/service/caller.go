@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/wait"
+	"chorale/node/admission/budget"
 	"chorale/node/service/openid"
 	"chorale/node/service/usertoken"
 )
@@ -43,8 +44,8 @@ type Credentials struct {
 
 	// Forwarded says that the call must not be forwarded again.
 	Forwarded bool
-	// OnBehalf, if not nil, is the token whose rights the call has, instead of those of the calling node.
-	OnBehalf *access.Credential
+	// OnBehalf, if not nil, is an encoded access.Credential. The call has its rights, instead of the calling node's.
+	OnBehalf []byte
 	// CheckHello is nil if the caller has sent no Hello. It returns an error if the Hello is meant for another node.
 	CheckHello func() error
 }
@@ -117,6 +118,9 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	if err := caller.checkTarget(c); err != nil {
 		return nil, err
 	}
+	if caller.endUser && !budget.From(ctx).AdmitUser() {
+		return nil, errTooManyCalls
+	}
 	return caller, nil
 }
 
@@ -179,7 +183,11 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 		}
 		return s.recognizeSecret(ctx, r, secret)
 	case c.OnBehalf != nil && (nodeCert || s.options.Plaintext):
-		caller, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCredential(*c.OnBehalf) },
+		credential := access.DecodeCredential(c.OnBehalf)
+		if credential == nil {
+			return nil, unauthenticated("the forwarded call has a malformed credential")
+		}
+		caller, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCredential(*credential) },
 			"the token was revoked, or its secret was replaced")
 		if err != nil {
 			return nil, err

@@ -15,21 +15,21 @@ import (
 
 // Calls of applications. Their handlers check the topics.
 var (
-	Publish   = &Pipelined{rule{"Publish", users, allowsUserTokens}}
+	Publish   = &Pipelined{rule{"Publish", users, 0}}
 	Subscribe = streaming("Subscribe", users, allowsStale|allowsUserTokens, (*Caller).subscribe)
-	Send      = unary("Send", publishers, allowsUserTokens, (*Caller).send)
+	Send      = unary("Send", publishers, 0, (*Caller).send)
 	Read      = streaming("Read", users, allowsStale|allowsUserTokens, (*Caller).read)
 	Get       = unary("Get", users, allowsStale|allowsUserTokens, (*Caller).get)
 	Load      = unary("Load", users, allowsStale|allowsUserTokens, (*Caller).load)
 
-	ReportHandled = unary("ReportHandled", users, allowsStale|allowsUserTokens, (*Caller).reportHandled)
+	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 
 	Explain    = streaming("Explain", users, 0, (*Caller).explain)
-	ListTopics = streaming("ListTopics", users, current|allowsUserTokens, (*Caller).listTopics)
+	ListTopics = streaming("ListTopics", users, current, (*Caller).listTopics)
 	GetStatus  = unary("GetStatus", users, monitorsNode, (*Caller).getStatus)
 
-	GetProducer  = unary("GetProducer", users, onLeader|allowsUserTokens, (*Caller).getProducer)
-	OpenProducer = unary("OpenProducer", users, onLeader|allowsUserTokens, (*Caller).openProducer)
+	GetProducer  = unary("GetProducer", users, onLeader, (*Caller).getProducer)
+	OpenProducer = unary("OpenProducer", users, onLeader, (*Caller).openProducer)
 
 	IssueUserToken = unary("IssueUserToken", users, 0, (*Caller).issueUserToken)
 )
@@ -190,7 +190,7 @@ const (
 	// TestNoCallAnswersFromOldState checks that, and lists the exceptions.
 	current
 	// allowsUserTokens opens the call to end users, who can make no other calls. It must reveal nothing but the topics
-	// that the caller has a right to, and must keep nothing per caller without a bound.
+	// that the caller has a right to, and must change nothing. It can't be forwarded to another node.
 	allowsUserTokens
 )
 
@@ -200,8 +200,8 @@ func (r *rule) has(t traits) bool { return r.traits&t != 0 }
 func (s *Caller) checkAudience(r *rule) error {
 	switch t := s.token; {
 	case t.User() != "" && !r.has(allowsUserTokens):
-		return fmt.Errorf("%w: a user token can only publish and read messages, over HTTP or gRPC: use an ordinary token",
-			access.ErrDenied)
+		return fmt.Errorf("%w: a user token can only read messages, over HTTP or gRPC: "+
+			"make this call in your backend, with an ordinary token", access.ErrDenied)
 	case r.audience == nodes && !s.node:
 		return fmt.Errorf("%w: only nodes may call %s", access.ErrDenied, r.name)
 	case r.audience == operators && !t.Operator():
@@ -213,10 +213,6 @@ func (s *Caller) checkAudience(r *rule) error {
 		return fmt.Errorf("%w: token %s may not operate the cluster: use a token with --operate, or with --admin '**'",
 			access.ErrDenied, t.Name)
 	case r.audience == publishers && !publishes(t):
-		if t.User() != "" {
-			return fmt.Errorf("%w: user %q may not publish to any topic: get a user token with that right",
-				access.ErrDenied, t.User())
-		}
 		return t.CheckPublish("**")
 	}
 	return nil

@@ -133,14 +133,14 @@ func TestOnlyNodesActForOthers(t *testing.T) {
 	operator := must.Get(r.service.Authenticate(t.Context(), callers['o'], GetStatus)).token.Credential()
 	for letter, want := range map[rune]string{'n': "token o true", 'p': "token p false", 'c': "token c false"} {
 		c := callers[letter]
-		c.Forwarded, c.OnBehalf = true, &operator
+		c.Forwarded, c.OnBehalf = true, operator.Encode()
 		s := must.Get(r.service.Authenticate(t.Context(), c, GetStatus))
 		if got := fmt.Sprint(s.who, " ", s.forwarded); got != want {
 			t.Errorf("caller %c: got %s, want %s", letter, got, want)
 		}
 	}
 	unverified := &tls.ConnectionState{PeerCertificates: callers['n'].TLS.VerifiedChains[0]}
-	_, err := r.service.Authenticate(t.Context(), Credentials{TLS: unverified, OnBehalf: &operator}, GetStatus)
+	_, err := r.service.Authenticate(t.Context(), Credentials{TLS: unverified, OnBehalf: operator.Encode()}, GetStatus)
 	if kindOf(err) != Unauthenticated {
 		t.Errorf("an unverified certificate: got %v", err)
 	}

@@ -34,9 +34,6 @@ func (s *Caller) forward(ctx context.Context, to raft.ServerID, call string, req
 		// The caller must not take this for a refusal of its own certificate. If it is a node, it would stop.
 		return s.unavailable(fmt.Sprintf("node %s refuses this node's connection, whose certificate was revoked", to))
 	}
-	if s.endUser { // the other node may be the first to notice that the issuer has ended
-		return hideIssuer(err)
-	}
 	return err
 }
 

@@ -139,13 +139,12 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 				s.noteRefusal("Publish", err)
 			}
 			s.metrics.Published(len(batch), time.Since(start), r.Error)
-			s.hideClusterInResult(r.Error)
 			_ = call.Resize(&charged, resultBytes(r))
 			result <- r
 		}
 
 		if s.forwarded { // the other node has admitted the batch
-			by := replica.Publisher{ID: access.ID(frame.TokenID), Hash: frame.TokenHash}
+			by := access.DecodeCredential(frame.Credential)
 			s.replica.SubmitLocal(ctx, by, batch, s.options.Traces.Publish("commit", batch, done))
 		} else if throttled := s.submit(ctx, batch, splittable, done); throttled {
 			return io.EOF
@@ -175,7 +174,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 			replica.ErrUnavailable, err))
 		return false
 	}
-	s.replica.Submit(ctx, replica.PublisherFor(s.token), batch, func(outcomes []raftfsm.Outcome, err error) {
+	s.replica.Submit(ctx, new(s.token.Credential()), batch, func(outcomes []raftfsm.Outcome, err error) {
 		release()
 		traced(outcomes, err)
 	})

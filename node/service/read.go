@@ -50,7 +50,7 @@ func (s *Caller) subscribe(ctx context.Context, q *api.SubscribeRequest, send fu
 	if err := q.CheckForStream(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := s.checkUserRead(q); err != nil {
+	if err := s.restrictUserRead(q); err != nil {
 		return err
 	}
 	return s.delivery.Subscribe(ctx, reading{s}, q, send)
@@ -60,7 +60,7 @@ func (s *Caller) read(ctx context.Context, q *api.SubscribeRequest, send func(*a
 	if err := q.CheckForRead(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := s.checkUserRead(q); err != nil {
+	if err := s.restrictUserRead(q); err != nil {
 		return err
 	}
 	return s.delivery.Read(ctx, reading{s}, q, send)
@@ -102,7 +102,8 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		return nil, errNoSubscription
 	}
 
-	if node == delivery.NodeLabel(s.token, string(s.replica.ID())) {
+	owner := raft.ServerID(node)
+	if owner == s.replica.ID() {
 		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
 		if !ok {
 			return nil, errNoSubscription
@@ -110,11 +111,7 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 		return &api.ReportHandledResponse{ReportEvery: api.Duration(interval)}, nil
 	}
 
-	servers := s.replica.Raft().Servers()
-	owner := slices.IndexFunc(servers, func(m raft.Server) bool {
-		return node == delivery.NodeLabel(s.token, string(m.ID))
-	})
-	if s.forwarded || owner < 0 {
+	if s.forwarded || !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == owner }) {
 		return nil, errNoSubscription
 	}
 
@@ -122,5 +119,5 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 	defer cancel()
 	answer := new(api.ReportHandledResponse)
 	q = &api.ReportHandledRequest{SubscriptionId: fmt.Sprintf("%d.%s", id, node), Seq: q.Seq} // without unknown fields
-	return answer, s.forward(ctx, servers[owner].ID, "ReportHandled", q, answer)
+	return answer, s.forward(ctx, owner, "ReportHandled", q, answer)
 }

@@ -85,7 +85,8 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 func (s *Caller) rotateToken(ctx context.Context, q *api.TokenName) (*api.TokenSecret, error) {
 	secret, hash := newSecret()
 	rotation := &access.Rotation{Name: q.Name, Hash: hash, PublicKey: usertoken.PublicKey(secret)}
-	if err := s.changeAccess(ctx, access.Change{Rotate: rotation}); err != nil {
+	now := s.replica.Clock().Time().UnixNano()
+	if err := s.changeAccess(ctx, access.Change{Rotate: rotation, Now: now}); err != nil {
 		return nil, uncertain(err)
 	}
 	return &api.TokenSecret{Secret: secret}, nil

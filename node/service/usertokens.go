@@ -17,7 +17,7 @@ import (
 )
 
 // This file issues user tokens, authenticates their callers, and keeps the cluster's details out of their errors. A
-// user token is a JWT with which a backend's token, the issuer, gives some of its rights to an end user. Nodes keep
+// user token is a JWT with which a backend's token, the issuer, lets an end user read some of its topics. Nodes keep
 // nothing about a user between calls. docs/decisions/user-tokens.md has the reasons.
 
 // A user token can't be revoked on its own, so its lifetime is short.
@@ -31,7 +31,7 @@ func (s *Caller) issueUserToken(_ context.Context, q *api.IssueUserTokenRequest)
 		return nil, fmt.Errorf("%w: user tokens are signed with the secret of a token, and this call has none: "+
 			"create a token with chorale tokens create, and send its secret", access.ErrDenied)
 	}
-	if _, err := s.token.ForUser(q.User, q.Publish, q.Subscribe); err != nil {
+	if _, err := s.token.ForUser(q.User, q.Subscribe); err != nil {
 		return nil, err
 	}
 
@@ -46,7 +46,7 @@ func (s *Caller) issueUserToken(_ context.Context, q *api.IssueUserTokenRequest)
 	}
 	expires = expires.Truncate(time.Second)
 
-	claims := usertoken.Claims{User: q.User, Publish: q.Publish, Subscribe: q.Subscribe, Expires: expires}
+	claims := usertoken.Claims{User: q.User, Subscribe: q.Subscribe, Expires: expires}
 	jwt, err := usertoken.Sign(s.secret, claims)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -85,15 +85,15 @@ func (s *core) recognizeUser(ctx context.Context, r *rule, jwt, keyID string) (*
 		return nil, err
 	}
 
-	t, err := issuer.token.ForUser(claims.User, claims.Publish, claims.Subscribe)
+	t, err := issuer.token.ForUser(claims.User, claims.Subscribe)
 	if errors.Is(err, access.ErrDenied) { // its text lists the issuer's filters
 		return nil, unauthenticated("the user token has a filter that its issuer can't grant: sign it with narrower ones")
 	} else if err != nil {
 		return nil, unauthenticated("the user token is %v", err)
 	}
 
-	// The call keeps the decoded claims, and a set of the filters for publishing.
-	if err := budget.From(ctx).ChargeMemory(int64(len(jwt)) + delivery.FiltersBytes(t.Publish)); err != nil {
+	// The call keeps the decoded claims.
+	if err := budget.From(ctx).ChargeMemory(int64(len(jwt))); err != nil {
 		return nil, err
 	}
 	return &Caller{core: s, token: t, validity: until, who: whoHas(t)}, nil
@@ -120,27 +120,38 @@ func hideIssuer(err error) error {
 	return err
 }
 
-// checkUserRead refuses an end user's read for a group. The right to publish to the group's name would otherwise
-// reveal the group's filters and positions.
-func (s *Caller) checkUserRead(q *api.SubscribeRequest) error {
-	if s.token.User() != "" && q.Slot.GetGroup() != "" {
-		return fmt.Errorf("%w: a user token can't read for a group", access.ErrDenied)
+// restrictUserRead refuses the parts of a read that are only for trusted callers. A condition is a program that the
+// node would have to compile and run, and slots belong to groups.
+func (s *Caller) restrictUserRead(q *api.SubscribeRequest) error {
+	switch {
+	case !s.endUser:
+		return nil
+	case q.Where != "":
+		return fmt.Errorf("%w: a user token can't search: leave out the condition, or search in your backend",
+			access.ErrDenied)
+	case q.Slot != nil:
+		return fmt.Errorf("%w: a user token can't read a slot of a group: use an ordinary token", access.ErrDenied)
 	}
+
+	// Clients offer reports with any token, but an end user can't call ReportHandled. They send none if they get no ID.
+	q.ReportHandled = false
 	return nil
 }
 
-// These texts replace those that can name nodes, addresses, files or quotas.
-const (
-	userUnavailable = "this node can't serve the request now: try again later, or at another node"
-	userUnknown     = "the request may or may not have taken effect: " +
-		"repeat a publish only with the same producer and number"
-)
+// errTooManyCalls looks like a rate quota, so that clients wait and try again.
+var errTooManyCalls = newError(Exhausted, api.ReasonQuota,
+	fmt.Sprintf("this user already has %d open calls at this node: "+
+		"close a subscription, or pass several filters to one", budget.MaxUserCalls),
+	map[string]string{api.RetryAfterKey: "1000"})
+
+// userUnavailable replaces the texts that can name nodes, addresses or files.
+const userUnavailable = "this node can't serve the request now: try again later, or at another node"
 
 // hideCluster must be deferred before finish. If the caller is an end user, it keeps only what programs need of an
 // error, unless the error is about the user's own request.
 func (s *Caller) hideCluster(err *error) {
 	e, ok := errors.AsType[*Error](*err)
-	if !ok || !s.endUser {
+	if !ok || !s.endUser || errors.Is(e, errTooManyCalls) {
 		return
 	}
 
@@ -150,8 +161,6 @@ func (s *Caller) hideCluster(err *error) {
 		return
 	case Exhausted:
 		hidden.Message = delivery.UnnamedQuota
-	case Unknown, Timeout, Canceled:
-		hidden.Message = userUnknown
 	}
 
 	hidden.Details = map[string]string{}
@@ -161,21 +170,4 @@ func (s *Caller) hideCluster(err *error) {
 		}
 	}
 	*err = hidden
-}
-
-// hideClusterInResult is like hideCluster, for the result of a batch. The error can be nil.
-func (s *Caller) hideClusterInResult(e *api.PublishError) {
-	if e == nil || !s.endUser {
-		return
-	}
-
-	switch e.Kind {
-	case api.PublishError_INVALID, api.PublishError_DENIED:
-	case api.PublishError_THROTTLED:
-		e.Message = delivery.UnnamedQuota
-	case api.PublishError_UNAVAILABLE:
-		e.Message = userUnavailable
-	default:
-		e.Message = userUnknown
-	}
 }

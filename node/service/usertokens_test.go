@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/verify"
@@ -41,9 +40,9 @@ func newUserRig(t *testing.T) userRig {
 	})))}
 }
 
-// issue returns a user token that reads a/x, and publishes to a/*.
+// issue returns a user token that reads a/x.
 func (r userRig) issue(user string) string {
-	q := &api.IssueUserTokenRequest{User: user, Publish: []string{"a/*"}, Subscribe: []string{"a/x"}}
+	q := &api.IssueUserTokenRequest{User: user, Subscribe: []string{"a/x"}}
 	return must.Get(IssueUserToken.Do(r.t.Context(), r.issuer, q)).Token
 }
 
@@ -83,14 +82,19 @@ func TestWhoIssuesUserTokens(t *testing.T) {
 	operator := r.token(r.root, "o", adminOf("**"))
 	reader := r.token(r.root, "s", &api.Rights{Subscribe: []string{"a/**"}})
 	must.Equal(t, tryWith(t.Context(), operator, "IssueUserToken", `{"user":"u","subscribe":["_audit"]}`), Denied)
-	must.Equal(t, tryWith(t.Context(), reader, "IssueUserToken", `{"user":"u","publish":["a/x"]}`), Denied)
+	must.Equal(t, tryWith(t.Context(), reader, "IssueUserToken", `{"user":"u","subscribe":["b/x"]}`), Denied)
+
+	for _, name := range []string{"", "*", "**", "bob*", "bob/inbox", "/"} {
+		q := &api.IssueUserTokenRequest{User: name, Subscribe: []string{"a/x"}}
+		r.refuses("the name "+name, errorOf(IssueUserToken.Do(t.Context(), reader, q)), "INVALID")
+	}
 
 	rooms := &api.IssueUserTokenRequest{User: "alice"}
 	for i := range 200 {
 		rooms.Subscribe = append(rooms.Subscribe, fmt.Sprintf("chat/rooms/%036d", i))
 	}
 	must.Get(r.authenticate(must.Get(IssueUserToken.Do(t.Context(), operator, rooms)).Token))
-	rooms.Publish = rooms.Subscribe
+	rooms.Subscribe = append(rooms.Subscribe, rooms.Subscribe...)
 	r.refuses("too many rooms", errorOf(IssueUserToken.Do(t.Context(), operator, rooms)), "INVALID")
 }
 
@@ -102,14 +106,15 @@ func TestUserTokensSignedOffline(t *testing.T) {
 	must.Get(r.authenticate(must.Get(usertoken.Sign(r.issuer.secret, valid))))
 
 	for what, edit := range map[string]func(*usertoken.Claims){
-		"reads more":       func(c *usertoken.Claims) { c.Subscribe = []string{"a/x", "*/x"} },
-		"publishes more":   func(c *usertoken.Claims) { c.Publish = []string{"**"} },
-		"a reserved topic": func(c *usertoken.Claims) { c.Publish = []string{"_retained/a/x"} },
-		"a bad filter":     func(c *usertoken.Claims) { c.Subscribe = []string{"a/**/x"} },
-		"no filter":        func(c *usertoken.Claims) { c.Subscribe = nil },
-		"a bad name":       func(c *usertoken.Claims) { c.User = "a\nb" },
-		"lasts too long":   func(c *usertoken.Claims) { c.Expires = now.Add(25 * time.Hour) },
-		"not valid yet":    func(c *usertoken.Claims) { c.NotBefore = now.Add(time.Hour) },
+		"reads more":         func(c *usertoken.Claims) { c.Subscribe = []string{"a/x", "*/x"} },
+		"a star as the name": func(c *usertoken.Claims) { c.User = "*" },
+		"a name with levels": func(c *usertoken.Claims) { c.User = "bob/inbox" },
+		"a reserved topic":   func(c *usertoken.Claims) { c.Subscribe = []string{"_retained/a/x"} },
+		"a bad filter":       func(c *usertoken.Claims) { c.Subscribe = []string{"a/**/x"} },
+		"no filter":          func(c *usertoken.Claims) { c.Subscribe = nil },
+		"a bad name":         func(c *usertoken.Claims) { c.User = "a\nb" },
+		"lasts too long":     func(c *usertoken.Claims) { c.Expires = now.Add(25 * time.Hour) },
+		"not valid yet":      func(c *usertoken.Claims) { c.NotBefore = now.Add(time.Hour) },
 	} {
 		claims := valid
 		edit(&claims)
@@ -143,10 +148,15 @@ func TestUserStaysWithinFilters(t *testing.T) {
 		{"Get", `{"topic":"a/y"}`},
 		{"Get", `{"topic":"a/y","at":{}}`},
 		{"Load", `{"topic":"a/y"}`},
-		{"ListTopics", `{"filters":["a/**"]}`},
-		{"Send", `{"messages":[{"topic":"a/x"},{"topic":"a/x/y"}]}`},
-		{"Send", `{"messages":[{"topic":"_retained/a/x"}]}`},
-		{"Send", `{"messages":[{"topic":"a/x","unchanged":{"filters":["a/y"]}}]}`},
+
+		// Even within its filters, a user has only plain reads.
+		{"Read", `{"filters":["a/x"],"where":"true"}`},
+		{"Read", `{"filters":["a/x"],"where":"true","backward":true}`},
+		{"Subscribe", `{"filters":["a/x"],"where":"true"}`},
+		{"Subscribe", `{"filters":["a/x"],"slot":{"count":1}}`},
+		{"ListTopics", `{"filters":["a/x"]}`},
+		{"Send", `{"messages":[{"topic":"a/x"}]}`},
+		{"OpenProducer", `{"producer":"p"}`},
 	} {
 		byUser, byIssuer := tryWith(t.Context(), alice, c.call, c.request), tryWith(t.Context(), r.issuer, c.call, c.request)
 		if byUser != Denied || byIssuer != "" {
@@ -154,7 +164,7 @@ func TestUserStaysWithinFilters(t *testing.T) {
 		}
 	}
 	must.Equal(t, tryWith(t.Context(), alice, "Read", fmt.Sprintf(`{"filters":["a/x"],"position":%q}`, forged)), Invalid)
-	must.Equal(t, r.outcomes(alice, servicetest.Batch("", "a/x/y")), "DENIED")
+	r.refuses("Publish", Publish.Do(t.Context(), alice, &oneBatch{batch: servicetest.Batch("", "a/x")}), "DENIED")
 
 	// These calls have no method in package api.
 	for _, call := range []Call{
@@ -175,7 +185,7 @@ func TestUserLearnsNoOtherNames(t *testing.T) {
 	r.Publish("", "a/x", "a/hidden")
 	alice := r.user("alice")
 
-	seen := fmt.Sprint(must.Get(open(r.rig, ListTopics, alice, &api.ListTopicsRequest{}).Recv()))
+	seen := ""
 	q := readOwn()
 	q.UntilTip = true
 	must.OK(t, Read.Do(t.Context(), alice, q, func(response *api.ReadResponse) error {
@@ -231,40 +241,26 @@ func TestUserTokenEnds(t *testing.T) {
 	}
 }
 
-func TestUsersHaveOwnIdentities(t *testing.T) {
+func TestUserIsListedWithoutReports(t *testing.T) {
 	r := newUserRig(t)
-	must.Get(ChangeSettings.Do(t.Context(), r.root, &api.ChangeSettingsRequest{RecordPublisher: new(true)}))
-	send := func(s *Caller) api.Outcome_Kind {
-		q := &api.SendRequest{Producer: "p", Number: 1, Messages: []*api.Message{{Topic: "a/x"}}}
-		return must.Get(Send.Do(t.Context(), s, q)).Acks[0].Outcome
-	}
-	const name = "a/l+i:c.é" // with all separators
-	for _, s := range []*Caller{r.issuer, r.user("bob"), r.user(name)} {
-		must.Equal(t, send(s), api.Outcome_STORED)
-	}
-	last := must.Get(Get.Do(t.Context(), r.root, &api.GetRequest{Topic: "a/x", Text: true}))
-	must.Equal(t, last.Headers[0].Text, fmt.Sprintf("user:%d:%s", r.issuer.token.ID, name))
-
-	// Neither another user's instance nor a new secret of the issuer disturbs a producer.
-	must.Get(OpenProducer.Do(t.Context(), r.user("bob"), &api.OpenProducerRequest{Producer: "p"}))
-	r.issuer = r.with(must.Get(RotateToken.Do(t.Context(), r.root, &api.TokenName{Name: issuerName})))
-	alice := r.user(name)
-	must.Equal(t, send(alice), api.Outcome_DUPLICATE)
-
 	q := readOwn()
 	q.ReportHandled = true
-	id := must.Get(open(r.rig, Read, alice, q).Recv()).Opened.GetSubscriptionId()
-	report := &api.ReportHandledRequest{SubscriptionId: id}
-	must.Get(ReportHandled.Do(t.Context(), r.user(name), report))
-	r.refuses("another user's report", errorOf(ReportHandled.Do(t.Context(), r.user("bob"), report)), "NOT_FOUND")
-	listed := must.Get(ListSubscriptions.Do(t.Context(), r.issuer, &api.ListSubscriptionsRequest{}))
-	must.Equal(t, listed.Subscriptions[0].Client, "token hidden-issuer (user "+name+")")
+	must.Equal(t, must.Get(open(r.rig, Read, r.user("alice"), q).Recv()).Opened.GetSubscriptionId(), "")
 
-	onBehalf := Credentials{Forwarded: true, OnBehalf: new(alice.token.Credential())}
-	forwarded := must.Get(r.service.Authenticate(t.Context(), onBehalf, GetProducer))
-	must.Equal(t, forwarded.token.Identity(), alice.token.Identity())
-	must.Equal(t, forwarded.token.Rights, access.Rights{})
-	must.Equal(t, try(t.Context(), forwarded, "GetEnd"), Denied)
+	listed := must.Get(ListSubscriptions.Do(t.Context(), r.issuer, &api.ListSubscriptionsRequest{}))
+	must.Equal(t, listed.Subscriptions[0].Client, "token hidden-issuer (user alice)")
+}
+
+// TestUserHasNoCredential checks what would stop a user if a call that writes or forwards were opened by mistake.
+func TestUserHasNoCredential(t *testing.T) {
+	r := newUserRig(t)
+	must.Equal(t, r.service.policy().Accepts(r.user("alice").token.Credential()), false)
+}
+
+func TestExpiredTokenGetsNoNewSecret(t *testing.T) {
+	r := newUserRig(t)
+	r.setTime(49 * time.Hour)
+	must.Equal(t, kindOf(errorOf(RotateToken.Do(t.Context(), r.root, &api.TokenName{Name: issuerName}))), Invalid)
 }
 
 // TestUserCannotKeepOthersOut fills a node's connections with those of one user.
@@ -315,15 +311,8 @@ func TestUsersShareQuotasOfIssuer(t *testing.T) {
 	alice, bob := r.user("alice"), r.user("bob")
 	r.Publish(strings.Repeat("x", 50_000), "a/x")
 	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{
-		Token: issuerName, Subscriptions: 1, StoredBytes: 1000, BytesPerSecond: 1, ReadBytesPerSecond: 1,
+		Token: issuerName, Subscriptions: 1, ReadBytesPerSecond: 1,
 	}))
-
-	must.Equal(t, r.outcomes(alice, servicetest.Batch(strings.Repeat("x", 50_000), "a/x")), "STORAGE_FULL")
-	p := &oneBatch{batch: servicetest.Batch("", "a/x")}
-	must.OK(t, Publish.Do(t.Context(), bob, p))
-	must.Equal(t, p.result.Error.GetMessage(), delivery.UnnamedQuota)
-	_, err := Send.Do(t.Context(), bob, &api.SendRequest{Messages: []*api.Message{{Topic: "a/x"}}})
-	r.refuses("a publish", err, api.ReasonQuota)
 
 	stream := open(r.rig, Subscribe, alice, readOwn())
 	throttled := ""

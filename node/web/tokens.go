@@ -73,6 +73,6 @@ func (x *exchange) issueUserToken() error {
 
 	// The service refuses a name that isn't UTF-8. Repairing it could give two users the same name.
 	return x.replyObject(unary(x, service.IssueUserToken, &api.IssueUserTokenRequest{
-		User: x.query.Get("user"), Publish: x.query["publish"], Subscribe: x.query["subscribe"], Ttl: api.Duration(ttl),
+		User: x.query.Get("user"), Subscribe: x.query["subscribe"], Ttl: api.Duration(ttl),
 	}))
 }

@@ -20,10 +20,9 @@ class UserToken:
     expires: datetime
 
 
-def issue(cluster: Cluster, user: str, publish: Filters, subscribe: Filters, ttl: float) -> Steps[UserToken]:
-    query = [("user", user)]
-    for right, filters in ("publish", publish), ("subscribe", subscribe):
-        query += [(right, f) for f in ([filters] if isinstance(filters, str) else filters)]
+def issue(cluster: Cluster, user: str, subscribe: Filters, ttl: float) -> Steps[UserToken]:
+    filters = [subscribe] if isinstance(subscribe, str) else subscribe
+    query = [("user", user)] + [("subscribe", f) for f in filters]
     if not all(isinstance(value, str) for _, value in query):  # None must not become the user "None"
         raise InvalidError("the user and each filter must be a str")
     if not isinstance(ttl, int | float):

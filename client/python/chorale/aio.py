@@ -299,14 +299,12 @@ class Client:
         """
         return await self._call(self._appender.append(topic, version, messages))
 
-    async def issue_user_token(
-        self, user: str, *, publish: Filters = (), subscribe: Filters = (), ttl: float = 900
-    ) -> UserToken:
-        """Return a token that gives an end user some of this client's rights, for `ttl` seconds (at most a day).
+    async def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
+        """Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
 
         Raise DeniedError if the client lacks one of the rights, or doesn't use the secret of a token.
         """
-        return await self._call(issue(self._cluster, user, publish, subscribe, ttl))
+        return await self._call(issue(self._cluster, user, subscribe, ttl))
 
     async def last_number(self, producer: str) -> int:
         """Return the last number that a producer has used, or 0."""

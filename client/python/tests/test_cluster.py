@@ -68,7 +68,7 @@ class ClusterTest(unittest.TestCase):
         self.assertRaises(chorale.InvalidError, backend.issue_user_token, None, subscribe="users/a")
 
         def token():
-            return backend.issue_user_token("alice", publish="users/a", subscribe=["users/a"], ttl=1).token
+            return backend.issue_user_token("alice", subscribe=["users/a"], ttl=1).token
 
         # With one address, the client tries to discover the others. Another test has killed a node.
         backend.get("users/a")
@@ -76,13 +76,13 @@ class ClusterTest(unittest.TestCase):
         alice = self.enterContext(chorale.dial(running, token=token, connect_timeout=120))
         self.assertRaises(chorale.DeniedError, alice.get, "users/b")
         messages = self.enterContext(alice.subscribe("users/a"))
-        first = alice.append("users/a", 0, "one")
+        first = backend.append("users/a", 0, "one")
         self.assertEqual(next(messages).seq, first)
 
         # Without a function, a subscription ends at the expiry. By then, that of the other one has passed too.
         with chorale.dial(*NODES, token=token(), connect_timeout=120) as fixed, self.assertRaises(chorale.DeniedError):
             list(fixed.subscribe("users/a"))
-        self.assertEqual(alice.append("users/a", first, "two"), next(messages).seq)
+        self.assertEqual(backend.append("users/a", first, "two"), next(messages).seq)
 
     def test_entity_with_competing_tasks(self):
         async def count(c):

@@ -56,9 +56,7 @@ export interface TopicStats {
 
 export interface UserTokenOptions extends Abortable {
   /** What the user may read. */
-  subscribe?: Filters;
-  /** Where the user may publish. */
-  publish?: Filters;
+  subscribe: Filters;
   /** How long the token is valid. The default is 15 minutes, and the limit is 24 hours. */
   ttlMs?: number;
 }
@@ -202,13 +200,13 @@ export class Client {
     await new Member(this.#cluster, {name: group, handler, options}, filters).run();
   }
 
-  /** Returns a short-lived token for an end user, with a part of this client's rights. Call it in your backend. */
+  /** Returns a short-lived token with which an end user can only read. Call it in your backend. */
   async issueUserToken(user: string, options: UserTokenOptions): Promise<UserToken> {
-    checkFields(options, ["subscribe", "publish", "ttlMs", "signal"]);
-    const {subscribe, publish, ttlMs, signal} = options;
+    checkFields(options, ["subscribe", "ttlMs", "signal"]);
+    const {subscribe, ttlMs, signal} = options;
     checkPositive({ttlMs});
 
-    const query = {user, subscribe, publish, ttl: ttlMs && `${ttlMs}ms`};
+    const query = {user, subscribe, ttl: ttlMs && `${ttlMs}ms`};
     const issued = await this.#cluster.ask({path: "user-tokens", query, body: "", signal});
     return {token: issued.token, expireTime: new Date(issued.expire_time)};
   }

@@ -53,6 +53,7 @@ type Budget struct {
 
 	charged                atomic.Int64 // bytes of all owners but the other nodes
 	unauthenticated, peers *account
+	users                  userCalls
 
 	// These throttles are for unauthenticated callers. Those from a familiar host begin at regulars. So a flood from many
 	// addresses doesn't delay other nodes and regular clients when they reconnect.
@@ -76,6 +77,7 @@ func New(l Limits, log hclog.Logger) *Budget {
 		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
 		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, tenants: map[accountKey]*account{},
 	}
+	b.users.open = map[user]int{}
 	b.unauthenticated, b.peers = newAccount(), newAccount()
 	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
 	for _, r := range Reasons {

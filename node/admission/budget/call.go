@@ -23,6 +23,7 @@ type Call struct {
 
 	// All other fields are guarded by conn.mu.
 	owner      *Owner // nil before Identify, and for another node
+	user       *user  // nil unless AdmitUser has counted the call
 	identified bool   // the credentials were accepted
 	public     bool   // the call needs no credentials, as a health check doesn't
 
@@ -116,6 +117,10 @@ func (k *Call) finish() {
 	}
 	if k.public {
 		c.public--
+	}
+	if k.user != nil {
+		c.budget.users.add(*k.user, -1)
+		k.user = nil
 	}
 
 	if k.after != nil {

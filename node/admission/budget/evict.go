@@ -194,10 +194,6 @@ func rankUsers(list []candidate, why Reason) {
 		step = connectionStep
 	}
 
-	type user struct {
-		issuer uint64
-		name   string
-	}
 	held := map[user]int64{}
 	sortByRank(list)
 	for i, c := range list {

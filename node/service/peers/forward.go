@@ -55,7 +55,7 @@ func (p *Peers) Submit(
 
 	// Copy the batch first. Once it is registered, a failing stream can call done at any time, and the caller
 	// then reuses the batch.
-	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), TokenID: uint64(by.ID), TokenHash: by.Hash}
+	frame := &api.BatchFrame{Batch: mem.Copy(batch, api.Buffers), Credential: by.Encode()}
 	defer frame.Release()
 
 	s, ok := n.stream, false

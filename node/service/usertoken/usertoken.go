@@ -40,8 +40,8 @@ const (
 
 // Claims is what an issuer says about a user.
 type Claims struct {
-	User               string
-	Publish, Subscribe []string // filters
+	User      string
+	Subscribe []string // filters
 	// NotBefore is zero if the token is valid at once. A JWT has both times in whole seconds, rounded down.
 	NotBefore, Expires time.Time
 }
@@ -49,7 +49,6 @@ type Claims struct {
 // payload is the encoded form of Claims.
 type payload struct {
 	User      string   `json:"sub"`
-	Publish   []string `json:"publish,omitempty"`
 	Subscribe []string `json:"subscribe,omitempty"`
 	NotBefore seconds  `json:"nbf,omitempty"`
 	Expires   seconds  `json:"exp"`
@@ -57,7 +56,7 @@ type payload struct {
 
 // knownClaims has those of payload, and those that libraries add and that restrict nothing. Other claims are refused,
 // because their issuer expects an effect that they wouldn't have.
-var knownClaims = []string{"sub", "publish", "subscribe", "nbf", "exp", "iat", "iss", "jti"}
+var knownClaims = []string{"sub", "subscribe", "nbf", "exp", "iat", "iss", "jti"}
 
 // seconds is a time since 1970 UTC.
 type seconds int64
@@ -95,7 +94,6 @@ func Sign(secret string, c Claims) (string, error) {
 
 	encoded, err := json.Marshal(payload{
 		User:      c.User,
-		Publish:   c.Publish,
 		Subscribe: c.Subscribe,
 		NotBefore: seconds(max(c.NotBefore.Unix(), 0)),
 		Expires:   seconds(c.Expires.Unix()),
@@ -177,7 +175,11 @@ func parseClaims(encoded []byte) (Claims, error) {
 	var p payload
 	if json.Unmarshal(encoded, &all) != nil || json.Unmarshal(encoded, &p) != nil || p.User == "" || p.Expires == 0 {
 		return Claims{}, errors.New("the claims of the user token are malformed: " +
-			"want a string in sub, seconds since 1970 in exp, and lists of filters in publish and subscribe")
+			"want a string in sub, seconds since 1970 in exp, and a list of filters in subscribe")
+	}
+	if _, found := all["publish"]; found {
+		return Claims{}, errors.New("the user token has the claim publish, but end users can only read: " +
+			"sign it without that claim, and publish through your backend")
 	}
 	for name := range all {
 		if !slices.Contains(knownClaims, name) {
@@ -186,7 +188,7 @@ func parseClaims(encoded []byte) (Claims, error) {
 		}
 	}
 
-	c := Claims{User: p.User, Publish: p.Publish, Subscribe: p.Subscribe, Expires: time.Unix(int64(p.Expires), 0)}
+	c := Claims{User: p.User, Subscribe: p.Subscribe, Expires: time.Unix(int64(p.Expires), 0)}
 	if p.NotBefore != 0 {
 		c.NotBefore = time.Unix(int64(p.NotBefore), 0)
 	}

@@ -89,7 +89,8 @@ func refused() map[string]string {
 		"admin":           byIssuer(`{"sub":"alice","exp":1,"admin":["**"]}`),
 		"operate":         byIssuer(`{"sub":"alice","exp":1,"operate":true}`),
 		"too many bytes":  byIssuer(claims + strings.Repeat(" ", MaxBytes)),
-		"a single filter": byIssuer(`{"sub":"alice","exp":1,"publish":"a"}`),
+		"a single filter": byIssuer(`{"sub":"alice","exp":1,"subscribe":"a"}`),
+		"publish":         byIssuer(`{"sub":"alice","exp":1,"subscribe":["a"],"publish":["a"]}`),
 	}
 }
 

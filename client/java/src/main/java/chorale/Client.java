@@ -185,12 +185,12 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Returns a token with which an end user can subscribe and publish within these filters. It never has more rights
+     * Returns a token with which an end user can only read, within these filters. It never has more rights
      * than this client's token, and ends with it. The ttl can be up to 24 hours.
      */
-    public UserToken issueUserToken(String user, List<String> subscribe, List<String> publish, Duration ttl) {
+    public UserToken issueUserToken(String user, List<String> subscribe, Duration ttl) {
         Json issued = cluster.ask(new Request("POST", "user-tokens").with("user", user).with("subscribe", subscribe)
-                .with("publish", publish).with("ttl", ttl.toMillis() + "ms"));
+                .with("ttl", ttl.toMillis() + "ms"));
         return new UserToken(issued.text("token"), Instant.parse(issued.text("expire_time")));
     }
 

@@ -116,17 +116,17 @@ class ClientTest extends RealCluster {
         var issued = new AtomicInteger();
         Callable<String> issue = () -> {
             Duration ttl = Duration.ofSeconds(issued.incrementAndGet() == 1 ? 2 : 600);
-            return client.issueUserToken("alice", room, room, ttl).token();
+            return client.issueUserToken("alice", room, ttl).token();
         };
 
         try (Client alice = Client.dial(options().token(issue))) {
-            alice.publish(message("room", "before"));
+            client.publish(message("room", "before"));
             Iterator<Delivery> messages = alice.subscribe(room.get(0)).messages().iterator();
             var reader = Background.start(() -> List.of(messages.next(), messages.next()));
             Background.awaitThat(() -> issued.get() == 2 || reader.future().isDone());
 
-            var denied = alice.publishAsync(message("other", ""));
-            alice.publish(message("room", "after"));
+            var denied = alice.publishAsync(message("room", ""));
+            client.publish(message("room", "after"));
             Background.assertFails(DeniedException.class, denied);
             assertEquals(List.of("before", "after"), texts(reader.get()));
         }
