@@ -40,7 +40,6 @@ async function run() {
   if (status !== 0) throw new Error("Can't build the client. It needs TypeScript 4.8 or later.");
 
   const nodes = await startCluster();
-  await post(`${nodes[0]}/v1/settings?record_publisher=true`);
   const {secret} = await post(`${nodes[0]}/v1/tokens/chat?admin=chat/**`);
   await addHistory(nodes, secret);
   console.log(`The cluster's console is at ${nodes[0]}/`);
@@ -80,19 +79,15 @@ async function post(url) {
 async function addHistory(nodes, secret) {
   const {dial} = await import(join(directory, "node_modules/chorale/dist/node.js"));
   const backend = dial(nodes, {token: secret});
-  async function signIn(user) {
-    const {token} = await backend.issueUserToken(user, {publish: "chat/**"});
-    return dial(nodes, {token});
-  }
-  const [alice, bob, carol] = await Promise.all(["alice", "bob", "carol"].map(signIn));
+  const say = (author, topic, text) => backend.publish(topic, JSON.stringify({author, text}));
 
-  await Promise.all(Array.from({length: 120}, (_, i) => carol.publish("chat/1", `Counting sheep: ${i + 1}`)));
-  await bob.publish("chat/1", "Good morning! Did I miss anything?");
-  await alice.publish("chat/1", "Only 120 sheep. Scroll up, they are all still there.");
-  await carol.publish("chat/1", "Sorry, I couldn't sleep. Coffee at ten?");
-  await alice.publish("chat/1", "Count me in.");
-  await alice.publish("chat/2", "The lake or the ridge on Saturday?");
-  await bob.publish("chat/2", "The ridge, if it stays dry.");
-  await carol.publish("chat/3", "Can Alice read this?");
-  await bob.publish("chat/3", "No, her token doesn't have this topic.");
+  await Promise.all(Array.from({length: 120}, (_, i) => say("carol", "chat/1", `Counting sheep: ${i + 1}`)));
+  await say("bob", "chat/1", "Good morning! Did I miss anything?");
+  await say("alice", "chat/1", "Only 120 sheep. Scroll up, they are all still there.");
+  await say("carol", "chat/1", "Sorry, I couldn't sleep. Coffee at ten?");
+  await say("alice", "chat/1", "Count me in.");
+  await say("alice", "chat/2", "The lake or the ridge on Saturday?");
+  await say("bob", "chat/2", "The ridge, if it stays dry.");
+  await say("carol", "chat/3", "Can Alice read this?");
+  await say("bob", "chat/3", "No, her token doesn't have this topic.");
 }

@@ -1,25 +1,22 @@
 // The chat's backend. It decides who is in which conversation, and gives each user a token for just those topics.
-// Messages don't pass through it: the page talks to the nodes.
+// The page reads from the nodes with that token, but it posts its messages here.
 
 import {readdirSync, readFileSync} from "node:fs";
 import {createServer} from "node:http";
 import {createRequire} from "node:module";
 import {dirname, extname, join} from "node:path";
+import {text as readText} from "node:stream/consumers";
 import {fileURLToPath} from "node:url";
 
-import {dial} from "chorale";
+import {dial, FencedError, ProducerError, RefusedError} from "chorale";
 
 const {CHAT_NODES, CHORALE_TOKEN, CHAT_TOKEN_SECONDS = 300, PORT = 3000} = process.env;
 if (!CHAT_NODES || !CHORALE_TOKEN) throw new Error("set CHAT_NODES and CHORALE_TOKEN: see README.md");
 const nodes = CHAT_NODES.split(",");
 const ttlMs = CHAT_TOKEN_SECONDS * 1000;
+const maxTextBytes = 8000;
 
 const client = dial(nodes, {token: CHORALE_TOKEN});
-
-// Pages need the ID of our token to check authors. It comes first in its own list, unless it is an operator's.
-const {tokens} = await callApi("GET", "tokens");
-if (tokens.some(({rights}) => rights.admin.includes("**"))) throw new Error("use a token for chat/**: see README.md");
-const issuer = tokens[0];
 
 // DEMO DATA: keep this in your database.
 const conversations = new Set([
@@ -37,16 +34,31 @@ function authenticate(request) {
 async function answer(request, url) {
   const user = authenticate(request);
   if (!user) return [401, {error: "you aren't signed in"}];
+
+  const mayBeTooLong = request.headers["transfer-encoding"] || request.headers["content-length"] > maxTextBytes;
+  if (mayBeTooLong) return [413, {error: `a message can have ${maxTextBytes} bytes`}];
+  const text = await readText(request);
   const own = [...conversations].filter(({members}) => members.includes(user));
 
   switch (`${request.method} ${url.pathname}`) {
     case "GET /api/session":
-      return [200, {user, nodes, issuerId: issuer.id, conversations: own}];
+      return [200, {user, nodes, conversations: own}];
 
     case "POST /api/token": {
       if (own.length === 0) return [403, {error: "you aren't in any conversation"}];
       const topics = own.map(({topic}) => topic);
-      return [200, await client.issueUserToken(user, {subscribe: topics, publish: topics, ttlMs})];
+      return [200, await client.issueUserToken(user, {subscribe: topics, ttlMs})];
+    }
+
+    case "POST /api/message": {
+      const conversation = own.find(({topic}) => topic === url.searchParams.get("topic"));
+      if (!conversation) return [403, {error: "you aren't in this conversation"}];
+
+      // Limit each user's rate here, and check the content.
+      const {sender = "", number = ""} = Object.fromEntries(url.searchParams);
+      const wellFormed = /^[\w-]{1,64}$/.test(sender) && /^[1-9]\d{0,14}$/.test(number);
+      if (!wellFormed) return [400, {error: "the message needs a sender and a number"}];
+      return post(conversation.topic, {author: user, text}, sender, BigInt(number));
     }
 
     case "DELETE /api/conversation": {
@@ -59,20 +71,37 @@ async function answer(request, url) {
   return [404, {error: "unknown path"}];
 }
 
-async function erase(conversation) {
-  const eraseTopic = () => callApi("POST", `deletions?erase=true&filter=${encodeURIComponent(conversation.topic)}`);
+const pendingPosts = new Set();
 
-  // Remove it from the list first, because pages ask for the list as soon as they learn of the erasure.
+// Stores a message once, however often the page sends it. A retry has the same sender and number, and the cluster
+// remembers the numbers of each producer. So this also works if the backend has restarted in between.
+async function post(topic, content, sender, number) {
+  const producer = `${encodeURIComponent(content.author)}/${sender}`; // so that nobody can use another user's numbers
+  const stored = client.publisher({producer, firstNumber: number}).publish({topic, payload: JSON.stringify(content)});
+
+  pendingPosts.add(stored);
+  try {
+    await stored;
+    return [200, {}];
+  } catch (error) {
+    const wrongNumber = error instanceof ProducerError && !(error instanceof FencedError); // two attempts can overlap
+    if (wrongNumber || error instanceof RefusedError) return [409, {error: `the message was refused (${error.code})`}];
+    throw error; // the page tries again
+  } finally {
+    pendingPosts.delete(stored);
+  }
+}
+
+async function erase(conversation) {
+  // Remove it from the list first. That stops new posts, and pages ask for the list as soon as they see the erasure.
   conversations.delete(conversation);
   try {
-    await eraseTopic();
+    await Promise.allSettled(pendingPosts);
+    await callApi("POST", `deletions?erase=true&filter=${encodeURIComponent(conversation.topic)}`);
   } catch (error) {
     conversations.add(conversation); // so that the user can try again
     throw error;
   }
-
-  // The members' tokens can still publish to the topic. Erase it again a minute after they have expired.
-  setTimeout(() => eraseTopic().catch(console.error), ttlMs + 60_000);
 }
 
 // Calls the HTTP API, because the client has no methods for administration. It tries each node once.

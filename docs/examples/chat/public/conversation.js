@@ -1,5 +1,4 @@
-import {callBackend} from "./backend.js";
-import {UncertainError} from "./chorale/index.js";
+import {callBackend, Sender} from "./backend.js";
 
 const pageSize = 50;
 const timeFormat = new Intl.DateTimeFormat(undefined, {dateStyle: "medium", timeStyle: "short"});
@@ -11,6 +10,7 @@ export class Conversation {
   constructor({topic, title, members}, session) {
     this.topic = topic;
     this.session = session;
+    this.sender = new Sender(topic);
 
     this.link = Object.assign(document.createElement("a"), {href: `#${topic}`, textContent: title});
     document.querySelector("nav").append(this.link);
@@ -68,12 +68,11 @@ export class Conversation {
     this.report("");
 
     try {
-      await this.client.publish(this.topic, input.value); // retries on other nodes, and stores it only once
+      await this.sender.post(input.value);
       input.value = "";
       this.$(".scroller").scrollTop = 0; // the bottom; see chat.css
     } catch (error) {
-      const uncertain = error instanceof UncertainError;
-      this.report(uncertain ? "This may have been sent. Check before you repeat it." : `Not sent: ${error.message}`);
+      this.report(error.message);
     }
     input.readOnly = false;
     this.$(".send").textContent = "Send";
@@ -90,17 +89,13 @@ export class Conversation {
   }
 
   render(message) {
-    // A user can put anything into a payload, but only the cluster sets the publisher. Check the issuer in it, because
-    // another token could issue user tokens with the same names.
-    const prefix = `user:${this.session.issuerId}:`;
-    const author = message.publisher?.startsWith(prefix) ? message.publisher.slice(prefix.length) : "(unknown)";
+    const {author, text} = JSON.parse(new TextDecoder().decode(message.payload)); // only the backend writes these
 
     const article = fromTemplate("message");
     article.classList.toggle("own", author === this.session.user);
     article.querySelector("b").textContent = author;
     article.querySelector("time").textContent = timeFormat.format(message.time);
-    // message.text() throws for invalid UTF-8, so one member could break the page for all.
-    article.querySelector("p").textContent = new TextDecoder().decode(message.payload);
+    article.querySelector("p").textContent = text;
     return article;
   }
 

@@ -68,8 +68,6 @@ func newChat(t *testing.T) *chat {
 	_, port, _ := net.SplitHostPort(addresses[0])
 
 	c := &chat{cluster: startEmptyCluster(t, "--http-origins", origin)}
-	_, err = admin.New(c.client).ChangeSettings(t.Context(), admin.Settings{RecordPublisher: admin.On})
-	must.OK(t, err)
 	_, secret, err := c.CreateToken(t.Context(), "chat/**")
 	must.OK(t, err)
 
@@ -117,8 +115,8 @@ func (c *chat) pageBack(u *chatUser) {
 
 func (c *chat) paging(t *testing.T) {
 	for i := range 110 {
-		c.send(t, "chat/1", fmt.Sprint(i))
-		c.general = append(c.general, fmt.Sprint("(unknown): ", i))
+		c.send(t, "chat/1", fmt.Sprintf(`{"author":"carol","text":"%d"}`, i))
+		c.general = append(c.general, fmt.Sprint("carol: ", i))
 	}
 	must.OK(t, c.publisher.Flush(t.Context()))
 	c.awaitEverywhere(t)
@@ -151,7 +149,10 @@ func (c *chat) hostileUser(t *testing.T) {
 	for _, call := range []string{
 		`client.page("chat/3")`,
 		`client.page("chat/**")`,
-		`client.publish("chat/3", "What is it?")`,
+		`client.publish("chat/1", "past the backend")`,
+		`callBackend("POST", "message?topic=chat/3&sender=s&number=1", "What is it?")`,
+		`callBackend("POST", "message?topic=chat/1&sender=s&number=1", "x".repeat(8001))`,
+		`callBackend("POST", "message?topic=chat/1&sender=s&number=7", "a gap")`,
 		`callBackend("DELETE", "conversation?topic=chat/3")`,
 		`callBackend("DELETE", "conversation?topic=chat/**")`,
 	} {
@@ -164,20 +165,15 @@ func (c *chat) hostileUser(t *testing.T) {
 	c.expect("bob: " + markup)
 	c.alice.seeOnScreen(markup)
 
-	_, otherSecret, err := c.CreateToken(t.Context(), "chat/**")
-	must.OK(t, err)
-	for _, call := range []string{
-		`client.publish("chat/1", new Uint8Array([255]))`,
-		`callBackend("GET", "session").then(({issuerId}) =>
-			client.publish("chat/1", "forged header", {headers: {"chorale-publisher": "user:" + issuerId + ":alice"}}))`,
-		fmt.Sprintf(`dial(nodes, {token: %q}).issueUserToken("alice", {publish: "chat/1"}).then(({token}) =>
-			dial(nodes, {token}).publish("chat/1", "other issuer"))`, otherSecret),
-	} {
-		if got := c.bob.try(call); got != "ok" {
-			t.Fatalf("%s: %s", call, got)
-		}
+	// Bob can neither take Alice's numbers, nor break her page, nor pose as her.
+	post := func(u *chatUser, number int, body string) {
+		call := fmt.Sprintf(`callBackend("POST", "message?topic=chat/1&sender=same&number=%d", %s)`, number, body)
+		must.Equal(t, u.try(call), "ok")
 	}
-	c.expect("bob: \uFFFD", "bob: forged header", "(unknown): other issuer")
+	post(c.bob, 1, `new Uint8Array([255])`)
+	post(c.bob, 2, `'","author":"alice'`)
+	post(c.alice, 1, `"my own number"`)
+	c.expect("bob: \uFFFD", `bob: ","author":"alice`, "alice: my own number")
 }
 
 func (c *chat) refusedMessage(t *testing.T) {
@@ -209,7 +205,8 @@ func (c *chat) hiddenTab(t *testing.T) {
 	c.expect("alice: Are you there?")
 }
 
-// killedNode kills Alice's node after it has stored her message, and drops the answer. So the page must send it again.
+// killedNode drops the answer to a stored message, so the page must send it again. Before that, it kills Alice's node
+// and restarts the backend.
 func (c *chat) killedNode(t *testing.T) {
 	c.alice.MustEval(`() => {
 		statuses.clear();
@@ -227,6 +224,7 @@ func (c *chat) killedNode(t *testing.T) {
 	n := c.alice.node(c.cluster)
 	must.OK(t, n.Kill())
 	c.expectFailover(n)
+	c.restartBackend("3600")
 	c.alice.MustEval(`() => dropAnswer()`)
 	c.alice.say("after the kill")
 	c.expect("alice: before the kill", "alice: after the kill")
@@ -235,9 +233,9 @@ func (c *chat) killedNode(t *testing.T) {
 	c.awaitEverywhere(t)
 }
 
-// frozenNode lets Alice send to a frozen node. When that node continues, it still has her first attempt.
+// frozenNode lets Alice send while the node that she reads from is frozen.
 func (c *chat) frozenNode(t *testing.T) {
-	c.alice.load("?user=alice") // a new client reads and publishes on the same node
+	c.alice.load("?user=alice")
 	c.pageBack(c.alice)
 	c.alice.say("before the freeze")
 	c.expect("alice: before the freeze")
