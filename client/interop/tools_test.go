@@ -13,6 +13,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"regexp"
@@ -40,13 +42,12 @@ var tools = map[string]string{
 		-d '{"filters":["t/**"],"after_seq":'$AFTER'}' $API chorale.v1.Messages/Read`,
 	"chromium": `chromium --headless --no-sandbox --enable-logging=stderr --remote-debugging-port=0 --user-data-dir=$PROFILE \
 		--no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' --disable-background-networking \
-		--ignore-certificate-errors-spki-list=$KEYS "$PAGE/?$HTTP#$CHORALE_TOKEN"`,
+		--ignore-certificate-errors-spki-list=$KEYS "$PAGE/#$CHORALE_TOKEN"`,
 }
 
 const page = `<!doctype html><script type="module">
-const api = "https://" + location.search.slice(1) + "/v1", token = location.hash.slice(1);
-await fetch(api + "/session", {method: "POST", credentials: "include", body: JSON.stringify({token})});
-new EventSource(api + "/messages?filter=t/**", {withCredentials: true}).onmessage = (e) => console.log(e.data);
+await fetch("/v1/session", {method: "POST", body: JSON.stringify({token: location.hash.slice(1)})});
+new EventSource("/v1/messages?filter=t/**").onmessage = (e) => console.log(e.data);
 </script>`
 
 // messageSeq finds the seq of a message in the output of a tool.
@@ -100,6 +101,24 @@ func pin(c *x509.Certificate) string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
+// startSite serves the page and a node's API from one origin, as the cookie requires.
+func startSite(t *testing.T, node, caFile string) *httptest.Server {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(must.Get(os.ReadFile(caFile)))
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "https", Host: node})
+	proxy.Transport = &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}
+	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) {
+		panic(http.ErrAbortHandler) // status 502 would stop EventSource
+	}
+
+	mux := http.NewServeMux()
+	mux.Handle("/v1/", proxy)
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, page) })
+	site := httptest.NewTLSServer(mux)
+	t.Cleanup(site.Close)
+	return site
+}
+
 // TestTools kills the node that the tools read from. Each tool must get every message once, in order.
 func TestTools(t *testing.T) {
 	if !*runTools {
@@ -109,22 +128,13 @@ func TestTools(t *testing.T) {
 	defer running.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
-	site := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		io.WriteString(w, page)
-	}))
-	t.Cleanup(site.Close)
-	cluster, env := startCluster(ctx, t, "--http-origins", site.URL)
+	cluster, env := startCluster(ctx, t)
 	first := cluster.Nodes[0]
 	second := cluster.Nodes[1]
-	keys := pin(site.Certificate())
-	for _, n := range cluster.Nodes {
-		files := cluster.Certs.Files(n.Name)
-		pair, err := tls.LoadX509KeyPair(files.Cert, files.Key)
-		must.OK(t, err)
-		keys += "," + pin(pair.Leaf)
-	}
-	env = append(env, "HTTP="+balance(t, first.HTTP, second.HTTP), "API="+balance(t, first.API, second.API),
-		"PAGE="+site.URL, "KEYS="+keys, "PROFILE="+t.TempDir())
+	balanced := balance(t, first.HTTP, second.HTTP)
+	site := startSite(t, balanced, cluster.Certs.Files(first.Name).CA)
+	env = append(env, "HTTP="+balanced, "API="+balance(t, first.API, second.API),
+		"PAGE="+site.URL, "KEYS="+pin(site.Certificate()), "PROFILE="+t.TempDir())
 	received := map[string]chan string{}
 	for name, script := range tools {
 		_, err := exec.LookPath(name)

@@ -16,7 +16,7 @@ import (
 
 // Site says how browsers and proxies reach the API. The zero value allows only the node's own pages and names.
 type Site struct {
-	// Origins lists the web sites whose pages may use the API. Each must pass CheckOrigin.
+	// Origins lists the web sites whose pages may use the API, with a token of their own. Each must pass CheckOrigin.
 	Origins []string
 	// LocalOrigins also allows all pages from the browser's own machine, such as http://localhost:5173.
 	LocalOrigins bool
@@ -57,6 +57,10 @@ func (x *exchange) guard() (answered bool, err error) {
 	h := x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
+	if setsCookie(x.r) && fromOtherOrigin(x.r) {
+		return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
+			"only pages of the node's own origin can sign in or out: send a token in the header Authorization instead")
+	}
 	if !x.allowsOrigin(origin) {
 		if preflight || (http.NewCrossOriginProtection().Check(x.r) != nil && !x.originIsProxy()) {
 			return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
@@ -66,7 +70,6 @@ func (x *exchange) guard() (answered bool, err error) {
 	}
 
 	h.Set("Access-Control-Allow-Origin", origin)
-	h.Set("Access-Control-Allow-Credentials", "true")
 	h.Set("Access-Control-Expose-Headers", "Retry-After, Chorale-Cluster, "+nextNumberHeader)
 	if preflight {
 		h.Set("Access-Control-Allow-Methods", "GET, POST, DELETE")
@@ -75,6 +78,24 @@ func (x *exchange) guard() (answered bool, err error) {
 		x.w.WriteHeader(http.StatusNoContent)
 	}
 	return preflight, nil
+}
+
+// fromOtherOrigin reports whether a browser has sent a request for a page of another origin, even an allowed one.
+// Without TLS, a plain GET can lack both headers. But it changes nothing, and the page can't read its response.
+func fromOtherOrigin(r *http.Request) bool {
+	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
+		return site != "same-origin" && site != "none" // "none" means that the user has typed the URL
+	}
+
+	origin := r.Header.Get("Origin")
+	_, host, _ := strings.Cut(origin, "://")
+	return origin != "" && !strings.EqualFold(host, r.Host) && !(&exchange{r: r}).originIsProxy()
+}
+
+// setsCookie reports whether a request begins or ends a session.
+func setsCookie(r *http.Request) bool {
+	changes := r.Method == http.MethodPost || r.Method == http.MethodDelete
+	return changes && (r.URL.Path == "/v1/session" || r.URL.Path == "/v1/login")
 }
 
 // CheckWebSocket returns an error if a request for a WebSocket comes from a page of another web site. Browsers leave

@@ -59,7 +59,7 @@ func (x *exchange) forwarded(key string) string {
 
 // originIsProxy reports whether the request comes from a page that the proxy in front has served. It matters
 // without TLS, where browsers send no Sec-Fetch-Site. Pages of other sites can't add X-Forwarded-Host, because that
-// needs a preflight request.
+// needs a preflight request. Even an allowed site can't send it with a cookie, because no preflight allows credentials.
 func (x *exchange) originIsProxy() bool {
 	_, host, _ := strings.Cut(x.r.Header.Get("Origin"), "://")
 	return host != "" && host == x.forwarded("X-Forwarded-Host") && x.r.Header.Get("Sec-Fetch-Site") == ""

@@ -3,6 +3,7 @@ package web
 import (
 	"encoding/json"
 	"fmt"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"sync"
@@ -29,14 +30,48 @@ func (s site) cookieFrom(request, pattern string, headers ...string) (header, bo
 	return header, s.finish(r, pattern)
 }
 
+func TestOnlyOwnOriginUsesCookieAndCertificate(t *testing.T) {
+	for _, c := range []struct {
+		fetchSite, origin, proxy string
+		counts                   bool
+	}{
+		{"", "", "", true},
+		{"none", "", "", true},
+		{"same-origin", "https://proxy.example", "", true},
+		{"", "https://node.example", "", true},
+		{"", "http://proxy.example", "proxy.example", true},
+
+		{"same-site", "", "", false},
+		{"same-site", "https://app.example", "app.example", false},
+		{"cross-site", friend, "", false},
+		{"", friend, "proxy.example", false},
+		{"", "https://node.example:3000", "", false},
+		{"", "null", "", false},
+	} {
+		r := httptest.NewRequest("GET", "https://node.example/v1/tokens", nil)
+		r.Header.Set("Cookie", "chorale_token=session")
+		r.Header.Set("Sec-Fetch-Site", c.fetchSite)
+		r.Header.Set("Origin", c.origin)
+		r.Header.Set("X-Forwarded-Host", c.proxy)
+		if got := credentialsOf(r); (got.Authorization != "") != c.counts || (got.TLS != nil) != c.counts {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+
+		r.Header.Set("Authorization", "Bearer own")
+		if got := credentialsOf(r); got.Authorization != "Bearer own" {
+			t.Errorf("%+v with a token: got %+v", c, got)
+		}
+	}
+}
+
 func TestSessionCookie(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	secret := regexp.MustCompile(`chorale_\w+`).FindString(s.want("POST /v1/tokens/t", "201"))
 	signIn := `POST /v1/session {"token":"` + secret + `"}`
 	for _, header := range []string{
-		"X-Forwarded-Proto: https, http", "Forwarded: for=10.0.0.1;proto=https", "Origin: " + friend,
+		"X-Forwarded-Proto: https, http", "Forwarded: for=10.0.0.1;proto=https", "Origin: https://localhost",
 	} {
-		s.want(signIn, "204...; HttpOnly; Secure; SameSite=Strict", header)
+		s.want(signIn, "204...; HttpOnly; Secure; SameSite=Strict", header, "Host: localhost")
 	}
 	cookie, _ := s.cookieFrom(signIn, "204...; HttpOnly; SameSite=Strict")
 	if strings.Contains(cookie, strings.TrimPrefix(secret, "chorale_")) {

@@ -361,13 +361,21 @@ func parseNumber(key, text string, low, high uint64) (uint64, error) {
 // credentialsOf returns what a request says about its caller. It never sets the fields for calls between nodes.
 func credentialsOf(r *http.Request) service.Credentials {
 	authorization := slices.DeleteFunc(slices.Clone(r.Header.Values("Authorization")), forProxy)
-	if cookie, err := r.Cookie(cookieName); err == nil && len(authorization) == 0 {
-		authorization = []string{"Bearer " + cookie.Value}
-	}
-	return service.Credentials{
-		Authorization: strings.Join(authorization, ","), TLS: r.TLS, Address: r.RemoteAddr, Protocol: "http",
+	c := service.Credentials{
+		Authorization: strings.Join(authorization, ","), Address: r.RemoteAddr, Protocol: "http",
 		Clusters: r.Header.Values(api.ClusterKey),
 	}
+
+	// A browser adds its cookie and its client certificate for any page. If they counted, a script in an application's
+	// page would have the rights of an operator who uses the console in another tab.
+	if fromOtherOrigin(r) {
+		return c
+	}
+	c.TLS = r.TLS
+	if cookie, err := r.Cookie(cookieName); err == nil && len(authorization) == 0 {
+		c.Authorization = "Bearer " + cookie.Value
+	}
+	return c
 }
 
 // authenticate sets x.caller, unless an earlier call of the request has done that.

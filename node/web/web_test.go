@@ -356,7 +356,10 @@ func TestOtherSites(t *testing.T) {
 	s.want("OPTIONS /v1/messages", "403", evil)
 	s.want("GET /v1/openapi.json", "200 map[Cache-Control", evil) // no Access-Control headers
 	s.want("OPTIONS /v1/messages", "204...Authorization...Allow-Origin:["+friend, "Origin: "+friend)
-	s.want("DELETE /v1/session", "204...Allow-Credentials:[true]", "Origin: "+friend, cross)
+	s.want("GET /v1/openapi.json", "200 map[Access-Control-Allow-Origin", "Origin: "+friend) // no Allow-Credentials
+	for _, request := range []string{"POST /v1/session", "DELETE /v1/session", "POST /v1/login"} {
+		s.want(request, "403...own origin", "Origin: "+friend, cross)
+	}
 	for _, origin := range []string{
 		friend, "", "*", "null", friend + "/", "https://*.example", "https://A.example", "a.example",
 	} {
