@@ -94,6 +94,8 @@ type GetStatusResponse struct {
 	LastSeq   uint64                 `protobuf:"varint,8,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	LastTime  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=last_time,json=lastTime,proto3" json:"last_time,omitempty"`
 	Topics    uint64                 `protobuf:"varint,10,opt,name=topics,proto3" json:"topics,omitempty"`
+	// The bytes that the names of topics and partitions count toward the topic limit. Experimental.
+	TopicNameBytes uint64 `protobuf:"varint,41,opt,name=topic_name_bytes,json=topicNameBytes,proto3" json:"topic_name_bytes,omitempty"`
 	// Experimental.
 	Partitions uint64 `protobuf:"varint,11,opt,name=partitions,proto3" json:"partitions,omitempty"`
 	// Experimental.
@@ -237,6 +239,13 @@ func (x *GetStatusResponse) GetLastTime() *timestamppb.Timestamp {
 func (x *GetStatusResponse) GetTopics() uint64 {
 	if x != nil {
 		return x.Topics
+	}
+	return 0
+}
+
+func (x *GetStatusResponse) GetTopicNameBytes() uint64 {
+	if x != nil {
+		return x.TopicNameBytes
 	}
 	return 0
 }
@@ -1528,7 +1537,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"chorale.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"O\n" +
 	"\x10GetStatusRequest\x12!\n" +
 	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\x12\x18\n" +
-	"\acurrent\x18\x02 \x01(\bR\acurrent\"\x9e\n" +
+	"\acurrent\x18\x02 \x01(\bR\acurrent\"\xc8\n" +
 	"\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
@@ -1543,7 +1552,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\blast_seq\x18\b \x01(\x04R\alastSeq\x127\n" +
 	"\tlast_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\blastTime\x12\x16\n" +
 	"\x06topics\x18\n" +
-	" \x01(\x04R\x06topics\x12\x1e\n" +
+	" \x01(\x04R\x06topics\x12(\n" +
+	"\x10topic_name_bytes\x18) \x01(\x04R\x0etopicNameBytes\x12\x1e\n" +
 	"\n" +
 	"partitions\x18\v \x01(\x04R\n" +
 	"partitions\x12\x1c\n" +

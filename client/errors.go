@@ -68,7 +68,7 @@ var (
 	// ErrRefused: the cluster refused the request. The text says why.
 	ErrRefused = errors.New("refused")
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
-	// its topic limit. Messages to existing topics are still stored.
+	// its topic limit. Long names count as several topics. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: "+
 		"use an existing topic, or ask an operator to raise the limit (chorale settings set topic-limit, "+
 		"or chorale quotas set). Deleted topics can count for another 30 s", ErrRefused)

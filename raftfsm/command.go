@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -91,7 +90,7 @@ func Encode(c any) []byte {
 		}
 
 		head := appendEntryHead(nil, byte(kind))
-		b, err := json.Marshal(c)
+		b, err := strictjson.Marshal(c)
 		if err != nil {
 			panic(fmt.Sprintf("raftfsm: encode %T: %v", c, err))
 		}

@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 
@@ -10,6 +11,14 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 )
+
+// MaxAwaitedBytes is the size of the awaited tombstones at which deletions are refused. The leader lets only half as
+// much wait for consumers, so only a burst reaches it; see Release.
+const MaxAwaitedBytes = 16 << 20
+
+// ErrDeletionsFull is the refusal of a Delete at MaxAwaitedBytes. Nothing was deleted.
+var ErrDeletionsFull = errors.New("the cluster has too many recent deletions: " +
+	"try again in a minute, and delete many topics with one filter if you can")
 
 // Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of
 // the names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
@@ -156,7 +165,8 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 	return Removed{End: f.state.seq}, !needed || conditionFailed
 }
 
-// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or ErrErasuresFull.
+// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied, ErrDeletionsFull
+// or ErrErasuresFull.
 func (f *FSM) delete(_ uint64, c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()
@@ -182,6 +192,9 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	if result, ok := f.needless(c, parts); ok {
 		f.scratch.removed = result
 		return nil
+	}
+	if f.TrimPoints().Deletions().AwaitedBytes() >= MaxAwaitedBytes {
+		return ErrDeletionsFull
 	}
 
 	// An awaited tombstone keeps its exact filter for consumer groups, until a Release command.

@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/retention"
+	"chorale/internal/strictjson"
 	"chorale/internal/topic"
 	"chorale/segments"
 )
@@ -40,7 +41,7 @@ const (
 
 func (e Erasure) bytes() (n int) {
 	for _, filter := range e.Filters {
-		n += filterBytes + len(filter)
+		n += filterBytes + strictjson.NameBytes(filter)
 		if isPattern(filter) {
 			n += patternBytes
 		}

@@ -89,7 +89,6 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	f.spare(ids)
 	for _, id := range ids {
 		f.countTopic(f.topics.Name(id), -1)
-		s.nameBytes -= int64(len(f.topics.Name(id)))
 		s.changedAt[id/blockLen] = s.seq + 1
 		s.reserved.set(id, 0)
 	}

@@ -138,10 +138,8 @@ type state struct {
 	registers registers
 	erasures  Erasures
 
-	// The remaining fields aren't saved.
-	nameBytes int64 // of all topics
 	// changedAt has a seq for each block of topic IDs. Nothing but expiry has changed these topics since the stream has
-	// reached that seq, or since the last restore.
+	// reached that seq, or since the last restore. It isn't saved.
 	changedAt []uint64
 }
 
@@ -328,7 +326,8 @@ type View struct {
 	TrimPoint uint64 // of the whole stream's age limit, or 0; the files can begin earlier or later
 	Features  FeatureLevel
 
-	TopicBytes int64 // about how much space the topics take in a snapshot
+	TopicBytes int64       // about how much space the topics take in a snapshot
+	TopicUsage topic.Usage // of Settings.TopicLimit
 }
 
 // View returns the current state.
@@ -350,7 +349,8 @@ func (f *FSM) View() View {
 		TrimPoint: s.subtrees.TrimPoints.Of(retention.WholeStream),
 		Features:  s.features,
 
-		TopicBytes: s.nameBytes + int64(s.topics)*savedTopicBytes,
+		TopicBytes: f.topics.View().NameBytes() + int64(s.topics)*savedTopicBytes,
+		TopicUsage: f.topics.View().Usage(),
 	}
 }
 

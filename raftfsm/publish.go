@@ -245,8 +245,9 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 // subtree. The topic of the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit,
 // because that change needs an audit record.
 func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topicRef) bool {
-	capacity := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
-	if int64(len(names)) <= capacity && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
+	limit := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit)
+	anyNamesFit := f.topics.View().Usage().WithLargest(n).Counted() <= limit
+	if anyNamesFit && !f.state.policy.HasSubtreeLimits() {
 		return false
 	}
 
@@ -261,7 +262,22 @@ func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topi
 		}
 		records = skip(records, 1)
 	}
-	return len(created) > 0 && (int64(len(created)) > capacity || f.overTopicQuota(created))
+	return len(created) > 0 && (f.usageWith(created).Counted() > limit || f.overTopicQuota(created))
+}
+
+// usageWith returns how much of the topic limit would be used after some new topics were created.
+func (f *FSM) usageWith(created map[string]bool) topic.Usage {
+	view := f.topics.View()
+	usage := view.Usage()
+
+	counted := map[string]bool{}
+	for name := range created {
+		partition := topic.Partition(name)
+		_, exists := view.FindPartition(partition)
+		usage = usage.With(name, !exists && !counted[partition])
+		counted[partition] = true
+	}
+	return usage
 }
 
 // topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,
@@ -320,7 +336,6 @@ func (f *FSM) intern(name []byte) topicRef {
 	}
 	if fresh {
 		f.state.topics++
-		f.state.nameBytes += int64(len(name))
 		f.countTopic(f.topics.Name(id), 1)
 	}
 	return topicRef{id: id, partition: f.topics.Partition(id)}

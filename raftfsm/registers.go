@@ -226,17 +226,18 @@ func (f *FSM) publishRegisters() {
 	edit.Notify()
 }
 
-// restore edits the registers until they equal those of a snapshot. Replacing the tree would wake no reader.
-// The caller must hold f.mu, and call publishRegisters afterwards.
-func (r *registers) restore(to Registers) {
+// restore takes over the registers of a snapshot. It doesn't copy them, because a node would then need twice their
+// memory to start. The caller must hold f.mu. It must then call publishRegisters, and after that the returned function,
+// which wakes the readers of the old registers.
+func (r *registers) restore(to Registers) (wake func()) {
 	r.begin()
-	for key := range r.Below("") {
-		r.set(key, Register{})
-	}
-	for key, register := range to.Below("") {
-		r.set(key, register)
-	}
-	r.version, r.floor = to.version, to.floor
+	old := r.edit
+	old.DeletePrefix(nil)
+
+	to.limit = r.limit
+	*r = registers{Registers: to}
+	r.begin()
+	return old.Notify
 }
 
 func (s *snapshot) writeRegisters(w *frames.Writer) {
@@ -271,6 +272,7 @@ func (s *restored) readRegisters(r *frames.Reader) {
 			r.Fail("register %q is empty or out of order", key)
 		}
 		edit.Insert(key, register)
+		s.state.registers.bytes += registerBytes(borrow(key), register.Value)
 		last = key
 	}
 

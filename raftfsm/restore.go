@@ -342,7 +342,7 @@ func (f *FSM) install(s *restored) error {
 
 	erasures := f.state.erasures // the new ones must wait for the manifest, which a purge relies on
 	registers := f.state.registers
-	registers.restore(s.state.registers.Registers)
+	wakeReaders := registers.restore(s.state.registers.Registers)
 	f.state = s.state
 	f.state.registers = registers
 	f.state.erasures = erasures
@@ -386,6 +386,7 @@ func (f *FSM) install(s *restored) error {
 	f.history.Publish()
 	f.tip.Publish()
 	f.publishRegisters()
+	wakeReaders()
 	f.setJob(s.state.job)
 	f.queued = sizeOfQueue(s.state.erasures.Queue)
 	f.setErasures(s.state.erasures)

@@ -107,7 +107,6 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 
 		s.state.growTopics(id + 1 - next)
 		*stats.Edit(id) = t
-		s.state.nameBytes += int64(len(name))
 		s.state.reserved.set(id, lastSize)
 		if recreated != 0 { // pages of zeros take no memory
 			*s.state.recreated.Edit(id) = recreated

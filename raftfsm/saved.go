@@ -30,7 +30,7 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 
-	f := FSM{state: s.state}
+	f := FSM{state: s.state, topics: names}
 	return &Saved{f.View(), s.manifest, s, names}, nil
 }
 

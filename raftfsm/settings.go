@@ -22,7 +22,7 @@ type Settings struct {
 	// PayloadLimit is the largest payload of a message in bytes.
 	PayloadLimit int64 `json:"payload_limit,omitzero"`
 	// TopicLimit is the maximum number of topics. Each one takes memory on every node until it is forgotten; see Forget.
-	// The value 0 means no limit, and is only for tests.
+	// Long names count as more topics; see topic.Usage. The value 0 means no limit, and is only for tests.
 	TopicLimit int64 `json:"topic_limit,omitzero"`
 
 	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
@@ -189,7 +189,7 @@ func (f *FSM) setGenesis(g Genesis) {
 // lock, so it is cheap enough to call for each publish.
 func (f *FSM) Settings() Settings { return f.genesis.Load().Settings }
 
-// NearTopicLimit reports whether a number of topics is more than 80% of the limit.
-func (s Settings) NearTopicLimit(topics int64) bool {
-	return s.TopicLimit > 0 && topics*10 > s.TopicLimit*8
+// NearTopicLimit reports whether topics use more than 80% of the limit.
+func (s Settings) NearTopicLimit(u topic.Usage) bool {
+	return s.TopicLimit > 0 && u.Counted()*10 > s.TopicLimit*8
 }

@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,6 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
+	"chorale/internal/strictjson"
 	"chorale/internal/topic"
 	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
@@ -71,7 +71,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	s.writeRegisters(w)
 
 	w.Begin(frames.Manifest)
-	manifest, err := json.Marshal(s.manifest)
+	manifest, err := strictjson.Marshal(s.manifest)
 	if err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
@@ -114,7 +114,7 @@ type savedState struct {
 
 func (s *snapshot) writeState(w *frames.Writer) error {
 	t := &s.state
-	b, err := json.Marshal(savedState{
+	b, err := strictjson.Marshal(savedState{
 		Features:  t.features,
 		Genesis:   t.genesis,
 		Index:     t.index,

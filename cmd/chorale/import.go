@@ -11,12 +11,14 @@ import (
 	"math"
 	"os"
 	"regexp"
+	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
@@ -129,7 +131,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
 	}
-	id, lines, err := p.survey(cmd, file, source)
+	id, most, err := p.survey(cmd, file, source)
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
 	}
@@ -138,11 +140,12 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
-	fits, err := topicBudget(cmd.Context(), c, uint64(lines))
+	fits, err := topicBudget(cmd.Context(), c, most)
 	if err != nil {
 		return err
 	}
 
+	lines := most.Topics
 	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "messages")}
 	pub, err := newPublisher(cmd, c, client.PublisherOptions{
 		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: run.onWait(cmd),
@@ -180,7 +183,7 @@ func markerOf(id client.ProducerID) client.ProducerID {
 
 // markIncomplete uses a number of the import's marker. The message has a condition that can't hold, so it isn't stored.
 func markIncomplete(
-	ctx context.Context, c *client.Client, id client.ProducerID, topic string, limit time.Duration,
+	ctx context.Context, c *client.Client, id client.ProducerID, name string, limit time.Duration,
 ) error {
 	pub, err := c.Publisher(client.PublisherOptions{Producer: markerOf(id), GiveUpAfter: limit})
 	if err != nil {
@@ -188,7 +191,7 @@ func markIncomplete(
 	}
 	defer pub.Close(ctx)
 
-	_, err = pub.Publish(ctx, client.Message{Topic: topic, ExpectedLastSeq: new(uint64(1 << 62))}).Wait(ctx)
+	_, err = pub.Publish(ctx, client.Message{Topic: name, ExpectedLastSeq: new(uint64(1 << 62))}).Wait(ctx)
 	if errors.As(err, new(*client.ConditionError)) {
 		return nil
 	}
@@ -264,11 +267,13 @@ var (
 )
 
 // survey reads the file to the end, so that damage is found before anything is sent. It returns a producer ID
-// derived from the hash of the text, and the number of messages.
-func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id client.ProducerID, n int64, err error) {
+// derived from the hash of the text, and what the import would use of the topic limit if each message had a new topic.
+func (p *importCmd) survey(
+	cmd *cobra.Command, f *os.File, source entries,
+) (id client.ProducerID, most topic.Usage, err error) {
 	text, err := tsv.Decompress(fromStart(f))
 	if err != nil {
-		return id, 0, err
+		return id, most, err
 	}
 	defer text.Close()
 
@@ -277,7 +282,7 @@ func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id c
 		fmt.Fprintf(hash, "%q", p.name)
 	}
 	if _, err := io.Copy(hash, cli.Interruptible(cmd.Context(), text)); err != nil {
-		return id, 0, err
+		return id, most, err
 	}
 	copy(id[:], hash.Sum(nil))
 
@@ -286,45 +291,68 @@ func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id c
 	}
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "checked")
 	defer bar.Close()
-	for _, err := range source {
+
+	partitions := partitionSet{}
+	for line, err := range source {
 		switch malformed := errors.As(err, new(*tsv.LineError)); {
 		case err == nil:
-			n++
+			most = most.With(line.Topic, partitions.add(line.Topic))
 			bar.Add(1)
 		case !malformed:
-			return id, 0, err
+			return id, most, err
 		case !p.skipBad && !p.sample: // a repaired file has another hash, so its first lines would be stored twice
-			return id, 0, fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out", err)
+			return id, most, fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out", err)
 		}
 		if err := cmd.Context().Err(); err != nil {
-			return id, 0, err
+			return id, most, err
 		}
 	}
-	return id, n, nil
+	return id, most, nil
+}
+
+// partitionSet holds the names of partitions.
+type partitionSet map[string]bool
+
+// add adds the partition of a topic, and reports whether it is new.
+func (s partitionSet) add(name string) bool {
+	partition := topic.Partition(name)
+	if s[partition] {
+		return false
+	}
+	s[strings.Clone(partition)] = true // the name may be a part of a long line
+	return true
+}
+
+// topicUsage returns how much of its topic limit a cluster uses.
+func topicUsage(s *api.GetStatusResponse) topic.Usage {
+	return topic.Usage{Topics: int64(s.GetTopics()), NameBytes: int64(s.GetTopicNameBytes())}
 }
 
 // topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
-// new topic that it accepts. The import must check the limit before it sends a line. Otherwise the cluster would refuse
+// new topic that it is given. The import must check the limit before it sends a line. Otherwise the cluster would refuse
 // the line but still record its number, and the next run would skip that line.
-func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
+func topicBudget(ctx context.Context, c *client.Client, most topic.Usage) (func(string) bool, error) {
 	status, err := admin.New(c).Status(ctx, "")
-	limit := status.GetSettings().GetTopicLimit()
-	if err != nil || limit == 0 || status.Topics+lines <= limit {
+	limit := int64(status.GetSettings().GetTopicLimit())
+	used := topicUsage(status)
+	atWorst := topic.Usage{Topics: used.Topics + most.Topics, NameBytes: used.NameBytes + most.NameBytes}
+	if err != nil || limit == 0 || atWorst.Counted() <= limit {
 		return func(string) bool { return true }, err
 	}
 
-	known, count := map[string]bool{}, status.Topics
+	known, partitions := map[string]bool{}, partitionSet{}
 	for t, err := range c.Topics(ctx) {
 		if err != nil {
 			return nil, err
 		}
 		known[t.Name] = true
+		partitions.add(t.Name)
 	}
 
 	return func(name string) bool {
-		if !known[name] && count < limit {
-			known[name] = true
-			count++
+		if !known[name] {
+			used = used.With(name, partitions.add(name))
+			known[name] = used.Counted() <= limit
 		}
 		return known[name]
 	}, nil

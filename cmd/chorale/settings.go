@@ -25,6 +25,7 @@ effect on all nodes at once and survives restarts.
   topic-limit       the maximum number of topics; at first, what fits into memory
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
+Fewer topics fit if their names average more than 64 bytes, or if few share their first two levels.
 A topic counts toward the limit until about a minute after all its messages have expired.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.
 A lower session-expiry also ends existing sessions. Only an administrator of ** can lower it,

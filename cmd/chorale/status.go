@@ -427,6 +427,9 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	if s.Topics > 0 {
 		topics += ", including any that have just expired"
 	}
+	if counted := uint64(topicUsage(s).Counted()); counted > s.Topics {
+		topics += "; with their names, they count as " + cli.Count(counted)
+	}
 	fmt.Fprintf(t, "topics\t%s\n", topics)
 	if n := s.History.GetBacklog(); n > 0 {
 		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))

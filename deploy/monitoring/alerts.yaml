@@ -83,7 +83,7 @@ groups:
           description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024, the leader refuses messages.
 
       - alert: ChoraleTopicLimitNear
-        expr: max by (job) (chorale_topics / (chorale_topic_limit > 0)) > 0.8
+        expr: max by (job) (chorale_problem{kind="topic_limit"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

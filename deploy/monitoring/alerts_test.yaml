@@ -59,8 +59,6 @@ tests:
       - {series: 'chorale_publish_ack_seconds_bucket{job="ok",le="4.096"}', values: 0+1001x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="ok",le="+Inf"}', values: 0+1001x20}
       - {series: 'chorale_compaction_backlog{job="ok"}', values: 0x15 600x5}
-      - {series: 'chorale_topics{job="ok"}', values: 80x20}
-      - {series: 'chorale_topic_limit{job="ok"}', values: 100x20}
       - {series: 'chorale_publish_batches_total{job="idle",outcome="unavailable"}', values: 7x20}
       - {series: 'chorale_publish_batches_total{job="bad",outcome="ok"}', values: 0+100x20}
       - {series: 'chorale_publish_batches_total{job="bad",outcome="unavailable"}', values: 0+10x20}
@@ -68,8 +66,7 @@ tests:
       - {series: 'chorale_publish_ack_seconds_bucket{job="bad",le="4.096"}', values: 0+100x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="bad",le="+Inf"}', values: 0+100x20}
       - {series: 'chorale_compaction_backlog{job="bad"}', values: 600x20}
-      - {series: 'chorale_topics{job="bad"}', values: 95x20}
-      - {series: 'chorale_topic_limit{job="bad"}', values: 100x20}
+      - {series: 'chorale_problem{job="bad",kind="topic_limit",severity="warning"}', values: 1x20}
     promql_expr_test:
       - expr: *firing
         eval_time: 20m

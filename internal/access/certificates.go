@@ -2,7 +2,6 @@ package access
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
@@ -120,7 +119,7 @@ func (r *Revocations) OrNewer(other *Revocations) *Revocations {
 }
 
 // MarshalJSON implements json.Marshaler.
-func (r *Revocations) MarshalJSON() ([]byte, error) { return json.Marshal(r.saved) }
+func (r *Revocations) MarshalJSON() ([]byte, error) { return strictjson.Marshal(r.saved) }
 
 // UnmarshalJSON implements json.Unmarshaler.
 func (r *Revocations) UnmarshalJSON(b []byte) error {

@@ -148,9 +148,7 @@ func (p *Policy) revoke(by *Token, name string) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
-
-	kept := slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return p.descends(t, &revoked) })
-	return p.with(kept, p.subtrees, p.defaults), nil
+	return p.without(map[ID]bool{revoked.ID: true}), nil
 }
 
 func (p *Policy) rotate(by *Token, r Rotation, now int64) (*Policy, error) {
@@ -261,6 +259,9 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	}
 	if len(subtrees) > maxEntries {
 		return nil, tooMany("quotas")
+	}
+	if quotaBytes(subtrees) > maxQuotaBytes {
+		return nil, errQuotasTooLarge
 	}
 	return p.with(p.tokens, subtrees, p.defaults), nil
 }

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -18,25 +19,56 @@ func (p *Policy) makeRoom(by, t *Token, now int64) (*Policy, error) {
 			return nil, fmt.Errorf("%w: a token named %s already exists: choose another name, or rotate or revoke that token",
 				ErrInvalid, t.Name)
 		}
-		return p.revoke(by, old.Name)
+		p = p.without(map[ID]bool{old.ID: true})
 	}
-	if len(p.tokens) < maxEntries {
+
+	count, bytes := len(p.tokens)+1, t.rightsBytes
+	for _, old := range p.tokens {
+		bytes += old.rightsBytes
+	}
+	fits := func() bool { return count <= maxEntries && bytes <= maxRightsBytes }
+	if fits() {
 		return p, nil
 	}
 
-	// Choose the token that expired first. Going backward, a child wins against its parent, so only one is removed.
-	var first *Token
-	needed := p.needed(by, t)
-	for _, old := range slices.Backward(p.tokens) {
-		removable := old.Expired(now) && !needed[old.ID]
-		if removable && (first == nil || old.Expires < first.Expires) {
-			first = old
+	removed := map[ID]bool{}
+	for _, old := range p.removable(by, t, now) {
+		removed[old.ID] = true
+		count--
+		bytes -= old.rightsBytes
+		if fits() {
+			return p.without(removed), nil
 		}
 	}
-	if first == nil {
+
+	if count > maxEntries {
 		return nil, tooMany("tokens")
 	}
-	return p.revoke(Root, first.Name)
+	return nil, errRightsTooLarge
+}
+
+// removable returns the tokens that can make room for a new one, in the order in which they have expired. A child comes
+// before its parent, so each can be removed alone.
+func (p *Policy) removable(by, created *Token, now int64) []*Token {
+	needed := p.needed(by, created)
+	list := slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !t.Expired(now) || needed[t.ID] })
+	slices.SortFunc(list, func(a, b *Token) int {
+		return cmp.Or(cmp.Compare(a.Expires, b.Expires), cmp.Compare(b.ID, a.ID))
+	})
+	return list
+}
+
+// without returns a policy that lacks some tokens and their descendants. It adds the descendants to the set.
+func (p *Policy) without(removed map[ID]bool) *Policy {
+	var kept []*Token
+	for _, t := range p.tokens { // parents come first
+		if removed[t.ID] || removed[t.Parent] {
+			removed[t.ID] = true
+		} else {
+			kept = append(kept, t)
+		}
+	}
+	return p.with(kept, p.subtrees, p.defaults)
 }
 
 // needed returns the tokens that must stay when by creates a token, even if they have expired. These are by itself,

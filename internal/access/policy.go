@@ -219,7 +219,7 @@ type savedPolicy struct {
 
 // MarshalJSON implements json.Marshaler.
 func (p *Policy) MarshalJSON() ([]byte, error) {
-	return json.Marshal(savedPolicy{p.tokens, p.subtrees, p.defaults, p.certificates})
+	return strictjson.Marshal(savedPolicy{p.tokens, p.subtrees, p.defaults, p.certificates})
 }
 
 // UnmarshalJSON implements json.Unmarshaler.

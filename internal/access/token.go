@@ -74,6 +74,8 @@ type Token struct {
 	// only tighten the quota.
 	QuotaOwner ID `json:"quota_owner,omitzero"`
 
+	rightsBytes int // the result of Rights.measure
+
 	publish    *topic.Filters // nil if the token may publish nowhere
 	commonName string         // the name in the caller's certificate, if the token is for many certificates (a fleet)
 	person     *person        // nil unless the caller has used single sign-on
@@ -124,6 +126,7 @@ func (t *Token) prepare() error {
 		}
 	}
 
+	t.rightsBytes = t.measure()
 	if t.isFleet() {
 		return t.prepareFleet()
 	}

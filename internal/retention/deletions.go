@@ -2,7 +2,6 @@ package retention
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"math"
 	"slices"
@@ -27,6 +26,7 @@ type Deletions struct {
 	expired []*Tombstone // of forgotten topics whose messages had expired, sorted by Seq
 	ends    *TrimPoints  // an index of expired by name
 
+	awaitedBytes int // of tombstones
 }
 
 // Deleted is a topic that is removed. Its messages had seqs from First to Last.
@@ -87,6 +87,9 @@ func (d *Deletions) Awaited() (list []*Tombstone) {
 	return list
 }
 
+// AwaitedBytes returns the size of all awaited tombstones.
+func (d *Deletions) AwaitedBytes() int { return d.copy().awaitedBytes }
+
 // At returns the tombstones of the awaited deletion with a seq, or nil.
 func (d *Deletions) At(seq uint64) (list []*Tombstone) {
 	for _, n := range d.Since(seq - 1) {
@@ -125,6 +128,7 @@ func (d *Deletions) With(n Tombstone, topics []Block) *Deletions {
 		next.tombstones = slices.Clip(next.tombstones)
 	}
 	next.tombstones = append(next.tombstones, &n)
+	next.awaitedBytes += AwaitedBytes(&n)
 	return &next
 }
 
@@ -145,6 +149,7 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 		n := *old
 		if _, listed := slices.BinarySearch(seqs, n.Seq); listed && n.Awaited {
 			n.Awaited = false
+			next.awaitedBytes -= AwaitedBytes(old)
 			if n.Erasure > 0 {
 				erasures = append(erasures, old)
 			}
@@ -224,7 +229,7 @@ func (d *Deletions) MarshalJSON() ([]byte, error) {
 			}
 		}
 	}
-	return json.Marshal(s)
+	return strictjson.Marshal(s)
 }
 
 // moveBlocks appends a savedBlock to b for each frequent seq of a page, and sets those seqs to 0.
@@ -270,6 +275,7 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 	}
 
 	*d = *(&Deletions{count: s.Count, tombstones: s.Tombstones}).withExpired(s.Expired)
+	d.awaitedBytes = AwaitedBytes(s.Tombstones...)
 	points, err := decodePoints(s.Points, d.Before())
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"sort"
 	"strings"
 
+	"chorale/internal/strictjson"
 	"chorale/internal/topic"
 )
 
@@ -30,6 +31,19 @@ type Tombstone struct {
 	Tenant  uint64 `json:"tenant,omitzero"`  // an access.ID; 0 for an operator
 	// Awaited means that a reader may still need the exact event. Such a tombstone is neither merged nor masked.
 	Awaited bool `json:"awaited,omitzero"`
+}
+
+// tombstoneBytes is about what a tombstone takes besides its filter, both in memory and in a snapshot.
+const tombstoneBytes = 128
+
+// AwaitedBytes returns the size of the awaited ones among some tombstones.
+func AwaitedBytes(list ...*Tombstone) (bytes int) {
+	for _, n := range list {
+		if n.Awaited {
+			bytes += tombstoneBytes + strictjson.NameBytes(n.Filter)
+		}
+	}
+	return bytes
 }
 
 // Exact reports whether the tombstone still has its own filter.

@@ -2,7 +2,6 @@ package retention
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -94,7 +93,7 @@ func (t *TopicPoints) MarshalJSON() ([]byte, error) {
 	for id := range len(t.pages) * pageLen {
 		s.Seqs = binary.AppendUvarint(s.Seqs, t.Of(uint32(id)))
 	}
-	return json.Marshal(s)
+	return strictjson.Marshal(s)
 }
 
 // UnmarshalJSON is the inverse of MarshalJSON.

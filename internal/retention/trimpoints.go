@@ -1,7 +1,6 @@
 package retention
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -87,7 +86,7 @@ type savedTrimPoints struct {
 
 // MarshalJSON implements json.Marshaler.
 func (t *TrimPoints) MarshalJSON() ([]byte, error) {
-	return json.Marshal(savedTrimPoints{t.List(), t.PerTopic(), t.Deletions()})
+	return strictjson.Marshal(savedTrimPoints{t.List(), t.PerTopic(), t.Deletions()})
 }
 
 // UnmarshalJSON is the inverse of MarshalJSON.

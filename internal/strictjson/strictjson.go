@@ -1,5 +1,5 @@
-// Package strictjson decodes the JSON in the replicated log and in snapshots. It ignores nothing, because a node that
-// ignored a field would diverge from the others.
+// Package strictjson encodes and decodes the JSON in the replicated log and in snapshots. It ignores nothing, because a
+// node that ignored a field would diverge from the others.
 package strictjson
 
 import (
@@ -31,4 +31,24 @@ func Unmarshal(b []byte, into any) error {
 		return errors.New("unexpected data after the value")
 	}
 	return nil
+}
+
+// Marshal is like json.Marshal, but doesn't escape characters for HTML. That would make a name such as "<<<" six times
+// as long. MarshalJSON methods must call Marshal, too.
+func Marshal(v any) ([]byte, error) {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), err
+}
+
+// NameBytes returns how many bytes Marshal writes between the quotes of a valid topic or filter. That is at most twice
+// its length. Limits on the state count names in this way, so that they also bound the snapshot.
+func NameBytes(name string) int {
+	n := len(name)
+	for _, doubled := range [...]string{`"`, `\`, "\u2028", "\u2029"} {
+		n += len(doubled) * strings.Count(name, doubled)
+	}
+	return n
 }

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"bytes"
 	"math"
 	"sync/atomic"
 	"unsafe"
@@ -20,6 +21,7 @@ type dictionary struct {
 
 	bound atomic.Uint32 // all ids are below this value
 	count atomic.Uint32
+	bytes atomic.Int64 // of all names
 	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
 	free atomic.Uint32
 
@@ -102,6 +104,11 @@ func (p *page) put(i uint32, name string, first uint64, value uint32) {
 
 	p.used += len(name)
 	p.count++
+
+	// If the later names were shorter than expected, free the rest. The topic limit counts only the names.
+	if text := *p.text.Load(); p.count == pageLen && len(text) > p.used+p.used/8 {
+		p.text.Store(new(bytes.Clone(text[:p.used])))
+	}
 }
 
 func (d *dictionary) lookup(name string) (id uint32, ok bool) {
@@ -121,6 +128,7 @@ func (d *dictionary) add(id uint32, name string, first uint64, value uint32, lat
 	d.page(id).put(id%pageLen, name, first, value)
 	d.bound.Store(max(d.bound.Load(), id+1))
 	d.count.Add(1)
+	d.bytes.Add(int64(len(name)))
 
 	if later != nil {
 		later.add(d.index.hash(name), id)
@@ -165,6 +173,7 @@ func (d *dictionary) fork(from *dictionary, without []uint32) {
 	d.copyPages(from, 0)
 	d.bound.Store(from.bound.Load())
 	d.count.Store(from.count.Load() - uint32(len(without)))
+	d.bytes.Store(from.bytes.Load())
 	d.free.Store(from.free.Load())
 
 	for len(without) > 0 {
@@ -172,6 +181,7 @@ func (d *dictionary) fork(from *dictionary, without []uint32) {
 		var removed [pageLen]bool
 		number := without[0] / pageLen
 		for ; len(without) > 0 && without[0]/pageLen == number; without = without[1:] {
+			d.bytes.Add(-int64(len(d.name(without[0]))))
 			d.index.remove(d.name(without[0]), without[0], d)
 			removed[without[0]%pageLen] = true
 		}

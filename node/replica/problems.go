@@ -66,12 +66,13 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		add(status.KindObjectStore, status.Warning, summary, strings.Join(s.Objects.Problems, "; "))
 	}
 
+	topics := s.View.TopicUsage.Counted()
 	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
 			"it may be killed under load. Give it more, or run chorale settings set segment-size %dMiB", most>>20))
-	} else if most := r.settings.topicCapacity(); int64(s.Topics) > most+most/100 { // some topics are exempt from limits
+	} else if most := r.settings.topicCapacity(); topics > most+most/100 { // some topics are exempt from limits
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's topics", fmt.Sprintf(
-			"there are %d, and about %d fit. It may be killed under load. Give it more, or delete topics", s.Topics, most))
+			"they count as %d, and about %d fit. It may be killed under load. Give it more, or delete topics", topics, most))
 	}
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
@@ -138,12 +139,12 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
 	}
 
-	if settings := r.fsm.Settings(); settings.NearTopicLimit(int64(s.Topics)) {
+	if settings := r.fsm.Settings(); settings.NearTopicLimit(s.View.TopicUsage) {
 		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
-			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+
+			fmt.Sprintf("it has %d, which count as %d with their names, and refuses messages to new topics at %d. "+
 				"Delete topics, which frees their places within seconds, or give them a retention policy. "+
 				"If the nodes have the memory, raise the limit with chorale settings set topic-limit",
-				s.Topics, settings.TopicLimit))
+				s.Topics, s.View.TopicUsage.Counted(), settings.TopicLimit))
 	}
 	if used := r.fsm.Registers().Used(); used > 0.8 {
 		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for sessions and groups",

@@ -156,7 +156,7 @@ func (s Settings) withDefaults() Settings {
 }
 
 const (
-	// heapPerTopic is the memory of a topic with a name of about 50 bytes, with room for garbage and for deleting it.
+	// heapPerTopic is the memory of a topic with a name of topic.NameBytesPerTopic, with some room for deleting it.
 	heapPerTopic = 140
 	// heapBesidesTopics is the part of the heap that topics must leave for everything else.
 	heapBesidesTopics = 128 << 20

@@ -152,7 +152,8 @@ func (s *core) toError(err error) error {
 	case errors.As(err, &throttled):
 		millis := strconv.FormatInt(throttled.RetryAfter.Milliseconds()+1, 10)
 		return newError(Exhausted, api.ReasonQuota, err.Error(), map[string]string{api.RetryAfterKey: millis})
-	case errors.Is(err, quota.ErrExceeded), errors.Is(err, raftfsm.ErrErasuresFull):
+	case errors.Is(err, quota.ErrExceeded), errors.Is(err, raftfsm.ErrErasuresFull),
+		errors.Is(err, raftfsm.ErrDeletionsFull):
 		return newError(Exhausted, api.ReasonQuota, err.Error(), nil)
 	case errors.Is(err, replica.ErrInvalid), errors.Is(err, access.ErrInvalid):
 		return newError(Invalid, "INVALID", err.Error(), nil)

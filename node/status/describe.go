@@ -26,6 +26,8 @@ func (st Status) Describe() *api.GetStatusResponse {
 		Topics:     uint64(st.Topics),
 		Partitions: uint64(st.Partitions),
 		Producers:  uint64(st.View.Producers),
+
+		TopicNameBytes: uint64(st.View.TopicUsage.NameBytes),
 		Tip: &api.TipStatus{
 			FirstSeq: st.Tip.First, LastSeq: st.Tip.Head,
 			Bytes: uint64(st.Tip.Bytes), CapacityBytes: uint64(st.Tip.Capacity),

@@ -34,6 +34,7 @@ type Consumer struct {
 
 // survey says which deletions wait for which consumers at one moment.
 type survey struct {
+	record    *retention.Deletions
 	deletions []*retention.Tombstone // one tombstone for each deletion that isn't released, oldest first
 	consumers []Consumer
 	pending   map[uint64]bool // the seqs of the deletions that a consumer has yet to handle
@@ -47,7 +48,7 @@ func (d *Director) takeSurvey(ctx context.Context) (survey, error) {
 		return survey{}, err
 	}
 
-	s := survey{deletions: deletions.Awaited(), consumers: consumers, pending: map[uint64]bool{}}
+	s := survey{record: deletions, deletions: deletions.Awaited(), consumers: consumers, pending: map[uint64]bool{}}
 	for _, c := range consumers {
 		for _, n := range c.Pending {
 			s.pending[n.Seq] = true

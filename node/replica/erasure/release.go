@@ -16,8 +16,9 @@ import (
 // deletions, and releases the other deletions: the cluster then stops keeping them for consumers.
 
 const (
-	// At most maxAwaited deletions wait for consumers.
-	maxAwaited = 50_000
+	// maxPendingBytes limits the tombstones that wait for consumers. That is about 50,000 deletions with short filters.
+	// It leaves room for new ones, so a stopped consumer never makes the cluster refuse a deletion.
+	maxPendingBytes = raftfsm.MaxAwaitedBytes / 2
 	// releaseAtOnce limits the deletions of one command, so that applying it doesn't delay publishers.
 	releaseAtOnce = 256
 	// While nothing can be released, the pause between two surveys grows to maxSurveyPause.
@@ -117,7 +118,7 @@ func (d *Director) lingers(n *retention.Tombstone) bool {
 
 // release proposes what a survey allows, and reports whether that was anything.
 func (d *Director) release(ctx context.Context, s survey) (bool, error) {
-	dropped := s.surplus(maxAwaited)
+	dropped := s.surplus(maxPendingBytes)
 
 	var seqs []uint64
 	for _, n := range s.deletions {
@@ -155,15 +156,19 @@ func worth(x *retention.Tombstone) int {
 	return deletion
 }
 
-// surplus returns the seqs of the pending deletions that exceed the limit. Those are the oldest of the least worth.
+// surplus returns the seqs of the pending deletions that exceed a limit in bytes: the oldest of the least worth.
 func (s survey) surplus(limit int) map[uint64]bool {
-	excess := len(s.pending) - limit
+	excess := -limit
+	for seq := range s.pending {
+		excess += retention.AwaitedBytes(s.record.At(seq)...)
+	}
 
 	dropped := map[uint64]bool{}
 	for _, kind := range []int{housekeeping, deletion, erasure} {
 		for _, n := range s.deletions {
-			if len(dropped) < excess && s.pending[n.Seq] && worth(n) == kind {
+			if excess > 0 && s.pending[n.Seq] && worth(n) == kind {
 				dropped[n.Seq] = true
+				excess -= retention.AwaitedBytes(s.record.At(n.Seq)...)
 			}
 		}
 	}

@@ -34,7 +34,7 @@ type forgetting struct {
 func (e *Expirer) forgetTopics(ctx context.Context) {
 	f := &e.forgetting
 	if time.Now().Before(f.due) {
-		if e.State.Settings().NearTopicLimit(int64(e.State.View().Topics)) {
+		if e.State.Settings().NearTopicLimit(e.State.View().TopicUsage) {
 			e.forgetDeleted(ctx, e.State.TrimPoints().Deletions())
 		}
 		return
