@@ -47,6 +47,7 @@ hash, and remembers how many of its messages are stored. To store them once more
 new --name. Input from stdin ("-") is read completely before the import starts.
 
 If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out.
+The import still fails if all lines are malformed.
 The import stops before a line that would exceed the topic limit. Raise the limit and import again.
 Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.
 
@@ -54,7 +55,8 @@ Lines that a quota refuses stay missing. A repeated import stores the rest, and 
 topics, with {key}, {topic} and {partition}. A key becomes one level, percent-encoded if necessary.
 Headers, binary data and the order of each partition are kept. The import stops at the first line
 that it can't store intact. It records the stored offsets in a topic below --checkpoints, so a
-second run stores only the newer records. Don't let a retention policy delete that topic.
+second run stores only the newer records. It gives that topic the policy --keep-last 1. Don't let
+another policy delete the last checkpoint. An empty input is an error, as kcat may have failed.
 
 --sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 
@@ -164,7 +166,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return errors.Join(err, markIncomplete(cmd.Context(), c, id, run.refusedTopic, p.timeout))
 	}
 	if err != nil || before == 0 {
-		return cmp.Or(err, reported)
+		return cmp.Or(err, run.checkReadAny(), reported)
 	}
 
 	marks, err := lastNumber(cmd.Context(), c, markerOf(id))
@@ -382,6 +384,14 @@ func (r *importRun) onWait(cmd *cobra.Command) func(client.Wait) {
 		r.bar.Close()
 		cli.Waiting(cmd.ErrOrStderr())(w)
 	}
+}
+
+// checkReadAny fails if --skip-bad has left out every line. The input then probably has another format.
+func (r *importRun) checkReadAny() error {
+	if r.skipped > 0 && r.stored+r.before+r.reserved == 0 {
+		return errors.New("no line could be imported: run the command without --skip-bad to see why")
+	}
+	return nil
 }
 
 func (r *importRun) countStored(payloadBytes int, hasTime bool) {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/installed"
 	"chorale/internal/must"
 	"chorale/node/choraletest"
@@ -179,6 +180,55 @@ func TestImportKafkaCheckpointErrors(t *testing.T) {
 	runAt(t, r.cluster, nil, "settings", "set", "payload-limit", "1MiB")
 	r.importsKafka(lines.String(), "^exit 0")
 	r.wantPayloads("k/0", "0 1")
+}
+
+func TestImportFailsWithoutGoodLine(t *testing.T) {
+	r := newImportRig(t)
+	for _, format := range []string{"--name=export", "--sample", "--kafka=k/{key}"} {
+		r.imports(strings.NewReader("{bad\n{worse\n"), "^exit 1.*no line could be imported", "--skip-bad", format)
+	}
+	r.importsKafka("\n", "^exit 1.*the input is empty")
+
+	r.importsKafka("{bad\n"+kcatLines(0, 0), "^exit 0.*1 message stored", "--skip-bad")
+	r.importsKafka("{bad\n"+kcatLines(0, 0), "^exit 0.*1 were stored before", "--skip-bad")
+}
+
+func TestImportStopsBeforeLongNames(t *testing.T) {
+	r := newImportRig(t)
+	var lines strings.Builder
+	for i := range 600 {
+		fmt.Fprintf(&lines, `{"topic":"long/%01000d","payload":""}`+"\n", i)
+	}
+
+	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "1000")
+	r.imports(strings.NewReader(lines.String()), "^exit 1.*topic limit.*continues with this line")
+	r.imports(strings.NewReader(lines.String()), "^exit 1.* 0 messages stored.*continues with this line")
+	if status := fmt.Sprint(runAt(t, r.cluster, nil, "status")); !strings.Contains(status, "they count as") {
+		t.Errorf("the status doesn't explain the refusal:\n%s", status)
+	}
+
+	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "10000")
+	r.imports(strings.NewReader(lines.String()), "^exit 0")
+	if got := len(r.messages("long/**")); got != 600 {
+		t.Errorf("%d messages are stored", got)
+	}
+}
+
+func TestImportKafkaKeepsLastCheckpoint(t *testing.T) {
+	r := newImportRig(t)
+	runAt(t, r.cluster, nil, "retention", "set", "own/**", "--keep-last", "5", "--yes")
+	lines := kcatLines(0, 0, 2, 4, 6, 8, 10, 12, 14, 16, 18)
+	r.importsKafka(lines, "^exit 0")
+	r.importsKafka(lines, "^exit 0", "--checkpoints=own")
+
+	current, err := admin.New(r.cluster.Client()).Retention(t.Context())
+	must.OK(t, err)
+	if p := current.Policies; len(p) != 2 || p[0].Filter != "imports/kafka/t" || p[0].KeepLast != 1 {
+		t.Errorf("the policies are %v", p)
+	}
+
+	r.importsKafka(lines+kcatLines(0, 20), "^exit 0.*1 message stored.*10 were")
+	r.importsKafka(kcatLines(0, 0, 1, 2, 4, 6, 8), "^exit 1.*left out a record between the offsets 0 and 6")
 }
 
 func TestImportKafkaManyHoles(t *testing.T) {

@@ -57,7 +57,7 @@ type kafkaSource struct {
 	checkpointSeq   uint64
 	progress        *kcat.Progress // includes the pending messages
 	pending         []entry
-	incomplete      bool // retention has removed checkpoints that progress needs
+	policyChecked   bool // this run has called keepLastCheckpoint
 }
 
 // kafkaLine has a record, a *tsv.LineError, or the error that has ended the input.
@@ -110,7 +110,12 @@ func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, file string) 
 	begun := time.Now()
 	err = k.storeLines(ctx, lines)
 	k.bar.Close()
-	return cmp.Or(err, k.report(cmd, time.Since(begun)))
+
+	// A kcat that fails prints nothing, and a shell ignores its exit code unless pipefail is set.
+	if err == nil && k.stored+k.before+k.skipped == 0 {
+		err = errors.New("the input is empty: check that kcat can reach Kafka, and that the Kafka topic has records")
+	}
+	return cmp.Or(err, k.checkReadAny(), k.report(cmd, time.Since(begun)))
 }
 
 // readKafkaLines sends the lines of a plain or compressed input, and then closes the channel.
@@ -208,9 +213,9 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 	}
 
 	switch stored, err := source.progress.Has(line.Record); {
-	case errors.Is(err, kcat.ErrOutOfOrder) && source.incomplete:
-		return malformed(line.number, fmt.Errorf("can't tell whether offset %d of partition %d is stored: "+
-			"retention has removed older checkpoints from %s", line.Offset, line.Partition, source.checkpointTopic))
+	case errors.Is(err, kcat.ErrLeftOut):
+		return malformed(line.number, fmt.Errorf("%w. To start over, delete the imported topics and %s",
+			err, source.checkpointTopic))
 	case errors.Is(err, kcat.ErrOutOfOrder):
 		return malformed(line.number, fmt.Errorf("offset %d of partition %d would be out of order: %w. "+
 			"To start over, delete the imported topics and %s", line.Offset, line.Partition, err, source.checkpointTopic))
@@ -256,17 +261,14 @@ func (k *kafkaImport) entryOf(line kafkaLine) (e entry, err error) {
 	return e, checkHeaderLimits(e.Headers)
 }
 
-// source returns the state of a Kafka topic. The first call for a topic reads its checkpoints.
+// source returns the state of a Kafka topic. The first call for a topic reads its last checkpoint.
 func (k *kafkaImport) source(ctx context.Context, name string) (*kafkaSource, error) {
 	if s := k.sources[name]; s != nil {
 		return s, nil
 	}
 
 	s := &kafkaSource{checkpointTopic: k.checkpoints + "/" + name, progress: kcat.NewProgress(k.template)}
-	err := k.restore(ctx, s, client.Latest())
-	if err == nil && !s.progress.Complete() {
-		err = k.restore(ctx, s, client.First())
-	}
+	err := k.restore(ctx, s)
 	if errors.Is(err, client.ErrDenied) {
 		err = fmt.Errorf("%w\nIf this is the first run, choose --checkpoints that your token may use", err)
 	}
@@ -274,20 +276,19 @@ func (k *kafkaImport) source(ctx context.Context, name string) (*kafkaSource, er
 		return nil, fmt.Errorf("can't use the topic %s for checkpoints: %w", s.checkpointTopic, err)
 	}
 
-	s.incomplete = !s.progress.Complete()
 	k.sources[name] = s
 	return s, nil
 }
 
-// restore applies the checkpoints of a source. It accepts gaps, because Progress refuses the offsets that it lacks.
-func (k *kafkaImport) restore(ctx context.Context, s *kafkaSource, from client.Start) error {
+// restore applies the last checkpoint of a source, if it has one.
+func (k *kafkaImport) restore(ctx context.Context, s *kafkaSource) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	silence := time.AfterFunc(k.timeout, func() { cancel(client.ErrUnavailable) })
 	defer silence.Stop()
 
 	sub, err := k.client.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{s.checkpointTopic}, From: from, Until: client.AtTip(),
+		Filters: []string{s.checkpointTopic}, From: client.Latest(), Until: client.AtTip(),
 		OnExpired: func(client.Gap) {}, OnWait: k.onWait(k.cmd),
 	})
 	if err != nil {
@@ -323,11 +324,46 @@ func (k *kafkaImport) flush(ctx context.Context) error {
 			k.countStored(len(e.Payload), e.time != "")
 		}
 		s.pending = nil
+
+		if !s.policyChecked {
+			s.policyChecked = true
+			k.keepLastCheckpoint(ctx, s.checkpointTopic)
+		}
 	}
 
 	k.pendingBytes, k.pendingMessages = 0, 0
 	k.due = nil
 	return nil
+}
+
+// keepLastCheckpoint lets retention remove the older checkpoints in a topic. That takes the admin right, without which
+// the import still works. So a failure is only a warning.
+func (k *kafkaImport) keepLastCheckpoint(ctx context.Context, name string) {
+	limited, cancel := context.WithTimeout(ctx, k.timeout)
+	defer cancel()
+
+	if err := keepLast(limited, admin.New(k.client), name); err != nil && ctx.Err() == nil {
+		k.bar.Close()
+		fmt.Fprintf(k.cmd.ErrOrStderr(), "chorale: warning: old checkpoints aren't removed: %v\n"+
+			"Ask an administrator to run: chorale retention set '%s' --keep-last 1\n", err, name)
+	}
+}
+
+// keepLast gives a topic a policy that keeps only its last message. It changes nothing if the topic has its own policy,
+// or if a wider one limits the number of its messages.
+func keepLast(ctx context.Context, a *admin.Admin, name string) error {
+	current, err := a.Retention(ctx)
+	if err != nil {
+		return err
+	}
+	for _, p := range current.Policies {
+		if p.Filter == name || (p.KeepLast > 0 && topic.Covers(p.Filter, name)) {
+			return nil
+		}
+	}
+
+	_, err = a.SetRetention(ctx, admin.RetentionPolicy{Filter: name, KeepLast: 1})
+	return err
 }
 
 // commit stores the pending messages of a source atomically with a checkpoint.

@@ -3,6 +3,7 @@ package kcat
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/url"
 	"strings"
@@ -103,7 +104,7 @@ func FuzzKey(f *testing.F) {
 	})
 }
 
-// TestProgress compares Progress with a set, while runs end at any moment.
+// TestProgress compares Progress with a set, while runs end at any moment. The offsets fit into maxRanges.
 func TestProgress(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var checkpoints [][]byte
@@ -121,7 +122,7 @@ func TestProgress(t *testing.T) {
 		for step := range int64(80) {
 			r := Record{
 				Partition: rapid.Int32Range(0, 1).Draw(t, "partition"),
-				Offset:    step/4 - rapid.Int64Range(0, step/4).Draw(t, "behind"),
+				Offset:    step/5 - rapid.Int64Range(0, step/5).Draw(t, "behind"),
 			}
 			var stored, passed bool
 			for _, old := range added {
@@ -143,10 +144,44 @@ func TestProgress(t *testing.T) {
 			case "restart":
 				p, added = NewProgress("a"), added[:committed]
 				restore(checkpoints[max(0, len(checkpoints)-1):])
-				if !p.Complete() {
-					restore(checkpoints)
-				}
 			}
+		}
+	})
+}
+
+// TestManyHoles checks that a checkpoint stays small, and still reveals each record that the first run hasn't had.
+func TestManyHoles(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		steps := rapid.SliceOfN(rapid.Int64Range(1, 5), 100, 300).Draw(t, "steps")
+		leftOut := rapid.IntRange(-1, len(steps)-2).Draw(t, "left out") // -1 for none
+
+		var input []Record
+		var offset int64
+		first := NewProgress("a")
+		for i, step := range steps {
+			offset += step
+			input = append(input, Record{Offset: offset})
+			if i != leftOut {
+				first.Add(input[i])
+			}
+		}
+
+		checkpoint, _ := first.Checkpoint()
+		second := NewProgress("a")
+		if err := second.Restore(checkpoint); err != nil || len(checkpoint) > 500 {
+			t.Fatalf("a checkpoint of %d bytes: %v", len(checkpoint), err)
+		}
+
+		var refusals error
+		for _, r := range append(input, input...) {
+			has, err := second.Has(r)
+			if !has && err == nil {
+				t.Fatalf("offset %d would be stored again", r.Offset)
+			}
+			refusals = errors.Join(refusals, err)
+		}
+		if (refusals != nil) != (leftOut >= 0) {
+			t.Fatalf("got the errors %v", refusals)
 		}
 	})
 }

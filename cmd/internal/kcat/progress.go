@@ -11,18 +11,22 @@ import (
 	"chorale/internal/strictjson"
 )
 
-// Progress says exactly which records of one Kafka topic are stored. It isn't safe for concurrent use.
+// Progress says which records of one Kafka topic are stored. It isn't safe for concurrent use.
 //
 // The last offset of each partition wouldn't be enough. If a run has stored the offsets 5 and 9, then 7 may have been
 // compacted away, but it may also have been left out. If it appears later, it must not count as stored.
 //
-// So Progress has ranges of offsets. A compacted topic can have millions, so a checkpoint has only those that may have
-// changed since the previous one. That includes the last range of each partition. If the offsets have no holes, the
-// last checkpoint is therefore complete. In any case, it is enough to recognize new records.
+// So Progress has ranges of offsets. A compacted topic can have millions of holes, but each checkpoint must be small
+// and complete, so that the older ones can be removed. So a partition has at most maxRanges, and the two closest ones
+// are merged. A range still knows how many records it has. If 5 and 9 are merged, and an input has 5, 7 and 9, then
+// the third record reveals that one was left out.
 type Progress struct {
 	template   Template
 	partitions map[int32]partition
 }
+
+// maxRanges limits the ranges of a partition.
+const maxRanges = 8
 
 type checkpoint struct {
 	Template   Template            `json:"template"`
@@ -32,19 +36,21 @@ type checkpoint struct {
 // partition describes the stored records of a partition. There is at least one.
 type partition struct {
 	Ranges []offsetRange `json:"ranges"` // ascending
-	Count  int64         `json:"count"`  // of all stored records, even if Ranges lacks some
 
 	// These reveal a Kafka topic that has the same name and offsets, but other records.
 	MinTime      int64  `json:"min_time"`
 	MaxTime      int64  `json:"max_time"`
 	LastChecksum uint32 `json:"last_checksum"`
 
-	saved int // how many ranges are final, and part of earlier checkpoints
+	unseen int64 // this run has had no record with this offset or a higher one
 }
 
 type offsetRange struct {
 	First int64 `json:"first"`
 	Last  int64 `json:"last"`
+	Count int64 `json:"count"` // of the stored records
+
+	seen int64 // how many different records this run has had in the range
 }
 
 func (p partition) last() *offsetRange { return &p.Ranges[len(p.Ranges)-1] }
@@ -54,17 +60,26 @@ func (p partition) search(offset int64) int {
 	return sort.Search(len(p.Ranges), func(i int) bool { return p.Ranges[i].Last >= offset })
 }
 
-func (p partition) complete() bool {
-	var count int64
-	for _, r := range p.Ranges {
-		count += r.Last - r.First + 1
+// mergeClosest merges the two ranges with the smallest hole between them, or the oldest such pair. Compaction and
+// transactions mostly leave small holes. A large one is more likely to have records that kcat has left out.
+func mergeClosest(ranges []offsetRange) []offsetRange {
+	holeAfter := func(i int) int64 { return ranges[i+1].First - ranges[i].Last }
+	at := 0
+	for i := range len(ranges) - 1 {
+		if holeAfter(i) < holeAfter(at) {
+			at = i
+		}
 	}
-	return count == p.Count
+
+	a, b := ranges[at], ranges[at+1]
+	merged := offsetRange{First: a.First, Last: b.Last, Count: a.Count + b.Count, seen: a.seen + b.seen}
+	return slices.Replace(ranges, at, at+2, merged)
 }
 
 // The errors of Progress.Has.
 var (
 	ErrOutOfOrder = errors.New("the checkpoints have later records of its partition, but not this one")
+	ErrLeftOut    = errors.New("an earlier run has left out a record")
 	ErrOtherTopic = errors.New("another record was stored for this offset")
 )
 
@@ -74,12 +89,14 @@ func NewProgress(t Template) *Progress {
 }
 
 // Has reports whether a record is stored. If it returns false and no error, the record can be added.
+// Call it for all records of the input, because it counts them to detect ErrLeftOut.
 func (p *Progress) Has(r Record) (bool, error) {
 	part, known := p.partitions[r.Partition]
 	if !known || r.Offset > part.last().Last {
 		return false, nil
 	}
-	if r.Offset < part.Ranges[part.search(r.Offset)].First {
+	within := &part.Ranges[part.search(r.Offset)]
+	if r.Offset < within.First {
 		return false, ErrOutOfOrder
 	}
 
@@ -87,6 +104,16 @@ func (p *Progress) Has(r Record) (bool, error) {
 	otherContent := r.Offset == part.last().Last && checksum(r) != part.LastChecksum
 	if otherTime || otherContent {
 		return false, ErrOtherTopic
+	}
+
+	if r.Offset >= part.unseen { // a repeated line doesn't count
+		within.seen++
+		part.unseen = r.Offset + 1
+		p.partitions[r.Partition] = part
+	}
+	if within.seen > within.Count {
+		return false, fmt.Errorf("%w between the offsets %d and %d of partition %d",
+			ErrLeftOut, within.First, within.Last, r.Partition)
 	}
 	return true, nil
 }
@@ -108,10 +135,15 @@ func (p *Progress) Add(r Record) (missing uint64) {
 	if known && missing == 0 {
 		part.last().Last = r.Offset
 	} else {
-		part.Ranges = append(part.Ranges, offsetRange{r.Offset, r.Offset})
+		part.Ranges = append(part.Ranges, offsetRange{First: r.Offset, Last: r.Offset})
+	}
+	part.last().Count++
+	part.last().seen++
+	if len(part.Ranges) > maxRanges {
+		part.Ranges = mergeClosest(part.Ranges)
 	}
 
-	part.Count++
+	part.unseen = r.Offset + 1
 	part.MinTime = min(part.MinTime, r.Time)
 	part.MaxTime = max(part.MaxTime, r.Time)
 	part.LastChecksum = checksum(r)
@@ -122,20 +154,10 @@ func (p *Progress) Add(r Record) (missing uint64) {
 // Checkpoint returns the next checkpoint. The caller must store it atomically with the records that were added since
 // the previous one, or else stop using p.
 func (p *Progress) Checkpoint() ([]byte, error) {
-	c := checkpoint{Template: p.template, Partitions: map[int32]partition{}}
-	for id, part := range p.partitions {
-		changed := part
-		changed.Ranges = part.Ranges[part.saved:]
-		c.Partitions[id] = changed
-
-		part.saved = len(part.Ranges) - 1
-		p.partitions[id] = part
-	}
-	return json.Marshal(c)
+	return json.Marshal(checkpoint{Template: p.template, Partitions: p.partitions})
 }
 
-// Restore applies a checkpoint, and keeps what p knows about earlier offsets. It fails if the payload isn't a
-// checkpoint, or is one for another template.
+// Restore continues from a checkpoint. It fails if the payload isn't a checkpoint, or is one for another template.
 func (p *Progress) Restore(payload []byte) error {
 	errForeign := errors.New("it has a message that isn't a checkpoint of this version")
 	var c checkpoint
@@ -147,27 +169,12 @@ func (p *Progress) Restore(payload []byte) error {
 			"use that template, or choose new --checkpoints to store all records once more", c.Template)
 	}
 
-	for id, part := range c.Partitions {
-		reversed := slices.ContainsFunc(part.Ranges, func(r offsetRange) bool { return r.First > r.Last })
-		if len(part.Ranges) == 0 || reversed {
+	impossible := func(r offsetRange) bool { return r.First > r.Last || r.Count < 1 }
+	for _, part := range c.Partitions {
+		if len(part.Ranges) == 0 || slices.ContainsFunc(part.Ranges, impossible) {
 			return errForeign
 		}
-
-		old := p.partitions[id]
-		earlier := old.Ranges[:old.search(part.Ranges[0].First)]
-		part.Ranges = append(earlier, part.Ranges...)
-		part.saved = len(part.Ranges) - 1
-		p.partitions[id] = part
 	}
+	p.partitions = c.Partitions
 	return nil
-}
-
-// Complete reports whether p knows all stored offsets. If not, restore all checkpoints, oldest first.
-func (p *Progress) Complete() bool {
-	for _, part := range p.partitions {
-		if !part.complete() {
-			return false
-		}
-	}
-	return true
 }
