@@ -71,6 +71,8 @@ type FSM struct {
 	newest FeatureLevel // the highest level that this build supports
 	window uint64       // how many outcomes are remembered per producer
 
+	registersLimit int64 // in bytes; a small cluster has a lower one
+
 	refusedPoint func(index uint64, filter string)
 
 	// The following fields have one writer: the goroutine that applies entries. It holds mu while it changes them. Other
@@ -194,7 +196,8 @@ func New(o Options) *FSM {
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
-	f.state.registers.limit = cmp.Or(o.RegistersLimit, RegistersLimit)
+	f.registersLimit = cmp.Or(o.RegistersLimit, RegistersLimit)
+	f.state.registers.limit = f.registersLimit
 	f.erasuresChanged = make(chan struct{})
 	f.nextDeletion = make(chan struct{})
 	f.changes = newChanges()

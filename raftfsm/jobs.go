@@ -97,7 +97,9 @@ func (f *FSM) startJob(index uint64, j segments.Job) error {
 		return ErrJobInputs
 	}
 
-	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: f.state.subtrees.TrimPoints})
+	// A job needs no tombstones, and each snapshot would have them twice.
+	points := f.state.subtrees.TrimPoints
+	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: points.WithDeletions(points.Deletions().OnlyPoints())})
 	return nil
 }
 

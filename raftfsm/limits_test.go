@@ -87,6 +87,9 @@ func TestTopicLimitCoversNames(t *testing.T) {
 		}, limit / 2},
 	} {
 		t.Run(shape, func(t *testing.T) {
+			if testing.Short() && !strings.HasSuffix(shape, "partitions") {
+				t.Skip("slow: use make test-all")
+			}
 			f := newFixture(t, 1<<30)
 			f.must(Encode(Settings{TopicLimit: limit}))
 			created := f.fillTopics(c.name)
@@ -95,7 +98,7 @@ func TestTopicLimitCoversNames(t *testing.T) {
 			}
 
 			// A restored replica must decide like the others. The memory includes the messages and the tip.
-			started := startWithin(t, f, 4, 9)
+			started := startWithin(t, f, 4, 7)
 			for _, replica := range []*fixture{f, started} {
 				got := replica.publishNames(1, c.name(created), c.name(0))
 				if len(got) != 2 || got[0].Kind != TooManyTopics || got[1].Kind != Stored {
@@ -124,6 +127,40 @@ func checkForgettingMakesRoom(t *testing.T, f *fixture, name func(int) string, c
 	f.must(Encode(all))
 	if again := f.fillTopics(name); again < created-2 || again > created { // the deletion has a topic, too
 		t.Errorf("%d topics fit at first, and %d after they were forgotten", created, again)
+	}
+}
+
+func TestLimitsFollowCapacity(t *testing.T) {
+	f := newFixture(t, 0)
+	settings := Settings{SegmentBytes: 1 << 20, PayloadLimit: 1, TopicLimit: 100_000}
+	f.must(Encode(Genesis{Cluster: testCluster, Settings: settings, Capacity: settings.TopicLimit}))
+
+	for _, step := range []struct{ topicLimit, eighths int64 }{{0, 1}, {3e6, 3}, {10, 3}, {MaxTopicLimit, 8}} {
+		f.must(Encode(Settings{TopicLimit: step.topicLimit}))
+		restored := newFixture(t, 0)
+		must.OK(t, restored.restore(f.snapshot()))
+
+		for _, replica := range []*FSM{f.fsm, restored.fsm} {
+			must.Equal(t, int64(replica.state.producers.maxProducers), MaxProducers*step.eighths/8)
+			must.Equal(t, int64(replica.state.producers.maxBytes), MaxOutcomeBytes*step.eighths/8)
+			must.Equal(t, replica.Registers().limit, RegistersLimit*step.eighths/8)
+		}
+	}
+}
+
+// TestRestoreWakesReaders includes the readers of registers that don't exist yet, with and without other registers.
+func TestRestoreWakesReaders(t *testing.T) {
+	leader, follower := newFixture(t, 1<<20), newFixture(t, 0)
+	for i, key := range []string{"a/b", "a/c", "a/b", "a/d", "a", "z"} {
+		_, changed := follower.fsm.Registers().Get(key)
+		leader.must(EncodePublish(at(1), [][]byte{batchWithWrites(0, nil, message.Write{Key: key, Value: []byte{1}})}))
+		must.OK(t, follower.restore(leader.snapshot()))
+
+		select {
+		case <-changed:
+		default:
+			t.Errorf("write %d hasn't woken the reader of %s", i, key)
+		}
 	}
 }
 
@@ -173,12 +210,7 @@ func fillErasures(f *fixture) {
 		for k := range 100 {
 			c.Copies = append(c.Copies, longName(100*i+k, "<"))
 		}
-		if i == 0 { // without a release, the limit on deletions would come first
-			c.Copies = nil
-			for k := range 100 {
-				c.Copies = append(c.Copies, fmt.Sprint(k, "/*"))
-			}
-		}
+		f.must(Encode(Release{Seqs: []uint64{c.AsOf}})) // or the limit on deletions would come first
 		return c
 	})
 }
@@ -255,7 +287,7 @@ func TestLargestTables(t *testing.T) {
 		{"quotas", fillQuotas, 8, 10},
 		{"short deletions", fillDeletions(short), 20, 32},
 		{"long deletions", fillDeletions(quotes), 20, 32},
-		{"erasures with their tombstones", fillErasures, 50, 64},
+		{"erasures", fillErasures, 36, 40},
 		{"retention", fillRetention, 20, 16},
 		{"producers", fillProducers, 3, 16},
 		{"small registers", fillRegisters(short, 1), 16, 24},

@@ -13,7 +13,8 @@ import (
 // entries. A slot is here the index of a producer in the table.
 
 // All tenants share these limits. At a limit, the tenant that uses the most gives something up. So a tenant that uses
-// less than an equal share loses nothing, whatever the other tenants do.
+// less than an equal share loses nothing, whatever the other tenants do. A cluster of small nodes gets only a part of
+// them; see capacity.go.
 const (
 	// MaxProducers is how many producers are remembered. A tenant gives up the producer that has been idle the longest.
 	MaxProducers = 1_000_000
@@ -55,7 +56,7 @@ type producers struct {
 	tenants              map[access.ID]*tenant
 	byProducers, byBytes ranking[*tenant] // the tenant that uses the most comes first
 
-	maxProducers, maxBytes int // limits are fields so that tests can make them small
+	maxProducers, maxBytes int
 }
 
 func newProducers() *producers {

@@ -16,6 +16,7 @@ import (
 
 const (
 	// RegistersLimit is how many bytes all registers of a cluster may take together. Every node keeps them in memory.
+	// A cluster of small nodes gets only a part of it; see capacity.go.
 	RegistersLimit = 256 << 20
 	// registerOverhead is about what a register takes in memory besides its key and its value, in bytes.
 	registerOverhead = 400
@@ -50,7 +51,7 @@ type Registers struct {
 	limit   int64
 }
 
-// Used returns how much of RegistersLimit the registers take. 1 means all of it.
+// Used returns how much of their limit the registers take. 1 means all of it.
 func (r Registers) Used() float64 { return float64(r.bytes) / float64(r.limit) }
 
 // Version grows by one with each atomic batch that writes registers.
@@ -139,7 +140,7 @@ func (r *registers) growth(key string, value []byte) int64 {
 	return registerBytes(key, value) - registerBytes(key, r.get(key).Value)
 }
 
-// fits reports whether the writes of an atomic batch stay within RegistersLimit. An atomic batch whose first register
+// fits reports whether the writes of an atomic batch stay within the limit. An atomic batch whose first register
 // exists may exceed the limit by an eighth, so that existing groups and sessions keep working while new ones are
 // refused.
 func (r *registers) fits(writes []message.Write) bool {

@@ -346,6 +346,7 @@ func (f *FSM) install(s *restored) error {
 	f.state = s.state
 	f.state.registers = registers
 	f.state.erasures = erasures
+	f.followCapacity()
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
 
 	// Topics that the snapshot has forgotten need their trim points until the table has forgotten them too.

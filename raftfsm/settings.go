@@ -102,6 +102,10 @@ type Genesis struct {
 	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
 	ProducerRetention int64    `json:"producer_retention,omitzero"`
 	Settings          Settings `json:"settings,omitzero"` // can be changed later
+
+	// Capacity is the highest TopicLimit that the cluster has had. The limits of producers and registers follow it; see
+	// capacity.go. With 0, their full limits apply.
+	Capacity int64 `json:"capacity,omitzero"`
 }
 
 func (g Genesis) validate() error {
@@ -172,6 +176,10 @@ func (f *FSM) changeSettings(_ uint64, change Settings) error {
 	if err := g.Settings.Check(); err != nil {
 		return err
 	}
+
+	if g.Capacity != 0 {
+		g.Capacity = max(g.Capacity, g.Settings.TopicLimit)
+	}
 	f.setGenesis(g)
 	return nil
 }
@@ -179,8 +187,10 @@ func (f *FSM) changeSettings(_ uint64, change Settings) error {
 func (f *FSM) setGenesis(g Genesis) {
 	f.mu.Lock()
 	f.state.genesis = g
+	f.followCapacity()
 	f.mu.Unlock()
 
+	f.publishRegisters()
 	f.genesis.Store(&g)
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }

@@ -240,7 +240,7 @@ func TestEntriesAreShort(t *testing.T) {
 	f.must(Encode(Settings{TopicLimit: topics}))
 	var names []string
 	for i := range topics {
-		names = append(names, fmt.Sprintf("shop/%d/%c", i/2, "ab"[i%2]))
+		names = append(names, fmt.Sprintf("shop/eu/%d/%c", i/2, "ab"[i%2]))
 	}
 	for some := range slices.Chunk(names, 1000) {
 		f.publishNames(0, some...)
@@ -262,10 +262,10 @@ func TestEntriesAreShort(t *testing.T) {
 		return r
 	}
 
-	c := Delete{Filter: "shop/*/a", AsOf: topics, Erase: true}
+	c := Delete{Filter: "shop/eu/*/a", AsOf: topics, Erase: true}
 	for _, s := range c.Surveys(f.fsm.Topics(), perEntry) {
 		short(s)
-		f.publishNames(0, "shop/20000/a", "shop/29999/b")
+		f.publishNames(0, "shop/eu/20000/a", "shop/eu/29999/b")
 	}
 	if got := short(c).Removed.Topics; got != topics/2 {
 		t.Fatalf("deleted %d topics", got)
@@ -286,9 +286,9 @@ func TestEntriesAreShort(t *testing.T) {
 		t.Errorf("the job spares %d topics that it leaves out anyway", len(job.Spared))
 	}
 
-	quota := access.Limit{Scope: access.Scope{Subtree: "shop/**"}, Quota: access.Quota{Topics: topics/2 + 1}}
+	quota := access.Limit{Scope: access.Scope{Subtree: "shop/eu/**"}, Quota: access.Quota{Topics: topics/2 + 1}}
 	f.must(Encode(access.Change{Limit: &quota}))
-	if got := f.publishNames(0, "shop/x", "shop/y"); len(got) != 2 || got[0].Kind != Stored {
+	if got := f.publishNames(0, "shop/eu/x", "shop/eu/y"); len(got) != 2 || got[0].Kind != Stored {
 		t.Errorf("got %v, want room for one topic", got)
 	}
 }

@@ -331,7 +331,7 @@ func topicUsage(s *api.GetStatusResponse) topic.Usage {
 }
 
 // topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
-// new topic that it is given. The import must check the limit before it sends a line. Otherwise the cluster would refuse
+// new topic that it gets. The import must check the limit before it sends a line. Otherwise the cluster would refuse
 // the line but still record its number, and the next run would skip that line.
 func topicBudget(ctx context.Context, c *client.Client, most topic.Usage) (func(string) bool, error) {
 	status, err := admin.New(c).Status(ctx, "")

@@ -25,6 +25,14 @@ func TestExpiredTokensMakeRoom(t *testing.T) {
 	}
 	full := newPolicy(tokens, nil, Quota{})
 
+	large := newPolicy([]*Token{
+		{ID: 1, Name: "huge", Hash: "huge", rightsBytes: maxRightsBytes - 120},
+		{ID: 2, Name: "third", Hash: "third", Expires: 30, rightsBytes: 40},
+		{ID: 3, Name: "first", Hash: "first", Expires: 10, rightsBytes: 40},
+		{ID: 4, Name: "second", Hash: "second", Expires: 20, rightsBytes: 40},
+	}, nil, Quota{})
+	twoLevels := &Token{Name: "new", Hash: "new", Rights: admin("a/**")}
+
 	const refused = "(refused)"
 	team, rival := Credential{ID: 5, Hash: "team"}, Credential{ID: 8, Hash: "rival"}
 	secret := func(name string) *Token { return &Token{Name: name, Hash: "new"} }
@@ -45,6 +53,8 @@ func TestExpiredTokensMakeRoom(t *testing.T) {
 		"a renewed override":      {roomy, Change{Now: 99, Create: &Token{Name: "sensor-12"}}, "sensor-12"},
 		"only overrides expired":  {full, Change{Now: 19, Create: secret("new")}, refused},
 		"another tenant's place":  {full, Change{Now: 20, By: rival, Create: secret("new")}, "app"},
+		"too few bytes expired":   {large, Change{Now: 10, Create: twoLevels}, refused},
+		"the bytes of two tokens": {large, Change{Now: 99, Create: twoLevels}, "first second"},
 		"a clock far ahead":       {full, Change{Now: 1 << 62, Create: secret("new")}, "app"},
 	} {
 		next, err := c.policy.Apply(maxEntries+1, c.change)

@@ -8,7 +8,7 @@ import (
 )
 
 // Every node keeps the policy in memory, and reads it at each start. The number of entries doesn't bound that well
-// enough: a token can have 1,000 levels in its filters, and each becomes a node of a trie. So the bytes have limits too.
+// enough: a token can have 1,000 levels in its filters, and each becomes a node of a trie. So bytes have limits too.
 // They leave room for maxEntries tokens with five filters such as shop/orders/eu/**, and for as many quotas.
 const (
 	maxRightsBytes = 8 << 20

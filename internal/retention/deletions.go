@@ -180,6 +180,15 @@ func (d *Deletions) WithPointsOf(older *Deletions) *Deletions {
 	return &next
 }
 
+// OnlyPoints returns a record with the same trim points. It has only the newest tombstone, which Before needs.
+func (d *Deletions) OnlyPoints() *Deletions {
+	if d == nil {
+		return nil
+	}
+	newest := slices.Clone(d.tombstones[max(len(d.tombstones)-1, 0):])
+	return &Deletions{count: d.count, points: d.points, tombstones: newest, awaitedBytes: AwaitedBytes(newest...)}
+}
+
 func (d *Deletions) without(ids []uint32) *Deletions {
 	next := d.copy()
 	var changed bool

@@ -176,6 +176,7 @@ func (s Settings) genesis() raftfsm.Genesis {
 		PayloadLimit: int64(s.PayloadLimit),
 		TopicLimit:   min(s.topicCapacity(), raftfsm.DefaultTopicLimit),
 	}}
+	g.Capacity = g.Settings.TopicLimit
 
 	if s.Cluster != nil {
 		g.Cluster = s.Cluster()

@@ -13,8 +13,8 @@ import (
 func TestTopicLimitFollowsMemory(t *testing.T) {
 	// The heaps are those of nodes with 512 MiB, 1 GiB and 2 GiB, and two extremes.
 	for heapMiB, want := range map[int64]int64{1: 100_000, 268: 1e6, 537: 3e6, 1254: 8_400_000, 64 << 10: 1e7} {
-		if got := (Settings{HeapBytes: heapMiB << 20}).genesis().Settings.TopicLimit; got != want {
-			t.Errorf("a heap of %d MiB allows %d topics, want %d", heapMiB, got, want)
+		if got := (Settings{HeapBytes: heapMiB << 20}).genesis(); got.Settings.TopicLimit != want || got.Capacity != want {
+			t.Errorf("a heap of %d MiB gives %+v, want %d topics", heapMiB, got, want)
 		}
 	}
 }

@@ -16,7 +16,8 @@ import (
 
 // whyRegistersFull explains the outcome raftfsm.RegistersFull.
 const whyRegistersFull = "sessions and groups have used up their part of the cluster's memory: " +
-	"remove unused ones with chorale mqtt end and chorale groups delete"
+	"remove unused ones with chorale mqtt end and chorale groups delete. " +
+	"After small nodes have got more memory, raise the setting topic-limit, which that part follows"
 
 // registers returns this node's access to the registers.
 func (s *core) registers() registers.Table {

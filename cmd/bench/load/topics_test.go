@@ -42,7 +42,7 @@ func BenchmarkManyTopics(b *testing.B) {
 		ctx := b.Context()
 		n := *topicCount
 		t := newTenant(b, c, "a", "")
-		must.Get(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: uint64(n) + 10_000}))
+		must.Get(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: 4*uint64(n) + 10_000}))
 		longest := probe(b, newTenant(b, c, "b", ""))
 		if refused := create(b, t, n, func(i int) string { return fmt.Sprintf(*topicName, i/1000, i) }); refused > 0 {
 			b.Fatalf("%d topics were refused", refused)
