@@ -79,6 +79,8 @@ define with
 endef
 PYTHON     := $$(git ls-files '*.py')
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
+# The arguments of tsc. If it is installed, a script then uses its formatter.
+typescript = --version && node client/typescript/format.mjs "$$(command -v tsc)" $(1) $$(git ls-files '*.ts')
 
 # Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
 # govulncheck analyses all code before it notices that it is offline, so a tiny package goes first.
@@ -91,6 +93,7 @@ lint: ## check the format of Go, Python and JavaScript, and run their linters (s
 	$(call with,pyflakes3,$(PYTHON))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix $(JAVASCRIPT))
+	$(call with,tsc,$(call typescript,--check))
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
@@ -103,6 +106,7 @@ lint: ## check the format of Go, Python and JavaScript, and run their linters (s
 format: ## format Go, Python (needs black) and JavaScript (needs clang-format-14)
 	gofmt -w $$(git ls-files '*.go')
 	$(call with,black,--line-length 120 --quiet $(PYTHON))
+	$(call with,tsc,$(call typescript,--write))
 	$(call with,clang-format-14,-i $(JAVASCRIPT))
 
 # Read the diff of the golden bytes before you commit it: they are the formats of the log, snapshots and registers.

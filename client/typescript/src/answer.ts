@@ -28,7 +28,7 @@ export class Answer {
     }
 
     let body = "";
-    for (let text; (text = await this.#read(timeoutMs)) !== undefined; ) {
+    for (let text; (text = await this.#read(timeoutMs)) !== undefined;) {
       body += text;
     }
     this.close();
@@ -42,7 +42,7 @@ export class Answer {
 
   /** Returns at least one more line of a stream. A stream ends with an event, so the end of the body is a failure. */
   async nextLines(timeoutMs: number): Promise<Json[]> {
-    for (;;) {
+    while (true) {
       const text = await this.#read(timeoutMs);
       if (text === undefined) throw new Error("the stream has ended early");
 

@@ -142,7 +142,7 @@ export class Client {
     let messages: Delivery[] = [];
     let version = after;
 
-    for (;;) {
+    while (true) {
       const query = {topic, after: version, allow_gaps: allowGaps};
       const {lines, error} = await this.#cluster.call({path: "load/", query, signal});
       const deletedMeanwhile = error?.code === "NO_MESSAGE" && version !== after;

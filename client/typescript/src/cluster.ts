@@ -119,7 +119,7 @@ export class Cluster {
     let justRenewed = false;
 
     try {
-      for (;;) {
+      while (true) {
         if (request.isStream && page.left.aborted) await abortable(page.nextVisit(), signals);
 
         const node = this.#nodes.choose(ranking, failures);
@@ -173,7 +173,7 @@ export class Cluster {
     let backoff = new Backoff();
 
     try {
-      for (;;) {
+      while (true) {
         let answer = await this.call(request, ranking);
         if (answer.error) throw answer.error;
         request.retryForever = true;

@@ -175,7 +175,7 @@ export class Lease {
   /** Calls the application until it succeeds, or the task becomes a dead letter. */
   async #call(task: Task, callback: (attempt: number) => unknown): Promise<void> {
     for (let attempt = 1; ; attempt++) {
-      for (let pause; (pause = yieldIfBusy()); ) await pause;
+      for (let pause; (pause = yieldIfBusy());) await pause;
       this.#finishing.signal.throwIfAborted();
 
       let error;

@@ -11,7 +11,7 @@ class Page {
 
   constructor() {
     globalThis.addEventListener?.("pagehide", () => this.#leave());
-    globalThis.addEventListener?.("pageshow", () => this.#return());
+    globalThis.addEventListener?.("pageshow", () => this.#revisit());
   }
 
   /** It is aborted when the user leaves the page. Each visit has its own signal. */
@@ -34,7 +34,7 @@ class Page {
     this.#visit.abort();
   }
 
-  #return(): void {
+  #revisit(): void {
     if (this.#leftAt === undefined) return; // the first visit has this event, too
 
     this.#awayMs += performance.now() - this.#leftAt;
