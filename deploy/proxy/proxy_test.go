@@ -5,18 +5,15 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/cookiejar"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"chorale/internal/installed"
 	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
@@ -24,44 +21,6 @@ import (
 )
 
 const page = "https://app.example.org"
-
-// nginxMain is the part of nginx's configuration that the distribution provides.
-const nginxMain = `daemon off; master_process off; pid pid; error_log stderr; events {}
-http {
-	access_log off; client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
-	gzip on; gzip_types *;
-	include nginx.conf;
-}`
-
-// start runs a proxy with its file from this directory, in which it replaces only addresses and paths. It
-// returns the site's URL.
-func start(t *testing.T, cluster *procs.Cluster, file, program string, args ...string) string {
-	binary := installed.Program(t, program)
-	read := func(name string) string {
-		b, err := os.ReadFile(name)
-		must.OK(t, err)
-		return string(b)
-	}
-	ports, err := procs.FreePorts(1)
-	must.OK(t, err)
-	dir, certs := t.TempDir(), cluster.Certs.Files("n1")
-	local := strings.NewReplacer(
-		"chorale-a:7071", cluster.Nodes[0].HTTP, "chorale-b:7071", cluster.Nodes[1].HTTP, "chorale-c:7071",
-		cluster.Nodes[2].HTTP,
-		"listen 443", "listen "+ports[0], "bind :443", "bind "+ports[0], "/etc/chorale/proxy", dir, "/etc/chorale/ca.crt",
-		certs.CA)
-	for name, text := range map[string]string{
-		file: local.Replace(read(file)), "main.conf": nginxMain, "site.pem": read(certs.Cert) + read(certs.Key),
-		"htpasswd": "alice:{PLAIN}change-me\n",
-	} {
-		must.OK(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
-	}
-	cmd := exec.Command(binary, args...)
-	cmd.Dir, cmd.Stderr = dir, t.Output()
-	must.OK(t, cmd.Start())
-	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
-	return "https://" + ports[0] + "/chorale"
-}
 
 // browser sends requests as a browser does, with cookies and the proxy's password.
 type browser struct {
@@ -144,20 +103,110 @@ func TestProxies(t *testing.T) {
 	options, err := cluster.Nodes[0].ClientOptions()
 	must.OK(t, err)
 
-	for _, command := range [][]string{
-		{"nginx.conf", "nginx", "-p", ".", "-c", "main.conf"}, {"haproxy.cfg", "haproxy", "-f", "haproxy.cfg"},
-	} {
-		t.Run(command[1], func(t *testing.T) {
-			jar, err := cookiejar.New(nil)
-			must.OK(t, err)
-			transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: options.TLS.RootCAs}, ForceAttemptHTTP2: true}
-			b := browser{
-				t, ctx, &http.Client{Jar: jar, Transport: transport}, start(t, cluster, command[0], command[1], command[2:]...),
-			}
+	visit := func(t *testing.T, site string) browser {
+		jar, err := cookiejar.New(nil)
+		must.OK(t, err)
+		transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: options.TLS.RootCAs}, ForceAttemptHTTP2: true}
+		return browser{t, ctx, &http.Client{Jar: jar, Transport: transport}, site}
+	}
+	asBackend := "Authorization: Bearer " + token
+
+	t.Run("public.conf", func(t *testing.T) {
+		backend := visit(t, "https://"+cluster.Nodes[0].HTTP)
+		backend.eventually("POST /v1/messages/public%2F..%2Fa hello", 201, "seq", asBackend)
+		asUser := func(i int) string { return "Authorization: Bearer " + backend.issue(fmt.Sprint("user", i), asBackend) }
+
+		b := visit(t, procstest.StartProxy(t, cluster, "public.conf"))
+		b.read(asUser(0))
+		b.tryOtherCalls(token)
+		b.subscribeMany(300, asUser)
+
+		// The same limits with smaller numbers.
+		b = visit(t, procstest.StartProxy(t, cluster, "public.conf", "open 2500", "open 3"))
+		b.subscribeMany(3, asUser)
+		b.want("GET /v1/load/public", 429, "nginx")
+		b = visit(t, procstest.StartProxy(t, cluster, "public.conf", "200r/s", "1r/m", "burst=5000", "burst=3"))
+		b.eventually("GET /v1/load/public", 429, "nginx")
+	})
+
+	for _, file := range []string{"nginx.conf", "haproxy.cfg"} {
+		t.Run(file, func(t *testing.T) {
+			b := visit(t, procstest.StartProxy(t, cluster, file)+"/chorale")
+			b.eventually("GET /v1/status", 200, "last_seq", asBackend)
+			b.subscribeMany(120, func(int) string { return asBackend })
+		})
+
+		t.Run(file+" with its optional lines", func(t *testing.T) {
+			b := visit(t, procstest.StartProxy(t, cluster, file, "## ", "")+"/chorale")
 			b.signIn(token)
 			b.publish()
-			b.failOver(cluster, command[1])
+			b.failOver(cluster, file)
 		})
+	}
+}
+
+// issue returns a user token for public/**. It is longer than the 8 KiB that nginx allows by default.
+func (b browser) issue(user, authorization string) string {
+	request := "POST /v1/user-tokens?subscribe=public/**&user=" + user
+	for i := range 40 {
+		request += fmt.Sprintf("&subscribe=rooms/%0200d", i)
+	}
+	r, err := b.send(request, authorization)
+	must.OK(b.T, err)
+	defer r.Body.Close()
+
+	var issued struct{ Token, Message string }
+	must.OK(b.T, json.NewDecoder(r.Body).Decode(&issued))
+	if len(issued.Token) <= 8<<10 {
+		b.Fatalf("want a long token, got %+v", issued)
+	}
+	return issued.Token
+}
+
+// read makes each call that an end user needs.
+func (b browser) read(authorization string) {
+	for _, request := range []string{
+		"GET /v1/messages?filter=public/**&until=tip",
+		"GET /v1/messages/public%2F..%2Fa",
+		"GET /v1/messages/?topic=public/../a",
+		"GET /v1/load/?topic=public/../a",
+	} {
+		b.eventually(request, 200, "hello", authorization)
+	}
+	b.want("OPTIONS /v1/messages?filter=public/**", 204, page, "Authorization: ", "Origin: "+page)
+}
+
+// tryOtherCalls checks that even a backend's token can only read, however it spells a path.
+func (b browser) tryOtherCalls(token string) {
+	authorization := "Authorization: Bearer " + token
+	for _, request := range []string{
+		"POST /v1/messages/a",
+		"POST /v1/messages?atomic=true",
+		"POST /v1/user-tokens?user=a&subscribe=a",
+		"DELETE /v1/groups/a",
+		"GET /v1/status",
+		"GET /v1/tokens?/v1/messages/",
+		"GET /v1/groups/../messages/a",
+		"GET /v1/groups/%2E%2E%2Fmessages/a",
+		"GET /console/../v1/messages/a",
+	} {
+		b.want(request, 403, "this site only lets you", authorization)
+	}
+
+	b.eventually("GET /v1/messages/../status", 404, "NO_MESSAGE", authorization) // to the node, that is a topic
+	b.want("GET /v1/messages/a body", 413, "nginx", authorization)
+	b.want("GET /v1/messages/a", 401, "UNAUTHENTICATED", "Cookie: chorale_token="+token, "Origin: "+b.site)
+}
+
+// subscribeMany opens subscriptions over HTTP/2 from one address, as an office does. They end with the test.
+func (b browser) subscribeMany(count int, authorization func(i int) string) {
+	for i := range count {
+		r, err := b.send("GET /v1/messages?filter=public/**", authorization(i))
+		must.OK(b.T, err)
+		b.Cleanup(func() { r.Body.Close() })
+		if r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
+			b.Fatalf("subscription %d: got %s %s", i, r.Proto, r.Status)
+		}
 	}
 }
 
