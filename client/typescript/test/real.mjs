@@ -239,8 +239,8 @@ describe("groups", {concurrency: true}, () => {
       undefined,
       null,
       "",
-      "\0\n" +
-        "🎵".repeat(1000),
+      "\0\n",
+      "a🎵🎵🎵".repeat(1000),
       Symbol("odd"),
       Object.create(null),
       revoked.proxy,

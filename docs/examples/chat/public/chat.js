@@ -7,8 +7,8 @@ import {Conversation} from "./conversation.js";
 const $ = (selector) => document.querySelector(selector);
 const conversations = new Map(); // by topic
 
-// The client handles failed nodes and expired tokens by itself. For all else, such as an erasure or changed rights,
-// the page drops its messages and starts again.
+// The client handles failed nodes, expired tokens and the back button by itself. For all else, such as an erasure or
+// changed rights, the page drops its messages and starts again.
 async function run() {
   showStatus("Connecting");
   for (;;) {
@@ -43,39 +43,23 @@ async function followUntilDeletion(session) {
     onWait: (wait) => update({wait}),
   });
 
-  let start = "tip";
   try {
-    while (!state.ended) {
-      await whenVisibility("visible");
-      const subscription = await client.subscribe([...conversations.keys()], {
-        start,
-        onLive: () => update({live: true}),
-        // An old erasure no longer names its topic, so don't rely on the event's filter.
-        onDeleted: () => {
-          update({live: false, ended: true});
-          subscription.close();
-        },
-      });
+    const subscription = await client.subscribe([...conversations.keys()], {
+      start: "tip",
+      onLive: () => update({live: true}),
+      // An old erasure no longer names its topic, so don't rely on the event's filter.
+      onDeleted: () => {
+        update({live: false, ended: true});
+        subscription.close();
+      },
+    });
 
-      // The subscription brings all messages after this seq, and paging brings the others. So none comes twice.
-      if (start === "tip") conversations.forEach((conversation) => conversation.start(client, subscription.seq));
-
-      // Without TLS, all tabs share six connections per node. So a hidden tab gives up its own, and catches up later.
-      whenVisibility("hidden").then(() => subscription.close());
-
-      for await (const message of subscription) conversations.get(message.topic).add(message);
-      start = {position: subscription.position};
-      update({live: false});
-    }
+    // The subscription brings all messages after this seq, and paging brings the others. So none comes twice.
+    conversations.forEach((conversation) => conversation.start(client, subscription.seq));
+    for await (const message of subscription) conversations.get(message.topic).add(message);
   } finally {
     state.ended = true;
     conversations.forEach((conversation) => conversation.clear());
-  }
-}
-
-async function whenVisibility(wanted) {
-  while (document.visibilityState !== wanted) {
-    await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, {once: true}));
   }
 }
 

@@ -49,7 +49,7 @@ func TestChat(t *testing.T) {
 	step("paging", c.paging)
 	step("hostile user", c.hostileUser)
 	step("refused message", c.refusedMessage)
-	step("hidden tab", c.hiddenTab)
+	step("left page", c.leftPage)
 	step("killed node", c.killedNode)
 	step("frozen node", c.frozenNode)
 	step("erasure", c.erasure)
@@ -192,16 +192,15 @@ func (c *chat) refusedMessage(t *testing.T) {
 	c.expect("alice: my draft")
 }
 
-func (c *chat) hiddenTab(t *testing.T) {
-	c.bob.setHidden(true)
-	c.bob.see("#status", "Connecting")
+func (c *chat) leftPage(t *testing.T) {
+	c.bob.dispatch("pagehide")
 	c.alice.say("Are you there?")
 	c.alice.see(".live", "Are you there?")
 	if c.bob.has(".live", "Are you there?") {
-		t.Error("a hidden tab still has its subscription")
+		t.Error("a page that was left still has its subscription")
 	}
 
-	c.bob.setHidden(false)
+	c.bob.dispatch("pageshow")
 	c.expect("alice: Are you there?")
 }
 
@@ -267,13 +266,12 @@ func (c *chat) expectFailover(failed *procs.Node) {
 func (c *chat) erasure(t *testing.T) {
 	c.shareSecret()
 	c.bob.write("a draft in General")
-	c.bob.setHidden(true)
-	c.bob.see("#status", "Connecting")
+	c.bob.dispatch("pagehide")
 	c.awaitEverywhere(t)
 
 	c.alice.erase("Weekend hike")
 	c.alice.seeNoTrace("Weekend hike", "secret")
-	c.bob.setHidden(false)
+	c.bob.dispatch("pageshow")
 	c.bob.seeNoTrace("Weekend hike", "secret")
 	c.pageBack(c.bob)
 	if got := c.bob.draft(); got != "a draft in General" {

@@ -179,14 +179,9 @@ func (u *chatUser) erase(title string) {
 	})
 }
 
-// setHidden minimizes or restores the window.
-func (u *chatUser) setHidden(hidden bool) {
-	if hidden {
-		u.MustWindowMinimize()
-	} else {
-		u.MustWindowNormal()
-	}
-	u.until("the new visibility", func() bool { return u.MustEval(`() => document.hidden`).Bool() == hidden })
+// dispatch tells the page that it is left or revisited, while the test can still see it. TestPublicSite uses links.
+func (u *chatUser) dispatch(event string) {
+	u.MustEval(`(event) => dispatchEvent(new PageTransitionEvent(event, {persisted: true}))`, event)
 }
 
 // try evaluates a call as a user can in the developer tools, with the variables client and callBackend. It returns
