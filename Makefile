@@ -88,7 +88,7 @@ GOVULNCHECK := $(GO) run golang.org/x/vuln/cmd/govulncheck
 
 # Debian's eslint needs this path if Node.js comes from elsewhere.
 lint: export NODE_PATH := /usr/share/nodejs
-lint: ## check the format of Go, Python and JavaScript, and run their linters (skips what isn't installed)
+lint: ## check the format of Go, Python, JavaScript and TypeScript, and run their linters (skips what isn't installed)
 	$(call with,black,--line-length 120 --quiet --check --diff $(PYTHON))
 	$(call with,pyflakes3,$(PYTHON))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
@@ -103,7 +103,7 @@ lint: ## check the format of Go, Python and JavaScript, and run their linters (s
 	  then echo 'govulncheck: its database cannot be reached from here; not checked'; \
 	  else echo govulncheck; $(GOVULNCHECK) ./...; fi
 
-format: ## format Go, Python (needs black) and JavaScript (needs clang-format-14)
+format: ## format Go, Python (needs black), JavaScript (needs clang-format-14) and TypeScript (needs tsc)
 	gofmt -w $$(git ls-files '*.go')
 	$(call with,black,--line-length 120 --quiet $(PYTHON))
 	$(call with,tsc,$(call typescript,--write))
