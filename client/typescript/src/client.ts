@@ -6,7 +6,7 @@ import {InvalidError} from "./errors.js";
 import type {ConsumeOptions, Handler} from "./group.js";
 import {Member} from "./member.js";
 import {type Ack, type Data, Delivery, type Filters, isDelivery, type Message} from "./message.js";
-import {type CloseOptions, closeTimeoutMs, type Options} from "./options.js";
+import type {Options} from "./options.js";
 import {Publisher, type PublisherOptions, signalOf} from "./publisher.js";
 import {type SubscribeOptions, Subscription} from "./subscription.js";
 import type {Transport} from "./transport.js";
@@ -216,7 +216,7 @@ export class Client {
    * end at once, and other calls reject with ClosedError. An idle client doesn't keep Node.js running, so a script
    * needn't close it.
    */
-  async close(options?: CloseOptions): Promise<void> {
-    await this.#cluster.close(closeTimeoutMs(options));
+  async close(): Promise<void> {
+    await this.#cluster.close();
   }
 }

@@ -60,6 +60,7 @@ export class Cluster {
   readonly ended = this.#ending.signal;
   readonly #pending = new Set<Promise<unknown>>();
 
+  readonly closeTimeoutMs: number;
   readonly notices: Notices;
   readonly #tokens: Tokens;
   readonly #stallTimeoutMs: number;
@@ -70,7 +71,8 @@ export class Cluster {
   readonly #lastEventAt = new Map<URL, number>(); // of any stream, by node
 
   constructor(addresses: readonly string[], private readonly options: Options, private readonly transport: Transport) {
-    const {token, stallTimeoutMs = 10_000} = options;
+    const {token, stallTimeoutMs = 10_000, closeTimeoutMs = 10_000} = options;
+    this.closeTimeoutMs = closeTimeoutMs;
     this.#stallTimeoutMs = stallTimeoutMs;
     this.#tokens = new Tokens(token);
     this.notices = new Notices(options.onWait);
@@ -92,7 +94,8 @@ export class Cluster {
     await Promise.allSettled(this.#pending);
   }
 
-  async close(timeoutMs: number): Promise<void> {
+  async close(): Promise<void> {
+    const timeoutMs = this.closeTimeoutMs;
     this.#closing.abort(new ClosedError("the client is closed"));
     await unlessStalled(this.flush(), timeoutMs).catch(() => {}); // each publish reports its own failure
 

@@ -22,7 +22,7 @@ export type {
 } from "./client.js";
 export type {ConsumeOptions, Failure, Handler, Input, Outputs} from "./group.js";
 export type {Ack, Data, Deletion, Delivery, Filters, Gap, Message} from "./message.js";
-export type {CloseOptions, Options, Wait} from "./options.js";
+export type {Options, Wait} from "./options.js";
 export type {Publisher, PublisherOptions} from "./publisher.js";
 export type {Start} from "./reader.js";
 export type {SubscribeOptions, Subscription} from "./subscription.js";

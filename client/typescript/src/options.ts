@@ -28,6 +28,8 @@ export interface Options {
    * long as a rate quota requires. An open subscription and a member of a group retry forever.
    */
   giveUpAfterMs?: number;
+  /** How long closing the client or a publisher waits for pending publishes. The default is 10,000. */
+  closeTimeoutMs?: number;
   /**
    * Is called when the cause of waiting changes, and with undefined when no call or subscription waits any more. By
    * default, the client calls console.warn after three seconds of waiting, and at most once per minute.
@@ -47,22 +49,9 @@ export interface Wait {
   error: ChoraleError;
 }
 
-/** The options for closing a client or a publisher. */
-export interface CloseOptions {
-  /** How long pending publishes may take. The default is 10,000. */
-  timeoutMs?: number;
-}
-
-export function closeTimeoutMs(options: CloseOptions = {}): number {
-  checkFields(options, ["timeoutMs"]);
-  const {timeoutMs = 10_000} = options;
-  checkPositive({timeoutMs});
-  return timeoutMs;
-}
-
 /** Throws InvalidError for options that `dial` doesn't know, or can't use. */
 export function checkOptions(options: Options): void {
-  const timeouts = ["connectTimeoutMs", "stallTimeoutMs", "giveUpAfterMs"] as const;
+  const timeouts = ["connectTimeoutMs", "stallTimeoutMs", "giveUpAfterMs", "closeTimeoutMs"] as const;
   checkFields(options, ["token", "tlsCa", "tlsCert", "tlsKey", ...timeouts, "onWait"]);
   for (const name of timeouts) checkPositive({[name]: options[name]});
 }

@@ -4,7 +4,6 @@ import type {Cluster} from "./cluster.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import {type ChoraleError, ClosedError} from "./errors.js";
 import {type Ack, encodeMessage, type Message} from "./message.js";
-import {type CloseOptions, closeTimeoutMs} from "./options.js";
 import {type Outcome, Producer} from "./producer.js";
 
 export interface PublisherOptions {
@@ -111,11 +110,11 @@ export class Publisher {
   }
 
   /**
-   * Refuses new calls, and stores the pending messages. After `timeoutMs`, the remaining calls reject with ClosedError,
-   * or with UncertainError if their messages were sent. Only those calls report their errors.
+   * Refuses new calls, and stores the pending messages. After `closeTimeoutMs`, the remaining calls reject with
+   * ClosedError, or with UncertainError if their messages were sent. Only those calls report their errors.
    */
-  async close(options?: CloseOptions): Promise<void> {
-    const timeoutMs = closeTimeoutMs(options);
+  async close(): Promise<void> {
+    const timeoutMs = this.#cluster.closeTimeoutMs;
     this.#isClosed = true;
     await unlessStalled(this.flush(), timeoutMs).catch(() => {});
 

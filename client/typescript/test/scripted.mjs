@@ -423,7 +423,6 @@ testBoth("mistakes of callers without types are refused before anything is sent"
     () => client.append("t", 0n, {type: "paid", payload: ""}),
     () => client.publisher("billing"),
     () => publisher.publish({topic: "t", data: "a"}),
-    () => publisher.close({timeout: 1}),
     () => publisher.publish({topic: "t"}, {expectedLastSeq: 0n}),
     () => publisher.publishMany({topic: "t"}),
     () => client.subscribe("t", () => {}),
@@ -516,7 +515,7 @@ const outcomesOf = (calls) => Promise.all(calls.map((call) => call.then(() => "s
 testBoth("an append that hangs holds up no other call, and appends reuse their producers", async (t, dial) => {
   const serve = (response, request) => (request.lines[0].includes("slow") ? hang : store)(response, request);
   const node = await startNode(t, serve);
-  const client = dial(node.address, {stallTimeoutMs: Infinity});
+  const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 1});
   const slow = outcomesOf([client.append("slow", 0n, ["a", "b"])]);
   await until(() => node.requests.length === 1);
 
@@ -524,16 +523,16 @@ testBoth("an append that hangs holds up no other call, and appends reuse their p
   assert.equal(new Set(header(node, "chorale-producer")).size, 64);
   await client.publish("t");
 
-  await client.close({timeoutMs: 1});
+  await client.close();
   assert.deepEqual(await slow, ["UncertainError"]);
 });
 
 testBoth("flushing and closing wait for all pending publishes", async (t, dial) => {
   const node = await startNode(t, store);
-  const client = dial(node.address);
+  const client = dial(node.address, {closeTimeoutMs: Infinity});
   const publisher = client.publisher();
 
-  for (const finish of [() => client.flush(), () => client.close({timeoutMs: Infinity})]) {
+  for (const finish of [() => client.flush(), () => client.close()]) {
     const appends = range(70).map((i) => client.append(`t/${i}`, 0n, "a"));
     const calls = [client.publish("t"), publisher.publish({topic: "t"}), ...appends];
     await finish();
@@ -548,13 +547,13 @@ testBoth("flushing and closing wait for all pending publishes", async (t, dial) 
 testBoth("closing fails the publishes that take too long, and says which were sent", async (t, dial) => {
   for (const closed of ["client", "publisher"]) {
     const node = await startNode(t, hang);
-    const client = dial(node.address, {stallTimeoutMs: Infinity});
+    const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 10});
     const publisher = client.publisher();
     const sent = publisher.publish({topic: "t"});
     await until(() => node.requests.length === 1);
 
     const outcomes = outcomesOf([sent, publisher.publish({topic: "t"})]);
-    await (closed === "client" ? client : publisher).close({timeoutMs: 10});
+    await (closed === "client" ? client : publisher).close();
     assert.deepEqual(await outcomes, ["UncertainError", "ClosedError"]);
     await assert.rejects(publisher.publish({topic: "t"}), {message: `the ${closed} is closed`});
   }
