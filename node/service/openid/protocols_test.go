@@ -138,7 +138,7 @@ var protocols = map[string]func(c cluster, token string) (verdict, string){
 		return grpcVerdict(err)
 	},
 	"HTTP": func(c cluster, token string) (verdict, string) {
-		return httpVerdict(c.request(0, "GET /v1/topics?filter=a/**", "Authorization: Bearer "+token))
+		return httpVerdict(c.request(0, "GET /v1/load/a/none", "Authorization: Bearer "+token))
 	},
 	"server-sent events": func(c cluster, token string) (verdict, string) {
 		r := c.request(0, `POST /v1/session {"token":"`+token+`"}`)
