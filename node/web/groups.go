@@ -220,7 +220,7 @@ func (x *exchange) commit() error {
 		return err
 	}
 
-	messages, err := x.batch(service.Commit)
+	messages, err := x.batch()
 	if err != nil {
 		return err
 	}
@@ -243,7 +243,7 @@ func (x *exchange) join() error {
 		return err
 	}
 
-	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType)}
+	f := &feed{x: x, sse: x.wantsEvents()}
 	f.gzip, err = x.compressor()
 	if err != nil {
 		return err

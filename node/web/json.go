@@ -33,6 +33,46 @@ func strictDecoder(b []byte) *json.Decoder {
 	return d
 }
 
+// maxNameBytes is enough for the name of any field, even if all its characters are escaped.
+const maxNameBytes = 128
+
+// checkFields limits the number of fields and lists in JSON, and the length of names. It allocates nothing, and leaves
+// the syntax to the decoder. That one doesn't stop at an unknown field, but quotes each whole name in a new error.
+func checkFields(text []byte, limit int) error {
+	fields, lastString := 0, 0
+	for i := 0; i < len(text); i++ {
+		switch text[i] {
+		case '"':
+			lastString = stringBytes(text[i+1:])
+			i += lastString + 1
+		case ':', '[':
+			if fields++; fields > limit {
+				return invalid("the body has more than %d fields and lists: send fewer at a time", limit)
+			}
+			if text[i] == ':' && lastString > maxNameBytes {
+				return invalid("the body has an unknown field whose name has %d bytes: check its quotes", lastString)
+			}
+		}
+	}
+	return nil
+}
+
+// stringBytes returns the index of the first quote that isn't escaped, or the length of the text.
+func stringBytes(text []byte) int {
+	for end := 0; ; end++ {
+		next := bytes.IndexByte(text[end:], '"')
+		if next < 0 {
+			return len(text)
+		}
+
+		end += next
+		backslashes := end - len(bytes.TrimRight(text[:end], `\`))
+		if backslashes%2 == 0 {
+			return end
+		}
+	}
+}
+
 // messageEvent is a message in a subscription. Event tells it from the stream's other lines, such as "progress".
 type messageEvent struct {
 	Event string `json:"event"`

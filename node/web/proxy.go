@@ -47,8 +47,10 @@ func (x *exchange) stripPrefix() (answered bool) {
 
 // forProxy reports whether the value of an Authorization header is a password that a proxy has asked for and passed on.
 func forProxy(authorization string) bool {
-	scheme, _, _ := strings.Cut(strings.ToLower(authorization), " ")
-	return slices.Contains([]string{"basic", "digest", "negotiate", "ntlm"}, scheme)
+	scheme, _, _ := strings.Cut(authorization, " ")
+	return slices.ContainsFunc([]string{"basic", "digest", "negotiate", "ntlm"}, func(known string) bool {
+		return strings.EqualFold(scheme, known)
+	})
 }
 
 // forwarded returns what the first proxy has put into a header such as X-Forwarded-Host.

@@ -1,17 +1,12 @@
 package web
 
 import (
-	"bytes"
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strconv"
 	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
 
 	"chorale/api"
 	"chorale/internal/message"
@@ -29,11 +24,6 @@ const (
 	// nextNumberHeader is in each response to a request that has used up numbers. Some refusals do that, such as a
 	// failed condition, and others don't, such as a payload that is too large. So a client needs no list of them.
 	nextNumberHeader = "Chorale-Next-Number"
-
-	// A decoded header can need far more memory than its JSON. These limits bound the memory for a batch.
-	maxHeadersJSON  = 1 << 20 // bytes per message
-	maxBatchHeaders = 1 << 18
-	maxFiltersJSON  = 2 << 20 // bytes per message
 )
 
 func (x *exchange) publish() error {
@@ -65,7 +55,7 @@ func (x *exchange) publish() error {
 		m.Headers = append(m.Headers, &api.Header{BinaryKey: []byte(key), Value: []byte(value)})
 	}
 
-	m.Payload, err = x.publisherBody(service.Send, message.MaxPayloadBytes)
+	m.Payload, err = x.body(message.MaxPayloadBytes)
 	if err != nil {
 		return err
 	}
@@ -77,73 +67,11 @@ func (x *exchange) publishBatch() error {
 	if err != nil {
 		return err
 	}
-	messages, err := x.batch(service.Send)
+	messages, err := x.batch()
 	if err != nil {
 		return err
 	}
 	return x.send(&api.SendRequest{Messages: messages, Atomic: atomic})
-}
-
-// batch reads a body that has one message per line.
-func (x *exchange) batch(call publishing) (messages []*api.Message, err error) {
-	body, err := x.publisherBody(call, api.MaxMessageBytes)
-	if err != nil {
-		return nil, err
-	}
-	if !utf8.Valid(body) { // the decoder would replace the bytes silently
-		return nil, invalid("the body isn't UTF-8: use payload_base64 for binary payloads")
-	}
-	if half := loneSurrogate(body); half != nil { // it would also replace such an escape
-		return nil, invalid("the body has %s, which is only half of a character: use payload_base64 for binary payloads",
-			half)
-	}
-
-	headers, filters := 0, 0
-	for d := strictDecoder(body); ; {
-		m, err := decodeMessage(d)
-		if err == io.EOF {
-			return messages, nil
-		} else if err != nil {
-			return nil, invalid(`message %d: %.200v; send lines such as {"topic":"a/b","payload":"text"}`,
-				len(messages), err)
-		}
-
-		messages = append(messages, m)
-		if filters += len(m.Unchanged.GetFilters()); filters > message.MaxBatchFilters {
-			return nil, invalid("the conditions have more than %d filters: send fewer at a time", message.MaxBatchFilters)
-		}
-		headers += len(m.Headers)
-		if len(messages) > message.MaxBatchMessages || headers > maxBatchHeaders {
-			return nil, invalid("the batch has more than %d messages or %d headers: send fewer at a time",
-				message.MaxBatchMessages, maxBatchHeaders)
-		}
-	}
-}
-
-// line is a message in the body of a batch.
-type line struct {
-	Topic         string          `json:"topic"`
-	Headers       json.RawMessage `json:"headers"`
-	Payload       string          `json:"payload"`
-	PayloadBase64 []byte          `json:"payload_base64"`
-	// Conditions: the topic's last seq must be Expect, and the filters in Unchanged must have no change after Since.
-	Expect    *uint64    `json:"expect"`
-	Unchanged filterList `json:"unchanged"`
-	Since     *uint64    `json:"since"`
-	// These are only for the commit of a slot. They name an output's input, and Failure makes it a dead letter.
-	InputTopic string `json:"input_topic"`
-	InputSeq   uint64 `json:"input_seq"`
-	Failure    string `json:"failure"`
-}
-
-// filterList holds the filters of a condition. Like headers, they can need far more memory than their JSON.
-type filterList []string
-
-func (l *filterList) UnmarshalJSON(b []byte) error {
-	if len(b) > maxFiltersJSON || json.Unmarshal(b, (*[]string)(l)) != nil || len(*l) > message.MaxBatchFilters {
-		return fmt.Errorf(`unchanged: want a list such as ["a/**"] of at most %d filters`, message.MaxBatchFilters)
-	}
-	return nil
 }
 
 // unchanged returns the condition that the fields "unchanged" and "since" describe, or nil if both are missing.
@@ -155,74 +83,6 @@ func unchanged(filters []string, since *uint64) (*api.Unchanged, error) {
 		return nil, errors.New("unchanged and since belong together: give the filters, and how far you have read them")
 	}
 	return &api.Unchanged{Filters: filters, SinceSeq: *since}, nil
-}
-
-func decodeMessage(d *json.Decoder) (*api.Message, error) {
-	in := line{Headers: []byte("[]")}
-	if err := d.Decode(&in); err != nil {
-		return nil, explainMismatch(err)
-	}
-
-	var headers []api.HeaderJSON
-	if len(in.Headers) > maxHeadersJSON || strictDecoder(in.Headers).Decode(&headers) != nil {
-		return nil, fmt.Errorf(`headers: want a list such as [{"key":"k","value":"v"}] of at most %s`,
-			message.Size(message.MaxHeaderBytes))
-	}
-
-	m := &api.Message{Topic: in.Topic, Text: in.Payload, Payload: in.PayloadBase64, ExpectedLastSeq: in.Expect}
-	m.InputTopic = in.InputTopic
-	m.InputSeq = in.InputSeq
-	m.Failure = in.Failure
-	var err error
-	m.Unchanged, err = unchanged(in.Unchanged, in.Since)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, h := range headers {
-		out := &api.Header{Key: h.Key, BinaryKey: h.KeyBase64, Value: h.ValueBase64}
-		if h.Value != nil {
-			out.Text = *h.Value
-		}
-		m.Headers = append(m.Headers, out)
-	}
-	return m, nil
-}
-
-// explainMismatch rewrites the decoder's error for a value of the wrong type, which names Go's types.
-func explainMismatch(err error) error {
-	mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err)
-	if !ok {
-		return err
-	}
-	switch mismatch.Field {
-	case "":
-		return fmt.Errorf("got a JSON %s: want one object per message, without brackets or commas around it", mismatch.Value)
-	case "payload":
-		return fmt.Errorf("payload is a JSON %s: want a string, so encode the value as text first", mismatch.Value)
-	case "expect", "since", "input_seq":
-		return fmt.Errorf("%s is a JSON %s: want a seq", mismatch.Field, mismatch.Value)
-	}
-	return fmt.Errorf("%s has a JSON %s: want a string", mismatch.Field, mismatch.Value)
-}
-
-// publishing is a call that stores messages.
-type publishing interface {
-	service.Call
-	Precheck(context.Context, *service.Caller) error
-}
-
-// publisherBody authenticates the caller before it reads the body, so that unauthenticated callers can't fill the
-// node's memory.
-func (x *exchange) publisherBody(call publishing, limit int) ([]byte, error) {
-	ctx := x.context()
-	if err := x.authenticate(ctx, call); err != nil {
-		return nil, err
-	}
-	if err := call.Precheck(ctx, x.caller); err != nil {
-		return nil, err
-	}
-	return x.body(limit)
 }
 
 func (x *exchange) body(limit int) ([]byte, error) {
@@ -327,34 +187,4 @@ func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
 	}
 	return p.status, p
-}
-
-// loneSurrogate returns the first escape in JSON text that is half of a UTF-16 surrogate pair, or nil.
-func loneSurrogate(text []byte) []byte {
-	for {
-		at := bytes.IndexByte(text, '\\')
-		if at < 0 {
-			return nil
-		}
-		text = text[at:]
-		switch first := codeUnit(text); {
-		case !utf16.IsSurrogate(first):
-			text = text[min(2, len(text)):] // the second byte may be a backslash, too
-		case utf16.DecodeRune(first, codeUnit(text[escapeBytes:])) == utf8.RuneError:
-			return text[:escapeBytes]
-		default:
-			text = text[2*escapeBytes:]
-		}
-	}
-}
-
-const escapeBytes = len(`\u0000`)
-
-// codeUnit returns the value of the \u escape at the start of text, or 0 if there is none.
-func codeUnit(text []byte) rune {
-	if len(text) < escapeBytes || !bytes.HasPrefix(text, []byte(`\u`)) {
-		return 0
-	}
-	n, _ := strconv.ParseUint(string(text[2:escapeBytes]), 16, 16) // the decoder reports bad digits
-	return rune(n)
 }

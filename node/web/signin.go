@@ -18,6 +18,7 @@ const (
 	// loginCookie has openid.Login.Secret while the user is at the provider, for at most loginLimit.
 	loginCookie, loginLimit = "chorale_login", 15 * time.Minute
 	maxSignInBytes          = openid.MaxJWTBytes + 2<<10
+	maxSignInFields         = 8
 )
 
 // cookie has no path, so the browser uses the directory of /v1/session. That is also right if a proxy adds a prefix.
@@ -36,7 +37,7 @@ func (x *exchange) cookie(name, value string) *http.Cookie {
 // could quote them.
 func (x *exchange) decodeSecrets(into any) (ok bool, err error) {
 	body, err := x.body(maxSignInBytes)
-	return err == nil && strictDecoder(body).Decode(into) == nil, err
+	return err == nil && checkFields(body, maxSignInFields) == nil && strictDecoder(body).Decode(into) == nil, err
 }
 
 func (x *exchange) signIn() error {
@@ -78,7 +79,10 @@ func (x *exchange) signOut() error {
 
 	x.r = x.r.Clone(x.r.Context())
 	x.r.Header.Del("Authorization") // it would take precedence over the cookie
-	_, err := unary(x, service.SignOut, &struct{}{})
+	err := x.authenticate(service.SignOut)
+	if err == nil {
+		_, err = unary(x, service.SignOut, &struct{}{})
+	}
 	if err == nil || toProblem(err).status == http.StatusUnauthorized { // the session has ended before
 		return x.done(nil, nil)
 	}

@@ -41,6 +41,9 @@ func (x *exchange) lastEventID() string {
 	return cmp.Or(x.r.Header.Get("Last-Event-ID"), ids[len(ids)-1])
 }
 
+// wantsEvents reports whether the client asks for server-sent events.
+func (x *exchange) wantsEvents() bool { return strings.Contains(x.r.Header.Get("Accept"), sseType) }
+
 func (x *exchange) subscribe() error {
 	q, err := x.readRequest()
 	if err != nil {
@@ -48,7 +51,7 @@ func (x *exchange) subscribe() error {
 	}
 	q.Text = true
 
-	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType), backward: q.Backward}
+	f := &feed{x: x, sse: x.wantsEvents(), backward: q.Backward}
 	f.id = x.lastEventID()
 	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
 	f.limit, err = x.number("limit", 1, unlimited)
@@ -69,8 +72,9 @@ func (x *exchange) subscribe() error {
 		x.w.WriteHeader(http.StatusNoContent)
 		return nil
 	}
-	if p, err := verify.ParsePosition(q.GetPosition()); err == nil && len(q.Filters) == 0 {
-		q.Filters = p.Filters // an event's ID replaces the position, but doesn't have the filters
+	if f.id != "" && len(q.Filters) == 0 { // an event's ID replaces the position, but doesn't have the filters
+		p, _ := verify.ParsePosition(q.GetPosition()) // the read reports that filters are missing
+		q.Filters = p.Filters
 	}
 	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil && q.Backward {
 		q.Until = api.AtSeq(seq)
@@ -116,8 +120,11 @@ func acceptsGzip(values []string) bool {
 	accepted := map[string]bool{}
 	for entry := range strings.SplitSeq(strings.ToLower(strings.Join(values, ",")), ",") {
 		name, parameter, _ := strings.Cut(entry, ";")
+		if name = strings.TrimSpace(name); name != compression.Name && name != "*" {
+			continue
+		}
 		weight, err := strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(parameter), "q="), 64)
-		accepted[strings.TrimSpace(name)] = err != nil || weight > 0
+		accepted[name] = err != nil || weight > 0
 	}
 
 	if ok, listed := accepted[compression.Name]; listed {
@@ -416,7 +423,11 @@ func (f *feed) add(event string, body any) {
 		}
 		f.buffer = append(f.buffer, "retry: 1000\n"...)
 	}
-	f.buffer = fmt.Appendf(f.buffer, "event: %s\nid: %s\ndata: ", event, f.id)
+	if f.id == "" { // an empty ID would erase the one that the client has
+		f.buffer = fmt.Appendf(f.buffer, "event: %s\ndata: ", event)
+	} else {
+		f.buffer = fmt.Appendf(f.buffer, "event: %s\nid: %s\ndata: ", event, f.id)
+	}
 	f.buffer = append(appendJSON(f.buffer, body), '\n')
 }
 

@@ -60,71 +60,77 @@ type Handler struct {
 // openapi.json declares its parameters.
 type route struct {
 	method, path string
-	serve        func(*exchange) error
+	// call decides who may use the route. Its handler may make other calls too, and the service checks each of them.
+	call  service.Call
+	serve func(*exchange) error
 }
 
+// public is the call of a route that needs no credentials. Its handler has no caller, so the service refuses its calls
+// unless it authenticates one itself.
+var public service.Call
+
 var routes = []route{
-	{"POST", "/v1/messages/{topic}", (*exchange).publish},
-	{"GET", "/v1/messages/{topic}", (*exchange).get},
-	{"POST", "/v1/messages", (*exchange).publishBatch},
-	{"GET", "/v1/messages", (*exchange).subscribe},
-	{"GET", "/v1/load/{topic}", (*exchange).load},
-	{"POST", "/v1/handled/{id}", (*exchange).reportHandled},
-	{"GET", "/v1/producers/{name}", (*exchange).producer},
-	{"POST", "/v1/producers/{name}", (*exchange).openProducer},
-	{"GET", "/v1/groups", (*exchange).groups},
-	{"GET", "/v1/groups/{group}", (*exchange).group},
-	{"POST", "/v1/groups/{group}", (*exchange).createGroup},
-	{"DELETE", "/v1/groups/{group}", (*exchange).deleteGroup},
-	{"GET", "/v1/seek/{group}", (*exchange).previewSeek},
-	{"POST", "/v1/seek/{group}", (*exchange).seekGroup},
-	{"GET", "/v1/skip/{group}", (*exchange).previewSkip},
-	{"POST", "/v1/skip/{group}", (*exchange).skip},
-	{"POST", "/v1/join/{group}", (*exchange).join},
-	{"POST", "/v1/commit/{group}", (*exchange).commit},
-	{"GET", "/v1/dead-letters/{group}", (*exchange).deadLetters},
-	{"DELETE", "/v1/dead-letters/{group}", (*exchange).dropDeadLetters},
-	{"POST", "/v1/retry/{group}", (*exchange).retryDeadLetters},
-	{"GET", "/v1/topics", (*exchange).topics},
-	{"GET", "/v1/explain", (*exchange).explain},
-	{"GET", "/v1/status", (*exchange).status},
-	{"GET", "/v1/cluster", (*exchange).overview},
-	{"GET", "/v1/subscriptions", (*exchange).subscriptions},
-	{"GET", "/v1/mqtt/clients", (*exchange).mqttClients},
-	{"DELETE", "/v1/mqtt/clients", (*exchange).endMQTTSessions},
-	{"GET", "/v1/group-summaries", (*exchange).groupSummaries},
-	{"GET", "/v1/tree", (*exchange).tree},
-	{"GET", "/v1/layout", (*exchange).layout},
-	{"GET", "/v1/members", (*exchange).members},
-	{"POST", "/v1/members/{id}", (*exchange).changeMember},
-	{"GET", "/v1/retention", (*exchange).retention},
-	{"GET", "/v1/retention/preview", (*exchange).previewRetention},
-	{"POST", "/v1/retention", (*exchange).setRetention},
-	{"DELETE", "/v1/retention", (*exchange).deleteRetention},
-	{"GET", "/v1/deletions/preview", (*exchange).previewDeletion},
-	{"POST", "/v1/deletions", (*exchange).delete},
-	{"GET", "/v1/erasures", (*exchange).erasures},
-	{"POST", "/v1/erasures/begin", (*exchange).beginErasures},
-	{"GET", "/v1/removals/preview", (*exchange).previewRemoval},
-	{"GET", "/v1/quotas", (*exchange).quotas},
-	{"POST", "/v1/quotas", (*exchange).setQuota},
-	{"DELETE", "/v1/quotas", (*exchange).deleteQuota},
-	{"GET", "/v1/tokens", (*exchange).tokens},
-	{"POST", "/v1/tokens/{name}", (*exchange).createToken},
-	{"DELETE", "/v1/tokens/{name}", (*exchange).revokeToken},
-	{"POST", "/v1/rotate/{name}", (*exchange).rotateToken},
-	{"POST", "/v1/user-tokens", (*exchange).issueUserToken},
-	{"GET", "/v1/certificates", (*exchange).certificates},
-	{"POST", "/v1/revocations", (*exchange).revokeCertificates},
-	{"DELETE", "/v1/revocations/{fingerprint}", (*exchange).reinstateCertificate},
-	{"GET", "/v1/settings", (*exchange).settings},
-	{"POST", "/v1/settings", (*exchange).changeSettings},
-	{"GET", "/v1/session", (*exchange).whoami},
-	{"POST", "/v1/session", (*exchange).signIn},
-	{"DELETE", "/v1/session", (*exchange).signOut},
-	{"GET", "/v1/login", (*exchange).describeLogin},
-	{"POST", "/v1/login", (*exchange).login},
-	{"GET", "/v1/openapi.json", func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
+	{"POST", "/v1/messages/{topic}", service.Send, (*exchange).publish},
+	{"GET", "/v1/messages/{topic}", service.Get, (*exchange).get},
+	{"POST", "/v1/messages", service.Send, (*exchange).publishBatch},
+	{"GET", "/v1/messages", service.Read, (*exchange).subscribe},
+	{"GET", "/v1/load/{topic}", service.Load, (*exchange).load},
+	{"POST", "/v1/handled/{id}", service.ReportHandled, (*exchange).reportHandled},
+	{"GET", "/v1/producers/{name}", service.GetProducer, (*exchange).producer},
+	{"POST", "/v1/producers/{name}", service.OpenProducer, (*exchange).openProducer},
+	{"GET", "/v1/groups", service.ListGroups, (*exchange).groups},
+	{"GET", "/v1/groups/{group}", service.GetGroup, (*exchange).group},
+	{"POST", "/v1/groups/{group}", service.CreateGroup, (*exchange).createGroup},
+	{"DELETE", "/v1/groups/{group}", service.DeleteGroup, (*exchange).deleteGroup},
+	{"GET", "/v1/seek/{group}", service.PreviewSeek, (*exchange).previewSeek},
+	{"POST", "/v1/seek/{group}", service.SeekGroup, (*exchange).seekGroup},
+	{"GET", "/v1/skip/{group}", service.PreviewSkip, (*exchange).previewSkip},
+	{"POST", "/v1/skip/{group}", service.SkipInGroup, (*exchange).skip},
+	{"POST", "/v1/join/{group}", service.JoinGroup, (*exchange).join},
+	{"POST", "/v1/commit/{group}", service.Commit, (*exchange).commit},
+	{"GET", "/v1/dead-letters/{group}", service.ListDeadLetters, (*exchange).deadLetters},
+	{"DELETE", "/v1/dead-letters/{group}", service.DropDeadLetters, (*exchange).dropDeadLetters},
+	{"POST", "/v1/retry/{group}", service.RetryDeadLetters, (*exchange).retryDeadLetters},
+	{"GET", "/v1/topics", service.ListTopics, (*exchange).topics},
+	{"GET", "/v1/explain", service.Explain, (*exchange).explain},
+	{"GET", "/v1/status", service.GetStatus, (*exchange).status},
+	{"GET", "/v1/cluster", service.GetOverview, (*exchange).overview},
+	{"GET", "/v1/subscriptions", service.ListSubscriptions, (*exchange).subscriptions},
+	{"GET", "/v1/mqtt/clients", service.ListMQTTClients, (*exchange).mqttClients},
+	{"DELETE", "/v1/mqtt/clients", service.EndMQTTSessions, (*exchange).endMQTTSessions},
+	{"GET", "/v1/group-summaries", service.ListGroups, (*exchange).groupSummaries},
+	{"GET", "/v1/tree", service.BrowseTopics, (*exchange).tree},
+	{"GET", "/v1/layout", service.GetLayout, (*exchange).layout},
+	{"GET", "/v1/members", service.ListMembers, (*exchange).members},
+	{"POST", "/v1/members/{id}", service.ChangeMember, (*exchange).changeMember},
+	{"GET", "/v1/retention", service.GetRetention, (*exchange).retention},
+	{"GET", "/v1/retention/preview", service.PreviewRetention, (*exchange).previewRetention},
+	{"POST", "/v1/retention", service.SetRetention, (*exchange).setRetention},
+	{"DELETE", "/v1/retention", service.SetRetention, (*exchange).deleteRetention},
+	{"GET", "/v1/deletions/preview", service.PreviewDeletion, (*exchange).previewDeletion},
+	{"POST", "/v1/deletions", service.Delete, (*exchange).delete},
+	{"GET", "/v1/erasures", service.ListErasures, (*exchange).erasures},
+	{"POST", "/v1/erasures/begin", service.BeginErasures, (*exchange).beginErasures},
+	{"GET", "/v1/removals/preview", service.PreviewRemoval, (*exchange).previewRemoval},
+	{"GET", "/v1/quotas", service.ListQuotas, (*exchange).quotas},
+	{"POST", "/v1/quotas", service.SetQuota, (*exchange).setQuota},
+	{"DELETE", "/v1/quotas", service.SetQuota, (*exchange).deleteQuota},
+	{"GET", "/v1/tokens", service.ListTokens, (*exchange).tokens},
+	{"POST", "/v1/tokens/{name}", service.CreateToken, (*exchange).createToken},
+	{"DELETE", "/v1/tokens/{name}", service.RevokeToken, (*exchange).revokeToken},
+	{"POST", "/v1/rotate/{name}", service.RotateToken, (*exchange).rotateToken},
+	{"POST", "/v1/user-tokens", service.IssueUserToken, (*exchange).issueUserToken},
+	{"GET", "/v1/certificates", service.ListCertificates, (*exchange).certificates},
+	{"POST", "/v1/revocations", service.RevokeCertificates, (*exchange).revokeCertificates},
+	{"DELETE", "/v1/revocations/{fingerprint}", service.ReinstateCertificate, (*exchange).reinstateCertificate},
+	{"GET", "/v1/settings", service.GetStatus, (*exchange).settings},
+	{"POST", "/v1/settings", service.ChangeSettings, (*exchange).changeSettings},
+	{"GET", "/v1/session", service.GetCaller, (*exchange).whoami},
+	{"POST", "/v1/session", public, (*exchange).signIn},
+	{"DELETE", "/v1/session", public, (*exchange).signOut},
+	{"GET", "/v1/login", public, (*exchange).describeLogin},
+	{"POST", "/v1/login", public, (*exchange).login},
+	{"GET", "/v1/openapi.json", public, func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
 }
 
 // withBody lists the paths whose POST has a body.
@@ -137,19 +143,21 @@ type exchange struct {
 	*Handler
 	w http.ResponseWriter
 	r *http.Request
+	// connected ends as soon as the client closes its side of the connection. The context of r can last longer.
+	connected context.Context
 
 	name      string // the part of the path that matches the route's {name}
 	operation operation
 	query     url.Values
 
-	caller *service.Caller // nil until the first call
+	caller *service.Caller // nil for a public route
 	full   error           // set once the request has exceeded the memory budget; see kept
 }
 
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic
 // a/../b to the topic b.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	x := &exchange{Handler: h, w: w, r: r}
+	x := &exchange{Handler: h, w: w, r: r, connected: r.Context()}
 	if r.ContentLength != 0 { // on a request without a body, a read deadline would cancel the context
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(readLimit))
 	}
@@ -168,7 +176,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
-	if r.ProtoMajor == 1 && !endless(r) {
+	if r.ProtoMajor == 1 {
 		ctx, cancel := outlastHalfClose(r.Context())
 		defer cancel()
 		x.r = r.WithContext(ctx)
@@ -179,13 +187,12 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // endless reports whether a response lasts until the client leaves.
-func endless(r *http.Request) bool {
-	if r.Method != http.MethodGet || r.URL.Path != "/v1/messages" {
-		return strings.HasPrefix(r.URL.Path, "/v1/join/")
+func (x *exchange) endless(r route) bool {
+	if r.call != service.Read {
+		return r.call == service.JoinGroup
 	}
-	query := r.URL.Query()
-	backward, _ := strconv.ParseBool(query.Get("backward")) // setFields refuses other values
-	return !query.Has("until") && !query.Has("diff") && !backward
+	backward, _ := strconv.ParseBool(x.query.Get("backward")) // setFields refuses other values
+	return !x.query.Has("until") && !x.query.Has("diff") && !backward
 }
 
 // outlastHalfClose returns a context that ends halfCloseLimit after that of a request. A client of HTTP/1 may close its
@@ -221,15 +228,7 @@ func (x *exchange) dispatch() error {
 			allowed = append(allowed, r.method)
 			continue
 		}
-
-		x.operation = r.operation()
-		if err := x.parseTarget(strings.TrimSuffix(placeholder, "}"), rest); err != nil {
-			return err
-		}
-		if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
-			return invalid("this request must have no body: put the parameters into the URL")
-		}
-		return r.serve(x)
+		return x.serve(r, strings.TrimSuffix(placeholder, "}"), rest)
 	}
 
 	if allowed == nil {
@@ -238,6 +237,41 @@ func (x *exchange) dispatch() error {
 	x.w.Header().Set("Allow", strings.Join(allowed, ", "))
 	return refuse(http.StatusMethodNotAllowed, "WRONG_METHOD", "wrong method for this path: use %s",
 		strings.Join(allowed, " or "))
+}
+
+// serve is the only way to a handler. It authenticates the caller before anything looks at the query, the body or a
+// position. A request then costs the node little unless its caller may use the route, whatever the handler does.
+func (x *exchange) serve(r route, placeholder, name string) error {
+	if r.call != public {
+		if err := x.authenticate(r.call); err != nil {
+			return x.refuseCaller(r, err)
+		}
+	}
+
+	x.operation = r.operation()
+	if err := x.parseTarget(placeholder, name); err != nil {
+		return err
+	}
+	if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
+		return invalid("this request must have no body: put the parameters into the URL")
+	}
+
+	if x.endless(r) {
+		x.r = x.r.WithContext(x.connected)
+	}
+	return r.serve(x)
+}
+
+// refuseCaller returns the error of an authentication, or sends it as an event. An EventSource gives up on any status
+// but 200, so it would never return to a node that isn't ready yet.
+func (x *exchange) refuseCaller(r route, err error) error {
+	streams := r.call == service.Read || r.call == service.JoinGroup
+	if !streams || !x.wantsEvents() || !toProblem(err).Retry {
+		return err
+	}
+
+	f := &feed{x: x, sse: true, id: x.r.Header.Get("Last-Event-ID")}
+	return f.finish(err)
 }
 
 // hasBody consumes the start of the body, and reports whether it says anything. Many clients send {} for nothing.
@@ -263,26 +297,45 @@ func (x *exchange) parseTarget(placeholder, name string) error {
 	return err
 }
 
-func (x *exchange) parseQuery(known []string) (err error) {
-	x.query, err = url.ParseQuery(x.r.URL.RawQuery)
-	hasQuery := x.r.URL.ForceQuery || x.r.URL.RawQuery != ""
-	if err != nil || (hasQuery && len(x.query) == 0) {
-		return invalid("the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
+// maxParameters limits a query, including the repetitions of a parameter.
+const maxParameters = 10_000
+
+var errMalformedQuery = invalid(
+	"the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
+
+// parseQuery sets x.query. Unlike url.ParseQuery, it stops at the first parameter that the route doesn't accept.
+func (x *exchange) parseQuery(known []string) error {
+	query := x.r.URL.RawQuery
+	onlySeparators := x.r.URL.ForceQuery || (query != "" && strings.Trim(query, "&") == "")
+	if onlySeparators || strings.Contains(query, ";") {
+		return errMalformedQuery
+	}
+	if strings.Count(query, "&") >= maxParameters {
+		return invalid("the query has more than %d parameters: send fewer", maxParameters)
 	}
 
-	for key, values := range x.query {
+	x.query = url.Values{}
+	for pair := range strings.SplitSeq(query, "&") {
+		key, value, _ := strings.Cut(pair, "=")
+		key, keyErr := url.QueryUnescape(key)
+		value, valueErr := url.QueryUnescape(value)
+
 		switch {
-		case key == "_": // jQuery and others add it to get past caches
-		case slices.Contains(known, "lastEventId") && slices.Contains(polyfillParameters, key):
+		case keyErr != nil || valueErr != nil:
+			return errMalformedQuery
+		case pair == "", key == "_": // jQuery and others add _ to get past caches
+			continue
+		case slices.Contains(polyfillParameters, key) && slices.Contains(known, "lastEventId"):
 		case len(known) == 0:
 			return invalid("unknown parameter %.16q: this path has no parameters", key)
 		case !slices.Contains(known, key):
 			return invalid("unknown parameter %.16q: use %s", key, strings.Join(known, ", "))
-		case len(values) > 1 && !x.repeatable(key):
+		case x.query.Has(key) && !x.repeatable(key):
 			return invalid("parameter %s is repeated: give it once", key)
 		}
+		x.query.Add(key, value)
 	}
-	return checkPluses(x.r.URL.RawQuery)
+	return checkPluses(query)
 }
 
 // withSpaces lists the parameters in which a + can't make a request miss its target: texts, and times.
@@ -378,12 +431,9 @@ func credentialsOf(r *http.Request) service.Credentials {
 	return c
 }
 
-// authenticate sets x.caller, unless an earlier call of the request has done that.
-func (x *exchange) authenticate(ctx context.Context, call service.Call) (err error) {
-	if x.caller != nil {
-		return nil
-	}
-	x.caller, err = x.Service.Authenticate(ctx, credentialsOf(x.r), call)
+// authenticate sets x.caller, if the request's credentials allow the call.
+func (x *exchange) authenticate(call service.Call) (err error) {
+	x.caller, err = x.Service.Authenticate(x.r.Context(), credentialsOf(x.r), call)
 	if err != nil {
 		return err
 	}
@@ -409,14 +459,6 @@ var noWait = regexp.MustCompile(`(?i)(^|,)\s*wait\s*=\s*0\s*($|[,;])`)
 func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 	ctx, cancel := context.WithTimeout(x.context(), callLimit)
 	defer cancel()
-	if err := x.authenticate(ctx, call); err != nil {
-		return nil, err
-	}
-
-	// The call counts the body, but its decoded form can be far larger.
-	if err := budget.From(ctx).ChargeMemory(max(budget.Size(q)-x.r.ContentLength, 0)); err != nil {
-		return nil, err
-	}
 	return call.Do(ctx, x.caller, q)
 }
 
@@ -436,10 +478,6 @@ func keptObject[M proto.Message](x *exchange, m M) M {
 // stream makes a call and passes each response to take, until take returns false.
 func stream[Q, R any](x *exchange, call *service.Streaming[Q, R], q *Q, take func(*R) bool) error {
 	ctx := x.context()
-	if err := x.authenticate(ctx, call); err != nil {
-		return err
-	}
-
 	more := true
 	err := call.Do(ctx, x.caller, q, func(response *R) error {
 		if err := cmp.Or(x.full, ctx.Err()); err != nil {

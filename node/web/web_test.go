@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -307,13 +308,21 @@ func TestCredentials(t *testing.T) {
 	s.want("DELETE /v1/session", "204...Max-Age=0", "Host: any.example")
 }
 
-func TestBodyOfUnauthenticatedCallerIsNotRead(t *testing.T) {
+// TestAuthenticationComesFirst sends each route a query, a position and a body that it would refuse if it looked.
+func TestAuthenticationComesFirst(t *testing.T) {
 	h := &Handler{Service: gate(func(service.Credentials) error { return refusal(service.Unauthenticated, "no") })}
-	for _, path := range []string{"/v1/messages", "/v1/messages/a", "/v1/commit/g?slot=0&lease=1"} {
+	publicRoutes := []string{
+		"POST /v1/session", "DELETE /v1/session", "GET /v1/login", "POST /v1/login", "GET /v1/openapi.json",
+	}
+
+	for _, r := range routes {
+		q := httptest.NewRequest(r.method, r.path+"?%", iotest.ErrReader(errors.New("it was read")))
+		q.Header.Set("Last-Event-ID", "wrong")
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequest("POST", path, iotest.ErrReader(errors.New("it was read"))))
-		if w.Code != http.StatusUnauthorized {
-			t.Errorf("%s: %d %s", path, w.Code, w.Body)
+		h.ServeHTTP(w, q)
+
+		if refused := w.Code == http.StatusUnauthorized; refused == slices.Contains(publicRoutes, r.method+" "+r.path) {
+			t.Errorf("%s %s: %d %s", r.method, r.path, w.Code, w.Body)
 		}
 	}
 }
