@@ -87,7 +87,7 @@ func (c ClusterID) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "%x",
 func (c *ClusterID) UnmarshalText(text []byte) error {
 	b, err := hex.DecodeString(string(text))
 	if err != nil || len(b) != len(c) {
-		return fmt.Errorf("cluster ID %q: want %d hexadecimal digits", text, 2*len(c))
+		return fmt.Errorf("cluster ID %.80q: want %d hexadecimal digits", text, 2*len(c))
 	}
 	copy(c[:], b)
 	return nil

@@ -115,6 +115,9 @@ func parseConditions(b []byte, count uint32) (out []Unchanged, filters FilterCou
 		if n == 0 {
 			return nil, filters, errors.New("a condition has no filter")
 		}
+		if n > MaxBatchFilters { // don't even decode them
+			return nil, filters, FilterCount{All: filters.All + n, Wildcards: filters.Wildcards}.Check()
+		}
 
 		for b = b[conditionHeadBytes:]; n > 0; n-- {
 			if len(b) < 2 || int(binary.LittleEndian.Uint16(b)) > len(b)-2 {

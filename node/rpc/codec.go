@@ -1,58 +1,58 @@
 package rpc
 
 import (
-	"fmt"
+	"sync"
 
 	"chorale/api"
 	"chorale/node/admission/budget"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The limits in this file keep a small request from using a large amount of the node's memory.
+// Requests with more than manyEntries in their lists are decoded one at a time. The budget frees memory by closing
+// connections, but that can't stop a decoder. So 40 requests of 2 MB, which each fit into the budget, would close each
+// other's connections and still take 3 GB together.
+const manyEntries = 1 << 13
 
-const (
-	// maxMetadataBytes limits the headers of a call. HTTP/2 compresses them, so one byte can expand to a 4 KiB header.
-	maxMetadataBytes = 16 << 10
-	// maxListEntries limits the total number of entries in all repeated fields of a request. An entry of two bytes needs
-	// over 100 bytes when it is decoded.
-	maxListEntries = 1 << 19
-	// Entries are counted only in requests of more than smallRequestBytes.
-	smallRequestBytes = 128
-)
+var decodingMany sync.Mutex
 
-// boundedCodec applies maxListEntries before it decodes a request, and reports the memory of messages to their calls.
-// gRPC doesn't tell a codec the call, so the server wraps each message in a *counted, which has the call's share of the
-// connections' memory budget. Decoding fails if the budget has closed the connection.
+// boundedCodec applies the limits in limits.go before it decodes a request, and reports the memory of messages to their
+// calls. gRPC doesn't tell a codec the call, so the server wraps each message in a *counted, which has the call's share
+// of the connections' memory budget. Decoding fails if the budget has closed the connection.
 type boundedCodec struct{ encoding.CodecV2 }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	in := v.(*counted)
-	m, ok := in.message.(proto.Message)
-	if !ok || data.Len() <= smallRequestBytes {
-		if err := in.call.Decoding(0); err != nil {
-			return err
-		}
-		return c.CodecV2.Unmarshal(data, in.message)
-	}
-
 	whole := data.MaterializeToBuffer(api.Buffers)
 	defer whole.Free()
-	b := whole.ReadOnlyData()
-	n := listEntries(b, m.ProtoReflect().Descriptor())
-	if n > maxListEntries {
-		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time",
-			n, maxListEntries)
+
+	// Each request is a protobuf message, except for the *api.BatchFrame of Publish, which only refers to the buffer.
+	m, copies := in.message.(proto.Message)
+	if !copies {
+		m = (*api.PublishRequest)(nil)
 	}
 
-	if err := in.call.Decoding(int64(data.Len()) + int64(n)*budget.ListEntryBytes); err != nil {
+	var entries listEntries
+	if err := entries.check(whole.ReadOnlyData(), m.ProtoReflect().Descriptor()); err != nil {
+		in.refusal = api.Error(codes.InvalidArgument, "INVALID", "invalid: "+err.Error(), nil)
+		return in.call.Decoding(0)
+	}
+	if entries.total() > manyEntries {
+		decodingMany.Lock()
+		defer decodingMany.Unlock()
+	}
+
+	decodedBytes := 0
+	if copies {
+		decodedBytes = whole.Len() + entries.total()*budget.ListEntryBytes
+	}
+	if err := in.call.Decoding(int64(decodedBytes)); err != nil {
 		return err
 	}
-	return proto.Unmarshal(b, m)
+	return c.CodecV2.Unmarshal(mem.BufferSlice{whole}, in.message)
 }
 
 func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
@@ -71,31 +71,4 @@ func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	}
 	out.call.Sending(int64(bytes))
 	return data, nil
-}
-
-// listEntries counts the entries of all repeated fields in an encoded message. Like decoding, it stops
-// at a malformed field.
-func listEntries(b []byte, d protoreflect.MessageDescriptor) (count int) {
-	for {
-		number, wire, size := protowire.ConsumeField(b)
-		if size < 0 {
-			return count
-		}
-
-		f := d.Fields().ByNumber(number)
-		if f != nil && f.Cardinality() == protoreflect.Repeated {
-			count++
-		}
-		if f != nil && wire == protowire.BytesType {
-			_, _, tag := protowire.ConsumeTag(b)
-			inner, _ := protowire.ConsumeBytes(b[tag:])
-			if f.Message() != nil {
-				count += listEntries(inner, f.Message())
-			} else if f.IsPacked() { // each byte can be a number
-				count += len(inner)
-			}
-		}
-
-		b = b[size:]
-	}
 }

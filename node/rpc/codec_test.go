@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 func TestRequestOfUnauthenticatedCallerIsNotRead(t *testing.T) {
@@ -37,15 +38,27 @@ func TestRequestOfUnauthenticatedCallerIsNotRead(t *testing.T) {
 	}
 }
 
-func TestLongListIsNotDecoded(t *testing.T) {
+func TestLimitsApplyBeforeDecoding(t *testing.T) {
 	t.Parallel()
 	c := api.NewMessagesClient(newRig(t, true).conn)
-	m := &api.Message{Topic: "a", Payload: make([]byte, maxListEntries)}
+	m := &api.Message{Topic: "a", Payload: make([]byte, 2*maxTextBytes)}
 	q := &api.SendRequest{Messages: []*api.Message{m}}
 	must.Get(c.Send(t.Context(), q))
-	m.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, maxListEntries)) // empty headers
-	if _, err := c.Send(t.Context(), q); !strings.Contains(fmt.Sprint(err), "list entries") {
-		t.Errorf("got %v", err)
+
+	repeat := func(fields *api.Message, n int) []byte { return bytes.Repeat(must.Get(proto.Marshal(fields)), n) }
+	for want, fields := range map[string][]byte{
+		"list entries in headers": repeat(&api.Message{Headers: []*api.Header{{Key: "k"}}}, maxHeaders+1),
+		"list entries in filters": repeat(&api.Message{Unchanged: &api.Unchanged{Filters: make([]string, 20_000)}}, 2),
+		"empty entry":             repeat(&api.Message{Headers: []*api.Header{{}}}, 1),
+		"each field once":         repeat(&api.Message{Topic: "a"}, 100),
+		"too large":               repeat(&api.Message{Topic: strings.Repeat("a", maxTextBytes+1)}, 1),
+		"proto3":                  {0x7b, 0x7c}, // an empty group
+	} {
+		m.ProtoReflect().SetUnknown(fields)
+		_, err := c.Send(t.Context(), q)
+		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
 	}
 }
 

@@ -43,6 +43,9 @@ func isPublic(method string) bool {
 type counted struct {
 	call    *budget.Call
 	message any
+	// refusal is set if the codec has refused a request. gRPC would report an error of the codec as INTERNAL, which
+	// clients retry.
+	refusal error
 }
 
 // runCounted runs the handler of a gRPC call, and returns a status. The handler must decode its requests through the
@@ -61,7 +64,10 @@ func (c *counted) receive(decode func(any) error, m any) error {
 	c.call.Processed()
 	c.message = m
 	defer func() { c.message = nil }()
-	return decode(c)
+	if err := decode(c); err != nil {
+		return err
+	}
+	return c.refusal
 }
 
 // countingRegistrar is a grpc.ServiceRegistrar that counts unary calls. An interceptor would run too late for that,

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"unsafe"
 
 	"chorale/api"
 	"chorale/internal/message"
@@ -31,12 +30,12 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		return nil, err
 	}
 
-	outputs, err := s.readOutputs(ctx, q)
-	if err != nil {
+	// Each message has an entry before and after outputs.Sift.
+	if err := budget.From(ctx).ChargeMemory(2 * entriesBytes(q.Messages)); err != nil {
 		return nil, err
 	}
-	// Each message has an entry before and after outputs.Sift.
-	if err := budget.From(ctx).ChargeMemory(int64(2*len(q.Messages)) * int64(unsafe.Sizeof(message.Entry{}))); err != nil {
+	outputs, err := s.readOutputs(ctx, q)
+	if err != nil {
 		return nil, err
 	}
 

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
+	"unsafe"
 
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/node/admission/budget"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -18,6 +21,9 @@ import (
 // format of a batch. So the node encodes their messages, submits the batch as Publish does, and waits for the result.
 
 func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendResponse, error) {
+	if err := budget.From(ctx).ChargeMemory(entriesBytes(q.Messages)); err != nil {
+		return nil, err
+	}
 	batch, err := encodeBatch(q)
 	if err != nil {
 		return nil, err
@@ -116,6 +122,14 @@ func checkBatchBytes(b *message.Builder) error {
 	return TooLarge(text, message.MaxBatchBytes)
 }
 
+// entriesBytes returns the memory that batchEntry needs for the messages, without their texts.
+func entriesBytes(messages []*api.Message) (bytes int64) {
+	for _, m := range messages {
+		bytes += int64(unsafe.Sizeof(message.Entry{})) + int64(len(m.Headers))*int64(unsafe.Sizeof(message.Header{}))
+	}
+	return bytes
+}
+
 // batchEntry checks and converts a message. Its payload, header keys and header values can each be text or bytes.
 func batchEntry(m *api.Message) (message.Entry, error) {
 	var both bool
@@ -130,6 +144,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	e := message.Entry{
 		Topic: m.Topic, Expected: m.ExpectedLastSeq, Draft: message.Draft{Payload: either(m.Text, m.Payload)},
 	}
+	e.Draft.Headers = slices.Grow(e.Draft.Headers, len(m.Headers))
 	for _, h := range m.Headers {
 		e.Draft.Headers = append(e.Draft.Headers, message.Header{
 			Key: string(either(h.Key, h.BinaryKey)), Value: either(h.Text, h.Value),
