@@ -259,8 +259,8 @@ func (p Position) String() string {
 	return string(text)
 }
 
-// ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated. It
-// doesn't parse the filters.
+// ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated.
+// Anybody can compute the checksum, so it also checks the subtrees. The caller must check Position.Filters.
 func ParsePosition(whole string) (Position, error) {
 	text, sum, _ := strings.Cut(whole, "&sum=")
 	query, ok := strings.CutPrefix(text, PositionPrefix)
@@ -270,7 +270,14 @@ func ParsePosition(whole string) (Position, error) {
 		return Position{}, errors.New("the resume position is incomplete or was changed")
 	}
 
-	fields, err := url.ParseQuery(query)
+	fields, err := url.ParseQuery(query) // it refuses more than 10,000 fields
+	if err == nil {
+		err = checkSubtrees(fields)
+	}
+	if err != nil {
+		return Position{}, fmt.Errorf("resume position: %w", err)
+	}
+
 	number := func(text string) uint64 {
 		n, bad := strconv.ParseUint(text, 10, 64)
 		err = cmp.Or(err, bad)
@@ -306,9 +313,6 @@ func ParsePosition(whole string) (Position, error) {
 		s := Span{Filter: filter, Merged: merged}
 		// the version is optional
 		_, bad := fmt.Sscanf(numbers+"-0", "%d-%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until, &s.Version)
-		if filter == "" {
-			bad = errors.New("a deleted range has no filter")
-		}
 		p.Spans = append(p.Spans, s)
 		err = cmp.Or(err, bad)
 	}
@@ -321,6 +325,27 @@ func ParsePosition(whole string) (Position, error) {
 		return Position{}, fmt.Errorf("resume position: %w", err)
 	}
 	return p, nil
+}
+
+// checkSubtrees checks the filters in a position's history and spans. A set of trim points looks up each prefix of a
+// filter, so it relies on the limits of names: 63,000 slashes would take 40 ms.
+func checkSubtrees(fields url.Values) error {
+	for _, key := range []string{"unread", "pinned", "deleted"} {
+		for _, filter := range fields[key] {
+			if key != "unread" {
+				_, filter, _ = strings.Cut(filter, " ") // it follows the numbers
+			}
+
+			// A node sends the filter of a retention policy, or the part of it that the subscriber may see.
+			if retention.CheckFilter(filter) == nil {
+				continue
+			}
+			if err := topic.CheckFilters(filter); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -3,6 +3,7 @@ package verify
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"chorale/internal/retention"
@@ -47,5 +48,21 @@ func TestShortPositionAfterManyResumes(t *testing.T) {
 	}
 	if !slices.Equal(p.Spans, before) {
 		t.Error("Short has changed the spans of the original")
+	}
+}
+
+// TestSubtreesOfPositionAreChecked forges positions, whose checksum anybody can compute.
+func TestSubtreesOfPositionAreChecked(t *testing.T) {
+	filters := map[string]bool{
+		"**": true, "a/**": true, "a/*/b": true, "_audit": true,
+		"": false, "//": false, strings.Repeat("a/", 40) + "a": false, strings.Repeat("a", 2000): false,
+	}
+	for _, field := range []string{"unread=", "pinned=1+", "deleted=0-0-1-2+"} {
+		for filter, valid := range filters {
+			text := PositionPrefix + "cluster=x&filters=x&seq=1&" + field + filter
+			if _, err := ParsePosition(text + "&sum=" + checksum([]byte(text))); (err == nil) != valid {
+				t.Errorf("%s%.20s: got %v", field, filter, err)
+			}
+		}
 	}
 }
