@@ -16,7 +16,7 @@ const MaxFilters = 10_000
 // of ParseFilters and Match. The limit must be at least the number of filters that an access token can have.
 const maxStarPatterns = 100
 
-// maxSetLevels limits the total number of levels in the filters of a set. During parsing, a level can take 600 bytes of
+// maxSetLevels limits the total number of levels in the filters of a set. During parsing, a level can take 150 bytes of
 // memory, even if its text is only two bytes long.
 const maxSetLevels = 100_000
 
@@ -108,7 +108,7 @@ func eachFilter(list []string, take func(filter)) (levels int, err error) {
 
 // ParseFilters returns a set of 1 to MaxFilters filters, which may overlap. Errors wrap ErrFilter.
 func ParseFilters(list ...string) (*Filters, error) {
-	var parsed []filter
+	parsed := make([]filter, 0, min(len(list), MaxFilters))
 	levels, err := eachFilter(list, func(f filter) { parsed = append(parsed, f) })
 	if err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func ParseFilters(list ...string) (*Filters, error) {
 		defer buildingLargeSet.Unlock()
 	}
 
-	// The first trie has all filters, and only serves to find the redundant ones: a/b adds nothing to a/**.
+	// The first trie has all filters, and serves to find the redundant ones: a/b adds nothing to a/**.
 	var given tries
 	for _, f := range parsed {
 		given.trieOf(f.text).add(f)
@@ -127,12 +127,18 @@ func ParseFilters(list ...string) (*Filters, error) {
 	slices.SortFunc(parsed, func(a, b filter) int { return cmp.Compare(a.text, b.text) })
 	parsed = slices.CompactFunc(parsed, func(a, b filter) bool { return a.text == b.text })
 
-	out := &Filters{}
-	for _, f := range parsed {
-		if given.trieOf(f.text).covers(f.levels, f.below, true) {
-			continue
+	distinct := len(parsed)
+	parsed = slices.DeleteFunc(parsed, func(f filter) bool { return given.trieOf(f.text).covers(f.levels, f.below, true) })
+
+	out := &Filters{tries: given, canonical: make([]string, 0, len(parsed)), partitions: make([]string, 0, len(parsed))}
+	if len(parsed) < distinct {
+		out.tries = tries{}
+		for _, f := range parsed {
+			out.trieOf(f.text).add(f)
 		}
-		out.trieOf(f.text).add(f)
+	}
+
+	for _, f := range parsed {
 		out.canonical = append(out.canonical, f.text)
 		out.wildcards = out.wildcards || f.below || f.stars != 0
 

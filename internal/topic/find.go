@@ -137,7 +137,7 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 
 	// Stop narrowing if it can't exclude much, or costs more than checking each id. The caller checks all candidates.
 	allChildren := n.star != nil && n.star.literal == "" && n.star.below
-	if levels == 0 || n.below || allChildren || len(ids) <= probesPerSearch*len(n.words) {
+	if levels == 0 || n.below || allChildren || len(ids) <= probesPerSearch*n.words.len() {
 		s.add(ids)
 		return
 	}
@@ -146,7 +146,7 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 		s.add(ids[:1])
 		ids = ids[1:]
 	}
-	for word, child := range n.words {
+	for word, child := range n.words.all {
 		s.walk(child, s.subtree(ids, at, word), at+len(word)+1, levels-1)
 	}
 

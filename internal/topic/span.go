@@ -37,6 +37,7 @@ func spansOf(filters []string) (union []Span) {
 	}
 	slices.SortFunc(all, func(a, b Span) int { return Compare(a.From, b.From) })
 
+	union = all[:0]
 	for _, s := range all {
 		if n := len(union); n == 0 || Compare(union[n-1].To, s.From) < 0 {
 			union = append(union, s)

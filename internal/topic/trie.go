@@ -20,13 +20,58 @@ type node struct {
 	// If all filters that pass through this node continue with the same levels, such as "b/c", literal holds those levels.
 	// A single string comparison then rejects most topics. The field is empty until compress is called.
 	literal string
-	words   map[string]*node // by the next level
-	star    *node            // if the next level is "*"
-	here    bool             // a filter ends here
-	below   bool             // a filter with "**" ends here
+	words   children // by the next level
+	star    *node    // if the next level is "*"
+	here    bool     // a filter ends here
+	below   bool     // a filter with "**" ends here
 }
 
-func (n *node) empty() bool { return n.words == nil && n.star == nil && !n.here && !n.below }
+// children maps levels to nodes. Most nodes have one child, and a map for that would take 256 bytes, for a level that
+// may have two. So the map exists only from the second child on, and then has all of them.
+type children struct {
+	level string
+	only  *node
+	many  map[string]*node
+}
+
+func (c *children) get(level string) *node {
+	if c.only != nil && c.level == level {
+		return c.only
+	}
+	return c.many[level]
+}
+
+// add adds a level that isn't there yet.
+func (c *children) add(level string, child *node) {
+	switch {
+	case c.many != nil:
+		c.many[level] = child
+	case c.only != nil:
+		*c = children{many: map[string]*node{c.level: c.only, level: child}}
+	default:
+		*c = children{level: level, only: child}
+	}
+}
+
+func (c *children) len() int {
+	if c.only != nil {
+		return 1
+	}
+	return len(c.many)
+}
+
+func (c *children) all(yield func(string, *node) bool) {
+	if c.only != nil {
+		yield(c.level, c.only)
+	}
+	for level, child := range c.many {
+		if !yield(level, child) {
+			return
+		}
+	}
+}
+
+func (n *node) empty() bool { return n.words.len() == 0 && n.star == nil && !n.here && !n.below }
 
 func (n *node) add(f filter) {
 	for _, level := range f.levels {
@@ -47,13 +92,10 @@ func (n *node) child(level string) *node {
 		return n.star
 	}
 
-	c := n.words[level]
+	c := n.words.get(level)
 	if c == nil {
-		if n.words == nil {
-			n.words = make(map[string]*node)
-		}
 		c = new(node)
-		n.words[level] = c
+		n.words.add(level, c)
 	}
 	return c
 }
@@ -71,7 +113,7 @@ func (n *node) covers(levels []string, below, own bool) bool {
 		return n.here && !below && !own
 	}
 
-	if c := n.words[levels[0]]; c != nil && c.covers(levels[1:], below, own) {
+	if c := n.words.get(levels[0]); c != nil && c.covers(levels[1:], below, own) {
 		return true
 	}
 	return n.star != nil && n.star.covers(levels[1:], below, own && levels[0] == star)
@@ -79,16 +121,14 @@ func (n *node) covers(levels []string, below, own bool) bool {
 
 // compress merges chains of nodes into literals. Afterwards, only match, between and extent may be called.
 func (n *node) compress() {
-	var literal []string
-	for n.star == nil && !n.here && !n.below && len(n.words) == 1 {
-		for level, only := range n.words {
-			literal = append(literal, level)
-			*n = *only
-		}
+	literal := make([]string, 0, MaxLevels)
+	for n.star == nil && !n.here && !n.below && n.words.len() == 1 {
+		literal = append(literal, n.words.level)
+		*n = *n.words.only
 	}
 	n.literal = strings.Join(literal, "/")
 
-	for _, c := range n.words {
+	for _, c := range n.words.all {
 		c.compress()
 	}
 	if n.star != nil {
@@ -119,7 +159,7 @@ func (n *node) match(rest string) bool {
 	}
 
 	level, rest, _ := strings.Cut(rest, "/")
-	if c := n.words[level]; c != nil && c.match(rest) {
+	if c := n.words.get(level); c != nil && c.match(rest) {
 		return true
 	}
 	return n.star != nil && n.star.match(rest)
@@ -142,12 +182,12 @@ func (n *node) between(literal, first, last string) bool {
 		return true
 	case low == high:
 		leads := func(c *node) bool { return c != nil && c.between(c.literal, first, last) }
-		return leads(n.words[low]) || leads(n.star)
-	case n.star != nil, len(n.words) > maxCompared:
+		return leads(n.words.get(low)) || leads(n.star)
+	case n.star != nil, n.words.len() > maxCompared:
 		return true
 	}
 
-	for level := range n.words {
+	for level := range n.words.all {
 		if low <= level && level <= high {
 			return true
 		}
@@ -194,7 +234,7 @@ func (n *node) extent(rest string, alone bool) extent {
 
 	best := nothing
 	level, rest, _ := strings.Cut(rest, "/")
-	if c := n.words[level]; c != nil {
+	if c := n.words.get(level); c != nil {
 		best = c.extent(rest, alone)
 	}
 	if n.star != nil {
