@@ -13,6 +13,7 @@ import (
 // A short wait is backpressure. A long one would look like an outage to the client.
 //
 // A request of any size passes if none of its rates is in debt. Later requests wait until the debt it leaves is paid.
+// Small ones wait for at most maxDebt.
 // Meter.try applies that rule. It either charges all costs, or returns one whose rate is in debt, and for how long.
 
 // How long Admit lets a request wait.

@@ -2,8 +2,8 @@
 // exceed a quota. A Share divides the write path between tenants, without any quota.
 //
 // Each rate is a token bucket that can go into debt: a request of any size passes if there is no debt, and the next one
-// waits until the debt is paid. Package x/time/rate can't do this. It refuses requests that are larger than the bucket,
-// and it needs to know the cost of a read in advance.
+// waits until the debt is paid; see maxDebt for the bound. Package x/time/rate can't do this. It refuses requests that
+// are larger than the bucket, and it needs to know the cost of a read in advance.
 package quota
 
 import (
@@ -25,6 +25,13 @@ const (
 	burst      = time.Second // an idle caller can save up this much of its rate
 	sweepEvery = time.Minute
 )
+
+// maxDebt bounds the debt that a small publish waits for. It is small if it costs less than a second of the rate.
+//
+// At 100 messages per second, one atomic batch of 65,536 would otherwise stop all publishers of the token for eleven
+// minutes. They now go on after 10 s. The rest of the debt isn't forgiven, or a client could send such a batch every
+// 10 s. It is paid from what the small publishes leave of the rate, and the next large one waits for that.
+const maxDebt = 10 * time.Second
 
 // Rate names one of the rates in an access.Quota.
 type Rate string
@@ -56,6 +63,11 @@ func (c Cost) perSecond() float64 {
 	return float64(c.ReadBytes)
 }
 
+// small reports whether maxDebt applies. It never does to a read, whose cost is known only afterwards.
+func (c Cost) small() bool {
+	return c.Rate != ReadBytes && float64(c.Amount) < c.perSecond()*burst.Seconds()
+}
+
 // Meter tracks how much of each quota is in use on a node. The zero value is ready to use. It is
 // safe for concurrent use.
 type Meter struct {
@@ -72,12 +84,22 @@ type key struct {
 
 // bucket records the usage of one rate at a point in time. The usage then falls by perSecond each second.
 type bucket struct {
-	used, perSecond float64
-	at              time.Time
+	used      float64
+	bounded   float64 // like used, but without what has exceeded maxDebt
+	perSecond float64
+	at        time.Time
 }
 
-func (b bucket) usedAt(now time.Time) float64 {
-	return max(b.used-now.Sub(b.at).Seconds()*b.perSecond, 0)
+// advance returns the bucket at a later time. From then on it has the given rate, because the quota may have changed.
+func (b bucket) advance(now time.Time, perSecond float64) bucket {
+	paid := now.Sub(b.at).Seconds() * b.perSecond
+	return bucket{max(b.used-paid, 0), max(b.bounded-paid, 0), perSecond, now}.add(0)
+}
+
+func (b bucket) add(amount float64) bucket {
+	b.used += amount
+	b.bounded = min(b.bounded+amount, b.perSecond*(burst+maxDebt).Seconds())
+	return b
 }
 
 // Take waits until no rate is in debt, and then charges the costs. If the wait exceeds the timeout, Take charges
@@ -112,8 +134,14 @@ func (m *Meter) try(costs []Cost) (over *Cost, seconds float64) {
 	for i, c := range costs {
 		rate := c.perSecond()
 		k := key{c.Scope, c.Rate}
-		if used := m.buckets[k].usedAt(now); rate > 0 && used > rate*burst.Seconds() {
-			m.buckets[k] = bucket{used, rate, now} // the quota may have changed
+		b := m.buckets[k].advance(now, rate)
+		used := b.used
+		if c.small() {
+			used = b.bounded
+		}
+
+		if rate > 0 && used > rate*burst.Seconds() {
+			m.buckets[k] = b
 			return &costs[i], used/rate - burst.Seconds()
 		}
 	}
@@ -137,13 +165,13 @@ func (m *Meter) charge(now time.Time, costs []Cost) {
 	}
 	for _, c := range costs {
 		if k := (key{c.Scope, c.Rate}); c.perSecond() > 0 {
-			m.buckets[k] = bucket{m.buckets[k].usedAt(now) + float64(c.Amount), c.perSecond(), now}
+			m.buckets[k] = m.buckets[k].advance(now, c.perSecond()).add(float64(c.Amount))
 		}
 	}
 
 	if now.Sub(m.swept) > sweepEvery {
 		m.swept = now
-		maps.DeleteFunc(m.buckets, func(_ key, b bucket) bool { return b.usedAt(now) == 0 })
+		maps.DeleteFunc(m.buckets, func(_ key, b bucket) bool { return b.advance(now, b.perSecond).used == 0 })
 	}
 }
 

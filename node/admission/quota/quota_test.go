@@ -50,14 +50,38 @@ func TestDebt(t *testing.T) {
 			want  error
 		}{
 			{"a large request", []Cost{bytesOf("a", 1, 1e6)}, nil},
-			{"the next one", []Cost{bytesOf("b", 1, 1e6), bytesOf("a", 1, 0)}, ErrExceeded},
+			{"the next one", []Cost{bytesOf("b", 1, 1e6), bytesOf("a", 1, 1)}, ErrExceeded},
 			{"a quota that the refused request didn't use", []Cost{bytesOf("b", 1, 1)}, nil},
-			{"after a sweep", []Cost{bytesOf("a", 1, 0)}, ErrExceeded},
+			{"after a sweep", []Cost{bytesOf("a", 1, 1)}, ErrExceeded},
 			{"after the quota was raised", []Cost{bytesOf("a", 1e5, 0)}, nil},
 		} {
 			if err := m.Take(t.Context(), 2*sweepEvery, step.costs); !errors.Is(err, step.want) {
 				t.Errorf("%s: got %v, want %v", step.what, err, step.want)
 			}
+		}
+	})
+}
+
+// TestBoundedDebt mixes huge and small requests. The small ones never wait long, and the rate still holds.
+func TestBoundedDebt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const rate, huge, small = 100, 65_536, 50
+		var m Meter
+		used, hugePassed := 0, 0
+
+		for start := time.Now(); time.Since(start) < time.Hour; time.Sleep(time.Second) {
+			if m.Take(t.Context(), 0, []Cost{bytesOf("a", rate, huge)}) == nil {
+				used += huge
+				hugePassed++
+			}
+			if err := m.Take(t.Context(), maxDebt+time.Millisecond, []Cost{bytesOf("a", rate, small)}); err != nil {
+				t.Fatalf("a small request after %v: %v", time.Since(start), err)
+			}
+			used += small
+		}
+
+		if used > rate*3601+huge || hugePassed < 2 {
+			t.Errorf("%d bytes and %d huge requests passed in an hour at %d per second", used, hugePassed, rate)
 		}
 	})
 }
