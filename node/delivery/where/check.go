@@ -6,9 +6,11 @@ import (
 	"regexp"
 	"regexp/syntax"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	_ "time/tzdata" // the container image has no time zones, and a predicate with one would match nothing
+	"unicode"
 
 	"cel.dev/cel-go/common"
 	"cel.dev/cel-go/common/ast"
@@ -27,7 +29,8 @@ import (
 const (
 	maxPatternBytes = 512
 	maxInstructions = 1000
-	maxRunes        = 20_000 // in the character classes of all instructions
+	maxRunes        = 20_000  // in the character classes of all instructions
+	maxClassWork    = 200_000 // see classWork; it takes a few milliseconds
 )
 
 // shape is what checkShape has learned about a predicate.
@@ -35,6 +38,7 @@ type shape struct {
 	nodes                             int
 	patterns                          map[string]pattern
 	patternBytes, instructions, runes int
+	classWork                         int
 }
 
 // pattern is a compiled regular expression. Matching visits each instruction at most once per byte.
@@ -111,6 +115,11 @@ func (s *shape) addPattern(e ast.Expr) error {
 		return tooLarge
 	}
 
+	s.classWork += classWork(text)
+	if s.classWork > maxClassWork {
+		return errors.New(`the character classes are too large: use fewer with \p, and no wide ranges with (?i)`)
+	}
+
 	tree, err := syntax.Parse(text, syntax.Perl)
 	if err != nil {
 		return err
@@ -134,6 +143,34 @@ func (s *shape) addPattern(e ast.Expr) error {
 	compiled, err := regexp.Compile(text)
 	s.patterns[text] = pattern{compiled, len(program.Inst)}
 	return err
+}
+
+var (
+	ignoresCase = regexp.MustCompile(`\(\?[a-zA-Z-]*i`)
+	// wideRange matches the end of each range that goes far beyond ASCII. It also matches such text outside of a class.
+	wideRange = regexp.MustCompile(`-(?:\\x\{([[:xdigit:]]+)\}|([^[:ascii:]]))`)
+)
+
+// classWork estimates how many characters the parser visits for the classes of a pattern. It must judge by the text,
+// because parsing can't be interrupted. To ignore case, the parser visits each character of a range. So the six bytes
+// of a range from B to U+1E942 take 2 ms.
+func classWork(text string) int {
+	const tableWork = 10_000 // for copying and sorting a class such as \pL
+	work := tableWork * (strings.Count(text, `\p`) + strings.Count(text, `\P`))
+	if !ignoresCase.MatchString(text) {
+		return work
+	}
+
+	lastWithCase := uint64(unicode.CaseRanges[len(unicode.CaseRanges)-1].Hi)
+	for _, end := range wideRange.FindAllStringSubmatch(text, -1) {
+		hex, literal := end[1], end[2]
+		last, _ := strconv.ParseUint(hex, 16, 32) // the parser refuses a number that is too large
+		if literal != "" {
+			last = uint64([]rune(literal)[0])
+		}
+		work += int(min(last, lastWithCase))
+	}
+	return work
 }
 
 // expandedSize counts the characters and classes of a regular expression, with all repetitions written out.
