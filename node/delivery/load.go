@@ -142,19 +142,20 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 
 // readPage returns one or more consecutive messages of a topic, up to the seq last at most.
 func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
-	call := budget.From(ctx)
-	if !call.TryReserve() {
-		if err := call.Reserve(ctx); err != nil {
-			return nil, err
-		}
-	}
-
 	// The read begins before all recoveries, like a subscription that opens. Most end within their first permit.
 	task := a.newTask(admission.Start)
 	if err := budget.Await(ctx, task.Acquire); err != nil {
 		return nil, err
 	}
 	owner := segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return task.Yield(ctx) }}
+
+	// Reserve only now. While this read waited, an earlier one may have found that the responses are large.
+	call := budget.From(ctx)
+	if !call.TryReserve() {
+		if err := call.Reserve(ctx); err != nil {
+			return nil, err
+		}
+	}
 
 	if q.onlyLast {
 		q.after = last - 1
@@ -164,7 +165,7 @@ func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (
 		return nil, err
 	}
 	buffer := api.Buffers.Get(crowdBatchBytes)
-	var size, charged int64
+	var recordBytes, size, charged int64
 	defer func() {
 		a.Charge(reader.BytesExamined())
 		reader.Close()
@@ -177,6 +178,9 @@ func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (
 		if err != nil {
 			return nil, err
 		}
+
+		recordBytes += int64(len(records))
+		call.Expect(recordBytes * decodedFactor)
 
 		before := len(page)
 		for r := range message.Records(records) {
