@@ -55,6 +55,7 @@ type conn struct {
 	wantsReasons bool
 
 	session session
+	index   subscriptionIndex // of session.Subscriptions
 	// stored is the version of the session's register. The channel is closed when that may have changed.
 	stored  uint64
 	changed <-chan struct{}

@@ -41,11 +41,17 @@ type rig struct {
 }
 
 func run(t *testing.T, test func(*rig)) {
-	runOn(t, func(t *testing.T) *servicetest.Node { return servicetest.Solo(t, true) }, test)
+	runOn(t, solo, test)
 }
+
+func solo(t *testing.T) *servicetest.Node { return servicetest.Solo(t, true) }
 
 func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*rig)) {
 	t.Parallel()
+	runAlone(t, start, test)
+}
+
+func runAlone(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{Node: start(t), t: t, ctx: t.Context()}
 		r.service = service.New(service.Options{

@@ -284,6 +284,7 @@ func (c *conn) takeSession(ctx context.Context, store storeFunc, clean bool) (re
 	}
 
 	c.session = *taken
+	c.index = newSubscriptionIndex(c.session.Subscriptions)
 	c.inbox = decodeInbox(inbox.Value)
 	if inbox.Version < b.backend.Floor() { // the client may have released these IDs in the old cluster
 		c.inbox.unreleased = nil

@@ -52,6 +52,7 @@ type subscription struct {
 	Share *membership `json:"share,omitzero"`
 
 	postponed bool // its retained messages can't be read now, so live ones go first
+	removed   bool // by the UNSUBSCRIBE that is being handled
 }
 
 func (s *subscription) replays() bool { return strings.HasPrefix(s.Text, replayPrefix) }
@@ -66,6 +67,51 @@ func (s *subscription) chargedBytes() int64 {
 }
 
 func (s *subscription) wild() bool { return strings.Contains(s.Filter, "*") }
+
+// subscriptionIndex finds and counts the subscriptions of a connection's session. Without it, each of the 10,000
+// filters of a packet would visit up to 10,000 subscriptions.
+type subscriptionIndex struct {
+	byText map[string]*subscription
+	totals subscriptionTotals
+}
+
+func newSubscriptionIndex(list []*subscription) subscriptionIndex {
+	x := subscriptionIndex{byText: map[string]*subscription{}}
+	for _, s := range list {
+		x.add(s)
+	}
+	return x
+}
+
+func (x *subscriptionIndex) add(s *subscription) {
+	x.byText[s.Text] = s
+	x.totals = x.totals.with(s, 1)
+}
+
+func (x *subscriptionIndex) remove(s *subscription) {
+	delete(x.byText, s.Text)
+	x.totals = x.totals.with(s, -1)
+}
+
+// subscriptionTotals has what the limits of a session apply to.
+type subscriptionTotals struct {
+	wild, shares       int
+	bytes, sharedBytes int // in the session's register: of all subscriptions, and of the shared ones
+}
+
+// with returns the totals after a subscription was added (n is 1) or removed (n is -1).
+func (t subscriptionTotals) with(s *subscription, n int) subscriptionTotals {
+	bytes := storedBytes + encodedBytes(s.Text) + encodedBytes(s.Filter)
+	t.bytes += n * bytes
+	if s.wild() {
+		t.wild += n
+	}
+	if s.Share != nil {
+		t.shares += n
+		t.sharedBytes += n * bytes
+	}
+	return t
+}
 
 // subscribe handles a SUBSCRIBE. A new subscription begins after all messages that were acknowledged before.
 func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
@@ -109,11 +155,11 @@ func (c *conn) subscribeOne(
 		return nil, packet.Errorf(packet.ProtocolError, "a shared subscription must not have the option No Local")
 	}
 
-	at := c.find(wanted.Filter)
-	if at >= 0 {
-		s = c.session.Subscriptions[at]
-	} else if s, err = c.newSubscription(ctx, wanted.Filter, end); err != nil {
-		return nil, err
+	s, exists := c.index.byText[wanted.Filter]
+	if !exists {
+		if s, err = c.newSubscription(ctx, wanted.Filter, end); err != nil {
+			return nil, err
+		}
 	}
 
 	s.QoS = wanted.QoS
@@ -131,10 +177,10 @@ func (c *conn) subscribeOne(
 	case shared: // another member may have to repeat a message
 		s.QoS = min(s.QoS, 1)
 	case s.replays():
-	case handling == packet.SendRetained, handling == packet.SendRetainedIfNew && at < 0:
+	case handling == packet.SendRetained, handling == packet.SendRetainedIfNew && !exists:
 		s.RetainedAt, s.RetainedAfter, c.failingSince = end, 0, time.Time{}
 	}
-	if at >= 0 {
+	if exists {
 		return s, nil
 	}
 
@@ -146,12 +192,8 @@ func (c *conn) subscribeOne(
 		}
 		c.startShare(ctx, s)
 	}
+	c.index.add(s)
 	return s, c.call.ChargeMemory(s.chargedBytes())
-}
-
-// find returns the index of a subscription, or -1.
-func (c *conn) find(text string) int {
-	return slices.IndexFunc(c.session.Subscriptions, func(s *subscription) bool { return s.Text == text })
 }
 
 // newSubscription checks a filter, and finds its start.
@@ -196,27 +238,17 @@ func (c *conn) checkCapacity(added *subscription) error {
 	if len(all) >= topic.MaxFilters {
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d subscriptions: use wildcards", topic.MaxFilters)
 	}
-	if !c.persistent() && added.Share == nil && !added.wild() {
-		return nil
-	}
 
-	bytes, shares, wild := 0, 0, 0
-	for _, s := range append(slices.Clip(all), added) {
-		if s.wild() {
-			wild++
-		}
-		if s.Share != nil {
-			shares++
-		}
-		if s.Share != nil || c.persistent() {
-			bytes += storedBytes + encodedBytes(s.Text) + encodedBytes(s.Filter)
-		}
+	after := c.index.totals.with(added, 1)
+	bytes := after.sharedBytes
+	if c.persistent() {
+		bytes = after.bytes
 	}
 
 	switch {
-	case wild > maxWild:
+	case after.wild > maxWild:
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d filters with wildcards: use wider ones", maxWild)
-	case shares > maxShares:
+	case after.shares > maxShares:
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d shared subscriptions: use wildcards", maxShares)
 	case bytes > maxStoredBytes:
 		return packet.Errorf(packet.QuotaExceeded,
@@ -286,14 +318,14 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 	c.stopReading()
 	answer := &packet.Unsuback{ID: p.ID}
 	for _, text := range p.Filters {
-		at := c.find(text)
-		if at < 0 {
+		s := c.index.byText[text]
+		if s == nil {
 			answer.Reasons = append(answer.Reasons, packet.NoSubscriptionExisted)
 			continue
 		}
 
-		s := c.session.Subscriptions[at]
-		c.session.Subscriptions = slices.Delete(c.session.Subscriptions, at, at+1)
+		c.index.remove(s)
+		s.removed = true
 		c.call.Release(s.chargedBytes())
 		c.saveFirst()
 		if s.Share != nil {
@@ -303,6 +335,7 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 		answer.Reasons = append(answer.Reasons, packet.Success)
 	}
 
+	c.session.Subscriptions = slices.DeleteFunc(c.session.Subscriptions, func(s *subscription) bool { return s.removed })
 	c.send(answer)
 	c.subscriptionsChanged()
 	return nil

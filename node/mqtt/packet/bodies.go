@@ -353,6 +353,9 @@ func (d *decoder) topic(ifWildcard Reason) string {
 // times more memory than bytes in the packet, so the size of the packet alone is a weak limit.
 const MaxList = 10_000
 
+// maxConnectList replaces MaxList in a CONNECT. Its password comes last, so a server must decode it for anybody.
+const maxConnectList = 256
+
 // moreFilters reports whether a list with one element per filter goes on after n elements.
 func (d *decoder) moreFilters(n int) bool {
 	if n == 0 && !d.more() {
@@ -363,7 +366,11 @@ func (d *decoder) moreFilters(n int) bool {
 }
 
 func (d *decoder) limitList(n int, what string) {
-	if n > MaxList {
-		d.fail(PacketTooLarge, "it has more than %d %s", MaxList, what)
+	limit := MaxList
+	if d.header.Type == TypeConnect {
+		limit = maxConnectList
+	}
+	if n > limit {
+		d.fail(PacketTooLarge, "it has more than %d %s", limit, what)
 	}
 }

@@ -260,6 +260,21 @@ func TestSizes(t *testing.T) {
 	}
 }
 
+func TestListsOfConnectAreShort(t *testing.T) {
+	for n, want := range map[int]Reason{maxConnectList: Success, maxConnectList + 1: PacketTooLarge} {
+		many := Properties{User: make([]UserProperty, n)}
+		for _, p := range []*Connect{
+			{Version: V5, Properties: many},
+			{Version: V5, Will: &Will{Topic: "a", Properties: many}},
+		} {
+			b, _ := Append(nil, p, V5)
+			if _, err := decode(b, V5); reasonOf(err) != want {
+				t.Errorf("%d user properties: got %v", n, err)
+			}
+		}
+	}
+}
+
 func TestListsAreLimited(t *testing.T) {
 	for n, want := range map[int]Reason{MaxList: Success, MaxList + 1: PacketTooLarge} {
 		for _, p := range []Packet{
