@@ -25,15 +25,16 @@ import (
 // library wouldn't misbehave in these ways.
 //
 // That process has a low priority, because real attackers wouldn't take the nodes' processors. Most attacks have no
-// credentials. The others use the valid tokens of stuckTenants, and imitate slow or buggy clients.
+// credentials. Others are an end user's, or use the tokens of stuckTenants to imitate slow or buggy clients.
 
 // plan is what the attackers know.
 type plan struct {
-	Nodes    []ports
-	Secrets  map[string]string // of the stuckTenants, by name
-	Duration time.Duration
-	Sources  int    // IP addresses for each attack; 0 means the address of the honest clients
-	Only     string // a regular expression for the names of the attacks to run
+	Nodes      []ports
+	Secrets    map[string]string // of the stuckTenants, by name
+	UserTokens []string          // one for each of the endUserAccounts
+	Duration   time.Duration
+	Sources    int    // IP addresses for each attack; 0 means the address of the honest clients
+	Only       string // a regular expression for the names of the attacks to run
 }
 
 // ports has the addresses of a node, indexed by the constants below.

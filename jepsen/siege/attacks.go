@@ -5,10 +5,13 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
+	"hash/crc32"
+	"slices"
 	"strings"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/verify"
 	"chorale/internal/wait"
 
 	"golang.org/x/net/http2"
@@ -25,7 +28,9 @@ import (
 // endless is a number of requests that no attack reaches.
 const endless = 1 << 29
 
-func attacks(p plan) []maneuver { return append(unauthenticatedAttacks(), stuckClients(p)...) }
+func attacks(p plan) []maneuver {
+	return slices.Concat(unauthenticatedAttacks(), stuckClients(p), endUserAttacks(p))
+}
 
 // encode returns a gRPC message.
 func encode(m proto.Message) []byte {
@@ -108,6 +113,37 @@ func pipelined(request []byte, read bool) func(*line) {
 	}
 }
 
+// heldBack returns an attack that repeats an HTTP/1 request, and holds back its last byte. All connections send that
+// byte at the same moment, so the node gets the work of all requests at once, however slowly it has read them.
+func heldBack(request []byte) func(*line) {
+	const releaseEvery = 30 * time.Second // a node waits a minute for a request
+	last := len(request) - 1
+
+	return func(l *line) {
+		l.secure("http/1.1")
+		go l.drain()
+		for l.send(request[:last]) {
+			release := time.Now().Truncate(releaseEvery).Add(releaseEvery)
+			if wait.Sleep(l.ctx, time.Until(release)) && l.send(request[last:]) {
+				l.count(1)
+			}
+		}
+	}
+}
+
+// forgedResume returns an HTTP/1 request whose position has a right checksum, and a filter with 63,000 levels. The
+// token can be "".
+func forgedResume(token string) []byte {
+	position := verify.PositionPrefix + "cluster=x&filters=x&seq=1"
+	for i := range 12 { // Go doesn't hash the keys of a smaller map
+		position += fmt.Sprintf("&pinned=1+%d/**", i)
+	}
+	position += "&pinned=2+" + strings.Repeat("/", 63_000)
+	sum := crc32.Checksum([]byte(position), crc32.MakeTable(crc32.Castagnoli))
+
+	return get("/v1/messages?filter="+largeTopic, token, fmt.Sprintf("Last-Event-ID: %s&sum=%08x", position, sum))
+}
+
 func unauthenticatedAttacks() (list []maneuver) {
 	hello := clientHello()
 	garbage := make([]byte, 1<<20)
@@ -172,6 +208,7 @@ func unauthenticatedAttacks() (list []maneuver) {
 		maneuver{"HTTP: frame flood", httpPort, 4, frameFlood(script, nil)},
 		maneuver{"HTTP: huge headers", httpPort, 4, calls(endless, 0, headers("GET", "/", "", many[:3000]...), nil, true)},
 		maneuver{"HTTP: slow huge headers", httpPort, 100, slowly([]byte("GET / HTTP/1.1\r\n" + lines.String()))},
+		maneuver{"HTTP: held-back positions", httpPort, 300, heldBack(forgedResume(""))},
 		maneuver{"HTTP: slow bodies", httpPort, 100, slowly(post("/v1/session", "wrong", 1000, nil))})
 }
 
@@ -179,4 +216,13 @@ func unauthenticatedAttacks() (list []maneuver) {
 func post(path, token string, length int, body []byte) []byte {
 	const head = "POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n"
 	return append(fmt.Appendf(nil, head, path, token, length), body...)
+}
+
+// get returns an HTTP/1 request with further lines in its head. The token can be "".
+func get(target, token string, lines ...string) []byte {
+	lines = append(lines, "Host: localhost")
+	if token != "" {
+		lines = append(lines, "Authorization: Bearer "+token)
+	}
+	return fmt.Appendf(nil, "GET %s HTTP/1.1\r\n%s\r\n\r\n", target, strings.Join(lines, "\r\n"))
 }

@@ -159,6 +159,11 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 		}
 	}
 
+	p.UserTokens, err = f.userTokens(ctx)
+	if err != nil {
+		return p, err
+	}
+
 	publisher, err := f.root.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return p, err

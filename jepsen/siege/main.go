@@ -1,7 +1,7 @@
-// Siege attacks three secured nodes on all their ports, as unauthenticated and as stuck clients, while another tenant
-// publishes and reads. Then it kills the nodes, and starts them again. It fails if a node ends or exceeds its memory,
-// or if the honest tenant loses a message or waits too long. It needs Linux. Run it with "make siege". Arguments after
-// "--" go to the nodes.
+// Siege attacks three secured nodes on all their ports, without a token, as an end user and as stuck clients, while
+// another tenant publishes and reads. Then it kills the nodes, and starts them again. It fails if a node ends or
+// exceeds its memory, if there is an election, or if the honest tenant loses a message or waits too long. It needs
+// Linux. Run it with "make siege". Arguments after "--" go to the nodes.
 package main
 
 import (
@@ -95,7 +95,11 @@ func run(ctx context.Context) (err error) {
 
 	printAttacks(results)
 	failed = errors.Join(failed, f.report(ctx), h.report())
-	fmt.Printf("elections: %d\n", f.term(ctx)-before)
+	elections := f.term(ctx) - before
+	fmt.Printf("elections: %d\n", elections)
+	if elections != 0 {
+		failed = errors.Join(failed, errors.New("the leader has lost its term"))
+	}
 	failed = errors.Join(failed, f.checkTraces(ctx, results))
 
 	fmt.Println("killing all nodes, and starting them again")

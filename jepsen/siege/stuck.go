@@ -64,7 +64,7 @@ func stuckClients(p plan) []maneuver {
 	b.Add(0, message.Entry{Topic: "stuck/flood", Draft: message.Draft{Payload: make([]byte, 500<<10)}})
 	batches := bytes.Repeat(encode(&api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}), 15)
 
-	list := []maneuver{
+	return withPauses([]maneuver{
 		{"stuck: unread responses", apiPort, 4, calls(400, 0, get, ask, true)},
 		{"stuck: unread subscriptions", apiPort, 4, calls(400, 0, subscribe, read(largeTopic), true)},
 		{"stuck: responses, socket unread", apiPort, 20, deaf(100, get, ask)},
@@ -77,8 +77,11 @@ func stuckClients(p plan) []maneuver {
 		{"stuck: slow large bodies", httpPort, 10, slowly(post("/v1/messages", secret, 32<<20, make([]byte, 30<<20)))},
 		{"stuck: groups", apiPort, 2, unreadMembers(p.Secrets["groups"])},
 		{"stuck: shares", mqttPort, 4, unacknowledgedShares(p.Secrets["shares"])},
-	}
+	})
+}
 
+// withPauses makes each attack wait before it connects again.
+func withPauses(list []maneuver) []maneuver {
 	for i, m := range list {
 		list[i].run = func(l *line) {
 			m.run(l)
