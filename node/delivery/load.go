@@ -179,15 +179,17 @@ func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (
 			return nil, err
 		}
 
-		recordBytes += int64(len(records))
-		call.Expect(recordBytes * decodedFactor)
-
 		before := len(page)
 		for r := range message.Records(records) {
 			d := decodeRecord(r, "", q.text)
 			page = append(page, d)
 			size += int64(len(r) + deliveryBytes + len(d.Headers)*headerBytes)
 		}
+
+		// An adapter copies the decoded messages, and can escape each byte.
+		recordBytes += int64(len(records))
+		call.Expect(2*size + recordBytes*decodedFactor)
+
 		if len(page) > before {
 			a.node.Metrics.Delivered(len(page)-before, records, math.MaxInt64) // no message counts as live
 			a.node.Traces.Deliver(records, func(uint32) string { return q.name })
