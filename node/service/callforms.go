@@ -14,20 +14,10 @@ import (
 
 // Call is an entry of the table in calls.go.
 type Call interface {
-	// Precheck applies those checks of the call that need no request. An adapter uses it before it does costly work to
-	// build a request. The error is an *Error.
-	Precheck(context.Context, *Caller) error
 	rules() *rule
 }
 
 func (r *rule) rules() *rule { return r }
-
-// Precheck implements Call.
-func (r *rule) Precheck(ctx context.Context, s *Caller) error {
-	unrecorded := *r
-	unrecorded.traits &^= audited | current
-	return s.run(ctx, &unrecorded, nil, func(context.Context) error { return nil })
-}
 
 // Method is a call for an adapter that decodes and encodes messages without knowing their types.
 type Method interface {

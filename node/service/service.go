@@ -237,7 +237,7 @@ func (s *core) sameCluster(id string) error {
 	if own := s.cluster(); id != "" && own != "" && id != own {
 		return &voters.Refusal{
 			Reason: voters.ReasonOtherCluster,
-			Text:   fmt.Sprintf("this node belongs to cluster %s, not %s", own, id),
+			Text:   fmt.Sprintf("this node belongs to cluster %s, not %.80s", own, id),
 		}
 	}
 	return nil

@@ -171,7 +171,7 @@ func TestUserStaysWithinFilters(t *testing.T) {
 		GetMetrics, Profile, Describe, SignIn, SignOut, Attach, GetIdentity, CheckIntent, Store, RecordDrops, JoinShared,
 		CommitShared,
 	} {
-		r.refuses(call.rules().name, call.Precheck(t.Context(), alice), "DENIED")
+		r.refuses(call.rules().name, alice.toError(alice.authorize(t.Context(), call.rules())), "DENIED")
 	}
 	must.Equal(t, r.service.refusedKnown.len(), 0)
 }

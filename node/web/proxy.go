@@ -53,10 +53,13 @@ func forProxy(authorization string) bool {
 	})
 }
 
+// maxForwardedBytes is more than a proxy writes. Anybody can send a longer header, which a node reads without a token.
+const maxForwardedBytes = 1 << 10
+
 // forwarded returns what the first proxy has put into a header such as X-Forwarded-Host.
 func (x *exchange) forwarded(key string) string {
 	first, _, _ := strings.Cut(x.r.Header.Get(key), ",")
-	return strings.ToLower(strings.TrimSpace(first))
+	return strings.ToLower(strings.TrimSpace(first[:min(len(first), maxForwardedBytes)]))
 }
 
 // originIsProxy reports whether the request comes from a page that the proxy in front has served. It matters
