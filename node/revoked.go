@@ -44,7 +44,7 @@ func (p *process) watchRevocations(ctx context.Context) error {
 	saved := p.savedRevocations
 	warned := false
 	for {
-		_, changed := p.replica.State().Policy()
+		_, changed := p.replica.State().Access()
 		var retry <-chan time.Time
 		if p.savedRevocations != nil && !p.replica.CaughtUp() { // catching up can change the list, too
 			retry = time.After(retryEvery)

@@ -132,7 +132,7 @@ func (p *process) memberStatus() []*api.MemberStatus {
 
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
-	policy, _ := p.replica.State().Policy()
+	policy, _ := p.replica.State().Access()
 	hasTokens := len(policy.Tokens(access.Root)) > 0
 	if hasTokens && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
 		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, " +

@@ -5,24 +5,24 @@ import (
 	"chorale/internal/topic"
 )
 
-// This file applies changes of the access policy, which has the tokens and quotas. It also enforces the quotas on the
-// number of topics in a subtree.
+// This file applies changes of the tokens and quotas, which package access keeps in one immutable value. It also
+// enforces the quotas on the number of topics in a subtree. usage.go enforces those on stored bytes.
 
-// policyVersion is the current access policy. Its channel is closed when the policy is replaced.
-type policyVersion struct {
-	policy   *access.Policy
+// accessVersion has the current tokens and quotas. Its channel is closed when they are replaced.
+type accessVersion struct {
+	access   *access.Policy
 	replaced chan struct{}
 }
 
-// changeAccess applies a change of a token or a quota. followPolicy then starts or stops counting the stored bytes of
+// changeAccess applies a change of a token or a quota. updateUsages then starts or stops counting the stored bytes of
 // quotas, and notes which tenant has set a new one.
 func (f *FSM) changeAccess(index uint64, c access.Change) error {
-	next, err := f.state.policy.Apply(index, c)
+	next, err := f.state.access.Apply(index, c)
 	if err != nil {
 		return err
 	}
 
-	if c.Limit != nil {
+	if c.Limit != nil { // a quota has changed; see topicCounts
 		delete(f.counted, c.Limit.Subtree)
 	}
 	if c.Create != nil { // it may replace an expired token of the same name, and must not inherit its stored bytes
@@ -31,27 +31,27 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 		f.mu.Unlock()
 	}
 
-	// Look the caller up in the old policy, because the change may remove its token.
-	tenant := f.state.policy.Tenant(f.state.policy.ByCredential(c.By))
-	f.setPolicy(next)
-	f.followPolicy(index, tenant)
+	// Look the caller up before the change, which may remove its token.
+	tenant := f.state.access.Tenant(f.state.access.ByCredential(c.By))
+	f.setAccess(next)
+	f.updateUsages(index, tenant)
 	return nil
 }
 
-func (f *FSM) setPolicy(p *access.Policy) {
+func (f *FSM) setAccess(p *access.Policy) {
 	f.mu.Lock()
-	f.state.policy = p
+	f.state.access = p
 	f.mu.Unlock()
 
-	if old := f.policy.Swap(&policyVersion{p, make(chan struct{})}); old != nil {
+	if old := f.access.Swap(&accessVersion{p, make(chan struct{})}); old != nil {
 		close(old.replaced)
 	}
 }
 
-// Policy returns the tokens and quotas, and a channel that is closed when they change. It takes no lock.
-func (f *FSM) Policy() (*access.Policy, <-chan struct{}) {
-	v := f.policy.Load()
-	return v.policy, v.replaced
+// Access returns the tokens and quotas, and a channel that is closed when they change. It takes no lock.
+func (f *FSM) Access() (*access.Policy, <-chan struct{}) {
+	v := f.access.Load()
+	return v.access, v.replaced
 }
 
 // topicCounts caches the number of topics in subtrees that have a quota. A count is updated only as long as its quota
@@ -76,7 +76,7 @@ func (f *FSM) topicsIn(subtree string) int64 {
 // them for each quota.
 func (f *FSM) countAllTopics() {
 	clear(f.counted)
-	for _, l := range f.state.policy.Limits(access.Root) {
+	for _, l := range f.state.access.Limits(access.Root) { // all quotas, because Root may see all
 		if l.Subtree != "" && l.Topics > 0 {
 			f.counted[l.Subtree] = 0
 		}
@@ -95,7 +95,7 @@ func (f *FSM) countTopic(name string, change int64) {
 		return
 	}
 
-	for l := range f.state.policy.SubtreeLimits(name) {
+	for l := range f.state.access.SubtreeLimits(name) {
 		if count, known := f.counted[l.Subtree]; known {
 			f.counted[l.Subtree] = count + change
 		}
@@ -106,7 +106,7 @@ func (f *FSM) countTopic(name string, change int64) {
 func (f *FSM) overTopicQuota(created map[string]bool) bool {
 	added := map[string]uint64{}
 	for name := range created {
-		for l := range f.state.policy.SubtreeLimits(name) {
+		for l := range f.state.access.SubtreeLimits(name) {
 			added[l.Subtree]++
 			if l.Topics > 0 && uint64(f.topicsIn(l.Subtree))+added[l.Subtree] > l.Topics {
 				return true

@@ -37,13 +37,13 @@ func TestAccessAfterRestore(t *testing.T) {
 	f.must(Encode(access.Change{
 		Create: &access.Token{Name: "t", Hash: access.HashSecret("s"), Rights: access.Rights{Publish: []string{"a"}}},
 	}))
-	_, changed := restored.fsm.Policy()
+	_, changed := restored.fsm.Access()
 	if err := restored.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
 	}
 	<-changed
 	for i, n := range []*fixture{f, restored} {
-		if p, _ := n.fsm.Policy(); p.BySecret("s") == nil || p.BySecret("s").CheckPublish("a") != nil {
+		if p, _ := n.fsm.Access(); p.BySecret("s") == nil || p.BySecret("s").CheckPublish("a") != nil {
 			t.Errorf("node %d lacks the token", i)
 		}
 		if got := fmt.Sprint(stores(n, "a/2", "a/3"), stores(n, "a/2", "a/2"), stores(n, "a"),
@@ -69,7 +69,7 @@ func TestSnapshotKeepsEachPartOfThePolicy(t *testing.T) {
 			t.Fatal(err)
 		}
 		encoded := func(f *fixture) string {
-			p, _ := f.fsm.Policy()
+			p, _ := f.fsm.Access()
 			b, _ := p.MarshalJSON()
 			return string(b)
 		}
@@ -88,7 +88,7 @@ func TestRestoreInstallsPolicyFirst(t *testing.T) {
 	f.must(Encode(access.Change{Revoke: "t"}))
 	valid := true
 	restored.fsm.forgot = func() { // the topics have just changed
-		p, _ := restored.fsm.Policy()
+		p, _ := restored.fsm.Access()
 		valid = p.BySecret("s") != nil
 	}
 	if err := restored.restore(f.snapshot()); err != nil || valid {

@@ -23,12 +23,12 @@ func (g Genesis) partOf(limit int64) int64 {
 // afterwards.
 func (f *FSM) followCapacity() {
 	s := &f.state
-	if s.genesis.Capacity == 0 {
+	if s.genesis.Capacity == 0 { // the full limits stay
 		return
 	}
 
 	s.producers.maxProducers = int(s.genesis.partOf(MaxProducers))
 	s.producers.maxBytes = int(s.genesis.partOf(MaxOutcomeBytes))
-	s.registers.begin()
+	s.registers.begin() // so that publishRegisters shows readers the new limit
 	s.registers.limit = min(s.genesis.partOf(RegistersLimit), f.registersLimit)
 }

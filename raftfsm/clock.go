@@ -69,7 +69,7 @@ type streamClock struct {
 }
 
 // advance applies a reading of the leader's clock, and reports whether the stream's time was set back.
-func (c *streamClock) advance(now Clock) (fell bool) {
+func (c *streamClock) advance(now Clock) (wentBack bool) {
 	passed := max(now.Uptime-c.uptime, 0)
 	c.uptime += passed
 
@@ -80,7 +80,7 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	case lag <= maxLag: // the time stands still
 	case now.Sure || now.Time >= c.sure:
 		c.time = now.Time
-		fell = true
+		wentBack = true
 	default: // the reading can't be trusted, so only the uptime moves the time
 		c.time += min(passed, math.MaxInt64-c.time)
 	}
@@ -88,7 +88,7 @@ func (c *streamClock) advance(now Clock) (fell bool) {
 	if now.Sure {
 		c.sure = c.time
 	}
-	return fell
+	return wentBack
 }
 
 // revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set
@@ -103,19 +103,19 @@ func (c *streamClock) revert(before streamClock, unused Clock) {
 // segment, because timestamps must not decrease within a file. Any error is a disk error.
 func (f *FSM) advance(now Clock) error {
 	f.mu.Lock()
-	fell := f.state.clock.advance(now)
+	wentBack := f.state.clock.advance(now)
 	f.mu.Unlock()
 
-	f.age(now.Uptime)
-	if fell {
+	f.advanceUptime(now.Uptime)
+	if wentBack {
 		return f.history.Cut()
 	}
 	return nil
 }
 
-// age advances the uptime without changing the stream's time. It also forgets producers that have
+// advanceUptime moves the uptime without changing the stream's time. It also forgets producers that have
 // been idle for too long.
-func (f *FSM) age(uptime int64) {
+func (f *FSM) advanceUptime(uptime int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 

@@ -12,8 +12,9 @@ import (
 	"chorale/internal/topic"
 )
 
-// MaxAwaitedBytes is the size of the awaited tombstones at which deletions are refused. The leader lets only half as
-// much wait for consumers, so only a burst reaches it; see Release.
+// MaxAwaitedBytes is the size of the awaited tombstones at which deletions are refused. A tombstone is awaited until
+// consumers have handled its deletion; see Release. The leader stops waiting at half of this size, so only a burst of
+// deletions reaches it.
 const MaxAwaitedBytes = 16 << 20
 
 // ErrDeletionsFull is the refusal of a Delete at MaxAwaitedBytes. Nothing was deleted.
@@ -33,7 +34,8 @@ type Delete struct {
 	// Copies are filters for topics that have copies of the messages. They are deleted too, whatever rights By has.
 	Copies []string `json:"copies,omitempty"`
 	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
-	// With Erase, it does nothing only if the filter was also erased since.
+	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
+	// With Erase, it does nothing only if the filter was also erased since AsOf.
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Unchanged also makes the command do nothing if one of the topics has a message after AsOf.
 	Unchanged bool `json:"unchanged,omitzero"`
@@ -101,20 +103,20 @@ func victim(
 	return t, points.OfID(names, id) <= t.Last
 }
 
-// doomed is what one filter of a Delete removes.
-type doomed struct {
+// removal is what one filter of a Delete removes.
+type removal struct {
 	filter string // in canonical form
 	topics []retention.Block
 	count  int      // of the topics
 	own    int      // how many of them aren't the retained messages of the others
 	seqs   seqRange // of their messages
 	// covered is the range for the tombstone. For an erasure, it includes topics whose messages have all expired. The
-	// erasure takes the names that would show a reader that it has missed them.
+	// erasure removes their names, so only this range can then show a reader that it has missed messages.
 	covered seqRange
 }
 
-// doomedBy returns what a valid filter removes.
-func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
+// removalBy returns what a valid filter removes.
+func (f *FSM) removalBy(filter string, erase bool) (part removal) {
 	targets, _ := targetsOf(filter)
 	for i, target := range targets {
 		for block := range f.matchesOf(target) {
@@ -128,7 +130,7 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 			}
 		}
 
-		if i == 0 {
+		if i == 0 { // the filter itself, not that of its retained messages
 			part.filter = target.Canonical()[0]
 			part.own = part.count
 		}
@@ -142,8 +144,8 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 	return part
 }
 
-// needless reports whether c must do nothing because of its AsOf, and returns its result for that case.
-func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
+// hasNothingToDo reports whether c must do nothing because of its AsOf, and returns its result for that case.
+func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 	var old bool     // a topic that existed at AsOf is still there
 	var changed bool // a topic has a message after AsOf
 	for _, part := range parts {
@@ -165,8 +167,8 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 	return Removed{End: f.state.seq}, !needed || conditionFailed
 }
 
-// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied, ErrDeletionsFull
-// or ErrErasuresFull.
+// delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
+// errors wrap topic.ErrFilter, access.ErrDenied, ErrDeletionsFull or ErrErasuresFull.
 func (f *FSM) delete(_ uint64, c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()
@@ -174,7 +176,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		return err
 	}
 
-	by := s.policy.ByCredential(c.By)
+	by := s.access.ByCredential(c.By)
 	if by == nil {
 		return access.ErrRevoked
 	}
@@ -182,14 +184,14 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		return err
 	}
 
-	var parts []doomed
+	var parts []removal
 	var topics int
 	for _, filter := range append([]string{c.Filter}, c.Copies...) {
-		part := f.doomedBy(filter, c.Erase)
+		part := f.removalBy(filter, c.Erase)
 		parts = append(parts, part)
 		topics += part.count
 	}
-	if result, ok := f.needless(c, parts); ok {
+	if result, ok := f.hasNothingToDo(c, parts); ok {
 		f.scratch.removed = result
 		return nil
 	}
@@ -199,8 +201,8 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 	// An awaited tombstone keeps its exact filter for consumer groups, until a Release command.
 	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
-	if part := by.PartToAdminister(c.Filter); !part.Operator() {
-		tombstone.Tenant = uint64(s.policy.Tenant(part).ID)
+	if admin := by.PartToAdminister(c.Filter); !admin.Operator() {
+		tombstone.Tenant = uint64(s.access.Tenant(admin).ID)
 	}
 	if c.Erase {
 		tombstone.Erasure, err = f.queueErasure(targets, tombstone)
@@ -220,19 +222,30 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 // storeDeletion removes the topics, and appends the record that gives the deletion its seq. The record names no topic,
 // so it can stay in the files after an erasure. Any error is a disk error.
-//
-// The topics get a trim point at that seq, which hides their messages. Surveys learn from changedAt that they must look
-// at these topics again. The tip's Alert wakes their subscribers, whose filters don't match the record.
-func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []doomed) error {
+func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []removal) error {
 	if now != (Clock{}) {
 		if err := f.advance(now); err != nil {
 			return err
 		}
 	}
 
+	f.mu.Lock()
+	f.addTombstones(tombstone, parts) // first, so that a reader that passes the deletion's seq finds them
+	f.appendDeletionRecord(now)
+	close(f.nextDeletion)
+	f.nextDeletion = make(chan struct{})
+	f.mu.Unlock()
+
+	f.history.Publish()
+	f.tip.Publish()
+	return f.history.CutIfFull()
+}
+
+// addTombstones adds a copy of the tombstone for each filter. It also gives the topics a trim point, which hides their
+// messages. The caller must hold f.mu.
+func (f *FSM) addTombstones(tombstone retention.Tombstone, parts []removal) {
 	s := &f.state
 	deletions := f.TrimPoints().Deletions()
-	f.mu.Lock()
 	for i, part := range parts {
 		if i > 0 && len(part.topics) == 0 && tombstone.Erasure == 0 {
 			continue // a filter of Delete.Copies has found nothing
@@ -243,31 +256,30 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []do
 		tombstone.First, tombstone.Last = part.covered.first, part.covered.last
 		deletions = deletions.With(tombstone, part.topics)
 		for _, block := range part.topics {
-			s.changedAt[block.Number] = tombstone.Seq
-			s.reserved.clear(block)
+			s.perTopic.noteDeletion(block, tombstone.Seq)
 		}
+
+		// Wake the subscribers of these topics. The record won't, because their filters don't match it.
 		f.tip.Alert(topic.WithRetained([]string{part.filter}))
 	}
 
 	s.subtrees.TrimPoints = s.subtrees.TrimPoints.WithDeletions(deletions)
-	f.trimPoints.Store(s.subtrees.TrimPoints) // before a reader can pass the seq
+	f.trimPoints.Store(s.subtrees.TrimPoints)
+}
 
+// appendDeletionRecord stores an empty message in the reserved topic of deletions. The caller must hold f.mu.
+func (f *FSM) appendDeletionRecord(now Clock) {
+	s := &f.state
 	f.noteTerm(f.scratch.term, now)
+
 	name := []byte(topic.Deletions)
 	record := message.AppendPadded(nil, message.NewRecord(message.Draft{}, 0, 0, 0, 0))
 	f.store(record, 1, [][]byte{name}, []topicRef{f.find(name)})
+
 	s.ages.Add(s.seq, s.clock.uptime)
 	f.end.Store(s.seq)
-	close(f.nextDeletion)
-	f.nextDeletion = make(chan struct{})
-	f.mu.Unlock()
-
-	f.history.Publish()
-	f.tip.Publish()
-	return f.history.CutIfFull()
 }
 
 func (f *FSM) setDeletions(d *retention.Deletions) {
-	s := f.state.subtrees
-	f.setSubtrees(Subtrees{Rules: s.Rules, TrimPoints: s.TrimPoints.WithDeletions(d)})
+	f.setTrimPoints(f.state.subtrees.TrimPoints.WithDeletions(d))
 }

@@ -54,7 +54,7 @@ func TestDeleteIsRefused(t *testing.T) {
 		Name: "tenant", Hash: access.HashSecret("secret"),
 		Rights: access.Rights{Admin: []string{"a/**"}, Publish: []string{"**"}},
 	}}))
-	policy, _ := f.fsm.Policy()
+	policy, _ := f.fsm.Access()
 	tenant := policy.BySecret("secret").Credential()
 	for _, c := range []struct {
 		command Delete

@@ -34,15 +34,16 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 // SurelyDeleted is like Deleted, but false if expiry may have removed the message.
 func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 	names, points := f.Topics(), f.TrimPoints()
-	if id, ok := names.Lookup(name); ok && seq >= names.First(id) {
+	if id, ok := names.Lookup(name); ok && seq >= names.First(id) { // the message's topic still has its ID
 		return seq < points.Deletions().Of(id)
 	}
 	return seq >= points.Of(name) // the topic was forgotten, and not because it expired
 }
 
-// deletedSince reports whether the condition message.Write.UnlessDeleted fails for a batch with this table of topics.
-// It fails if a deletion after seq matches one of the names. If the batch has no messages, any deletion counts.
-// The table of such a batch begins with the name of a register.
+// deletedSince reports whether a deletion after seq matches a topic of a batch. If the batch has no messages, any
+// deletion counts. It decides the condition message.Write.UnlessDeleted.
+//
+// names has the batch's topics, followed by the names of the registers that it writes.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 	later := f.TrimPoints().Deletions().Since(seq)
 	if len(later) == 0 {
@@ -54,5 +55,7 @@ func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 			return true
 		}
 	}
-	return message.IsRegister(names[0])
+
+	hasNoMessages := message.IsRegister(names[0])
+	return hasNoMessages
 }

@@ -32,13 +32,16 @@ var (
 )
 
 const (
+	// The state remembers this many batches of erasures, and this many places of backups.
 	maxBatches, maxBackups = 100, 100
 	// maxQueueBytes limits the queue; see Erasure.bytes. When half of it is used, the next batch is urgent.
 	maxQueueBytes = 32 << 20
-	// A filter takes filterBytes besides its text. A pattern counts as patternBytes, because each is checked separately.
+	// A filter takes filterBytes besides its text. One with a level "*" also counts patternBytes, because each such
+	// pattern is checked separately.
 	filterBytes, patternBytes = 64, 16 << 10
 )
 
+// bytes returns what e counts towards maxQueueBytes.
 func (e Erasure) bytes() (n int) {
 	for _, filter := range e.Filters {
 		n += filterBytes + strictjson.NameBytes(filter)
@@ -63,26 +66,26 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uin
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}
-	if f.queued+e.bytes() > maxQueueBytes {
+	if f.queuedBytes+e.bytes() > maxQueueBytes {
 		return 0, fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
 			"chorale erasures begin", ErrErasuresFull)
 	}
 
-	f.queued += e.bytes()
+	f.queuedBytes += e.bytes()
 	all.Count++
-	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
-	if f.queued > maxQueueBytes/2 {
+	all.Queue = append(all.Queue, e)     // older versions of the queue don't see the new element
+	if f.queuedBytes > maxQueueBytes/2 { // don't wait for the interval, or the queue may fill up
 		all.Permitted, all.PermitTime = all.Count, n.Time
 	}
 	f.setErasures(all)
 	return all.Count, nil
 }
 
-// BeginErasures is the command that gives all erasures so far their permit, and makes a batch of those that wait.
-// It makes none while the files of an earlier batch are being rewritten.
+// BeginErasures is the command that permits all erasures so far, and makes a batch of those that wait. It makes none
+// while the files of an earlier batch are being rewritten.
 type BeginErasures struct {
 	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
-	// Extra limits the command to the erasures that have got their permit.
+	// Extra limits the command to the erasures that are already permitted; see Erasures.Due.
 	Extra bool `json:"extra,omitzero"`
 }
 
@@ -123,7 +126,7 @@ func appendBounded[T any](list []T, x T, limit int) []T {
 	return slices.Concat(list[max(len(list)+1-limit, 0):], []T{x})
 }
 
-// countRewrite adds the new files of a job's edit to the batch that the job belongs to.
+// countRewrite adds the new files of a job's edit to the statistics of the batch that the job belongs to.
 func (f *FSM) countRewrite(edit segments.Edit) {
 	e := f.state.erasures
 	if len(e.Rewriting()) == 0 {
@@ -157,7 +160,7 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
 	}
 
-	// This makes orphans of the retired objects and of the running uploads. The nodes delete them.
+	// Retired objects and running uploads may have erased messages. This edit makes them orphans, which nodes delete.
 	edit := segments.ObjectEdit{Version: m.Bucket.Version}
 	for _, r := range m.Bucket.Retired {
 		edit.Deleted = append(edit.Deleted, r.Key)
@@ -167,11 +170,13 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	}
 
 	f.dropNames(ErasedBy(batch))
+
+	// The batch leaves the queue. The rest is copied, so that the erased filters don't stay in the array.
 	e.Queue = append([]Erasure(nil), e.Waiting()...)
 	e.Batches = slices.Clone(e.Batches)
 	e.Batches[len(e.Batches)-1].Index = index
 	e.Active = 0
-	f.queued = sizeOfQueue(e.Queue)
+	f.queuedBytes = sizeOfQueue(e.Queue)
 	f.setErasures(e)
 	return nil
 }
@@ -188,15 +193,20 @@ func (f *FSM) dropNames(erased Erased) {
 		if p.Filter == retention.WholeStream { // it has no name, and also hides messages of reserved topics
 			return false
 		}
-		_, ruled := s.find(p.Filter)
-		before := erased.Before(p.Filter)
-		// If the name was used again, the point still hides those newer messages.
-		return before > 0 && !ruled && !f.hasTopic(p.Filter) &&
-			(p.Seq <= before || deletions.ExpiredEnds().Reach(p.Name()) <= before)
+
+		_, hasRule := s.find(p.Filter)
+		erasedBefore := erased.Before(p.Filter)
+		if erasedBefore == 0 || hasRule || f.hasTopic(p.Filter) {
+			return false
+		}
+
+		// If the name was used again after the erasure, the point must stay, to hide those newer messages.
+		hidesNewer := p.Seq > erasedBefore && deletions.ExpiredEnds().Reach(p.Name()) > erasedBefore
+		return !hidesNewer
 	}
 
 	points := retention.NewTrimPoints(slices.DeleteFunc(slices.Clone(s.TrimPoints.List()), unused))
-	f.setSubtrees(Subtrees{s.Rules, points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions)})
+	f.setTrimPoints(points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions))
 }
 
 // hasTopic reports whether a topic matches the filter of a trim point.
@@ -207,8 +217,8 @@ func (f *FSM) hasTopic(filter string) bool {
 		return found
 	}
 
-	_, none := f.topics.View().Subtree(nil, root, 0)
-	return !none
+	_, empty := f.topics.View().Subtree(nil, root, 0) // only an empty subtree fits the limit of 0 topics
+	return !empty
 }
 
 // FinishErasures is the command that records that all members have purged their disks.
@@ -226,7 +236,7 @@ func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
 	e.Batches = slices.Clone(e.Batches)
 	for i, b := range e.Batches {
 		if b.Number <= c.Batch {
-			e.Batches[i].Done = cmp.Or(b.Done, c.Time, 1)
+			e.Batches[i].Done = cmp.Or(b.Done, c.Time, 1) // never 0, which means unfinished
 			e.Batches[i].Erasures = b.Erasures.Coarse()
 		}
 	}

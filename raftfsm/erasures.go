@@ -18,7 +18,7 @@ import (
 type Erasures struct {
 	Count uint64 `json:"count,omitzero"` // the number of the newest erasure
 
-	// Queue has the erasures that wait, after the Active ones, whose files are being rewritten.
+	// The first Active elements of Queue are the erasures whose files are being rewritten. The others wait.
 	Queue  []Erasure `json:"queue,omitempty"`
 	Active int       `json:"active,omitzero"`
 
@@ -138,13 +138,17 @@ func (e Erasures) Unpurged(about Numbers) bool {
 //
 // An erasure normally waits for the erase interval. One that is already permitted gets an extra batch, for example if
 // it has returned to the queue after a consumer group handled its deletion. The pauses between extra batches double, so
-// that a group can't keep the disks busy.
+// that a group can't keep the disks busy. For example, after a regular batch at 12:00 and an extra one at 12:10, the
+// next ones are due at 12:20 and 12:40.
 func (e Erasures) Due(x Erasure, s Settings) int64 {
 	begun := e.Begun().Begun
+	permitted := x.Number <= e.Permitted
 	switch {
-	case e.Permitted == 0, x.Number <= e.Permitted && begun <= e.PermitTime:
+	case e.Permitted == 0: // the cluster's first batch doesn't wait
 		return 0
-	case x.Number <= e.Permitted:
+	case permitted && begun <= e.PermitTime: // nor does the first extra batch
+		return 0
+	case permitted:
 		return begun + min(begun-e.PermitTime, s.EraseEvery())
 	}
 	return e.PermitTime + s.EraseEvery()
@@ -152,7 +156,8 @@ func (e Erasures) Due(x Erasure, s Settings) int64 {
 
 // Keeping returns the backups that may have messages of a batch.
 func (e Erasures) Keeping(b ErasureBatch) []Backup {
-	return slices.DeleteFunc(slices.Clone(e.Backups), func(x Backup) bool { return b.Index != 0 && x.Index >= b.Index })
+	afterRewrite := func(x Backup) bool { return b.Index != 0 && x.Index >= b.Index }
+	return slices.DeleteFunc(slices.Clone(e.Backups), afterRewrite)
 }
 
 // valid reports whether the queue fits the batches.
@@ -164,6 +169,7 @@ func (e Erasures) valid() bool {
 
 // Erased says what a list of erasures covers. It is immutable.
 type Erased struct {
+	// Like a trim point, an erasure is a filter with a seq. So the same types serve to look it up.
 	subtrees *retention.TrimPoints
 	patterns []retention.TrimPoint // the filters with a level "*"
 }
@@ -186,6 +192,7 @@ func ErasedBy(list []Erasure) Erased {
 	return Erased{retention.NewTrimPoints(subtrees), patterns}
 }
 
+// isPattern reports whether a filter has a level "*". Any other filter is one topic or one subtree.
 func isPattern(filter string) bool { return strings.Contains(strings.TrimSuffix(filter, "**"), "*") }
 
 // Before returns the seq before which the deleted messages of a topic or a subtree must be erased, or 0.

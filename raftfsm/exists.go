@@ -36,7 +36,7 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 // messages belong to a former topic of that name. If that one was deleted, the result can be the seq of the deletion.
 //
 // A topic can begin in three ways: with a new ID, after a deletion, or with a message that arrives when all earlier
-// ones have expired (state.recreated). The latest of these counts.
+// ones have expired (perTopic.recreated). The latest of these counts.
 func (f *FSM) ExistsSince(name string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -45,5 +45,9 @@ func (f *FSM) ExistsSince(name string) uint64 {
 	if !ok || f.lastKept(id) == 0 {
 		return 0
 	}
-	return max(f.topics.View().First(id), f.state.subtrees.TrimPoints.Deletions().Of(id), *f.state.recreated.At(id))
+
+	created := f.topics.View().First(id)
+	deleted := f.state.subtrees.TrimPoints.Deletions().Of(id)
+	recreated := f.state.perTopic.recreatedAt(id)
+	return max(created, deleted, recreated)
 }

@@ -29,7 +29,7 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 		return errNoProducer
 	}
 
-	f.age(c.Uptime)
+	f.advanceUptime(c.Uptime)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
@@ -67,24 +67,4 @@ func (f *FSM) Producer(id message.ProducerID) (_ Producer, ok bool) {
 		return Producer{p.last, p.instance}, true
 	}
 	return Producer{}, false
-}
-
-// ChangeID is the same in all attempts to make one change of a policy. With the zero ID, each attempt
-// counts as a new change.
-type ChangeID = message.ProducerID
-
-// once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer
-// change. It remembers the ID as a producer without messages, so the limits and shares of producers apply.
-func (f *FSM) once(id ChangeID, tenant access.ID, change func() error) error {
-	if _, made := f.state.producers.find(id); made {
-		return nil
-	}
-	if err := change(); err != nil || id == (ChangeID{}) {
-		return err
-	}
-
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.addProducer(id, tenant)
-	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"iter"
 
 	"chorale/internal/retention"
-	"chorale/internal/topic"
 )
 
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.
@@ -44,81 +43,81 @@ func ForgetInPieces(ids []uint32, perEntry int) iter.Seq[Forget] {
 	}
 }
 
-// forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
-// arrived after the leader proposed the command.
-//
-// An expired topic leaves a tombstone, so that a slow reader can still learn that it has missed messages. f.spare makes
-// the active compaction job ignore the change, because other nodes may have built its files already.
+// forget applies a Forget. Readers take no lock, so after each step they must still be able to tell that the messages
+// of these topics were removed.
 func (f *FSM) forget(_ uint64, c Forget) error {
-	s := &f.state
-	points := f.AllTrimPoints()
-
-	var ids []uint32
-	var newest uint64 // the last seq of any of these topics
-	var expired []retention.Deleted
-	for i, id := range c.Topics {
-		if i > 0 && id <= c.Topics[i-1] {
-			return fmt.Errorf("%w: ID %d follows ID %d", ErrBadForget, id, c.Topics[i-1])
-		}
-		name := f.topics.Name(id)
-		if name == "" {
-			continue
-		}
-
-		switch last := s.stats.At(id).LastSeq; {
-		case s.statsOf(id).Deleted(): // it has a tombstone
-			ids = append(ids, id)
-			newest = max(newest, last)
-		case f.expired(id, last):
-			ids = append(ids, id)
-			newest = max(newest, last)
-			expired = append(expired, retention.Deleted{ID: id, Name: name, First: f.topics.View().First(id), Last: last})
-		}
-	}
-	if len(ids) == 0 {
-		return fmt.Errorf("%w: none of %d topics can be forgotten", ErrNotExpired, len(c.Topics))
+	empty, err := f.emptyTopicsAmong(c.Topics)
+	if err != nil {
+		return err
 	}
 
-	// The IDs will be reused, and an ID must mean one topic within a segment. So end the open one if it has them.
-	if err := f.history.CutIfOpen(newest); err != nil {
+	// The IDs will be reused, and an ID must mean one topic within a segment. So seal the memtable if it has them.
+	if err := f.history.CutIfOpen(empty.lastSeq); err != nil {
 		return f.stop(err).Err
 	}
-	f.setDeletions(points.Deletions().WithExpired(expired, points)) // before readers can miss the topics in the table
 
-	f.mu.Lock()
-	f.spare(ids)
-	for _, id := range ids {
-		f.countTopic(f.topics.Name(id), -1)
-		s.changedAt[id/blockLen] = s.seq + 1
-		s.reserved.set(id, 0)
-	}
-	clearItems(&s.reserved.byTopic, ids)
-	clearItems(&s.stats, ids)
-	clearItems(&s.recreated, ids)
-	s.topics -= uint32(len(ids))
-	f.topics.Forget(ids, s.seq)
-	f.mu.Unlock()
+	// Expired topics get tombstones before they lose their names, so a slow reader still learns what it has missed.
+	points := f.AllTrimPoints()
+	f.setDeletions(points.Deletions().WithExpired(empty.expired, points))
+	f.freeIDs(empty.ids)
 
-	// This comes after the change of the table, which takes the place of the trim points of deleted topics.
-	f.setSubtrees(Subtrees{s.subtrees.Rules, s.subtrees.TrimPoints.Without(ids)})
+	// Until now, the topics' own trim points have hidden their messages. From now on, the topic table does: a message
+	// counts as removed if its ID is free, or belongs to a newer topic.
+	f.setTrimPoints(f.state.subtrees.TrimPoints.Without(empty.ids))
 	f.forgot()
 	return nil
 }
 
-// Oldest returns the trim point of the whole stream. It takes no lock.
-func (f *FSM) Oldest() uint64 {
-	return max(f.oldestInFiles(), f.TrimPoints().Of(retention.WholeStream))
+// emptyTopics lists topics that have no message left.
+type emptyTopics struct {
+	ids     []uint32            // ascending
+	expired []retention.Deleted // those that need a tombstone; a deleted topic already has one
+	lastSeq uint64              // the highest of any of them
 }
 
-// oldestInFiles returns the seq at which the files begin.
-func (f *FSM) oldestInFiles() uint64 {
-	// A restore forgets topics before it replaces the manifest. In between, only f.restoredOldest tells readers that the
-	// messages of these topics have expired.
-	return max(f.history.Oldest(), f.restoredOldest.Load())
+// emptyTopicsAmong returns the proposed topics that can be forgotten, or an error if there are none. It skips any topic
+// that has a message, which may have arrived after the leader proposed the command.
+func (f *FSM) emptyTopicsAmong(proposed []uint32) (empty emptyTopics, err error) {
+	names := f.topics.View()
+	for i, id := range proposed {
+		if i > 0 && id <= proposed[i-1] {
+			return empty, fmt.Errorf("%w: ID %d follows ID %d", ErrBadForget, id, proposed[i-1])
+		}
+		name := names.Name(id)
+		if name == "" { // already forgotten
+			continue
+		}
+
+		last := f.state.perTopic.lastSeq(id)
+		deleted := f.state.statsOf(id).Deleted()
+		if !deleted && !f.expired(id, last) {
+			continue
+		}
+
+		empty.ids = append(empty.ids, id)
+		empty.lastSeq = max(empty.lastSeq, last)
+		if !deleted {
+			empty.expired = append(empty.expired, retention.Deleted{ID: id, Name: name, First: names.First(id), Last: last})
+		}
+	}
+
+	if len(empty.ids) == 0 {
+		return empty, fmt.Errorf("%w: none of %d topics can be forgotten", ErrNotExpired, len(proposed))
+	}
+	return empty, nil
 }
 
-// AllTrimPoints returns the trim points of subtrees and of the whole stream. It takes no lock.
-func (f *FSM) AllTrimPoints() *retention.TrimPoints { return f.TrimPoints().WithOldest(f.Oldest()) }
+// freeIDs removes topics from the state and from the topic table. It holds f.mu, because both must have the same IDs.
+func (f *FSM) freeIDs(ids []uint32) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 
-// Topics returns the current view of the topic table. It takes no lock.
-func (f *FSM) Topics() *topic.View { return f.topics.View() }
+	// The active job and the quotas on topics come first, because they need the names and the seqs.
+	f.spareInJob(ids)
+	for _, id := range ids {
+		f.countTopic(f.topics.Name(id), -1)
+	}
+
+	f.state.perTopic.forget(ids, f.state.seq)
+	f.topics.Forget(ids, f.state.seq)
+}

@@ -1,5 +1,8 @@
 // Package raftfsm is the replicated state machine. It applies committed Raft entries: it decides which messages
 // are stored and assigns their seqs. The state depends only on the entries, so all nodes reach the same state.
+//
+// Begin with FSM.Apply. It passes messages to publish.go, and any other command to the method that the table in
+// command.go names. The error of such a method is a refusal, which goes back to the proposer.
 package raftfsm
 
 import (
@@ -63,24 +66,25 @@ type FSM struct {
 	tip     *tip.Tip
 	history *segments.History
 
-	halt      func(error)
-	mismatch  func(error)
-	forgot    func()
-	published func(access.ID) // can be nil
-
-	newest FeatureLevel // the highest level that this build supports
-	window uint64       // how many outcomes are remembered per producer
-
-	registersLimit int64 // in bytes; a small cluster has a lower one
-
+	// These are the callbacks of Options.
+	halt         func(error)
+	mismatch     func(error)
+	forgot       func()
+	published    func(access.ID) // can be nil
 	refusedPoint func(index uint64, filter string)
+
+	newest         FeatureLevel // the highest level that this build supports
+	window         uint64       // how many outcomes are remembered per producer
+	registersLimit int64        // in bytes; a small cluster has a lower one
 
 	// The following fields have one writer: the goroutine that applies entries. It holds mu while it changes them. Other
 	// goroutines must hold mu to read them.
-	mu         sync.Mutex
-	halted     error // wraps ErrHalted; nil while running
-	state      state
-	jobChanged chan struct{} // closed and replaced when the active job changes
+	mu              sync.Mutex
+	halted          error // wraps ErrHalted; nil while running
+	state           state
+	jobChanged      chan struct{} // closed and replaced when the active job changes
+	erasuresChanged chan struct{} // likewise when state.erasures changes
+	nextDeletion    chan struct{} // likewise at each deletion
 
 	// The atomic fields need no lock. end mirrors state.seq after each entry, and is 0 during a restore.
 	end atomic.Uint64
@@ -90,26 +94,22 @@ type FSM struct {
 	trimPoints atomic.Pointer[retention.TrimPoints]
 	// epochs mirrors state.epochs in the same way.
 	epochs atomic.Pointer[Epochs]
-	// restoredOldest is the oldest seq of the last restored snapshot; see Oldest.
+	// restoredOldest is the oldest seq of the last restored snapshot; see oldestInFiles.
 	restoredOldest atomic.Uint64
 	// genesis mirrors state.genesis, so that publishers and subscriptions can read it without a lock.
 	genesis atomic.Pointer[Genesis]
-	// policy mirrors state.policy, so that API calls can read it without a lock.
-	policy atomic.Pointer[policyVersion]
+	// access mirrors state.access, so that API calls can read it without a lock.
+	access atomic.Pointer[accessVersion]
 	// registers mirrors state.registers after each entry.
 	registers atomic.Pointer[registersVersion]
 
-	erasuresChanged chan struct{} // closed and replaced when state.erasures changes; guarded by mu
-	nextDeletion    chan struct{} // closed and replaced at each deletion; guarded by mu
-
-	// Only the goroutine that applies entries uses the remaining fields.
-	queued  int // the bytes of state.erasures.Queue
-	counted topicCounts
-	surveys map[string]*survey // by filter
-	work    surveyWork
-	scratch scratch
-
-	changes *changes
+	// Only the goroutine that applies entries uses the remaining fields. Snapshots don't have them.
+	queuedBytes int // of state.erasures.Queue
+	counted     topicCounts
+	surveys     map[string]*survey // by filter
+	work        surveyWork
+	scratch     scratch
+	changes     *changes
 }
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
@@ -119,90 +119,59 @@ type state struct {
 	seq     uint64 // of the last message, or the end of a jump after it
 	clock   streamClock
 
-	epochs    Epochs
-	ages      retention.Ages
-	job       ActiveJob
-	retention Retention
-	members   members.List
-	features  FeatureLevel
+	epochs   Epochs
+	ages     retention.Ages // at which uptime the seqs were stored
+	job      ActiveJob
+	members  members.List
+	features FeatureLevel
 
-	subtrees Subtrees
-	versions filterVersions
-	policy   *access.Policy
-	usages   usages
+	retention Retention // the policy for the whole stream
+	subtrees  Subtrees  // the other policies, and the trim points
+	versions  filterVersions
 
-	topics    uint32            // how many exist
-	stats     Pages[TopicStats] // by topic ID; zero for a free ID; use statsOf for anything but LastSeq
-	recreated Pages[uint64]     // by topic ID: the last seq that was stored after all others had expired, or 0
-	reserved  lastSizes
+	access *access.Policy // the tokens and quotas
+	usages usages
 
+	perTopic  perTopic
 	producers *producers
 	registers registers
 	erasures  Erasures
-
-	// changedAt has a seq for each block of topic IDs. Nothing but expiry has changed these topics since the stream has
-	// reached that seq, or since the last restore. It isn't saved.
-	changedAt []uint64
 }
 
 func newState() state {
 	return state{
-		features: 1, policy: new(access.Policy), producers: newProducers(), registers: newRegisters(),
+		features: 1, access: new(access.Policy), producers: newProducers(), registers: newRegisters(),
 	}
-}
-
-// growTopics makes room for n more topic IDs.
-func (s *state) growTopics(n uint32) {
-	s.stats.Grow(n)
-	s.recreated.Grow(n)
-	s.reserved.byTopic.Grow(n)
-	for len(s.changedAt)*blockLen < int(s.stats.Len()) {
-		s.changedAt = append(s.changedAt, 0)
-	}
-}
-
-// TopicStats holds the message count, total size and last seq of a topic.
-type TopicStats struct {
-	// Bytes includes the padding of records.
-	Messages, Bytes, LastSeq uint64
-}
-
-// Deleted reports whether the topic was deleted, and has had no message since. It keeps its ID and its LastSeq until it
-// is forgotten.
-func (t TopicStats) Deleted() bool { return t.Messages == 0 && t.LastSeq > 0 }
-
-// prev returns the seq to which the topic's next message points. A deleted topic is like a new one.
-func (t TopicStats) prev() uint64 {
-	if t.Messages == 0 {
-		return 0
-	}
-	return t.LastSeq
 }
 
 // New returns an empty state machine.
 func New(o Options) *FSM {
 	f := &FSM{
-		topics:     o.Topics,
-		tip:        o.Tip,
-		history:    o.History,
-		halt:       o.Halt,
-		mismatch:   o.Mismatch,
-		newest:     cmp.Or(o.Features, NewestFeatures()),
-		forgot:     o.Forgot,
-		state:      newState(),
-		counted:    topicCounts{},
-		surveys:    map[string]*survey{},
-		jobChanged: make(chan struct{}),
-		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
-	}
-	f.published = o.Published
-	f.registersLimit = cmp.Or(o.RegistersLimit, RegistersLimit)
-	f.state.registers.limit = f.registersLimit
-	f.erasuresChanged = make(chan struct{})
-	f.nextDeletion = make(chan struct{})
-	f.changes = newChanges()
+		topics:  o.Topics,
+		tip:     o.Tip,
+		history: o.History,
 
-	f.refusedPoint = o.RefusedPoint
+		halt:         o.Halt,
+		mismatch:     o.Mismatch,
+		forgot:       o.Forgot,
+		published:    o.Published,
+		refusedPoint: o.RefusedPoint,
+
+		newest:         cmp.Or(o.Features, NewestFeatures()),
+		window:         cmp.Or(o.OutcomeWindow, OutcomeWindow),
+		registersLimit: cmp.Or(o.RegistersLimit, RegistersLimit),
+
+		state:           newState(),
+		jobChanged:      make(chan struct{}),
+		erasuresChanged: make(chan struct{}),
+		nextDeletion:    make(chan struct{}),
+
+		counted: topicCounts{},
+		surveys: map[string]*survey{},
+		changes: newChanges(),
+	}
+	f.state.registers.limit = f.registersLimit
+
 	if f.refusedPoint == nil {
 		f.refusedPoint = func(uint64, string) {}
 	}
@@ -210,7 +179,8 @@ func New(o Options) *FSM {
 		f.forgot = func() {}
 	}
 
-	f.setPolicy(f.state.policy)
+	// Readers expect a value in each of these mirrors.
+	f.setAccess(f.state.access)
 	f.setMembers(nil)
 	f.registers.Store(&registersVersion{f.state.registers.Registers, make(chan struct{})})
 	f.genesis.Store(new(Genesis))
@@ -346,13 +316,13 @@ func (f *FSM) View() View {
 		LastTime:  s.clock.time,
 		SureTime:  s.clock.sure,
 		Uptime:    s.clock.uptime,
-		Topics:    s.topics,
+		Topics:    s.perTopic.count,
 		Producers: len(s.producers.index),
 		Retention: s.retention,
 		TrimPoint: s.subtrees.TrimPoints.Of(retention.WholeStream),
 		Features:  s.features,
 
-		TopicBytes: f.topics.View().NameBytes() + int64(s.topics)*savedTopicBytes,
+		TopicBytes: f.topics.View().NameBytes() + int64(s.perTopic.count)*savedTopicBytes,
 		TopicUsage: f.topics.View().Usage(),
 	}
 }
@@ -372,74 +342,5 @@ func (f *FSM) Jumps() jump.List { return f.history.Jumps() }
 // Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.
 func (f *FSM) Cluster() ClusterID { return f.genesis.Load().Cluster }
 
-// AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the
-// copy. A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For
-// such a topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
-func (f *FSM) AllTopicStats() (stats Stats, end uint64) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return Stats{f.state.stats.Capture(), f.state.subtrees.TrimPoints.Deletions()}, f.state.seq
-}
-
-// FoundTopics is the result of FSM.FindTopics.
-type FoundTopics struct {
-	View *topic.View
-	IDs  []uint32 // ascending
-	Last []uint64 // the last seq of each topic, taken when the stream had reached at least End
-	End  uint64   // the list has all matching topics that began up to this seq, except forgotten ones
-}
-
-// FindTopics returns the topics that match the filters. Unlike AllTopicStats, its cost doesn't grow with the other
-// topics. ok is false if the search needs more than limit lookups (see topic.View.Find), or if topics were forgotten
-// meanwhile. Entries wait while FindTopics copies the last seqs, so keep the limit at a few thousand.
-func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok bool) {
-	f.mu.Lock()
-	t.View = f.topics.View()
-	t.End = f.state.seq
-	count := f.state.topics
-	f.mu.Unlock()
-
-	// The search runs without the lock, so that it doesn't delay entries.
-	t.IDs, ok = t.View.Find(filters, limit)
-	if !ok {
-		return FoundTopics{}, false
-	}
-
-	t.Last = make([]uint64, len(t.IDs))
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.topics.View() != t.View { // the stats may belong to other topics
-		return FoundTopics{}, false
-	}
-	if f.state.topics == count { // the search hasn't missed a new topic
-		t.End = f.state.seq
-	}
-
-	for i, id := range t.IDs {
-		if id >= f.state.stats.Len() { // a restore has failed, and is about to halt the state machine
-			return FoundTopics{}, false
-		}
-		t.Last[i] = f.state.stats.At(id).LastSeq
-	}
-	return t, true
-}
-
-// TopicStatsOf returns the stats of some IDs of a view. Unlike AllTopicStats, its cost doesn't grow with the other
-// topics. ok is false if the view is outdated, or if an ID has no stats yet. Entries wait while it copies the stats, so
-// pass at most a few thousand IDs.
-func (f *FSM) TopicStatsOf(v *topic.View, ids []uint32) (stats []TopicStats, ok bool) {
-	stats = make([]TopicStats, len(ids))
-	f.mu.Lock()
-	defer f.mu.Unlock()
-
-	if f.topics.View() != v { // the stats may belong to other topics
-		return nil, false
-	}
-	for i, id := range ids {
-		if id >= f.state.stats.Len() {
-			return nil, false
-		}
-		stats[i] = f.state.statsOf(id)
-	}
-	return stats, true
-}
+// Topics returns the current view of the topic table. It takes no lock.
+func (f *FSM) Topics() *topic.View { return f.topics.View() }

@@ -60,9 +60,9 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	}
 }
 
-// spare adds topics that are about to be forgotten to the active job, if its outputs may have messages of them. The
-// caller must hold f.mu until the topic table has forgotten them.
-func (f *FSM) spare(ids []uint32) {
+// spareInJob adds topics that are about to be forgotten to ActiveJob.Spared, if the job's outputs may have messages of
+// them. The caller must hold f.mu until the topic table has forgotten them.
+func (f *FSM) spareInJob(ids []uint32) {
 	j := &f.state.job
 	m := f.history.Manifest()
 	if j.Index == 0 {
@@ -77,8 +77,9 @@ func (f *FSM) spare(ids []uint32) {
 
 	for _, id := range ids {
 		// If the ID is used and forgotten again during the job, its first seq is too high for this condition.
-		first, last := names.First(id), f.state.stats.At(id).LastSeq
-		if first <= to && last >= from && last >= j.TrimPoints.OfTopic(id, names.Name(id)) {
+		first, last := names.First(id), f.state.perTopic.lastSeq(id)
+		overlapsInputs := first <= to && last >= from
+		if overlapsInputs && last >= j.TrimPoints.OfTopic(id, names.Name(id)) {
 			j.Spared = append(j.Spared, retention.TopicPoint{ID: id, Seq: first})
 		}
 	}
@@ -89,6 +90,7 @@ type CancelJob struct {
 	Index uint64 `json:"index,omitzero"`
 }
 
+// startJob makes a job the active one, with the current trim points.
 func (f *FSM) startJob(index uint64, j segments.Job) error {
 	switch {
 	case f.state.job.Index != 0:
@@ -137,7 +139,7 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	switch {
 	case e.Trims && (e.Job == 0 || j.TrimPoints == nil):
 		return fmt.Errorf("%w: it deletes messages", ErrJobEdit)
-	case e.Job == 0:
+	case e.Job == 0: // the edit belongs to no job, as for a new segment
 		return nil
 	case e.Job != j.Index:
 		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
@@ -179,6 +181,7 @@ func (f *FSM) changeFiles(e segments.Edit) error {
 	return refused
 }
 
+// editObjects applies a change of the manifest's record of the object store.
 func (f *FSM) editObjects(_ uint64, e segments.ObjectEdit) error {
 	return f.history.InstallObjectEdit(e)
 }

@@ -31,14 +31,16 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	}
 
 	raised := slices.DeleteFunc(slices.Clone(c.Points), func(p retention.TopicPoint) bool {
-		return p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID) || p.Seq > f.state.stats.At(p.ID).LastSeq ||
-			!topic.Covers(filter, f.topics.Name(p.ID))
+		if p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID) { // outdated, or the ID is free
+			return true
+		}
+		passesLastMessage := p.Seq > f.state.perTopic.lastSeq(p.ID)
+		return passesLastMessage || !topic.Covers(filter, f.topics.Name(p.ID))
 	})
 	if len(raised) == 0 {
 		return fmt.Errorf("%w: none of %d trim points of %s can be raised", ErrNotExpired, len(c.Points), filter)
 	}
 
-	s.TrimPoints = s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised))
-	f.setSubtrees(s)
+	f.setTrimPoints(s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised)))
 	return nil
 }

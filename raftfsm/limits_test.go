@@ -301,7 +301,7 @@ func TestLargestTables(t *testing.T) {
 
 			// These sums decide about refusals, and a snapshot doesn't have them.
 			sums := func(f *FSM) [3]int {
-				return [...]int{f.queued, f.TrimPoints().Deletions().AwaitedBytes(), int(f.Registers().bytes)}
+				return [...]int{f.queuedBytes, f.TrimPoints().Deletions().AwaitedBytes(), int(f.Registers().bytes)}
 			}
 			if got, want := sums(started.fsm), sums(f.fsm); got != want {
 				t.Errorf("the restored replica counts %v bytes, want %v", got, want)

@@ -14,9 +14,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file makes a new cluster from the state of an old one, for a restore or the recovery of a majority. The old
+// This file makes a new cluster from the state of an old one, for a restore or a quorum recovery. The old
 // cluster may have gone further, and other systems may have stored its numbers. So the new cluster's numbers begin
 // above them; see docs/decisions/lost-quorum.md.
+//
+// For example, a backup ends at seq 800, but a database has already stored that it has handled seq 900. If the new
+// cluster continued at 801, that database would ignore the next 100 messages. So the seqs jump.
 
 const (
 	// The first seq of a new cluster grows by one per seqEvery, from the beginning of firstYear. No cluster may store
@@ -79,7 +82,8 @@ func (s *Saved) ForNewCluster(c NewCluster, files disk.FS, dir string) (raft.FSM
 	}
 
 	f := New(Options{Topics: s.names, Tip: tip.New(tip.MinBytes), History: history})
-	if err := f.install(&restored{state: s.state.state, manifest: s.Manifest, memtables: s.state.memtables}); err != nil {
+	withoutTopics := &restored{state: s.decoded.state, manifest: s.Manifest, memtables: s.decoded.memtables}
+	if err := f.install(withoutTopics); err != nil { // s.names has them already
 		return nil, err
 	}
 	return f.become(c, nil)

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// fewRuns is the length of the result of Numbers.Coarse.
-const fewRuns = 200
+// coarseIntervals is the maximum length of the result of Numbers.Coarse.
+const coarseIntervals = 200
 
-// Numbers is an immutable set of numbers of erasures. It has the first and the last number of each run, ascending.
+// Numbers is an immutable set of numbers of erasures. It has the first and the last number of each interval, ascending.
 // For example, the erasures 1, 2, 3 and 7 are {{1, 3}, {7, 7}}. A batch of erasures lists its members in this form.
 type Numbers [][2]uint64
 
@@ -17,9 +17,11 @@ func (s Numbers) Has(n uint64) bool { return s.Overlaps(Numbers{{n, n}}) }
 
 // Overlaps reports whether the sets have a number in common.
 func (s Numbers) Overlaps(other Numbers) bool {
-	return slices.ContainsFunc(other, func(run [2]uint64) bool {
-		i, _ := slices.BinarySearchFunc(s, run[0], func(own [2]uint64, n uint64) int { return cmp.Compare(own[1], n) })
-		return i < len(s) && s[i][0] <= run[1]
+	return slices.ContainsFunc(other, func(interval [2]uint64) bool {
+		// Only the first interval of s that doesn't end before this one needs a look.
+		byEnd := func(own [2]uint64, n uint64) int { return cmp.Compare(own[1], n) }
+		i, _ := slices.BinarySearchFunc(s, interval[0], byEnd)
+		return i < len(s) && s[i][0] <= interval[1]
 	})
 }
 
@@ -39,44 +41,45 @@ func (s Numbers) With(numbers ...uint64) (out Numbers) {
 	}
 	slices.SortFunc(all, func(a, b [2]uint64) int { return cmp.Compare(a[0], b[0]) })
 
-	for _, run := range all {
-		if _, last := out.Span(); len(out) > 0 && run[0] <= last+1 {
-			out[len(out)-1][1] = max(last, run[1])
+	// Merge the intervals that overlap or touch.
+	for _, interval := range all {
+		if _, last := out.Span(); len(out) > 0 && interval[0] <= last+1 {
+			out[len(out)-1][1] = max(last, interval[1])
 		} else {
-			out = append(out, run)
+			out = append(out, interval)
 		}
 	}
 	return out
 }
 
-// Coarse returns a set of bounded size. If necessary, it adds the numbers between the lowest runs.
+// Coarse returns a set of bounded size. If necessary, it adds the numbers between the lowest intervals.
 // The state keeps finished batches in this form, so that their records stay small.
 func (s Numbers) Coarse() Numbers {
-	if len(s) <= fewRuns {
+	if len(s) <= coarseIntervals {
 		return s
 	}
 
-	out := slices.Clone(s[len(s)-fewRuns:])
+	out := slices.Clone(s[len(s)-coarseIntervals:])
 	out[0][0] = s[0][0]
 	return out
 }
 
 // Without returns the numbers that aren't in the other set.
 func (s Numbers) Without(other Numbers) (out Numbers) {
-	for _, run := range s {
-		for len(other) > 0 && other[0][1] < run[0] {
+	for _, interval := range s {
+		for len(other) > 0 && other[0][1] < interval[0] {
 			other = other[1:]
 		}
 
-		// Keep what lies before each overlapping run, and continue after it.
-		for i := 0; i < len(other) && other[i][0] <= run[1]; i++ {
-			if other[i][0] > run[0] {
-				out = append(out, [2]uint64{run[0], other[i][0] - 1})
+		// Keep what lies before each overlapping interval, and continue after it.
+		for i := 0; i < len(other) && other[i][0] <= interval[1]; i++ {
+			if other[i][0] > interval[0] {
+				out = append(out, [2]uint64{interval[0], other[i][0] - 1})
 			}
-			run[0] = other[i][1] + 1
+			interval[0] = other[i][1] + 1
 		}
-		if run[0] <= run[1] {
-			out = append(out, run)
+		if interval[0] <= interval[1] {
+			out = append(out, interval)
 		}
 	}
 	return out
@@ -84,8 +87,8 @@ func (s Numbers) Without(other Numbers) (out Numbers) {
 
 // Count returns how many numbers the set has.
 func (s Numbers) Count() (n uint64) {
-	for _, run := range s {
-		n += run[1] - run[0] + 1
+	for _, interval := range s {
+		n += interval[1] - interval[0] + 1
 	}
 	return n
 }

@@ -60,16 +60,17 @@ type outcomeList struct {
 	next  uint64 // the seq that follows the most recently added atomic batch
 }
 
+// begin starts the outcomes of the next batch.
 func (o *outcomeList) begin() { o.start, o.next = len(o.list), 0 }
 
 // add appends the outcome of one atomic batch. The last argument is the number of messages in the atomic batch.
 func (o *outcomeList) add(v Outcome, messages int) {
-	placed := v.Kind == Stored || v.Kind == Duplicate
+	hasSeqs := v.Kind == Stored || v.Kind == Duplicate
 	if n := len(o.list); n > o.start {
 		last := &o.list[n-1]
 		same := last.Seq == v.Seq && last.Index == v.Index
 		follows := v.Seq == o.next
-		if last.Kind == v.Kind && ((placed && follows) || (!placed && same)) {
+		if last.Kind == v.Kind && ((hasSeqs && follows) || (!hasSeqs && same)) {
 			last.AtomicBatches++
 			o.next = v.Seq + uint64(messages)
 			return

@@ -1,7 +1,7 @@
 package raftfsm
 
 // pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
-// A page of topics must have the same IDs as a retention.Block, because lastSizes.clear relies on that.
+// A page of topics must have the same IDs as a retention.Block, because perTopic.noteDeletion relies on that.
 const pageItems = blockLen
 
 // Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is
@@ -10,15 +10,15 @@ const pageItems = blockLen
 // The state keeps its topics and producers in Pages. There can be millions, and no entry is applied while a snapshot
 // captures them, so a full copy would stall publishing.
 type Pages[T any] struct {
-	pages []page[T]
-	zero  T // what At returns for the items of a page that isn't allocated
-	count uint32
-	epoch uint64 // incremented by Capture; a page with an older epoch is shared and must not change
+	pages   []page[T]
+	zero    T // what At returns for the items of a page that isn't allocated
+	count   uint32
+	version uint64 // incremented by Capture; a page with an older version is shared and must not change
 }
 
 type page[T any] struct {
-	epoch uint64
-	items *[pageItems]T // nil if all items are zero
+	version uint64
+	items   *[pageItems]T // nil if all items are zero
 }
 
 // Len returns the number of items.
@@ -32,6 +32,9 @@ func (p *Pages[T]) Grow(n uint32) {
 	}
 }
 
+// allocated reports whether the page with this number takes memory. If not, all its items are zero.
+func (p *Pages[T]) allocated(page uint32) bool { return p.pages[page].items != nil }
+
 // At returns an item for reading.
 func (p *Pages[T]) At(i uint32) *T {
 	if items := p.pages[i/pageItems].items; items != nil {
@@ -44,10 +47,10 @@ func (p *Pages[T]) At(i uint32) *T {
 func (p *Pages[T]) Edit(i uint32) *T {
 	g := &p.pages[i/pageItems]
 	if g.items == nil {
-		*g = page[T]{p.epoch, new([pageItems]T)}
-	} else if g.epoch != p.epoch {
+		*g = page[T]{p.version, new([pageItems]T)}
+	} else if g.version != p.version {
 		items := *g.items
-		*g = page[T]{p.epoch, &items}
+		*g = page[T]{p.version, &items}
 	}
 	return &g.items[i%pageItems]
 }
@@ -56,7 +59,7 @@ func (p *Pages[T]) Edit(i uint32) *T {
 // indexes must be ascending.
 func clearItems[T comparable](p *Pages[T], indexes []uint32) {
 	for k, i := range indexes {
-		if p.pages[i/pageItems].items == nil {
+		if !p.allocated(i / pageItems) {
 			continue
 		}
 
@@ -70,6 +73,6 @@ func clearItems[T comparable](p *Pages[T], indexes []uint32) {
 
 // Capture returns the current contents as an immutable copy.
 func (p *Pages[T]) Capture() Pages[T] {
-	p.epoch++
+	p.version++
 	return Pages[T]{pages: append([]page[T](nil), p.pages...), count: p.count}
 }

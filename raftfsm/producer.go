@@ -36,13 +36,14 @@ import (
 const OutcomeWindow = 1 << 16
 
 const (
-	maxRunLength = 1 << 31
-	// What a run and a fingerprint count towards MaxOutcomeBytes.
-	runBytes, fingerprintBytes = 40, 4
+	maxSpanLength = 1 << 31
+	// What a span and a fingerprint count towards MaxOutcomeBytes.
+	spanBytes, fingerprintBytes = 40, 4
 )
 
-// run records consecutive atomic batches of one producer that had the same outcome (run-length encoding).
-type run struct {
+// span records consecutive atomic batches of one producer that had the same outcome. For example, if the
+// numbers 7 to 9 had two messages each, and got the seqs 500 to 505, they need only one span.
+type span struct {
 	first         uint64 // the producer's number for the first atomic batch
 	seq           uint64 // Stored: seq of the first message; otherwise Outcome.Seq
 	at            int64  // the cluster's uptime when the last atomic batch was added
@@ -51,11 +52,11 @@ type run struct {
 	kind          OutcomeKind
 }
 
-func (r run) end() uint64 { return r.first + uint64(r.atomicBatches) }
+func (r span) end() uint64 { return r.first + uint64(r.atomicBatches) }
 
-// extends reports whether the producer's next atomic batch, which has the given outcome, can be added to the run.
-func (r run) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
-	if r.kind != kind || r.detail != detail || r.atomicBatches == maxRunLength {
+// extends reports whether the producer's next atomic batch, which has the given outcome, can be added to the span.
+func (r span) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
+	if r.kind != kind || r.detail != detail || r.atomicBatches == maxSpanLength {
 		return false
 	}
 	if kind == Stored {
@@ -65,7 +66,7 @@ func (r run) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
 }
 
 // outcome returns the answer to a retry of an atomic batch.
-func (r run) outcome(number uint64) Outcome {
+func (r span) outcome(number uint64) Outcome {
 	if r.kind == Stored {
 		return Outcome{Kind: Duplicate, Seq: r.seq + (number-r.first)*uint64(r.detail)}
 	}
@@ -110,7 +111,7 @@ func hashBody(r message.Record) uint64 {
 }
 
 // producer is what the state machine remembers about a producer. It remembers an atomic batch as long as it has the
-// atomic batch's fingerprint. The elements of runs and fingerprints never change, because snapshots share them.
+// atomic batch's fingerprint. The elements of spans and fingerprints never change, because snapshots share them.
 type producer struct {
 	id       message.ProducerID
 	tenant   access.ID
@@ -118,29 +119,29 @@ type producer struct {
 	last     uint64 // number of the last atomic batch
 	seen     int64  // the cluster's uptime when the producer was last active
 
-	// Together, runs and newest cover consecutive numbers up to last, and at least the numbers that have a fingerprint.
-	runs         []run
-	newest       run
+	// Together, spans and newest cover consecutive numbers up to last, and at least the numbers that have a fingerprint.
+	spans        []span
+	newest       span
 	fingerprints []uint32 // of the newest atomic batches, up to last
 	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
 
-	links [2]link // in the lists of all producers and of the tenant's producers
+	links [2]link // in the lists of all producers and of the tenant's producers; see list
 	place int32   // in tenant.withOutcomes
 }
 
 // oldestKnown returns the number of the oldest atomic batch that p remembers.
 func (p *producer) oldestKnown() uint64 { return p.last + 1 - uint64(len(p.fingerprints)) }
 
-func (p *producer) oldestRun() *run {
-	if len(p.runs) > 0 {
-		return &p.runs[0]
+func (p *producer) oldestSpan() *span {
+	if len(p.spans) > 0 {
+		return &p.spans[0]
 	}
 	return &p.newest
 }
 
 // bytes returns what p counts towards MaxOutcomeBytes. The last outcome is free, because it is never forgotten.
 func (p *producer) bytes() int {
-	return len(p.runs)*runBytes + max(len(p.fingerprints)-1, 0)*fingerprintBytes
+	return len(p.spans)*spanBytes + max(len(p.fingerprints)-1, 0)*fingerprintBytes
 }
 
 // record remembers the outcome of the producer's next atomic batch, which has the given number of messages.
@@ -159,9 +160,9 @@ func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 	}
 
 	if p.newest.atomicBatches > 0 {
-		p.runs = append(p.runs, p.newest)
+		p.spans = append(p.spans, p.newest)
 	}
-	p.newest = run{first: p.last, seq: v.Seq, at: p.seen, atomicBatches: 1, detail: detail, kind: v.Kind}
+	p.newest = span{first: p.last, seq: v.Seq, at: p.seen, atomicBatches: 1, detail: detail, kind: v.Kind}
 }
 
 // forgetBefore forgets the atomic batches with lower numbers. The number must not exceed p.last.
@@ -170,14 +171,14 @@ func (p *producer) forgetBefore(number uint64) {
 	if oldest := p.oldestKnown(); number > oldest {
 		p.fingerprints = p.fingerprints[number-oldest:]
 	}
-	for len(p.runs) > 0 && p.runs[0].end() <= number {
-		p.runs = p.runs[1:]
+	for len(p.spans) > 0 && p.spans[0].end() <= number {
+		p.spans = p.spans[1:]
 	}
 
 	// Reslicing frees no memory, so copy the rest once more than half has been cut off.
 	p.dropped += int32(before - p.bytes())
 	if int(p.dropped) > p.bytes() {
-		p.runs = append([]run(nil), p.runs...)
+		p.spans = append([]span(nil), p.spans...)
 		p.fingerprints = slices.Clone(p.fingerprints)
 		p.dropped = 0
 	}
@@ -205,19 +206,19 @@ func (p *producer) recall(number uint64) Outcome {
 		return p.newest.outcome(number)
 	}
 
-	i := sort.Search(len(p.runs), func(i int) bool { return p.runs[i].end() > number })
-	return p.runs[i].outcome(number)
+	i := sort.Search(len(p.spans), func(i int) bool { return p.spans[i].end() > number })
+	return p.spans[i].outcome(number)
 }
 
-// numberRuns computes run.first for each run of a restored producer, by counting backwards from p.last. It also checks
-// that the runs cover the fingerprints.
-func (p *producer) numberRuns() error {
+// numberSpans computes span.first for each span of a restored producer, by counting backwards from p.last. It also
+// checks that the spans cover the fingerprints.
+func (p *producer) numberSpans() error {
 	if p.last == 0 {
 		return nil
 	}
 
 	next := p.last + 1
-	place := func(r *run) bool {
+	place := func(r *span) bool {
 		if uint64(r.atomicBatches) >= next {
 			return false
 		}
@@ -227,8 +228,8 @@ func (p *producer) numberRuns() error {
 	}
 
 	ok := place(&p.newest)
-	for i := len(p.runs) - 1; i >= 0 && ok; i-- {
-		ok = place(&p.runs[i])
+	for i := len(p.spans) - 1; i >= 0 && ok; i-- {
+		ok = place(&p.spans[i])
 	}
 	if !ok {
 		return fmt.Errorf("more outcomes than its last number %d", p.last)

@@ -10,7 +10,7 @@ import (
 
 // This file is the table of producers. Each has the outcomes of its recent atomic batches, from which the state machine
 // answers retries. The table is in memory on every node, so it must be bounded, and all nodes must evict the same
-// entries. A slot is here the index of a producer in the table.
+// entries. A slot is here the index of a producer in the table. A span is a series of equal outcomes.
 
 // All tenants share these limits. At a limit, the tenant that uses the most gives something up. So a tenant that uses
 // less than an equal share loses nothing, whatever the other tenants do. A cluster of small nodes gets only a part of
@@ -35,12 +35,18 @@ type list struct {
 	links          int // which element of producer.links the list uses
 }
 
+// Each producer is in two lists. Idle producers expire from the first, and a full table evicts from the second.
+const (
+	amongAll = iota
+	withinTenant
+)
+
 // tenant is one tenant's part of the table. It exists as long as the tenant has a producer.
 type tenant struct {
 	id               access.ID
 	producers, bytes int
 	active           list
-	withOutcomes     ranking[uint32] // slots of the producers with bytes, by the age of their oldest run
+	withOutcomes     ranking[uint32] // slots of the producers with bytes, by the age of their oldest span
 
 	placeByProducers, placeByBytes int32
 }
@@ -48,8 +54,8 @@ type tenant struct {
 // producers is the table of all producers.
 type producers struct {
 	slots  Pages[producer]
-	index  map[message.ProducerID]uint32
-	free   []uint32
+	index  map[message.ProducerID]uint32 // the slot of each producer
+	free   []uint32                      // unused slots
 	active list
 	bytes  int // sum of p.bytes() over all producers
 
@@ -62,15 +68,15 @@ type producers struct {
 func newProducers() *producers {
 	return &producers{
 		index:   make(map[message.ProducerID]uint32),
-		active:  list{none, none, 0},
+		active:  list{none, none, amongAll},
 		tenants: make(map[access.ID]*tenant),
 		byProducers: ranking[*tenant]{
 			before: func(a, b *tenant) bool { return cmp.Or(b.producers-a.producers, cmp.Compare(a.id, b.id)) < 0 },
-			place:  func(m *tenant) *int32 { return &m.placeByProducers },
+			place:  func(owner *tenant) *int32 { return &owner.placeByProducers },
 		},
 		byBytes: ranking[*tenant]{
 			before: func(a, b *tenant) bool { return cmp.Or(b.bytes-a.bytes, cmp.Compare(a.id, b.id)) < 0 },
-			place:  func(m *tenant) *int32 { return &m.placeByBytes },
+			place:  func(owner *tenant) *int32 { return &owner.placeByBytes },
 		},
 		maxProducers: MaxProducers, maxBytes: MaxOutcomeBytes,
 	}
@@ -116,29 +122,30 @@ func (t *producers) add(p producer) (slot uint32) {
 	*t.slots.Edit(slot) = p
 	t.index[p.id] = slot
 
-	m := t.tenant(p.tenant)
-	m.producers++
-	t.byProducers.set(m)
+	owner := t.tenant(p.tenant)
+	owner.producers++
+	t.byProducers.set(owner)
 	t.link(&t.active, slot)
-	t.link(&m.active, slot)
-	t.count(slot, 0)
+	t.link(&owner.active, slot)
+	t.updateBytes(slot, 0)
 	return slot
 }
 
 // tenant finds or adds a tenant.
 func (t *producers) tenant(id access.ID) *tenant {
 	if t.tenants[id] == nil {
-		t.tenants[id] = &tenant{id: id, active: list{none, none, 1}, withOutcomes: ranking[uint32]{
-			before: t.hasOlderRun,
+		t.tenants[id] = &tenant{id: id, active: list{none, none, withinTenant}, withOutcomes: ranking[uint32]{
+			before: t.hasOlderSpan,
 			place:  func(slot uint32) *int32 { return &t.slots.Edit(slot).place },
 		}}
 	}
 	return t.tenants[id]
 }
 
-func (t *producers) hasOlderRun(a, b uint32) bool {
+// hasOlderSpan reports whether the producer in slot a must give up outcomes before the one in slot b.
+func (t *producers) hasOlderSpan(a, b uint32) bool {
 	p, q := t.slots.At(a), t.slots.At(b)
-	if x, y := p.oldestRun().at, q.oldestRun().at; x != y {
+	if x, y := p.oldestSpan().at, q.oldestSpan().at; x != y {
 		return x < y
 	}
 	return bytes.Compare(p.id[:], q.id[:]) < 0 // not by slot: slots differ on a node that has restored a snapshot
@@ -151,29 +158,31 @@ func (t *producers) expire(before int64) {
 	}
 }
 
+// remove frees a producer's slot. It also removes the tenant, if that has no other producer.
 func (t *producers) remove(slot uint32) {
 	p := t.slots.Edit(slot)
-	m := t.tenants[p.tenant]
+	owner := t.tenants[p.tenant]
 	before := p.bytes()
-	p.runs, p.fingerprints = nil, nil
-	t.count(slot, before)
+	p.spans, p.fingerprints = nil, nil
+	t.updateBytes(slot, before)
 
 	t.unlink(&t.active, slot)
-	t.unlink(&m.active, slot)
+	t.unlink(&owner.active, slot)
 	delete(t.index, p.id)
 	*p = producer{}
 	t.free = append(t.free, slot)
 
-	m.producers--
-	if m.producers > 0 {
-		t.byProducers.set(m)
+	owner.producers--
+	if owner.producers > 0 {
+		t.byProducers.set(owner)
 		return
 	}
-	t.byProducers.remove(m)
-	t.byBytes.remove(m)
-	delete(t.tenants, m.id)
+	t.byProducers.remove(owner)
+	t.byBytes.remove(owner)
+	delete(t.tenants, owner.id)
 }
 
+// link appends a producer to a list, as the most recently active.
 func (t *producers) link(l *list, slot uint32) {
 	t.slots.Edit(slot).links[l.links] = link{l.latest, none}
 	if l.latest == none {
@@ -198,36 +207,37 @@ func (t *producers) unlink(l *list, slot uint32) {
 	}
 }
 
-// count updates the sums and rankings after a producer's outcomes have changed. The last argument is
+// updateBytes updates the sums and rankings after a producer's outcomes have changed. The last argument is
 // its previous p.bytes().
-func (t *producers) count(slot uint32, before int) {
+func (t *producers) updateBytes(slot uint32, before int) {
 	p := t.slots.At(slot)
-	m := t.tenants[p.tenant]
+	owner := t.tenants[p.tenant]
 	now := p.bytes()
 	t.bytes += now - before
-	m.bytes += now - before
-	t.byBytes.set(m)
+	owner.bytes += now - before
+	t.byBytes.set(owner)
 
 	if now > 0 {
-		m.withOutcomes.set(slot)
+		owner.withOutcomes.set(slot)
 	} else {
-		m.withOutcomes.remove(slot)
+		owner.withOutcomes.remove(slot)
 	}
 }
 
 // enforceLimits forgets what exceeds the limits, after a producer has recorded outcomes. The argument "before" is its
-// previous p.bytes().
+// previous p.bytes(), and window is how many outcomes one producer may keep.
 func (t *producers) enforceLimits(slot uint32, before int, window uint64) {
 	if p := t.slots.Edit(slot); p.last > window {
 		p.forgetBefore(p.last - window + 1)
 	}
-	t.count(slot, before)
+	t.updateBytes(slot, before)
 
+	// The tenant with the most bytes gives up its oldest span, but never the last outcome of a producer.
 	for t.bytes > t.maxBytes {
 		slot := t.byBytes.first().withOutcomes.first()
 		p := t.slots.Edit(slot)
 		before := p.bytes()
-		p.forgetBefore(min(p.oldestRun().end(), p.last))
-		t.count(slot, before)
+		p.forgetBefore(min(p.oldestSpan().end(), p.last))
+		t.updateBytes(slot, before)
 	}
 }

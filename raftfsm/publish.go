@@ -111,7 +111,7 @@ func (f *FSM) readBatches(batches [][]byte) error {
 				p.partition = f.topics.Partition(p.id)
 				// This check also prefetches the stats, and the CPU can do that for many topics in parallel.
 				// Otherwise f.store would wait for one cache miss per topic.
-				if last := f.state.stats.At(p.id).LastSeq; last > f.state.seq {
+				if last := f.state.perTopic.lastSeq(p.id); last > f.state.seq {
 					panic(fmt.Sprintf("raftfsm: topic %d has seq %d, the stream ends at %d", p.id, last, f.state.seq))
 				}
 			} else if err := topic.Validate(string(name)); err != nil {
@@ -135,9 +135,8 @@ func (f *FSM) find(name []byte) topicRef {
 }
 
 // applyBatch stores or refuses each atomic batch in a batch, in order.
-// f.reserve charges an atomic batch to the quotas for stored bytes, and fails if it doesn't fit.
 func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) {
-	var p *producer
+	var p *producer // nil if the batch has none, so that retries can't be recognized
 	if b.Producer != (message.ProducerID{}) {
 		slot, refusal := f.admit(b)
 		if slot == none {
@@ -164,7 +163,7 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 		}
 
 		v := f.check(rest, n, b, topics)
-		if v.Kind == Stored && !f.reserve(rest, n, b) {
+		if v.Kind == Stored && !f.chargeQuotas(rest, n, b) {
 			v = Outcome{Kind: StorageFull}
 		}
 		if v.Kind == Stored {
@@ -247,14 +246,15 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topicRef) bool {
 	limit := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit)
 	anyNamesFit := f.topics.View().Usage().WithLargest(n).Counted() <= limit
-	if anyNamesFit && !f.state.policy.HasSubtreeLimits() {
+	if anyNamesFit && !f.state.access.HasSubtreeLimits() {
 		return false
 	}
 
 	var created map[string]bool
 	for range n {
-		if i := first(records).Topic(); f.topicOf(i, names, topics).id == topic.Unknown &&
-			string(names[i]) != access.AuditTopic {
+		i := first(records).Topic()
+		isNew := f.topicOf(i, names, topics).id == topic.Unknown
+		if isNew && string(names[i]) != access.AuditTopic {
 			if created == nil {
 				created = make(map[string]bool)
 			}
@@ -270,7 +270,7 @@ func (f *FSM) usageWith(created map[string]bool) topic.Usage {
 	view := f.topics.View()
 	usage := view.Usage()
 
-	counted := map[string]bool{}
+	counted := map[string]bool{} // a new partition counts only with its first topic
 	for name := range created {
 		partition := topic.Partition(name)
 		_, exists := view.FindPartition(partition)
@@ -302,28 +302,24 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		}
 
 		s.seq++
-		s.changedAt[p.id/blockLen] = s.seq
-		stats := s.stats.Edit(p.id)
-		*stats = stats.after(deletions.Of(p.id)) // the counts of a deleted topic are reset only now
-		if prev := stats.prev(); prev != 0 && f.expired(p.id, prev) {
-			*s.recreated.Edit(p.id) = s.seq
+		bytes := message.Stride(len(r)) // with padding
+		prev := s.perTopic.addMessage(p.id, s.seq, uint64(bytes), deletions.Of(p.id))
+		if prev != 0 && f.expired(p.id, prev) {
+			s.perTopic.setRecreatedAt(p.id, s.seq)
 		}
 
 		stamped := append(f.scratch.record[:0], r...)
 		f.scratch.record = stamped
-		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)
+		message.Record(stamped).Stamp(p.id, s.seq, prev, s.clock.time)
 		f.history.Append(stamped)
 		reserved := f.topics.View().Reserved(p.id)
 		f.tip.Append(p.partition, stamped, reserved)
 		if reserved {
-			s.reserved.note(f.topics.Name(p.id), stamped)
+			s.perTopic.setLastSize(p.id, reservedSize(f.topics.Name(p.id), stamped))
 		}
 
 		f.changes.note(s.seq, p.id)
-		stats.LastSeq = s.seq
-		stats.Messages++
-		stats.Bytes += uint64(message.Stride(len(r)))
-		records = records[message.Stride(len(r)):]
+		records = records[bytes:]
 	}
 	return records
 }
@@ -331,11 +327,8 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 // intern creates a topic when its first message is stored. A refused message never creates a topic.
 func (f *FSM) intern(name []byte) topicRef {
 	id, fresh := f.topics.InternAt(name, f.state.seq+1)
-	if id == f.state.stats.Len() {
-		f.state.growTopics(1)
-	}
 	if fresh {
-		f.state.topics++
+		f.state.perTopic.create(id)
 		f.countTopic(f.topics.Name(id), 1)
 	}
 	return topicRef{id: id, partition: f.topics.Partition(id)}

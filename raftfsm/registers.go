@@ -14,6 +14,9 @@ import (
 	iradix "github.com/hashicorp/go-immutable-radix/v2"
 )
 
+// This file has the registers. They are in an immutable radix tree, so readers and snapshots need no lock and no copy.
+// The writes of an entry go into one transaction, and readers see them all at once when the entry ends.
+
 const (
 	// RegistersLimit is how many bytes all registers of a cluster may take together. Every node keeps them in memory.
 	// A cluster of small nodes gets only a part of it; see capacity.go.
@@ -35,6 +38,7 @@ type Register struct {
 // Tenant returns the tenant that has created the register.
 func (r Register) Tenant() access.ID { return r.tenant }
 
+// registerBytes returns what a register counts towards the limit. An empty value means that it doesn't exist.
 func registerBytes(key string, value []byte) int64 {
 	if len(value) == 0 {
 		return 0
@@ -105,23 +109,24 @@ type registersVersion struct {
 // registers is the part of the state that holds the registers.
 type registers struct {
 	Registers                       // as of the last entry
-	edit      *iradix.Txn[Register] // the writes of the current entry, or nil
+	txn       *iradix.Txn[Register] // the writes of the current entry, or nil
 }
 
 func newRegisters() registers {
 	return registers{Registers: Registers{tree: iradix.New[Register]()}}
 }
 
-// begin starts an edit, unless one is open.
+// begin starts a transaction, unless one is open.
 func (r *registers) begin() {
-	if r.edit == nil {
-		r.edit = r.tree.Txn()
-		r.edit.TrackMutate(true)
+	if r.txn == nil {
+		r.txn = r.tree.Txn()
+		r.txn.TrackMutate(true) // so that Notify closes the channels that Registers.Get has returned
 	}
 }
 
+// get returns a register as the open transaction has left it.
 func (r *registers) get(key string) Register {
-	register, _ := r.edit.Get([]byte(key))
+	register, _ := r.txn.Get([]byte(key))
 	return register
 }
 
@@ -129,9 +134,9 @@ func (r *registers) get(key string) Register {
 func (r *registers) set(key string, next Register) {
 	r.bytes += r.growth(key, next.Value)
 	if len(next.Value) == 0 {
-		r.edit.Delete([]byte(key))
+		r.txn.Delete([]byte(key))
 	} else {
-		r.edit.Insert([]byte(key), next)
+		r.txn.Insert([]byte(key), next)
 	}
 }
 
@@ -169,8 +174,9 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	r.begin()
 
 	for i, w := range writes {
-		overtaken := w.UndeletedSince() != nil && f.deletedSince(*w.UndeletedSince(), b.Topics)
-		if overtaken || (w.Expected != nil && *w.Expected != r.get(w.Key).Version) {
+		deleted := w.UndeletedSince() != nil && f.deletedSince(*w.UndeletedSince(), b.Topics)
+		otherVersion := w.Expected != nil && *w.Expected != r.get(w.Key).Version
+		if deleted || otherVersion {
 			return Outcome{Kind: ConditionFailed, Seq: r.version, Index: uint32(messages + i)}
 		}
 	}
@@ -182,7 +188,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	if v.Kind != Stored {
 		return v
 	}
-	if !f.reserve(b.Records, messages, b) {
+	if !f.chargeQuotas(b.Records, messages, b) {
 		return Outcome{Kind: StorageFull}
 	}
 
@@ -209,31 +215,31 @@ func (f *FSM) write(writes []message.Write, by access.ID) {
 	}
 }
 
-// publishRegisters ends the open edit, if any, and wakes the readers of what it has changed.
+// publishRegisters ends the open transaction, if any, and wakes the readers of what it has changed.
 func (f *FSM) publishRegisters() {
 	r := &f.state.registers
-	if r.edit == nil {
+	if r.txn == nil {
 		return
 	}
 
 	f.mu.Lock()
-	edit := r.edit
-	r.tree = edit.CommitOnly()
-	r.edit = nil
+	txn := r.txn
+	r.tree = txn.CommitOnly()
+	r.txn = nil
 	f.mu.Unlock()
 
 	// Swap first, so that a reader that wakes up finds the new values.
 	close(f.registers.Swap(&registersVersion{r.Registers, make(chan struct{})}).replaced)
-	edit.Notify()
+	txn.Notify()
 }
 
-// restore takes over the registers of a snapshot. It doesn't copy them, because a node would then need twice their
+// restore switches to the registers of a snapshot. It doesn't copy them, because a node would then need twice their
 // memory to start. The caller must hold f.mu. It must then call publishRegisters, and after that the returned function,
 // which wakes the readers of the old registers.
 func (r *registers) restore(to Registers) (wake func()) {
 	r.begin()
-	old := r.edit
-	old.DeletePrefix(nil)
+	old := r.txn
+	old.DeletePrefix(nil) // never committed; it only marks all old registers as changed
 
 	to.limit = r.limit
 	*r = registers{Registers: to}
@@ -260,7 +266,7 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 func (s *restored) readRegisters(r *frames.Reader) {
 	r.Begin(frames.Registers)
 	version := r.Uvarint()
-	edit := iradix.New[Register]().Txn()
+	txn := iradix.New[Register]().Txn()
 	var last []byte
 	for count := r.UpTo(math.MaxInt32); count > 0 && r.Err == nil; count-- {
 		key := make([]byte, r.UpTo(topic.MaxBytes))
@@ -272,11 +278,11 @@ func (s *restored) readRegisters(r *frames.Reader) {
 		if r.Err == nil && (bytes.Compare(key, last) <= 0 || register.Version == 0 || len(register.Value) == 0) {
 			r.Fail("register %q is empty or out of order", key)
 		}
-		edit.Insert(key, register)
+		txn.Insert(key, register)
 		s.state.registers.bytes += registerBytes(borrow(key), register.Value)
 		last = key
 	}
 
-	s.state.registers.tree = edit.CommitOnly()
+	s.state.registers.tree = txn.CommitOnly()
 	s.state.registers.version = version
 }

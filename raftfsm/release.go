@@ -18,6 +18,7 @@ type Release struct {
 	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
 }
 
+// release applies a Release. The erasures among the deletions may need another batch.
 func (f *FSM) release(_ uint64, c Release) error {
 	deletions := f.TrimPoints().Deletions()
 	seqs := slices.Compact(slices.Sorted(slices.Values(c.Seqs)))
@@ -55,18 +56,18 @@ func (f *FSM) requeue(released []Erasure) {
 	e := f.state.erasures
 	e.Queue = slices.Clone(e.Queue)
 
-	missing := map[uint64]bool{}
+	hasLeftQueue := map[uint64]bool{}
 	for _, x := range released {
-		missing[x.Number] = true
+		hasLeftQueue[x.Number] = true
 	}
 	for _, x := range e.Queue {
-		delete(missing, x.Number)
+		delete(hasLeftQueue, x.Number)
 	}
 
 	for _, x := range released {
-		if missing[x.Number] {
+		if hasLeftQueue[x.Number] {
 			e.Queue = append(e.Queue, x)
-			f.queued += x.bytes()
+			f.queuedBytes += x.bytes()
 		}
 	}
 	f.setErasures(e)

@@ -1,46 +1,18 @@
 package raftfsm
 
-import (
-	"chorale/internal/message"
-	"chorale/internal/retention"
-)
+import "chorale/internal/message"
 
-// lastSizes has the size of the last message of each reserved topic. It exists for MQTT's retained messages, which the
-// leader keeps beyond retention. The service limits their total size, and the stream's size limit leaves them out.
-// The state machine only counts, and decides nothing by it.
-type lastSizes struct {
-	byTopic Pages[uint32] // in bytes, by topic ID; 0 for an ordinary topic
-	total   int64
-}
+// This file measures the last message of each reserved topic. It exists for MQTT's retained messages, which the leader
+// keeps beyond retention. The service limits their total size, and the stream's size limit leaves them out. The state
+// machine only counts, and decides nothing by it.
 
-func (s *lastSizes) set(id, bytes uint32) {
-	old := *s.byTopic.At(id)
-	if bytes == old {
-		return // pages of zeros take no memory until they are edited
+// reservedSize returns how many bytes a message of a reserved topic counts while it is the topic's last one. An empty
+// payload counts as 0, because it clears a retained message.
+func reservedSize(name string, r message.Record) uint32 {
+	if len(r.Payload()) == 0 {
+		return 0
 	}
-
-	*s.byTopic.Edit(id) = bytes
-	s.total += int64(bytes) - int64(old)
-}
-
-// clear sets the sizes of deleted topics to 0. A Block is a set of IDs that all lie in the page with its Number.
-func (s *lastSizes) clear(topics retention.Block) {
-	if s.byTopic.pages[topics.Number].items == nil { // all are 0 already
-		return
-	}
-	for id := range topics.All {
-		s.set(id, 0)
-	}
-}
-
-// note records a stored message of a reserved topic. An empty payload counts as 0, because it clears a retained
-// message.
-func (s *lastSizes) note(name string, r message.Record) {
-	var bytes int
-	if len(r.Payload()) > 0 {
-		bytes = message.Stride(len(r)) + len(name)
-	}
-	s.set(r.Topic(), uint32(bytes))
+	return uint32(message.Stride(len(r)) + len(name))
 }
 
 // ReservedBytesOf returns the size of the last message of a reserved topic, including the topic's name. It returns 0 if
@@ -53,12 +25,12 @@ func (f *FSM) ReservedBytesOf(name string) int64 {
 	if !exists {
 		return 0
 	}
-	return int64(*f.state.reserved.byTopic.At(id))
+	return int64(f.state.perTopic.lastSize(id))
 }
 
 // ReservedBytes returns the sum of ReservedBytesOf over all reserved topics.
 func (f *FSM) ReservedBytes() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.state.reserved.total
+	return f.state.perTopic.lastSizesTotal
 }

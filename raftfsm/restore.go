@@ -20,8 +20,11 @@ import (
 )
 
 // This file restores a snapshot, when a node starts or has fallen behind the leader's log. It works in two phases, so
-// that a damaged snapshot changes nothing: readSnapshot decodes and checks all sections, and install replaces the
-// state. The read methods return no errors. They leave the first one in the frames.Reader.
+// that a damaged snapshot changes nothing: readSnapshot decodes and checks all sections, and install (install.go)
+// replaces the state.
+//
+// Each read method is the inverse of a write method in snapshot.go. It returns no error, but leaves the first one in
+// the frames.Reader. There, UpTo reads a number and checks its maximum, and Fail reports a value that makes no sense.
 
 // restored is a snapshot that was read and checked, but not installed.
 type restored struct {
@@ -57,6 +60,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	return nil
 }
 
+// readSnapshot decodes a snapshot without changing f. It checks each section against the earlier ones.
 func (f *FSM) readSnapshot(r io.Reader) (*restored, error) {
 	fr := frames.NewReader(r)
 	s := &restored{state: newState()}
@@ -69,6 +73,7 @@ func (f *FSM) readSnapshot(r io.Reader) (*restored, error) {
 	return s, fr.End()
 }
 
+// readState reads the small parts of the state. newest is the highest feature level that this build supports.
 func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	r.Begin(frames.State)
 	b := readSized(r)
@@ -113,7 +118,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.members = v.Members
 	t.job = v.Job
 	t.epochs = v.Epochs
-	t.policy = cmp.Or(v.Policy, t.policy)
+	t.access = cmp.Or(v.Access, t.access)
 	t.usages = newUsages(v.Usages)
 	t.erasures = v.Erasures
 	if !t.erasures.valid() {
@@ -139,10 +144,11 @@ func readSized(r *frames.Reader) []byte {
 	return b.Bytes()
 }
 
+// readProducers reads the producers. The longest idle one comes first, so adding them rebuilds the order of eviction.
 func (s *restored) readProducers(r *frames.Reader) {
 	r.Begin(frames.Producers)
 	table := s.state.producers
-	seen := int64(0)
+	seen := int64(0) // when the previous producer was last active
 	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
 		var p producer
 		r.Full(p.id[:])
@@ -162,7 +168,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 			return
 		}
 		seen = p.seen
-		if err := p.numberRuns(); err != nil {
+		if err := p.numberSpans(); err != nil {
 			r.Fail("producer %x: %w", p.id, err)
 			return
 		}
@@ -174,11 +180,13 @@ func (s *restored) readProducers(r *frames.Reader) {
 	}
 }
 
+// readOutcomes reads what a producer needs to answer retries: its outcomes, and a fingerprint (a hash) of each recent
+// atomic batch.
 func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 	for older := r.UpTo(OutcomeWindow); older > 0 && r.Err == nil; older-- {
-		p.runs = append(p.runs, s.readRun(r, p.seen))
+		p.spans = append(p.spans, s.readSpan(r, p.seen))
 	}
-	p.newest = s.readRun(r, p.seen)
+	p.newest = s.readSpan(r, p.seen)
 
 	p.fingerprints = make([]uint32, r.UpTo(OutcomeWindow))
 	b := make([]byte, fingerprintBytes*len(p.fingerprints))
@@ -188,20 +196,23 @@ func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 	}
 }
 
-func (s *restored) readRun(r *frames.Reader, seen int64) run {
-	v := run{
+// readSpan reads consecutive atomic batches with the same outcome. Their uptime is stored as the distance from seen,
+// which is when their producer was last active.
+func (s *restored) readSpan(r *frames.Reader, seen int64) span {
+	v := span{
 		kind:          OutcomeKind(r.UpTo(uint64(TooOld))),
-		atomicBatches: uint32(r.UpTo(maxRunLength)),
+		atomicBatches: uint32(r.UpTo(maxSpanLength)),
 		seq:           r.UpTo(s.state.seq),
 		detail:        uint32(r.UpTo(message.MaxBatchMessages)),
 		at:            seen - int64(r.UpTo(uint64(seen))),
 	}
 
+	// Only these outcomes use up a number, so no others are recorded.
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
 	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld}
 	refused := slices.Contains(refusals, v.kind)
 	if r.Err == nil && (v.atomicBatches == 0 || (!stored && !refused)) {
-		r.Fail("run of %d atomic batches of outcome %v", v.atomicBatches, v.kind)
+		r.Fail("span of %d atomic batches of outcome %v", v.atomicBatches, v.kind)
 	}
 	return v
 }
@@ -238,6 +249,7 @@ func (s sectionBytes) Read(b []byte) (int, error) {
 	return len(b), s.r.Err
 }
 
+// readMemtables reads the messages that are in no file yet. With the files, they must reach the stream's last seq.
 func (s *restored) readMemtables(r *frames.Reader) {
 	r.Begin(frames.Memtables)
 	next := s.manifest.End() + 1
@@ -262,10 +274,10 @@ func (s *restored) readMemtables(r *frames.Reader) {
 	}
 }
 
-// readRecords reads and checks the records of a memtable.
+// readRecords reads and checks the records of a memtable. It packs them into chunks, each with whole records.
 func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 	var chunk []byte
-	last := int64(0)
+	lastTime := int64(0)
 	for seq := t.First; seq <= t.Last && r.Err == nil; seq++ {
 		var head [message.HeadBytes]byte
 		r.Full(head[:])
@@ -291,10 +303,10 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 			return
 		}
 
-		if err := s.checkRecord(t, chunk[start:], size, seq, last); err != nil {
+		if err := s.checkRecord(t, chunk[start:], size, seq, lastTime); err != nil {
 			r.Fail("record %d: %w", seq, err)
 		}
-		last = message.Record(chunk[start:]).Time()
+		lastTime = message.Record(chunk[start:]).Time()
 	}
 
 	if len(chunk) > 0 {
@@ -302,8 +314,8 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 	}
 }
 
-// checkRecord checks a record that must have the given seq. last is the time of the record before it.
-func (s *restored) checkRecord(t *segments.Memtable, padded []byte, size int, seq uint64, last int64) error {
+// checkRecord checks a record that must have the given seq. lastTime is the time of the record before it.
+func (s *restored) checkRecord(t *segments.Memtable, padded []byte, size int, seq uint64, lastTime int64) error {
 	rec := message.Record(padded[:size])
 	if err := rec.Check(); err != nil {
 		return err
@@ -314,94 +326,10 @@ func (s *restored) checkRecord(t *segments.Memtable, padded []byte, size int, se
 		}
 	}
 
-	inTable := rec.Topic() < s.state.stats.Len() && s.state.stats.At(rec.Topic()).LastSeq >= seq
+	inTable := rec.Topic() < s.state.perTopic.len() && s.state.perTopic.lastSeq(rec.Topic()) >= seq
 	named := inTable || t.Name(rec.Topic()) != "" // the memtable has the names of forgotten topics
-	if rec.Seq() != seq || rec.Prev() >= seq || !named || rec.Time() < last {
+	if rec.Seq() != seq || rec.Prev() >= seq || !named || rec.Time() < lastTime {
 		return fmt.Errorf("seq %d, prev %d, topic %d, time %d are wrong here", rec.Seq(), rec.Prev(), rec.Topic(), rec.Time())
 	}
 	return nil
-}
-
-// install replaces the current state.
-func (f *FSM) install(s *restored) error {
-	next := s.state.seq + 1
-	if len(s.memtables) > 0 {
-		next = s.memtables[0].First
-	}
-
-	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
-
-	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
-	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a
-	// reader could find that a message is missing and see no trim point that explains it.
-	f.mu.Lock()
-	before := f.state.seq
-	genesis := s.state.genesis // a pointer into s would keep the whole snapshot in memory
-	f.end.Store(0)             // End must wait for the lock
-	f.genesis.Store(&genesis)
-
-	erasures := f.state.erasures // the new ones must wait for the manifest, which a purge relies on
-	registers := f.state.registers
-	wakeReaders := registers.restore(s.state.registers.Registers)
-	f.state = s.state
-	f.state.registers = registers
-	f.state.erasures = erasures
-	f.followCapacity()
-	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
-
-	// Topics that the snapshot has forgotten need their trim points until the table has forgotten them too.
-	points := s.state.subtrees.TrimPoints
-	f.trimPoints.Store(points.WithDeletions(points.Deletions().WithPointsOf(f.TrimPoints().Deletions())))
-	f.restoredOldest.Store(s.manifest.Oldest())
-	err := s.topics.apply(f.topics, before)
-	f.trimPoints.Store(points)
-	f.end.Store(s.state.seq)
-	f.mu.Unlock()
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrCorrupt, err)
-	}
-
-	clear(f.surveys)
-	f.countAllTopics()
-	f.forgot()
-	f.changes.restore(&f.state, s.manifest.Jumps)
-	if err := f.history.Restore(s.manifest, next); err != nil {
-		return err
-	}
-	if s.state.genesis != (Genesis{}) {
-		f.history.SetTarget(s.state.genesis.Settings.SegmentBytes)
-	}
-
-	// Replay the messages that are in no file yet. Segments must end at the same seqs as on the other nodes.
-	f.tip.Reset(next)
-	for _, t := range s.memtables {
-		f.appendMemtable(t)
-		if t.Sealed {
-			view := f.topics.View()
-			if err := f.history.CutWith(func(id uint32) string { return cmp.Or(t.Name(id), view.Name(id)) }); err != nil {
-				return err
-			}
-		}
-	}
-
-	f.history.Publish()
-	f.tip.Publish()
-	f.publishRegisters()
-	wakeReaders()
-	f.setJob(s.state.job)
-	f.queued = sizeOfQueue(s.state.erasures.Queue)
-	f.setErasures(s.state.erasures)
-	f.setMembers(s.state.members)
-	return nil
-}
-
-func (f *FSM) appendMemtable(t segments.Memtable) {
-	for _, records := range t.Chunks {
-		for len(records) > 0 {
-			r := first(records)
-			f.history.Append(r)
-			f.tip.Append(f.topics.Partition(r.Topic()), r, f.topics.View().Reserved(r.Topic()))
-			records = skip(records, 1)
-		}
-	}
 }

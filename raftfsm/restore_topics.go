@@ -42,7 +42,8 @@ func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	return table.Restore(c.forgotten, func(yield func(topic.Topic) bool) {
 		le := binary.LittleEndian
 		for i, b := range c.added {
-			for c.added[i] = nil; len(b) > 0; {
+			c.added[i] = nil
+			for len(b) > 0 {
 				size := int(le.Uint16(b[12:]))
 				if !yield(topic.Topic{ID: le.Uint32(b), First: le.Uint64(b[4:]), Name: unsafe.String(&b[addedHeadBytes], size)}) {
 					return
@@ -73,13 +74,13 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 // "known" holds this node's topics, and knownSeq is its last seq.
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
-	s.state.topics = uint32(r.UpTo(topic.MaxTopics))
-	stats := &s.state.stats
+	count := r.UpTo(topic.MaxTopics)
+	topics := &s.state.perTopic
 	deletions := s.state.subtrees.TrimPoints.Deletions()
 
 	var buf [topic.MaxBytes]byte
-	for range s.state.topics {
-		next := stats.Len()
+	for range count {
+		next := topics.len()
 		id, name := readTopic(r, next, &buf)
 		t := TopicStats{Messages: r.Uvarint(), Bytes: r.Uvarint(), LastSeq: r.UpTo(s.state.seq)}
 		first := t.LastSeq - r.UpTo(t.LastSeq)
@@ -90,13 +91,17 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		}
 
 		// A new topic gets the lowest free ID, so its ID is always less than the seq of its first message.
-		if uint64(id) >= first || (t.Messages == 0) != (t.LastSeq < deletions.Of(id)) || t.Messages > t.LastSeq-first+1 {
+		idTooHigh := uint64(id) >= first
+		deleted := t.LastSeq < deletions.Of(id)
+		wrongCount := (t.Messages == 0) != deleted || t.Messages > t.LastSeq-first+1
+		if idTooHigh || wrongCount {
 			r.Fail("topic %d has %d messages from seq %d to %d", id, t.Messages, first, t.LastSeq)
 			return
 		}
 
+		// The snapshot has skipped the IDs from next to id, so it has forgotten any topics that this node has there.
 		switch {
-		case known.First(id) == first && known.Name(id) == name:
+		case known.First(id) == first && known.Name(id) == name: // the same topic
 			s.forgetKnown(r, known, next, id)
 		case first <= knownSeq: // this node has applied that message, so it should know the topic
 			r.Refuse("topic %d is %q where this node knows it as %q", id, name, known.Name(id))
@@ -105,26 +110,21 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 			s.topics.add(topic.Topic{ID: id, Name: name, First: first})
 		}
 
-		s.state.growTopics(id + 1 - next)
-		*stats.Edit(id) = t
-		s.state.reserved.set(id, lastSize)
-		if recreated != 0 { // pages of zeros take no memory
-			*s.state.recreated.Edit(id) = recreated
-		}
+		topics.restore(id, t, lastSize, recreated)
 	}
 
-	s.forgetKnown(r, known, stats.Len(), known.Len())
+	s.forgetKnown(r, known, topics.len(), known.Len())
 }
 
 // forgetKnown marks this node's topics with IDs in [from, to) as forgotten, because the snapshot doesn't have them.
 // The snapshot must explain each by an expiry or a deletion after the topic's first message. Otherwise it is refused:
 // it may be older than the topic, and a restore can't undo changes of the table.
 func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
-	gone := s.state.subtrees.TrimPoints.Deletions()
+	deletions := s.state.subtrees.TrimPoints.Deletions()
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
 		switch name := known.Name(id); {
-		case name == "":
-		case known.First(id) >= max(gone.ExpiredEnds().Of(name), gone.Before()):
+		case name == "": // the ID is free here, too
+		case known.First(id) >= max(deletions.ExpiredEnds().Of(name), deletions.Before()):
 			r.Refuse("this node knows topic %d, %q, which the snapshot neither has nor has forgotten", id, name)
 		default:
 			s.topics.forgotten = append(s.topics.forgotten, id)

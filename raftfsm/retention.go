@@ -13,7 +13,7 @@ import (
 
 // This file applies retention. The leader works out what has expired, and proposes Expire for the whole stream, Trim
 // for subtrees, and DropFiles to free their space. A policy can change while such a command is on its way, so the state
-// machine checks each against the current one. A range is a set of files that cover the same seqs.
+// machine checks each against the current one. A rule is the policy for one filter; see rules.go.
 //
 // To "delete" means here to remove by expiry, and is unrelated to the deletion of topics.
 
@@ -49,10 +49,10 @@ type SetRetention struct {
 
 // setRetention ignores a command whose ID it has applied before, so that a late retry can't undo a newer change.
 func (f *FSM) setRetention(index uint64, c SetRetention) error {
-	return f.once(c.ID, access.Root.ID, func() error { return f.retain(index, c) })
+	return f.once(c.ID, access.Root.ID, func() error { return f.changeRetention(index, c) })
 }
 
-func (f *FSM) retain(index uint64, c SetRetention) error {
+func (f *FSM) changeRetention(index uint64, c SetRetention) error {
 	r := c.Retention
 	if r.Age < 0 || r.Bytes < 0 {
 		return fmt.Errorf("%w: age of %d ns, %d bytes: limits can't be negative, and 0 means none",
@@ -69,15 +69,15 @@ func (f *FSM) retain(index uint64, c SetRetention) error {
 	return nil
 }
 
-// Oldest returns the first seq that must be kept. The argument "older" is the seq of the last message that is older
+// Oldest returns the first seq that must be kept. lastTooOld is the seq of the last message that is older
 // than r.Age. The size limit deletes only whole ranges, and never the newest.
-func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
+func (r Retention) Oldest(m segments.Manifest, lastTooOld uint64) uint64 {
 	oldest := m.Oldest()
 	if r.Age > 0 {
-		oldest = max(oldest, older+1)
+		oldest = max(oldest, lastTooOld+1)
 	}
 
-	var newer int64
+	var newer int64 // the bytes of this range and all later ones
 	for _, x := range slices.Backward(m.Ranges()) {
 		for _, f := range x.Files {
 			newer += f.Bytes
@@ -111,7 +111,7 @@ func (x Expire) Files(m segments.Manifest) (hashes []segments.Hash) {
 // expire deletes the messages before x.Oldest if the current policy allows it. The policy may have changed since the
 // leader proposed the command. expire also advances the uptime, so that messages expire even if nothing is published.
 func (f *FSM) expire(index uint64, x Expire) error {
-	f.age(x.Uptime)
+	f.advanceUptime(x.Uptime)
 	if x.Oldest == 0 {
 		return nil
 	}
@@ -130,8 +130,7 @@ func (f *FSM) expire(index uint64, x Expire) error {
 
 	// A trim point hides the expired messages that remain in files or in memory.
 	if len(dropped) == 0 || m.Files[len(dropped)].First < x.Oldest {
-		s := f.state.subtrees
-		f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.WithOldest(x.Oldest)})
+		f.setTrimPoints(f.state.subtrees.TrimPoints.WithOldest(x.Oldest))
 	}
 	if len(dropped) == 0 {
 		return nil
@@ -161,7 +160,7 @@ type RulePoint struct {
 // trim raises the trim points that the rules and the manifest allow. It skips the others, so that a change of one rule
 // doesn't hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
 func (f *FSM) trim(index uint64, t Trim) (refusal error) {
-	f.age(t.Uptime)
+	f.advanceUptime(t.Uptime)
 
 	var raised []retention.TrimPoint
 	for _, p := range t.Points {
@@ -175,8 +174,7 @@ func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 		return refusal
 	}
 
-	s := f.state.subtrees
-	f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.With(raised...)})
+	f.setTrimPoints(f.state.subtrees.TrimPoints.With(raised...))
 	return nil
 }
 
@@ -195,14 +193,18 @@ func (f *FSM) checkPoint(p RulePoint) error {
 	if rule.Age > 0 && p.Seq <= f.Before(f.state.clock.uptime-rule.Age)+1 {
 		return nil
 	}
-	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, func(f segments.FileMeta) bool {
-		return f.First == p.Seq
-	}) {
+	beginsAtPoint := func(file segments.FileMeta) bool { return file.First == p.Seq }
+	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, beginsAtPoint) {
 		return nil
 	}
 	return fmt.Errorf("%w: messages of %s before %d", ErrNotExpired, rule.Filter, p.Seq)
 }
 
+func (f *FSM) setTrimPoints(points *retention.TrimPoints) {
+	f.setSubtrees(Subtrees{Rules: f.state.subtrees.Rules, TrimPoints: points})
+}
+
+// setSubtrees replaces the rules and the trim points, and shows the trim points to readers.
 func (f *FSM) setSubtrees(s Subtrees) {
 	f.mu.Lock()
 	f.state.subtrees = s
@@ -213,6 +215,21 @@ func (f *FSM) setSubtrees(s Subtrees) {
 // TrimPoints returns the trim points of subtrees, and that of the whole stream's age limit. A trim point is raised
 // before messages are deleted from the files, so the trim points account for every message that a file lacks.
 func (f *FSM) TrimPoints() *retention.TrimPoints { return f.trimPoints.Load() }
+
+// Oldest returns the trim point of the whole stream. It takes no lock.
+func (f *FSM) Oldest() uint64 {
+	return max(f.oldestInFiles(), f.TrimPoints().Of(retention.WholeStream))
+}
+
+// oldestInFiles returns the seq at which the files begin.
+func (f *FSM) oldestInFiles() uint64 {
+	// A restore forgets topics before it replaces the manifest. In between, only f.restoredOldest tells readers that the
+	// messages of these topics have expired.
+	return max(f.history.Oldest(), f.restoredOldest.Load())
+}
+
+// AllTrimPoints returns the trim points of subtrees and of the whole stream. It takes no lock.
+func (f *FSM) AllTrimPoints() *retention.TrimPoints { return f.TrimPoints().WithOldest(f.Oldest()) }
 
 // Subtrees returns the retention rules and trim points of subtrees.
 func (f *FSM) Subtrees() Subtrees {
@@ -243,7 +260,7 @@ func (d DropFiles) edit(
 	m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash,
 ) (segments.Edit, error) {
 	e := segments.Edit{Remove: d.Files, Trims: true}
-	rest := d.Files
+	rest := d.Files // those that haven't been found in the manifest yet
 	for _, r := range m.Ranges() {
 		before := len(rest)
 		for _, f := range r.Files {

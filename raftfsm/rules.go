@@ -9,11 +9,16 @@ import (
 	"chorale/internal/retention"
 )
 
+// This file sets and removes rules. A rule is the retention policy for one filter. retention.go and keep.go apply them.
+//
+// Several administrators can have the right to one filter, and a narrower one must not undo the limit of a wider one.
+// So each rule has an owner. For example, an administrator of shop/** limits shop/eu/** to 30 days, which makes shop/**
+// the owner. An administrator of only shop/eu/** may tighten the rule to 7 days, but may not loosen or remove it.
+
 // OwnedRule is a retention rule that is in force.
 type OwnedRule struct {
 	retention.Rule `json:"rule,omitzero"`
-	// Owner is the authority of the widest administrator who has set the rule. Any administrator of the filter may
-	// tighten the rule, but only an administrator of Owner may loosen or remove it. access.Token.Takeover checks that.
+	// Owner is the filter that a token must administer to loosen or remove the rule.
 	Owner string `json:"owner,omitzero"`
 	// Tenant is the tenant that has last changed the rule, or 0 for an operator. The leader shares its work by tenant.
 	Tenant access.ID `json:"tenant,omitzero"`
@@ -30,21 +35,24 @@ type SetRules struct {
 	Version uint64 `json:"version,omitzero"`
 }
 
-// setRules checks the rights of c.By in log order. Its errors wrap retention.ErrBad, access.ErrDenied or
-// ErrPolicyChanged. It ignores a command whose ID it has applied before, so a late retry can't undo a newer change.
+// setRules applies a SetRules. It checks the rights of c.By here, because an earlier entry may have revoked them. It
+// ignores a command whose ID it has applied before, so a late retry can't undo a newer change. Its errors wrap
+// retention.ErrBad, access.ErrDenied or ErrPolicyChanged.
 func (f *FSM) setRules(index uint64, c SetRules) error {
-	by := f.state.policy.ByCredential(c.By)
+	by := f.state.access.ByCredential(c.By)
 	if by == nil {
 		return access.ErrRevoked
 	}
 
-	tenant := f.state.policy.Tenant(by)
+	// The parts of a person's token can belong to several tenants. The part with the right to the first filter counts.
+	tenant := f.state.access.Tenant(by)
 	if len(c.Rules) > 0 {
-		tenant = f.state.policy.Tenant(by.PartToAdminister(c.Rules[0].Filter))
+		tenant = f.state.access.Tenant(by.PartToAdminister(c.Rules[0].Filter))
 	}
 	return f.once(c.ID, tenant.ID, func() error { return f.changeRules(index, c, by, tenant) })
 }
 
+// changeRules works on a copy of the rules, so that a refusal changes nothing.
 func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) error {
 	old := f.state.subtrees
 	next := Subtrees{slices.Clone(old.Rules), old.TrimPoints}
@@ -78,7 +86,7 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) er
 // set adds, replaces or removes the rule for r.Filter, if the token "by" may do that. It changes s.Rules in place.
 func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 	err := r.Check()
-	if r.Unlimited() {
+	if r.Unlimited() { // a removal needs only a valid filter
 		err = retention.CheckFilter(r.Filter)
 	}
 	if err != nil {
@@ -90,7 +98,8 @@ func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 		s.Rules = slices.Insert(s.Rules, i, OwnedRule{})
 	}
 
-	owner, err := by.Takeover(r.Filter, s.Rules[i].Owner, r.Loosens(s.Rules[i].Rule))
+	old := s.Rules[i]
+	owner, err := by.OwnerAfterChange(r.Filter, old.Owner, r.Loosens(old.Rule))
 	switch {
 	case err != nil:
 		return err
@@ -136,6 +145,7 @@ func (s Subtrees) usedFilters() []string {
 	return slices.Compact(filters)
 }
 
+// find returns the index in s.Rules at which the rule for a filter is, or would be inserted.
 func (s Subtrees) find(filter string) (i int, exists bool) {
 	return slices.BinarySearchFunc(s.Rules, filter, func(r OwnedRule, filter string) int {
 		return strings.Compare(r.Filter, filter)

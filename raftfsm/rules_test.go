@@ -13,7 +13,7 @@ import (
 func (f *fixture) token(by access.Credential, name, admin string) access.Credential {
 	t := access.Token{Name: name, Hash: access.HashSecret(name), Rights: access.Rights{Admin: []string{admin}}}
 	f.must(Encode(access.Change{By: by, Create: &t}))
-	p, _ := f.fsm.Policy()
+	p, _ := f.fsm.Access()
 	return p.BySecret(name).Credential()
 }
 

@@ -150,7 +150,7 @@ func sampleSections(t tester) map[string]any {
 			Job: ActiveJob{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
 			},
-			Policy: samplePolicy(t),
+			Access: samplePolicy(t),
 			Usages: []Usage{sampleUsage},
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
@@ -207,7 +207,7 @@ func sampleBatches() [][]byte {
 }
 
 // sampleReplica returns a replica whose snapshot uses every binary section: a free topic ID, producers with each kind
-// of run, a sealed memtable with a forgotten topic, and an open memtable.
+// of span, a sealed memtable with a forgotten topic, and an open memtable.
 func sampleReplica(t tester) *fixture {
 	f := newFixture(t, 0)
 	f.must(Encode(Genesis{

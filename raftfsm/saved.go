@@ -14,7 +14,7 @@ import (
 type Saved struct {
 	View
 	Manifest segments.Manifest
-	state    *restored
+	decoded  *restored
 	names    *topic.Table
 }
 
@@ -35,8 +35,8 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 }
 
 // Epochs returns the epochs of the stream.
-func (s *Saved) Epochs() Epochs { return s.state.state.epochs }
+func (s *Saved) Epochs() Epochs { return s.decoded.state.epochs }
 
 // Erased returns the newest batch of erasures whose messages are in none of the manifest's files.
 // A backup notes that number in its pin.
-func (s *Saved) Erased() uint64 { return s.state.state.erasures.Rewritten().Number }
+func (s *Saved) Erased() uint64 { return s.decoded.state.erasures.Rewritten().Number }

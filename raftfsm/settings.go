@@ -96,7 +96,8 @@ func (c *ClusterID) UnmarshalText(text []byte) error {
 // DefaultProducerRetention is the ProducerRetention of a new cluster.
 const DefaultProducerRetention = 90 * 24 * time.Hour
 
-// Genesis is the first command of a cluster. It sets the cluster's ID and initial settings.
+// Genesis is the first command of a cluster. It sets the cluster's ID and initial settings. The state keeps it,
+// and later changes of the settings update that copy.
 type Genesis struct {
 	Cluster ClusterID `json:"cluster,omitzero"` // not zero
 	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
@@ -184,6 +185,7 @@ func (f *FSM) changeSettings(_ uint64, change Settings) error {
 	return nil
 }
 
+// setGenesis puts settings into force, with the limits and the size of segments that follow from them.
 func (f *FSM) setGenesis(g Genesis) {
 	f.mu.Lock()
 	f.state.genesis = g

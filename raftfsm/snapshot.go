@@ -19,6 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file writes snapshots, and restore.go reads them. Each write method writes one section of package frames.
+
 // snapshot is an immutable copy of the state, which lets Raft shorten its log. Entries wait while FSM.Snapshot takes
 // it, so the large arrays are shared with the state machine, and copied on write (Pages). Persist then writes it while
 // entries are applied again. It lists the data files, and has only those messages that are still in memtables.
@@ -52,10 +54,9 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	erased := f.state.erasures.Rewritten().Seq
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 
+	// Later entries change these parts in place, so the snapshot needs its own copies.
 	s.state.usages = newUsages(f.state.usages.list())
-	s.state.stats = f.state.stats.Capture()
-	s.state.recreated = f.state.recreated.Capture()
-	s.state.reserved.byTopic = f.state.reserved.byTopic.Capture()
+	s.state.perTopic = f.state.perTopic.capture()
 	s.state.producers = &producers{slots: f.state.producers.slots.Capture()}
 	return s, nil
 }
@@ -105,11 +106,11 @@ type savedState struct {
 	Versions  filterVersions   `json:"policy_versions,omitempty"`
 	Members   members.List     `json:"members,omitempty"`
 	Job       ActiveJob        `json:"job,omitzero"`
-	Policy    *access.Policy   `json:"policy,omitzero"`
+	Access    *access.Policy   `json:"policy,omitzero"`
 	Usages    []Usage          `json:"usages,omitempty"`
 	Epochs    Epochs           `json:"epochs,omitempty"`
 	Erasures  Erasures         `json:"erasures,omitzero"`
-	Floor     uint64           `json:"floor,omitzero"`
+	Floor     uint64           `json:"floor,omitzero"` // see Registers.Floor
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -129,7 +130,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Versions:  t.versions,
 		Members:   t.members,
 		Job:       t.job,
-		Policy:    t.policy,
+		Access:    t.access,
 		Epochs:    t.epochs,
 		Usages:    t.usages.list(),
 		Erasures:  t.erasures,
@@ -146,10 +147,10 @@ const savedTopicBytes = 15
 
 func (s *snapshot) writeTopics(w *frames.Writer) {
 	w.Begin(frames.Topics)
-	w.Uvarint(uint64(s.state.topics))
+	w.Uvarint(uint64(s.state.perTopic.count))
 
 	next := uint32(0)
-	for id := range s.state.stats.Len() {
+	for id := range s.state.perTopic.len() {
 		t := s.state.statsOf(id)
 		if t.LastSeq == 0 { // the ID is free
 			continue
@@ -160,8 +161,8 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 		w.Uvarint(t.Bytes)
 		w.Uvarint(t.LastSeq)
 		w.Uvarint(t.LastSeq - s.names.First(id))
-		w.Uvarint(uint64(*s.state.reserved.byTopic.At(id)))
-		w.Uvarint(*s.state.recreated.At(id))
+		w.Uvarint(uint64(s.state.perTopic.lastSize(id)))
+		w.Uvarint(s.state.perTopic.recreatedAt(id))
 		next = id + 1
 	}
 }
@@ -190,17 +191,18 @@ func (s *snapshot) writeProducers(w *frames.Writer) {
 		if p.last > 0 {
 			buffer = writeOutcomes(w, p, buffer)
 		}
-		slot = p.links[0].newer
+		slot = p.links[amongAll].newer
 	}
 }
 
-// writeOutcomes returns the buffer for reuse.
+// writeOutcomes writes what a producer needs to answer retries: its outcomes, grouped into spans of equal ones, and
+// the fingerprints (hashes) of its atomic batches. It returns the buffer for reuse.
 func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
-	w.Uvarint(uint64(len(p.runs)))
-	for _, r := range p.runs {
-		writeRun(w, r, p.seen)
+	w.Uvarint(uint64(len(p.spans)))
+	for _, r := range p.spans {
+		writeSpan(w, r, p.seen)
 	}
-	writeRun(w, p.newest, p.seen)
+	writeSpan(w, p.newest, p.seen)
 
 	w.Uvarint(uint64(len(p.fingerprints)))
 	buffer = buffer[:0]
@@ -211,8 +213,8 @@ func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
 	return buffer
 }
 
-// writeRun omits r.first, because numberRuns computes it during a restore.
-func writeRun(w *frames.Writer, r run, seen int64) {
+// writeSpan omits r.first, because numberSpans computes it during a restore.
+func writeSpan(w *frames.Writer, r span, seen int64) {
 	w.Uvarint(uint64(r.kind))
 	w.Uvarint(uint64(r.atomicBatches))
 	w.Uvarint(r.seq)

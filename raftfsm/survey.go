@@ -15,12 +15,12 @@ import (
 //
 // A survey is a cache, and not a part of the state. A Delete has the same result with all of it, a part of it, or none.
 // So snapshots don't have it, and nobody must finish or cancel the survey of a leader that has failed.
+//
+// The results are kept per block of consecutive topic IDs. For example, a survey of a/** begins at seq 100, and a/x
+// then gets seq 101. The Delete checks the block of a/x again, and takes all other blocks from the survey.
 
 // DefaultTopicsPerEntry is how many topics one Survey examines.
 const DefaultTopicsPerEntry = 1 << 16
-
-// blockLen is the number of consecutive topic IDs in a block. Changes since a survey are tracked per block.
-const blockLen = retention.BlockLen
 
 // Survey is the command that does a piece of the work of a following Delete. It doesn't change the state.
 type Survey struct {
@@ -72,8 +72,8 @@ type seqRange struct{ first, last uint64 }
 // include widens r to contain another range, unless that is empty.
 func (r *seqRange) include(other seqRange) {
 	switch {
-	case other.last < max(other.first, 1):
-	case r.last == 0:
+	case other.last < max(other.first, 1): // other is empty
+	case r.last == 0: // r is empty
 		*r = other
 	default:
 		*r = seqRange{min(r.first, other.first), max(r.last, other.last)}
@@ -108,7 +108,7 @@ func (f *FSM) applySurvey(_ uint64, c Survey) error {
 		f.surveys[c.Filter] = s
 	}
 
-	for end := s.next + min(c.Topics, f.state.stats.Len()-s.next); s.next < end; s.next++ {
+	for end := s.next + min(c.Topics, f.state.perTopic.len()-s.next); s.next < end; s.next++ {
 		s.found = m.collect(s.found, s.next)
 	}
 	return nil
@@ -140,6 +140,7 @@ type matcher struct {
 }
 
 // surveyWork counts the topics of which matchers have read the name, and those that they have checked for changes.
+// Tests use it to bound the work of an entry.
 type surveyWork struct{ examined, checked int }
 
 func (f *FSM) newMatcher(target *topic.Filters) *matcher {
@@ -155,13 +156,13 @@ func (m *matcher) examine(id uint32) (match, unexpired bool) {
 		return false, false
 	}
 
-	last := m.state.stats.At(id).LastSeq
+	last := m.state.perTopic.lastSeq(id)
 	return true, last >= m.points.ExpiredBefore() || last >= m.points.Of(name)
 }
 
 // add adds a matching topic to its block.
 func (m *matcher) add(block *matches, id uint32, unexpired bool) {
-	seqs := seqRange{max(m.names.First(id), m.points.Deletions().Of(id)), m.state.stats.At(id).LastSeq}
+	seqs := seqRange{max(m.names.First(id), m.points.Deletions().Of(id)), m.state.perTopic.lastSeq(id)}
 	block.all.Add(id)
 	block.allSeqs.include(seqs)
 
@@ -191,14 +192,15 @@ func (m *matcher) complete(s *survey) iter.Seq[matches] {
 	return func(yield func(matches) bool) {
 		expired := m.expiredSince(s.points)
 		found := s.found
-		for i, changed := range m.state.changedAt {
+		for i, changed := range m.state.perTopic.changedAt {
 			block := noMatches(uint32(i))
 			if len(found) > 0 && found[0].all.Number == block.all.Number {
 				block, found = found[0], found[1:]
 			}
 
-			end := min(uint32(i+1)*blockLen, m.state.stats.Len())
-			if outdated := end > s.next || changed > s.seq || expired.overlaps(block.lastSeqs); outdated {
+			end := min(uint32(i+1)*blockLen, m.state.perTopic.len())
+			unfinished := end > s.next // the survey hasn't examined the whole block
+			if unfinished || changed > s.seq || expired.overlaps(block.lastSeqs) {
 				block = m.update(&block, end, s, expired)
 			}
 			if !yield(block) {
@@ -214,7 +216,7 @@ func (m *matcher) update(old *matches, end uint32, s *survey, expired seqRanges)
 	block := noMatches(old.all.Number)
 	for id := old.all.Number * blockLen; id < end; id++ {
 		m.work.checked++
-		last := m.state.stats.At(id).LastSeq
+		last := m.state.perTopic.lastSeq(id)
 		if last == 0 { // the ID is free
 			continue
 		}

@@ -379,7 +379,7 @@ func runs(p *producer) string {
 		return ""
 	}
 	var b strings.Builder
-	for _, r := range append(slices.Clone(p.runs), p.newest) {
+	for _, r := range append(slices.Clone(p.spans), p.newest) {
 		fmt.Fprintf(&b, " [%d to %d %v %d", r.first, r.end()-1, r.kind, r.seq)
 		if r.kind == Stored {
 			fmt.Fprintf(&b, " x%d", r.detail)

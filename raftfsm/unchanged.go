@@ -30,15 +30,16 @@ const (
 	searchTopics = 4096
 	// recentMessages is how far a search goes back in the stream.
 	recentMessages = 1 << 16
-	// These say with how many tombstones of deletions a filter is compared. A batch can have far more names than filters
-	// with wildcards.
+	// These say with how many tombstones of deletions a filter is compared. A plain name gets fewer, because a batch can
+	// have far more names than filters with wildcards.
 	tombstonesPerWildcard, tombstonesPerName = 8192, 1024
 )
 
 // nearlyCurrent is the number of messages up to which it is faster to go back in the stream than to find a subtree.
 const nearlyCurrent = 128
 
-// changes finds the newest message that matches a filter. It holds no state of its own, so it isn't in snapshots.
+// changes finds the newest message that matches a filter. It can be rebuilt from the last seqs of the topics, so it
+// isn't in snapshots.
 type changes struct {
 	// recent has the topic IDs of the newest messages; see changes.at. An element is valid only if its seq
 	// is the last one of that topic. The others may differ between nodes.
@@ -52,7 +53,7 @@ type changes struct {
 
 func newChanges() *changes { return &changes{maxTopics: searchTopics, maxMessages: recentMessages} }
 
-// at returns the element of c.recent for a message.
+// at returns the element of c.recent for a message. The array is a ring, in which the seqs of a jump take no room.
 func (c *changes) at(seq uint64) *uint32 { return &c.recent[c.jumps.Count(0, seq)%recentMessages] }
 
 // note records the topic of a message.
@@ -61,8 +62,8 @@ func (c *changes) note(seq uint64, id uint32) { *c.at(seq) = id }
 // restore notes the last message of each topic of a restored state.
 func (c *changes) restore(s *state, jumps jump.List) {
 	c.jumps = jumps
-	for id := range s.stats.Len() {
-		if last := s.stats.At(id).LastSeq; last > 0 && jumps.Count(last, s.seq) < recentMessages {
+	for id := range s.perTopic.len() {
+		if last := s.perTopic.lastSeq(id); last > 0 && jumps.Count(last, s.seq) < recentMessages {
 			c.note(last, id)
 		}
 	}
@@ -74,6 +75,7 @@ func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
 		return Outcome{Kind: Changed}
 	}
 
+	// One change is enough to refuse. To accept, every search must have ruled out a change.
 	newest, decided := uint64(0), true
 	for _, filter := range u.Filters {
 		seq, ok := f.newestMatch(filter, u.Since)
@@ -105,6 +107,7 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 		forgotten = nil
 	}
 
+	// A plain name needs no search.
 	if !strings.Contains(filter, "*") {
 		if id, exists := s.view.Lookup(filter); exists && s.lastSeq(id) > since {
 			return s.lastSeq(id), true
@@ -161,7 +164,7 @@ func (f *FSM) firstDeletion(filter string, since uint64) (seq uint64, ok bool) {
 // expired.
 func (f *FSM) keepsLastMessage(name string, upTo uint64) bool {
 	id, exists := f.topics.View().Lookup(name)
-	if !exists || id >= f.state.stats.Len() {
+	if !exists || id >= f.state.perTopic.len() {
 		return false
 	}
 	last := f.lastKept(id)
@@ -178,8 +181,9 @@ type changeSearch struct {
 	lastKept     func(id uint32) uint64 // nil if expired messages count
 }
 
+// lastSeq returns the seq of a topic's last message that counts for the search, or 0.
 func (s *changeSearch) lastSeq(id uint32) uint64 {
-	if id >= s.state.stats.Len() {
+	if id >= s.state.perTopic.len() {
 		return 0
 	}
 	if s.lastKept != nil {

@@ -11,6 +11,8 @@ import (
 	"chorale/internal/message"
 )
 
+// This file enforces the quotas on stored bytes. The scope of a quota is what it limits: a tenant or a subtree.
+
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
 
@@ -23,7 +25,7 @@ const ExemptTenant access.ID = math.MaxUint64
 type Usage struct {
 	ID     uint64       `json:"id,omitzero"` // the index of the entry that set the quota
 	Scope  access.Scope `json:"scope,omitzero"`
-	Tenant access.ID    `json:"tenant,omitzero"` // that set the quota, as in OwnedRule
+	Tenant access.ID    `json:"tenant,omitzero"` // that set the quota, or 0 for an operator
 	Limit  uint64       `json:"limit,omitzero"`
 	Bytes  uint64       `json:"bytes,omitzero"` // of padded records
 	Added  uint64       `json:"added,omitzero"` // all bytes that were stored since the quota was set
@@ -49,14 +51,14 @@ func (all usages) list() (out []Usage) {
 	return out
 }
 
-// followPolicy updates the usages after a token has changed the access policy. One change adds at most one quota, so
+// updateUsages adds and removes usages after a tenant has changed the quotas. One change adds at most one quota, so
 // the entry's index can be its ID. The default quota has no usage, because it is only what new tenants begin with.
-func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
+func (f *FSM) updateUsages(index uint64, tenant *access.Token) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
 	next := usages{}
-	for _, l := range f.state.policy.Limits(access.Root) {
+	for _, l := range f.state.access.Limits(access.Root) {
 		if l.StoredBytes == 0 || l.Default {
 			continue
 		}
@@ -74,9 +76,9 @@ func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 	f.state.usages = next
 }
 
-// reserve adds an atomic batch of n messages to the quotas of its tenant and of its subtrees. If the atomic batch
-// exceeds any of them, reserve changes nothing and returns false. The caller must hold f.mu.
-func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
+// chargeQuotas adds an atomic batch of n messages to the quotas of its tenant and of its subtrees. If the atomic batch
+// exceeds any of them, chargeQuotas changes nothing and returns false. The caller must hold f.mu.
+func (f *FSM) chargeQuotas(records []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true
 	}
@@ -102,7 +104,7 @@ func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 // eachCharge calls charge for each message of an atomic batch and each quota that it counts toward. The audit log is
 // exempt, because raising a full quota needs an audit record.
 func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
-	tenant := f.state.policy.ByID(access.ID(b.Tenant))
+	tenant := f.state.access.ByID(access.ID(b.Tenant))
 	for range n {
 		r := first(records)
 		name := b.Topics[r.Topic()]
@@ -110,8 +112,8 @@ func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u 
 		if tenant != nil && tenant.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
 			charge(f.state.usages[access.Scope{Token: tenant.Name}], uint64(bytes))
 		}
-		if f.state.policy.HasSubtreeLimits() && string(name) != access.AuditTopic {
-			for l := range f.state.policy.SubtreeLimits(borrow(name)) {
+		if f.state.access.HasSubtreeLimits() && string(name) != access.AuditTopic {
+			for l := range f.state.access.SubtreeLimits(borrow(name)) {
 				if l.StoredBytes > 0 {
 					charge(f.state.usages[l.Scope], uint64(bytes))
 				}

@@ -6,7 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
 )
+
+// This file keeps a late request from undoing a newer change of a retention policy. A version stops a request that
+// another change has overtaken. A ChangeID stops a second attempt of a change that was already made.
 
 // ErrPolicyChanged is returned for a change of retention that a newer change has overtaken.
 var ErrPolicyChanged = errors.New("the policy may have changed since it was read")
@@ -44,6 +50,7 @@ func (list filterVersions) of(filter string) uint64 {
 	return 0
 }
 
+// with returns the list after an entry has changed some filters. It drops the oldest changes if there are too many.
 func (list filterVersions) with(filters []string, index uint64) filterVersions {
 	list = slices.Clone(list)
 	for _, filter := range filters {
@@ -69,4 +76,24 @@ func (f *FSM) notePolicies(index uint64, filters ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.state.versions = next
+}
+
+// ChangeID is the same in all attempts to make one change of a retention policy. With the zero ID, each attempt
+// counts as a new change.
+type ChangeID = message.ProducerID
+
+// once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer
+// change. It remembers the ID as a producer without messages, so the limits and shares of producers apply.
+func (f *FSM) once(id ChangeID, tenant access.ID, change func() error) error {
+	if _, made := f.state.producers.find(id); made {
+		return nil
+	}
+	if err := change(); err != nil || id == (ChangeID{}) {
+		return err
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.addProducer(id, tenant)
+	return nil
 }

@@ -243,8 +243,8 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 
 	old := p.subtrees[root]
 	next, loosens := old.with(l.Quota, remove)
-	// The widest administrator who has set the quota owns it. Takeover lets narrower ones only tighten it.
-	owner, err := by.Takeover(l.Subtree, old.Owner, loosens)
+	// The widest administrator who has set the quota owns it. Narrower ones can only tighten it.
+	owner, err := by.OwnerAfterChange(l.Subtree, old.Owner, loosens)
 	if err != nil {
 		return nil, err
 	}

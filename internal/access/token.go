@@ -193,10 +193,10 @@ func (t *Token) Authority(filter string) string {
 	return ""
 }
 
-// Takeover returns the owner that a limit on a filter has after the token has changed it. An owner is the Authority of
-// the widest administrator who has set the limit, and is "" for a new limit. Any administrator of the filter may
-// tighten the limit. Only an administrator of the owner may loosen or remove it.
-func (t *Token) Takeover(filter, owner string, loosens bool) (string, error) {
+// OwnerAfterChange returns the owner that a limit on a filter has after the token has changed it. An owner is the
+// Authority of the widest administrator who has set the limit, and is "" for a new limit. Any administrator of the
+// filter may tighten the limit. Only an administrator of the owner may loosen or remove it.
+func (t *Token) OwnerAfterChange(filter, owner string, loosens bool) (string, error) {
 	if err := t.CheckAdmin(filter); err != nil {
 		return "", err
 	}

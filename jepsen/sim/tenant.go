@@ -104,7 +104,7 @@ func (t *tenant) setUp(ctx context.Context, e *replica.Replica) error {
 		return err
 	}
 
-	p, _ := e.State().Policy()
+	p, _ := e.State().Access()
 	t.by = p.BySecret(t.secret).Credential()
 
 	bytes := t.c.plan.quotas[t.id-tenants]

@@ -56,6 +56,6 @@ type Client interface {
 
 // policy returns the cluster's current tokens and quotas.
 func (n *Node) policy() *access.Policy {
-	p, _ := n.Replica.State().Policy()
+	p, _ := n.Replica.State().Access()
 	return p
 }

@@ -28,7 +28,7 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
 	}
 
-	p, _ := r.fsm.Policy()
+	p, _ := r.fsm.Access()
 	switch t := p.ByID(by.ID); {
 	case !p.Accepts(*by):
 		return errRevoked
@@ -45,7 +45,7 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 func (r *Replica) withPublisher(by Publisher, batch []byte, found findings) ([]byte, error) {
 	var name string
 	if r.fsm.Settings().RecordPublisher == raftfsm.On {
-		p, _ := r.fsm.Policy()
+		p, _ := r.fsm.Access()
 		t := p.ByCredential(*by)
 		if t == nil {
 			return nil, errRevoked

@@ -221,7 +221,7 @@ func TestLeaderChecksExpiry(t *testing.T) {
 		if err := r.AsLeader().ChangeAccess(c.t.Context(), access.Change{Create: &token}); err != nil {
 			t.Fatal(err)
 		}
-		p, _ := r.State().Policy()
+		p, _ := r.State().Access()
 		by, result := new(p.ByCertificate("a").Credential()), make(chan error, 1)
 		done := func(_ []raftfsm.Outcome, err error) { result <- err }
 		for _, want := range []error{nil, ErrUnavailable} {

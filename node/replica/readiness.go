@@ -205,7 +205,7 @@ func (r *Replica) Revocations(saved *access.Revocations) *access.Revocations {
 	if r.CaughtUp() {
 		saved = nil
 	}
-	policy, _ := r.fsm.Policy()
+	policy, _ := r.fsm.Access()
 	return policy.Revocations().OrNewer(saved)
 }
 

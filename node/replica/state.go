@@ -41,8 +41,8 @@ type State interface {
 
 	// Producer also finds the ID of a change that was made.
 	Producer(message.ProducerID) (raftfsm.Producer, bool)
-	// Policy returns the tokens and quotas, and a channel that is closed when they change.
-	Policy() (*access.Policy, <-chan struct{})
+	// Access returns the tokens and quotas, and a channel that is closed when they change.
+	Access() (*access.Policy, <-chan struct{})
 	// Usage returns how much of each quota for stored bytes is used.
 	Usage() []raftfsm.Usage
 	// ReservedBytes and ReservedBytesOf return the size of the last messages of reserved topics.

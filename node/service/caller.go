@@ -220,7 +220,7 @@ func (s *core) recognizeSecret(ctx context.Context, r *rule, secret string) (*Ca
 }
 
 func (s *core) policy() *access.Policy {
-	p, _ := s.replica.State().Policy()
+	p, _ := s.replica.State().Access()
 	return p
 }
 

@@ -97,7 +97,7 @@ type watched struct {
 // awaitInvalid returns when the token or the certificate is no longer valid, or ctx ends.
 func (s *core) awaitInvalid(ctx context.Context, t *access.Token, fingerprint string) {
 	for {
-		p, changed := s.replica.State().Policy()
+		p, changed := s.replica.State().Access()
 		if ctx.Err() != nil || s.checkToken(p, t) != nil || s.isRevoked(fingerprint) {
 			return
 		}

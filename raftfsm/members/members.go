@@ -264,9 +264,9 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 			steps = append(steps, Change{Op: Remove, ID: other})
 		}
 	}
-	run, _ := l.Find(id)
+	survivor, _ := l.Find(id)
 	steps = append(steps, Change{
-		Op: Join, ID: id, Incarnation: directory, After: run.Run, Voter: true, HasData: true,
+		Op: Join, ID: id, Incarnation: directory, After: survivor.Run, Voter: true, HasData: true,
 	}, Change{Op: SetVoter, ID: id, Voter: true})
 
 	for _, c := range steps {

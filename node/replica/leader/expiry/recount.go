@@ -40,7 +40,7 @@ type recount struct {
 func (wk *worker) recountAll(ctx context.Context, w *work) {
 	previous := wk.recounts
 	wk.recounts = map[uint64]recount{}
-	policy, _ := wk.State.Policy()
+	policy, _ := wk.State.Access()
 	for _, u := range w.quotas {
 		filters := policy.StoredIn(u.Scope)
 		now := recount{at: time.Now(), deletions: deletionsIn(w.points, filters), end: w.end}

@@ -70,7 +70,7 @@ func (l *leader) must(command any) {
 func (l *leader) tenant(name string) access.Credential {
 	rights := access.Rights{Admin: []string{name + "/**"}}
 	l.must(access.Change{Create: &access.Token{Name: name, Hash: access.HashSecret(name), Rights: rights}})
-	p, _ := l.State.Policy()
+	p, _ := l.State.Access()
 	return p.BySecret(name).Credential()
 }
 
