@@ -189,6 +189,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Snapshots:   snapshots,
 		Transport:   transport,
 		Consumers:   groups.Consumers{},
+		DecodeWill:  mqtt.DecodeWill,
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,

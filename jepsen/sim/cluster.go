@@ -27,6 +27,7 @@ import (
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
 	"chorale/node/groups"
+	"chorale/node/mqtt"
 	"chorale/node/replica"
 	"chorale/node/replica/datadir"
 	"chorale/node/replica/joining"
@@ -438,6 +439,7 @@ func (m *machine) boot() (*process, error) {
 		Snapshots:    snapshots,
 		Transport:    transport{p.transport, m.c},
 		Consumers:    groups.Consumers{},
+		DecodeWill:   mqtt.DecodeWill,
 		Peers:        fetcher{p.peers, m.c},
 		Log:          logger,
 		Objects:      store,

@@ -11,10 +11,12 @@ import (
 
 	"chorale/api"
 	"chorale/internal/disk"
+	"chorale/internal/message"
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
 	"chorale/segments/objects"
@@ -228,6 +230,43 @@ func TestErasureReachesSessions(t *testing.T) {
 		elapse(time.Minute)
 		r.connect(lasting("reader", 1000)).expect("c/secret/d=later/1", "c/other=other/1")
 	})
+}
+
+// TestErasureWaitsForUnreadableSession checks that a session that the leader can't decode doesn't count as one without
+// a will. The erasure must say why it waits, and continue when the session has ended.
+func TestErasureWaitsForUnreadableSession(t *testing.T) {
+	const key = registers.MQTTSessions + "unreadable"
+	for name, value := range map[string]string{
+		"truncated":     `{"will":{"topic":"secret"`,
+		"wrong type":    `{"will":{"topic":"secret","since":"1"}}`,
+		"unknown field": `{"wills":[{"topic":"secret","since":1}]}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(r *rig) {
+				setSession := func(value string) {
+					write := message.Write{Key: key, Value: []byte(value)}
+					must.Get(service.Store.Do(r.ctx, r.root, &service.AtomicBatch{Writes: []message.Write{write}}))
+				}
+				rewritten := func() bool {
+					all, _ := r.State().Erasures()
+					return len(all.Queue) == 0
+				}
+
+				setSession(value)
+				r.Publish("x", "secret")
+				must.Get(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "secret", Erase: true}))
+				r.Until("the erasure ends or names the session", func() bool {
+					return rewritten() || strings.Contains(must.Get(r.AsLeader().Erasures(r.ctx)).Problem, key)
+				})
+				if rewritten() {
+					r.t.Fatal("the erasure has ignored the session")
+				}
+
+				setSession("")
+				r.Until("the files are rewritten", rewritten)
+			})
+		})
+	}
 }
 
 // withColdRetained runs a test for each fault of an object store that has two retained messages. The client "slow" has

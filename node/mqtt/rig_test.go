@@ -54,6 +54,7 @@ func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*ri
 func runAlone(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{Node: start(t), t: t, ctx: t.Context()}
+		r.DecodeWill = DecodeWill
 		r.service = service.New(service.Options{
 			Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 			Members: func() []*api.MemberStatus { return nil }, MQTTSessions: func() service.MQTTSessions { return r.broker },

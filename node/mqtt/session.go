@@ -72,6 +72,16 @@ func (w *will) post(now time.Time) service.Post {
 // erased reports whether there is a will, and an erasure covers it.
 func (b *Broker) erased(w *will) bool { return w != nil && b.backend.Erased(w.Topic, w.Since) }
 
+// DecodeWill returns the topic of the will in the value of a session's register, or "" if it has none. The will is
+// erased like a message with the returned seq. After an error, the caller must assume that there may be a will.
+func DecodeWill(value []byte) (topic string, seq uint64, err error) {
+	var s session
+	if err := registers.Decode(value, &s); err != nil || s.Will == nil {
+		return "", 0, err
+	}
+	return s.Will.Topic, s.Will.Since, nil
+}
+
 // encodedBytes returns at least the size of a topic or a filter in JSON, which escapes a few characters.
 func encodedBytes(s string) int {
 	return len(s) + strings.Count(s, `"`) + strings.Count(s, `\`) + 3*strings.Count(s, "\xE2")

@@ -82,7 +82,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.createState()
 	r.createDuties()
-	r.createErasure(env.Consumers)
+	r.createErasure(env.Consumers, env.DecodeWill)
 	return r, nil
 }
 
@@ -269,7 +269,7 @@ func (r *Replica) createDuties() {
 }
 
 // createErasure creates the node's part in erasures, and the leader's.
-func (r *Replica) createErasure(consumers erasure.Consumers) {
+func (r *Replica) createErasure(consumers erasure.Consumers, decodeWill erasure.WillDecoder) {
 	r.purger = &erasure.Purger{
 		State:    r.fsm.FSM,
 		History:  r.history,
@@ -284,15 +284,16 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 	r.purger.Load()
 
 	r.duties.Erasures = &erasure.Director{
-		Consumers: consumers,
-		State:     r.fsm.FSM,
-		History:   r.history,
-		Voters:    r.voters,
-		Limits:    r.limits,
-		Space:     r.space,
-		Propose:   r.raft.Propose,
-		Now:       r.clock.Time,
-		Log:       r.log,
+		Consumers:  consumers,
+		DecodeWill: decodeWill,
+		State:      r.fsm.FSM,
+		History:    r.history,
+		Voters:     r.voters,
+		Limits:     r.limits,
+		Space:      r.space,
+		Propose:    r.raft.Propose,
+		Now:        r.clock.Time,
+		Log:        r.log,
 
 		TopicsPerEntry: r.settings.TopicsPerEntry,
 	}

@@ -2,7 +2,7 @@ package erasure
 
 import (
 	"context"
-	"encoding/json"
+	"fmt"
 
 	"chorale/internal/wait"
 	"chorale/node/replica/registers"
@@ -12,28 +12,38 @@ import (
 // A will is a message that an MQTT client leaves in its session, to be published if its connection is lost. It is in a
 // register, so rewriting the data files doesn't remove it. An erasure of its topic must therefore wait for it.
 
-// awaitWills waits until no MQTT session has a will that is erased, or ctx ends. The leader's sweep of sessions drops
-// them, and needs no client for that.
-func (d *Director) awaitWills(ctx context.Context, erased raftfsm.Erased) {
+// WillDecoder finds the will in the value of a session's register. It returns the will's topic, or "" if there is none.
+// The will is erased like a message with the returned seq. Package mqtt implements it, because it owns that format.
+type WillDecoder func(session []byte) (topic string, seq uint64, err error)
+
+// awaitWills waits until no MQTT session has a will that is erased. The leader's sweep of sessions drops them, and
+// needs no client for that. It returns an error if ctx ends, or if a session can't be decoded and so may have one.
+func (d *Director) awaitWills(ctx context.Context, erased raftfsm.Erased) error {
 	for key := range d.State.Registers().Below(registers.MQTTSessions) {
-		r, changed := d.State.Registers().Get(key)
-		for hasErasedWill(r, erased) && wait.For(ctx, changed) {
-			r, changed = d.State.Registers().Get(key)
+		if err := d.awaitWill(ctx, key, erased); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
-// hasErasedWill decodes only a part of the session, which is safe because nothing is written back.
-//
-// A will is erased only if it is older than the erasure. Since is the next seq at the CONNECT. erased.Before is
-// the seq below which the topic is erased, or 0 if it isn't.
-func hasErasedWill(r raftfsm.Register, erased raftfsm.Erased) bool {
-	var session struct {
-		Will *struct {
-			Topic string `json:"topic"`
-			Since uint64 `json:"since"`
-		} `json:"will"`
+func (d *Director) awaitWill(ctx context.Context, key string, erased raftfsm.Erased) error {
+	for {
+		session, changed := d.State.Registers().Get(key)
+		if session.Version == 0 { // it has ended
+			return nil
+		}
+
+		name, seq, err := d.DecodeWill(session.Value)
+		if err != nil {
+			return fmt.Errorf("the leader can't read the session %s, which may have an erased will: %w", key, err)
+		}
+		if name == "" || seq >= erased.Before(name) {
+			return nil
+		}
+
+		if !wait.For(ctx, changed) {
+			return ctx.Err()
+		}
 	}
-	return json.Unmarshal(r.Value, &session) == nil && session.Will != nil &&
-		session.Will.Since < erased.Before(session.Will.Topic)
 }
