@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
@@ -27,28 +26,45 @@ func TestAccessAfterRestore(t *testing.T) {
 		b.Add(0, entries...)
 		return f.apply(EncodePublish(Clock{}, [][]byte{b.Encode(nil, message.ProducerID{})})).Outcomes[0][0].Kind == Stored
 	}
+
+	// Both nodes begin alike, so the second has cached counts that the restore must replace.
 	f, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)
 	for _, n := range []*fixture{f, restored} {
 		n.must(limit("b/**", 9))
 		stores(n, "a/1")
 		stores(n, "b/1")
 	}
+
+	// Only the first one gets the quota for a/** and the token.
 	f.must(limit("a/**", 2))
 	f.must(Encode(access.Change{
 		Create: &access.Token{Name: "t", Hash: access.HashSecret("s"), Rights: access.Rights{Publish: []string{"a"}}},
 	}))
+
 	_, changed := restored.fsm.Access()
 	if err := restored.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
 	}
 	<-changed
+
 	for i, n := range []*fixture{f, restored} {
 		if p, _ := n.fsm.Access(); p.BySecret("s") == nil || p.BySecret("s").CheckPublish("a") != nil {
 			t.Errorf("node %d lacks the token", i)
 		}
-		if got := fmt.Sprint(stores(n, "a/2", "a/3"), stores(n, "a/2", "a/2"), stores(n, "a"),
-			stores(n, "a/1")); got != "false true false true" {
-			t.Errorf("node %d stores %s", i, got)
+
+		for _, c := range []struct {
+			what   string
+			topics []string
+			stored bool
+		}{
+			{"two new topics with room for one", []string{"a/2", "a/3"}, false},
+			{"one new topic twice", []string{"a/2", "a/2"}, true},
+			{"the root of the full subtree", []string{"a"}, false},
+			{"an existing topic", []string{"a/1"}, true},
+		} {
+			if got := stores(n, c.topics...); got != c.stored {
+				t.Errorf("node %d, %s: stored is %v, want %v", i, c.what, got, c.stored)
+			}
 		}
 	}
 }

@@ -27,6 +27,7 @@ func BenchmarkApply(b *testing.B) {
 		}
 		entries[i] = EncodePublish(at(int64(i+1)), [][]byte{builder.Encode(nil, message.ProducerID{})})
 	}
+
 	f := newFixture(b, 64<<20)
 	index := uint64(1)
 	apply := func(data []byte) {
@@ -35,14 +36,17 @@ func BenchmarkApply(b *testing.B) {
 			b.Fatal(r.Err)
 		}
 	}
+
+	// Create the topics before the measurement.
 	for _, e := range entries {
 		apply(e)
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	for i := range b.N {
 		apply(entries[i%batches])
-		if i%512 == 511 {
+		if i%512 == 511 { // start again, to bound the memory
 			b.StopTimer()
 			f.restart(64 << 20)
 			index = 1
@@ -67,12 +71,14 @@ func BenchmarkSnapshot(b *testing.B) {
 			builder.Reset()
 		}
 	}
+
 	for i := range 100_000 {
 		builder.Add(1, message.Entry{Topic: "app/part-0/id-0"})
 		id := message.ProducerID{1, byte(i), byte(i >> 8), byte(i >> 16)}
 		f.must(EncodePublish(at(2), [][]byte{builder.Encode(nil, id)}))
 		builder.Reset()
 	}
+
 	var size int64
 	var persist time.Duration
 	for b.Loop() {
@@ -80,6 +86,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		b.StopTimer()
 		begin := time.Now()
 		var to countingSink
@@ -91,6 +98,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		s.Release()
 		b.StartTimer()
 	}
+
 	b.ReportMetric(float64(persist.Milliseconds())/float64(b.N), "ms/persist")
 	b.ReportMetric(float64(size)/(1<<20), "MiB")
 }

@@ -46,6 +46,8 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []modelStore) {
 	first := uint64(1)
 	for range rapid.IntRange(1, 3).Draw(t, "ranges") {
 		last := first + rapid.Uint64Range(0, 11).Draw(t, "length")
+
+		// Give each store an interval of the topics, and then draw the messages.
 		made := make([]modelStore, rapid.IntRange(1, 4).Draw(t, "stores"))
 		of := rapid.SliceOfN(rapid.IntRange(0, len(made)-1), len(dropTopics), len(dropTopics)).Draw(t, "store of")
 		slices.Sort(of)
@@ -58,11 +60,14 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []modelStore) {
 			s.seqs[name] = append(s.seqs[name], seq)
 			s.Messages++
 		}
+
+		// Describe each store that has messages. A segment takes the place of all of them.
 		segment := rapid.IntRange(0, 3).Draw(t, "a segment") == 0
 		for _, s := range made {
 			if s.seqs == nil {
 				continue
 			}
+
 			hash++
 			s.First = first
 			s.Last = last
@@ -79,6 +84,7 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []modelStore) {
 				s.seqs = map[string][]uint64{"a": {last}}
 				s.FirstTopic, s.LastTopic = "a", "a"
 			}
+
 			m.Files, stores = append(m.Files, s.FileMeta), append(stores, s)
 			if segment {
 				break
@@ -101,11 +107,13 @@ func TestDrops(t *testing.T) {
 				Seq:    rapid.Uint64Range(1, m.End()+1).Draw(t, "seq"),
 			})
 		}
+
+		// Propose mostly expired files, and now and then one that has messages left.
 		var d DropFiles
 		var inputs []segments.Hash
-		left := false
-		planned := false
-		staying := map[uint64]bool{}
+		left := false                // a proposed file has messages left
+		planned := false             // a proposed file is an input of the job
+		staying := map[uint64]bool{} // the first seqs of the ranges that keep a file
 		for _, s := range stores {
 			if rapid.IntRange(0, 9).Draw(t, "planned") == 0 {
 				inputs = append(inputs, s.Hash)
@@ -121,6 +129,7 @@ func TestDrops(t *testing.T) {
 		if len(d.Files) == 0 {
 			return
 		}
+
 		e, err := d.edit(m, retention.NewTrimPoints(list), inputs)
 		switch {
 		case errors.Is(err, ErrBadDrop) && (left || planned || empty):
@@ -128,6 +137,8 @@ func TestDrops(t *testing.T) {
 		case err != nil || planned || empty:
 			t.Fatalf("something is left %v, planned %v, a range would be without a file %v: %v", left, planned, empty, err)
 		}
+
+		// An accepted drop removes the files, and leaves the ranges as they are.
 		next, err := m.Apply(e)
 		if err != nil {
 			t.Fatal(err)

@@ -61,6 +61,8 @@ func TestJobIgnoresLaterDeletions(t *testing.T) {
 	f.publishNames(0, "early", "late", "stays")
 	f.publishNames(0, "stays", "late", "early")
 	f.build()
+
+	// A topic that is forgotten before the job starts is left out.
 	f.delete(Delete{Filter: "early", AsOf: 6})
 	f.must(Encode(Forget{Topics: []uint32{0}}))
 	f.startJob()
@@ -68,22 +70,23 @@ func TestJobIgnoresLaterDeletions(t *testing.T) {
 	if len(want) != 1 || want[0].Messages != 4 || want[0].FirstTopic != "late" {
 		t.Fatalf("got %+v, want one file without the topic early", want)
 	}
-	for i, step := range []func(){
-		func() { f.delete(Delete{Filter: "late", AsOf: 6}) },
-		func() { f.must(Encode(Forget{Topics: []uint32{1}})) },
-		func() { f.must(Encode(Settings{SegmentBytes: 1 << 20})); f.publishNames(0, "new/a", "new/b") },
-		func() {
-			snapshot, index := f.snapshot(), f.index
-			f.open()
-			f.index = index
-			if f.restore(snapshot) != nil {
-				t.Fatal("the snapshot is refused")
-			}
-		},
+
+	// Nothing after the start changes the job's file.
+	for _, step := range []struct {
+		name string
+		do   func()
+	}{
+		{"a deletion", func() { f.delete(Delete{Filter: "late", AsOf: 6}) }},
+		{"forgetting the topic", func() { f.must(Encode(Forget{Topics: []uint32{1}})) }},
+		{"reusing the IDs", func() {
+			f.must(Encode(Settings{SegmentBytes: 1 << 20}))
+			f.publishNames(0, "new/a", "new/b")
+		}},
+		{"a restart", f.restartFromSnapshot},
 	} {
-		step()
+		step.do()
 		if !slices.Equal(f.merge(), want) {
-			t.Errorf("after step %d, the job makes %+v instead of %+v", i, f.merge(), want)
+			t.Errorf("after %s, the job makes %+v instead of %+v", step.name, f.merge(), want)
 		}
 	}
 }
@@ -159,9 +162,12 @@ func TestBatchesOfErasures(t *testing.T) {
 			t.Errorf("%s: got %+v, want %d rewriting, and %d waiting until %d", what, e, rewriting, waiting, due)
 		}
 	}
+
 	erase()
 	erase()
 	check("the first batch is due at once", 0, 2, 0)
+
+	// A third erasure arrives while the first batch is being rewritten.
 	f.must(Encode(RecordBackup{Backup{Place: "old", Index: f.index}}))
 	f.must(Encode(BeginErasures{Time: 5}))
 	erase()
@@ -171,11 +177,15 @@ func TestBatchesOfErasures(t *testing.T) {
 	if r := f.apply(Encode(FinishErasures{Batch: 1, Time: 7})); !errors.Is(r.Err, ErrErasureStep) {
 		t.Errorf("done before the rewrite: got %v", r.Err)
 	}
+
+	// The second batch can begin as soon as that rewrite ends.
 	f.build()
 	f.must(Encode(EndRewrite{Batch: 1}))
 	f.must(Encode(RecordBackup{Backup{Place: "new", Index: f.index}}))
 	f.must(Encode(BeginErasures{Time: 8}))
 	check("it doesn't wait for the purge", 1, 0, 108)
+
+	// Only the old backup has messages of the first batch. Both have those of the second.
 	f.must(Encode(FinishErasures{Batch: 1, Time: 9}))
 	e := f.erasures()
 	if got := e.Keeping(e.Batches[0]); e.Batches[0].Done != 9 || e.Unfinished().Number != 2 ||

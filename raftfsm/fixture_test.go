@@ -120,6 +120,8 @@ func (f *fixture) snapshot() []byte {
 		f.tb.Fatal(err)
 	}
 	defer s.Release()
+	f.checkPerTopic()
+
 	var to sink
 	if err := s.Persist(&to); err != nil || !to.closed {
 		f.tb.Fatal(err, to.closed)
@@ -133,6 +135,50 @@ func (f *fixture) restore(b []byte) error {
 		f.index = f.fsm.View().Index
 	}
 	return err
+}
+
+// restartFromSnapshot replaces the state machine with one that has only its snapshot and its files.
+func (f *fixture) restartFromSnapshot() {
+	f.tb.Helper()
+	snapshot := f.snapshot()
+	f.open()
+	if err := f.restore(snapshot); err != nil {
+		f.tb.Fatal(err)
+	}
+}
+
+// checkPerTopic checks the invariants of perTopic. It also counts the usage of the topic limit anew: if that drifted,
+// a restored node would accept other topics than the rest. All tests run it whenever they take a snapshot.
+func (f *fixture) checkPerTopic() {
+	f.tb.Helper()
+	all, names := &f.fsm.state.perTopic, f.topics.View()
+
+	var usage topic.Usage
+	var lastSizes int64
+	partitions := map[string]bool{}
+	for id := range all.len() {
+		name := names.Name(id)
+		if name == "" {
+			if *all.stats.At(id) != (TopicStats{}) || all.recreatedAt(id) != 0 || all.lastSize(id) != 0 {
+				f.tb.Errorf("the free ID %d has values", id)
+			}
+			continue
+		}
+
+		if all.lastSeq(id) == 0 {
+			f.tb.Errorf("topic %s has no last seq", name)
+		}
+		lastSizes += int64(all.lastSize(id))
+		usage = usage.With(name, !partitions[topic.Partition(name)])
+		partitions[topic.Partition(name)] = true
+	}
+
+	if int64(all.count) != usage.Topics || names.Usage() != usage {
+		f.tb.Errorf("the state has %d topics and the topic table %+v, want %+v", all.count, names.Usage(), usage)
+	}
+	if all.lastSizesTotal != lastSizes {
+		f.tb.Errorf("the last sizes have a total of %d, want %d", all.lastSizesTotal, lastSizes)
+	}
 }
 
 // at returns a clock whose wall time and uptime are both now.

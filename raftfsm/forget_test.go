@@ -164,6 +164,8 @@ func TestFindTopicsBesideForget(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "brief/**", Age: 1}}}))
 	filters, _ := topic.ParseFilters("kept/**", "brief/**")
+
+	// Each topic has one message, so a last seq that isn't its first belongs to another topic.
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		for end := uint64(0); end < 2*rounds; {
@@ -182,6 +184,8 @@ func TestFindTopicsBesideForget(t *testing.T) {
 			}
 		}
 	})
+
+	// Each kept topic gets the ID that a brief one has just freed.
 	for i := range int64(rounds) {
 		f.publishNames(2*i*tick, fmt.Sprintf("brief/%d", i))
 		f.forgetAll((2*i + 1) * tick)

@@ -153,6 +153,7 @@ func (w *fieldWalk) checkType(t reflect.Type) {
 		return
 	}
 	w.seen[t] = true
+
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		w.checkType(t.Elem())
@@ -168,6 +169,7 @@ func (w *fieldWalk) checkType(t reflect.Type) {
 			if !f.IsExported() && !f.Anonymous {
 				continue
 			}
+
 			name := t.String() + "." + f.Name
 			w.fields = append(w.fields, name)
 			tag := pinnedTag.FindStringSubmatch(f.Tag.Get("json"))

@@ -114,6 +114,8 @@ func (m *model) batch(b modelBatch) []Outcome {
 		}
 		return out
 	}
+
+	// Find or add the producer, and make it the most recently active.
 	i := slices.IndexFunc(m.producers, func(p *modelProducer) bool { return p.id == b.producer })
 	var p *modelProducer
 	switch {
@@ -130,12 +132,15 @@ func (m *model) batch(b modelBatch) []Outcome {
 	}
 	p.seen = m.clock.Uptime
 	m.producers = append(m.producers, p)
+
+	// A used number with other content refuses the whole batch.
 	for j, ab := range b.atomicBatches {
 		if i := int(b.number) - 1 + j; i < len(p.atomicBatches) && !reflect.DeepEqual(ab, p.atomicBatches[i]) {
 			return slices.Repeat([]Outcome{{Kind: NumberReused, Seq: uint64(len(p.atomicBatches) + 1), Index: uint32(j)}},
 				len(b.atomicBatches))
 		}
 	}
+
 	var out []Outcome
 	for j, ab := range b.atomicBatches {
 		number := b.number + uint64(j)
@@ -297,6 +302,7 @@ func drawAtomicBatch(t *rapid.T, m *model) (ab modelAtomicBatch) {
 }
 
 func compareState(t *rapid.T, f *fixture, m *model) {
+	// The messages.
 	var got []modelMessage
 	volumes := make(map[string]TopicStats)
 	for i, r := range f.stream() {
@@ -313,6 +319,8 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 	if !slices.Equal(got, m.messages) {
 		t.Fatalf("stream is %v, want %v", got, m.messages)
 	}
+
+	// The topics and their stats.
 	var names []string
 	stats, _ := f.fsm.AllTopicStats()
 	for id := range stats.Len() {
@@ -326,6 +334,8 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 	if !slices.Equal(names, m.topics) || int(f.topics.Len()) != len(names) {
 		t.Fatalf("topics are %v, want %v", names, m.topics)
 	}
+
+	// The view and the producers.
 	v := f.fsm.View()
 	if v.LastSeq != uint64(len(m.messages)) || v.LastTime != m.clock.Time || v.Uptime != m.clock.Uptime ||
 		v.Producers != len(m.producers) || f.tip.Head() != v.LastSeq {

@@ -64,6 +64,7 @@ func TestShares(t *testing.T) {
 			f.open()
 			f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100}}))
 		}
+
 		type footprint struct{ producers, bytes int }
 		footprints := func() (out [tenants]footprint) {
 			for _, slot := range steady.fsm.state.producers.index {
@@ -72,7 +73,9 @@ func TestShares(t *testing.T) {
 			}
 			return out
 		}
+
 		for step := range int64(rapid.IntRange(1, 60).Draw(t, "steps")) {
+			// Draw an entry that opens a producer, or publishes with mixed outcomes.
 			tenant := access.ID(rapid.IntRange(0, tenants-1).Draw(t, "tenant"))
 			id := message.ProducerID{1, byte(tenant), byte(rapid.IntRange(0, 4).Draw(t, "producer"))}
 			p, _ := steady.fsm.Producer(id)
@@ -82,19 +85,19 @@ func TestShares(t *testing.T) {
 				batch := numbered(id, tenant, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "atomic batches")...)
 				entry = EncodePublish(at(step/3), [][]byte{batch})
 			}
+
 			if rapid.IntRange(0, 4).Draw(t, "restart") == 0 {
-				snapshot := restarted.snapshot()
-				restarted.open()
-				if restarted.restore(snapshot) != nil {
-					t.Fatal("the snapshot can't be restored")
-				}
+				restarted.restartFromSnapshot()
 			}
+
 			before := footprints()
 			for _, f := range both {
 				f.fsm.state.producers.maxProducers = maxProducers
 				f.fsm.state.producers.maxBytes = maxBytes
 				f.must(entry)
 			}
+
+			// The other tenants have kept their shares, and the table is within its limits.
 			var total footprint
 			for other, now := range footprints() {
 				was := before[other]
@@ -110,6 +113,7 @@ func TestShares(t *testing.T) {
 				t.Fatalf("the table holds %+v, and has counted %d bytes", total, counted)
 			}
 		}
+
 		if !bytes.Equal(steady.snapshot(), restarted.snapshot()) {
 			t.Fatal("the replicas differ")
 		}
@@ -142,23 +146,25 @@ func TestFencing(t *testing.T) {
 			t.Errorf("instance %d, number %d: got %v, want %v", instance, number, got, want)
 		}
 	}
+
+	// An instance can publish only after it is opened.
 	send(5, 1, ProducerUnknown)
 	if err := open(5); err != nil {
 		t.Fatal(err)
 	}
 	send(0, 1, Fenced) // a first request that arrives late
 	send(5, 1, Stored)
+
+	// A higher instance replaces it. Opening twice does no harm.
 	if err := errors.Join(open(5), open(7), open(7)); err != nil {
 		t.Fatal(err)
 	}
 	if err := open(5); !errors.Is(err, ErrFenced) {
 		t.Errorf("a delayed command: got %v, want %v", err, ErrFenced)
 	}
-	snapshot := f.snapshot()
-	f.open()
-	if f.restore(snapshot) != nil {
-		t.Fatal("the snapshot can't be restored")
-	}
+
+	// Only instance 7 can publish, also after a restart. It continues the numbers of instance 5.
+	f.restartFromSnapshot()
 	send(5, 1, Fenced)
 	send(5, 2, Fenced)
 	send(8, 2, Fenced)

@@ -41,6 +41,8 @@ func (m *registersModel) draw(rt *rapid.T) (batch []byte, want Outcome) {
 			want = Outcome{Kind: ConditionFailed, Seq: m.seq, Index: uint32(i), AtomicBatches: 1}
 		}
 	}
+
+	// The conditions of writes are checked first, so their failure takes precedence.
 	keys := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "ab", "a/b", "b"}), 1, 3, rapid.ID).Draw(rt, "keys")
 	var writes []message.Write
 	writeFailed := false
@@ -59,6 +61,7 @@ func (m *registersModel) draw(rt *rapid.T) (batch []byte, want Outcome) {
 		}
 		writes = append(writes, w)
 	}
+
 	if want.Kind == Stored {
 		m.apply(len(messages), writes)
 	}
@@ -94,11 +97,14 @@ func TestRegistersAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		f, behind := newFixture(rt, 1<<20), newFixture(rt, 1<<20)
 		m := registersModel{values: map[string]string{}, versions: map[string]uint64{}}
+
+		// follow makes a change, and compares what readers then see with the model.
 		follow := func(f *fixture, change func()) {
 			before := f.fsm.Registers()
 			was := registerValues(before)
 			_, changed := before.Get("a")
 			change()
+
 			now := f.fsm.Registers()
 			switch {
 			case !maps.Equal(registerValues(now), m.values) || now.Version() != m.version || f.fsm.End() != m.seq:
@@ -109,6 +115,7 @@ func TestRegistersAgainstModel(t *testing.T) {
 				rt.Fatal("an old value of Registers has changed")
 			}
 		}
+
 		rt.Repeat(map[string]func(*rapid.T){
 			"publish": func(rt *rapid.T) {
 				follow(f, func() {

@@ -87,12 +87,13 @@ func TestRetentionModel(t *testing.T) {
 			}
 			return ra
 		}
+
 		var retention Retention
 		now, oldest, point := int64(0), uint64(1), uint64(1) // the files begin at oldest
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			now += rapid.Int64Range(0, 50).Draw(rt, "time passes") * int64(time.Second)
 			switch rapid.IntRange(0, 6).Draw(rt, "what") {
-			default:
+			default: // publish
 				var batch message.Builder
 				for range rapid.IntRange(1, 8).Draw(rt, "messages") {
 					batch.Add(0, message.Entry{
@@ -100,10 +101,12 @@ func TestRetentionModel(t *testing.T) {
 					})
 				}
 				both(EncodePublish(at(now), [][]byte{batch.Encode(nil, message.ProducerID{})}))
-			case 1:
+
+			case 1: // build the segments
 				a.build()
 				b.build()
-			case 2:
+
+			case 2: // set a policy, which may be invalid
 				r := Retention{
 					Age:   rapid.Int64Range(-1, 200).Draw(rt, "age") * int64(time.Second),
 					Bytes: rapid.Int64Range(-1, 4000).Draw(rt, "bytes"),
@@ -113,7 +116,8 @@ func TestRetentionModel(t *testing.T) {
 				} else if err == nil {
 					retention = r
 				}
-			case 3:
+
+			case 3: // propose an expiry, which may go too far
 				m := a.history.Manifest()
 				older := a.fsm.Before(max(now, a.fsm.View().Uptime) - retention.Age)
 				keep := max(point, keptBy(retention, m.Ranges(), older))
@@ -124,6 +128,7 @@ func TestRetentionModel(t *testing.T) {
 					Uptime: now,
 					Oldest: rapid.OneOf(rapid.Just(keep), rapid.Uint64Range(0, a.fsm.View().LastSeq+2)).Draw(rt, "oldest"),
 				}
+
 				border := keptBy(Retention{Age: 1}, m.Ranges(), max(x.Oldest, 1)-1)
 				err := both(Encode(x)).Err
 				if want := (x.Oldest > point || border > oldest) && x.Oldest <= keep; (err == nil) != (want || x.Oldest == 0) {
@@ -133,7 +138,8 @@ func TestRetentionModel(t *testing.T) {
 				} else if err != nil && !errors.Is(err, ErrNotExpired) && !errors.Is(err, ErrDeletedAlready) {
 					rt.Fatal(err)
 				}
-			case 4:
+
+			case 4: // restore a snapshot
 				s := b.snapshot()
 				if rapid.Bool().Draw(rt, "the process ends") {
 					b.open()
@@ -142,6 +148,7 @@ func TestRetentionModel(t *testing.T) {
 					rt.Fatal(err)
 				}
 			}
+
 			if a.fsm.Oldest() != point || b.fsm.Oldest() != point {
 				rt.Fatalf("the trim points are %d and %d, want %d", a.fsm.Oldest(), b.fsm.Oldest(), point)
 			}
@@ -149,6 +156,7 @@ func TestRetentionModel(t *testing.T) {
 				rt.Fatalf("the oldest is %d, on the other replica %d, want %d", got, b.history.Oldest(), oldest)
 			}
 		}
+
 		whole(rt, a, oldest)
 		whole(rt, b, oldest)
 		a.build()

@@ -25,6 +25,8 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 	successor := f.token(operator, "successor", "a/**")
 	revoked := f.token(operator, "revoked", "**")
 	f.must(Encode(access.Change{Revoke: "revoked"}))
+
+	// Each case continues with the rules that the previous one has left.
 	for _, c := range []struct {
 		what string
 		by   access.Credential
@@ -49,12 +51,9 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 		if err := f.apply(Encode(SetRules{By: c.by, Rules: []retention.Rule{c.rule}})).Err; !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", c.what, err, c.want)
 		}
-		snapshot := f.snapshot()
-		f.open()
-		if err := f.restore(snapshot); err != nil {
-			t.Fatal(err)
-		}
+		f.restartFromSnapshot()
 	}
+
 	if rules := f.fsm.Subtrees().Rules; len(rules) != 0 {
 		t.Errorf("rules are left: %v", rules)
 	}

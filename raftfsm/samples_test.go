@@ -123,6 +123,8 @@ var sampleCommands = map[string]any{
 func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
+
+	// Few topics and many topics of a deletion have different encodings.
 	tombstone := retention.Tombstone{
 		Seq: 4, Filter: "d/**", First: 1, Last: 3, Merged: true, Time: 5, Erasure: 6, Tenant: 7, Awaited: true,
 	}
@@ -134,6 +136,7 @@ func sampleSections(t tester) map[string]any {
 	deletions := points.Deletions().With(tombstone, []retention.Block{one}).
 		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points).
 		With(retention.Tombstone{Seq: 5, Filter: "e", Awaited: true}, []retention.Block{many})
+
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,

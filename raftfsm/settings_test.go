@@ -12,6 +12,8 @@ func TestSettings(t *testing.T) {
 	if r := f.apply(Encode(Settings{PayloadLimit: 5})); !errors.Is(r.Err, ErrNoGenesis) {
 		t.Errorf("before the genesis: %v", r.Err)
 	}
+
+	// Two valid changes add up, and invalid ones change nothing.
 	f = newFixture(t, 500)
 	f.must(Encode(Settings{PayloadLimit: 5}))
 	f.must(Encode(Settings{SegmentBytes: 1 << 20}))
@@ -22,6 +24,7 @@ func TestSettings(t *testing.T) {
 			t.Errorf("%+v: %v", bad, r.Err)
 		}
 	}
+
 	again := newFixture(t, 0)
 	if err := again.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
@@ -31,6 +34,7 @@ func TestSettings(t *testing.T) {
 			t.Errorf("settings %+v, want %+v", got, want)
 		}
 	}
+
 	// The segment size in force decides where files end, after a restore too.
 	for _, e := range randomEntries(4, 4) {
 		f.must(e)

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -35,9 +36,10 @@ func randomEntries(seed uint64, n int) [][]byte {
 			name := []string{"p", "q", "r", ""}[rng.IntN(4)]
 			var b message.Builder
 			number := next[name]
-			if number > 3 && rng.IntN(5) == 0 {
+			if number > 3 && rng.IntN(5) == 0 { // use some numbers again
 				number -= uint64(rng.IntN(3))
 			}
+
 			for range 1 + rng.IntN(20) {
 				b.Add(number, message.Entry{
 					Topic: fmt.Sprintf("part%d/x%d/%d", rng.IntN(9), rng.IntN(3), rng.IntN(1+i)),
@@ -48,6 +50,7 @@ func randomEntries(seed uint64, n int) [][]byte {
 				}
 			}
 			next[name] = number
+
 			var id message.ProducerID
 			copy(id[:], name)
 			batches = append(batches, b.Encode(nil, id))
@@ -67,23 +70,20 @@ func TestReplicasAreIdentical(t *testing.T) {
 		f := newFixture(t, 5_000)
 		for i, e := range entries {
 			f.must(e)
-			for _, r := range restarts {
-				if r != i {
-					continue
-				}
-				s := f.snapshot()
-				f.open()
-				if err := f.restore(s); err != nil {
-					t.Fatal(err)
-				}
+			if slices.Contains(restarts, i) {
+				f.restartFromSnapshot()
 			}
 		}
+
+		// Build all files, without adding them to the manifest.
 		for more := true; more; {
 			var err error
 			if more, err = f.history.BuildOne(); err != nil {
 				t.Fatal(err)
 			}
 		}
+
+		// The first replica never restarts. The others must equal it.
 		got, files := f.snapshot(), contents(t, f.disk)
 		if want == nil {
 			want, wantFiles = got, files
@@ -130,6 +130,8 @@ func contents(t *testing.T, fsys disk.FS) map[string]string {
 func TestPersistBesideApply(t *testing.T) {
 	entries := randomEntries(2, 200)
 	f, twin := newFixture(t, 20_000), newFixture(t, 20_000)
+
+	// A reader runs all the time.
 	var done sync.WaitGroup
 	stop := make(chan struct{})
 	done.Go(func() {
@@ -149,6 +151,8 @@ func TestPersistBesideApply(t *testing.T) {
 			}
 		}
 	})
+
+	// The twin writes each snapshot at once. f writes it while later entries are applied.
 	for i, e := range entries {
 		f.must(e)
 		twin.must(e)
@@ -171,6 +175,7 @@ func TestPersistBesideApply(t *testing.T) {
 			}
 		})
 	}
+
 	if err := f.restore(f.snapshot()); err != nil {
 		t.Error(err)
 	}
@@ -223,6 +228,8 @@ func TestRestoreFindsDamage(t *testing.T) {
 	f.build()
 	f.must(randomEntries(5, 1)[0])
 	intact := f.snapshot()
+
+	// The node that gets the snapshot has a state of its own.
 	g := newFixture(t, 2_000)
 	g.must(randomEntries(4, 12)[0])
 	before := g.snapshot()
@@ -232,6 +239,7 @@ func TestRestoreFindsDamage(t *testing.T) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
+
 	for bit := 0; bit < 8*len(intact); bit += 1 + bit%13 {
 		damaged := bytes.Clone(intact)
 		damaged[bit/8] ^= 1 << (bit % 8)
@@ -242,6 +250,7 @@ func TestRestoreFindsDamage(t *testing.T) {
 	}
 	refused("longer", append(bytes.Clone(intact), 0))
 	refused("twice", append(bytes.Clone(intact), intact...))
+
 	if !bytes.Equal(g.snapshot(), before) || len(g.halted) > 0 {
 		t.Error("something was changed")
 	}
@@ -297,10 +306,14 @@ func TestSubscriptionsDuringRestore(t *testing.T) {
 			f.must(e)
 		}
 		f.build()
+
+		// Take a snapshot with a trim point.
 		files := f.history.Manifest().Files
 		f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "part1/**", Bytes: 1}}}))
 		f.must(Encode(Trim{Points: []RulePoint{{Rule: f.fsm.Subtrees().Rules[0].Rule, Seq: files[len(files)-1].First}}}))
 		snapshot := f.snapshot()
+
+		// Restore it on an empty node, until the disk stalls.
 		f.open()
 		if err := f.disk.Fault("on any * stall"); err != nil {
 			t.Fatal(err)
@@ -311,9 +324,11 @@ func TestSubscriptionsDuringRestore(t *testing.T) {
 		if len(restored) > 0 {
 			t.Fatal("the restore doesn't use the disk")
 		}
+
 		if trimmed, last := f.fsm.TrimPoints().Highest(), f.fsm.View().LastSeq; trimmed == 0 || trimmed > last+1 {
 			t.Errorf("the trim point is %d, and the stream ends at %d", trimmed, last)
 		}
+
 		f.disk.ClearFaults()
 		if err := <-restored; err != nil {
 			t.Error(err)
@@ -330,12 +345,13 @@ func TestSnapshotHoldsEveryView(t *testing.T) {
 		f.must(e)
 	}
 	f.build()
+
 	view := func() string {
-		plan, _ := f.fsm.Job()
+		job, _ := f.fsm.Job()
 		list, _ := f.fsm.Members()
 		kept := f.fsm.Subtrees()
 		return fmt.Sprintf("%+v %+v %+v %+v %+v %+v",
-			f.fsm.View(), plan.Job, plan.TrimPoints.List(), list, kept.Rules, kept.TrimPoints.List())
+			f.fsm.View(), job.Job, job.TrimPoints.List(), list, kept.Rules, kept.TrimPoints.List())
 	}
 	check := func(what string) {
 		t.Helper()
@@ -348,11 +364,14 @@ func TestSnapshotHoldsEveryView(t *testing.T) {
 			t.Errorf("%s: restored is\n%s\nand was\n%s", what, got, want)
 		}
 	}
+
 	check("messages")
 	for i, e := range everything(f) {
 		f.must(e)
 		check(fmt.Sprint("command ", i))
 	}
+
+	// A restore also wakes the tasks that wait for a change.
 	_, changed := f.fsm.Job()
 	if err := f.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
@@ -410,11 +429,14 @@ func FuzzDecodeEntry(f *testing.F) {
 	// An empty list means the same as none, and Encode leaves it out.
 	f.Add(append(Encode(segments.Job{})[:entryHeadBytes], `{"cuts":[]}`...))
 	meaning := cmp.Options{cmpopts.EquateEmpty(), cmp.Exporter(func(reflect.Type) bool { return true })}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := DecodeEntry(b)
 		if err != nil {
 			return
 		}
+
+		// Encoding and decoding it again must keep its meaning.
 		again := EncodePublish(e.Clock, e.Batches)
 		if e.Command != nil {
 			again = Encode(e.Command)
@@ -422,6 +444,8 @@ func FuzzDecodeEntry(f *testing.F) {
 		if same, err := DecodeEntry(again); err != nil || !cmp.Equal(same, e, meaning) {
 			t.Errorf("%x is decoded and encoded as %x: %v", b, again, err)
 		}
+
+		// Applying it must not panic.
 		g := newFixture(t, 1000)
 		g.fsm.Apply(&raft.Log{Index: 2, Data: b})
 	})

@@ -74,11 +74,12 @@ func TestSubtreesModel(t *testing.T) {
 			}
 			return ra
 		}
+
 		now := int64(0)
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			now += rapid.Int64Range(0, 50).Draw(rt, "time passes") * int64(time.Second)
 			switch rapid.IntRange(0, 6).Draw(rt, "what") {
-			default:
+			default: // publish
 				var batch message.Builder
 				for range rapid.IntRange(1, 8).Draw(rt, "messages") {
 					batch.Add(0, message.Entry{
@@ -86,10 +87,12 @@ func TestSubtreesModel(t *testing.T) {
 					})
 				}
 				both(EncodePublish(at(now), [][]byte{batch.Encode(nil, message.ProducerID{})}))
-			case 1:
+
+			case 1: // build the segments
 				a.build()
 				b.build()
-			case 2:
+
+			case 2: // set rules, which may be invalid
 				c, good := m.draw(rt)
 				err := both(Encode(c)).Err
 				if (err == nil) != good || err != nil && !errors.Is(err, retention.ErrBad) {
@@ -98,9 +101,11 @@ func TestSubtreesModel(t *testing.T) {
 				if good {
 					m.set(c.Rules)
 				}
-			case 3, 4:
+
+			case 3, 4: // propose trim points
 				m.rise(rt, a, now, both)
-			case 5:
+
+			case 5: // restore a snapshot
 				s := b.snapshot()
 				if rapid.Bool().Draw(rt, "the process ends") {
 					b.open()
@@ -109,12 +114,14 @@ func TestSubtreesModel(t *testing.T) {
 					rt.Fatal(err)
 				}
 			}
+
 			for _, name := range names {
 				if got, want := a.fsm.TrimPoints().Of(name), m.of(rt, name); got != want || b.fsm.TrimPoints().Of(name) != want {
 					rt.Fatalf("the floor of %s is %d and %d, want %d", name, got, b.fsm.TrimPoints().Of(name), want)
 				}
 			}
 		}
+
 		a.build()
 		b.build()
 		if !bytes.Equal(a.snapshot(), b.snapshot()) {

@@ -85,6 +85,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		var change Settings
 		d.ScanArgs(t, "topics", &change.TopicLimit)
 		return tr.answer(tr.apply(Encode(change)))
+
+	// Messages.
 	case "publish":
 		var now int64
 		d.MaybeScanArgs(t, "time", &now)
@@ -105,6 +107,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		b := EncodePublish(at(1), parseBatches(t, d.Input))
 		b[bit/8] ^= 1 << (bit % 8)
 		return tr.answer(tr.apply(b))
+
+	// Files and compaction jobs.
 	case "build":
 		tr.build()
 		return tr.files()
@@ -124,6 +128,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		var plan uint64
 		d.ScanArgs(t, "plan", &plan)
 		return tr.answer(tr.apply(Encode(CancelJob{plan})))
+
+	// Retention.
 	case "retain":
 		var r Retention
 		d.MaybeScanArgs(t, "age", &r.Age)
@@ -149,6 +155,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return tr.answer(tr.apply(Encode(c))) +
 			fmt.Sprintf("forgotten: %v\n", tr.fsm.TrimPoints().Deletions().ExpiredEnds().List())
+
+	// Members and versions.
 	case "member":
 		return tr.answer(tr.apply(Encode(memberChange(t, d)))) + tr.members()
 	case "features":
@@ -164,6 +172,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		var b []byte
 		fmt.Sscanf(d.CmdArgs[0].String(), "%x", &b)
 		return tr.answer(tr.apply(b))
+
+	// Snapshots.
 	case "snapshot":
 		return tr.keep(d)
 	case "restore":
@@ -326,24 +336,28 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		if b.Len() == 0 {
 			return "none\n"
 		}
+
 	case "producers":
 		p := tr.fsm.state.producers
-		for slot := p.active.oldest; slot != none; slot = p.slots.At(slot).links[0].newer {
+		for slot := p.active.oldest; slot != none; slot = p.slots.At(slot).links[amongAll].newer {
 			x := p.slots.At(slot)
 			fmt.Fprintf(&b, "%s: last %d, seen %d;%s\n",
-				strings.TrimRight(string(x.id[:]), "\x00"), x.last, x.seen/tick, runs(x))
+				strings.TrimRight(string(x.id[:]), "\x00"), x.last, x.seen/tick, spans(x))
 		}
 		if b.Len() == 0 {
 			return "none\n"
 		}
+
 	case "stream":
 		for _, r := range tr.stream() {
 			fmt.Fprintf(&b, "%d prev %d time %d %s %s\n", r.Seq(), r.Prev(), r.Time(), tr.topics.Name(r.Topic()), r.Payload())
 		}
+
 	case "pending":
 		for _, s := range tr.history.Pending() {
 			fmt.Fprintf(&b, "%d to %d, closed %v\n", s.First, s.Last, s.Sealed)
 		}
+
 	case "view":
 		v := tr.fsm.View()
 		fmt.Fprintf(&b, "index %d, seq %d, time %d, producers %d, tip %d to %d\n",
@@ -351,6 +365,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		if v.Features > 1 {
 			fmt.Fprintf(&b, "feature level %d\n", v.Features)
 		}
+
 	case "kept":
 		s := tr.fsm.Subtrees()
 		for _, r := range s.Rules {
@@ -359,6 +374,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		for _, f := range s.TrimPoints.List() {
 			fmt.Fprintf(&b, "%s: deleted before seq %d\n", f.Filter, f.Seq)
 		}
+
 	case "active":
 		p, _ := tr.fsm.Job()
 		if p.Index == 0 {
@@ -368,13 +384,14 @@ func (tr *transcript) show(t *testing.T, what string) string {
 		for _, f := range p.TrimPoints.List() {
 			fmt.Fprintf(&b, "drops messages before seq %d from %s\n", f.Seq, f.Filter)
 		}
+
 	default:
 		t.Fatalf("unknown command %q", what)
 	}
 	return b.String()
 }
 
-func runs(p *producer) string {
+func spans(p *producer) string {
 	if p.last == 0 {
 		return ""
 	}
@@ -465,7 +482,9 @@ func parseBatches(t *testing.T, input string) [][]byte {
 		b.Reset()
 		producer, number = message.ProducerID{}, 0
 	}
+
 	for _, line := range strings.Split(strings.TrimSpace(input), "\n") {
+		// A line such as "batch producer=p number=3" begins a new batch.
 		if rest, ok := strings.CutPrefix(line, "batch"); ok {
 			flush()
 			for _, arg := range strings.Fields(rest) {
@@ -481,6 +500,8 @@ func parseBatches(t *testing.T, input string) [][]byte {
 			}
 			continue
 		}
+
+		// Any other line is an atomic batch. A prefix such as "5 * " repeats it.
 		atomicBatch, times := line, 1
 		if head, rest, ok := strings.Cut(line, " * "); ok {
 			fmt.Sscanf(head, "%d", &times)
@@ -493,6 +514,7 @@ func parseBatches(t *testing.T, input string) [][]byte {
 			}
 		}
 	}
+
 	flush()
 	return batches
 }

@@ -77,6 +77,7 @@ func (p *plainStream) store(entries []message.Entry) Outcome {
 		if e.Unchanged.Since > uint64(len(p.topics)) {
 			return Outcome{Kind: Changed, Index: uint32(i)}
 		}
+
 		newest, decided := 0, true
 		for _, filter := range e.Unchanged.Filters {
 			seq, ok := p.find(filter, int(e.Unchanged.Since))
@@ -87,12 +88,15 @@ func (p *plainStream) store(entries []message.Entry) Outcome {
 		} else if !decided {
 			return Outcome{Kind: TooOld, Index: uint32(i)}
 		}
+
+		// Check the model itself, with a search that has no limits.
 		for i := int(e.Unchanged.Since); i < len(p.topics); i++ {
 			if counts := e.Unchanged.Since > 0 || !p.forgotten[i]; counts && naive.Match(e.Unchanged.Filters, p.topics[i]) {
 				panic("the model accepts a false condition")
 			}
 		}
 	}
+
 	first := len(p.topics) + 1
 	for _, e := range entries {
 		p.topics = append(p.topics, e.Topic)
@@ -131,6 +135,8 @@ func TestUnchangedLikeModel(t *testing.T) {
 		want.maxMessages = rapid.IntRange(0, 30).Draw(t, "max messages")
 		steady, other := newFixture(t, 1<<20), newFixture(t, 1<<20)
 		now, atomicBatches, answers := int64(0), [][]message.Entry{}, []Outcome{}
+
+		// send gives both replicas the atomic batch with a number, and checks their outcomes.
 		send := func(number int, answer Outcome) {
 			var b message.Builder
 			b.Add(uint64(number), atomicBatches[number-1]...)
@@ -148,6 +154,7 @@ func TestUnchangedLikeModel(t *testing.T) {
 			answers, seen[answer.Kind] = append(answers, answer), true
 			send(len(atomicBatches), answer)
 		}
+
 		for _, f := range []*fixture{steady, other} {
 			f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
 		}
@@ -191,6 +198,7 @@ func TestUnchangedLikeModel(t *testing.T) {
 			},
 		})
 	})
+
 	if !seen[Stored] || !seen[Changed] || !seen[TooOld] {
 		t.Errorf("the test has only reached %v", seen)
 	}
@@ -213,15 +221,19 @@ func TestUnchangedLimits(t *testing.T) {
 	f.fill("small/%d", searchTopics)
 	f.fill("large/%d", searchTopics+1)
 	const large = 2*searchTopics + 1 // the last seq of that subtree
+
+	// After these messages, the last one of large/** is the oldest that a search can reach.
 	for range recentMessages/searchTopics - 1 {
 		f.fill("busy/%d", searchTopics)
 	}
 	f.fill("busy/%d", searchTopics-1)
+
 	restored := newFixture(t, 0)
 	if err := restored.restore(f.snapshot()); err != nil {
 		t.Fatal(err)
 	}
 	restored.topics.Sort(t.Context())
+
 	for _, f := range []*fixture{f, restored} {
 		check := func(since uint64, filter string, want Outcome) {
 			t.Helper()
@@ -229,15 +241,20 @@ func TestUnchangedLimits(t *testing.T) {
 				t.Errorf("%s since %d: got %+v, want %+v", filter, since, got, want)
 			}
 		}
+
+		// These subtrees have few enough topics, so any seq can be decided.
 		check(searchTopics, "small/**", Outcome{})
 		check(0, "small/*", Outcome{Kind: Changed, Seq: searchTopics})
 		check(0, "large/7/**", Outcome{Kind: Changed, Seq: searchTopics + 8})
 		check(0, "large/none/**", Outcome{})
+
+		// These have too many, so only recent seqs can.
 		check(large, "large/**", Outcome{})
 		check(large-1, "large/**", Outcome{Kind: Changed, Seq: large})
 		check(large-2, "large/**", Outcome{Kind: TooOld})
 		check(large, "*/none", Outcome{})
 		check(large-1, "*/none", Outcome{Kind: TooOld}) // one topic more has changed
+
 		check(math.MaxUint64, "small/**", Outcome{Kind: Changed})
 	}
 }
@@ -335,6 +352,7 @@ func BenchmarkUnchanged(b *testing.B) {
 	f.fill(long+"b/%d", recentMessages)
 	f.topics.Sort(b.Context())
 	end := f.fsm.End()
+
 	for _, c := range []struct {
 		name, filter string
 		since        uint64

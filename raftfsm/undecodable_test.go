@@ -48,6 +48,8 @@ func TestUndecodableEntry(t *testing.T) {
 			t.Errorf("%q: CheckEntry accepts it", data)
 		}
 	}
+
+	// Each command with an unknown field.
 	publish := EncodePublish(sampleClock, sampleBatches())
 	entries := [][]byte{publish}
 	for _, c := range sampleCommands {
@@ -56,16 +58,20 @@ func TestUndecodableEntry(t *testing.T) {
 			stops(b, "upgrade this node")
 		}
 	}
+
+	// Each kind of entry with a wrong head or length.
 	for _, b := range entries {
 		if err := CheckEntry(b); err != nil {
 			t.Errorf("%q: %v", b, err)
 		}
-		stops(slices.Concat([]byte{byte(len(commands))}, b[1:]), "upgrade this node")
-		stops(slices.Concat(b[:1], []byte{entryVersion + 1}, b[2:]), "upgrade this node")
-		stops(slices.Concat(b[:2], []byte{1}, b[3:]), malformedAdvice)
+		stops(slices.Concat([]byte{byte(len(commands))}, b[1:]), "upgrade this node")     // unknown kind
+		stops(slices.Concat(b[:1], []byte{entryVersion + 1}, b[2:]), "upgrade this node") // newer version
+		stops(slices.Concat(b[:2], []byte{1}, b[3:]), malformedAdvice)                    // a reserved byte is set
 		stops(slices.Concat(b, []byte("{}")), malformedAdvice)
 		stops(b[:len(b)-1], malformedAdvice)
 	}
+
+	// An unknown name, a value of the wrong type, and a batch with a wrong checksum.
 	stops(Encode(members.Change{Op: 99, ID: "n1"}), malformedAdvice)
 	stops(bytes.Replace(Encode(CancelJob{Index: 1}), []byte(":1"), []byte(`:"1"`), 1), malformedAdvice)
 	stops(bytes.Replace(publish, []byte("one"), []byte("two"), 1), malformedAdvice)

@@ -17,6 +17,7 @@ import (
 // TestStuckTransfer checks that a node stops if a transfer of leadership makes it refuse everything for too long.
 func TestStuckTransfer(t *testing.T) {
 	refused := fmt.Errorf("%w: %w", failure.ErrUnavailable, raft.ErrLeadershipTransferInProgress)
+
 	for _, c := range []struct {
 		what  string
 		every time.Duration
@@ -40,6 +41,7 @@ func TestStuckTransfer(t *testing.T) {
 				k.checkTransfer(c.nth(i))
 				time.Sleep(c.every)
 			}
+
 			if stuck := errors.Is(why, ErrTransferStuck); stuck != c.stuck {
 				t.Errorf("%s: stuck %v: %v", c.what, stuck, why)
 			}
@@ -87,6 +89,7 @@ func TestNextEntry(t *testing.T) {
 		return proposal{batch: b.Encode(nil, message.ProducerID{})}
 	}
 	small, half := withMessages(1), proposal{batch: make([]byte, entryBytes/2)}
+
 	for _, c := range []struct {
 		what    string
 		pending int // messages
@@ -101,8 +104,10 @@ func TestNextEntry(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			k := newCommitter(nil, nil, nil)
-			k.put(withMessages(c.pending))
+			k.put(withMessages(c.pending)) // the pending entry
 			k.take()
+
+			// The committer asks for the next entry while the proposals arrive.
 			taken := make(chan int, 1)
 			go func() {
 				ps, _ := k.take()
@@ -115,6 +120,7 @@ func TestNextEntry(t *testing.T) {
 			if waits := len(taken) == 0; waits != c.waits {
 				t.Errorf("%s: waits for the pending entry: %v, want %v", c.what, waits, c.waits)
 			}
+
 			k.finish(nil)
 			if got := <-taken; got != c.want {
 				t.Errorf("%s: the entry has %d proposals, want %d", c.what, got, c.want)

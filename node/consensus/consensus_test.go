@@ -56,6 +56,8 @@ func TestRemovedDuringOutage(t *testing.T) {
 func TestQuietSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNodes(t, 1)[0]
+
+		// Idle, with too little to save.
 		for range 5 {
 			n.publish(1000)
 		}
@@ -63,6 +65,8 @@ func TestQuietSnapshot(t *testing.T) {
 		if n.snapshotCount() > 0 {
 			t.Errorf("got a snapshot of less than an eighth of %d bytes", testSnapshotBytes)
 		}
+
+		// Enough to save, but never idle for long.
 		for range 20 {
 			n.publish(1000)
 			time.Sleep(quietChecks * snapshotCheck / 2)
@@ -70,6 +74,8 @@ func TestQuietSnapshot(t *testing.T) {
 		if n.snapshotCount() > 0 {
 			t.Error("got a snapshot while messages came")
 		}
+
+		// Idle, with enough to save.
 		time.Sleep((quietChecks + 2) * snapshotCheck)
 		if n.snapshotCount() != 1 {
 			t.Errorf("%d snapshots of a quiet node, want 1", n.snapshotCount())
@@ -77,6 +83,8 @@ func TestQuietSnapshot(t *testing.T) {
 		if bytes := n.fsm.bytes.Load(); bytes > 0 {
 			t.Errorf("a start would replay %d bytes", bytes)
 		}
+
+		// Still idle, with nothing new.
 		time.Sleep(3 * quietChecks * snapshotCheck)
 		if n.snapshotCount() != 1 {
 			t.Errorf("got %d snapshots without new messages, want 1", n.snapshotCount())

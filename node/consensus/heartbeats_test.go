@@ -70,6 +70,8 @@ func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
 		raft.Configuration{Servers: servers}); err != nil {
 		t.Fatal(err)
 	}
+
+	// Start a follower that is slow to store its term.
 	network := &shortcutTransport{InmemTransport: inner}
 	stable := slowTerms{logs, make(chan uint64, 10)}
 	var follower *raft.Raft
@@ -79,16 +81,21 @@ func raceHeartbeats(t *testing.T, first uint64, delay time.Duration) {
 		t.Fatal(err)
 	}
 	defer func() { follower.Shutdown().Error() }()
+
 	answers := make(chan raft.RPCResponse, 2)
 	send := func(term uint64) {
 		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
 		go network.handle(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: header, Term: term}, RespChan: answers})
 	}
+
+	// Send a second heartbeat without waiting for the answer to the first.
 	send(first)
 	time.Sleep(delay + time.Millisecond)
 	send(3)
 	<-answers
 	<-answers
+
+	// The stored term must never go back.
 	terms := []uint64{<-stable.stored, <-stable.stored, <-stable.stored}
 	if !slices.IsSorted(terms) || follower.CurrentTerm() != 3 {
 		t.Errorf("stored the terms %v, and ended in term %d", terms, follower.CurrentTerm())

@@ -28,6 +28,7 @@ func walk(t *testing.T, steps string) string {
 	p := &snapshotGate{}
 	s := p.guard(raft.NewInmemSnapshotStore(), raft.NewInmemStore())
 	_, transport := raft.NewInmemTransport("")
+
 	var made raft.FSMSnapshot
 	sinks := map[byte]raft.SnapshotSink{}
 	var out []string
@@ -57,6 +58,7 @@ func walk(t *testing.T, steps string) string {
 		default:
 			t.Fatalf("unknown step %q", step)
 		}
+
 		switch {
 		case errors.Is(err, errSnapshotBusy):
 			out = append(out, step)
@@ -133,6 +135,7 @@ func TestSnapshotGate(t *testing.T) {
 func TestSnapshotUndoesNothing(t *testing.T) {
 	later := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "leader", Address: "leader"}}})
 	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("leader"), Addr: []byte("leader")}
+
 	for _, c := range []struct {
 		index, term uint64 // of the snapshot
 		installed   bool
@@ -151,12 +154,16 @@ func TestSnapshotUndoesNothing(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { follower.Shutdown().Error() }()
+
+			// The follower gets four entries, of which the third is a configuration.
 			entries := []*raft.Log{
 				{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration, Data: later},
 				{Index: 4, Term: 1},
 			}
 			err = leader.AppendEntries("follower", "follower",
 				&raft.AppendEntriesRequest{RPCHeader: header, Term: 1, Entries: entries}, new(raft.AppendEntriesResponse))
+
+			// The snapshot has an empty configuration, which shows whether it was installed.
 			q := raft.InstallSnapshotRequest{
 				RPCHeader: header, SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: c.index, LastLogTerm: c.term,
 				Configuration: raft.EncodeConfiguration(raft.Configuration{}),
@@ -166,6 +173,7 @@ func TestSnapshotUndoesNothing(t *testing.T) {
 				strings.NewReader(""))); err != nil || !a.Success {
 				t.Errorf("%+v: the leader got %+v and the error %v", c, a, err)
 			}
+
 			if got := follower.GetConfiguration().Configuration().Servers; fsm.restored != c.installed ||
 				(len(got) == 0) != c.installed {
 				t.Errorf("%+v: restored: %v; servers: %v", c, fsm.restored, got)

@@ -20,6 +20,8 @@ func TestUnreadAnswers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			voice, p := tcpPipeline(t, answer)
+
+			// Send entries until that fails. next returns the result of one attempt.
 			sent := make(chan error)
 			go func() {
 				for err := error(nil); err == nil; {
@@ -36,12 +38,16 @@ func TestUnreadAnswers(t *testing.T) {
 					return nil
 				}
 			}
+
+			// Read one answer, as Raft does, and no more.
 			<-p.Consumer()
 			for range maxUnread / 2 {
 				if err := next(); err != nil {
 					t.Fatal(err)
 				}
 			}
+
+			// After Close, sending must fail instead of hanging.
 			if err := voice.Close(); err != nil {
 				t.Error(err)
 			}

@@ -27,6 +27,7 @@ func TestEmptyRangesNeedNoFiles(t *testing.T) {
 	defer recovery.SetMinEmptyRange(recovery.SetMinEmptyRange(1))
 	const perFile, files = 10, 40
 	w := newWorld(t, 4<<10, 1)
+
 	for i := range files {
 		name := "busy"
 		if i == 5 || i == 20 {
@@ -40,10 +41,13 @@ func TestEmptyRangesNeedNoFiles(t *testing.T) {
 		}
 	}
 	w.restore(w.open()) // a restart empties the caches
+
 	for filter, want := range map[string]struct{ reads, lastAfter uint64 }{
 		"none/**": {1, perFile * files}, "rare/**": {5, 5 * perFile}, "rare/20": {3, 20 * perFile},
 	} {
 		f := w.parsed(filter)
+
+		// A subscription reaches the end in a few reads.
 		s := w.subscribe(f, 0)
 		for range want.reads {
 			must.OK(t, w.next(t.Context(), s, 1<<20))
@@ -52,6 +56,8 @@ func TestEmptyRangesNeedNoFiles(t *testing.T) {
 		if s.pos != perFile*files {
 			t.Errorf("%s: at seq %d after %d reads", filter, s.pos, want.reads)
 		}
+
+		// FindLast and Explain need no lost file either.
 		if after, _, err := w.source().FindLast(t.Context(), f, 1000, s.pos); err != nil || after != want.lastAfter {
 			t.Errorf("%s: the last messages start after %d, error %v; want %d", filter, after, err, want.lastAfter)
 		}

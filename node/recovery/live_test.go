@@ -36,6 +36,7 @@ func TestCursorsBesideWriter(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 20_000)
 	w.draft(20_000, rand.New(rand.NewPCG(1, 1)))
 	end := uint64(len(w.all))
+
 	ctx, stop := context.WithCancel(context.Background())
 	var builder, readers sync.WaitGroup
 	builder.Go(func() {
@@ -43,6 +44,8 @@ func TestCursorsBesideWriter(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
+	// Each reader compares all that it gets with the model.
 	lists := [][]string{{"**"}, {"p1/**"}, {"p2/q/t3"}, {"*/q/t1", "p0/**"}, {"p9/none"}, {"**"}}
 	for i, list := range lists {
 		readers.Go(func() {
@@ -51,6 +54,7 @@ func TestCursorsBesideWriter(t *testing.T) {
 				t.Error(err)
 				return
 			}
+
 			rng := rand.New(rand.NewPCG(2, uint64(i)))
 			s := w.subscribe(f, 0)
 			for s.pos < end {
@@ -69,6 +73,8 @@ func TestCursorsBesideWriter(t *testing.T) {
 			s.Close()
 		})
 	}
+
+	// Write the messages while the readers run.
 	w.replay(t, rand.New(rand.NewPCG(3, 3)))
 	readers.Wait()
 	stop()

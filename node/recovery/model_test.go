@@ -171,6 +171,8 @@ func (w *world) subscribe(f *topic.Filters, after uint64) *subscriber {
 // is wanted of (position before, position after].
 func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	b, p, err := s.Next(ctx, nil, limit)
+
+	// The cursor must advance, and stay within the limit.
 	if p.Scanned < s.pos || p.Scanned > uint64(len(w.all)) || p.Scanned != s.Position() {
 		w.t.Fatalf("scanned %d, cursor at %d, it was at %d of %d", p.Scanned, s.Position(), s.pos, len(w.all))
 	}
@@ -184,6 +186,8 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	if p.Count > 1 && len(b) > limit {
 		w.t.Fatalf("%d bytes in %d messages, the limit is %d", len(b), p.Count, limit)
 	}
+
+	// Each wanted message must be delivered, or the cursor must have reported its removal.
 	count := 0
 	s.told = append(s.told, s.NewTrimPoints()...)
 	w.noteLost(s)
@@ -193,7 +197,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 		}
 		if w.gone(w.risen, want) {
 			if !w.gone(s.told, want) {
-				w.t.Fatalf("behind %d: %d of %q has gone, and the trimPoints told are %v",
+				w.t.Fatalf("after %d: %d of %q has gone, and the trimPoints told are %v",
 					s.pos, want.Seq(), w.table.Name(want.Topic()), s.told)
 			}
 			if want.Seq() <= s.latest && s.lost[want.Topic()] < want.Seq() {
@@ -201,15 +205,18 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 			}
 			continue
 		}
+
 		r, rest, splitErr := message.Split(b)
 		if splitErr != nil || !bytes.Equal(r, want) {
-			w.t.Fatalf("behind %d: want seq %d of %q, have %v", s.pos, want.Seq(), w.table.Name(want.Topic()), r)
+			w.t.Fatalf("after %d: want seq %d of %q, have %v", s.pos, want.Seq(), w.table.Name(want.Topic()), r)
 		}
 		b = rest
 		count++
 	}
+
+	// Nothing else may be delivered.
 	if len(b) > 0 || count != p.Count {
-		w.t.Fatalf("behind %d: %d messages wanted, %d counted, %d bytes are over", s.pos, count, p.Count, len(b))
+		w.t.Fatalf("after %d: %d messages wanted, %d counted, %d bytes are over", s.pos, count, p.Count, len(b))
 	}
 	s.pos = p.Scanned
 	return err
@@ -288,6 +295,7 @@ func runModel(rt *rapid.T) {
 	ctx := context.Background()
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
+
 	rt.Repeat(map[string]func(*rapid.T){
 		"publish": func(rt *rapid.T) { w.publish(rapid.SliceOfN(names, 1, 60).Draw(rt, "entry"), payload) },
 		"build":   func(*rapid.T) { w.build() },
@@ -335,15 +343,15 @@ func runModel(rt *rapid.T) {
 			w.explain(someFilters.Draw(rt, "filters"), after)
 		},
 		"damage": func(rt *rapid.T) { w.damage(rt) },
-		"a floor rises": func(rt *rapid.T) {
+		"a trim point rises": func(rt *rapid.T) {
 			filter := rapid.SampledFrom([]string{
 				"a", "a/**", "a/1", "a/b1/**", "a/b2/c2", "x0/**", "x1/y/z0", "x1/y/**",
 			}).Draw(rt, "rule")
-			w.rise(filter, rapid.Uint64Range(1, w.history.End()+1).Draw(rt, "floor"))
+			w.rise(filter, rapid.Uint64Range(1, w.history.End()+1).Draw(rt, "trim point"))
 		},
 		"expire": func(*rapid.T) { w.expire() },
 		"repair": func(*rapid.T) { w.repair() },
-		"dismiss": func(*rapid.T) { // only so that few at a time are there
+		"dismiss": func(*rapid.T) { // keeps the number of subscribers small
 			if len(subscribers) > 4 {
 				i := pick()
 				subscribers[i].Close()
@@ -351,6 +359,7 @@ func runModel(rt *rapid.T) {
 			}
 		},
 	})
+
 	w.repair()
 	for _, s := range subscribers { // all catch up with the end
 		for s.pos < w.history.End() {

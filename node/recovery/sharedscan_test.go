@@ -54,6 +54,7 @@ func TestSlotsReadOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 50_000)
 		g.grow(messages, 60)
+
 		// cost returns the bytes that all slots examine, and when the last slot has finished.
 		cost := func(slots, spread int, pause func(slot, read int) time.Duration) (_ int64, took time.Duration) {
 			var examined atomic.Int64
@@ -82,6 +83,8 @@ func TestSlotsReadOnce(t *testing.T) {
 			readers.Wait()
 			return examined.Load(), took
 		}
+
+		// These say how long a slot pauses after a read.
 		fast := func(int, int) time.Duration { return 0 }
 		hangs := func(long, others time.Duration) func(int, int) time.Duration {
 			return func(slot, read int) time.Duration {
@@ -91,12 +94,14 @@ func TestSlotsReadOnce(t *testing.T) {
 				return others
 			}
 		}
+
+		// Together, the slots examine little more than a single reader does.
 		one, _ := cost(1, 0, fast)
 		for _, c := range []struct {
 			name   string
 			spread int
 			pause  func(slot, read int) time.Duration
-			most   float64
+			most   float64 // the highest allowed ratio to a single reader
 		}{
 			{"together", 0, fast, 1.1},
 			{"different positions", 300, fast, 1.1},
@@ -110,6 +115,8 @@ func TestSlotsReadOnce(t *testing.T) {
 				t.Errorf("%s: the slots examined %.2f times as much as one, in %v of virtual time", c.name, ratio, took)
 			}
 		}
+
+		// A slot that is always slow doesn't set the pace of the others.
 		_, took := cost(slots, 0, func(slot, _ int) time.Duration {
 			if slot == 0 {
 				return time.Second
@@ -208,14 +215,15 @@ func runSharedScan(rt *rapid.T) {
 			must.OK(rt, g.next(rt.Context(), s, limit))
 		}
 	}
+
 	for range 60 {
 		i := rapid.IntRange(0, len(all)-1).Draw(rt, "cursor")
 		switch rapid.IntRange(0, 15).Draw(rt, "action") {
-		case 8:
+		case 8: // publish
 			g.grow(20, rapid.IntRange(0, 1000).Draw(rt, "payload"))
-		case 9:
+		case 9: // expire
 			g.rise(rapid.SampledFrom([]string{"a/**", "a/b/7/**", "a/b/50/**"}).Draw(rt, "expired"), seq()+1)
-		case 10, 11:
+		case 10, 11: // replace a cursor
 			all[i].Close()
 			all[i] = open()
 		case 12:
@@ -224,6 +232,7 @@ func runSharedScan(rt *rapid.T) {
 			read(all[i], rapid.IntRange(1, 4000).Draw(rt, "limit"))
 		}
 	}
+
 	for _, s := range all { // each must finish although the others hang
 		for range 10 * len(g.all) {
 			read(s, 4000)
@@ -233,6 +242,7 @@ func runSharedScan(rt *rapid.T) {
 		}
 		s.Close()
 	}
+
 	if g.charged.Load() != 0 {
 		rt.Fatalf("%d bytes are still counted", g.charged.Load())
 	}

@@ -22,13 +22,18 @@ func TestInterruptedWindow(t *testing.T) {
 	w.publish(names, func() int { return payload })
 	w.build()
 	w.install()
+
 	c := recovery.NewCursor(w.source(), w.parsed("**"), 0)
 	defer c.Close()
+
+	// The interrupted call delivers nothing, but counts its work.
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, p, err := c.Next(ended, nil, 1); err != ended.Err() || p.Scanned > 0 || c.BytesExamined() < 8<<20 {
 		t.Fatalf("got to seq %d with %d bytes examined, error %v", p.Scanned, c.BytesExamined(), err)
 	}
+
+	// The next calls deliver everything, without repeating that work.
 	for seq := uint64(0); seq < messages; {
 		records, _, err := c.Next(t.Context(), nil, 1<<20)
 		must.OK(t, err)

@@ -12,10 +12,10 @@ import (
 
 // life is the history of a node ID in the model.
 type life struct {
-	owner     Incarnation // the folder that stands for the id, 0: none or not known
+	owner     Incarnation // the directory that stands for the id, 0: none or not known
 	member    bool        // somebody does
 	gone      bool        // somebody was removed, once
-	last      Incarnation // the folder that was removed last
+	last      Incarnation // the directory that was removed last
 	wantsVote bool        // of the member
 }
 
@@ -27,7 +27,8 @@ func (w world) apply(c Change) error {
 	if l == nil {
 		l = &life{}
 	}
-	nobodyEver := w[c.ID] == nil
+	unknownID := w[c.ID] == nil
+
 	switch c.Op {
 	case Join:
 		switch {
@@ -38,18 +39,19 @@ func (w world) apply(c Change) error {
 			return nil
 		case l.member:
 			return ErrOtherDirectory
-		case c.HasData && !nobodyEver, l.gone && l.last == c.Incarnation:
+		case c.HasData && !unknownID, l.gone && l.last == c.Incarnation:
 			return ErrRemoved
 		}
 		l.wantsVote = c.Voter
 		l.member = true
 		l.owner = c.Incarnation
+
 	case Remove, SetVoter:
-		if !l.member && !nobodyEver {
+		if !l.member && !unknownID {
 			return ErrRemoved
 		}
 		if c.Op == SetVoter {
-			l.member, l.wantsVote = l.member || nobodyEver, c.Voter
+			l.member, l.wantsVote = l.member || unknownID, c.Voter
 			break
 		}
 		l.last = l.owner
@@ -57,6 +59,7 @@ func (w world) apply(c Change) error {
 		l.member = false
 		l.owner = 0
 	}
+
 	w[c.ID] = l
 	return nil
 }
@@ -65,7 +68,7 @@ func (w world) String() string {
 	var lines []string
 	for id, l := range w {
 		if l.member {
-			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.owner, l.wantsVote))
+			lines = append(lines, fmt.Sprintf("%s directory %d voter %v", id, l.owner, l.wantsVote))
 		}
 	}
 	slices.Sort(lines)
@@ -77,7 +80,7 @@ func show(list List) string {
 	var lines []string
 	for _, m := range list {
 		if !m.Removed {
-			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", m.ID, m.Incarnation, m.Voter))
+			lines = append(lines, fmt.Sprintf("%s directory %d voter %v", m.ID, m.Incarnation, m.Voter))
 		}
 	}
 	return strings.Join(lines, "\n")
@@ -89,7 +92,8 @@ func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var list List
 		w := world{}
-		removed := map[string]bool{} // id and folder
+		removed := map[string]bool{} // id and directory
+
 		for index := uint64(1); index < 60; index++ {
 			c := Change{
 				Op: Op(rapid.IntRange(1, 3).Draw(t, "op")), ID: rapid.SampledFrom([]string{"a", "b", "b.c", "d-1"}).Draw(t, "id"),
@@ -97,11 +101,13 @@ func TestModel(t *testing.T) {
 			}
 			switch c.Op {
 			case Join:
-				c.Incarnation = Incarnation(rapid.IntRange(1, 4).Draw(t, "folder"))
+				c.Incarnation = Incarnation(rapid.IntRange(1, 4).Draw(t, "directory"))
 				c.HasData = rapid.Bool().Draw(t, "data")
 			case Remove:
 				c.Voter = false
 			}
+
+			// The list must answer like the model, and never change in place.
 			before := slices.Clone(list)
 			was, _ := list.Find(c.ID)
 			next, err := list.Apply(index, c)
@@ -111,19 +117,21 @@ func TestModel(t *testing.T) {
 			if !slices.Equal(list, before) || err != nil && !slices.Equal(next, before) {
 				t.Fatal("a list was changed in place, or by what was refused")
 			}
+
 			list = next
 			if got, want := show(list), w.String(); got != want {
 				t.Fatalf("%+v makes\n%s\nthe model has\n%s", c, got, want)
 			}
+
 			is, _ := list.Find(c.ID)
 			if c.Op == Remove && err == nil && was.Incarnation != 0 {
 				removed[fmt.Sprint(c.ID, was.Incarnation)] = true
 			}
-			// A folder is remembered as removed until another one has joined; whoever held it
-			// then is refused because it is another folder.
+			// A directory is remembered as removed until another one has joined; whoever held it
+			// then is refused because it is another directory.
 			if c.Op == Join && err == nil && c.HasData && removed[fmt.Sprint(c.ID, c.Incarnation)] &&
 				is.Incarnation == c.Incarnation && was.Incarnation != c.Incarnation {
-				t.Fatalf("%s came back with a folder that was removed", c.ID)
+				t.Fatalf("%s came back with a directory that was removed", c.ID)
 			}
 		}
 	})
@@ -142,12 +150,16 @@ func TestLimits(t *testing.T) {
 		}
 	}
 	id := func(i int) string { return fmt.Sprintf("n%04d", i) }
+
+	// Fill the cluster.
 	for i := range MaxLive {
 		must(Change{Op: Join, ID: id(i), Incarnation: 1})
 	}
 	if _, err := list.Apply(999, Change{Op: Join, ID: "x", Incarnation: 1}); !errors.Is(err, ErrFull) {
 		t.Errorf("one too many: %v", err)
 	}
+
+	// Replace members until ten records too many have been made.
 	for i := MaxLive; i < MaxRecords+10; i++ {
 		must(Change{Op: Remove, ID: id(i - MaxLive)})
 		must(Change{Op: Join, ID: id(i), Incarnation: 1})
@@ -155,6 +167,8 @@ func TestLimits(t *testing.T) {
 	if len(list) != MaxRecords {
 		t.Errorf("%d records", len(list))
 	}
+
+	// The ten that were removed first are forgotten.
 	for i := range 11 {
 		if _, known := list.Find(id(i)); known != (i >= 10) {
 			t.Errorf("%s is remembered: %v", id(i), known)
@@ -190,6 +204,8 @@ func TestAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
+	// The non-voter r survives. The node c is only in Raft's configuration.
 	alone, err := l.Alone(9, "r", 3, []string{"a", "b", "c", "r"})
 	if err != nil {
 		t.Fatal(err)
@@ -204,13 +220,17 @@ func TestAlone(t *testing.T) {
 	if !slices.Equal(alone, want) {
 		t.Errorf("%v, want %v", alone, want)
 	}
+
+	// Repeating it changes nothing.
 	if again, err := alone.Alone(10, "r", 3, []string{"r"}); err != nil || !slices.Equal(again, want) {
 		t.Errorf("once more: %v, %v", again, err)
 	}
+
+	// These nodes can't be the survivor.
 	if _, err := l.Alone(9, "x", 4, nil); !errors.Is(err, ErrRemoved) {
 		t.Errorf("who was removed: %v", err)
 	}
 	if _, err := l.Alone(9, "b", 5, nil); !errors.Is(err, ErrOtherDirectory) {
-		t.Errorf("another folder: %v", err)
+		t.Errorf("another directory: %v", err)
 	}
 }

@@ -22,12 +22,15 @@ func TestCopies(t *testing.T) {
 		}
 		copies := []copied{{Directory{Incarnation: 7}, 0}}
 		member, next := 0, Run(1)
+
 		for index := uint64(2); index < 40; index++ {
 			i := rapid.IntRange(0, len(copies)-1).Draw(t, "copy")
 			if rapid.IntRange(0, 3).Draw(t, "copied") == 0 {
 				copies = append(copies, copied{copies[i].Directory, len(copies)})
 				continue
 			}
+
+			// Start a node from this copy. It may stop before it registers, or find that it is outdated.
 			c := &copies[i]
 			c.Directory = c.Started(next)
 			next++
@@ -38,6 +41,8 @@ func TestCopies(t *testing.T) {
 			if c.Superseded(m) {
 				continue
 			}
+
+			// Register the run. The answer may get lost.
 			after, err := list.Apply(index, Change{Op: Join, ID: "a", Incarnation: 7, Run: c.Run(), After: m.Run, HasData: true})
 			if err != nil {
 				t.Fatal(err)
@@ -50,6 +55,8 @@ func TestCopies(t *testing.T) {
 			if rapid.Bool().Draw(t, "answered") {
 				c.Directory = c.Register(index)
 			}
+
+			// Now all other copies are outdated.
 			m, _ = list.Find("a")
 			for j := range copies {
 				if got := copies[j].Superseded(m); got != (j != member) {

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -22,6 +23,7 @@ func TestConfigurationNotStored(t *testing.T) {
 	}
 	damaged := received(2, raft.LogCommand)
 	damaged.Data = []byte("x")
+
 	for name, c := range map[string]struct {
 		entry   *raft.Log
 		restart bool
@@ -38,9 +40,8 @@ func TestConfigurationNotStored(t *testing.T) {
 		log := []*raft.Log{
 			{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1, Type: raft.LogConfiguration}, {Index: 4, Term: 1},
 		}
-		if err := s.StoreLogs(log); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, s.StoreLogs(log))
+
 		inner.write = &fs.PathError{Op: "write", Err: syscall.ENOSPC}
 		if err := s.StoreLog(c.entry); err == nil || errors.Is(s.Err(), ErrStartAgain) != c.restart {
 			t.Errorf("%s: got %v and the failure %v; want a restart: %v", name, err, s.Err(), c.restart)

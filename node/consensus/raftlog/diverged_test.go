@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/jepsen/sim/power"
 	"chorale/node/consensus/raftlog/wal"
 
@@ -50,9 +51,7 @@ func newFollower(t *testing.T, log raft.LogStore, stable raft.StableStore, snaps
 	leader.Connect("follower", own)
 	fsm := &recorder{}
 	r, err := raft.NewRaft(c, fsm, log, stable, snaps, own)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	return &follower{t, r, fsm, log, leader}
 }
 
@@ -164,9 +163,7 @@ func TestLogEndsWithSnapshot(t *testing.T) {
 		f.stop()
 
 		s = wrap(t, nopCloser{inner})
-		if err := s.Reconcile(s.Snapshots(snaps)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, s.Reconcile(s.Snapshots(snaps)))
 		f = newFollower(t, s, s, s.Snapshots(snaps))
 		defer f.stop()
 		if !f.append(2, 2, 11, 13, 12) {
@@ -184,9 +181,7 @@ func TestOlderSnapshotIsRefused(t *testing.T) {
 		defer f.stop()
 		f.append(1, 0, 1, 20, 20)
 		synctest.Wait()
-		if err := f.raft.Snapshot().Error(); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, f.raft.Snapshot().Error())
 		if f.append(1, 1, 11, 12, 20) {
 			t.Errorf("entries after 10 were accepted; the log holds%s", f.entries())
 		}
@@ -213,12 +208,12 @@ func TestRepeatedSnapshotKeepsTheLog(t *testing.T) {
 					s := wrap(t, nopCloser{newLog()})
 					f := newFollower(t, s, s, s.Snapshots(raft.NewInmemSnapshotStore()))
 					defer f.stop()
+
+					// The follower has a snapshot up to entry 10, and then the entries 11 to 16.
 					if own {
 						f.append(1, 0, 1, 10, 10)
 						synctest.Wait()
-						if err := f.raft.Snapshot().Error(); err != nil {
-							t.Fatal(err)
-						}
+						must.OK(t, f.raft.Snapshot().Error())
 					} else if !f.install(1, 10) {
 						t.Fatal("the first snapshot was not installed")
 					}
@@ -226,6 +221,8 @@ func TestRepeatedSnapshotKeepsTheLog(t *testing.T) {
 						t.Fatalf("entries after the snapshot were refused; the log holds%s", f.entries())
 					}
 					synctest.Wait()
+
+					// The second snapshot ends at or before entry 16. The leader continues after 16.
 					if !f.install(1, again) {
 						t.Fatal("the second snapshot was not installed")
 					}
@@ -233,6 +230,7 @@ func TestRepeatedSnapshotKeepsTheLog(t *testing.T) {
 						t.Fatalf("entries after 16 were refused; the log holds%s", f.entries())
 					}
 					synctest.Wait()
+
 					if last := f.raft.AppliedIndex(); last != 18 {
 						t.Errorf("applied to %d, want 18; the log holds%s", last, f.entries())
 					}
@@ -295,9 +293,7 @@ func newLog() *memory {
 func wrap(t *testing.T, inner Inner) *Store {
 	t.Helper()
 	s, err := Wrap(inner, "test.db")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	return s
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -80,6 +81,8 @@ func TestFirstFailureIsFinal(t *testing.T) {
 	if !errors.Is(first, errDisk) || !errors.Is(first, errFailed) || !strings.Contains(first.Error(), "test.db: store") {
 		t.Fatalf("the first failure is %q", first)
 	}
+
+	// The disk works again, but the store must not use it.
 	inner.write = nil
 	calls := inner.calls
 	var l raft.Log
@@ -188,13 +191,10 @@ func TestRaftEndsWithoutPanic(t *testing.T) {
 		defer trans.Close()
 		snaps := s.Snapshots(raft.NewInmemSnapshotStore())
 		servers := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}
-		if err := raft.BootstrapCluster(c, s, s, snaps, trans, servers); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, raft.BootstrapCluster(c, s, s, snaps, trans, servers))
 		r, err := raft.NewRaft(c, &recorder{}, s, s, snaps, trans)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+
 		inner.write = errDisk // the first election saves the term
 		if err := s.Run(t.Context()); !errors.Is(err, errDisk) || !strings.Contains(err.Error(), "test.db: set") {
 			t.Errorf("Run returned %v", err)
@@ -202,6 +202,7 @@ func TestRaftEndsWithoutPanic(t *testing.T) {
 		if err := r.Shutdown().Error(); err != nil {
 			t.Error(err)
 		}
+
 		// The same applies after Run has returned.
 		returned, ended := false, make(chan struct{})
 		go func() {
@@ -235,9 +236,7 @@ func (s failingSink) Close() error { return errDisk }
 func TestFailedSnapshotIsFinal(t *testing.T) {
 	s := wrap(t, newFaulty())
 	sink, err := s.Snapshots(failingSnapshots{raft.NewInmemSnapshotStore()}).Create(1, 10, 1, raft.Configuration{}, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	if err := sink.Close(); !errors.Is(err, errDisk) || !errors.Is(err, errFailed) {
 		t.Errorf("Close returned %v", err)
 	}
@@ -279,11 +278,15 @@ func TestFullDisk(t *testing.T) {
 		defer cancel()
 		go s.Run(ctx)
 		synctest.Wait()
+
+		// An entry is refused, and the store keeps running.
 		inner.full.Store(true)
 		if err := s.StoreLog(&raft.Log{Index: 1, Term: 1}); !disk.IsShortage(err) || s.Err() != nil ||
 			!disk.IsShortage(s.Shortage()) {
 			t.Fatalf("StoreLog returned %v; failure %v, shortage %v", err, s.Err(), s.Shortage())
 		}
+
+		// A vote waits.
 		voted := make(chan error)
 		go func() { voted <- s.SetUint64([]byte("term"), 2) }()
 		time.Sleep(time.Hour)
@@ -292,6 +295,8 @@ func TestFullDisk(t *testing.T) {
 			t.Fatalf("SetUint64 returned %v on a full disk", err)
 		default:
 		}
+
+		// With space, both succeed.
 		inner.full.Store(false)
 		if err := <-voted; err != nil {
 			t.Error(err)
@@ -308,13 +313,9 @@ func TestFullDiskInAConflict(t *testing.T) {
 	inner := newFaulty()
 	s := wrap(t, inner)
 	for i := range uint64(3) {
-		if err := s.StoreLog(&raft.Log{Index: i + 1, Term: 1}); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, s.StoreLog(&raft.Log{Index: i + 1, Term: 1}))
 	}
-	if err := s.DeleteRange(2, 3); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, s.DeleteRange(2, 3))
 	inner.write = errFull
 	if err := s.StoreLog(&raft.Log{Index: 2, Term: 2}); !disk.IsShortage(err) || s.Err() != nil {
 		t.Errorf("StoreLog returned %v; failure %v", err, s.Err())

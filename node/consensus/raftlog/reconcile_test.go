@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"github.com/cockroachdb/datadriven"
 	"github.com/hashicorp/raft"
 )
@@ -22,6 +24,7 @@ func TestReconcile(t *testing.T) {
 	datadriven.Walk(t, "testdata/reconcile", func(t *testing.T, path string) {
 		var inner *memory
 		var list []*raft.SnapshotMeta
+
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			switch d.Cmd {
 			case "log":
@@ -32,17 +35,17 @@ func TestReconcile(t *testing.T) {
 					fmt.Sscanf(d.CmdArgs[i].String(), "%d-%d", &first, &last)
 					fmt.Sscanf(d.CmdArgs[i+1].String(), "%d", &term)
 					for j := first; j <= last; j++ {
-						if err := inner.StoreLog(&raft.Log{Index: j, Term: term}); err != nil {
-							t.Fatal(err)
-						}
+						must.OK(t, inner.StoreLog(&raft.Log{Index: j, Term: term}))
 					}
 				}
+
 			case "lost":
 				inner = newLog()
 			case "term":
 				var term uint64
 				fmt.Sscan(d.CmdArgs[0].String(), &term)
 				setTerm(t, inner, term)
+
 			case "snapshots":
 				for _, a := range d.CmdArgs {
 					var m raft.SnapshotMeta
@@ -52,9 +55,8 @@ func TestReconcile(t *testing.T) {
 			case "known":
 				var p position
 				fmt.Sscanf(d.CmdArgs[0].String(), "%d/%d", &p.index, &p.term)
-				if err := wrap(t, nopCloser{inner}).setNewest(p); err != nil {
-					t.Fatal(err)
-				}
+				must.OK(t, wrap(t, nopCloser{inner}).setNewest(p))
+
 			case "start":
 				return start(t, inner, list)
 			default:
@@ -66,9 +68,7 @@ func TestReconcile(t *testing.T) {
 }
 
 func setTerm(t *testing.T, inner *memory, term uint64) {
-	if err := inner.SetUint64(termKey, term); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, inner.SetUint64(termKey, term))
 }
 
 func start(t *testing.T, inner *memory, list []*raft.SnapshotMeta) string {
@@ -107,9 +107,7 @@ func (l listed) List() ([]*raft.SnapshotMeta, error) { return l.list, nil }
 // TestStoreRefusesGap stores an entry that doesn't follow the last one.
 func TestStoreRefusesGap(t *testing.T) {
 	s := wrap(t, newFaulty())
-	if err := s.StoreLogs([]*raft.Log{{Index: 1}, {Index: 2}}); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, s.StoreLogs([]*raft.Log{{Index: 1}, {Index: 2}}))
 	if err := s.StoreLog(&raft.Log{Index: 4}); !errors.Is(err, errDiscontinuous) || !errors.Is(err, errFailed) {
 		t.Errorf("entry 4 after entry 2: %v", err)
 	}
@@ -119,9 +117,7 @@ func TestStoreRefusesGap(t *testing.T) {
 func TestStoreReplacesTail(t *testing.T) {
 	s := wrap(t, newFaulty())
 	s.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1}})
-	if err := s.StoreLog(&raft.Log{Index: 2, Term: 2}); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, s.StoreLog(&raft.Log{Index: 2, Term: 2}))
 	if _, last, _ := s.bounds(); last != 2 {
 		t.Errorf("the log ends at %d, want 2", last)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/jepsen/chaos/faultfs"
 
 	"github.com/hashicorp/go-hclog"
@@ -21,6 +22,7 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
+
 	write := func() error {
 		files, err := openSnapshots(dir, 1, hclog.NewNullLogger())
 		log, bad := Wrap(newLog(), dir)
@@ -28,6 +30,7 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 			return errors.Join(err, bad)
 		}
 		defer log.Close()
+
 		store := &snapshots{files, log, filepath.Join(dir, snapshotsDir)}
 		sink, err := store.Create(raft.SnapshotVersionMax, 7, 1, raft.Configuration{}, 1, nil)
 		if err != nil {
@@ -35,14 +38,15 @@ func TestSnapshotSurvivesPowerCut(t *testing.T) {
 		}
 		return sink.Close()
 	}
+
+	// Cut the power as soon as the snapshot is closed.
 	err = write()
 	if _, off := mounted.PowerOff(faultfs.Drop, nil); err != nil || off != nil {
 		t.Fatal(err, off)
 	}
+
 	files, err := openSnapshots(dir, 1, hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	if list, err := files.List(); len(list) != 1 {
 		t.Errorf("got %d snapshots and the error %v, want 1", len(list), err)
 	}
@@ -64,9 +68,7 @@ func TestSnapshotIsSyncedInPieces(t *testing.T) {
 	defer log.Close()
 	store := &snapshots{files, log, filepath.Join(dir, snapshotsDir)}
 	sink, err := store.Create(raft.SnapshotVersionMax, 7, 1, raft.Configuration{}, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	defer sink.Cancel()
 	mounted.Add(&faultfs.Rule{Ops: []faultfs.Op{faultfs.Sync}, Glob: stateFile, Errno: syscall.EIO, Once: true})
 	for i, want := range []error{nil, syscall.EIO} {
@@ -80,18 +82,14 @@ func TestSnapshotIsSyncedInPieces(t *testing.T) {
 func TestSnapshotIsPrivate(t *testing.T) {
 	dir := t.TempDir()
 	s, snapshots, err := OpenDir(dir, 1, hclog.NewNullLogger())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	defer s.Close()
 	_, transport := raft.NewInmemTransport("")
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, 1, 1, raft.Configuration{}, 1, transport)
 	if err == nil {
 		err = sink.Close()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	for _, name := range []string{"", sink.ID(), sink.ID() + "/" + stateFile, sink.ID() + "/" + metaFile} {
 		if info, err := os.Stat(filepath.Join(dir, snapshotsDir, name)); err != nil {
 			t.Error(err)

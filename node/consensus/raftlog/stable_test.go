@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"
@@ -19,21 +20,16 @@ func TestStableDamage(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, stableFile)
 	s, err := openStable(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
+
+	// Write a file whose last term is 1019.
 	for term := range uint64(20) {
-		if err := s.SetUint64(termKey, 1000+term); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, s.SetUint64(termKey, 1000+term))
 	}
-	if err := s.db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, s.db.Close())
 	intact, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
+
 	found := 0
 	for at := 0; at < len(intact); at += 64 {
 		damaged := bytes.Clone(intact)
@@ -42,9 +38,9 @@ func TestStableDamage(t *testing.T) {
 			continue // unused
 		}
 		path := filepath.Join(dir, fmt.Sprint(at)) // after a panic, bbolt keeps the lock of the file
-		if err := os.WriteFile(path, damaged, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, os.WriteFile(path, damaged, 0o600))
+
+		// Opening or reading may fail, but an older or a wrong term must never appear.
 		s, err := openStable(path)
 		if err != nil {
 			found++
@@ -59,6 +55,7 @@ func TestStableDamage(t *testing.T) {
 		}
 		_ = recoverPanic(s.db.Close)
 	}
+
 	if found == 0 {
 		t.Error("no damage was found")
 	}
@@ -69,19 +66,13 @@ func TestMissingFiles(t *testing.T) {
 	for _, lost := range []string{"*.wal", stableFile} {
 		dir := t.TempDir()
 		s, _, err := OpenDir(dir, 1, hclog.NewNullLogger())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := errors.Join(s.SetUint64(termKey, 1), s.StoreLog(&raft.Log{Index: 1, Term: 1}), s.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+		must.OK(t, errors.Join(s.SetUint64(termKey, 1), s.StoreLog(&raft.Log{Index: 1, Term: 1}), s.Close()))
 		names, err := filepath.Glob(filepath.Join(dir, lost))
 		if err != nil || len(names) != 1 {
 			t.Fatalf("%s: %v, %v", lost, names, err)
 		}
-		if err := os.Remove(names[0]); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, os.Remove(names[0]))
 		if _, _, err := OpenDir(dir, 1, hclog.NewNullLogger()); !errors.Is(err, errDiscontinuous) {
 			t.Errorf("without %s: %v, want %v", lost, err, errDiscontinuous)
 		}

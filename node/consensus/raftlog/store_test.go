@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -22,9 +23,8 @@ func entry(index uint64) *raft.Log {
 // when the leader sends them again.
 func TestDamagedOnTheWay(t *testing.T) {
 	s, err := Wrap(newLog(), "log")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
+
 	for name, damage := range map[string]func(*raft.Log){
 		"data":     func(l *raft.Log) { l.Data = []byte("DATA 1") },
 		"term":     func(l *raft.Log) { l.Term++ },
@@ -41,6 +41,8 @@ func TestDamagedOnTheWay(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
+	// Nothing was stored, and the intact entry is accepted.
 	if last, err := s.LastIndex(); last != 0 || err != nil {
 		t.Errorf("last index %d, %v; want 0", last, err)
 	}

@@ -44,6 +44,7 @@ func TestStartAndEnd(t *testing.T) {
 		{"values at a seq", Request{FromLatest: true, End: atSeq(3)}, []uint64{1, 2}},
 		{"changed values", Request{FromLatest: true, Since: atSeq(2), End: atSeq(4)}, []uint64{4}},
 	}
+
 	for place, payloadBytes := range map[string]int{"tip": 1, "files": largePayload} {
 		for _, c := range cases {
 			t.Run(place+"/"+c.name, func(t *testing.T) {

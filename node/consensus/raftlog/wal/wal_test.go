@@ -25,9 +25,7 @@ var small = Limits{File: 3 * blockBytes, Cache: 500}
 func open(t testing.TB, fsys disk.FS) *Log {
 	t.Helper()
 	l, err := Open(fsys, "raft", small)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	return l
 }
 
@@ -171,20 +169,17 @@ func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fsys, m := disk.NewMem(1), newModel()
 		l, err := Open(fsys.Mount(), "raft", small)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+
 		draw := func(n int) int { return rapid.IntRange(0, n-1).Draw(t, "n") }
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			if restart := draw(12); restart < 3 {
 				switch restart {
 				case 0: // kill -9
-				case 1:
+				case 1: // a power cut
 					fsys.Crash()
-				case 2:
-					if err := l.Close(); err != nil {
-						t.Fatal(err)
-					}
+				case 2: // an orderly stop
+					must.OK(t, l.Close())
 				}
 				if l, err = Open(fsys.Mount(), "raft", small); err != nil {
 					t.Fatal(err)
@@ -198,9 +193,8 @@ func TestModel(t *testing.T) {
 				m.began(x)
 				m.ended()
 			}
-			if err := m.compare(l); err != nil {
-				t.Fatal(err)
-			}
+
+			must.OK(t, m.compare(l))
 		}
 	})
 }
@@ -211,9 +205,9 @@ func TestCrashes(t *testing.T) {
 	for seed := range uint64(20) {
 		for after := 0; ; after++ {
 			fsys, rng := disk.NewMem(seed), rand.New(rand.NewPCG(seed, 1))
-			if err := fsys.Fault(fmt.Sprintf("on any * after %d crash", after)); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, fsys.Fault(fmt.Sprintf("on any * after %d crash", after)))
+
+			// Take steps until the power fails. Keep the models from before and after the last step.
 			before := newModel()
 			now := before.clone()
 			l, err := Open(fsys.Mount(), "raft", small)
@@ -224,12 +218,14 @@ func TestCrashes(t *testing.T) {
 				now.began(x)
 				err = x.do(l)
 			}
-			if err == nil {
+			if err == nil { // the steps have fewer operations, so all were tried
 				break
 			}
 			if !errors.Is(err, disk.ErrPowerLost) {
 				t.Fatalf("seed %d, operation %d: %v", seed, after, err)
 			}
+
+			// After a restart, the log must equal one of the two.
 			l, err = Open(fsys.Mount(), "raft", small)
 			if err != nil {
 				t.Fatalf("seed %d, operation %d: %v", seed, after, err)
@@ -252,9 +248,7 @@ func written(t *testing.T) (*disk.Mem, *model) {
 	for i := range uint64(5) {
 		x := step{logs: entries(2*i+1, 2*i+2, 1)}
 		x.logs[0].Data = bytes.Repeat([]byte("data"), 200)
-		if err := x.do(l); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, x.do(l))
 		m.began(x)
 	}
 	if len(l.files) < 2 {
@@ -267,17 +261,15 @@ func written(t *testing.T) (*disk.Mem, *model) {
 func TestDamage(t *testing.T) {
 	fsys, m := written(t)
 	infos, err := fsys.List("raft")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
+
 	found := 0
 	try := func(name string, at int, intact, damaged []byte) {
 		if bytes.Equal(intact, damaged) {
 			return
 		}
-		if err := fsys.PutFile("raft/"+name, damaged); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, fsys.PutFile("raft/"+name, damaged))
+
 		l, err := Open(fsys, "raft", small)
 		switch {
 		case err == nil:
@@ -292,18 +284,18 @@ func TestDamage(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s changed at byte %d: %v", name, at, err)
 		}
+
 		// Open adds a file if the last seal is damaged. That file would reveal the next damage, even without seals.
 		if l != nil && len(l.files) > len(infos) {
-			if err := fsys.Lose("raft/" + fileName(l.tail.number)); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, fsys.Lose("raft/"+fileName(l.tail.number)))
 		}
 	}
+
 	for _, info := range infos {
 		intact, err := fsys.ReadFile("raft/" + info.Name())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+
+		// Flip single bits.
 		for at := range intact {
 			if intact[at] == 0 && at%32 > 0 {
 				continue // most of these bytes only fill blocks
@@ -312,6 +304,8 @@ func TestDamage(t *testing.T) {
 			damaged[at] ^= 1 << (at % 8)
 			try(info.Name(), at, intact, damaged)
 		}
+
+		// Overwrite whole sectors, with zeros and with text.
 		for _, sector := range []int{512, 4096} {
 			for at := 0; at+sector <= len(intact); at += sector {
 				damaged := bytes.Clone(intact)
@@ -321,11 +315,12 @@ func TestDamage(t *testing.T) {
 				try(info.Name(), at, intact, damaged)
 			}
 		}
+
+		// Truncate the file, and then repair it for the next round.
 		try(info.Name(), 0, intact, intact[:100])
-		if err := fsys.PutFile("raft/"+info.Name(), intact); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, fsys.PutFile("raft/"+info.Name(), intact))
 	}
+
 	if found < 1000 {
 		t.Errorf("%d changes were found, want most", found)
 	}
@@ -336,24 +331,16 @@ func TestDamage(t *testing.T) {
 func TestMissingFile(t *testing.T) {
 	fsys, _ := written(t)
 	infos, err := fsys.List("raft")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, err)
 	for _, info := range infos[1:] {
 		b, err := fsys.ReadFile("raft/" + info.Name())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := fsys.Lose("raft/" + info.Name()); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+		must.OK(t, fsys.Lose("raft/"+info.Name()))
 		if _, err := Open(fsys, "raft", small); !errors.Is(err, ErrDamaged) ||
 			!strings.Contains(err.Error(), info.Name()+" is missing") {
 			t.Errorf("without %s: %v", info.Name(), err)
 		}
-		if err := fsys.PutFile("raft/"+info.Name(), b); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, fsys.PutFile("raft/"+info.Name(), b))
 	}
 }
 
@@ -363,27 +350,19 @@ func TestTornSector(t *testing.T) {
 	l := open(t, fsys)
 	for i := range uint64(8) {
 		x := step{logs: entries(i+1, i+1, 1)}
-		if err := x.do(l); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, x.do(l))
 		m.began(x)
 		name := "raft/" + fileName(l.tail.number)
 		intact, err := fsys.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
 		durable := l.tail.size &^ (blockBytes - 1)
 		if err := fsys.PutFile(name,
 			append(bytes.Clone(intact[:durable]), bytes.Repeat([]byte{7}, blockBytes)...)); err != nil {
 			t.Fatal(err)
 		}
-		if err := m.compare(open(t, fsys)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, m.compare(open(t, fsys)))
 		repeated := "raft/" + fileName(l.tail.number+1) // because the seal was lost
-		if err := errors.Join(fsys.PutFile(name, intact), fsys.Lose(repeated)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, errors.Join(fsys.PutFile(name, intact), fsys.Lose(repeated)))
 	}
 }
 
@@ -397,9 +376,9 @@ func TestShortages(t *testing.T) {
 			m := newModel()
 			l := open(t, fsys)
 			err := fsys.Fault(fmt.Sprintf("on any * after %d times 1 fail EMFILE", after))
-			if err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, err)
+
+			// Take steps until one fails.
 			for i := 0; i < 12 && err == nil; i++ {
 				x := m.next(rng.IntN)
 				m.began(x)
@@ -412,6 +391,8 @@ func TestShortages(t *testing.T) {
 			if failed := new(fs.PathError); errors.As(err, &failed) && failed.Op == "sync" {
 				continue // syncing an open file needs no file descriptor
 			}
+
+			// The shortage is over.
 			fsys.ClearFaults()
 			if err = l.StoreLogs(entries(m.end, m.end, 99)); err == nil {
 				l, err = Open(fsys, "raft", small)
@@ -442,17 +423,17 @@ func TestFailures(t *testing.T) {
 			fsys := disk.NewMem(1)
 			l := open(t, fsys)
 			for i := range before {
-				if err := l.StoreLogs(entries(i+1, i+1, 1)); err != nil {
-					t.Fatal(err)
-				}
+				must.OK(t, l.StoreLogs(entries(i+1, i+1, 1)))
 			}
-			if err := fsys.Fault(c.fault); err != nil {
-				t.Fatal(err)
-			}
+
+			// One write meets the fault.
+			must.OK(t, fsys.Fault(c.fault))
 			first := l.StoreLogs(entries(before+1, before+1, 2))
 			if first == nil {
 				continue // the fault doesn't concern this write
 			}
+
+			// The next one finds a working disk.
 			fsys.ClearFaults()
 			err := l.StoreLogs(entries(before+1, before+1, 3))
 			if c.final && err != first || !c.final && err != nil {
@@ -461,6 +442,8 @@ func TestFailures(t *testing.T) {
 			if c.final {
 				continue
 			}
+
+			// The failed write has left nothing, also after a restart.
 			m := newModel()
 			for i := range before {
 				m.began(step{logs: entries(i+1, i+1, 1)})
@@ -479,15 +462,9 @@ func TestLyingSync(t *testing.T) {
 	for seed := range uint64(20) {
 		fsys := disk.NewMem(seed)
 		l := open(t, fsys.Mount())
-		if err := l.StoreLogs(entries(1, 1, 1)); err != nil {
-			t.Fatal(err)
-		}
-		if err := fsys.Fault("on sync * lie"); err != nil {
-			t.Fatal(err)
-		}
-		if err := l.StoreLogs(entries(2, 5, 1)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, l.StoreLogs(entries(1, 1, 1)))
+		must.OK(t, fsys.Fault("on sync * lie"))
+		must.OK(t, l.StoreLogs(entries(2, 5, 1)))
 		fsys.Crash()
 		l, err := Open(fsys.Mount(), "raft", small)
 		if err != nil {
@@ -506,15 +483,9 @@ func TestKilledProcess(t *testing.T) {
 	for seed := range uint64(20) {
 		fsys := disk.NewMem(seed)
 		l := open(t, fsys.Mount())
-		if err := l.StoreLogs(entries(1, 1, 1)); err != nil {
-			t.Fatal(err)
-		}
-		if err := fsys.Fault("on sync * lie"); err != nil {
-			t.Fatal(err)
-		}
-		if err := l.StoreLogs(entries(2, 3, 1)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, l.StoreLogs(entries(1, 1, 1)))
+		must.OK(t, fsys.Fault("on sync * lie"))
+		must.OK(t, l.StoreLogs(entries(2, 3, 1)))
 		fsys.ClearFaults()
 		open(t, fsys.Mount())
 		fsys.Crash()
@@ -535,14 +506,10 @@ func TestCommitIndex(t *testing.T) {
 	}
 	_ = l.StageCommitIndex(2)
 	_ = l.StageCommitIndex(1)
-	if err := l.StoreLogs(entries(1, 4, 1)); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, l.StoreLogs(entries(1, 4, 1)))
 	_ = l.StageCommitIndex(3)
 	check(open(t, fsys), 2)
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, l.Close())
 	check(open(t, fsys), 3)
 	if err := l.StoreLogs(entries(5, 5, 1)); !errors.Is(err, fs.ErrClosed) {
 		t.Errorf("StoreLogs after Close returned %v", err)
@@ -554,13 +521,9 @@ func TestCache(t *testing.T) {
 	fsys := disk.NewMem(1)
 	l := open(t, fsys)
 	for i := range uint64(20) {
-		if err := l.StoreLogs(entries(i+1, i+1, 1)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, l.StoreLogs(entries(i+1, i+1, 1)))
 	}
-	if err := fsys.Fault("on read * fail EIO"); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, fsys.Fault("on read * fail EIO"))
 	for i := uint64(18); i <= 20; i++ { // each takes 169 of 500 bytes
 		if err := l.GetLog(i, new(raft.Log)); err != nil && i > 18 {
 			t.Errorf("entry %d was read from the disk: %v", i, err)
@@ -568,9 +531,7 @@ func TestCache(t *testing.T) {
 			t.Error("entry 18 is in memory")
 		}
 	}
-	if err := l.StoreLogs([]*raft.Log{{Index: 21, Data: make([]byte, 5000)}}); err != nil {
-		t.Fatal(err)
-	}
+	must.OK(t, l.StoreLogs([]*raft.Log{{Index: 21, Data: make([]byte, 5000)}}))
 	if err := l.GetLog(21, new(raft.Log)); err != nil {
 		t.Errorf("the newest entry is not in memory: %v", err)
 	}
@@ -598,16 +559,15 @@ func TestConcurrentUse(t *testing.T) {
 			}
 		})
 	}
+
+	// Keep only the newest entries, so that the readers' files are deleted under them.
 	for i := range uint64(300) {
-		if err := l.StoreLogs(entries(i+1, i+1, 1)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, l.StoreLogs(entries(i+1, i+1, 1)))
 		if i > 20 {
-			if err := l.DeleteRange(1, i-20); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, l.DeleteRange(1, i-20))
 		}
 	}
+
 	close(done)
 	readers.Wait()
 	if len(l.files) > 12 {
@@ -621,33 +581,32 @@ func TestSlowDeletion(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			fsys, m := written(t)
 			l := open(t, fsys)
-			if err := fsys.Fault("on remove * stall"); err != nil {
-				t.Fatal(err)
-			}
+
+			// Begin a deletion, which stalls.
+			must.OK(t, fsys.Fault("on remove * stall"))
 			deletion, deleted := step{last: last}, make(chan error)
 			go func() { deleted <- deletion.do(l) }()
 			synctest.Wait()
 			m.began(deletion)
+
 			for i := uint64(11); i < 20; i++ { // enough to start new files
 				x := step{logs: entries(i, i, 1)}
-				if err := x.do(l); err != nil {
-					t.Fatal(err)
-				}
+				must.OK(t, x.do(l))
 				m.began(x)
 			}
+
+			// Let the deletion finish.
 			fsys.ClearFaults()
-			if err := errors.Join(<-deleted, m.compare(l)); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, errors.Join(<-deleted, m.compare(l)))
 			if _, err := fsys.ReadFile("raft/" + fileName(1)); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("the oldest file wasn't deleted: %v", err)
 			}
+
+			// The result survives a power cut.
 			fsys.Crash()
 			l = open(t, fsys.Mount())
 			m.restarted(l)
-			if err := m.compare(l); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, m.compare(l))
 		})
 	}
 }
@@ -659,14 +618,12 @@ func FuzzOpen(f *testing.F) {
 	f.Add(start)
 	f.Add(source.appendFrame(start, int64(len(start)), 2, entries(1, 3, 1)))
 	f.Add([]byte("CHW\xff\x00"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsys := disk.NewMem(1)
-		if err := fsys.MkdirAll("raft"); err != nil {
-			t.Fatal(err)
-		}
-		if err := fsys.PutFile("raft/"+fileName(1), b); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, fsys.MkdirAll("raft"))
+		must.OK(t, fsys.PutFile("raft/"+fileName(1), b))
+
 		l, err := Open(fsys, "raft", small)
 		if err != nil {
 			newer := len(b) > 3 && b[3] > start[3] && strings.Contains(err.Error(), "newer version")
@@ -675,12 +632,12 @@ func FuzzOpen(f *testing.F) {
 			}
 			return
 		}
+
+		// A log that opens must be able to read all its entries.
 		first, _ := l.FirstIndex()
 		last, _ := l.LastIndex()
 		for i := first; i <= last && i > 0; i++ {
-			if err := l.GetLog(i, new(raft.Log)); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, l.GetLog(i, new(raft.Log)))
 		}
 	})
 }
@@ -715,9 +672,7 @@ func TestModelOfOthers(t *testing.T) {
 			}
 			m.began(x)
 			m.ended()
-			if err := m.compare(s); err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, m.compare(s))
 		}
 	})
 }
@@ -752,9 +707,9 @@ func TestTornFrameStaysTorn(t *testing.T) {
 func TestRestartAfterFailedSync(t *testing.T) {
 	for seed := range uint64(240) {
 		fsys := disk.NewMem(seed)
-		if err := fsys.Fault(fmt.Sprintf("on sync * after %d times %d fail EIO", seed%8, 1+seed%3)); err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, fsys.Fault(fmt.Sprintf("on sync * after %d times %d fail EIO", seed%8, 1+seed%3)))
+
+		// Write until a sync fails, and restart until the log opens.
 		l, err := Open(fsys.Mount(), "raft", small)
 		for i := uint64(1); err == nil; i += 2 {
 			err = l.StoreLogs(entries(i, i+1, 1))
@@ -765,6 +720,8 @@ func TestRestartAfterFailedSync(t *testing.T) {
 		if err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
+
+		// Write up to four more entries.
 		last, _ := l.LastIndex()
 		for range seed % 5 {
 			last++
@@ -772,6 +729,8 @@ func TestRestartAfterFailedSync(t *testing.T) {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 		}
+
+		// The log must be the same before and after a power cut.
 		m := &model{first: 1, end: last + 1, durable: entries(1, last, 1)}
 		before := m.compare(l)
 		fsys.Crash()
@@ -786,9 +745,9 @@ func TestRestartAfterFailedSync(t *testing.T) {
 func TestSalvage(t *testing.T) {
 	frames := [][]*raft.Log{entries(1, 1, 1), entries(2, 3, 1), entries(2, 3, 2), nil, entries(4, 4, 2), entries(5, 5, 2)}
 	for _, row := range []struct {
-		frame    int
-		snapshot uint64
-		want     string
+		frame    int    // the one that is destroyed
+		snapshot uint64 // its last index
+		want     string // the entries after the snapshot, as TERM.INDEX
 	}{
 		{0, 0, ""},
 		{0, 1, "2.2 2.3 2.4 2.5"},
@@ -805,14 +764,12 @@ func TestSalvage(t *testing.T) {
 			if i == row.frame && err == nil {
 				err = fsys.FlipBit("raft/"+fileName(l.tail.number), 8*(l.tail.size-blockBytes+sealBytes))
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			must.OK(t, err)
 		}
+
 		l, seen, err := Salvage(fsys, "raft", row.snapshot)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must.OK(t, err)
+
 		var got []string
 		var e raft.Log
 		for i := row.snapshot + 1; l.GetLog(i, &e) == nil; i++ {
