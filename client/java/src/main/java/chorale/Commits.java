@@ -1,6 +1,8 @@
 package chorale;
 
 import java.io.ByteArrayOutputStream;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
 
@@ -12,62 +14,109 @@ final class Commits {
     /** A position and its seq. */
     record Mark(String position, long seq) {}
 
+    /**
+     * The result of handling an event.
+     *
+     * @param input null if the event is no message. There are no outputs then.
+     * @param after the position after the event, or null for a retried dead letter
+     * @param givenUp whether the outputs are the request for a dead letter
+     */
+    record Step(Input input, Mark after, byte[] outputs, boolean givenUp) {
+        static Step upTo(Mark after) {
+            return new Step(null, after, new byte[0], false);
+        }
+    }
+
+    /** Says that the cluster has refused the outputs of the oldest step. */
+    record Refusal(Step step, ChoraleException error) {}
+
     private final GroupConsumer consumer;
     private final Json leased;
     private final Scope scope;
 
     // Guarded by this, which is held during a commit.
-    private Mark committed;
-    private Mark handled; // null if there is nothing to commit
-    private final ByteArrayOutputStream outputs = new ByteArrayOutputStream();
+    private final List<Step> steps = new ArrayList<>();
+    private long outputBytes;
+    private long committedSeq;
     private long committedAt = System.nanoTime();
 
     Commits(GroupConsumer consumer, Json leased, Scope scope) {
         this.consumer = consumer;
         this.leased = leased;
         this.scope = scope;
-        committed = new Mark(leased.text("position"), leased.number("seq"));
+        committedSeq = leased.number("seq");
     }
 
-    /** Says that the cluster has refused outputs. The cause has the reason. */
-    static final class OutputsRefused extends Exception {
-        private static final long serialVersionUID = 1;
+    /** Adds a step. That of a retried dead letter must be committed alone. */
+    synchronized void add(Step step) {
+        steps.add(step);
+        outputBytes += step.outputs().length;
+    }
 
-        OutputsRefused(ChoraleException cause) {
-            super("the outputs were refused: " + cause.getMessage(), cause);
+    /** Reports whether the outputs are large, or the last commit is old. */
+    synchronized boolean isDue() {
+        return outputBytes >= BATCH_BYTES || System.nanoTime() - committedAt >= BATCH_NANOS;
+    }
+
+    /**
+     * Commits all steps and returns null, or stops before the first one whose outputs are refused.
+     *
+     * <p>The cluster doesn't say whose outputs it refuses, so this halves the commit. If step 3 of 4 is to blame, it
+     * tries 1 to 4, stores 1 and 2, tries 3 and 4, and then 3 alone.
+     */
+    synchronized Refusal flush() {
+        int count = steps.size();
+        while (!steps.isEmpty()) {
+            count = Math.min(count, steps.size());
+            var outputs = new ByteArrayOutputStream();
+            steps.subList(0, count).forEach(step -> outputs.writeBytes(step.outputs()));
+
+            ChoraleException error = commit(count, outputs.toByteArray());
+            if (error != null && count == 1) {
+                return new Refusal(steps.get(0), error);
+            }
+            if (error != null) {
+                count /= 2;
+            }
         }
+        return null;
     }
 
-    /** Notes that everything up to a position is handled. Commits if the batch is large, or the last commit old. */
-    synchronized void add(Mark mark, byte[] lines) throws OutputsRefused {
-        handled = mark;
-        outputs.writeBytes(lines);
+    /** Commits a refused step with these outputs. Returns the error if they are refused too, or null. */
+    synchronized ChoraleException retry(Step refused, byte[] outputs) {
+        boolean committedMeanwhile = steps.isEmpty() || steps.get(0) != refused; // by the thread that renews
+        return committedMeanwhile ? null : commit(1, outputs);
+    }
 
-        if (outputs.size() >= BATCH_BYTES || System.nanoTime() - committedAt >= BATCH_NANOS) {
-            flush();
+    /** Commits the oldest steps, and returns null. Returns an error that the outputs may cause, and throws others. */
+    private ChoraleException commit(int count, byte[] outputs) {
+        Step last = steps.get(count - 1);
+        boolean isLetter = last.after() == null;
+        Request request = request().with("dead_letter", consumer.options.deadLetter);
+        request.body = outputs;
+        if (isLetter) {
+            request.with("letter", last.input().letter());
+        } else {
+            request.with("position", last.after().position()).with("after", committedSeq);
         }
-    }
 
-    /** Commits the batch. After a refusal, the batch is unchanged. */
-    synchronized void flush() throws OutputsRefused {
-        if (handled != null) {
-            commit(handled, outputs.toByteArray());
-            discard();
+        try {
+            send(request);
+        } catch (InvalidException | DeniedException | RefusedException e) {
+            boolean aboutLease = Set.of("LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS").contains(e.code());
+            boolean aboutToken = e instanceof DeniedException && !e.code().equals("DENIED");
+            if (outputs.length == 0 || aboutLease || aboutToken) {
+                throw e;
+            }
+            return e;
         }
-    }
 
-    /** Commits without the batch, which must be empty. */
-    synchronized void commit(Mark mark, byte[] lines) throws OutputsRefused {
-        store(request().with("position", mark.position()).with("after", committed.seq()), lines);
-        committed = mark;
+        List<Step> committed = steps.subList(0, count);
+        committed.forEach(step -> outputBytes -= step.outputs().length);
+        committed.clear();
+        committedSeq = isLetter ? committedSeq : last.after().seq();
         committedAt = System.nanoTime();
-    }
-
-    /** Drops the batch, and returns the committed position. */
-    synchronized Mark discard() {
-        handled = null;
-        outputs.reset();
-        return committed;
+        return null;
     }
 
     /** Returns a request that only renews the lease, unless the caller adds parameters. */
@@ -76,20 +125,6 @@ final class Commits {
                 .with("slot", leased.number("slot")).with("lease", leased.number("lease"));
         request.giveUpAfter = () -> consumer.isStopping() ? consumer.cluster.options.stallTimeout : Cluster.FOREVER;
         return request;
-    }
-
-    void store(Request request, byte[] lines) throws OutputsRefused {
-        request.body = lines;
-        try {
-            send(request.with("dead_letter", consumer.options.deadLetter));
-        } catch (InvalidException | DeniedException | RefusedException e) {
-            boolean aboutLease = Set.of("LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS").contains(e.code());
-            boolean aboutToken = e instanceof DeniedException && !e.code().equals("DENIED");
-            if (lines.length == 0 || aboutLease || aboutToken) {
-                throw e;
-            }
-            throw new OutputsRefused(e);
-        }
     }
 
     void send(Request request) {

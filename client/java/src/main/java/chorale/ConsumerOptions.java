@@ -16,10 +16,10 @@ public final class ConsumerOptions implements Cloneable {
     String member = "java:" + ProcessHandle.current().pid();
     Duration timeout = Duration.ofSeconds(10);
     String deadLetter;
-    int attempts = 1;
+    int attempts = 3;
     Consumer<Gap> onExpired;
     Consumer<Deletion> onDeleted;
-    BiConsumer<Event, Exception> onFailure;
+    BiConsumer<Event, Throwable> onFailure;
 
     /** Takes the name of the group. With filters, the consumer creates the group if necessary. */
     public ConsumerOptions(String group, String... filters) {
@@ -93,7 +93,7 @@ public final class ConsumerOptions implements Cloneable {
     }
 
     /** Passes each failed attempt to a function, instead of logging it. If the function throws, the consumer ends. */
-    public ConsumerOptions onFailure(BiConsumer<Event, Exception> function) {
+    public ConsumerOptions onFailure(BiConsumer<Event, Throwable> function) {
         onFailure = Objects.requireNonNull(function);
         return this;
     }

@@ -9,7 +9,8 @@ public interface Handler {
      * Returns the outputs for a message, or an empty list. The cluster stores them exactly once. The call itself, and
      * so any other effect, can be repeated. The thread is interrupted if the member loses the slot.
      *
-     * @throws Exception to get the message again, after a pause that doubles from 0.1 s up to 10 s
+     * @throws Exception to get the message again, after a pause that doubles from 0.1 s up to 10 s. An {@link Error}
+     *     has the same effect.
      */
     List<Message> handle(Input input) throws Exception;
 }

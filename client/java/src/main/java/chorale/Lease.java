@@ -21,9 +21,13 @@ final class Lease {
     private static final long LONGEST_PAUSE_MILLIS = 10_000;
     private static final long SLOW_NANOS = TimeUnit.SECONDS.toNanos(5); // a longer call is reported to operators
     private static final int MAX_REASON_CHARS = 300;
-    private static final byte[] NO_OUTPUTS = {};
 
     private record RunningCall(Event event, boolean firstAttempt, long since) {}
+
+    /** Says that the lease has stopped while a message was failing. */
+    private static final class Stopped extends Exception {
+        private static final long serialVersionUID = 1;
+    }
 
     final int slot;
     final long token;
@@ -42,12 +46,6 @@ final class Lease {
     private final AtomicBoolean committingAside = new AtomicBoolean(); // for a worker whose handler is slow
     private volatile RunningCall running; // null between calls of the handler
     private volatile Thread worker;
-
-    /**
-     * Up to this seq, each message has its own commit. If the cluster refuses the outputs of seqs 11 to 20, it doesn't
-     * say whose they are. So the worker handles these messages again, and a refusal then counts as a failed attempt.
-     */
-    private long oneByOneUntil;
 
     Lease(GroupConsumer consumer, Handler handler, Json leased, Scope scope) {
         this.consumer = consumer;
@@ -120,12 +118,10 @@ final class Lease {
                 return;
             }
             try {
-                commits.flush();
-                if (call == running && System.nanoTime() - call.since() > SLOW_NANOS) {
+                boolean committed = commits.flush() == null; // the worker gets the same refusal at its next commit
+                if (committed && call == running && System.nanoTime() - call.since() > SLOW_NANOS) {
                     report(call.event(), "the handler hasn't returned yet");
                 }
-            } catch (Commits.OutputsRefused e) {
-                // The worker gets the same refusal at its next commit.
             } finally {
                 committingAside.set(false);
             }
@@ -145,30 +141,28 @@ final class Lease {
             });
         }
 
-        while (!isStopping()) {
-            Subscription subscription = subscribe(commits.discard());
-            try (subscription) {
-                consume(subscription);
-            } catch (Commits.OutputsRefused e) {
-                oneByOneUntil = subscription.seq();
-            }
+        try (Subscription subscription = subscribe()) {
+            consume(subscription);
+        } catch (Stopped e) {
+            // Everything before the failing message is committed, and the next owner continues there.
         }
         if (!consumer.isStopping()) { // otherwise, leaving the group frees all slots
             commits.send(commits.request().with("release", true));
         }
     }
 
-    private Subscription subscribe(Commits.Mark from) {
+    private Subscription subscribe() {
         var selection = new SubscribeOptions().name(options.group).set("group", options.group)
                 .set("filter", leased.list("filters", String.class)).set("allow_gaps", options.onExpired != null);
         for (String name : List.of("slot", "slots", "key_levels", "lease")) {
             selection.set(name, leased.number(name));
         }
-        return new Subscription(consumer.cluster, scope, selection).resume(from.position(), from.seq());
+        var subscription = new Subscription(consumer.cluster, scope, selection);
+        return subscription.resume(leased.text("position"), leased.number("seq"));
     }
 
     /** Handles events until the lease stops. It commits whenever it would have to wait for the next one. */
-    private void consume(Subscription subscription) throws Commits.OutputsRefused {
+    private void consume(Subscription subscription) throws Stopped {
         boolean idle = true;
         while (!isStopping()) {
             if (retryLetter()) {
@@ -186,12 +180,12 @@ final class Lease {
             if (event != null) {
                 handle(event, mark(subscription), 0);
             } else if (!idle) {
-                commits.add(mark(subscription), NO_OUTPUTS); // the position passes a gap only after its event
-                commits.flush();
+                commits.add(Commits.Step.upTo(mark(subscription))); // the position passes a gap only after its event
+                commit();
             }
             idle = event == null;
         }
-        commits.flush();
+        commit();
     }
 
     private static Commits.Mark mark(Subscription subscription) {
@@ -199,20 +193,20 @@ final class Lease {
     }
 
     /** Handles a dead letter, and reports whether there was one. */
-    private boolean retryLetter() throws Commits.OutputsRefused {
+    private boolean retryLetter() throws Stopped {
         if (letters.isEmpty()) {
             return false;
         }
-        commits.flush();
+        commit();
         Json retry = letters.remove();
         handle(Delivery.from(retry.object("input")), null, retry.number("letter"));
         return true;
     }
 
     /** Reports a gap, and waits. A skip ends the lease. */
-    private void stayAtGap(Commits.Mark before, ExpiredException error) throws Commits.OutputsRefused {
-        commits.add(before, NO_OUTPUTS);
-        commits.flush();
+    private void stayAtGap(Commits.Mark before, ExpiredException error) throws Stopped {
+        commits.add(Commits.Step.upTo(before));
+        commit();
         options.onFailure.accept(error.gap(), error);
         commits.send(commits.request().with("failed", before.seq() + 1).with("gap", true)
                 .with("topic", error.gap().certain() ? error.gap().filter() : null)
@@ -228,11 +222,15 @@ final class Lease {
      * Tries an event until it succeeds, becomes a dead letter, or the lease stops. An event from the subscription has
      * the position after it. A dead letter has its ID instead.
      */
-    private void handle(Event event, Commits.Mark after, long letter) throws Commits.OutputsRefused {
-        long pause = FIRST_PAUSE_MILLIS;
+    private void handle(Event event, Commits.Mark after, long letter) throws Stopped {
         for (int attempt = 1;; attempt++) {
-            Exception failure = attempt(event, after, letter, attempt);
+            Input input = event instanceof Delivery message ? new Input(message, slot, token, attempt, letter) : null;
+            boolean first = attempt == 1 && letter == 0;
+            Throwable failure = attempt(event, input, after, first);
             if (failure == null) {
+                if (!first || commits.isDue()) {
+                    commit();
+                }
                 return;
             }
 
@@ -242,73 +240,82 @@ final class Lease {
             }
             scope.checkOpen();
 
-            commits.flush();
+            commit();
             options.onFailure.accept(event, failure);
-            boolean givesUp = (options.deadLetter != null || letter != 0) && attempt >= options.attempts;
-            if (givesUp && event instanceof Delivery message) {
-                failure = commitAlone(after, letter, deadLetter(message, failure));
-                if (failure == null) {
-                    return;
-                }
+            if (input != null && givesUp(input, attempt)) {
+                commits.add(new Commits.Step(input, after, deadLetter(input.message(), failure), true));
+                commit();
+                return;
             }
+
             if (letter == 0) {
                 report(event, reason(failure));
             }
-
-            long millis = pause;
-            if (scope.await(() -> stopping.await(millis, TimeUnit.MILLISECONDS))) {
-                return;
-            }
-            pause = Math.min(2 * pause, LONGEST_PAUSE_MILLIS);
+            pauseAfter(attempt);
         }
     }
 
-    /** Returns why the attempt has failed, or null. */
-    private Exception attempt(Event event, Commits.Mark after, long letter, int attempt) throws Commits.OutputsRefused {
-        boolean first = attempt == 1 && letter == 0;
+    /** Calls the program, and adds the result to the next commit. Returns what the program has thrown, or null. */
+    private Throwable attempt(Event event, Input input, Commits.Mark after, boolean first) {
         byte[] outputs;
         try {
             running = new RunningCall(event, first, System.nanoTime());
-            outputs = scope.await(() -> call(event, attempt));
-        } catch (Exception e) {
+            outputs = scope.await(() -> call(event, input));
+        } catch (Throwable e) { // one message can cause an Error, such as a stack overflow in a regular expression
             return e;
         } finally {
             running = null;
             Thread.interrupted(); // a flag that the handler has left would end the next commit
         }
 
-        if (first && after.seq() > oneByOneUntil) {
-            commits.add(after, outputs);
-            return null;
-        }
-        return commitAlone(after, letter, outputs);
+        commits.add(new Commits.Step(input, after, outputs, false));
+        return null;
     }
 
-    /** Returns the cluster's reason if it refuses the outputs, or null. */
-    private Exception commitAlone(Commits.Mark after, long letter, byte[] outputs) {
-        try {
-            if (letter == 0) {
-                commits.commit(after, outputs);
-            } else {
-                commits.store(commits.request().with("letter", letter), outputs);
+    /** Commits all that was handled. A message whose outputs are refused holds up the later ones. */
+    private void commit() throws Stopped {
+        for (Commits.Refusal refusal = commits.flush(); refusal != null; refusal = commits.flush()) {
+            repeatCommit(refusal.step(), refusal.error());
+        }
+    }
+
+    /** Repeats a refused commit until it succeeds, or the message becomes a dead letter. It calls no handler. */
+    private void repeatCommit(Commits.Step step, ChoraleException error) throws Stopped {
+        Input input = step.input();
+        for (int attempt = input.attempt(); error != null; attempt++) {
+            options.onFailure.accept(input.message(), error);
+            boolean becomesLetter = !step.givenUp() && givesUp(input, attempt);
+            if (becomesLetter && commits.retry(step, deadLetter(input.message(), error)) == null) {
+                return;
             }
-            return null;
-        } catch (Commits.OutputsRefused e) {
-            return (Exception) e.getCause();
+
+            if (input.letter() == 0) {
+                report(input.message(), "the outputs were refused: " + reason(error));
+            }
+            pauseAfter(attempt);
+            error = commits.retry(step, step.outputs());
         }
     }
 
-    /** Calls the program, and returns the outputs. Each names its input, so that it can't undo an erasure. */
-    private byte[] call(Event event, int attempt) throws Exception {
+    /** Reports whether a failed input becomes a dead letter. A retried letter must not hold up the other letters. */
+    private boolean givesUp(Input input, int attempt) {
+        return (options.deadLetter != null || input.letter() != 0) && attempt >= options.attempts;
+    }
+
+    private void pauseAfter(int attempt) throws Stopped {
+        long millis = Math.min(FIRST_PAUSE_MILLIS << Math.min(attempt - 1, 10), LONGEST_PAUSE_MILLIS);
+        if (scope.await(() -> stopping.await(millis, TimeUnit.MILLISECONDS))) {
+            throw new Stopped();
+        }
+    }
+
+    /** Calls the program, and returns the outputs. */
+    private byte[] call(Event event, Input input) throws Exception {
         var lines = new ByteArrayOutputStream();
         if (event instanceof Delivery message) {
-            List<Message> outputs = handler.handle(new Input(message, slot, token, attempt));
+            List<Message> outputs = handler.handle(input);
             for (Message output : Objects.requireNonNull(outputs, "the handler returned null: return List.of()")) {
-                lines.writeBytes(Json.line(out -> {
-                    output.write(out);
-                    out.writeStringField("input_topic", message.topic());
-                    out.writeNumberField("input_seq", message.seq());
-                }));
+                lines.writeBytes(encode(output, message));
             }
         } else if (event instanceof Deletion deletion && options.onDeleted != null) {
             options.onDeleted.accept(deletion);
@@ -318,7 +325,19 @@ final class Lease {
         return lines.toByteArray();
     }
 
-    private static byte[] deadLetter(Delivery input, Exception failure) {
+    /** Returns the line for an output. It names its input, so that it can't undo an erasure. */
+    private static byte[] encode(Message output, Delivery input) {
+        if (output.expectedLastSeq().isPresent() || output.unchanged().isPresent()) {
+            throw new InvalidException("an output has a condition: leave it out, or use a publisher");
+        }
+        return Json.line(out -> {
+            output.write(out);
+            out.writeStringField("input_topic", input.topic());
+            out.writeNumberField("input_seq", input.seq());
+        });
+    }
+
+    private static byte[] deadLetter(Delivery input, Throwable failure) {
         var copy = new Message(input.topic(), input.payload(), input.headers(), OptionalLong.empty(), Optional.empty());
         return Json.line(out -> {
             copy.write(out);
@@ -338,8 +357,14 @@ final class Lease {
         }
     }
 
-    private static String reason(Exception failure) {
-        String text = failure.toString();
+    private static String reason(Throwable failure) {
+        String text;
+        try {
+            text = Objects.requireNonNull(failure.toString());
+        } catch (RuntimeException | StackOverflowError e) { // toString is the program's code, too
+            text = failure.getClass().getName();
+        }
+
         String start = text.substring(0, Math.min(text.length(), MAX_REASON_CHARS));
         return new String(start.getBytes(UTF_8), UTF_8); // replaces a character that the cut has split
     }
