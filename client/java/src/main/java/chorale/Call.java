@@ -18,6 +18,7 @@ import javax.net.ssl.SSLHandshakeException;
 final class Call {
     private static final Duration MAX_QUOTA_PAUSE = Duration.ofSeconds(5); // an operator may raise the quota meanwhile
     private static final int MAX_STALL_FACTOR = 4;
+    private static final Duration LAST_ATTEMPT = Duration.ofSeconds(1);
     /** A node that refuses a request without reading its body discards this much, and then closes the connection. */
     private static final int DISCARDED_BYTES = 256 << 10;
 
@@ -94,17 +95,20 @@ final class Call {
 
     private Response attempt(URI node, Tokens.Token token) throws IOException {
         HttpClient client = cluster.connections.client();
-        HttpRequest http = build(node, token);
+        Duration allowed = timeForAttempt();
+        long deadline = System.nanoTime() + allowed.toNanos();
+        HttpRequest http = build(node, token, allowed);
+
         Scope exchange = scope.child();
         boolean streaming = false;
         try {
             Response response = exchange.await(
                     () -> client.send(http, info -> new Response(node, info, exchange, options.stallTimeout))).body();
             if (request.stream && response.status == 200) {
-                response.lines.add(response.next(Cluster.never()));
+                response.readFirst(deadline);
                 streaming = true;
             } else {
-                response.readAll();
+                response.readAll(deadline);
             }
             if (response.status < 300 && response.lines.size() < request.lines) {
                 throw new IOException("the response is incomplete, or doesn't come from Chorale");
@@ -128,11 +132,30 @@ final class Call {
         }
     }
 
-    private HttpRequest build(URI node, Tokens.Token token) {
+    /** Reports whether the program's own limit applies. Other calls try each node, and finish their last attempt. */
+    private boolean hasDeadline() {
+        return request.giveUpAfter == null && options.hasDeadline;
+    }
+
+    /**
+     * Returns how long the next attempt may take. One that begins just before the deadline still gets a moment. If it
+     * didn't, a publish that the nodes have always refused would end as uncertain.
+     */
+    private Duration timeForAttempt() {
+        if (!hasDeadline()) {
+            return Cluster.FOREVER;
+        }
+
+        Duration left = left(healthyAt, options.giveUpAfter);
+        Duration least = Cluster.min(options.giveUpAfter, LAST_ATTEMPT);
+        return left.compareTo(least) > 0 ? left : least;
+    }
+
+    private HttpRequest build(URI node, Tokens.Token token, Duration allowed) {
         // The JDK's timeout lasts until the response's headers, so it includes the upload. Each MiB extends it.
         int factor = stallFactors.getOrDefault(node, 1) + (request.body.length >> 20);
         var http = HttpRequest.newBuilder(URI.create(node + request.target()))
-                .timeout(Cluster.min(options.stallTimeout.multipliedBy(factor), Cluster.FOREVER))
+                .timeout(Cluster.min(options.stallTimeout.multipliedBy(factor), allowed))
                 .header("Prefer", "wait=0"); // a node that held the request for a quota would seem silent
         if (request.method.equals("POST")) {
             http.POST(HttpRequest.BodyPublishers.ofByteArray(request.body));
@@ -150,19 +173,19 @@ final class Call {
 
     private void awaitQuota(Json error) {
         boolean isRate = error.has("retry_after");
-        Duration left = left(startedAt, limit(isRate ? options.quotaTimeout : options.giveUpAfter));
+        Duration left = left(startedAt, limit(isRate && !options.hasDeadline ? Cluster.FOREVER : options.giveUpAfter));
         if (left.isNegative()) {
             throw ChoraleException.from(429, error);
         }
 
-        cluster.report(Wait.Reason.QUOTA, error.text("message"));
+        cluster.report(ChoraleException.from(429, error), startedAt);
         Duration pause = isRate ? Cluster.min(error.seconds("retry_after"), MAX_QUOTA_PAUSE) : backoff.next();
         scope.sleep(Cluster.min(pause, left));
         healthyAt = System.nanoTime();
         failures.clear();
     }
 
-    /** Pauses and returns the next node, or gives up. It tries each node at least once. */
+    /** Pauses and returns the next node, or gives up. */
     private URI failOver(URI node, Exception why) {
         scope.checkOpen();
         failures.put(node, why);
@@ -172,16 +195,18 @@ final class Call {
         }
 
         boolean triedAll = failures.size() == cluster.nodes.all.size();
-        boolean overdue = left(healthyAt, limit(options.giveUpAfter)).isNegative();
-        if (triedAll && (overdue || addressesAreWrong())) {
+        Duration left = left(healthyAt, limit(options.giveUpAfter));
+        boolean overdue = left.toMillis() <= 0 && (hasDeadline() || triedAll); // the JDK's timers round down to 1 ms
+        if (overdue || (triedAll && addressesAreWrong())) {
+            cluster.nodes.failed(node); // the next call begins with another node
             String all = failures.entrySet().stream().map(f -> Cluster.describe(f.getKey(), f.getValue()))
                     .collect(Collectors.joining("; "));
             String hint = cluster.reached ? "" : ". Check the TLS options, and use HTTP ports (7071, not 7070)";
             throw new UnavailableException(all + hint).causedBy(why);
         }
 
-        cluster.leave(node, why);
-        scope.sleep(backoff.next());
+        cluster.leave(node, why, startedAt);
+        scope.sleep(hasDeadline() ? Cluster.min(backoff.next(), left) : backoff.next());
         return nextNode();
     }
 

@@ -1,12 +1,15 @@
 package chorale;
 
-/** The base of all errors. When you get one, the client has already done the retries that could help. */
+/**
+ * The base of all errors. When you get one, the client has already done the retries that could help. The constructors
+ * are public, so that your tests can throw them.
+ */
 public class ChoraleException extends RuntimeException {
     private static final long serialVersionUID = 1;
 
     private final String code;
 
-    ChoraleException(String code, String message) {
+    public ChoraleException(String code, String message) {
         super(message);
         this.code = code;
     }
@@ -31,7 +34,8 @@ public class ChoraleException extends RuntimeException {
         String code = error.text("code");
         String message = error.text("message");
         return switch (code) {
-            case "CONDITION_FAILED", "CHANGED", "TOO_OLD" -> new ConditionException(error);
+            case "CONDITION_FAILED", "CHANGED", "TOO_OLD" ->
+                new ConditionException(code, message, (int) error.number("index"), error.number("last_seq"));
             case "EXPIRED" -> new ExpiredException(Gap.from(error));
             case "FENCED" -> new FencedException(code, message);
             case "NUMBER_REUSED" -> new NumberReusedException(code, message);

@@ -4,7 +4,7 @@ package chorale;
 public final class ClosedException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    ClosedException(String message) {
+    public ClosedException(String message) {
         super("", message);
     }
 }

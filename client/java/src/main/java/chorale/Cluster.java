@@ -11,12 +11,16 @@ import java.util.concurrent.atomic.AtomicReference;
 final class Cluster {
     /** Stands for no limit. It is short enough for arithmetic in nanoseconds. */
     static final Duration FOREVER = Duration.ofDays(50 * 365);
+    /** A shorter wait, such as an election, is not worth a warning. */
+    private static final Duration LONG_WAIT = Duration.ofSeconds(3);
 
     final DialOptions options;
     final Nodes nodes;
     final Tokens tokens;
     final Connections connections;
-    final Scope scope = new Scope();
+    final Scope scope = new Scope("the client is closed: dial again");
+    final RareLog searchLog = new RareLog();
+    private final RareLog waitLog = new RareLog();
 
     /** The ID of the first cluster that has answered, or null. A restore changes a cluster's ID. */
     final AtomicReference<String> id = new AtomicReference<>();
@@ -53,29 +57,37 @@ final class Cluster {
         return hidden || (status.status == 200 && status.result().text("not_ready").isEmpty());
     }
 
-    /** Reports that a node has failed. */
-    void leave(URI node, Exception why) {
+    /** Reports that a node has failed. The caller has been waiting since a value of {@link System#nanoTime}. */
+    void leave(URI node, Exception why, long since) {
         nodes.failed(node);
-        report(Wait.Reason.OUTAGE, describe(node, why) + "; trying the next node");
+        report(new UnavailableException(describe(node, why)).causedBy(why), since);
     }
 
     /** Handles the error event of a stream. Returns if the caller should connect again, and throws otherwise. */
-    void streamFailed(Response stream, Json event) {
+    void streamFailed(Response stream, Json event, long since) {
         ChoraleException error = ChoraleException.from(stream.status, event);
         if (error instanceof UnavailableException) {
-            leave(stream.node, error);
+            leave(stream.node, error, since);
         } else if (error instanceof QuotaException) {
-            report(Wait.Reason.QUOTA, error.getMessage());
+            report(error, since);
         } else if (!(error instanceof DeniedException)) { // the next request renews the credentials, or is refused
             throw error;
         }
     }
 
-    void report(Wait.Reason reason, String detail) {
-        try {
-            options.onWait.accept(new Wait(reason, detail));
-        } catch (RuntimeException e) {
-            warn("the function of onWait has failed", e);
+    /** Passes a wait to the program, or logs it if it is long. */
+    void report(ChoraleException error, long since) {
+        var reason = error instanceof QuotaException ? Wait.Reason.QUOTA : Wait.Reason.OUTAGE;
+        var wait = new Wait(reason, error, Duration.ofNanos(System.nanoTime() - since));
+
+        if (options.onWait != null) {
+            try {
+                options.onWait.accept(wait);
+            } catch (RuntimeException e) {
+                warn("the function of onWait has failed", e);
+            }
+        } else if (wait.duration().compareTo(LONG_WAIT) >= 0) {
+            waitLog.warn(wait.toString());
         }
     }
 

@@ -30,7 +30,7 @@ final class Commits {
     /** Says that the cluster has refused the outputs of the oldest step. */
     record Refusal(Step step, ChoraleException error) {}
 
-    private final GroupConsumer consumer;
+    private final GroupMember consumer;
     private final Json leased;
     private final Scope scope;
 
@@ -40,7 +40,7 @@ final class Commits {
     private long committedSeq;
     private long committedAt = System.nanoTime();
 
-    Commits(GroupConsumer consumer, Json leased, Scope scope) {
+    Commits(GroupMember consumer, Json leased, Scope scope) {
         this.consumer = consumer;
         this.leased = leased;
         this.scope = scope;

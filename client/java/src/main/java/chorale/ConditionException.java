@@ -12,10 +12,10 @@ public final class ConditionException extends RefusedException {
     private final int index;
     private final long lastSeq;
 
-    ConditionException(Json error) {
-        super(error.text("code"), error.text("message"));
-        index = (int) error.number("index");
-        lastSeq = error.number("last_seq");
+    public ConditionException(String code, String message, int index, long lastSeq) {
+        super(code, message);
+        this.index = index;
+        this.lastSeq = lastSeq;
     }
 
     /** Returns the index of the message in its atomic batch, or 0 for a single message. */

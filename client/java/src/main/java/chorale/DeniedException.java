@@ -4,7 +4,7 @@ package chorale;
 public final class DeniedException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    DeniedException(String code, String message) {
+    public DeniedException(String code, String message) {
         super(code, message);
     }
 }

@@ -23,8 +23,8 @@ public final class DialOptions implements Cloneable {
     Duration silentConnectTimeout = Duration.ofSeconds(30);
     Duration stallTimeout = Duration.ofSeconds(10);
     Duration giveUpAfter = Duration.ofMinutes(2);
-    Duration quotaTimeout = Cluster.FOREVER;
-    Consumer<Wait> onWait = wait -> System.getLogger("chorale").log(System.Logger.Level.INFO, wait.detail());
+    boolean hasDeadline; // the program has set giveUpAfter
+    Consumer<Wait> onWait; // can be null
 
     /**
      * Takes the HTTP addresses of the nodes, such as {@code n1:7071} or {@code https://example.org/chorale}. The client
@@ -90,18 +90,19 @@ public final class DialOptions implements Cloneable {
     }
 
     /**
-     * Sets how long a call retries. By default, that is 2 minutes in an outage, and unlimited for a rate quota. Once
-     * they have begun, consumers and subscriptions without an end retry forever.
+     * Sets how long a call waits and retries, also if a node is frozen. By default, that is 2 minutes in an outage, and
+     * unlimited for a rate quota. Once they have begun, consumers and subscriptions without an end retry forever.
      */
     public DialOptions giveUpAfter(Duration timeout) {
         giveUpAfter = positive(timeout);
-        quotaTimeout = giveUpAfter;
+        hasDeadline = true;
         return this;
     }
 
     /**
      * Sets a function that learns why the client waits. Any thread can call it, so it must be quick and must not use
-     * the client. The default writes to the {@link System.Logger} {@code chorale} at level INFO.
+     * the client. Without it, the {@link System.Logger} {@code chorale} warns of waits that have lasted 3 s, at most
+     * once per minute.
      */
     public DialOptions onWait(Consumer<Wait> listener) {
         onWait = Objects.requireNonNull(listener);

@@ -6,10 +6,10 @@ public final class ExpiredException extends ChoraleException {
 
     private final Gap gap;
 
-    ExpiredException(Gap gap) {
+    public ExpiredException(Gap gap) {
         super("EXPIRED", "messages of %s after seq %d up to %d %s been removed: %s to continue without them".formatted(
                 gap.filter(), gap.after(), gap.last(), gap.certain() ? "have" : "may have",
-                gap.cause() == Gap.Cause.DELETED ? "leave out stopAtDeleted" : "allow gaps"));
+                gap.cause() == Gap.Cause.DELETED ? "leave out stopAtDeleted" : "set onExpired (allowGaps in load)"));
         this.gap = gap;
     }
 

@@ -4,7 +4,7 @@ package chorale;
 public final class FencedException extends ProducerException {
     private static final long serialVersionUID = 1;
 
-    FencedException(String code, String message) {
+    public FencedException(String code, String message) {
         super(code, message);
     }
 }

@@ -4,7 +4,7 @@ package chorale;
 public final class InterruptException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    InterruptException(String message) {
+    public InterruptException(String message) {
         super("", message);
     }
 }

@@ -4,11 +4,11 @@ package chorale;
 public final class InvalidException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    InvalidException(String message) {
+    public InvalidException(String message) {
         super("", message);
     }
 
-    InvalidException(String code, String message) {
+    public InvalidException(String code, String message) {
         super(code, message);
     }
 }

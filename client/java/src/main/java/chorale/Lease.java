@@ -31,7 +31,7 @@ final class Lease {
 
     final int slot;
     final long token;
-    private final GroupConsumer consumer;
+    private final GroupMember consumer;
     private final ConsumerOptions options;
     private final Handler handler;
     private final Json leased;
@@ -47,7 +47,7 @@ final class Lease {
     private volatile RunningCall running; // null between calls of the handler
     private volatile Thread worker;
 
-    Lease(GroupConsumer consumer, Handler handler, Json leased, Scope scope) {
+    Lease(GroupMember consumer, Handler handler, Json leased, Scope scope) {
         this.consumer = consumer;
         this.handler = handler;
         this.leased = leased;
@@ -157,7 +157,7 @@ final class Lease {
         for (String name : List.of("slot", "slots", "key_levels", "lease")) {
             selection.set(name, leased.number(name));
         }
-        var subscription = new Subscription(consumer.cluster, scope, selection);
+        var subscription = new ResumingSubscription(consumer.cluster, scope, selection);
         return subscription.resume(leased.text("position"), leased.number("seq"));
     }
 

@@ -4,7 +4,7 @@ package chorale;
 public final class NoGroupException extends RefusedException {
     private static final long serialVersionUID = 1;
 
-    NoGroupException(String code, String message) {
+    public NoGroupException(String code, String message) {
         super(code, message);
     }
 }

@@ -4,7 +4,7 @@ package chorale;
 public final class NumberReusedException extends ProducerException {
     private static final long serialVersionUID = 1;
 
-    NumberReusedException(String code, String message) {
+    public NumberReusedException(String code, String message) {
         super(code, message);
     }
 }

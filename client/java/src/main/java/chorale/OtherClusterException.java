@@ -4,7 +4,7 @@ package chorale;
 public final class OtherClusterException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    OtherClusterException(String code, String message) {
+    public OtherClusterException(String code, String message) {
         super(code, message);
     }
 }

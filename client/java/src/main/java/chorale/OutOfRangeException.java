@@ -4,7 +4,7 @@ package chorale;
 public final class OutOfRangeException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    OutOfRangeException(String code, String message) {
+    public OutOfRangeException(String code, String message) {
         super(code, message);
     }
 }

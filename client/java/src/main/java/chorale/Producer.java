@@ -10,6 +10,7 @@ import java.util.concurrent.ThreadLocalRandom;
  */
 final class Producer {
     private final Cluster cluster;
+    private final Scope scope = new Scope("the publisher or its client was closed: to wait longer, call flush first");
     private final boolean named;
     private final long firstNumber; // 0 continues after the earlier publishers
 
@@ -44,7 +45,7 @@ final class Producer {
         }
 
         if (instance == 0) {
-            long current = cluster.ask(new Request("GET", "producers/").with("name", name)).number("instance");
+            long current = ask(new Request("GET", "producers/").with("name", name)).number("instance");
             instance = current + ThreadLocalRandom.current().nextLong(1 << 10, 1 << 20);
         }
         long last = fence();
@@ -77,6 +78,15 @@ final class Producer {
         }
     }
 
+    /** Ends the request in flight, and makes all later ones fail. */
+    void abort() {
+        scope.close();
+    }
+
+    private Json ask(Request request) {
+        return cluster.call(request, scope).result();
+    }
+
     private Response submit(byte[] body, int outcomes, boolean atomic) {
         var request = new Request("POST", atomic ? "messages?atomic=true" : "messages");
         request.headers.put("Chorale-Producer", name);
@@ -86,7 +96,7 @@ final class Producer {
         request.lines = outcomes;
 
         try {
-            Response response = cluster.call(request, cluster.scope);
+            Response response = cluster.call(request, scope);
             OptionalLong next = response.headers.firstValueAsLong("Chorale-Next-Number");
             if (next.isEmpty()) {
                 response.result(); // throws a refusal, which has used no number
@@ -113,7 +123,7 @@ final class Producer {
     /** Opens the instance, and returns the producer's last number. No earlier instance can change that any more. */
     private long fence() {
         var request = new Request("POST", "producers/").with("name", name).with("instance", instance);
-        return cluster.ask(request).number("last_number");
+        return ask(request).number("last_number");
     }
 
     /** That a node refuses a retry proves nothing about the first attempt, because rights and limits can change. */

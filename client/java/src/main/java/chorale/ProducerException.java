@@ -4,7 +4,7 @@ package chorale;
 public class ProducerException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    ProducerException(String code, String message) {
+    public ProducerException(String code, String message) {
         super(code, message);
     }
 }

@@ -4,7 +4,7 @@ package chorale;
 public final class QuotaException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    QuotaException(String code, String message) {
+    public QuotaException(String code, String message) {
         super(code, message);
     }
 }

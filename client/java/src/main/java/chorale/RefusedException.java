@@ -4,7 +4,7 @@ package chorale;
 public class RefusedException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    RefusedException(String code, String message) {
+    public RefusedException(String code, String message) {
         super(code, message);
     }
 }

@@ -43,8 +43,7 @@ final class Request {
         if (value instanceof List<?> values) {
             values.forEach(one -> with(name, one));
         } else if (value != null) {
-            String encoded = URLEncoder.encode(Utf8.check(value.toString()), UTF_8).replace("+", "%20");
-            target.append(separator).append(name).append('=').append(encoded);
+            target.append(separator).append(name).append('=').append(escape(value.toString()));
             separator = '&';
         }
         return this;
@@ -53,6 +52,10 @@ final class Request {
     Request with(Map<String, Object> parameters) {
         parameters.forEach(this::with);
         return this;
+    }
+
+    static String escape(String text) {
+        return URLEncoder.encode(Utf8.check(text), UTF_8).replace("+", "%20");
     }
 
     String target() {

@@ -33,10 +33,10 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     final URI node;
     final int status;
     final HttpHeaders headers;
+    final Scope scope;
     /** The lines that the call has read: the first one of a stream, or all of any other response. */
     final List<Json> lines = new ArrayList<>();
 
-    private final Scope scope;
     private final Duration stallTimeout;
     private final BlockingQueue<Chunk> chunks = new LinkedBlockingQueue<>();
     private volatile Flow.Subscription flow;
@@ -84,10 +84,21 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
         }
     }
 
+    /** Reads the first line of a stream into {@link #lines}. */
+    void readFirst(long deadline) throws IOException {
+        Json line = next(deadline);
+        if (line == null) {
+            throw new HttpTimeoutException("the response has timed out");
+        }
+        lines.add(line);
+    }
+
     /** Reads the rest into {@link #lines}. The JDK then uses the connection again. */
-    void readAll() throws IOException {
+    void readAll(long deadline) throws IOException {
         while (!ended) {
-            receive(Cluster.never());
+            if (!receive(deadline)) {
+                throw new HttpTimeoutException("the response has timed out");
+            }
         }
         if (status >= 300) {
             lines.add(error());

@@ -7,8 +7,8 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 
 /**
- * The lifetime of a client, a subscription or a lease. Closing it ends its waits, its responses and its child scopes.
- * It is safe for concurrent use.
+ * The lifetime of a client, a publisher, a subscription or a lease. Closing it ends its waits, its responses and its
+ * child scopes. It is safe for concurrent use.
  */
 final class Scope implements AutoCloseable {
     /** An operation that an interrupt can end. */
@@ -19,6 +19,12 @@ final class Scope implements AutoCloseable {
     private final Set<Runnable> onClose = ConcurrentHashMap.newKeySet();
     private final Set<Thread> waiting = new HashSet<>(); // guarded by this
     private volatile boolean closed;
+    private final String closedMessage;
+
+    /** Takes the message of the {@link ClosedException} that ends its waits. */
+    Scope(String closedMessage) {
+        this.closedMessage = closedMessage;
+    }
 
     /** Returns a thread that isn't started yet, and won't keep the JVM alive. */
     static Thread daemon(String name, Runnable task) {
@@ -33,7 +39,7 @@ final class Scope implements AutoCloseable {
     }
 
     Scope child() {
-        var child = new Scope();
+        var child = new Scope(closedMessage);
         child.onClose(onClose(child::close));
         return child;
     }
@@ -53,7 +59,7 @@ final class Scope implements AutoCloseable {
 
     void checkOpen() {
         if (closed) {
-            throw new ClosedException("the client is closed: dial again");
+            throw new ClosedException(closedMessage);
         }
     }
 

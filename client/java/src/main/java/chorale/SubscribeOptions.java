@@ -4,6 +4,8 @@ import java.time.Instant;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.function.Consumer;
 
 /** What a subscription delivers. Each method changes and returns this object. A subscription copies it. */
 public final class SubscribeOptions {
@@ -11,6 +13,8 @@ public final class SubscribeOptions {
     Start start = Start.first();
     Object until;
     boolean reportLive;
+    Consumer<Gap> onExpired = gap -> {};
+    Consumer<String> onWarning; // can be null
 
     /** Takes filters such as {@code app/orders/7} or {@code app/**}. A star stands for one level, and two for any. */
     public SubscribeOptions(String... filters) {
@@ -46,8 +50,21 @@ public final class SubscribeOptions {
         return set("where", condition);
     }
 
-    /** Continues with a {@link Gap} if messages have expired, instead of throwing {@link ExpiredException}. */
-    public SubscribeOptions allowGaps() {
+    /**
+     * Passes the node's warning to a function, if {@link #where} has failed for every message, as it does with a
+     * misspelled field. The reading thread calls it. Without it, the logger {@code chorale} warns. Experimental.
+     */
+    public SubscribeOptions onWarning(Consumer<String> function) {
+        onWarning = Objects.requireNonNull(function);
+        return this;
+    }
+
+    /**
+     * Accepts gaps, instead of throwing {@link ExpiredException}. The reading thread passes each to the function, in
+     * order with the messages, even if you iterate over only those.
+     */
+    public SubscribeOptions onExpired(Consumer<Gap> function) {
+        onExpired = Objects.requireNonNull(function);
         return set("allow_gaps", true);
     }
 
@@ -62,7 +79,7 @@ public final class SubscribeOptions {
         return this;
     }
 
-    /** Names the subscription for operators. */
+    /** Names the subscription for operators. For its lag, a message counts as handled once you ask for the next. */
     public SubscribeOptions name(String name) {
         return set("name", name);
     }

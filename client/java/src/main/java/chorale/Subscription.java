@@ -1,21 +1,7 @@
 package chorale;
 
-import java.io.IOException;
-import java.net.URI;
 import java.time.Duration;
-import java.util.ArrayDeque;
-import java.util.ArrayList;
-import java.util.Deque;
 import java.util.Iterator;
-import java.util.LinkedHashMap;
-import java.util.List;
-import java.util.Map;
-import java.util.NoSuchElementException;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 
 /**
  * Delivers each matching message once and in order, together with gaps and deletions. If its node fails, it continues
@@ -24,355 +10,39 @@ import java.util.concurrent.TimeoutException;
  * <p>One thread at a time may read it. Any thread can close it, which ends the iteration. An exception loses no event:
  * the next read continues at the same position.
  */
-public final class Subscription implements Iterable<Event>, AutoCloseable {
-    /** An event, a new position, or both. The missing part is null. */
-    private record Step(Event event, String position, long seq) {}
-
-    private final Cluster cluster;
-    private final Scope scope;
-    private final Map<String, Object> parameters;
-    private final boolean hasEnd;
-    private final boolean untilTip;
-    private long untilSeq;
-    private boolean wantsLive;
-
-    // How far the program has got. Lines are read only while ready is empty, so a new connection continues here, too.
-    private String position;
-    private long seq;
-    private final Deque<Step> ready = new ArrayDeque<>();
-    /** Events without a position. They wait for the next position, because a failover would repeat them. */
-    private final List<Step> held = new ArrayList<>();
-    private boolean ended;
-    private volatile boolean closedItself; // by the program or at the end, and not only together with the client
-
-    private final List<URI> ranking;
-    private Nodes.Search search; // for the current stream; null until it is read
-
-    // Both stream and connecting are set only during a move. The stream isn't read then.
-    private Response stream;
-    private CompletableFuture<Response> connecting;
-    private Backoff backoff; // null unless a stream has failed, and none has made progress since
-
-    /** The caller continues with {@link #open} or {@link #resume}. */
-    Subscription(Cluster cluster, Scope parent, SubscribeOptions options) {
-        this.cluster = cluster;
-        scope = parent.child();
-        parameters = new LinkedHashMap<>(options.parameters);
-        hasEnd = options.until != null;
-        ranking = hasEnd ? cluster.nodes.shared : cluster.nodes.newRanking();
-        untilTip = "tip".equals(options.until);
-        wantsLive = options.reportLive;
-    }
-
-    /** Connects now, so that a start such as the tip means the moment of this call. */
-    Subscription open(Start start, Object until) {
-        try {
-            stream = cluster.call(request(start).with("until", until), scope);
-            Json opened = stream.result();
-            untilSeq = opened.number("until_seq");
-            parameters.put("filter", opened.list("filters", String.class)); // they can come from a position
-            return resume(opened.text("position"), opened.number("after_seq"));
-        } catch (RuntimeException e) {
-            close();
-            throw e;
-        }
-    }
-
-    /** Sets the position. The first read connects if necessary. */
-    Subscription resume(String position, long seq) {
-        this.position = position;
-        this.seq = seq;
-        return this;
-    }
-
+public interface Subscription extends Iterable<Event>, AutoCloseable {
     /**
      * Returns where to continue after the events that you have got, and no others. Save it once you have handled them,
      * and pass it to {@link Start#resume}. A gap or deletion that came last can then come again.
      */
-    public String position() {
-        return position;
-    }
+    String position();
 
     /** Returns the seq of the position. You have got all matching messages up to it. */
-    public long seq() {
-        return seq;
-    }
+    long seq();
 
     /**
      * Waits for the next event. Returns null at the end, or if the subscription or its client is closed.
      *
      * @throws ClosedException if the subscription has an end, and its client is closed before that
-     * @throws ExpiredException at a gap, unless you allow gaps
+     * @throws ExpiredException at a gap, unless you set {@link SubscribeOptions#onExpired}
      * @throws OutOfRangeException if the cluster has lost messages before the position
      */
-    public Event next() {
-        return poll(Cluster.FOREVER);
-    }
+    Event next();
 
     /** Like {@link #next}, but also returns null after the timeout. {@link #hasEnded} tells the cases apart. */
-    public Event poll(Duration timeout) {
-        return peek(System.nanoTime() + Cluster.min(timeout, Cluster.FOREVER).toNanos()) == null ? null : take();
-    }
+    Event poll(Duration timeout);
 
     /** Reports whether a read has reached the end, or the subscription is closed. */
-    public boolean hasEnded() {
-        return scope.isClosed();
-    }
+    boolean hasEnded();
 
     /** Iterates over the remaining events. Its {@code hasNext} waits and throws like {@link #next}. */
     @Override
-    public Iterator<Event> iterator() {
-        return iterator(Event.class);
-    }
+    Iterator<Event> iterator();
 
     /** Iterates over only the messages. Use it if you keep no copies to which a deletion would apply. */
-    public Iterable<Delivery> messages() {
-        return () -> iterator(Delivery.class);
-    }
+    Iterable<Delivery> messages();
 
     /** Ends the subscription, and closes its connection. The position stays valid. */
     @Override
-    public void close() {
-        closedItself = true;
-        scope.close();
-    }
-
-    private <T> Iterator<T> iterator(Class<T> type) {
-        return new Iterator<>() {
-            @Override
-            public boolean hasNext() {
-                for (Event event = peek(Cluster.never()); event != null; event = peek(Cluster.never())) {
-                    if (type.isInstance(event)) {
-                        return true;
-                    }
-                    take();
-                }
-                return false;
-            }
-
-            @Override
-            public T next() {
-                boolean announced = !ready.isEmpty() && type.isInstance(ready.peek().event()); // even if closed since
-                if (!announced && !hasNext()) {
-                    throw new NoSuchElementException();
-                }
-                return type.cast(take());
-            }
-        };
-    }
-
-    private Event take() {
-        Step step = ready.remove();
-        if (step.position() != null) {
-            resume(step.position(), step.seq());
-        }
-        return step.event();
-    }
-
-    /** Waits until the first step has an event, and returns that. Returns null at the deadline or the end. */
-    private Event peek(long deadline) {
-        while (!scope.isClosed()) {
-            if (!ready.isEmpty() && ready.peek().event() != null) {
-                return ready.peek().event();
-            } else if (!ready.isEmpty()) {
-                take();
-            } else if (ended) {
-                close();
-            } else if (!read(deadline)) {
-                break;
-            }
-        }
-
-        if (hasEnd && !closedItself) { // the program must not take a part of its range for all of it
-            cluster.scope.checkOpen();
-        }
-        return null;
-    }
-
-    /** Reads one line, or connects. Returns false at the deadline. */
-    private boolean read(long deadline) {
-        try {
-            considerMoving();
-            if (stream == null || connecting != null) {
-                return connect(deadline);
-            }
-            Json line = stream.next(deadline);
-            if (line == null) {
-                return false;
-            }
-            accept(line);
-        } catch (IOException e) {
-            if (!scope.isClosed()) {
-                cluster.leave(stream.node, e);
-            }
-            disconnect();
-        } catch (ClosedException e) {
-            scope.close();
-        } catch (RuntimeException e) {
-            disconnect();
-            throw e;
-        }
-        return true;
-    }
-
-    /** Starts to connect to a better node, if one is ready. If that refuses, as for a quota, the old stream goes on. */
-    private void considerMoving() {
-        if (hasEnd || stream == null || connecting != null) {
-            return;
-        }
-        if (search == null) {
-            search = cluster.nodes.new Search(ranking, stream.node);
-        }
-
-        URI better = search.poll();
-        if (better != null) {
-            var call = new Call(cluster, request(Start.resume(position)), scope);
-            connecting = CompletableFuture.supplyAsync(() -> {
-                Response response = call.tryOnce(better);
-                return response != null && response.status == 200 ? response : null;
-            }, task -> Scope.daemon("move", task).start());
-        }
-    }
-
-    private void accept(Json line) throws IOException {
-        switch (line.text("event")) {
-            case "message" -> advance(Delivery.from(line), line, seq + 1);
-            case "expired" -> held.add(new Step(Gap.from(line), null, 0));
-            case "deleted" -> {
-                if (line.flag("more")) {
-                    held.add(new Step(Deletion.from(line), null, 0));
-                } else {
-                    advance(Deletion.from(line), line, seq + 1);
-                }
-            }
-            case "progress" -> {
-                advance(null, line, seq);
-                if (line.has("throttled")) {
-                    cluster.report(Wait.Reason.QUOTA, line.text("throttled"));
-                }
-                if (line.has("warning")) {
-                    Cluster.warn(line.text("warning"), null);
-                }
-            }
-            case "live" -> {
-                advance(new Live(), line, seq);
-                wantsLive = false;
-            }
-            case "trimmed" -> {
-                if (untilTip) { // the node reads on to this seq, because only then are all gaps known
-                    untilSeq = Math.max(untilSeq, line.number("until"));
-                }
-            }
-            case "end" -> {
-                advance(null, line, hasEnd ? Math.max(seq, untilSeq) : Long.MAX_VALUE);
-                end();
-                stream.readAll();
-            }
-            case "error" -> {
-                cluster.streamFailed(stream, line);
-                disconnect();
-            }
-            default -> { } // a newer node can have more events
-        }
-    }
-
-    /** Accepts a line that has a position, unless its seq is too low. */
-    private void advance(Event event, Json line, long lowestSeq) {
-        long next = line.number("seq");
-        if (next < lowestSeq) {
-            throw violation(line.text("event"), next);
-        }
-        if (!held.isEmpty()) {
-            ready.addAll(held);
-            held.clear();
-        }
-        ready.add(new Step(event, line.text("position"), next));
-        backoff = null;
-    }
-
-    private ViolationException violation(String event, long at) {
-        return new ViolationException("node %s sent an unexpected \"%s\" with seq %d after seq %d: report this as a bug"
-                .formatted(stream.node.getAuthority(), event, at, seq));
-    }
-
-    private void end() {
-        ended = true;
-        if (wantsLive) {
-            ready.add(new Step(new Live(), null, 0));
-        }
-    }
-
-    private void replaceStream(Response next) {
-        if (stream != null) {
-            stream.close();
-        }
-        stream = next;
-        search = null;
-        held.clear();
-    }
-
-    private void disconnect() {
-        replaceStream(null);
-        if (backoff == null) {
-            backoff = new Backoff(200);
-        }
-    }
-
-    /** Connects at the position. Returns false at the deadline. */
-    private boolean connect(long deadline) {
-        if (hasEnd && seq >= untilSeq) {
-            end();
-            return true;
-        }
-        if (connecting == null) {
-            connecting = startConnecting();
-        }
-
-        Response next;
-        try {
-            next = connecting.get(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
-            connecting = null;
-        } catch (TimeoutException e) {
-            return false;
-        } catch (InterruptedException e) {
-            throw Scope.interrupted();
-        } catch (ExecutionException e) {
-            connecting = null;
-            throw e.getCause() instanceof RuntimeException failure ? failure : new CompletionException(e.getCause());
-        }
-
-        if (next == null) { // a move has failed
-            return true;
-        }
-
-        replaceStream(next);
-        long after = stream.result().number("after_seq");
-        if (after != seq) {
-            throw violation("opened", after);
-        }
-        return true;
-    }
-
-    /** Uses another thread, so that the attempts continue across polls with short timeouts. */
-    private CompletableFuture<Response> startConnecting() {
-        Request request = request(Start.resume(position));
-        if (hasEnd) {
-            request.with("until", untilSeq).with("extend", untilTip ? true : null);
-        } else {
-            request.giveUpAfter = () -> Cluster.FOREVER;
-        }
-
-        Duration pause = backoff == null ? Duration.ZERO : backoff.next();
-        return CompletableFuture.supplyAsync(() -> {
-            scope.sleep(pause);
-            return cluster.call(request, scope);
-        }, task -> Scope.daemon("reconnect", task).start());
-    }
-
-    private Request request(Start start) {
-        var request = new Request("GET", "messages").with(parameters).with(start.parameter, start.value);
-        request.stream = true;
-        request.ranking = ranking;
-        return request.with("report_live", wantsLive ? true : null);
-    }
+    void close();
 }

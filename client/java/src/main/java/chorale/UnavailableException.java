@@ -4,11 +4,11 @@ package chorale;
 public final class UnavailableException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    UnavailableException(String message) {
+    public UnavailableException(String message) {
         super("", message);
     }
 
-    UnavailableException(String code, String message) {
+    public UnavailableException(String code, String message) {
         super(code, message);
     }
 }

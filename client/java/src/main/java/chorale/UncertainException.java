@@ -4,11 +4,11 @@ package chorale;
 public final class UncertainException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    UncertainException(String message) {
+    public UncertainException(String message) {
         super("", message);
     }
 
-    UncertainException(String code, String message) {
+    public UncertainException(String code, String message) {
         super(code, message);
     }
 }

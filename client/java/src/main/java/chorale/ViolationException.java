@@ -4,7 +4,7 @@ package chorale;
 public final class ViolationException extends ChoraleException {
     private static final long serialVersionUID = 1;
 
-    ViolationException(String message) {
+    public ViolationException(String message) {
         super("", message);
     }
 }

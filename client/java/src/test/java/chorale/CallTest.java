@@ -52,6 +52,15 @@ class CallTest {
     }
 
     @Test
+    void givesUpOnANodeThatFreezesAfterItsHeaders() {
+        node.serve(ScriptedNode.Exchange::stream);
+        try (Client client = Client.dial(node.options().giveUpAfter(Duration.ofMillis(300)))) {
+            assertThrows(UnavailableException.class, () -> client.get("t"));
+            assertThrows(UnavailableException.class, () -> client.subscribe("t"));
+        }
+    }
+
+    @Test
     void aWrongAddressFailsWithoutUncertainty() {
         var options = new DialOptions("127.0.0.1:1").connectTimeout(Duration.ofMillis(1));
         try (Client client = Client.dial(options.giveUpAfter(Duration.ofHours(1)))) {

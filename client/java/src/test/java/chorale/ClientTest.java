@@ -60,10 +60,10 @@ class ClientTest extends RealCluster {
     @Test
     void loadsAnEntityOfSeveralPages() {
         Message large = message("t", "x".repeat(900_000));
-        long middle = client.append(0, large, large, large, large, large, large);
+        long middle = client.append(large.topic(), 0, large, large, large, large, large, large);
         assertTrue(admin.ask(new Request("GET", "load/").with("topic", large.topic())).flag("more"));
-        assertThrows(ConditionException.class, () -> client.append(0, message("t", "late")));
-        long version = client.append(middle, message("t", "last"));
+        assertThrows(ConditionException.class, () -> client.append(large.topic(), 0, message("t", "late")));
+        long version = client.append(large.topic(), middle, message("t", "last"));
 
         Entity entity = client.load(large.topic());
         assertEquals(7, entity.messages().size());

@@ -196,6 +196,19 @@ class GroupTest extends RealCluster {
     }
 
     @Test
+    void aStopCommitsNothingAfterARefusedOutput() throws Exception {
+        send("a", "refused", "b");
+        List<Message> invalid = List.of(message("in//valid", ""));
+        GroupConsumer stuck = join(options, input -> input.message().text().equals("refused") ? invalid : copy(input));
+        awaitReport("were refused");
+        stuck.close();
+        assertEquals(List.of("a"), stored("out"));
+
+        join(options, this::copy);
+        assertEquals(List.of("a", "refused", "b"), awaitOutputs(3));
+    }
+
+    @Test
     void exceptionsAndRefusedOutputsBecomeDeadLetters() throws Exception {
         send("a", "refused", "b", "throws", "c");
         var repaired = new AtomicBoolean();

@@ -134,12 +134,12 @@ class PublisherTest {
 
     @Test
     void fencesAnUncertainRequestBeforeTheNext() throws Exception {
-        try (Client impatient = Client.dial(node.options().giveUpAfter(Duration.ofNanos(1)))) {
+        try (Client impatient = Client.dial(node.options().connectTimeout(Duration.ofNanos(1)))) {
             Publisher own = impatient.publisher();
             var sent = own.publishAsync(MESSAGE);
             var request = node.take();
             var queued = own.publishAsync(MESSAGE);
-            request.reply(504, "{'code':'UNKNOWN_OUTCOME'}");
+            request.http().close();
             Background.assertFails(UncertainException.class, sent);
             Background.assertFails(UnavailableException.class, queued);
 

@@ -6,6 +6,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import javax.tools.ToolProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -16,16 +17,21 @@ import org.junit.jupiter.api.io.TempDir;
 @EnabledIfEnvironmentVariable(named = "TEST_NODES", matches = ".+")
 @Timeout(300)
 class ReadmeTest {
-    /** The first block is a whole program. The others are statements that use a client. */
+    /** The first block is a whole program. The others are classes, or statements that use a client. */
     private static final String PROGRAM = """
+            import static org.junit.jupiter.api.Assertions.*;
+            import java.lang.reflect.*;
             import java.nio.file.*;
             import java.time.*;
             import java.util.*;
             import java.util.concurrent.*;
+            import org.junit.jupiter.api.Test;
             %s
             class Readme {
                 public static void main(String[] args) throws Exception {
                     Hello.main(args);
+                    new OrdersTest().paysAfterAConflict();
+                    Orders.pay(Client.dial("localhost:7071"), "shop/orders/7");
                     try (Client client = Client.dial("localhost:7071")) {
                         {%s}
                     }
@@ -41,7 +47,8 @@ class ReadmeTest {
     void printsWhatItSays(@TempDir Path dir) throws Exception {
         String readme = Files.readString(Path.of("README.md"));
         List<String> blocks = find("(?s)```java\n(.*?)```", readme);
-        String source = PROGRAM.formatted(blocks.get(0), String.join("} {", blocks.subList(1, blocks.size())))
+        var byIsClass = blocks.stream().collect(Collectors.partitioningBy(block -> block.contains("class ")));
+        String source = PROGRAM.formatted(String.join("", byIsClass.get(true)), String.join("} {", byIsClass.get(false)))
                 .replace("localhost:7071", System.getenv("TEST_PLAIN_NODE"))
                 .replaceAll("n\\d.example.org:7071", RealCluster.options().addresses.get(0));
 

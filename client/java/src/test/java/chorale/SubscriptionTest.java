@@ -76,7 +76,7 @@ class SubscriptionTest {
                     .stallTimeout(Duration.ofHours(1)).onWait(wait -> waits.incrementAndGet()));
             cluster.nodes.clock = now::get;
             var options = new SubscribeOptions("t");
-            Subscription subscription = new Subscription(cluster, cluster.scope, options).open(options.start, null);
+            var subscription = new ResumingSubscription(cluster, cluster.scope, options).open(options.start, null);
             subscription.next();
 
             for (int expected : List.of(3, 5, 7)) {
@@ -119,7 +119,8 @@ class SubscriptionTest {
         stream.stream(event("message", 1), "{'event':'trimmed','until':12}", gap, deletion).http().close();
 
         var second = node.take();
-        assertEquals("/v1/messages?filter=t&position=p1&report_live=true&until=12&extend=true", second.target());
+        String query = "filter=t&report_handled=true&position=p1&report_live=true&until=12&extend=true";
+        assertEquals("/v1/messages?" + query, second.target());
         second.reply(200, opened(1), gap, deletion, event("deleted", 3), event("progress", 12));
         assertEquals(List.of(Delivery.class, Gap.class, Deletion.class, Deletion.class, Live.class), reader.get());
     }
@@ -156,7 +157,7 @@ class SubscriptionTest {
     @Test
     void aSlowProgramIsNotASilentNode() throws Exception {
         HttpResponse.ResponseInfo info = new Info(200, null, null);
-        try (var response = new Response(null, info, new Scope(), Duration.ofMillis(1))) {
+        try (var response = new Response(null, info, new Scope("closed"), Duration.ofMillis(1))) {
             response.onNext(List.of(ByteBuffer.wrap("{\"seq\":1}\n".getBytes(UTF_8))));
             response.onComplete();
             Thread.sleep(10);

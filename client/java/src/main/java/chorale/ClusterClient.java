@@ -1,0 +1,211 @@
+package chorale;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Queue;
+import java.util.Set;
+import java.util.WeakHashMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedQueue;
+
+/** The client that {@link Client#dial} returns. */
+final class ClusterClient implements Client {
+    private final Cluster cluster;
+    private final Publisher shared;
+    /** An append needs a request of its own. It borrows a producer, so that appends don't wait for each other. */
+    private final Queue<Publisher> idleAppenders = new ConcurrentLinkedQueue<>();
+    /** The publishers to close. It is its own lock. An idle publisher that the program has dropped disappears. */
+    private final Set<BatchingPublisher> publishers = Collections.newSetFromMap(new WeakHashMap<>());
+
+    ClusterClient(DialOptions options) {
+        cluster = new Cluster(options.copy());
+        shared = publisher();
+    }
+
+    @Override
+    public Ack publish(Message message) {
+        return shared.publish(message);
+    }
+
+    @Override
+    public CompletableFuture<Ack> publishAsync(Message message) {
+        return shared.publishAsync(message);
+    }
+
+    @Override
+    public Ack publishAtomic(List<Message> messages) {
+        return shared.publishAtomic(messages);
+    }
+
+    @Override
+    public void flush() {
+        shared.flush();
+    }
+
+    @Override
+    public Publisher publisher() {
+        return publisherFor(new Producer(cluster, null, 0));
+    }
+
+    @Override
+    public Publisher publisher(String producer) {
+        return publisherFor(new Producer(cluster, Objects.requireNonNull(producer), 0));
+    }
+
+    @Override
+    public Publisher publisher(String producer, long firstNumber) {
+        if (firstNumber < 1) {
+            throw new InvalidException("firstNumber is " + firstNumber + ": count from 1");
+        }
+        return publisherFor(new Producer(cluster, Objects.requireNonNull(producer), firstNumber));
+    }
+
+    @Override
+    public Subscription subscribe(String... filters) {
+        return subscribe(new SubscribeOptions(filters));
+    }
+
+    @Override
+    public Subscription subscribe(SubscribeOptions options) {
+        return new ResumingSubscription(cluster, cluster.scope, options).open(options.start, options.until);
+    }
+
+    @Override
+    public GroupConsumer consumer(ConsumerOptions options) {
+        return new GroupMember(cluster, options.copy());
+    }
+
+    @Override
+    public Optional<Delivery> get(String topic) {
+        Response response = cluster.call(new Request("GET", "messages/").with("topic", topic), cluster.scope);
+        return isMissing(response) ? Optional.empty() : Optional.of(Delivery.from(response.result()));
+    }
+
+    @Override
+    public List<Delivery> page(String filter, int size) {
+        return collect(new SubscribeOptions(filter).start(Start.last(size)).untilTip());
+    }
+
+    @Override
+    public List<Delivery> pageBefore(String filter, int size, long seq) {
+        return seq <= 1 ? List.of() : collect(new SubscribeOptions(filter).start(Start.last(size)).until(seq - 1));
+    }
+
+    @Override
+    public Entity load(String topic) {
+        return load(topic, 0, false);
+    }
+
+    @Override
+    public Entity load(String topic, long afterVersion, boolean allowGaps) {
+        List<Delivery> messages = new ArrayList<>();
+        long version = afterVersion;
+        while (true) {
+            var request = new Request("GET", "load/").with("topic", topic).with("after", version);
+            Response response = cluster.call(request.with("allow_gaps", allowGaps), cluster.scope);
+            boolean deletedMeanwhile = isMissing(response) && version != afterVersion;
+            if (deletedMeanwhile) {
+                return load(topic, afterVersion, allowGaps);
+            }
+
+            Json page = response.result();
+            List<Delivery> added = page.list("messages", Json.class).stream().map(Delivery::from).toList();
+            long before = added.isEmpty() ? page.number("version") : added.get(0).prev();
+            if (before != version) { // retention has overtaken the earlier pages
+                messages.clear();
+            }
+            messages.addAll(added);
+
+            version = page.number("version");
+            if (!page.flag("more")) {
+                return new Entity(List.copyOf(messages), version);
+            }
+        }
+    }
+
+    @Override
+    public long append(String topic, long version, Message... messages) {
+        if (messages.length == 0) {
+            throw new InvalidException("nothing to append: pass at least one message");
+        }
+        for (Message message : messages) {
+            if (!message.topic().equals(topic) || message.expectedLastSeq().isPresent()) {
+                throw new InvalidException("a message has another topic, or its own expected seq: use publishAtomic");
+            }
+        }
+        List<Message> batch = new ArrayList<>(List.of(messages));
+        batch.set(0, messages[0].withExpectedLastSeq(version));
+
+        Publisher appender = Objects.requireNonNullElseGet(idleAppenders.poll(), this::publisher);
+        try {
+            return appender.publishAtomic(batch).seq() + batch.size() - 1;
+        } finally {
+            idleAppenders.add(appender);
+        }
+    }
+
+    @Override
+    public List<TopicStats> topics(String... filters) {
+        List<TopicStats> all = new ArrayList<>();
+        String after = null;
+        do {
+            Json page = cluster.ask(new Request("GET", "topics").with("filter", List.of(filters)).with("after", after));
+            for (Json t : page.list("topics", Json.class)) {
+                all.add(new TopicStats(t.text("name"), t.number("messages"), t.number("bytes"), t.number("last_seq")));
+            }
+            after = page.text("next");
+        } while (!after.isEmpty());
+        return all;
+    }
+
+    @Override
+    public UserToken issueUserToken(String user, List<String> subscribe, Duration ttl) {
+        Json issued = cluster.ask(new Request("POST", "user-tokens").with("user", user).with("subscribe", subscribe)
+                .with("ttl", ttl.toMillis() + "ms"));
+        return new UserToken(issued.text("token"), Instant.parse(issued.text("expire_time")));
+    }
+
+    @Override
+    public void close() {
+        cluster.closing = true;
+        try {
+            BatchingPublisher.closeAll(publishers());
+        } catch (InterruptException e) {
+            // The thread keeps its flag, and the futures report what wasn't stored.
+        } finally {
+            cluster.scope.close();
+            publishers().forEach(BatchingPublisher::abort); // some may have been created meanwhile
+        }
+    }
+
+    private Publisher publisherFor(Producer producer) {
+        var publisher = new BatchingPublisher(producer);
+        synchronized (publishers) {
+            publishers.add(publisher);
+        }
+        return publisher;
+    }
+
+    private List<BatchingPublisher> publishers() {
+        synchronized (publishers) {
+            return new ArrayList<>(publishers);
+        }
+    }
+
+    private List<Delivery> collect(SubscribeOptions options) {
+        List<Delivery> messages = new ArrayList<>();
+        try (Subscription subscription = subscribe(options)) {
+            subscription.messages().forEach(messages::add);
+        }
+        return messages;
+    }
+
+    private static boolean isMissing(Response response) {
+        return response.lines.get(0).text("code").equals("NO_MESSAGE");
+    }
+}

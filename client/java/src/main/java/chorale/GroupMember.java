@@ -1,0 +1,175 @@
+package chorale;
+
+import java.io.IOException;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.UUID;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.stream.Collectors;
+
+/** A consumer that follows the node's events, and has a {@link Lease} for each of its slots. */
+final class GroupMember implements GroupConsumer {
+    final Cluster cluster;
+    final ConsumerOptions options;
+    private final String memberId = UUID.randomUUID().toString().replace("-", "").substring(16);
+
+    private final AtomicBoolean started = new AtomicBoolean();
+    private final CountDownLatch stopping = new CountDownLatch(1);
+    private final CountDownLatch finished = new CountDownLatch(1);
+    private final AtomicReference<Throwable> failure = new AtomicReference<>();
+    /** The newest lease of each slot. It is its own lock, and gets no more entries once the consumer is stopping. */
+    private final Map<Long, Lease> leases = new HashMap<>();
+
+    GroupMember(Cluster cluster, ConsumerOptions options) {
+        this.cluster = cluster;
+        this.options = options;
+    }
+
+    @Override
+    public void run(Handler handler) {
+        if (started.getAndSet(true)) {
+            throw new ClosedException("the consumer has already run: create another one");
+        }
+
+        try (Scope scope = cluster.scope.child()) {
+            spawn("member", scope, () -> stayJoined(handler, scope));
+            scope.await(() -> {
+                stopping.await();
+                List<Lease> last = activeLeases();
+                last.forEach(Lease::stop);
+                long deadline = System.nanoTime() + options.timeout.toNanos();
+                for (Lease lease : last) {
+                    lease.awaitEnd(deadline);
+                }
+                return null;
+            });
+        } finally {
+            finished.countDown();
+        }
+
+        if (failure.get() instanceof Error error) {
+            throw error;
+        }
+        if (failure.get() instanceof RuntimeException error) {
+            throw error;
+        }
+    }
+
+    @Override
+    public void stop() {
+        stopping.countDown();
+    }
+
+    @Override
+    public void close() {
+        stop();
+        try {
+            if (started.get() && activeLeases().stream().noneMatch(Lease::isCurrentThread)) {
+                finished.await();
+            }
+        } catch (InterruptedException e) {
+            throw Scope.interrupted();
+        }
+    }
+
+    boolean isStopping() {
+        return stopping.getCount() == 0;
+    }
+
+    /** Runs a task in a new thread. See {@link #guard}. */
+    void spawn(String name, Scope scope, Runnable task) {
+        Scope.daemon(name, () -> guard(scope, task)).start();
+    }
+
+    /** Runs a task. Its failure ends the consumer, unless it only means that a lease or its scope has ended. */
+    void guard(Scope scope, Runnable task) {
+        try {
+            task.run();
+        } catch (RuntimeException | Error e) {
+            if (e instanceof RefusedException refusal && refusal.code().equals("LEASE_LOST")) {
+                scope.close();
+            } else if (!scope.isClosed()) {
+                failure.compareAndSet(null, e);
+                stop();
+            }
+        }
+    }
+
+    private List<Lease> activeLeases() {
+        synchronized (leases) {
+            return leases.values().stream().filter(Lease::isActive).toList();
+        }
+    }
+
+    private void stayJoined(Handler handler, Scope scope) {
+        long workedAt = System.nanoTime();
+        for (boolean again = false;; again = true) {
+            Response stream = cluster.call(joinRequest(again), scope);
+            try (stream) {
+                Json event = stream.result();
+                while (!event.text("event").equals("error")) {
+                    workedAt = System.nanoTime();
+                    follow(event, handler, scope);
+                    event = stream.next(Cluster.never());
+                }
+                cluster.streamFailed(stream, event, workedAt);
+            } catch (IOException e) {
+                scope.checkOpen();
+                cluster.leave(stream.node, e, workedAt);
+            }
+            scope.sleep(new Backoff(200).next());
+        }
+    }
+
+    private Request joinRequest(boolean again) {
+        var request = new Request("POST", "join/")
+                .with("group", options.group)
+                .with("filter", options.filters)
+                .with("slots", options.slots)
+                .with("key_levels", options.keyLevels)
+                .with("member", options.member)
+                .with("member_id", memberId)
+                .with("timeout", options.timeout.toMillis() + "ms")
+                .with("dead_letter", options.deadLetter)
+                .with("deletions", options.onDeleted != null)
+                .with("deliver", false); // otherwise, a request to release a slot would wait behind its messages
+        request.stream = true;
+        if (options.start != null) {
+            request.with(options.start.parameter, options.start.value);
+        }
+
+        if (again) {
+            String kept = activeLeases().stream().map(l -> l.slot + ":" + l.token).collect(Collectors.joining(","));
+            request.with("again", true).with("leases", kept.isEmpty() ? null : kept);
+            request.giveUpAfter = () -> Cluster.FOREVER;
+        }
+        return request;
+    }
+
+    private void follow(Json event, Handler handler, Scope scope) {
+        synchronized (leases) {
+            Lease lease = leases.get(event.number("slot"));
+            if (event.text("event").equals("leased")) {
+                if (lease != null) {
+                    lease.abort();
+                }
+                if (!isStopping()) {
+                    var next = new Lease(this, handler, event, scope.child());
+                    leases.put(event.number("slot"), next);
+                    next.start(lease);
+                }
+            } else if (lease != null && lease.token == event.number("lease")) {
+                switch (event.text("event")) {
+                    case "renew" -> lease.renew();
+                    case "release" -> lease.stop();
+                    case "retry" -> lease.offer(event);
+                    case "lost" -> lease.abort();
+                    default -> { } // a newer node can have more events
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,397 @@
+package chorale;
+
+import java.io.IOException;
+import java.net.URI;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Deque;
+import java.util.Iterator;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.NoSuchElementException;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.function.Consumer;
+
+/** A subscription that reads one stream at a time, and resumes at its position if that fails. */
+final class ResumingSubscription implements Subscription {
+    /** An event, a new position, or both. The missing part is null. */
+    private record Step(Event event, String position, long seq) {}
+
+    private final Cluster cluster;
+    private final Scope scope;
+    private final Map<String, Object> parameters;
+    private final Consumer<Gap> onExpired;
+    private final Consumer<String> onWarning;
+    private final boolean hasEnd;
+    private final boolean untilTip;
+    private long untilSeq;
+    private boolean wantsLive;
+
+    // How far the program has got. Lines are read only while ready is empty, so a new connection continues here, too.
+    private String position;
+    private long seq;
+    private long lastMessageSeq;
+    private final Deque<Step> ready = new ArrayDeque<>();
+    /** Events without a position. They wait for the next position, because a failover would repeat them. */
+    private final List<Step> held = new ArrayList<>();
+    private boolean ended;
+    private volatile boolean closedItself; // by the program or at the end, and not only together with the client
+
+    private final List<URI> ranking;
+    private Nodes.Search search; // for the current stream; null until it is read
+
+    // Both stream and connecting are set only during a move. The stream isn't read then.
+    private Response stream;
+    private CompletableFuture<Response> connecting;
+    private Backoff backoff; // null unless a stream has failed, and none has made progress since
+    private Long waitingSince; // null unless it has failed or was throttled, and has made no progress since
+    private Reporter reporter; // of the newest stream, or null
+
+    /** The caller continues with {@link #open} or {@link #resume}. */
+    ResumingSubscription(Cluster cluster, Scope parent, SubscribeOptions options) {
+        this.cluster = cluster;
+        scope = parent.child();
+        parameters = new LinkedHashMap<>(options.parameters);
+        parameters.put("report_handled", true);
+        onExpired = options.onExpired;
+        onWarning = Objects.requireNonNullElse(options.onWarning, cluster.searchLog::warn);
+
+        hasEnd = options.until != null;
+        ranking = hasEnd ? cluster.nodes.shared : cluster.nodes.newRanking();
+        untilTip = "tip".equals(options.until);
+        wantsLive = options.reportLive;
+    }
+
+    /** Connects now, so that a start such as the tip means the moment of this call. */
+    Subscription open(Start start, Object until) {
+        try {
+            stream = cluster.call(request(start).with("until", until), scope);
+            Json opened = stream.result();
+            reporter = new Reporter(cluster, stream);
+            untilSeq = opened.number("until_seq");
+            parameters.put("filter", opened.list("filters", String.class)); // they can come from a position
+            return resume(opened.text("position"), opened.number("after_seq"));
+        } catch (RuntimeException e) {
+            close();
+            throw e;
+        }
+    }
+
+    /** Sets the position. The first read connects if necessary. */
+    Subscription resume(String position, long seq) {
+        this.position = position;
+        this.seq = seq;
+        return this;
+    }
+
+    @Override
+    public String position() {
+        return position;
+    }
+
+    @Override
+    public long seq() {
+        return seq;
+    }
+
+    @Override
+    public Event next() {
+        return poll(Cluster.FOREVER);
+    }
+
+    @Override
+    public Event poll(Duration timeout) {
+        return peek(System.nanoTime() + Cluster.min(timeout, Cluster.FOREVER).toNanos()) == null ? null : take();
+    }
+
+    @Override
+    public boolean hasEnded() {
+        return scope.isClosed();
+    }
+
+    @Override
+    public Iterator<Event> iterator() {
+        return iterator(Event.class);
+    }
+
+    @Override
+    public Iterable<Delivery> messages() {
+        return () -> iterator(Delivery.class);
+    }
+
+    @Override
+    public void close() {
+        closedItself = true;
+        scope.close();
+    }
+
+    private <T> Iterator<T> iterator(Class<T> type) {
+        return new Iterator<>() {
+            @Override
+            public boolean hasNext() {
+                for (Event event = peek(Cluster.never()); event != null; event = peek(Cluster.never())) {
+                    if (type.isInstance(event)) {
+                        return true;
+                    }
+                    take();
+                }
+                return false;
+            }
+
+            @Override
+            public T next() {
+                boolean announced = !ready.isEmpty() && type.isInstance(ready.peek().event()); // even if closed since
+                if (!announced && !hasNext()) {
+                    throw new NoSuchElementException();
+                }
+                return type.cast(take());
+            }
+        };
+    }
+
+    private Event take() {
+        Step step = ready.element();
+        if (step.event() instanceof Gap gap) {
+            onExpired.accept(gap); // if it throws, the next read repeats the gap
+        } else if (step.event() instanceof Delivery message) {
+            lastMessageSeq = message.seq();
+        }
+
+        ready.remove();
+        if (step.position() != null) {
+            resume(step.position(), step.seq());
+        }
+        return step.event();
+    }
+
+    /** Waits until the first step has an event, and returns that. Returns null at the deadline or the end. */
+    private Event peek(long deadline) {
+        if (reporter != null) {
+            reporter.handled(lastMessageSeq); // the program has come back for more
+        }
+
+        while (!scope.isClosed()) {
+            if (!ready.isEmpty() && ready.peek().event() != null) {
+                return ready.peek().event();
+            } else if (!ready.isEmpty()) {
+                take();
+            } else if (ended) {
+                close();
+            } else if (!read(deadline)) {
+                break;
+            }
+        }
+
+        if (hasEnd && !closedItself) { // the program must not take a part of its range for all of it
+            cluster.scope.checkOpen();
+        }
+        return null;
+    }
+
+    /** Reads one line, or connects. Returns false at the deadline. */
+    private boolean read(long deadline) {
+        try {
+            considerMoving();
+            if (stream == null || connecting != null) {
+                return connect(deadline);
+            }
+            Json line = stream.next(deadline);
+            if (line == null) {
+                return false;
+            }
+            accept(line);
+        } catch (IOException e) {
+            if (!scope.isClosed()) {
+                cluster.leave(stream.node, e, waitingSince());
+            }
+            disconnect();
+        } catch (ClosedException e) {
+            scope.close();
+        } catch (RuntimeException e) {
+            disconnect();
+            throw e;
+        }
+        return true;
+    }
+
+    /** Starts to connect to a better node, if one is ready. If that refuses, as for a quota, the old stream goes on. */
+    private void considerMoving() {
+        if (hasEnd || stream == null || connecting != null) {
+            return;
+        }
+        if (search == null) {
+            search = cluster.nodes.new Search(ranking, stream.node);
+        }
+
+        URI better = search.poll();
+        if (better != null) {
+            var call = new Call(cluster, request(Start.resume(position)), scope);
+            connecting = CompletableFuture.supplyAsync(() -> {
+                Response response = call.tryOnce(better);
+                return response != null && response.status == 200 ? response : null;
+            }, task -> Scope.daemon("move", task).start());
+        }
+    }
+
+    private void accept(Json line) throws IOException {
+        switch (line.text("event")) {
+            case "message" -> advance(Delivery.from(line), line, seq + 1);
+            case "expired" -> held.add(new Step(Gap.from(line), null, 0));
+            case "deleted" -> {
+                if (line.flag("more")) {
+                    held.add(new Step(Deletion.from(line), null, 0));
+                } else {
+                    advance(Deletion.from(line), line, seq + 1);
+                }
+            }
+            case "progress" -> {
+                advance(null, line, seq);
+                if (line.has("throttled")) {
+                    cluster.report(new QuotaException("QUOTA_EXCEEDED", line.text("throttled")), waitingSince());
+                }
+                if (line.has("warning")) {
+                    onWarning.accept(line.text("warning"));
+                }
+            }
+            case "live" -> {
+                advance(new Live(), line, seq);
+                wantsLive = false;
+            }
+            case "trimmed" -> {
+                if (untilTip) { // the node reads on to this seq, because only then are all gaps known
+                    untilSeq = Math.max(untilSeq, line.number("until"));
+                }
+            }
+            case "end" -> {
+                advance(null, line, hasEnd ? Math.max(seq, untilSeq) : Long.MAX_VALUE);
+                end();
+                stream.readAll(Cluster.never());
+            }
+            case "error" -> {
+                cluster.streamFailed(stream, line, waitingSince());
+                disconnect();
+            }
+            default -> { } // a newer node can have more events
+        }
+    }
+
+    /** Accepts a line that has a position, unless its seq is too low. */
+    private void advance(Event event, Json line, long lowestSeq) {
+        long next = line.number("seq");
+        if (next < lowestSeq) {
+            throw violation(line.text("event"), next);
+        }
+        if (!held.isEmpty()) {
+            ready.addAll(held);
+            held.clear();
+        }
+        ready.add(new Step(event, line.text("position"), next));
+
+        backoff = null;
+        if (!line.has("throttled")) {
+            waitingSince = null;
+        }
+    }
+
+    /** Returns when the current wait began. If there is none, it begins now. */
+    private long waitingSince() {
+        if (waitingSince == null) {
+            waitingSince = System.nanoTime();
+        }
+        return waitingSince;
+    }
+
+    private ViolationException violation(String event, long at) {
+        return new ViolationException("node %s sent an unexpected \"%s\" with seq %d after seq %d: report this as a bug"
+                .formatted(stream.node.getAuthority(), event, at, seq));
+    }
+
+    private void end() {
+        ended = true;
+        if (wantsLive) {
+            ready.add(new Step(new Live(), null, 0));
+        }
+    }
+
+    private void replaceStream(Response next) {
+        if (stream != null) {
+            stream.close();
+        }
+        stream = next;
+        search = null;
+        held.clear();
+    }
+
+    private void disconnect() {
+        replaceStream(null);
+        if (backoff == null) {
+            backoff = new Backoff(200);
+        }
+    }
+
+    /** Connects at the position. Returns false at the deadline. */
+    private boolean connect(long deadline) {
+        if (hasEnd && seq >= untilSeq) {
+            end();
+            return true;
+        }
+        if (connecting == null) {
+            connecting = startConnecting();
+        }
+
+        Response next;
+        try {
+            next = connecting.get(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
+            connecting = null;
+        } catch (TimeoutException e) {
+            return false;
+        } catch (InterruptedException e) {
+            throw Scope.interrupted();
+        } catch (ExecutionException e) {
+            connecting = null;
+            throw e.getCause() instanceof RuntimeException failure ? failure : new CompletionException(e.getCause());
+        }
+
+        if (next == null) { // a move has failed
+            return true;
+        }
+
+        replaceStream(next);
+        long after = stream.result().number("after_seq");
+        if (after != seq) {
+            throw violation("opened", after);
+        }
+        reporter = new Reporter(cluster, stream);
+        return true;
+    }
+
+    /** Uses another thread, so that the attempts continue across polls with short timeouts. */
+    private CompletableFuture<Response> startConnecting() {
+        Request request = request(Start.resume(position));
+        if (hasEnd) {
+            request.with("until", untilSeq).with("extend", untilTip ? true : null);
+        } else {
+            request.giveUpAfter = () -> Cluster.FOREVER;
+        }
+
+        Duration pause = backoff == null ? Duration.ZERO : backoff.next();
+        return CompletableFuture.supplyAsync(() -> {
+            scope.sleep(pause);
+            return cluster.call(request, scope);
+        }, task -> Scope.daemon("reconnect", task).start());
+    }
+
+    private Request request(Start start) {
+        var request = new Request("GET", "messages").with(parameters).with(start.parameter, start.value);
+        request.stream = true;
+        request.ranking = ranking;
+        return request.with("report_live", wantsLive ? true : null);
+    }
+}
