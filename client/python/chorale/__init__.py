@@ -73,6 +73,7 @@ from ._types import (
     tip,
 )
 from ._users import UserToken
+from ._waits import Wait
 
 __all__ = [
     "Ack",
@@ -135,6 +136,7 @@ __all__ = [
     "UserToken",
     "Unchanged",
     "ViolationError",
+    "Wait",
     "after_seq",
     "dial",
     "first",

@@ -9,6 +9,9 @@ from ._errors import InvalidError
 from ._groups import Input
 from ._subscribe import Event
 
+# These ask the program to end, and a signal can raise them in any handler. So the message isn't to blame.
+EXITS = KeyboardInterrupt, SystemExit
+
 
 @dataclass(frozen=True, slots=True)
 class Handler:

@@ -17,11 +17,15 @@ from urllib.parse import quote, urlencode
 from . import _errors as errors
 from . import _http, _settings
 from ._http import Response
-from ._io import Background, BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection, sleep
+from ._io import Background, BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection
+from ._io import process, sleep, within
 from ._nodes import Nodes, chance
 from ._settings import Node, Options
 from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
+from ._waits import LONG_WAIT_SECONDS, Rarely, Wait, warn_in_background
 
+_CLOSE_SECONDS = 10  # how long closing waits for pending publishes
+_LAST_ATTEMPT_SECONDS = 1
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
 _MAX_STALL_FACTOR = 4  # how far repeated stalls stretch stall_timeout
@@ -66,6 +70,13 @@ class Request:
     unanswered: int = 0  # how many attempts may have taken effect without an answer
 
 
+class Publish:
+    """A publish or an append that a thread or a task has begun."""
+
+    def __init__(self, caller: object) -> None:
+        self.caller, self.process = caller, process()
+
+
 class _Idle(NamedTuple):
     connection: Connection
     since: float
@@ -86,43 +97,78 @@ class Cluster:
         self.stall_timeout = _settings.seconds(options, "stall_timeout", 10)
         self.give_up_after = _settings.seconds(options, "give_up_after", 120)
         self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
+        self._limit_is_set = options.get("give_up_after") is not None
         self.scope, self.reached = Scope(), False
         self._stall_factors: dict[Node, int] = {}  # of the nodes that have stalled since any last answered
         self._idle: dict[Node, deque[_Idle]] = defaultdict(lambda: deque(maxlen=16))
-        self._notes: deque[tuple[int, str]] = deque(maxlen=1)
+        self.publishing: set[Publish] = set()
+
+        self._on_wait = options.get("on_wait")
+        self._wait_warnings, self._search_warnings = Rarely(), Rarely()
+        self._notes: deque[str] = deque(maxlen=1)
+
+    def await_publishes(self, caller: object) -> Steps[None]:
+        """Wait a while for the publishes that have begun.
+
+        The caller is a thread or a task. It can't wait for its own publish, which a signal handler has interrupted.
+        """
+        pending = [p for p in self.publishing.copy() if p.process == process() and p.caller != caller]
+        deadline = time.monotonic() + _CLOSE_SECONDS
+        while not self.publishing.isdisjoint(pending) and time.monotonic() < deadline:
+            yield from sleep(0.01)
 
     def close(self) -> None:
         self.scope.close()
         self._idle.clear()
 
-    def note(self, level: int, text: str) -> None:
+    def waits(self, error: errors.Error, since: float) -> None:
+        """Report a wait that began at the time `since` (time.monotonic)."""
+        wait = Wait("quota" if isinstance(error, errors.QuotaError) else "outage", error, time.monotonic() - since)
+        if self._on_wait is not None:
+            self._on_wait(wait)
+        elif wait.duration >= LONG_WAIT_SECONDS and self._wait_warnings.allows():
+            warn_in_background(str(wait))
+        else:
+            self._note(str(wait))
+
+    def warn_of_search(self, text: str) -> None:
+        if self._search_warnings.allows():
+            _log.warning("%s", text)
+
+    def _note(self, text: str) -> None:
         """Keep a line for `log`. Only the newest one is kept."""
         if not getattr(_logging, "active", False):  # a handler that publishes could recur forever
-            self._notes.append((level, text))
+            self._notes.append(text)
 
     def log(self) -> None:
         """Log the kept line. The caller holds no lock, because a handler may publish."""
         try:
-            level, text = self._notes.pop()
+            text = self._notes.pop()
         except IndexError:
             return
         try:
             _logging.active = True
             with suppress(errors.Error):  # the handler's failure isn't that of our caller
-                _log.log(level, "%s", text)
+                _log.info("%s", text)
         finally:
             _logging.active = False
 
-    def leave(self, node: Node, why: Exception) -> str:
+    def leave(self, node: Node, why: Exception, since: float) -> str:
         """Fail over to another node, and return a description of the failure."""
         self.nodes.failed(node)
         text = f"node {node.address}: {why}"
-        self.note(logging.WARNING if isinstance(why, Stalled) else logging.INFO, text + "; trying the next node")
+        self.waits(errors.UnavailableError(text), since)
         return text
 
-    def call(self, request: Request, patience: float = math.inf) -> Steps[tuple[Node, Response]]:
-        """Send a request until a node gives a final answer. Try each node at least once."""
+    def call(self, request: Request, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
+        """Send a request until a node gives a final answer.
+
+        A caller that retries forever passes the time at which it began. The call then tries each node once, and
+        give_up_after cuts no attempt short.
+        """
         start = healthy = time.monotonic()  # when the call began, and when it was last throttled
+        since, patience = (start, self.give_up_after) if retrying_since is None else (retrying_since, 0)
+        has_deadline = patience > 0 and self._limit_is_set  # the default lets a busy node finish its answer
         wrong_at = start + self.connect_timeout  # from then on, unreached addresses count as wrong
         backoff, kind = Backoff(0.02), errors.UnavailableError
         failures: dict[Node, str] = {}
@@ -132,24 +178,25 @@ class Cluster:
             yield from self.refresh()
             node, seconds = self.nodes.choose(key, failures), backoff.pause()
             factor = self._stall_factors.get(node, 1)
+            deadline = self._deadline(healthy) if has_deadline else math.inf
             try:
                 if time.monotonic() >= self._learn_at:
-                    yield from self._learn(node)
+                    yield from within(deadline, self._learn(node))
                     asked, node = node, self.nodes.choose(key, failures)
                     if node is not asked:
                         self._idle.pop(asked, None)  # the given nodes must not keep a connection of every client
-                return node, (yield from self.attempt(node, request))
+                return node, (yield from within(deadline, self.attempt(node, request)))
             except errors.QuotaError as e:
                 healthy, failures = time.monotonic(), {}
-                limit = self.quota_timeout if e.retry_after else min(patience, self.give_up_after)
+                limit = self.quota_timeout if e.retry_after else patience
+                self.waits(e, since)
                 if (left := start + limit - healthy) <= 0:
                     raise
-                self.note(logging.INFO, f"{e}; waiting")
                 seconds = min(e.retry_after or seconds, _QUOTA_SECONDS, left)
             except (Broken, errors.UnavailableError) as e:
                 if self.scope.closed or request.stream and request.stream.closed:
                     break
-                failures[node] = self.leave(node, e)
+                failures[node] = self.leave(node, e, since)
                 if request.once and request.unanswered:
                     raise errors.UncertainError(f"the change may or may not be made: {e}") from None
                 if isinstance(e, BadCertificate) and node in self.nodes.given:
@@ -166,13 +213,25 @@ class Cluster:
                     busy.discard(node)
 
                 wrong = not (self.reached or busy) and time.monotonic() >= wrong_at
-                overdue = time.monotonic() - healthy >= min(patience, self.give_up_after)
-                if (wrong or overdue) and all(n in failures for n in self.nodes.all):
+                overdue = time.monotonic() - healthy >= patience
+                tried_all = all(n in failures for n in self.nodes.all)
+                if (overdue and has_deadline) or (tried_all and (wrong or overdue)):
                     clear = kind is errors.TLSError or isinstance(e, _settings.NoToken)
                     hint = "" if self.reached or clear else self._hint
                     raise kind("; ".join(failures.values()) + hint) from None
+                if has_deadline:
+                    seconds = min(seconds, healthy + self.give_up_after - time.monotonic())
             yield from sleep(seconds)
         raise errors.ClosedError("the client is closed")
+
+    def _deadline(self, healthy: float) -> float:
+        """Return when the next attempt must end.
+
+        One that begins just before give_up_after still gets a moment. If it didn't, a publish that the nodes have
+        always refused would end as uncertain.
+        """
+        least = min(self.give_up_after, _LAST_ATTEMPT_SECONDS)
+        return max(healthy + self.give_up_after, time.monotonic() + least)
 
     def _learn(self, node: Node) -> Steps[None]:
         """Ask a node for the members. Behind a proxy, or without the right to see them, ask only once."""

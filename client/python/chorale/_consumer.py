@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 
 from . import _errors as errors
 from . import _loop, _member
-from ._calls import Handler
+from ._calls import EXITS, Handler
 from ._groups import Input
 from ._io import process
 from ._lease import Lease
@@ -44,7 +44,9 @@ class _Turn:
                 try:
                     self.handling = True
                     outputs = call.encode(call.function(call.argument))
-                except Exception as e:
+                except (_Abandoned, *EXITS):
+                    raise
+                except BaseException as e:
                     self.handling = False
                     self.lease.failed(call, e)
                 else:
@@ -114,14 +116,14 @@ class Consumer(_member.Consumer):
         """Join the group, and call `handler` for each message of this member's slots until `stop`.
 
         The handler returns or yields messages, or returns None. These outputs are stored exactly
-        once, in one commit with the position. If the handler raises an Exception, it gets the
+        once, in one commit with the position. If the handler raises anything, it gets the
         message again; see `ConsumerOptions`. Its other effects happen at least once.
 
         The handler runs in the caller's thread, so it gets one message at a time. It may take as
         long as it needs. Several threads can call `run`, and each is a member of its own. In the
         main thread, a handler is interrupted if its message is skipped or its slot is lost.
 
-        If an exception such as KeyboardInterrupt ends the call, the handled messages are committed
+        Only KeyboardInterrupt and SystemExit end the call, and the handled messages are committed
         first. The call raises NoGroupError if the group is deleted, and ClosedError if the client
         is closed.
         """

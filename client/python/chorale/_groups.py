@@ -221,8 +221,8 @@ def delete(cluster: Cluster, name: str) -> Steps[bool]:
     return bool(json.loads(response.lines[0])["deleted"])
 
 
-def commit(cluster: Cluster, name: str, query: Query, lines: Sequence[bytes]) -> Steps[None]:
-    yield from cluster.ask(target("commit/" + escape(name), query), b"\n".join(lines))
+def commit(cluster: Cluster, name: str, query: Query, lines: Sequence[bytes], retrying_since: float) -> Steps[None]:
+    yield from cluster.call(Request(target("commit/" + escape(name), query), b"\n".join(lines)), retrying_since)
 
 
 def _group(g: dict[str, Any]) -> Group:

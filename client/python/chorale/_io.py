@@ -88,6 +88,21 @@ def sleep(seconds: float) -> Steps[None]:
         yield Wait(until)
 
 
+def within(deadline: float, steps: Steps[T]) -> Steps[T]:
+    """Run steps, and raise Stalled if they still wait at the deadline (time.monotonic)."""
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+
+        if time.monotonic() >= deadline:
+            steps.close()
+            raise Stalled("it hasn't answered in time, and may be busy or frozen")
+        yield step._replace(until=deadline) if isinstance(step, Wait) and step.until > deadline else step
+
+
 class Background:
     """Steps that nobody waits for. The client has no thread, so other work advances them on its way.
 

@@ -21,7 +21,7 @@ from ._subscribe import Event, OnDeleted, OnExpired, Source, SubscribeOptions
 from ._types import Delivery, decode_delivery, resume
 
 T = TypeVar("T")
-OnFailure: TypeAlias = Callable[[Input, Exception], object]
+OnFailure: TypeAlias = Callable[[Input, BaseException], object]
 TakeTurn: TypeAlias = Callable[["Lease"], Awaitable[None]]
 
 _TURN_SECONDS = 0.1  # after this long, the handler of a blocking consumer gets another slot
@@ -56,7 +56,7 @@ class Settings:
             return m.attempt >= (self.attempts or 1)
         return bool(self.dead_letter and m.topic) and m.attempt >= (self.attempts or math.inf)
 
-    def failed(self, m: Input, error: Exception) -> None:
+    def failed(self, m: Input, error: BaseException) -> None:
         """Tell the program of a failed attempt."""
         if self.on_failure:
             self.on_failure(m, error)
@@ -70,15 +70,14 @@ class Settings:
             text += "it holds up its slot: fix the cause, or use chorale groups skip"
         _log.warning(text, self.group, m.attempt, m.seq, m.topic or "no message", exc_info=error)
 
-    async def persist(self, steps: Callable[[], Steps[T]]) -> T:
-        """Repeat a call until a node gives a final answer."""
-        level, backoff = logging.WARNING, Backoff(0.2)
+    async def persist(self, steps: Callable[[float], Steps[T]]) -> T:
+        """Repeat a call until a node gives a final answer. The function gets `retrying_since` for Cluster.call."""
+        since, backoff = time.monotonic(), Backoff(0.2)
         while True:
             try:
-                return await _loop.run(steps())
-            except (errors.UnavailableError, errors.QuotaError) as e:
-                self.cluster.note(level, f"a member of {self.group} keeps retrying: {e}")
-                level = logging.INFO
+                return await _loop.run(steps(since))
+            except (errors.UnavailableError, errors.QuotaError):
+                pass  # the call has reported the wait
             finally:
                 self.cluster.log()
             await asyncio.sleep(backoff.pause())
@@ -210,7 +209,7 @@ class Lease:
         if len(self._uncommitted) == 1:  # otherwise the commits are still under way
             _loop.call_soon(self._loop, self._added.set)
 
-    def failed(self, call: Call, error: Exception) -> None:
+    def failed(self, call: Call, error: BaseException) -> None:
         """Halve a batch, plan another attempt, or give up on the message."""
         s, m = self._settings, call.inputs[-1]
         if self._aborted:  # the handler was interrupted, so the message isn't to blame
@@ -286,7 +285,7 @@ class Lease:
 
         async def subscribe() -> None:
             try:
-                self._handled, self._reading = await s.persist(lambda: source.open(start))
+                self._handled, self._reading = await s.persist(lambda since: source.open(start, since))
             except errors.ExpiredError as e:
                 self._handled = Event(leased["seq"], leased["position"], 0, False)
                 self._stop_at_gap(e)
@@ -390,7 +389,7 @@ class Lease:
             if not self.worker.cancelled():
                 self.worker.result()
             elif not self._aborted:
-                raise errors.Error("the handler has raised CancelledError")
+                raise errors.Error("the task of the handler was canceled: cancel the call of run instead")
             if self._releasing:
                 await self._send({"release": "true"}, [])
         except errors.RefusedError as e:
@@ -467,4 +466,4 @@ class Lease:
 
     async def _send(self, query: Query, outputs: list[bytes]) -> None:
         s, query = self._settings, {"slot": self.slot, "lease": self.token} | query
-        await s.persist(lambda: _groups.commit(s.cluster, s.group, query, outputs))
+        await s.persist(lambda since: _groups.commit(s.cluster, s.group, query, outputs, since))

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import os
 import socket
+import time
 import uuid
 from typing import Any, TypedDict
 
@@ -183,19 +184,18 @@ class Member:
                 task.cancel()
         await asyncio.wait(tasks)
 
-    def _join(self) -> Steps[tuple[Node, Response]]:
+    def _join(self, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         live = [f"{c.slot}:{c.token}" for c in self._leases.values() if not c.task.done()]
         query = self._config | self._query | {"leases": ",".join(live) or None}
         target = _groups.target("join/" + escape(self._settings.group), query)
         request = Request(target, b"", stream=self._scope)
-        if self._cluster_id:  # each round lists the leases anew
-            return self._settings.cluster.call(request, 0)
-        return self._settings.cluster.call(request)
+        return self._settings.cluster.call(request, retrying_since)
 
     async def _stay_joined(self, turn: TakeTurn) -> None:
         cluster = self._settings.cluster
         node, response = await _loop.run(self._join())
         self._query["again"] = "true"  # a failover must not create a deleted group again
+        worked_at = time.monotonic()
         while True:
             try:
                 while True:
@@ -203,14 +203,15 @@ class Member:
                     self._check_flags()
                     while response.lines:
                         self._follow(parse_event(response.lines.popleft()), turn)
+                        worked_at = time.monotonic()
                     if response.done:
                         raise Broken("the stream has ended")
                     await _loop.run(response.receive())
             except Broken as e:
                 if not cluster.scope.closed:
-                    cluster.leave(node, e)
+                    cluster.leave(node, e, worked_at)
             await asyncio.sleep(chance.uniform(0.05, 0.2))
-            node, response = await self._settings.persist(self._join)
+            node, response = await self._settings.persist(self._join)  # each round lists the leases anew
 
     def _follow(self, e: dict[str, Any], turn: TakeTurn) -> None:
         kind, lease = e["event"], self._leases.get(e.get("slot", -1))

@@ -7,6 +7,7 @@ on. So an input that leads to an invalid output fails like any other.
 import json
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import TypeAlias
 
 from ._errors import InvalidError
@@ -56,16 +57,18 @@ def encode(outputs: Outputs, source: Input) -> list[bytes]:
     return [line[:-1] + origin for line in lines]
 
 
-def dead_letter(m: Input, error: Exception) -> list[bytes]:
+def dead_letter(m: Input, error: BaseException) -> list[bytes]:
     """Return the output that asks the node to store an input as a dead letter."""
     [line] = encode_messages([Message(m.topic, m.payload, headers=m.headers)])
     failure = f', "input_seq": {m.seq}, "failure": {json.dumps(reason(error))}}}'
     return [line[:-1] + failure.encode()]
 
 
-def reason(error: Exception) -> str:
-    text = f"{type(error).__name__}: {error}".encode(errors="replace")
-    return text[:_MAX_ERROR_BYTES].decode(errors="ignore")
+def reason(error: BaseException) -> str:
+    text = type(error).__name__
+    with suppress(Exception):  # its __str__ is the program's code, too
+        text += f": {error}"
+    return text.encode(errors="replace")[:_MAX_ERROR_BYTES].decode(errors="ignore")
 
 
 def _pairs(m: Message) -> Iterable[tuple[str, bytes | str]]:

@@ -1,5 +1,6 @@
 """Options, addresses and credentials."""
 
+import inspect
 import ipaddress
 import os
 import re
@@ -12,6 +13,7 @@ from typing import Any, TypedDict
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from ._errors import InvalidError, UnavailableError
+from ._waits import Wait
 
 WORD = re.compile("[!-~]+")  # safe in an HTTP header
 
@@ -35,9 +37,12 @@ class Options(TypedDict, total=False):
         default is 5, or 30 if an address doesn't answer at all.
     stall_timeout: how long a node may be silent before the next one is tried. The default is 10.
         While no node answers, a retry waits up to four times as long.
-    give_up_after: how long a call retries or waits for a quota. By default, it retries for 120,
-        and waits as long as a rate quota requires. A subscription that has been opened retries
-        forever.
+    give_up_after: how long a call retries, or waits for a frozen node or a quota. By default, it
+        gives up after 120, but waits as long as a rate quota requires. With 0, it tries each node
+        once. A subscription that has been opened retries forever.
+    on_wait: a plain function that gets a `Wait` after each failed attempt, from any thread. It must
+        be quick, and must not use the client. Without it, the logger `chorale` warns of waits that
+        have lasted 3 s, at most once per minute.
     fixed: use only the given addresses, such as those of a region. By default, the client follows
         the list of members, and spreads over all of them, unless it talks to a proxy.
     """
@@ -50,6 +55,7 @@ class Options(TypedDict, total=False):
     connect_timeout: float
     stall_timeout: float
     give_up_after: float
+    on_wait: Callable[[Wait], object] | None
     fixed: bool
 
 
@@ -223,5 +229,7 @@ def _default_addresses() -> list[str]:
 def nodes(addresses: tuple[str, ...], options: Options) -> list[Node]:
     if unknown := options.keys() - Options.__annotations__.keys():
         raise TypeError(f"dial() got an unexpected keyword argument {min(unknown)!r}")
+    if inspect.iscoroutinefunction(options.get("on_wait")):
+        raise InvalidError("on_wait is an async function: pass a plain function")
     token, tls = _token(options), TLS(options)
     return [Node(address, token, tls) for address in addresses or _default_addresses()]

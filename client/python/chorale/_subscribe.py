@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import logging
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -48,6 +47,7 @@ class DiffOptions(TypedDict, total=False):
     """Experimental. The keyword arguments of `Client.diff`. See `SubscribeOptions`."""
 
     where: str
+    on_warning: Callable[[str], object] | None
     until: Moment | None
     on_expired: OnExpired | None
     on_replaced: OnExpired | None
@@ -68,6 +68,10 @@ class SubscribeOptions(BackwardOptions, total=False):
     `where` selects the messages for which a condition in CEL is true, such as
     `json.total > 100`. The node evaluates it. `resume` needs the same text.
     `where` is experimental.
+
+    `on_warning` is a plain function. It gets the node's warning if `where` has failed for every
+    message, as it does with a misspelled field. Without it, the logger `chorale` warns.
+    `on_warning` is experimental.
 
     `name` identifies the subscription in the console. The lag shown there counts a message as
     handled once you ask for the next one.
@@ -109,7 +113,7 @@ class SubscribeOptions(BackwardOptions, total=False):
 # An option is sent as the HTTP parameter of the same name, unless it is listed here. Nodes refuse
 # unknown parameters, so a new option can't be dropped silently.
 _RENAMED = {"allow_stale": "stale", "on_expired": "allow_gaps", "on_live": "report_live"}
-_HANDLED_BY_CLIENT = "add_filters", "until", "until_tip", "on_replaced", "on_deleted"
+_HANDLED_BY_CLIENT = "add_filters", "until", "until_tip", "on_replaced", "on_deleted", "on_warning"
 
 
 def _parameters(options: Mapping[str, Any]) -> dict[str, str]:
@@ -135,6 +139,7 @@ class Event:
     message: Delivery | None = None
     deletion: Deletion | None = None  # instead of a message
     live: bool = False  # the subscription has caught up, here or earlier
+    warning: str = ""  # about the search
     last: bool = False
     next: "Event | None" = None
 
@@ -208,14 +213,15 @@ class Source:
 
         self._stale_end = False  # a node without a leader has chosen the end
         self._key = cluster.nodes.key if self._ends else new_key()
+        self._waiting_since: float | None = None  # None unless it has failed or was throttled, without progress since
 
     @property
     def closed(self) -> bool:
         return self.scope.closed or self.cluster.scope.closed
 
-    def open(self, start: Start) -> Steps[tuple[Event, Steps[None]]]:
+    def open(self, start: Start, retrying_since: float | None = None) -> Steps[tuple[Event, Steps[None]]]:
         """Return the first event, and the steps that append the following ones."""
-        node, response = yield from self.cluster.call(self._request([start._parameter], self._until))
+        node, response = yield from self.cluster.call(self._request([start._parameter], self._until), retrying_since)
         opened = json.loads(response.lines.popleft())
         self.cluster_id, self.filters = opened["cluster_id"], tuple(opened["filters"])
         self._added, self.reporter = (), Reporter(self.cluster, node, opened)
@@ -305,9 +311,9 @@ class Source:
                             tail, gaps = tail.next, []
                         same_seq.clear()
                         if quota := e.get("throttled"):
-                            self.cluster.note(logging.INFO, f"{quota}; waiting")
-                        if warning := e.get("warning"):
-                            self.cluster.note(logging.WARNING, warning)
+                            self.cluster.waits(errors.QuotaError(quota), self._wait_began())
+                        elif e["event"] != "opened":
+                            self._waiting_since = None
                 yield _NO_WAIT
                 if self._ends:
                     continue
@@ -320,7 +326,7 @@ class Source:
             except Broken as e:
                 stream = None
                 if not self.closed:
-                    self.cluster.leave(node, e)
+                    self.cluster.leave(node, e, self._wait_began())
                     del response
                     yield from sleep(chance.uniform(0.05, 0.2))
 
@@ -332,18 +338,20 @@ class Source:
                 return node, response
         return None
 
+    def _wait_began(self) -> float:
+        """Return when the current wait began. If there is none, it begins now."""
+        self._waiting_since = self._waiting_since or time.monotonic()
+        return self._waiting_since
+
     def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
-        warned, backoff = "", Backoff(0.2)
+        backoff = Backoff(0.2)
         while not self.closed:
             try:
-                return (yield from self.cluster.call(self._request_after(tail, until), 0))
+                return (yield from self.cluster.call(self._request_after(tail, until), self._wait_began()))
             except errors.ClosedError:
                 break
-            except (errors.UnavailableError, errors.QuotaError) as e:
-                if warned != type(e).__name__:
-                    warned = type(e).__name__
-                    text = f"the subscription to {', '.join(self.filters)} keeps retrying: {e}"
-                    self.cluster.note(logging.WARNING, text)
+            except (errors.UnavailableError, errors.QuotaError):
+                pass  # the call has reported the wait
             yield from sleep(backoff.pause())
         return None
 
@@ -358,6 +366,7 @@ class Source:
         elif kind == "deleted":
             event.deletion = decode_deletion(e)
         elif kind != "end":
+            event.warning = e.get("warning", "")
             event.stale = self._stale_end or e.get("stale", False)
         return event
 
@@ -425,6 +434,7 @@ class Subscription:
         self._source, self._current, self._on_live = source, first, options.get("on_live")
         self._on_expired, self._on_deleted = options.get("on_expired"), options.get("on_deleted")
         self._on_replaced = options.get("on_replaced") or options.get("on_expired")
+        self._on_warning = options.get("on_warning") or source.cluster.warn_of_search
         self._steps: Steps[None] | None = steps
 
     @property
@@ -467,6 +477,8 @@ class Subscription:
                     return event
                 if event.deletion and self._on_deleted:
                     self._on_deleted(event.deletion)
+                if event.warning:
+                    self._on_warning(event.warning)
                 self._current = event
                 continue
             steps, self._steps = self._steps, None  # if a step fails, the next call reconnects

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Self, TypeVar, Unpack, cast
 
 from . import _deletion, _entities, _groups, _letters, _publish, _subscribe
-from ._cluster import Cluster
+from ._cluster import Cluster, Publish
 from ._consumer import Consumer
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
@@ -68,7 +68,9 @@ class Publisher:
 
     def _call(self, steps: Callable[[bool], Steps[T]]) -> T:
         permit, nested = self._permit.get(), False
+        cluster, publish = self._core.cluster, Publish(threading.get_ident())
         try:
+            cluster.publishing.add(publish)
             with permit.lock:
                 nested = permit.busy
                 try:
@@ -77,8 +79,9 @@ class Publisher:
                 finally:
                     permit.busy = nested
         finally:
+            cluster.publishing.discard(publish)
             if not nested:
-                self._core.cluster.log()
+                cluster.log()
 
     def open(self) -> int:
         """Take over the producer now, and return the last number of earlier publishers.
@@ -230,7 +233,12 @@ class Client:
         store nothing twice, and cause no conflict. If the call is interrupted or raises
         UncertainError, the messages may be stored. Concurrent calls don't wait for each other.
         """
-        return self._call(self._appender.append(topic, version, messages))
+        publish = Publish(threading.get_ident())
+        try:
+            self._cluster.publishing.add(publish)
+            return self._call(self._appender.append(topic, version, messages))
+        finally:
+            self._cluster.publishing.discard(publish)
 
     def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
         """Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
@@ -360,8 +368,14 @@ class Client:
         return self._call(self._cluster.ask("status"))
 
     def close(self) -> None:
-        """Close all connections, and end all subscriptions."""
-        self._cluster.close()
+        """Wait up to 10 s for the publishes of other threads. Then end all calls, subscriptions and connections.
+
+        A publish that is still pending raises ClosedError, or UncertainError if it may be stored.
+        """
+        try:
+            _run(self._cluster.await_publishes(threading.get_ident()))
+        finally:
+            self._cluster.close()
 
     def __enter__(self) -> Self:
         return self

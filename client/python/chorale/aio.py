@@ -15,8 +15,8 @@ from typing import Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
 from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe
-from ._calls import Handler
-from ._cluster import Cluster
+from ._calls import EXITS, Handler
+from ._cluster import Cluster, Publish
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
 from ._groups import Group, Input
@@ -90,11 +90,14 @@ class Publisher:
         self._core, self._permits = core, _publish.PerProcess(_Permits)
 
     async def _call(self, steps: Steps[T]) -> T:
+        cluster, publish = self._core.cluster, Publish(asyncio.current_task())
         try:
+            cluster.publishing.add(publish)
             async with self._permits.get().take():
                 return await _loop.run(steps)
         finally:
-            self._core.cluster.log()
+            cluster.publishing.discard(publish)
+            cluster.log()
 
     async def open(self) -> int:
         """Take over the producer now, and return the last number of earlier publishers.
@@ -161,8 +164,8 @@ class Consumer(_member.Consumer):
         """Join the group, and await `handler` for each message of this member's slots until `stop`.
 
         The handler returns messages, or None. These outputs are stored exactly once, in one commit
-        with the position. If the handler raises an Exception, it gets the message again; see
-        `ConsumerOptions`. Its other effects happen at least once.
+        with the position. If the handler raises anything but KeyboardInterrupt or SystemExit, it gets
+        the message again; see `ConsumerOptions`. Its other effects happen at least once.
 
         Each slot has its own task. The handler may take as long as it needs, unless it blocks the
         event loop. It is canceled if its slot is lost, or its message is skipped.
@@ -194,7 +197,12 @@ class Consumer(_member.Consumer):
                     result = call.function(call.argument)
                     is_async = inspect.isawaitable(result)
                     outputs = call.encode(await result if is_async else None)
-                except Exception as e:
+                except (GeneratorExit, *EXITS):  # Python closes an unfinished task with GeneratorExit
+                    raise
+                except BaseException as e:
+                    # A handler also gets CancelledError if it awaits another task that was canceled.
+                    if isinstance(e, asyncio.CancelledError) and lease.worker.cancelling():
+                        raise
                     lease.failed(call, e)
                 else:
                     if not is_async and call.function is handler.function:
@@ -297,7 +305,12 @@ class Client:
         store nothing twice, and cause no conflict. If the call is canceled or raises
         UncertainError, the messages may be stored. Concurrent calls don't wait for each other.
         """
-        return await self._call(self._appender.append(topic, version, messages))
+        publish = Publish(asyncio.current_task())
+        try:
+            self._cluster.publishing.add(publish)
+            return await self._call(self._appender.append(topic, version, messages))
+        finally:
+            self._cluster.publishing.discard(publish)
 
     async def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
         """Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
@@ -426,15 +439,22 @@ class Client:
         """Return the state of one node. See GetStatusResponse in /v1/openapi.json for the fields."""
         return await self._call(self._cluster.ask("status"))
 
-    def close(self) -> None:
-        """Close all connections, and end all subscriptions."""
-        self._cluster.close()
+    async def close(self) -> None:
+        """Wait up to 10 s for the publishes of other tasks. Then end all calls, subscriptions and connections.
+
+        A publish that is still pending raises ClosedError, or UncertainError if it may be stored.
+        """
+        try:
+            await asyncio.sleep(0)  # tasks that were just created begin their publishes
+            await _loop.run(self._cluster.await_publishes(asyncio.current_task()))
+        finally:
+            self._cluster.close()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close()
+        await self.close()
 
 
 def dial(*addresses: str, **options: Unpack[Options]) -> Client:

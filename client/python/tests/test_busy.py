@@ -29,7 +29,8 @@ class Network:
         return self.now
 
     def client(self, nodes=3):
-        return _cluster.Cluster(tuple(f"127.0.0.1:{i + 1}" for i in range(nodes)), PLAIN | dict(fixed=True))
+        options = PLAIN | dict(fixed=True, on_wait=lambda _: None)
+        return _cluster.Cluster(tuple(f"127.0.0.1:{i + 1}" for i in range(nodes)), options)
 
     def call(self, client):
         """Make a call, and return the port that has answered."""

@@ -166,7 +166,7 @@ class SubscriptionTest(unittest.TestCase):
         plain = target()
         examples = dict(until=1, add_filters=["b"], on_expired=print, on_live=print)
         for key, kind in chorale.SubscribeOptions.__annotations__.items():
-            if key not in ("on_replaced", "on_deleted"):  # the node always sends their events
+            if key not in ("on_replaced", "on_deleted", "on_warning"):  # the node always sends their events
                 self.assertNotEqual(target(**{key: examples.get(key) or kind(1)}), plain, key)
 
     def test_unknown_options(self):
@@ -300,10 +300,13 @@ class SubscriptionTest(unittest.TestCase):
         asyncio.run(read())
         self.assertTrue(script.hung_up.acquire(timeout=600))
 
-    def test_outage_is_a_warning(self):
-        s = self.read(stream(), b"", b"", stream(message(9)))
-        with self.assertLogs("chorale", "WARNING"):
-            next(s)
+    def test_outage_is_one_wait(self):
+        waits = []
+        script = Script(self, [stream(), b"", b"", b"", stream(message(9))], on_wait=waits.append)
+        next(script.client.subscribe("**"))
+
+        self.assertEqual([(w.reason, type(w.error)) for w in waits], [("outage", chorale.UnavailableError)] * 4)
+        self.assertEqual(waits, sorted(waits, key=lambda w: w.duration))
 
     def test_arguments_of_the_wrong_type(self):
         with chorale.dial("localhost:1", **PLAIN) as client:

@@ -41,7 +41,7 @@ class Scenarios:
     def setUp(self):
         self.client = self.enterContext(chorale.dial(*NODES, **OPTIONS))
         self.own = self.module.dial(*NODES, **OPTIONS)  # the client under test
-        self.addCleanup(self.own.close)
+        self.addCleanup(self.call, self.own.close)
         self.root = f"groups/{os.urandom(8).hex()}"
         self.name, self.out = self.root + "/../ü ?%", self.root + "/out"
 
@@ -330,7 +330,7 @@ class Scenarios:
         run = self.start(self.consumer(), self.echo)
         self.publish("a")
         until(self.outputs)
-        self.own.close()
+        self.call(self.own.close)
         self.assertRaises(chorale.ClosedError, run.result, PATIENCE)
 
     def test_gap(self):

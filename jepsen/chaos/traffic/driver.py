@@ -35,7 +35,7 @@ class Driver:
         )
 
     def close(self, _):
-        self.client.close()
+        self.finish(self.client.close())
 
     def publisher(self, options):
         self.producer = self.client.publisher(producer=options["Name"], first_number=options["FirstNumber"])

@@ -84,8 +84,9 @@ class Soak:
     def close(self):
         for reader in self.follower, self.aio_follower:  # closing a client only shuts their sockets down
             reader.subscription.close()
-        for client in self.client, self.hasty, self.aio:
+        for client in self.client, self.hasty:
             client.close()
+        asyncio.run(self.aio.close())
 
     def alarm(self, _, frame):
         """Run on_alarm, but only inside the client: this test and module logging don't survive exceptions."""
