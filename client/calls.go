@@ -25,6 +25,7 @@ var errStalled = errors.New("no answer in time")
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	r, done := c.nodes.callRoute()
 	defer done()
+	waits := c.newWaiter(nil)
 
 	var last *nodeError
 	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
@@ -35,13 +36,16 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 	awaitsConnection := func() bool { return !told && !sent && c.mayConnect(time.Since(begin)) }
 	awaitsLeader := func() bool { return c.mayPass(last) && time.Since(firstFailure) < c.giveUp }
 	for tries := 0; tries < len(c.nodes.all()) || awaitsConnection() || awaitsLeader(); tries++ {
-		_, err := c.tryNext(ctx, r, func(ctx context.Context, n *node) error {
+		n, err := c.tryNext(ctx, r, waits, func(ctx context.Context, n *node) error {
 			sent = true
 			return call(ctx, n)
 		})
 		e, ok := errors.AsType[*nodeError](err)
 		switch {
-		case err != nil && err == ctx.Err() && last != nil:
+		case err == nil:
+			waits.end(n.address)
+			return nil
+		case err == ctx.Err() && last != nil:
 			return fmt.Errorf("%w; last error: %w", err, last)
 		case !ok:
 			return err
@@ -57,6 +61,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 		if !e.retry {
 			break
 		}
+		waits.fail(e)
 	}
 	return last.full()
 }
@@ -67,8 +72,8 @@ func (c *Client) mayPass(e *nodeError) bool {
 	return !mistake && (c.connect < 0 || c.nodes.contact().reached)
 }
 
-// mayConnect reports whether a single call should go on waiting for a connection. Such a call has no OnWait, so its
-// wait must end even if a node is frozen.
+// mayConnect reports whether a single call should go on waiting for a connection. Unlike a subscription, it
+// must end even if a node is frozen.
 func (c *Client) mayConnect(waited time.Duration) bool {
 	switch known := c.nodes.contact(); {
 	case known.queued, known.connected: // a node has accepted the connection, so its address is right
@@ -81,7 +86,9 @@ func (c *Client) mayConnect(waited time.Duration) bool {
 }
 
 // tryNext is tryOne on the next node of a route.
-func (c *Client) tryNext(ctx context.Context, r *route, call func(context.Context, *node) error) (*node, error) {
+func (c *Client) tryNext(
+	ctx context.Context, r *route, waits *waiter, call func(context.Context, *node) error,
+) (*node, error) {
 	n, err := c.nodes.next(ctx, r)
 	if n == nil {
 		return nil, err
@@ -89,12 +96,12 @@ func (c *Client) tryNext(ctx context.Context, r *route, call func(context.Contex
 	if err != nil {
 		call = func(context.Context, *node) error { return err }
 	}
-	return n, c.tryOne(ctx, n, call)
+	return n, c.tryOne(ctx, n, waits, call)
 }
 
 // tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError,
 // ErrClosed, or wraps ctx.Err().
-func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context, *node) error) error {
+func (c *Client) tryOne(ctx context.Context, n *node, waits *waiter, call func(context.Context, *node) error) error {
 	var throttled *nodeError
 	err := call(ctx, n)
 	for err != nil {
@@ -103,6 +110,7 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 			break
 		}
 		throttled = e
+		waits.throttle(e)
 		if !c.sleep(ctx, e.retryAfter) {
 			break
 		}

@@ -19,6 +19,7 @@ const (
 	defaultCallGiveUpAfter = 10 * time.Second
 	defaultConnectTimeout  = 5 * time.Second
 	defaultSilenceTimeout  = 30 * time.Second
+	defaultCloseTimeout    = 10 * time.Second
 )
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
@@ -45,8 +46,14 @@ type Options struct {
 	ConnectTimeout time.Duration
 	// GiveUpAfter is how long a single call, such as Get or Load, retries after its first failure. The default is 10 s,
 	// which outlasts a change of the leader. With a negative value, a call tries each node once. Publishers have their
-	// own limit, and Append has its default.
+	// own limit, and Append has its default. To limit the whole call, give its context a deadline.
 	GiveUpAfter time.Duration
+	// CloseTimeout is how long Close waits for pending publishes. The default is 10 s, and a negative value means no wait.
+	CloseTimeout time.Duration
+	// OnWait gets the waits of single calls, and of publishers, subscriptions and members that have no OnWait. It must be
+	// safe for concurrent use; see Wait. Without it, package slog warns of waits that last several seconds, at most once
+	// per minute.
+	OnWait func(Wait)
 	// Nodes says which nodes the client uses. The default is AllNodes.
 	Nodes NodeChoice
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
@@ -73,13 +80,18 @@ const (
 // Client connects to a cluster. Once it has reached a cluster, it refuses nodes of any other cluster.
 // Safe for concurrent use.
 type Client struct {
-	nodes   *nodes
-	stall   time.Duration // StallAfter
-	giveUp  time.Duration // GiveUpAfter
-	connect time.Duration // ConnectTimeout
-	silence time.Duration // ConnectTimeout for an address that doesn't answer at all
+	nodes        *nodes
+	stall        time.Duration // StallAfter
+	giveUp       time.Duration // GiveUpAfter
+	connect      time.Duration // ConnectTimeout
+	silence      time.Duration // ConnectTimeout for an address that doesn't answer at all
+	closeTimeout time.Duration
 
-	appenders publisherPool // the publishers that Append borrows
+	onWait             func(Wait) // may be nil
+	waitLog, searchLog rareLog
+
+	appenders  publisherPool // the publishers that Append borrows
+	publishers sync.Map      // has a key for each *Publisher that hasn't ended
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -93,6 +105,8 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
 	c.silence = cmp.Or(o.ConnectTimeout, defaultSilenceTimeout)
 	c.giveUp = cmp.Or(o.GiveUpAfter, defaultCallGiveUpAfter)
+	c.closeTimeout = cmp.Or(o.CloseTimeout, defaultCloseTimeout)
+	c.onWait = o.OnWait
 	if c.stall <= 0 {
 		c.stall = defaultStallAfter
 	}
@@ -108,9 +122,12 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	return c, nil
 }
 
-// Close ends all publishers and subscriptions of the client, and closes its connections. Close your publishers first.
-// Otherwise, messages that are not acknowledged yet get ErrUncertain or ErrUnpublished. You may call Close again.
+// Close first stores the pending messages of all publishers, for at most Options.CloseTimeout. The rest get
+// ErrUncertain or ErrUnpublished, which wrap ErrClosed. It then ends all publishers and subscriptions, and closes the
+// connections. You may call Close again.
 func (c *Client) Close() error {
+	c.awaitPublishes()
+
 	c.mu.Lock()
 	first := c.ctx.Err() == nil
 	c.cancel()
@@ -121,6 +138,16 @@ func (c *Client) Close() error {
 		return nil
 	}
 	return c.nodes.close()
+}
+
+// awaitPublishes waits until the messages that the publishers have accepted have an outcome, or CloseTimeout is over.
+func (c *Client) awaitPublishes() {
+	ctx, cancel := context.WithTimeout(c.ctx, c.closeTimeout)
+	defer cancel()
+
+	for p := range c.publishers.Range {
+		_ = p.(*Publisher).awaitOutcomes(ctx) // each message gets its own error
+	}
 }
 
 // start runs a goroutine that Close waits for.

@@ -68,7 +68,13 @@ func (c conn) try(ctx context.Context, options []grpc.CallOption, call func(cont
 		if i < 0 {
 			return fmt.Errorf("%w: %s is not an address of this client", ErrInvalid, only.address)
 		}
-		return c.client.tryOne(ctx, all[i], call)
+
+		waits := c.client.newWaiter(nil)
+		err := c.client.tryOne(ctx, all[i], waits, call)
+		if err == nil {
+			waits.end(only.address)
+		}
+		return err
 	}
 	return c.client.try(ctx, call)
 }

@@ -58,7 +58,7 @@ type Input struct {
 // A message fails if handle returns an error or an invalid output, or panics. It then holds up its slot, and nothing
 // else. Consume tells the operators, and tries again after a pause that grows from 100 ms to 10 s. That ends when the
 // message succeeds, becomes a dead letter, or is skipped or deleted. The same applies if the cluster refuses an
-// output, except that Consume repeats the commit and not the call.
+// output, except that Consume repeats the commit and not the call. runtime.Goexit ends Consume with an error.
 //
 // Each slot has its own goroutines, so handle and the callbacks must be safe for concurrent use. Calls of handle for
 // one lease never overlap. Their context ends when ctx does, when the slot is lost, or when the message is skipped. It

@@ -110,8 +110,8 @@
 //
 // # Waiting
 //
-// Publishers and subscriptions wait while no node can serve them, for example because there is no leader. Set OnWait
-// in their options to learn why they are waiting and when they continue:
+// Publishers and subscriptions wait while no node can serve them, for example because there is no leader. Package slog
+// warns of a long wait. To learn of all waits and their ends instead, set OnWait in their options or the client's:
 //
 //	OnWait: func(w client.Wait) { log.Print(w) }
 //

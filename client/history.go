@@ -237,7 +237,7 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 		r.onStale()
 		r.onStale = nil
 	}
-	warn(r.onWarning, response.Warning)
+	r.client.warn(r.onWarning, response.Warning)
 	for _, g := range response.Expired {
 		e := newGap(verify.ExpiredOf(g))
 		if e.Cause == CauseReplaced && r.onReplaced != nil {

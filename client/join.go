@@ -36,7 +36,8 @@ func (c *Client) JoinGroup(ctx context.Context, o GroupOptions, work func(contex
 	}
 
 	m := &groupMember{
-		client: c, request: request, work: work, onJoined: o.OnJoined, waits: newWaiter(o.OnWait), leases: map[int]*Lease{},
+		client: c, request: request, work: work, onJoined: o.OnJoined, waits: c.newWaiter(o.OnWait),
+		leases: map[int]*Lease{},
 	}
 	m.working, m.stop = context.WithCancel(ctx)
 	defer m.stop()

@@ -140,7 +140,7 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	defer done()
 
 	for patience := min(c.timeout/3, c.client.stall); ; {
-		n, err := c.client.tryNext(ctx, r, func(ctx context.Context, n *node) error {
+		n, err := c.client.tryNext(ctx, r, c.waits, func(ctx context.Context, n *node) error {
 			ctx, cancel := context.WithTimeout(ctx, patience)
 			defer cancel()
 			_, err := n.groups.Commit(ctx, q)

@@ -122,7 +122,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	}
 
 	p := &Publisher{
-		client: c, options: o, producer: o.Producer, waits: newWaiter(o.OnWait),
+		client: c, options: o, producer: o.Producer, waits: c.newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
 		wake: wait.NewSignal(), ended: make(chan struct{}), moved: make(chan struct{}),
 		open: &batch{first: max(o.FirstNumber, 1)}, opened: make(chan struct{}), window: batchesInFlight,
@@ -135,7 +135,10 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	p.ctx, p.cancel = context.WithCancel(c.ctx)
 	p.giveUp = time.AfterFunc(time.Hour, p.overdue)
 	p.giveUp.Stop()
+
+	c.publishers.Store(p, nil)
 	if err := c.start(p.run); err != nil {
+		c.publishers.Delete(p)
 		return nil, err
 	}
 	return p, nil
@@ -281,6 +284,19 @@ func (p *Publisher) Producer() ProducerID {
 // context's error, or the error that ended the publisher. It returns ErrForgotten once if the cluster had forgotten an
 // outcome. The outcome of each message is in its Result.
 func (p *Publisher) Flush(ctx context.Context) error {
+	if err := p.awaitOutcomes(ctx); err != nil {
+		return err
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	err := cmp.Or(p.failure, p.forgotten)
+	p.forgotten = nil
+	return err
+}
+
+// awaitOutcomes waits like Flush, but returns only the context's error.
+func (p *Publisher) awaitOutcomes(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for accepted := p.accepted; p.resolved < accepted; {
@@ -295,10 +311,7 @@ func (p *Publisher) Flush(ctx context.Context) error {
 			return err
 		}
 	}
-
-	err := cmp.Or(p.failure, p.forgotten)
-	p.forgotten = nil
-	return err
+	return nil
 }
 
 // Close stops accepting messages, waits as Flush does, and ends the publisher. When it returns, even with an error,

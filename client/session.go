@@ -35,6 +35,7 @@ var errNewToken = errors.New("the token was replaced")
 // run is the publisher's goroutine. While there is something to send, it picks a node and runs a session with it.
 func (p *Publisher) run() {
 	defer close(p.ended)
+	defer p.client.publishers.Delete(p)
 	defer p.abandon() // also if a callback ends this goroutine
 
 	r := p.client.nodes.streamRoute()

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"log/slog"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -220,7 +219,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		request: request,
 		resume:  request.StartPosition(),
 		frames:  make(chan feedResult, framesAhead),
-		waits:   newWaiter(o.OnWait),
+		waits:   c.newWaiter(o.OnWait),
 		until:   math.MaxUint64,
 	}
 	whole, cancel := context.WithCancel(c.ctx)
@@ -519,13 +518,13 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 }
 
 // warn passes a node's warning, if there is one, to a callback that can be nil.
-func warn(onWarning func(string), text string) {
+func (c *Client) warn(onWarning func(string), text string) {
 	switch {
 	case text == "":
 	case onWarning != nil:
 		onWarning(text)
 	default:
-		slog.Warn(text)
+		c.searchLog.warn(text)
 	}
 }
 
@@ -564,7 +563,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)
-	warn(s.onWarning, in.frame.Warning)
+	s.feed.client.warn(s.onWarning, in.frame.Warning)
 
 	if count == 0 {
 		in.frame.Release()

@@ -2,6 +2,7 @@ package client
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"time"
@@ -12,9 +13,23 @@ const (
 	waitGrace = 250 * time.Millisecond
 	// waitRepeat is the pause between two reports of the same wait.
 	waitRepeat = 5 * time.Second
+	// longWait is how long a wait must last for a warning, if there is no OnWait. An election takes less time.
+	longWait = 3 * time.Second
+	// logPause is the least time between two warnings of a rareLog.
+	logPause = time.Minute
 )
 
-// Wait reports why a publisher or a subscription is waiting, or that the wait is over. String formats it for a log.
+// WaitReason is the kind of a wait.
+type WaitReason string
+
+const (
+	// WaitOutage means that a node or the source of tokens has failed, and the client tries again.
+	WaitOutage WaitReason = "outage"
+	// WaitQuota means that a quota slows the client down.
+	WaitQuota WaitReason = "quota"
+)
+
+// Wait reports why a publisher, a subscription or a call is waiting, or that the wait is over.
 //
 // OnWait is first called when no node has been available for 250 ms, so a faster failover is not reported. It is
 // called again every five seconds, and once more when the wait is over. A node that doesn't answer counts as failed
@@ -26,6 +41,8 @@ const (
 // Calls are serialized and block the publisher or subscription, so OnWait should return quickly. It must
 // not close the client or the publisher.
 type Wait struct {
+	// Reason is the kind of the wait, and Err its cause. It is empty when the wait is over.
+	Reason WaitReason
 	// Node is the address of the node that failed last. When the wait is over, it is the node now in use.
 	Node string
 	// Err is what was wrong with the node. It is nil when the wait is over.
@@ -54,7 +71,7 @@ func (w Wait) String() string {
 	return strings.Join(parts, ": ")
 }
 
-// waiter reports the waits of one publisher or subscription to OnWait.
+// waiter reports the waits of one publisher, subscription or call to OnWait.
 type waiter struct {
 	onWait func(Wait)    // may be nil
 	calls  chan struct{} // full while onWait runs
@@ -68,6 +85,22 @@ type waiter struct {
 
 func newWaiter(onWait func(Wait)) *waiter {
 	return &waiter{onWait: onWait, calls: make(chan struct{}, 1)}
+}
+
+// newWaiter returns a waiter that reports to onWait. If that is nil, it reports to Options.OnWait, or to the log.
+func (c *Client) newWaiter(onWait func(Wait)) *waiter {
+	switch {
+	case onWait != nil:
+		return newWaiter(onWait)
+	case c.onWait != nil:
+		return newWaiter(c.onWait)
+	}
+
+	return newWaiter(func(w Wait) {
+		if w.Err != nil && w.For >= longWait {
+			c.waitLog.warn("chorale: " + w.String())
+		}
+	})
 }
 
 // fail records a node's failure and returns how long the wait has lasted.
@@ -138,16 +171,23 @@ func (w *waiter) report(e *nodeError) {
 	if tell {
 		brief := *e
 		brief.node = ""
-		w.onWait(Wait{Node: e.node, Err: &brief, For: waited})
+		reason := WaitOutage
+		if e.kind == ErrThrottled {
+			reason = WaitQuota
+		}
+		w.onWait(Wait{Reason: reason, Node: e.node, Err: &brief, For: waited})
 	}
 }
 
 // serve records that a node has succeeded, which ends the wait unless a quota still sets the pace.
 func (w *waiter) serve(node string) {
-	if w.throttled() != nil {
-		return
+	if w.throttled() == nil {
+		w.end(node)
 	}
+}
 
+// end reports that the wait is over, if it has reported the wait.
+func (w *waiter) end(node string) {
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
 	w.mu.Lock()
@@ -185,4 +225,24 @@ func (w *waiter) withLastError(err error) error {
 		return fmt.Errorf("%w; last error: %w", err, last)
 	}
 	return err
+}
+
+// rareLog writes at most one warning per logPause, however many subscriptions have the same trouble. It is safe for
+// concurrent use.
+type rareLog struct {
+	mu   sync.Mutex
+	last time.Time
+}
+
+func (l *rareLog) warn(text string) {
+	l.mu.Lock()
+	due := time.Since(l.last) >= logPause
+	if due {
+		l.last = time.Now()
+	}
+	l.mu.Unlock()
+
+	if due {
+		slog.Warn(text)
+	}
 }

@@ -23,6 +23,8 @@ const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
 // errStopped ends the work on a slot that is lost or released, or whose member stops.
 var errStopped = errors.New("the work on the slot has stopped")
 
+var errGoexit = errors.New("a handler has ended its goroutine, as t.FailNow does: return an error instead")
+
 // worker handles the messages of one lease for Consume. It subscribes to the slot, calls the program's handler, and
 // passes the results to a committer, which stores them in the background. A third goroutine retries dead letters.
 //
@@ -60,20 +62,29 @@ func (c *consumer) work(ctx context.Context, lease *Lease) error {
 
 	w := &worker{consumer: c, lease: lease, ctx: ctx, reading: reading}
 	w.commits = startCommitter(ctx, lease, w.store, stop)
-	retried := make(chan error, 1)
-	go func() {
-		defer stop()
-		retried <- w.retryLetters()
-	}()
+	read, retried := spawn(w.read, stop), spawn(w.retryLetters, stop)
 
-	err := w.read()
-	stop()
+	err := <-read
 	for _, err := range []error{w.commits.close(), err, <-retried} {
 		if err != nil && err != errStopped {
 			return err
 		}
 	}
 	return nil
+}
+
+// spawn runs a task in a new goroutine, and then calls stop. It sends a result even if the task ends that goroutine.
+func spawn(task func() error, stop func()) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		err := errGoexit
+		defer func() {
+			stop()
+			result <- err
+		}()
+		err = task()
+	}()
+	return result
 }
 
 // read handles the slot's messages and events until the work stops or fails.
@@ -403,8 +414,8 @@ func (s *step) giveUp(cause error) {
 }
 
 func (s *step) failure(cause error) Failure {
-	reason := cause.Error()
-	if p, ok := errors.AsType[*panicError](cause); ok {
+	reason := fmt.Sprint(cause) // unlike cause.Error, it survives a nil pointer
+	if p, ok := cause.(*panicError); ok {
 		reason = p.text
 	}
 	return Failure{Seq: s.Seq, Topic: s.Topic, Reason: cmp.Or(reason, "the handler has failed")}

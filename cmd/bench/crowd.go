@@ -92,7 +92,8 @@ func newCrowdCmd() *cobra.Command {
 
 func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) error {
 	// Apart from credentials, the clients have the default options, like those of an application.
-	credentials, err := c.WithCredentials(client.Options{})
+	quiet := client.Options{OnWait: func(client.Wait) {}} // or each of thousands of clients would warn
+	credentials, err := c.WithCredentials(quiet)
 	if err != nil {
 		return err
 	}

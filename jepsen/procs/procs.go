@@ -168,7 +168,8 @@ func Dial(nodes ...*Node) (_ *client.Client, err error) {
 	}
 	o.Nodes = client.GivenOnly
 	o.ConnectTimeout = -1
-	o.GiveUpAfter = -1 // a test that asks a stopped node wants to know at once
+	o.GiveUpAfter = -1              // a test that asks a stopped node wants to know at once
+	o.OnWait = func(client.Wait) {} // faults cause waits
 
 	var addrs []string
 	for _, n := range nodes {

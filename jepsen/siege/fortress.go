@@ -138,7 +138,9 @@ func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, err
 	for _, n := range nodes {
 		addresses = append(addresses, n.API)
 	}
-	return client.Dial(addresses, client.Options{TLS: f.tls, Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1})
+	o := client.Options{TLS: f.tls, Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1, CloseTimeout: -1}
+	o.OnWait = func(client.Wait) {} // attacks cause waits
+	return client.Dial(addresses, o)
 }
 
 // stuckBytes is the only quota of the tenant "stuck", per second and node. Without it, the test would fill the disk.

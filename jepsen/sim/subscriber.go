@@ -48,6 +48,8 @@ func (c *cluster) dialFrom(
 	host *wire.Host, rng *rand.Rand, addresses []string, options ...grpc.DialOption,
 ) *client.Client {
 	o := client.Options{Nodes: client.GivenOnly, ConnectTimeout: -1}
+	o.OnWait = func(client.Wait) {} // faults cause waits
+	o.CloseTimeout = -1             // closing a client stands for a crash
 	o.DialOptions = append(options, grpc.WithContextDialer(host.Dial))
 	if len(addresses) == 0 {
 		o.Nodes = client.AllNodes

@@ -54,6 +54,8 @@ func (n *Connection) dial(addresses []string, o client.Options) (*client.Client,
 	}
 
 	o.GiveUpAfter = cmp.Or(o.GiveUpAfter, electionWait)
+	o.OnWait = func(client.Wait) {} // the commands report their waits themselves, in order with their other output
+	o.CloseTimeout = -1             // they also wait for their publishers, unless the user has interrupted that
 	c, err := client.Dial(addresses, o)
 	if err != nil {
 		return nil, &UsageError{err}

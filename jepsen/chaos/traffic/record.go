@@ -32,6 +32,8 @@ func (d Dialer) Dial(addresses ...string) (*client.Client, error) { return d.dia
 
 func (d Dialer) dial(addresses []string, giveUpAfter time.Duration) (*client.Client, error) {
 	o := client.Options{TLS: d.TLS, Token: d.Token, ConnectTimeout: -1, GiveUpAfter: giveUpAfter}
+	o.OnWait = func(client.Wait) {} // faults cause waits
+	o.CloseTimeout = -1             // closing a client stands for a crash
 	if !d.FindsNodes || len(addresses) == 1 {
 		o.Nodes = client.GivenOnly
 	}
