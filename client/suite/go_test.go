@@ -1,9 +1,12 @@
 package suite
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"io"
 	"log"
+	"time"
 
 	"chorale/client"
 	"chorale/internal/must"
@@ -17,7 +20,19 @@ type goDriver struct {
 func dialGo(s *settings) driver {
 	config, err := client.TLSFiles{CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key}.Config()
 	must.OK(s.t, err)
-	c, err := client.Dial(s.api, client.Options{TLS: config, Token: s.token, ConnectTimeout: patience})
+
+	o := client.Options{TLS: config, Token: s.token, ConnectTimeout: patience}
+	if !s.NoCallbacks {
+		o.OnWait = s.onWait
+	}
+	if s.Deadline > 0 {
+		o.StallAfter = time.Hour
+	}
+	if s.GivenOnly {
+		o.Nodes = client.GivenOnly
+	}
+
+	c, err := client.Dial(s.api, o)
 	must.OK(s.t, err)
 	s.t.Cleanup(func() { c.Close() })
 	return goDriver{s, c}
@@ -34,8 +49,8 @@ func goFailure(err error) event {
 		{io.EOF, end}, {client.ErrDenied, denied}, {client.ErrExpired, expired}, {client.ErrFenced, fenced},
 		{client.ErrNumberReused, numberReused}, {client.ErrProducer, numberGap}, {client.ErrInvalid, invalid},
 		{client.ErrNoMessage, noMessage}, {client.ErrOtherCluster, otherCluster}, {client.ErrOutOfRange, outOfRange},
-		{client.ErrUnavailable, unexpected}, {client.ErrUncertain, unexpected}, {client.ErrThrottled, overQuota},
-		{client.ErrNoGroup, noGroup},
+		{client.ErrClosed, closed}, {client.ErrUncertain, uncertain}, {client.ErrUnavailable, unavailable},
+		{client.ErrThrottled, overQuota}, {context.DeadlineExceeded, unavailable}, {client.ErrNoGroup, noGroup},
 	} {
 		if errors.Is(err, k.err) {
 			return event{Kind: k.kind, Text: err.Error()}
@@ -52,17 +67,17 @@ func goDelivery(m client.Delivery) event {
 	return e
 }
 
-func (d goDriver) onWait(w client.Wait) {
-	if errors.Is(w.Err, client.ErrThrottled) {
-		d.throttled.Store(true)
+func (s *settings) onWait(w client.Wait) {
+	if w.Reason == client.WaitQuota && errors.Is(w.Err, client.ErrThrottled) {
+		s.throttled.Store(true)
 	} else if w.Err != nil {
 		log.Print("the Go client is ", w)
-		d.outage.Store(true)
+		s.outage.Store(true)
 	}
 }
 
 func (d goDriver) publisher(o publishing) func(message) event {
-	options := client.PublisherOptions{FirstNumber: o.FirstNumber, GiveUpAfter: o.GiveUpAfter, OnWait: d.onWait}
+	options := client.PublisherOptions{FirstNumber: o.FirstNumber, GiveUpAfter: cmp.Or(o.GiveUpAfter, d.Deadline)}
 	var err error
 	if o.Producer != "" {
 		options.Producer, err = client.NamedProducer(o.Producer)
@@ -82,12 +97,47 @@ func (d goDriver) publisher(o publishing) func(message) event {
 		if m.Unchanged != "" {
 			out.Unchanged = &client.Unchanged{Filters: []string{m.Unchanged}, Since: m.Since}
 		}
-		a, err := p.Publish(d.ctx, out).Wait(d.ctx)
-		if err != nil {
-			return goFailure(err)
-		}
-		return ack(a.Seq, a.Duplicate)
+		return goOutcome(p.Publish(d.ctx, out).Wait(d.ctx))
 	}
+}
+
+func goOutcome(a client.Ack, err error) event {
+	if err != nil {
+		return goFailure(err)
+	}
+	return ack(a.Seq, a.Duplicate)
+}
+
+func (d goDriver) create(m message) event {
+	ctx, cancel := context.WithTimeout(d.ctx, cmp.Or(d.Deadline, patience))
+	defer cancel()
+
+	version, err := d.client.Append(ctx, m.Topic, 0, client.Message{Payload: m.Payload})
+	return goOutcome(client.Ack{Seq: version}, err)
+}
+
+func (d goDriver) publishAndClose(m message, o closingOptions, report func(event)) event {
+	p, err := d.client.Publisher(client.PublisherOptions{})
+	if err != nil {
+		return goFailure(err)
+	}
+	var results []*client.Result
+	for range o.Copies {
+		results = append(results, p.Publish(d.ctx, client.Message{Topic: m.Topic, Payload: m.Payload}))
+	}
+
+	if o.OnlyPublisher {
+		ctx, cancel := context.WithTimeout(d.ctx, 10*time.Second)
+		defer cancel()
+		p.Close(ctx)
+	} else {
+		d.client.Close()
+	}
+
+	for _, r := range results {
+		report(goOutcome(r.Wait(d.ctx)))
+	}
+	return event{Kind: end}
 }
 
 func (d goDriver) subscribe(o reading, report func(event)) event {
@@ -97,9 +147,12 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 		}
 	}
 	options := client.SubscribeOptions{
-		Filters: []string{o.Filter}, OnWait: d.onWait, OnReplaced: onGap(replaced),
+		Filters: []string{o.Filter}, OnReplaced: onGap(replaced),
 		Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		OnDeleted: func(d client.Deletion) { report(event{Kind: deleted, message: message{Topic: d.Filter}, Seq: d.Seq}) },
+	}
+	if !d.NoCallbacks {
+		options.OnWarning = func(text string) { report(event{Kind: warning, Text: text}) }
 	}
 	if o.UntilTip {
 		options.Until = client.AtTip()
@@ -127,11 +180,17 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 			return last
 		}
 		report(goDelivery(m))
+		if string(m.Payload) == "hang" {
+			<-d.ctx.Done()
+		}
 	}
 }
 
 func (d goDriver) latest(topic string) event {
-	m, err := d.client.Get(d.ctx, topic, client.GetOptions{})
+	ctx, cancel := context.WithTimeout(d.ctx, cmp.Or(d.Deadline, patience))
+	defer cancel()
+
+	m, err := d.client.Get(ctx, topic, client.GetOptions{})
 	if err != nil {
 		return goFailure(err)
 	}

@@ -6,11 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
+	"runtime"
+	"slices"
 	"strings"
+	"testing"
 
 	"chorale/client"
+	"chorale/node/choraletest"
 )
 
 // A member is a driver that can work in a consumer group.
@@ -20,7 +25,9 @@ type member interface {
 	consume(o consuming, report func(event)) event
 }
 
-type consuming struct{ Group, Filter, Output string }
+// consuming configures a member. A library makes two attempts per message. Its handler fails if the payload names one
+// of its faults, except in a retried letter. It copies the payload "foreign" to that topic, which the token can't use.
+type consuming struct{ Group, Filter, Output, DeadLetter string }
 
 // groups breaks the connections of a member. It stores each output once, and doesn't bring a deleted group back.
 func groups(s *scene) {
@@ -60,13 +67,131 @@ func groups(s *scene) {
 	s.holds(all...)
 }
 
+// joinWithDeadLetters stores the inputs, and then starts a member, so that it gets them together.
+func (s *scene) joinWithDeadLetters(d library, payloads ...string) (inputs []event, calls <-chan event) {
+	for _, payload := range payloads {
+		inputs = append(inputs, s.put(s.message("in", payload)))
+	}
+
+	o := consuming{Group: s.root + "/group", Filter: s.root + "/in", Output: s.root + "/out"}
+	o.DeadLetter = s.root + "/failed"
+	events := make(chan event, 100)
+	go func() { events <- d.consume(o, func(e event) { events <- e }) }()
+	return inputs, events
+}
+
+// awaitGroup waits until the outputs and the waiting dead letters have exactly these payloads.
+func (s *scene) awaitGroup(wantOutputs, wantLetters []string) {
+	s.t.Helper()
+	s.admin(func(c *client.Client) error {
+		var outputs, letters []string
+		for letter, err := range c.DeadLetters(s.ctx, s.root+"/group") {
+			if err != nil {
+				return err
+			}
+			letters = append(letters, string(letter.Input.Payload))
+		}
+
+		topic, err := c.Load(s.ctx, s.root+"/out", client.LoadOptions{})
+		for _, m := range topic.Messages {
+			outputs = append(outputs, string(m.Payload))
+		}
+		if err == nil && !(slices.Equal(outputs, wantOutputs) && slices.Equal(letters, wantLetters)) {
+			return fmt.Errorf("got outputs %q and letters %q, want %q and %q", outputs, letters, wantOutputs, wantLetters)
+		}
+		return err
+	})
+}
+
+// failingHandlers fails in each way that the language has. Each is a failed attempt, and none ends the member.
+func failingHandlers(s *scene) {
+	d := s.library()
+	faults := d.faults()
+	inputs, calls := s.joinWithDeadLetters(d, slices.Concat(faults, []string{"good"})...)
+	for _, in := range inputs[:len(faults)] {
+		s.receive(calls, in, in)
+	}
+	s.receive(calls, inputs[len(faults)])
+	s.awaitGroup([]string{"good"}, faults)
+}
+
+// retriedLetters retries a dead letter. It has its old seq, but the handler can tell it from a repeat.
+func retriedLetters(s *scene) {
+	inputs, calls := s.joinWithDeadLetters(s.library(), "error", "good")
+	failing, good := inputs[0], inputs[1]
+	s.receive(calls, failing, failing, good)
+	s.awaitGroup([]string{"good"}, []string{"error"})
+
+	s.admin(func(c *client.Client) error {
+		_, err := c.RetryDeadLetters(s.ctx, s.root+"/group", client.Letters{})
+		return err
+	})
+	failing.Kind = retried
+	s.receive(calls, failing)
+	s.awaitGroup([]string{"good", "error"}, nil)
+}
+
+// refusedOutputs returns outputs that only the cluster can refuse. The member repeats the commit, but no call.
+func refusedOutputs(s *scene) {
+	inputs, calls := s.joinWithDeadLetters(s.library(), "a", "b", "foreign", "c", "foreign", "foreign", "d")
+	s.receive(calls, inputs...)
+	s.awaitGroup([]string{"a", "b", "c", "d"}, []string{"foreign", "foreign", "foreign"})
+	s.receive(calls, s.put(s.message("in", "next")))
+}
+
+var goFaults = map[string]func() error{
+	"error":          func() error { return errors.New("no") },
+	"empty error":    func() error { return errors.New("") },
+	"nil pointer":    func() error { return (*url.Error)(nil) },
+	"canceled":       func() error { return context.Canceled },
+	"client's error": func() error { return client.ErrLeaseLost },
+	"panic":          func() error { panic("\xff") },
+	"panic with nil": func() error { panic(nil) },
+}
+
+func (goDriver) faults() []string { return slices.Sorted(maps.Keys(goFaults)) }
+
 func (d goDriver) consume(o consuming, report func(event)) event {
-	options := client.ConsumeOptions{Group: client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}}}
+	options := client.ConsumeOptions{
+		Group:      client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}},
+		DeadLetter: o.DeadLetter, Attempts: 2, OnFailure: func(client.Input, error) {},
+	}
 	err := d.client.Consume(d.ctx, options, func(_ context.Context, in client.Input) ([]client.Message, error) {
-		report(goDelivery(in.Delivery))
-		return []client.Message{{Topic: o.Output, Payload: in.Payload}}, nil
+		call, output := goDelivery(in.Delivery), client.Message{Topic: o.Output, Payload: in.Payload}
+		if in.Letter != 0 {
+			call.Kind = retried
+		}
+		report(call)
+
+		if fault := goFaults[string(in.Payload)]; fault != nil && in.Letter == 0 {
+			return nil, fault()
+		}
+		if string(in.Payload) == "foreign" {
+			output.Topic = "foreign"
+		}
+		return []client.Message{output}, nil
 	})
 	return goFailure(errors.Join(err, d.ctx.Err()))
+}
+
+// TestGoexit ends the goroutine of a handler. Go can't recover from that, so the member must end instead of hanging.
+func TestGoexit(t *testing.T) {
+	t.Parallel()
+	c := choraletest.Start(t).Client()
+	store(t, c, "a")
+
+	o := client.ConsumeOptions{Group: client.GroupOptions{Name: "group", Filters: []string{"a"}}}
+	err := c.Consume(t.Context(), o, func(context.Context, client.Input) ([]client.Message, error) {
+		runtime.Goexit()
+		return nil, nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "ended its goroutine") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func (d *processDriver) faults() []string {
+	return strings.Split(d.call(processCall{Name: "faults"}, nil).Text, ",")
 }
 
 func (d *processDriver) consume(o consuming, report func(event)) event {

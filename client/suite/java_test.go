@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"sync"
 	"testing"
@@ -28,7 +27,7 @@ func javaDialer(t *testing.T) func(*settings) driver {
 		context.AfterFunc(s.ctx, func() { conn.Close() })
 		must.OK(s.t, json.NewEncoder(conn).Encode(map[string]any{
 			"Addresses": s.http, "Token": s.token, "CA": s.tls.CA, "Cert": s.tls.Cert, "Key": s.tls.Key,
-			"ConnectTimeout": patience,
+			"ConnectTimeout": patience, "Tuning": s.tuning,
 		}))
 
 		d := &processDriver{settings: s, stdin: conn, ended: make(chan struct{})}
@@ -48,7 +47,7 @@ func startJava(t *testing.T) (port string, err error) {
 	}
 
 	cmd := exec.CommandContext(t.Context(), "java", append(args, "chorale.Driver")...)
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = &logs
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		return "", err

@@ -4,9 +4,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"io"
-	"os"
 	"os/exec"
-	"strings"
 	"sync"
 
 	"chorale/internal/must"
@@ -29,16 +27,19 @@ type processCall struct {
 	Publishing             publishing
 	Reading                reading
 	Consuming              consuming
+	Closing                closingOptions
 }
 
 type processEvent struct {
 	event
 	ID   string
 	More bool
+	// An event without an ID is a wait with this reason. Its Kind is that of the error.
+	Reason string
 }
 
 func dialProcess(s *settings, cmd *exec.Cmd) driver {
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = &logs
 	stdin, err := cmd.StdinPipe()
 	must.OK(s.t, err)
 	stdout, err := cmd.StdoutPipe()
@@ -61,10 +62,10 @@ func (d *processDriver) dispatch(line string) {
 	}
 	if events, ok := d.calls.Load(e.ID); ok {
 		events.(chan processEvent) <- e
-	} else if strings.Contains(e.Text, "next node") || !strings.Contains(e.Text, "quota") {
-		d.outage.Store(true)
-	} else {
+	} else if e.Reason == "quota" && e.Kind == overQuota {
 		d.throttled.Store(true)
+	} else {
+		d.outage.Store(true)
 	}
 }
 
@@ -94,6 +95,14 @@ func (d *processDriver) publisher(o publishing) func(message) event {
 			Unchanged: m.Unchanged, Since: m.Since,
 		}, nil)
 	}
+}
+
+func (d *processDriver) create(m message) event {
+	return d.call(processCall{Name: "create", Topic: []byte(m.Topic), Payload: m.Payload}, nil)
+}
+
+func (d *processDriver) publishAndClose(m message, o closingOptions, report func(event)) event {
+	return d.call(processCall{Name: "close", Topic: []byte(m.Topic), Payload: m.Payload, Closing: o}, report)
 }
 
 func (d *processDriver) subscribe(o reading, report func(event)) event {

@@ -11,7 +11,7 @@ func dialPython(s *settings, mode string) driver {
 	installed.Python(s.t)
 	options, err := json.Marshal(map[string]any{
 		"token": s.token, "tls_ca": s.tls.CA, "tls_cert": s.tls.Cert, "tls_key": s.tls.Key,
-		"connect_timeout": patience.Seconds(),
+		"connect_timeout": patience.Seconds(), "tuning": s.tuning,
 	})
 	must.OK(s.t, err)
 

@@ -15,11 +15,12 @@ import (
 )
 
 var scenarios = []struct {
-	name  string
-	run   func(*scene)
-	alone bool // each client gets a cluster of one node
-	calm  bool // the clients share a cluster of one node, which has no elections
-	slow  bool // the next scenario doesn't wait for this one
+	name      string
+	run       func(*scene)
+	alone     bool // each client gets a cluster of one node
+	calm      bool // the clients share a cluster of one node, which has no elections
+	slow      bool // the next scenario doesn't wait for this one
+	libraries bool // only for the clients that are libraries
 }{
 	{name: "throttling", run: throttling, calm: true, slow: true},
 	{name: "certificates", run: certificates, slow: true},
@@ -34,6 +35,15 @@ var scenarios = []struct {
 	{name: "positions", run: positions},
 	{name: "search", run: search},
 	{name: "groups", run: groups},
+	{name: "closing", run: closing, libraries: true, calm: true, slow: true},
+	{name: "logging", run: logging, libraries: true, calm: true, slow: true},
+	{name: "lag", run: lag, libraries: true, calm: true, slow: true},
+	{name: "deadlines", run: deadlines, libraries: true, slow: true},
+	{name: "appends", run: appends, libraries: true, calm: true},
+	{name: "warnings", run: warnings, libraries: true},
+	{name: "handlers", run: failingHandlers, libraries: true, calm: true},
+	{name: "letters", run: retriedLetters, libraries: true, calm: true},
+	{name: "outputs", run: refusedOutputs, libraries: true, calm: true},
 	{name: "revocation", run: revocation},
 	{name: "users", run: users},
 	{name: "names", run: names, alone: true},

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"os"
 	"os/exec"
@@ -43,6 +44,9 @@ var drivers = map[string]func(*settings) driver{
 	"typescript": dialTypeScript,
 }
 
+// libraries are the drivers that implement library. The others have no logic of their own for such scenarios.
+var libraries = []string{"go", "python", "asyncio", "typescript", "java"}
+
 // settings are what a driver needs. It releases everything when ctx ends.
 type settings struct {
 	t         *testing.T
@@ -51,8 +55,19 @@ type settings struct {
 	api, http []string
 	token     string
 	tls       certs.Files
+	tuning
 	// The driver sets these when the client says why it waits.
 	throttled, outage atomic.Bool
+}
+
+// tuning has the settings that only a library knows. The zero value stands for the defaults.
+type tuning struct {
+	// Deadline limits each call. The client then never leaves a silent node by itself, so only this ends a wait.
+	Deadline time.Duration
+	// NoCallbacks leaves waits and warnings to the client's log.
+	NoCallbacks bool
+	// GivenOnly keeps a client that finds other nodes from bypassing the relay.
+	GivenOnly bool
 }
 
 type publishing struct {
@@ -92,9 +107,12 @@ const (
 	gap       = "gap"
 	replaced  = "replaced"
 	deleted   = "deleted"
+	retried   = "retried dead letter"
+	warning   = "warning"
 	end       = "end"
 
 	changed      = "changed"
+	closed       = "closed"
 	denied       = "denied"
 	expired      = "expired"
 	fenced       = "fenced"
@@ -106,6 +124,8 @@ const (
 	otherCluster = "other cluster"
 	outOfRange   = "out of range"
 	overQuota    = "over quota"
+	unavailable  = "unavailable"
+	uncertain    = "uncertain"
 	unexpected   = "unexpected error"
 )
 
@@ -129,6 +149,9 @@ func TestClients(t *testing.T) {
 	binary := procstest.Build(t)
 	shared := startCluster(t, binary, 3)
 	drivers["java"] = javaDialer(t)
+	log.SetOutput(&logs) // package slog writes there, too
+	defer log.SetOutput(os.Stderr)
+
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -142,6 +165,9 @@ func TestClients(t *testing.T) {
 				var clients sync.WaitGroup
 				defer clients.Wait()
 				for name, dial := range drivers {
+					if s.libraries && !slices.Contains(libraries, name) {
+						continue
+					}
 					clients.Go(func() {
 						t.Run(name, func(t *testing.T) {
 							cluster := cluster
@@ -310,8 +336,9 @@ func (s *scene) quiet(events <-chan event, period time.Duration) {
 
 // relay passes the client's connections on to the nodes, and can break them.
 type relay struct {
-	mu    sync.Mutex
-	links []*link
+	mu     sync.Mutex
+	links  []*link
+	frozen bool
 }
 
 type link struct {
@@ -341,6 +368,7 @@ func (r *relay) listen(t *testing.T, address string) string {
 			}
 			l := &link{client: front, node: back}
 			r.mu.Lock()
+			l.muted.Store(r.frozen)
 			r.links = append(r.links, l)
 			r.mu.Unlock()
 			go func() { io.Copy(back, front); back.Close() }()
@@ -360,6 +388,14 @@ func (r *relay) each(f func(*link)) {
 
 // mute drops all further answers on the connections that are open.
 func (r *relay) mute() { r.each(func(l *link) { l.muted.Store(true) }) }
+
+// freeze also mutes all future connections. To the client, that looks like frozen nodes.
+func (r *relay) freeze() {
+	r.mu.Lock()
+	r.frozen = true
+	r.mu.Unlock()
+	r.mute()
+}
 
 // cut closes the connections that are open.
 func (r *relay) cut() { r.each(func(l *link) { l.client.Close(); l.node.Close() }) }

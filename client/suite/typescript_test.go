@@ -10,7 +10,7 @@ import (
 func dialTypeScript(s *settings) driver {
 	options, err := json.Marshal(map[string]any{
 		"token": s.token, "tlsCa": s.tls.CA, "tlsCert": s.tls.Cert, "tlsKey": s.tls.Key,
-		"connectTimeoutMs": patience.Milliseconds(),
+		"connectTimeoutMs": patience.Milliseconds(), "tuning": s.tuning,
 	})
 	must.OK(s.t, err)
 

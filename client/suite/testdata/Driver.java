@@ -15,7 +15,9 @@ import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 
 /**
  * Drives the Java client for java_test.go. It prints a port, and creates a client for each connection to that port. The
@@ -25,6 +27,7 @@ import java.util.concurrent.ConcurrentHashMap;
  */
 final class Driver {
     private static final Map<Class<?>, String> KINDS = Map.ofEntries(
+            Map.entry(ClosedException.class, "closed"),
             Map.entry(ConditionException.class, "changed"),
             Map.entry(DeniedException.class, "denied"),
             Map.entry(ExpiredException.class, "expired"),
@@ -35,7 +38,28 @@ final class Driver {
             Map.entry(OtherClusterException.class, "other cluster"),
             Map.entry(OutOfRangeException.class, "out of range"),
             Map.entry(ProducerException.class, "number gap"),
-            Map.entry(QuotaException.class, "over quota"));
+            Map.entry(QuotaException.class, "over quota"),
+            Map.entry(UnavailableException.class, "unavailable"),
+            Map.entry(UncertainException.class, "uncertain"));
+
+    private static final Map<String, Handler> FAULTS = Map.ofEntries(
+            Map.entry("error", input -> raise(new IOException("\udcff"))),
+            Map.entry("stack overflow", input -> Driver.FAULTS.get("stack overflow").handle(input)),
+            Map.entry("out of memory", input -> List.of(Message.of("t", new byte[Integer.MAX_VALUE]))),
+            Map.entry("assertion", input -> raise(new AssertionError())),
+            Map.entry("interrupted", input -> raise(new InterruptedException())),
+            Map.entry("unprintable", input -> raise(new Unprintable())),
+            Map.entry("client's error", input -> raise(new RefusedException("LEASE_LOST", "no"))),
+            Map.entry("wrong result", input -> null));
+
+    private static final class Unprintable extends Exception {
+        private static final long serialVersionUID = 1;
+
+        @Override
+        public String getMessage() {
+            throw new IllegalStateException();
+        }
+    }
 
     private final OutputStream output;
     private final Json settings;
@@ -60,6 +84,10 @@ final class Driver {
         }
     }
 
+    private static <T extends Throwable> List<Message> raise(T thrown) throws T {
+        throw thrown;
+    }
+
     private static Json parse(String line) throws IOException {
         byte[] bytes = line.getBytes(UTF_8);
         return Json.parse(bytes, 0, bytes.length);
@@ -68,8 +96,18 @@ final class Driver {
     private DialOptions options() {
         var options = new DialOptions(settings.list("Addresses", String.class).toArray(String[]::new))
                 .tlsCa(Path.of(settings.text("CA")))
-                .connectTimeout(Duration.ofNanos(settings.number("ConnectTimeout")))
-                .onWait(wait -> emit("", false, Map.of("Text", wait.reason() == Wait.Reason.QUOTA ? "quota" : "")));
+                .connectTimeout(Duration.ofNanos(settings.number("ConnectTimeout")));
+        Json tuning = settings.object("Tuning");
+        if (tuning.number("Deadline") > 0) {
+            options.giveUpAfter(Duration.ofNanos(tuning.number("Deadline"))).stallTimeout(Duration.ofHours(1));
+        }
+        if (!tuning.flag("NoCallbacks")) {
+            options.onWait(wait -> {
+                String reason = wait.reason() == Wait.Reason.QUOTA ? "quota" : "outage";
+                emit("", false, Map.of("Reason", reason, "Kind", failure(wait.error()).get("Kind")));
+            });
+        }
+
         if (settings.text("Token").isEmpty()) {
             return options.tlsCert(Path.of(settings.text("Cert")), Path.of(settings.text("Key")));
         }
@@ -93,6 +131,9 @@ final class Driver {
                 case "publish" -> publish(call);
                 case "subscribe" -> subscribe(call);
                 case "consume" -> consume(call);
+                case "create" -> create(call);
+                case "close" -> publishAndClose(call);
+                case "faults" -> Map.of("Text", String.join(",", FAULTS.keySet()));
                 case "latest" -> client.get(topic(call)).map(Driver::describe).orElse(Map.of("Kind", "no message"));
                 default -> throw new IllegalArgumentException(call.text("Name"));
             };
@@ -127,6 +168,9 @@ final class Driver {
     private Map<String, Object> subscribe(Json call) {
         Json o = call.object("Reading");
         var options = new SubscribeOptions(topic(call));
+        if (!settings.object("Tuning").flag("NoCallbacks")) {
+            options.onWarning(text -> emit(call.text("ID"), true, Map.of("Kind", "warning", "Text", text)));
+        }
         if (!o.text("Position").isEmpty()) {
             options.start(Start.resume(o.text("Position")));
         }
@@ -137,7 +181,7 @@ final class Driver {
             options.untilTip();
         }
         if (o.flag("AllowGaps")) {
-            options.allowGaps();
+            options.onExpired(gap -> emit(call.text("ID"), true, describe(gap)));
         }
         if (o.flag("StopAtDeleted")) {
             options.stopAtDeleted();
@@ -146,7 +190,15 @@ final class Driver {
         Map<String, Object> last = new HashMap<>(Map.of("Kind", "end"));
         Subscription subscription = client.subscribe(options);
         try (subscription) {
-            subscription.forEach(event -> emit(call.text("ID"), true, describe(event)));
+            for (Event event : subscription) {
+                boolean reported = event instanceof Gap && o.flag("AllowGaps");
+                if (!reported) {
+                    emit(call.text("ID"), true, describe(event));
+                }
+                if (event instanceof Delivery m && new String(m.payload(), UTF_8).equals("hang")) {
+                    new CompletableFuture<>().join();
+                }
+            }
         } catch (ChoraleException e) {
             last.putAll(failure(e));
         }
@@ -156,10 +208,48 @@ final class Driver {
 
     private Map<String, Object> consume(Json call) {
         Json o = call.object("Consuming");
-        client.consumer(new ConsumerOptions(o.text("Group"), o.text("Filter"))).run(input -> {
-            emit(call.text("ID"), true, describe(input.message()));
-            return List.of(Message.of(o.text("Output"), input.message().payload()));
+        var options = new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> {});
+        if (!o.text("DeadLetter").isEmpty()) {
+            options.deadLetter(o.text("DeadLetter"), 2);
+        }
+
+        client.consumer(options).run(input -> {
+            var event = new HashMap<>(describe(input.message()));
+            if (input.letter() != 0) {
+                event.put("Kind", "retried dead letter");
+            }
+            emit(call.text("ID"), true, event);
+
+            String payload = input.message().text();
+            if (FAULTS.containsKey(payload) && input.letter() == 0) {
+                return FAULTS.get(payload).handle(input);
+            }
+            return List.of(Message.of(payload.equals("foreign") ? "foreign" : o.text("Output"), payload));
         });
+        return Map.of("Kind", "end");
+    }
+
+    private Map<String, Object> create(Json call) {
+        long version = client.append(topic(call), 0, Message.of(topic(call), bytes(call, "Payload")));
+        return Map.of("Kind", "stored", "Seq", version);
+    }
+
+    private Map<String, Object> publishAndClose(Json call) {
+        Json o = call.object("Closing");
+        Publisher publisher = client.publisher();
+        Message message = Message.of(topic(call), bytes(call, "Payload"));
+        var pending = Stream.generate(() -> publisher.publishAsync(message)).limit(o.number("Copies")).toList();
+
+        if (o.flag("OnlyPublisher")) {
+            publisher.close();
+        } else {
+            client.close();
+        }
+
+        for (var future : pending) {
+            Throwable error = future.handle((ack, e) -> e).getNow(new AssertionError("it is still pending"));
+            emit(call.text("ID"), true, error == null ? Map.of("Kind", "stored") : failure(error));
+        }
         return Map.of("Kind", "end");
     }
 
@@ -178,9 +268,10 @@ final class Driver {
                 "Header", header);
     }
 
-    private static Map<String, Object> failure(RuntimeException e) {
-        // A token that is revoked during a publish leaves its outcome unknown.
-        Throwable cause = e.getCause() instanceof DeniedException ? e.getCause() : e;
+    private static Map<String, Object> failure(Throwable e) {
+        // Revoking the token or closing during a publish leaves its outcome unknown.
+        boolean cutShort = e.getCause() instanceof DeniedException || e.getCause() instanceof ClosedException;
+        Throwable cause = cutShort ? e.getCause() : e;
         return Map.of("Kind", KINDS.getOrDefault(cause.getClass(), "unexpected error"), "Text", e.toString());
     }
 

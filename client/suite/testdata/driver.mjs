@@ -2,10 +2,11 @@
 
 import {isUtf8} from "node:buffer";
 import {createInterface} from "node:readline";
-import {DeniedError, dial} from "chorale";
+import {ClosedError, DeniedError, dial} from "chorale";
 
 const kinds = {
   ChangedError: "changed",
+  ClosedError: "closed",
   DeniedError: "denied",
   ExpiredError: "expired",
   FencedError: "fenced",
@@ -16,11 +17,15 @@ const kinds = {
   OutOfRangeError: "out of range",
   ProducerError: "number gap",
   QuotaError: "over quota",
+  UnavailableError: "unavailable",
+  UncertainError: "uncertain",
 };
 
 const addresses = process.argv.slice(3);
-const options = JSON.parse(process.argv[2]);
-options.onWait = (wait) => wait && emit({Kind: "log", Text: wait.reason});
+const {tuning, ...options} = JSON.parse(process.argv[2]);
+if (tuning.Deadline) Object.assign(options, {giveUpAfterMs: tuning.Deadline / 1e6, stallTimeoutMs: 3600e3});
+if (!tuning.NoCallbacks) options.onWait = (wait) => wait && emit({Reason: wait.reason, ...failure(wait.error)});
+
 const client = dial(addresses, options);
 const publishers = new Map();
 
@@ -36,8 +41,8 @@ const base64 = (bytes) => Buffer.from(bytes || []).toString("base64");
 const text = (base64) => isUtf8(bytes(base64)) ? bytes(base64).toString() : "a\udcff";
 
 function failure(error) {
-  // A token that is revoked during a publish leaves its outcome unknown.
-  const cause = error.cause instanceof DeniedError ? error.cause : error;
+  // Revoking the token or closing during a publish leaves its outcome unknown.
+  const cause = error.cause instanceof DeniedError || error.cause instanceof ClosedError ? error.cause : error;
   return {Kind: kinds[cause.name] || "unexpected error", Text: error.stack};
 }
 
@@ -68,6 +73,7 @@ async function subscribe({Topic, Reading}, report) {
     start: Reading.Position ? {position: Reading.Position} : "first",
     until: Reading.UntilTip ? "tip" : undefined,
     where: Reading.Where,
+    onWarning: tuning.NoCallbacks ? undefined : (Text) => report({Kind: "warning", Text}),
     onExpired: Reading.AllowGaps ? reportGap("gap") : undefined,
     onReplaced: reportGap("replaced"),
     onDeleted: (deletion) => report({Kind: "deleted", Topic: deletion.filter, Seq: deletion.seq}),
@@ -75,18 +81,60 @@ async function subscribe({Topic, Reading}, report) {
   });
 
   try {
-    for await (const message of subscription) report(delivery(message));
+    for await (const message of subscription) {
+      report(delivery(message));
+      if (Buffer.from(message.payload).toString() === "hang") await new Promise(() => {});
+    }
     return {Kind: "end", Position: subscription.position};
   } catch (error) {
     return {...failure(error), Position: subscription.position};
   }
 }
 
+function raise(value) {
+  throw value;
+}
+
+const failures = {
+  "error": () => raise(new Error("\udcff")),
+  "rejection": () => Promise.reject(new Error("no")),
+  "stack overflow": () => [failures["stack overflow"]()],
+  "undefined": () => raise(undefined),
+  "symbol": () => raise(Symbol()),
+  "unprintable": () => raise(Object.create(null)),
+  "aborted": () => AbortSignal.abort().throwIfAborted(),
+  "client's error": () => raise(new ClosedError("no")),
+  "wrong result": () => 7,
+};
+
+const faults = async () => ({Text: Object.keys(failures).join()});
+
 function consume({Consuming}, report) {
-  return client.consume(Consuming.Group, Consuming.Filter, (input) => {
-    report(delivery(input));
-    return {topic: Consuming.Output, payload: input.payload};
-  });
+  function handle(input) {
+    report({...delivery(input), Kind: input.letter ? "retried dead letter" : "delivered"});
+
+    const payload = Buffer.from(input.payload).toString();
+    if (failures[payload] && !input.letter) return failures[payload]();
+    return {topic: payload === "foreign" ? "foreign" : Consuming.Output, payload};
+  }
+
+  const failing = Consuming.DeadLetter ? {deadLetter: Consuming.DeadLetter, attempts: 2, onFailure: () => {}} : {};
+  return client.consume(Consuming.Group, Consuming.Filter, handle, failing);
+}
+
+async function create({Topic, Payload}) {
+  return {Kind: "stored", Seq: await client.append(text(Topic), 0n, bytes(Payload))};
+}
+
+async function close({Topic, Payload, Closing}, report) {
+  const publisher = client.publisher();
+  const message = {topic: text(Topic), payload: bytes(Payload)};
+  const begin = () => publisher.publish(message).then(() => ({Kind: "stored"}), failure);
+  const pending = Array.from({length: Closing.Copies}, begin);
+
+  await (Closing.OnlyPublisher ? publisher : client).close();
+  for (const outcome of pending) report(await outcome);
+  return {Kind: "end"};
 }
 
 async function latest(call) {
@@ -96,7 +144,7 @@ async function latest(call) {
 
 async function serve(line) {
   const call = JSON.parse(line);
-  const run = {publish, subscribe, consume, latest}[call.Name];
+  const run = {publish, subscribe, consume, latest, create, close, faults}[call.Name];
   const last = await run(call, (event) => emit({ID: call.ID, More: true, ...event})).catch(failure);
   emit({ID: call.ID, ...last});
 }

@@ -2,17 +2,18 @@
 
 import asyncio
 import json
-import logging
 import os
 import sys
 import threading
 from base64 import b64decode, b64encode
+from concurrent.futures import ThreadPoolExecutor
 
 import chorale
 import chorale.aio
 
 KINDS = {
     chorale.ChangedError: "changed",
+    chorale.ClosedError: "closed",
     chorale.DeniedError: "denied",
     chorale.ExpiredError: "expired",
     chorale.FencedError: "fenced",
@@ -23,10 +24,19 @@ KINDS = {
     chorale.OutOfRangeError: "out of range",
     chorale.ProducerError: "number gap",
     chorale.QuotaError: "over quota",
+    chorale.UnavailableError: "unavailable",
+    chorale.UncertainError: "uncertain",
 }
 
 use_asyncio = sys.argv[1] == "asyncio"
 addresses, options = sys.argv[3:], json.loads(sys.argv[2])
+tuning = options.pop("tuning")
+options["fixed"] = tuning["GivenOnly"]
+if tuning["Deadline"]:
+    options |= dict(give_up_after=tuning["Deadline"] / 1e9, stall_timeout=3600)
+if not tuning["NoCallbacks"]:
+    options["on_wait"] = lambda wait: emit(Reason=wait.reason, **failure(wait.error))
+
 dial = chorale.aio.dial if use_asyncio else chorale.dial
 client, publishers, output = dial(*addresses, **options), {}, threading.Lock()
 
@@ -34,11 +44,6 @@ client, publishers, output = dial(*addresses, **options), {}, threading.Lock()
 def emit(**fields):
     with output:
         print(json.dumps(fields), flush=True)
-
-
-class Waits(logging.Handler):
-    def emit(self, record):
-        emit(Kind="log", Text=record.getMessage())
 
 
 async def done(result):
@@ -50,8 +55,8 @@ def text(encoded):
 
 
 def failure(e):
-    # A token that is revoked during a publish leaves its outcome unknown.
-    cause = e.__cause__ if isinstance(e.__cause__, chorale.DeniedError) else e
+    # Revoking the token or closing during a publish leaves its outcome unknown.
+    cause = e.__cause__ if isinstance(e.__cause__, chorale.DeniedError | chorale.ClosedError) else e
     return {"Kind": KINDS.get(type(cause), "unexpected error"), "Text": repr(e)}
 
 
@@ -82,12 +87,16 @@ async def subscribe(call):
     def on_deleted(deletion):
         emit(ID=call["ID"], More=True, Kind="deleted", Topic=deletion.filter, Seq=deletion.seq)
 
+    def on_warning(warning):
+        emit(ID=call["ID"], More=True, Kind="warning", Text=warning)
+
     o = call["Reading"]
     subscription = await done(
         client.subscribe(
             text(call["Topic"]),
             start=chorale.resume(o["Position"]) if o["Position"] else chorale.first(),
             where=o["Where"],
+            on_warning=None if tuning["NoCallbacks"] else on_warning,
             until_tip=o["UntilTip"],
             on_expired=on_expired if o["AllowGaps"] else None,
             on_replaced=on_expired,
@@ -99,22 +108,77 @@ async def subscribe(call):
     try:
         while m := await done(subscription.next()):
             emit(ID=call["ID"], More=True, **delivery(m))
+            if m.payload == b"hang":
+                await asyncio.sleep(3600)
     except chorale.Error as e:
         last = failure(e)
     return last | {"Position": str(subscription.position)}
 
 
+class Unprintable(Exception):
+    def __str__(self):
+        return self.missing
+
+
+def throw(error):
+    raise error
+
+
+FAULTS = {
+    "error": lambda: throw(ValueError("\udcff")),
+    "stack overflow": lambda: FAULTS["stack overflow"](),
+    "end of an iterator": lambda: next(iter(())),
+    "canceled": lambda: throw(asyncio.CancelledError()),
+    "base exception": lambda: throw(BaseException()),
+    "unprintable": lambda: throw(Unprintable()),
+    "client's error": lambda: throw(chorale.ClosedError("no")),
+    "wrong result": lambda: 7,
+}
+
+
+async def faults(_):
+    return {"Text": ",".join(FAULTS)}
+
+
 async def consume(call):
     def handle(m):
-        emit(ID=call["ID"], More=True, **delivery(m))
-        return chorale.Message(o["Output"], m.payload)
+        kind = "retried dead letter" if m.letter else "delivered"
+        emit(ID=call["ID"], More=True, **delivery(m) | {"Kind": kind})
+
+        payload = m.payload.decode()
+        if payload in FAULTS and not m.letter:
+            return FAULTS[payload]()
+        return chorale.Message("foreign" if payload == "foreign" else o["Output"], payload)
 
     async def handle_async(m):
         return handle(m)
 
     o = call["Consuming"]
-    consumer = client.consumer(o["Group"], o["Filter"])
+    failing = dict(dead_letter=o["DeadLetter"] or None, attempts=2, on_failure=lambda *_: None)
+    consumer = client.consumer(o["Group"], o["Filter"], **failing)
     await done(consumer.run(handle_async if use_asyncio else handle))
+
+
+async def create(call):
+    return {"Kind": "stored", "Seq": await done(client.append(text(call["Topic"]), 0, text(call["Payload"])))}
+
+
+async def close(call):
+    publisher, copies = client.publisher(), call["Closing"]["Copies"]
+    m = chorale.Message(text(call["Topic"]), text(call["Payload"]))
+    if use_asyncio:
+        pending = [asyncio.create_task(publisher.publish(m)) for _ in range(copies)]
+    else:
+        threads = ThreadPoolExecutor(copies)
+        pending = [asyncio.wrap_future(threads.submit(publisher.publish, m)) for _ in range(copies)]
+        # Only the client knows whether a thread has entered its call.
+        while sum(p.done() for p in pending) + len(client._cluster.publishing) < copies:
+            await asyncio.sleep(0.001)
+
+    await done(client.close())
+    for outcome in await asyncio.gather(*pending, return_exceptions=True):
+        emit(ID=call["ID"], More=True, **failure(outcome) if isinstance(outcome, Exception) else {"Kind": "stored"})
+    return {"Kind": "end"}
 
 
 async def latest(call):
@@ -130,8 +194,6 @@ async def serve(call):
     emit(ID=call["ID"], **last)
 
 
-logging.getLogger("chorale").addHandler(Waits())
-logging.getLogger("chorale").setLevel(logging.INFO)
 # The asyncio client makes all calls in one event loop. The blocking client has a thread for each.
 loop, running = asyncio.new_event_loop(), []
 threading.Thread(target=loop.run_forever).start()
