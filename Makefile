@@ -79,8 +79,9 @@ define with
 endef
 PYTHON     := $$(git ls-files '*.py')
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
-# The arguments of tsc. If it is installed, a script then uses its formatter.
+# The arguments of tsc and javac. If the compiler is installed, a script then runs the formatter.
 typescript = --version && node client/typescript/format.mjs "$$(command -v tsc)" $(1) $$(git ls-files '*.ts')
+java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
 
 # Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
 # govulncheck analyses all code before it notices that it is offline, so a tiny package goes first.
@@ -88,12 +89,13 @@ GOVULNCHECK := $(GO) run golang.org/x/vuln/cmd/govulncheck
 
 # Debian's eslint needs this path if Node.js comes from elsewhere.
 lint: export NODE_PATH := /usr/share/nodejs
-lint: ## check the format of Go, Python, JavaScript and TypeScript, and run their linters (skips what isn't installed)
+lint: ## check the format of Go, Python, JavaScript, TypeScript and Java, and run linters (skips what isn't installed)
 	$(call with,black,--line-length 120 --quiet --check --diff $(PYTHON))
 	$(call with,pyflakes3,$(PYTHON))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix $(JAVASCRIPT))
 	$(call with,tsc,$(call typescript,--check))
+	$(call with,javac,$(call java,--check))
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
@@ -103,10 +105,11 @@ lint: ## check the format of Go, Python, JavaScript and TypeScript, and run thei
 	  then echo 'govulncheck: its database cannot be reached from here; not checked'; \
 	  else echo govulncheck; $(GOVULNCHECK) ./...; fi
 
-format: ## format Go, Python (needs black), JavaScript (needs clang-format-14) and TypeScript (needs tsc)
+format: ## format Go, Python, JavaScript, TypeScript and Java (names each formatter that isn't installed)
 	gofmt -w $$(git ls-files '*.go')
 	$(call with,black,--line-length 120 --quiet $(PYTHON))
 	$(call with,tsc,$(call typescript,--write))
+	$(call with,javac,$(call java,--write))
 	$(call with,clang-format-14,-i $(JAVASCRIPT))
 
 # Read the diff of the golden bytes before you commit it: they are the formats of the log, snapshots and registers.

@@ -167,7 +167,9 @@ final class GroupMember implements GroupConsumer {
                     case "release" -> lease.stop();
                     case "retry" -> lease.offer(event);
                     case "lost" -> lease.abort();
-                    default -> { } // a newer node can have more events
+                    default -> {
+                        // A newer node can have more events.
+                    }
                 }
             }
         }

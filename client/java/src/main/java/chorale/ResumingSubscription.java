@@ -278,7 +278,9 @@ final class ResumingSubscription implements Subscription {
                 cluster.streamFailed(stream, line, waitingSince());
                 disconnect();
             }
-            default -> { } // a newer node can have more events
+            default -> {
+                // A newer node can have more events.
+            }
         }
     }
 

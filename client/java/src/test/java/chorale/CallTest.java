@@ -45,7 +45,7 @@ class CallTest {
         });
 
         var options = new DialOptions(node.address() + "/a/", "http://" + node.address() + "/b");
-        try (Client client = Client.dial(options.stallTimeout(Duration.ofMillis(300)).onWait(wait -> { }))) {
+        try (Client client = Client.dial(options.stallTimeout(Duration.ofMillis(300)).onWait(wait -> {}))) {
             assertEquals(Optional.empty(), client.get("t"));
         }
         assertEquals(Set.of("/a/v1/messages/?topic=t", "/b/v1/messages/?topic=t"), Set.copyOf(targets));

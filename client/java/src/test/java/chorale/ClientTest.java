@@ -89,8 +89,9 @@ class ClientTest extends RealCluster {
         long first = client.publish(message("a", "1")).seq();
         client.publishAtomic(List.of(message("b", "2"), message("b", "3")));
 
-        Map.of(Start.latest(), "13", Start.tip(), "", Start.afterSeq(first), "23", Start.last(1), "3",
-                Start.fromTime(client.get(root + "a").orElseThrow().time()), "123").forEach((start, expected) -> {
+        var starts = Map.of(Start.latest(), "13", Start.tip(), "", Start.afterSeq(first), "23", Start.last(1), "3",
+                Start.fromTime(client.get(root + "a").orElseThrow().time()), "123");
+        starts.forEach((start, expected) -> {
             try (var subscription = client.subscribe(new SubscribeOptions(root + "*").start(start).reportLive())) {
                 for (char c : expected.toCharArray()) {
                     assertEquals(String.valueOf(c), ((Delivery) subscription.next()).text());

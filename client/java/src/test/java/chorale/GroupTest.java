@@ -26,7 +26,7 @@ import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 @EnabledIfEnvironmentVariable(named = "TEST_NODES", matches = ".+")
 class GroupTest extends RealCluster {
     private final String group = root + "group";
-    private final ConsumerOptions options = new ConsumerOptions(group, root + "in/*").onFailure((event, e) -> { });
+    private final ConsumerOptions options = new ConsumerOptions(group, root + "in/*").onFailure((event, e) -> {});
     private final Map<GroupConsumer, Background<?>> members = new HashMap<>();
 
     @AfterEach
@@ -244,7 +244,7 @@ class GroupTest extends RealCluster {
     void aGapHoldsUpItsSlotUnlessItIsAllowed() throws Exception {
         String brief = "brief/" + root + "t"; // its messages expire at once
         long before = client.publish(message("other", "")).seq();
-        var both = new ConsumerOptions(group, brief, root + "in/*").onFailure((event, e) -> { });
+        var both = new ConsumerOptions(group, brief, root + "in/*").onFailure((event, e) -> {});
         admin.ask(request("POST", "groups/").with("filter", both.filters).with("after", before));
         long lost = client.publish(Message.of(brief, "lost")).seq();
         Background.awaitThat(() -> client.get(brief).isEmpty());

@@ -48,7 +48,8 @@ class ReadmeTest {
         String readme = Files.readString(Path.of("README.md"));
         List<String> blocks = find("(?s)```java\n(.*?)```", readme);
         var byIsClass = blocks.stream().collect(Collectors.partitioningBy(block -> block.contains("class ")));
-        String source = PROGRAM.formatted(String.join("", byIsClass.get(true)), String.join("} {", byIsClass.get(false)))
+        String classes = String.join("", byIsClass.get(true));
+        String source = PROGRAM.formatted(classes, String.join("} {", byIsClass.get(false)))
                 .replace("localhost:7071", System.getenv("TEST_PLAIN_NODE"))
                 .replaceAll("n\\d.example.org:7071", RealCluster.options().addresses.get(0));
 

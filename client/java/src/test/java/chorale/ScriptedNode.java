@@ -74,7 +74,7 @@ final class ScriptedNode implements AutoCloseable {
     /** Returns options with which a slow machine causes no retries. */
     DialOptions options() {
         Duration hour = Duration.ofHours(1);
-        return new DialOptions(address()).stallTimeout(hour).connectTimeout(hour).onWait(wait -> { });
+        return new DialOptions(address()).stallTimeout(hour).connectTimeout(hour).onWait(wait -> {});
     }
 
     Exchange take() throws InterruptedException {
