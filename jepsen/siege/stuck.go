@@ -60,6 +60,9 @@ func stuckClients(p plan) []maneuver {
 	ask := encode(&api.GetRequest{Topic: largeTopic})
 	large := encode(&api.SendRequest{Messages: []*api.Message{{Topic: "stuck/a", Payload: make([]byte, 7<<20)}}})
 
+	tiny := &api.Message{Topic: "stuck/a", Headers: slices.Repeat([]*api.Header{{Key: "k"}}, 500_000)}
+	manyHeaders := encode(&api.SendRequest{Messages: []*api.Message{tiny}})
+
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: "stuck/flood", Draft: message.Draft{Payload: make([]byte, 500<<10)}})
 	batches := bytes.Repeat(encode(&api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}), 15)
@@ -72,6 +75,7 @@ func stuckClients(p plan) []maneuver {
 		{"stuck: calls without requests", apiPort, 2, leaks(send, nil, false)},
 		{"stuck: half requests", apiPort, 2, calls(100, maxWindow, send, large[:len(large)-1], false)},
 		{"stuck: publishes beyond the quota", apiPort, 2, calls(100, maxWindow, publish, batches, true)},
+		{"stuck: many headers", apiPort, 20, calls(1, maxWindow, send, manyHeaders, true)},
 		{"stuck: leaked connections", apiPort, 300, calls(1, maxWindow, status, encode(&api.GetStatusRequest{}), true)},
 		{"stuck: unread feeds", httpPort, 4, calls(250, 0, feed, nil, true)},
 		{"stuck: slow large bodies", httpPort, 10, slowly(post("/v1/messages", secret, 32<<20, make([]byte, 30<<20)))},
