@@ -10,6 +10,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"iter"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -126,6 +127,9 @@ type core struct {
 	previewing *semaphore.Weighted
 	// deleting allows one costly deletion of a tenant at a time, so that a publish never waits behind many of them.
 	deleting *semaphore.Weighted
+	// verifying lets at most half of the processors check user tokens. A user's calls are counted only after that check,
+	// so thousands of them could otherwise fill the scheduler's queues, in which Raft's heartbeats wait too.
+	verifying *semaphore.Weighted
 
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
@@ -147,6 +151,7 @@ func New(o Options) *Service {
 		reading:    semaphore.NewWeighted(1),
 		previewing: semaphore.NewWeighted(1),
 		deleting:   semaphore.NewWeighted(1),
+		verifying:  semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1))),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 

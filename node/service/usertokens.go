@@ -76,6 +76,11 @@ func (s *core) recognizeUser(ctx context.Context, r *rule, jwt, keyID string) (*
 		return nil, err
 	}
 
+	if err := s.verifying.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer s.verifying.Release(1)
+
 	claims, err := usertoken.Verify(jwt, issuer.token.PublicKey)
 	if err != nil {
 		return nil, unauthenticated("%v", err)
