@@ -80,7 +80,7 @@ func allowance(name string, hasToken bool, received int) int {
 		return perCall + 1500*min(received, where.MaxBytes) + 16*received
 	case filterSets.MatchString(name) && !strings.Contains(name, "body: "): // a read builds up to five tries
 		return perCall + 320*received
-	case longLists.MatchString(name):
+	case longLists.MatchString(name), strings.HasPrefix(name, "GET /metrics, Accept: "): // Prometheus sorts the types
 		return perCall + 128*received
 	}
 	return perCall + 24*received
