@@ -5,6 +5,7 @@ import "strings"
 // search subscribes with a condition. It continues after a broken connection and from a position, and stops before a
 // message that takes too much work.
 func search(s *scene) {
+	s.NoCallbacks = true // after the cut, a node may see only messages without the field, and warn
 	d := s.dial()
 	read := func(where, position string, want ...event) string {
 		s.t.Helper()
