@@ -133,6 +133,27 @@ func TestCommitOnlyVerified(t *testing.T) {
 	})
 }
 
+// TestShortcutNeedsNewestTerm asks for the shortcut while Raft is still storing term 2. Raft reports term 1 until that
+// write returns, so only the guard can tell that a heartbeat of term 1 is outdated.
+func TestShortcutNeedsNewestTerm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, network := raft.NewInmemTransport("follower")
+		stable := slowTerms{raft.NewInmemStore(), make(chan uint64)}
+		guard := newInbox(newRaftTransport(network), stable, nil).terms
+
+		go guard.SetUint64([]byte("CurrentTerm"), 2)
+		synctest.Wait()
+
+		for term, want := range map[uint64]bool{1: false, 2: true, 3: false} {
+			called := false
+			if got := guard.during(term, func() { called = true }); got != want || called != want {
+				t.Errorf("term %d: got %v, and the shortcut was called: %v; want %v for both", term, got, called, want)
+			}
+		}
+		<-stable.stored
+	})
+}
+
 // TestLeaderCommit checks the index that a starting node must reach.
 func TestLeaderCommit(t *testing.T) {
 	_, network := raft.NewInmemTransport("follower")
