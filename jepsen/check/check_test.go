@@ -104,6 +104,30 @@ func TestDeletedMessages(t *testing.T) {
 	}
 }
 
+// TestLateStart lets a reader from a time start after the only message of runs/7, without a gap.
+func TestLateStart(t *testing.T) {
+	expired := history.Fate{Expired: 2}
+	for _, c := range []struct {
+		what, filter string
+		from         int64
+		fate         history.Fate
+		fine         bool
+	}{
+		{"the named topic has expired", "runs/7", 10, expired, true},
+		{"the named topic exists", "runs/7", 10, history.Fate{}, false},
+		{"a topic of the subtree has expired", "runs/**", 10, expired, false},
+		{"a topic of the pattern has expired", "*/7", 10, expired, false},
+		{"the expired message is older than the start", "runs/**", 11, expired, true},
+	} {
+		stream := []history.Message{{Seq: 1, Time: 10, Topic: "runs/7", Fate: c.fate}, {Seq: 2, Time: 12, Topic: "other"}}
+		read := history.Read{Filters: []string{c.filter}, FromTime: c.from, After: 2, To: 2}
+
+		if found := Reads([]history.Read{read}, stream); (len(found) == 0) != c.fine {
+			t.Errorf("%s: got the findings %v", c.what, found)
+		}
+	}
+}
+
 // TestAnomalies adds one anomaly to a good history. Exactly the listed checks must report it.
 func TestAnomalies(t *testing.T) {
 	for _, c := range []struct {

@@ -78,11 +78,17 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 	return slices.Concat(f.list, alarms.list, told.list)
 }
 
-// skipsOnlyAbsent reports whether all matching messages before a session's start are removed. A new reader may then
-// start later than it has asked, because their topics may no longer exist.
+// skipsOnlyAbsent reports whether a new reader may start later than it has asked. It may skip only removed messages of
+// topics that it names exactly, because those topics may no longer exist. A reader of runs/** must get a gap instead.
+//
+// Nodes make one more exception, for merged tombstones. No history forgets enough topics for that.
 func skipsOnlyAbsent(r history.Read, stream []history.Message) bool {
-	kept := func(m history.Message) bool { return !m.Removed() }
-	return !slices.ContainsFunc(model.Select(stream, r.Filters, 0, r.After), kept)
+	missed := func(m history.Message) bool {
+		needsGap := m.Time >= r.FromTime && m.By(r.Horizon).Deleted == 0 // a deletion is an event instead
+		named := slices.Contains(r.Filters, m.Topic)
+		return !m.Removed() || needsGap && !named
+	}
+	return !slices.ContainsFunc(model.Select(stream, r.Filters, 0, r.After), missed)
 }
 
 // Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was

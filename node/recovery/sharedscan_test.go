@@ -1,6 +1,7 @@
 package recovery_test
 
 import (
+	"flag"
 	"fmt"
 	"slices"
 	"sync"
@@ -194,9 +195,13 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 
 // TestSharedScanAgainstModel lets slots stop, fall behind, start again and meet. Each must get exactly its messages.
 func TestSharedScanAgainstModel(t *testing.T) {
+	// Each round builds many files. A few must run with -short, because only then does the package get the race detector.
 	if testing.Short() {
-		t.Skip("builds many files")
+		before := flag.Lookup("rapid.checks").Value.String()
+		must.OK(t, flag.Set("rapid.checks", "25")) // with -short, rapid runs a fifth of them
+		defer func() { must.OK(t, flag.Set("rapid.checks", before)) }()
 	}
+
 	rapid.Check(t, func(rt *rapid.T) { rapid.SyncTest(rt, runSharedScan) })
 }
 

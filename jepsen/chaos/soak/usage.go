@@ -56,6 +56,7 @@ func (u usage) addMetrics(ctx context.Context, n Node) error {
 	u[judge.Heap] += (metric("go_gc_heap_live_bytes") - metric("chorale_cache_bytes")) / mib
 	u[judge.OffHeap] += (metric("process_resident_memory_bytes") - residentHeap) / mib
 	u[judge.Messages] += metric("chorale_last_seq")
+	u[judge.Nodes]++
 	u[judge.Goroutines] += metric("go_goroutines")
 	u[judge.MetricSeries] += float64(len(series))
 	u[judge.DiskFiles] += max(countFiles(n.Dir)-metric("chorale_data_files"), 0) // some may be only in the object store

@@ -77,7 +77,7 @@ func TestMetrics(t *testing.T) {
 
 	perNode := usage{
 		judge.Heap: 3, judge.OffHeap: 9, judge.Goroutines: 70, judge.MetricSeries: 9, judge.DiskFiles: 1,
-		judge.Messages: 30,
+		judge.Messages: 30, judge.Nodes: 1,
 	}
 	for r, want := range perNode {
 		if got[r] != 2*want {

@@ -56,14 +56,19 @@ const (
 
 	// Messages is the sum of the nodes' last seqs. It isn't judged; see outcomeBytes.
 	Messages Resource = "messages"
+	// Nodes is the number of nodes in the sample. It isn't judged either.
+	Nodes Resource = "nodes"
 )
 
 // A resource may grow by allowedShare of its level, plus its margin.
 const allowedShare = 0.05
 
 // The heap may also grow by outcomeBytes for each new message. A node remembers the outcomes of publishes, to answer
-// retries. That memory has a limit, but a soak is too short to reach it.
-const outcomeBytes = 64
+// retries. That memory ends at maxOutcomeMiB per node, so a long soak finds even a small leak per message.
+const (
+	outcomeBytes  = 64
+	maxOutcomeMiB = 64 // raftfsm.MaxOutcomeBytes
+)
 
 var margins = []struct {
 	resource Resource
@@ -118,12 +123,15 @@ func (s *Soak) Trends() (trends []Trend) {
 		return nil
 	}
 
+	nodes, _ := s.medians(Nodes)
+	outcomeMiB := min((messages[3]-messages[1])*outcomeBytes/(1<<20), nodes[3]*maxOutcomeMiB)
+
 	for _, m := range margins {
 		medians, _ := s.medians(m.resource) // each sample has all resources
 		level := max(medians[0], medians[1])
 		limit := level + max(level, 0)*allowedShare + m.margin
 		if m.resource == Heap {
-			limit += (messages[3] - messages[1]) * outcomeBytes / (1 << 20)
+			limit += outcomeMiB
 		}
 		trends = append(trends, Trend{Resource: m.resource, Medians: medians, Limit: limit})
 	}

@@ -12,7 +12,7 @@ import (
 func steadySoak(length time.Duration) *Soak {
 	s := &Soak{Began: time.Hour, Ended: time.Hour + length, Alerts: &Alerts{Rules: 1}}
 	for at := s.Began; at < s.Ended; at += length / 100 {
-		u := Usage{At: at, Values: map[Resource]float64{}}
+		u := Usage{At: at, Values: map[Resource]float64{Nodes: 3}}
 		for _, m := range margins {
 			u.Values[m.resource] = 100
 		}
@@ -54,9 +54,9 @@ func TestSoak(t *testing.T) {
 	const short = MinSoak - time.Second
 	fire := func(s *Soak) { s.Alerts.Problems = []history.Note{{Text: "ChoralePanics fires"}} }
 	grow := func(s *Soak) { set(s.Usage[75:], Heap, 120) }
-	growWith := func(messages float64) func(*Soak) {
+	growWith := func(heap, messages float64) func(*Soak) {
 		return func(s *Soak) {
-			grow(s)
+			set(s.Usage[75:], Heap, heap)
 			set(s.Usage[75:], Messages, messages)
 		}
 	}
@@ -71,8 +71,10 @@ func TestSoak(t *testing.T) {
 		{"buffers fill at first", MinSoak, func(s *Soak) { set(s.Usage[:30], Heap, 1) }, "", ""},
 		{"a spike at the end", MinSoak, func(s *Soak) { set(s.Usage[90:], Heap, 900) }, "", ""},
 		{"the heap grows", MinSoak, grow, "leaks", ""},
-		{"outcomes explain the growth", MinSoak, growWith(100_000), "", ""},
-		{"outcomes explain only a part", MinSoak, growWith(10_000), "leaks", ""},
+		{"outcomes explain the growth", MinSoak, growWith(120, 100_000), "", ""},
+		{"outcomes explain only a part", MinSoak, growWith(120, 10_000), "leaks", ""},
+		{"outcomes reach their limit on all nodes", MinSoak, growWith(300, 1e9), "", ""},
+		{"the heap grows beyond that limit", MinSoak, growWith(320, 1e9), "leaks", ""},
 		{"the heap grows in a short soak", short, grow, "", "leaks alerts"},
 		{"the soak never began", 0, func(*Soak) {}, "", "leaks alerts"},
 		{"a node restarts", MinSoak, func(s *Soak) { s.Restarted = true }, "", "leaks"},
