@@ -30,7 +30,7 @@ help: ## print this list
 build: ## build the static binary bin/chorale
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/chorale ./cmd/chorale
 
-demo: build ## start three nodes, import a stream, kill the leader, compact, let 1,000 clients recover
+demo: build ## start three nodes, publish, kill the leader, let 1,000 clients recover, add and remove a node
 	@$(GO) build -ldflags '-s -w' -o bin/demo ./cmd/demo && exec bin/demo
 
 chat: build ## start the example chat, with three nodes (needs node, tsc); PORT=3000 CLUSTER_PORT=7170

@@ -1,6 +1,7 @@
 // Command demo shows Chorale with real processes: it publishes a sample stream to three nodes, kills the
 // leader in the middle, shows the result of compaction, and compares what each node delivers with what was sent. Then
-// a crowd of clients recovers while publishing goes on. The demo fails on any difference.
+// a crowd of clients recovers, and a new node replaces an old one, both while publishing goes on. The demo fails on any
+// difference.
 package main
 
 import (
@@ -104,7 +105,11 @@ func run(ctx context.Context, binary, data string) (err error) {
 		return fmt.Errorf("the crowd: %w", err)
 	}
 
-	fmt.Printf("\nEvery acknowledged message is there once and in order, even on the node that was killed.\n"+
+	if err := showMembers(ctx, c, killed, stream); err != nil {
+		return fmt.Errorf("changing the members: %w", err)
+	}
+
+	fmt.Printf("\nEvery acknowledged message is there once and in order, even after a crash and on a new node.\n"+
 		"The demo took %.0f s. To try a crowd on your own cluster, run \"chorale bench crowd\".\n",
 		time.Since(begun).Seconds())
 	return nil

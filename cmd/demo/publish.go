@@ -34,6 +34,10 @@ func (a *acks) add() {
 	a.count.Add(1)
 }
 
+func (a *acks) printLongest() {
+	fmt.Printf("          the longest wait between two acknowledgements was %.2f s\n", a.longest.Seconds())
+}
+
 func (a *acks) await(ctx context.Context, n int) error {
 	if !wait.Until(ctx, time.Millisecond, func() bool { return a.count.Load() >= int64(n) }) {
 		return ctx.Err()
@@ -80,7 +84,7 @@ func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (kille
 
 	step(begun, "%s acknowledged, each on the disks of at least two nodes: %s messages/s",
 		count(total), count(int(float64(total)/time.Since(begun).Seconds())))
-	fmt.Printf("          the longest wait between two acknowledgements was %.2f s\n", a.longest.Seconds())
+	a.printLongest()
 	return killed, nil
 }
 
