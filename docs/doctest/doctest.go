@@ -137,8 +137,8 @@ func Shell(page string, headings ...string) string {
 	return commands
 }
 
-// interrupted matches a command that the reader is told to end with Ctrl-C.
-var interrupted = regexp.MustCompile(`(?m)^(\w.*) #.*Ctrl-C.*$`)
+// interrupted matches a command that the reader is told to end with Ctrl-C. It can have several lines.
+var interrupted = regexp.MustCompile(`(?m)^(\w(?:.*\\\n)*.*) #.*Ctrl-C.*$`)
 
 func follow(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) == 0 {
