@@ -26,17 +26,20 @@ const (
 
 // 0 leaves a setting unchanged.
 type ChangeSettingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	PayloadLimit  uint64                 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
-	SegmentSize   uint64                 `protobuf:"varint,2,opt,name=segment_size,json=segmentSize,proto3" json:"segment_size,omitempty"`
-	TopicLimit    uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
-	EraseInterval *durationpb.Duration   `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	PayloadLimit uint64                 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
+	SegmentSize  uint64                 `protobuf:"varint,2,opt,name=segment_size,json=segmentSize,proto3" json:"segment_size,omitempty"`
+	TopicLimit   uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
+	// Experimental.
+	EraseInterval *durationpb.Duration `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
 	// Without a value, the setting stays as it is.
-	RecordPublisher *bool                `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
-	EraseWait       *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
-	SessionExpiry   *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	RecordPublisher *bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
+	// Experimental.
+	EraseWait *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
+	// Experimental.
+	SessionExpiry *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsRequest) Reset() {

@@ -78,10 +78,10 @@ type AdminClient interface {
 	// stay. The caller must administer the filter, and can only tighten a policy that a wider administrator has set.
 	// Deleted messages can't be restored.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
-	// PreviewDeletion says what Delete would delete now.
+	// PreviewDeletion says what Delete would delete now. Experimental.
 	PreviewDeletion(ctx context.Context, in *PreviewDeletionRequest, opts ...grpc.CallOption) (*PreviewDeletionResponse, error)
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
-	// administer the filter.
+	// administer the filter. Experimental.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// ListErasures says how far the erasures are that Delete has queued. Experimental.
 	ListErasures(ctx context.Context, in *ListErasuresRequest, opts ...grpc.CallOption) (*ListErasuresResponse, error)
@@ -106,6 +106,7 @@ type AdminClient interface {
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// IssueUserToken signs a short-lived token that lets an end user read some of the caller's topics. The caller must
 	// send the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	// Experimental.
 	IssueUserToken(ctx context.Context, in *IssueUserTokenRequest, opts ...grpc.CallOption) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
@@ -575,10 +576,10 @@ type AdminServer interface {
 	// stay. The caller must administer the filter, and can only tighten a policy that a wider administrator has set.
 	// Deleted messages can't be restored.
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
-	// PreviewDeletion says what Delete would delete now.
+	// PreviewDeletion says what Delete would delete now. Experimental.
 	PreviewDeletion(context.Context, *PreviewDeletionRequest) (*PreviewDeletionResponse, error)
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
-	// administer the filter.
+	// administer the filter. Experimental.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// ListErasures says how far the erasures are that Delete has queued. Experimental.
 	ListErasures(context.Context, *ListErasuresRequest) (*ListErasuresResponse, error)
@@ -603,6 +604,7 @@ type AdminServer interface {
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// IssueUserToken signs a short-lived token that lets an end user read some of the caller's topics. The caller must
 	// send the secret of a token, and needs no admin right. The cluster stores nothing. See docs/how-to/end-users.md.
+	// Experimental.
 	IssueUserToken(context.Context, *IssueUserTokenRequest) (*UserToken, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.

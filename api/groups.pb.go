@@ -458,9 +458,9 @@ type Group struct {
 	LagError string `protobuf:"bytes,7,opt,name=lag_error,json=lagError,proto3" json:"lag_error,omitempty"`
 	// "workers", or "mqtt" for a shared subscription.
 	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The oldest comes first. A group keeps the last 100.
+	// The oldest comes first. A group keeps the last 100. Experimental.
 	Skips []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
-	// Set if a member has ever named a dead-letter topic.
+	// Set if a member has ever named a dead-letter topic. Experimental.
 	DeadLetters   *DeadLetterCounts `protobuf:"bytes,20,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
 	State         Group_State       `protobuf:"varint,21,opt,name=state,proto3,enum=chorale.v1.Group_State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -687,7 +687,7 @@ type Lag struct {
 	// How long there have been unhandled messages while the position hasn't moved. It stays low while a group catches up,
 	// and grows if a member hangs.
 	Stalled *durationpb.Duration `protobuf:"bytes,8,opt,name=stalled,proto3" json:"stalled,omitempty"`
-	// How many deletions and erasures await the group. Only set for a whole group that has no members.
+	// How many deletions and erasures await the group. Only set for a whole group that has no members. Experimental.
 	Deletions     uint64 `protobuf:"varint,9,opt,name=deletions,proto3" json:"deletions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1014,13 +1014,14 @@ type JoinGroupRequest struct {
 	Text      bool `protobuf:"varint,8,opt,name=text,proto3" json:"text,omitempty"`
 	AllowGaps bool `protobuf:"varint,9,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	// The member handles the events of deletions. They are then delivered, and erasures wait until they are committed.
+	// Experimental.
 	Deletions bool `protobuf:"varint,10,opt,name=deletions,proto3" json:"deletions,omitempty"`
 	// Never change the group's layout. If it differs, the call fails with GROUP_DIFFERS, unless `again` is set.
 	KeepLayout bool `protobuf:"varint,11,opt,name=keep_layout,json=keepLayout,proto3" json:"keep_layout,omitempty"`
 	// Set this when you join again. A group that was deleted meanwhile is then not created.
 	Again bool `protobuf:"varint,12,opt,name=again,proto3" json:"again,omitempty"`
 	// The topic below which the member stores dead letters, with at most 200 bytes. The caller must be allowed to publish to
-	// that subtree, and the group must not read the letters.
+	// that subtree, and the group must not read the letters. Experimental.
 	DeadLetter    string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1151,10 +1152,11 @@ func (x *JoinGroupRequest) GetDeadLetter() string {
 type JoinGroupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only in the first response.
-	Joined        *Joined       `protobuf:"bytes,1,opt,name=joined,proto3" json:"joined,omitempty"`
-	Event         *SlotEvent    `protobuf:"bytes,2,opt,name=event,proto3" json:"event,omitempty"`
-	Delivered     *SlotMessages `protobuf:"bytes,3,opt,name=delivered,proto3" json:"delivered,omitempty"`
-	Retry         *Retry        `protobuf:"bytes,20,opt,name=retry,proto3" json:"retry,omitempty"`
+	Joined    *Joined       `protobuf:"bytes,1,opt,name=joined,proto3" json:"joined,omitempty"`
+	Event     *SlotEvent    `protobuf:"bytes,2,opt,name=event,proto3" json:"event,omitempty"`
+	Delivered *SlotMessages `protobuf:"bytes,3,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	// Experimental.
+	Retry         *Retry `protobuf:"bytes,20,opt,name=retry,proto3" json:"retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1461,9 +1463,10 @@ type CommitRequest struct {
 	// Report that the slot is blocked. A failure without a seq withdraws the report.
 	Failure *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
 	// See JoinGroupRequest.dead_letter and Message.failure. The default is the newest such topic of the group.
+	// Experimental.
 	DeadLetter string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
 	// Instead of a position: the messages were derived from this dead letter; see Retry. If it is no longer due, the call is
-	// a duplicate.
+	// a duplicate. Experimental.
 	Letter        uint64 `protobuf:"varint,21,opt,name=letter,proto3" json:"letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -73,15 +73,17 @@ type GroupsClient interface {
 	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
 	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.
 	//
-	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
+	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP. Experimental.
 	SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
+	// Experimental.
 	PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// ListDeadLetters lists the dead letters of a group that were neither retried nor dropped, oldest first.
+	// Experimental.
 	ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error)
-	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them.
+	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them. Experimental.
 	RetryDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
-	// DropDeadLetters gives up on dead letters. It deletes no messages.
+	// DropDeadLetters gives up on dead letters. It deletes no messages. Experimental.
 	DropDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
@@ -280,15 +282,17 @@ type GroupsServer interface {
 	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
 	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.
 	//
-	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
+	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP. Experimental.
 	SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
+	// Experimental.
 	PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error)
 	// ListDeadLetters lists the dead letters of a group that were neither retried nor dropped, oldest first.
+	// Experimental.
 	ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error)
-	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them.
+	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them. Experimental.
 	RetryDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
-	// DropDeadLetters gives up on dead letters. It deletes no messages.
+	// DropDeadLetters gives up on dead letters. It deletes no messages. Experimental.
 	DropDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)

@@ -44,6 +44,7 @@ type Message struct {
 	InputSeq   uint64 `protobuf:"varint,8,opt,name=input_seq,json=inputSeq,proto3" json:"input_seq,omitempty"`
 	// Only for Groups.Commit: this is the input with the seq input_seq itself, and the member gives up on it for this
 	// reason. The commit stores it as a dead letter, unless it was deleted.
+	// Experimental.
 	Failure       string `protobuf:"bytes,9,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1218,13 +1218,13 @@ type ClusterSettings struct {
 	SegmentSize uint64 `protobuf:"varint,2,opt,name=segment_size,json=segmentSize,proto3" json:"segment_size,omitempty"`
 	// The largest number of topics.
 	TopicLimit uint64 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
-	// The shortest time between two batches of erasures.
+	// The shortest time between two batches of erasures. Experimental.
 	EraseInterval *durationpb.Duration `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
 	// Whether each new message gets the header chorale-publisher, which names the authenticated caller.
 	RecordPublisher bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3" json:"record_publisher,omitempty"`
-	// How long an erasure waits for the groups that handle deletions.
+	// How long an erasure waits for the groups that handle deletions. Experimental.
 	EraseWait *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
-	// The longest time that an MQTT session lasts without a connection.
+	// The longest time that an MQTT session lasts without a connection. Experimental.
 	SessionExpiry *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -5,6 +5,8 @@ package client
 //
 //	otel.GetTextMapPropagator().Inject(ctx, client.Carrier{Headers: &m.Headers})        // before you publish m
 //	ctx = otel.GetTextMapPropagator().Extract(ctx, client.Carrier{Headers: &d.Headers}) // after you receive d
+//
+// Experimental.
 type Carrier struct{ Headers *[]Header }
 
 // Get returns the value of the first header with this key, or "".

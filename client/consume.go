@@ -16,10 +16,10 @@ type ConsumeOptions struct {
 	Group GroupOptions
 	// DeadLetter, if set, lets a slot continue after a message has failed Attempts times. The message is then copied to
 	// the topic DeadLetter/_dead/TOPIC, exactly once, and waits there for RetryDeadLetters. The token must be allowed to
-	// publish to DeadLetter/**.
+	// publish to DeadLetter/**. Experimental.
 	DeadLetter string
 	// Attempts is how often a message fails before it becomes a dead letter. The default is 3, and a negative value
-	// means no limit. The count begins again if the slot moves.
+	// means no limit. The count begins again if the slot moves. Experimental.
 	Attempts int
 	// MaxBatch limits the messages in one call of the handler of ConsumeBatches. The default is 500.
 	MaxBatch int
@@ -31,7 +31,7 @@ type ConsumeOptions struct {
 	OnExpired func(Gap)
 	// OnDeleted is called when topics were deleted, so that you can remove your own copies. Each slot that may have such
 	// topics calls it at least once, in order with its messages. Deletion.Matches matches only the topics of that
-	// slot. An error holds up the slot. Erasures wait for groups that set OnDeleted.
+	// slot. An error holds up the slot. Erasures wait for groups that set OnDeleted. Experimental.
 	OnDeleted func(context.Context, Deletion) error
 }
 
@@ -44,7 +44,7 @@ type Input struct {
 	// Attempt counts from 1.
 	Attempt int
 	// Letter is 0, or the ID of the dead letter that is being retried. Such a message comes after later ones of its topic,
-	// so don't take its lower seq for a repeat.
+	// so don't take its lower seq for a repeat. Experimental.
 	Letter uint64
 }
 

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// The headers with which a dead letter begins.
+// The headers with which a dead letter begins. Experimental.
 const (
 	HeaderError = "chorale-error" // the last error
 	HeaderGroup = "chorale-group"
@@ -18,7 +18,7 @@ const (
 	HeaderSeq   = "chorale-seq"   // of the original message, in decimal
 )
 
-// DeadLetter is a message on which a group has given up; see ConsumeOptions.DeadLetter.
+// DeadLetter is a message on which a group has given up; see ConsumeOptions.DeadLetter. Experimental.
 type DeadLetter struct {
 	// ID and Time are the seq and the time of the copy.
 	ID     uint64
@@ -30,7 +30,7 @@ type DeadLetter struct {
 	Input Delivery
 }
 
-// DeadLetterCounts sums up the dead letters of a group.
+// DeadLetterCounts sums up the dead letters of a group. Experimental.
 type DeadLetterCounts struct {
 	// Topics are the values of ConsumeOptions.DeadLetter that members have used.
 	Topics []string
@@ -49,10 +49,11 @@ func newDeadLetterCounts(c *api.DeadLetterCounts) DeadLetterCounts {
 }
 
 // Letters selects the waiting dead letter with an ID, or those with IDs up to Through. The zero value selects all.
+// Experimental.
 type Letters struct{ ID, Through uint64 }
 
 // DeadLetters ranges over the waiting dead letters of a group, oldest first. It stops after yielding an error. The
-// token must be allowed to use the group.
+// token must be allowed to use the group. Experimental.
 func (c *Client) DeadLetters(ctx context.Context, group string) iter.Seq2[DeadLetter, error] {
 	return func(yield func(DeadLetter, error) bool) {
 		for q := (&api.ListDeadLettersRequest{Group: group}); ; {
@@ -79,12 +80,14 @@ func (c *Client) DeadLetters(ctx context.Context, group string) iter.Seq2[DeadLe
 // RetryDeadLetters has the members of a group handle dead letters again, oldest first, and returns their number. It
 // doesn't wait for that. No other reader gets the messages again, and their outputs are stored exactly once. A message
 // that fails again becomes a new dead letter. If no letter waits under the given ID, the error is ErrNoMessage.
+// Experimental.
 func (c *Client) RetryDeadLetters(ctx context.Context, group string, which Letters) (uint64, error) {
 	r, err := askAboutGroup(ctx, c, group, api.GroupsClient.RetryDeadLetters, which.request(group))
 	return r.GetLetters(), err
 }
 
 // DropDeadLetters gives up on dead letters for good, and returns their number. The copies stay in their topics.
+// Experimental.
 func (c *Client) DropDeadLetters(ctx context.Context, group string, which Letters) (uint64, error) {
 	r, err := askAboutGroup(ctx, c, group, api.GroupsClient.DropDeadLetters, which.request(group))
 	return r.GetLetters(), err

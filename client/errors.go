@@ -21,7 +21,7 @@ var (
 	// ErrInvalid: a name, a filter, a message or an option is invalid. Nothing was stored, and a retry gives
 	// the same error.
 	ErrInvalid = errors.New("invalid")
-	// ErrWhere is an ErrInvalid: the condition in the option Where was refused.
+	// ErrWhere is an ErrInvalid: the condition in the option Where was refused. Experimental.
 	ErrWhere = fmt.Errorf("%w", ErrInvalid)
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
 	// stored. A change of members or tokens that gets no answer also returns this error.

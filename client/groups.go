@@ -18,7 +18,7 @@ type GroupKind string
 // The kinds of groups.
 const (
 	GroupOfWorkers GroupKind = "workers"
-	GroupOfMQTT    GroupKind = "mqtt" // a shared subscription, which only MQTT clients can join
+	GroupOfMQTT    GroupKind = "mqtt" // a shared subscription, which only MQTT clients can join (experimental)
 )
 
 // GroupOptions describe a consumer group, and a member of it.
@@ -47,6 +47,7 @@ type GroupOptions struct {
 	// KeepLayout is for tools that must not change a group. If it has another layout, the error is ErrRefused.
 	KeepLayout bool
 	// Deletions says that the member handles the events of deletions. Erasures then wait until it has committed them.
+	// Experimental.
 	Deletions bool
 	// Member is the name under which operators see this member. The default is the host name and the process ID.
 	Member string
@@ -117,7 +118,7 @@ type Group struct {
 	KeyLevels int
 	Slots     []GroupSlot
 	Members   []GroupMember // in the order in which they have joined
-	Skips     []Skip        // the oldest first; a group keeps the last 100
+	Skips     []Skip        // the oldest first; a group keeps the last 100 (experimental)
 	// Lag is that of all slots together. It needs DescribeOptions.Lag. If it is nil even so, LagError says why: the token
 	// may not subscribe to the filters, or has used up a quota.
 	Lag      *Lag
@@ -126,6 +127,7 @@ type Group struct {
 	// a Lag, it can also be "unknown".
 	State string
 
+	// Experimental.
 	DeadLetters DeadLetterCounts
 }
 

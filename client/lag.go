@@ -24,6 +24,7 @@ type Lag struct {
 	// catches up, and grows if a member hangs.
 	Stalled time.Duration
 	// Deletions counts the deletions and erasures that await a group. It is only set for a whole group without members.
+	// Experimental.
 	Deletions uint64
 
 	Loss Loss

@@ -9,7 +9,7 @@ import (
 )
 
 // HeaderOrigin is the key of the header that a mirror adds to each copy. See Delivery.Origin.
-// Mirrors read it so that they never copy a message back to a cluster that it has come from.
+// Mirrors read it so that they never copy a message back to a cluster that it has come from. Experimental.
 const HeaderOrigin = "chorale-origin"
 
 // Origin says where a copied message was first published. Experimental.

@@ -44,7 +44,7 @@ func (c *Lease) Fail(ctx context.Context, f Failure) error {
 }
 
 // Skip is a message, a deletion's event or a gap that a group passes without handling it. An operator skips it to
-// unblock a slot. Lease.Subscribe leaves it out.
+// unblock a slot. Lease.Subscribe leaves it out. Experimental.
 type Skip struct {
 	// Seq and Part are as in Failure.
 	Seq  uint64
@@ -59,7 +59,7 @@ func newSkip(s *api.Skip) Skip {
 	return Skip{Seq: s.GetSeq(), Part: s.GetPart(), GapThrough: s.GetGapThrough(), End: s.GetEndSeq()}
 }
 
-// Skipped describes what a skip passes.
+// Skipped describes what a skip passes. Experimental.
 type Skipped struct {
 	Skip
 	// Slots are those that it holds up. A message is in one slot, but a gap can be in several.
@@ -71,13 +71,13 @@ type Skipped struct {
 }
 
 // PreviewSkip says what skipping a seq would do, and changes nothing. If seq is 0, it finds the oldest thing that holds
-// up a slot. If there is nothing to skip, the error is ErrRefused.
+// up a slot. If there is nothing to skip, the error is ErrRefused. Experimental.
 func (c *Client) PreviewSkip(ctx context.Context, group string, seq uint64) (Skipped, error) {
 	return c.askSkip(ctx, api.GroupsClient.PreviewSkip, &api.SkipRequest{Name: group, Seq: seq})
 }
 
 // Skip lets a group continue without one message or gap. Pass the Skip of a preview, or one with only a
-// Seq. It ends the leases of the affected slots, and leaves the others alone. It is safe to repeat.
+// Seq. It ends the leases of the affected slots, and leaves the others alone. It is safe to repeat. Experimental.
 func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error) {
 	// Find out first which failure is meant. Otherwise a retry could skip the next one at the same seq, such as the first
 	// message of a batch that the first attempt has only split up.

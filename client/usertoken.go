@@ -10,7 +10,7 @@ import (
 	"chorale/api"
 )
 
-// UserTokenOptions say what an end user may read, and for how long.
+// UserTokenOptions say what an end user may read, and for how long. Experimental.
 type UserTokenOptions struct {
 	// Subscribe has at least one filter. The client's own token must be allowed to subscribe to each.
 	Subscribe []string
@@ -18,7 +18,7 @@ type UserTokenOptions struct {
 	TTL time.Duration
 }
 
-// UserToken lets an end user read some of the topics of its issuer.
+// UserToken lets an end user read some of the topics of its issuer. Experimental.
 type UserToken struct {
 	// Token is a JWT, which the user's client takes in place of a secret.
 	Token string
@@ -30,7 +30,7 @@ type UserToken struct {
 // without * and /. The cluster stores nothing, so there can be any number of users. They share the quotas of the
 // client's token, and their tokens end when that is rotated or revoked. See docs/how-to/end-users.md.
 //
-// The error is ErrDenied if the client lacks a right, or doesn't use the secret of a token.
+// The error is ErrDenied if the client lacks a right, or doesn't use the secret of a token. Experimental.
 func (c *Client) IssueUserToken(ctx context.Context, user string, o UserTokenOptions) (UserToken, error) {
 	for _, text := range slices.Concat([]string{user}, o.Subscribe) {
 		if !utf8.ValidString(text) { // protobuf can't encode it

@@ -35,23 +35,25 @@ func checkMonitoring(t *testing.T, metrics string) {
 	checkStableMetrics(t, metrics)
 }
 
-// checkStableMetrics compares the metrics that aren't marked as experimental with the rows of their reference.
+// checkStableMetrics compares the metrics with the rows of their reference. Each stable one must have a row.
 func checkStableMetrics(t *testing.T, metrics string) {
 	t.Helper()
 	reference := string(must.Get(os.ReadFile("../docs/reference/metrics.md")))
 	families := regexp.MustCompile(`# HELP (chorale_\w+) (.*)\n# TYPE \w+ (\w+)`).FindAllStringSubmatch(metrics, -1)
-	stable := 0
+
+	listed := 0
 	for _, m := range families {
-		if name, help, kind := m[1], m[2], m[3]; !strings.HasPrefix(help, monitor.Experimental) {
-			stable++
+		name, help, kind := m[1], m[2], m[3]
+		if !strings.HasPrefix(help, monitor.Experimental) || strings.Contains(reference, "| `"+name+"`") {
+			listed++
 			help, _, _ = strings.Cut(help, ` The group "*"`) // the reference says that once
 			if row := fmt.Sprintf("| `%s` | %s | %s |", name, kind, help); !strings.Contains(reference, row) {
 				t.Errorf("metrics.md lacks the row\n%s", row)
 			}
 		}
 	}
-	if rows := strings.Count(reference, "| `chorale_") - strings.Count(reference, "| `chorale_mirror_"); stable != rows {
-		t.Errorf("the node has %d stable metrics, but metrics.md lists %d", stable, rows)
+	if rows := strings.Count(reference, "| `chorale_") - strings.Count(reference, "| `chorale_mirror_"); listed != rows {
+		t.Errorf("the node has %d of the %d metrics in metrics.md", listed, rows)
 	}
 }
 

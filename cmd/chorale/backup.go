@@ -122,6 +122,8 @@ func newBackupCmd() *cobra.Command {
 	// If this flag were called object-store, a node's config file or environment could set it by accident.
 	cmd.Flags().StringVar(&b.objectStore, "leave-in", "", "skip files that are in the object store at this `URL`")
 	verify.Flags().StringVar(&v.objectStore, "object-store", "", movedObjectStore)
+	cli.ExperimentalFlags(cmd, "leave-in")
+	cli.ExperimentalFlags(verify, "object-store")
 	return cmd
 }
 
@@ -140,6 +142,7 @@ func newRestoreCmd() *cobra.Command {
 	r.addFlags(cmd)
 	r.keys.addIdentityFlag(cmd)
 	cmd.Flags().StringVar(&r.objectStore, "object-store", "", movedObjectStore)
+	cli.ExperimentalFlags(cmd, "object-store")
 	cmd.Flags().StringVar(&r.id, "id", r.id, "`name` of the node; it can't change later")
 	cmd.Flags().StringVar(&r.data, "data", "chorale-data", "data `directory`, which must be new or empty")
 	cmd.Flags().Uint64Var(&r.firstSeq, "first-seq", 0, firstSeqUsage)

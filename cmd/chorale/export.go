@@ -81,7 +81,6 @@ func newExportCmd() *cobra.Command {
 	f.Var(&e.from, "from", "start at first, latest, SEQ, TIME or -AGE")
 	f.Var(&e.until, "until", "stop at SEQ, TIME or -AGE")
 	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
-	cli.ExperimentalFlags(cmd, "where")
 	f.BoolVar(&e.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
 	addStopFlag(cmd, &e.stopAtDeleted)
 	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")

@@ -146,8 +146,8 @@ func newGroupsCmd() *cobra.Command {
 	cli.AddYes(remove)
 
 	cmd.AddCommand(g.command(list, g.list), g.command(show, g.show), g.command(create, g.create),
-		g.newSkipCmd(), g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
-	cmd.AddCommand(newDeadLettersCmd())
+		cli.Experimental(g.newSkipCmd()), g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
+	cmd.AddCommand(cli.Experimental(newDeadLettersCmd()))
 	return cmd
 }
 

@@ -90,7 +90,7 @@ func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish an export or a Kafka topic, skipping what is already imported",
+		Short:   "Publish an export or a Kafka topic, without repeats",
 		Long:    importLong,
 		Example: importExample,
 		Args:    cobra.ExactArgs(1),
@@ -104,7 +104,6 @@ func newImportCmd() *cobra.Command {
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
 	f.StringVar(&p.kafka, "kafka", "", "read kcat -J, and name the topics by this `template`")
 	f.StringVar(&p.checkpoints, "checkpoints", "imports/kafka", "with --kafka, keep offsets below this `topic`")
-	cli.ExperimentalFlags(cmd, "sample", "cap", "kafka", "checkpoints")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	p.Connection.Timeout = &p.timeout

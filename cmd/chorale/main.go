@@ -129,7 +129,8 @@ func newRootCmd() *cobra.Command {
 			newServeCmd(), newInitCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newCertCmd(), newTokenCmd(),
 		}},
 		{"Keep, move and remove data:", false, []*cobra.Command{
-			newRetentionCmd(), newDeleteCmd(), newBackupCmd(), newRestoreCmd(), newExportCmd(), newImportCmd(),
+			newRetentionCmd(), newBackupCmd(), newRestoreCmd(),
+			cli.Experimental(newDeleteCmd()), cli.Experimental(newExportCmd()), cli.Experimental(newImportCmd()),
 		}},
 		{"Your shell:", false, []*cobra.Command{newContextCmd(), newCompletionCmd(), newVersionCmd()}},
 		{"More features:", true, []*cobra.Command{

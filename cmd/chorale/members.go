@@ -70,6 +70,7 @@ func newMembersCmd() *cobra.Command {
 	add(remove, m.remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	remove.Flags().BoolVar(&m.revoke, "revoke", false, "also revoke the node's certificate")
+	cli.ExperimentalFlags(remove, "revoke")
 	remove.Flags().BoolVar(&m.force, "force", false, "remove a stopped node that may have the last copy of a file")
 	cli.AddYes(remove)
 

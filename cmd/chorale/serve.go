@@ -140,7 +140,8 @@ func newServeCmd() *cobra.Command {
 	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
 
 	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
-		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime")
+		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime", "mqtt-addr",
+		"object-store", "local-history", "keep-old-objects")
 	cli.Tuning(cmd, "compact", "compact-fan-out", "compact-rate", "connection-memory", "disk-reserve",
 		"election-timeout", "fair-share", "fetch-rate", "producer-expiry", "object-cache-size",
 		"pprof", "run-size", "scrub-every", "scrub-rate", "segment-size", "shutdown-timeout", "snapshot-size", "store-size")

@@ -104,7 +104,7 @@ func newTokenCmd() *cobra.Command {
 	cli.AddYes(rotate)
 	cli.AddYes(revoke)
 	cmd.AddCommand(t.command(create, t.create), t.command(list, t.list), t.command(rotate, t.rotate),
-		t.command(revoke, t.revoke), newIssueCmd())
+		t.command(revoke, t.revoke), cli.Experimental(newIssueCmd()))
 	return cmd
 }
 

@@ -20,7 +20,7 @@ import (
 // experimental matches the mark in a comment.
 var experimental = regexp.MustCompile(`\bExperimental[.:]|\(experimental\)`)
 
-// experimentalGo returns the positions of the names of the marked types, functions and fields.
+// experimentalGo returns the positions of the names of the marked declarations and fields.
 func experimentalGo(files []*ast.File) map[token.Pos]bool {
 	marked := map[token.Pos]bool{}
 	for _, file := range files {
@@ -29,8 +29,12 @@ func experimentalGo(files []*ast.File) map[token.Pos]bool {
 			case *ast.FuncDecl:
 				marked[n.Name.Pos()] = experimental.MatchString(n.Doc.Text())
 			case *ast.GenDecl:
-				if n.Tok == token.TYPE {
-					marked[n.Specs[0].Pos()] = experimental.MatchString(n.Doc.Text())
+				for _, spec := range n.Specs {
+					comments := n.Doc.Text()
+					if value, ok := spec.(*ast.ValueSpec); ok {
+						comments += value.Doc.Text() + value.Comment.Text()
+					}
+					marked[spec.Pos()] = experimental.MatchString(comments)
 				}
 			case *ast.Field:
 				for part := range ast.Preorder(n) { // an embedded field has no name of its own
@@ -105,6 +109,9 @@ message R {
 // Experimental.
 type Tuning struct{ Size int }
 var Default Tuning
+// Experimental.
+const (Low = 1; High = 2)
+var Limit int // (experimental)
 type Config struct {
 	// Experimental.
 	Tuning

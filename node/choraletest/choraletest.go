@@ -130,7 +130,7 @@ func (c *Cluster) Addresses() (out []string) {
 	return out
 }
 
-// MQTTAddresses returns the MQTT address of each node, as host:port.
+// MQTTAddresses returns the MQTT address of each node, as host:port. Experimental.
 func (c *Cluster) MQTTAddresses() (out []string) {
 	for _, m := range c.nodes {
 		out = append(out, m.config.MQTT)

@@ -26,22 +26,17 @@ var stable = []string{
 
 	// Consumer groups.
 	"group_members", "group_lag_messages", "group_lag_seconds", "group_stalled_seconds", "group_blocked_slots",
-	"group_stopped", "group_dead_letters", "group_expires_soon", "group_expired", "groups_measure_delay_seconds",
+	"group_stopped", "group_expires_soon", "group_expired", "groups_measure_delay_seconds",
 
 	// Storage.
 	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "disk_sync_seconds", "data_files",
 	"data_bytes", "data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
-	"scrub_damaged_files_total", "compaction_backlog", "object_store_failing", "erasure_begin_timestamp_seconds",
-	"deletion_wait_seconds",
+	"scrub_damaged_files_total", "compaction_backlog",
 
 	// Clients.
 	"connections", "access_refusals_total",
-	"admission_waiting", "queue_wait_seconds_total", "storage_quotas_nearly_full",
-	"handler_panics_total", "tls_certificate_expiry_timestamp_seconds", "mqtt_connections", "mqtt_refused_total",
-	"mqtt_dropped_total",
-
-	// The command chorale mirrors run.
-	"mirror_lag_seconds", "mirror_warnings_total", "mirror_deletions_total",
+	"admission_waiting", "queue_wait_seconds_total",
+	"handler_panics_total", "tls_certificate_expiry_timestamp_seconds",
 }
 
 // MarkExperimental returns the metrics of g, with the prefix Experimental on those of Chorale that aren't stable.

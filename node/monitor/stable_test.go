@@ -25,15 +25,19 @@ func namesIn(t *testing.T, file, pattern string) (names []string) {
 	return names
 }
 
-// TestStableMetrics checks that the docs list the stable metrics, and that alerts and the dashboard use no others.
+// TestStableMetrics checks that the docs list the stable metrics, and all that the alerts and the dashboard use.
 func TestStableMetrics(t *testing.T) {
-	if got := namesIn(t, "docs/reference/metrics.md", "(?m)^\\| `chorale_(\\w+)`"); !slices.Equal(got, stable) {
+	const row = "(?m)^\\| `chorale_(\\w+)`"
+	const notExperimental = ` \| \w+ \| [^(]`
+	if got := namesIn(t, "docs/reference/metrics.md", row+notExperimental); !slices.Equal(got, stable) {
 		t.Errorf("metrics.md lists\n%s\nwant\n%s", got, stable)
 	}
+
+	documented := namesIn(t, "docs/reference/metrics.md", row)
 	for _, file := range []string{"deploy/monitoring/alerts.yaml", "deploy/monitoring/dashboard.json"} {
 		for _, name := range namesIn(t, file, `\bchorale_(\w+?)(?:_bucket|_count|_sum)?\b`) {
-			if !slices.Contains(stable, name) {
-				t.Errorf("%s uses chorale_%s, which isn't stable", file, name)
+			if !slices.Contains(documented, name) {
+				t.Errorf("%s uses chorale_%s, which metrics.md lacks", file, name)
 			}
 		}
 	}

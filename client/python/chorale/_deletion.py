@@ -35,10 +35,10 @@ class ErasureGroup:
 
 @dataclass(frozen=True, slots=True)
 class DeletionPreview:
-    """What `delete` would delete.
+    """Experimental. What `delete` would delete.
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
-    the names of the first five topics. `impacts` is experimental. For `warning`, see `DeleteResult`.
+    the names of the first five topics. For `warning`, see `DeleteResult`.
     """
 
     topics: int
@@ -51,7 +51,7 @@ class DeletionPreview:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """What `delete` has done. `seq` is that of the deletion, or else the last one of the stream.
+    """Experimental. What `delete` has done. `seq` is that of the deletion, or else the last one of the stream.
 
     `topics` can be 0 if the answer to a first attempt was lost. `erasure` is the number for
     `Client.erasure`, or 0 without `erase`. A `warning` says that the call has probably missed its

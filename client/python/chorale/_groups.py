@@ -22,6 +22,8 @@ class Input(Delivery):
     `lease` is higher than all earlier leases of the slot, so other systems can use it as a fencing
     token. `attempt` counts from 1, and starts again with each lease. `letter` is 0, or the ID of
     the dead letter that is being retried. Such a message comes after later ones of its topic.
+
+    `letter` is experimental.
     """
 
     slot: int
@@ -43,6 +45,8 @@ class Lag:
 
     `oldest_seq` is the seq of the oldest message, or 0 if there is none or `age` is an estimate.
     `deletions` counts the deletions and erasures that await a whole group without members.
+
+    `deletions` is experimental.
     """
 
     messages: int
@@ -72,7 +76,7 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """A message without which a group continues, or all gaps up to the seq `gap_through`.
+    """Experimental. A message without which a group continues, or all gaps up to the seq `gap_through`.
 
     If `part` is "batch", nothing is skipped, but a batch that hangs is repeated one message at a time.
     """
@@ -84,7 +88,7 @@ class Skip:
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """What a skip passes, and in which slots. `duplicate` means that it was skipped before."""
+    """Experimental. What a skip passes, and in which slots. `duplicate` means that it was skipped before."""
 
     skip: Skip
     slots: tuple[int, ...]
@@ -139,6 +143,8 @@ class Group:
     If you ask for the lag, the group and its slots have one, or else `lag_error` says why not.
     `kind` is "workers" or "mqtt". `dead_letters` counts those that wait.
     `state` is a word such as "ok" or "stuck", as in `chorale groups list`. It needs the lag.
+
+    `dead_letters` is experimental. `skips` is experimental.
     """
 
     name: str

@@ -13,7 +13,7 @@ from ._types import Delivery, decode_delivery
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message on which a group has given up. If it is `due`, a member will retry it.
+    """Experimental. A message on which a group has given up. If it is `due`, a member will retry it.
 
     `id` and `time` are the seq and the time of the copy. `input` has the seq, the topic, the
     headers and the payload of the original.

@@ -40,6 +40,8 @@ class ConsumerOptions(TypedDict, total=False):
     on_deleted: gets each Deletion like a handler, so that you can remove your own copies. Each slot
         that may have such topics calls it. Remove only what came from messages before its seq.
         Erasures wait for groups that have this option.
+
+    `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
     """
 
     slots: int

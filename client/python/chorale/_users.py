@@ -14,7 +14,7 @@ Filters = str | Iterable[str]
 
 @dataclass(frozen=True, slots=True)
 class UserToken:
-    """A JWT, which an end user's client takes as its `token`."""
+    """Experimental. A JWT, which an end user's client takes as its `token`."""
 
     token: str = field(repr=False)
     expires: datetime

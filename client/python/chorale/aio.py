@@ -248,7 +248,7 @@ class Client:
     ) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
 
-        `chorale.SubscribeOptions` describes the options. `where` is experimental.
+        `chorale.SubscribeOptions` describes the options. `where` is experimental. `on_warning` is experimental.
         """
         steps = _subscribe.subscribe(self._cluster, filters, start, options)
         return Subscription(*await self._call(steps), options)
@@ -313,7 +313,7 @@ class Client:
             self._cluster.publishing.discard(publish)
 
     async def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
-        """Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
+        """Experimental. Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
 
         Raise DeniedError if the client lacks one of the rights, or doesn't use the secret of a token.
         """
@@ -328,11 +328,11 @@ class Client:
         return await self._call(self._cluster.topics(filters, depth))
 
     async def preview_deletion(self, filter: str, *, erase: bool = False) -> DeletionPreview:
-        """Return what `delete` would delete now."""
+        """Experimental. Return what `delete` would delete now."""
         return await self._call(_deletion.preview(self._cluster, filter, erase))
 
     async def delete(self, filter: str, *, erase: bool = False) -> DeleteResult:
-        """Delete the topics that match a filter, with all messages that they have now.
+        """Experimental. Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers continue, and get an event; see `on_deleted`. Your
         token must administer the filter.
@@ -350,6 +350,8 @@ class Client:
         """Return a consumer for a group. Its method `run` does the work.
 
         With filters, `run` creates the group if necessary. `ConsumerOptions` lists all keywords.
+
+        `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
         """
         return Consumer(self._cluster, group, filters, options)
 
@@ -383,14 +385,14 @@ class Client:
         return await self._call(_groups.find(self._cluster, names, lag))
 
     async def preview_skip(self, name: str, seq: int | None = None) -> _groups.Skipped:
-        """Say what skipping a seq would do. By default, find the oldest thing that holds up a slot.
+        """Experimental. Say what skipping a seq would do. By default, find the oldest thing that holds up a slot.
 
         Raise RefusedError if there is nothing to skip.
         """
         return await self._call(_groups.preview_skip(self._cluster, name, seq))
 
     async def skip(self, name: str, what: _groups.Skip | int) -> _groups.Skipped:
-        """Let a group continue without one message or gap. It is safe to repeat.
+        """Experimental. Let a group continue without one message or gap. It is safe to repeat.
 
         Pass a seq, or the `skip` of a preview.
         """
@@ -420,11 +422,11 @@ class Client:
         return await self._call(_groups.delete(self._cluster, name))
 
     async def dead_letters(self, name: str, *, after: int = 0, limit: int = 100) -> list[DeadLetter]:
-        """List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
+        """Experimental. List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
         return await self._call(_letters.find(self._cluster, name, after, limit))
 
     async def retry_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
-        """Have a group's members handle dead letters again, and return their number.
+        """Experimental. Have a group's members handle dead letters again, and return their number.
 
         Select one `id`, those up to the ID `through`, or by default all. The call doesn't wait for
         the members. No other reader gets the messages again, and outputs are stored exactly once.
@@ -432,7 +434,7 @@ class Client:
         return await self._call(_letters.retry(self._cluster, name, id, through))
 
     async def drop_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
-        """Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
+        """Experimental. Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
         return await self._call(_letters.drop(self._cluster, name, id, through))
 
     async def status(self) -> dict[str, Any]:
