@@ -83,7 +83,7 @@ func Decide(self Member, runs []members.Run, others []Member, nodes int) Decisio
 		return decision(Join, "node %s has data", all[i].ID)
 	}
 	if nodes == 0 {
-		return decision(Wait, "the data directory is empty. To create a new cluster, run chorale init. "+
+		return decision(Wait, "the data directory is empty. To create a new cluster, run chorale init --nodes N. "+
 			"If this node had data, check that its disk is mounted. So far, %v", errNoCluster)
 	}
 	return decideBootstrap(self, all, nodes)

@@ -19,8 +19,8 @@ import (
 
 const serveLong = `Run one node until it is interrupted.
 
-To create a cluster, start its nodes with --join, and run "chorale init" once. For a throw-away
-cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-limit and
+To create a cluster, start its nodes with --join, and run "chorale init --nodes N" once. For a
+throw-away cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-limit and
 --segment-size only apply to a new cluster; change them later with "chorale settings".
 
 To add a node, start it with an empty data directory and --join. It copies the data and
