@@ -67,7 +67,7 @@ class SubscribeOptions(BackwardOptions, total=False):
 
     `where` selects the messages for which a condition in CEL is true, such as
     `json.total > 100`. The node evaluates it. `resume` needs the same text.
-    `where` is experimental. `on_warning` is experimental.
+    `where` is experimental.
 
     `on_warning` is a plain function. It gets the node's warning if `where` has failed for every
     message, as it does with a misspelled field. Without it, the logger `chorale` warns.

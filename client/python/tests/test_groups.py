@@ -5,6 +5,7 @@ import functools
 import itertools
 import os
 import queue
+import string
 import threading
 import time
 import unittest
@@ -247,25 +248,36 @@ class Scenarios:
                 time.sleep(0.01)
             return self.echo(m)
 
+        def publish(numbers):
+            messages = [Message(f"{self.root}/in/{key}", f"{key}{i:02}") for key in keys for i in numbers]
+            self.client.publisher().publish_many(messages)
+
+        def owners():
+            return {s.owner for s in self.client.group(self.name).slots if s.owner}
+
         busy, proceed, moved = threading.Event(), threading.Event(), queue.Queue()
         self.addCleanup(proceed.set)
-        keys = "abcdefgh"
-        for key in keys:
-            self.publish(*(f"{key}{i:03}" for i in range(100)), key=key)
+        keys = string.ascii_letters  # the root is random, so a few keys could all have the same slot
+        publish(range(15))
+
         consumers = [self.consumer(slots=2, member=name) for name in ("one", "two")]
         runs = [self.start(consumers[0], first)]
         self.assertTrue(busy.wait(PATIENCE))
         until(lambda: all(s.owner for s in self.client.group(self.name).slots))
+
         runs.append(self.start(consumers[1], lambda m: moved.put(m.slot) or self.echo(m)))
+        until(lambda: len(owners()) == 2)
+        publish([15])  # the first member may have left nothing in the slot
         self.assertEqual(moved.get(timeout=PATIENCE), 1)
         members = self.client.group(self.name).members
         self.assertEqual([(m.name, m.slots) for m in members], [("one", (0,)), ("two", (1,))])
+
         proceed.set()
-        until(lambda: len(self.outputs()) >= 800)
+        want = sorted(f"{key}{i:02}" for key in keys for i in range(16))
+        until(lambda: len(self.outputs()) >= len(want))
         for consumer, run in zip(consumers, runs):
             consumer.stop()
             run.result(PATIENCE)
-        want = [f"{key}{i:03}" for key in keys for i in range(100)]
         self.assertEqual(sorted(self.outputs(), key=lambda text: text[0]), want)
 
     def test_manage(self):
