@@ -182,6 +182,9 @@ func (b browser) tryOtherCalls(token string) {
 	for _, request := range []string{
 		"POST /v1/messages/a",
 		"POST /v1/messages?atomic=true",
+		"POST /v1/messages/a body",
+		"PUT /v1/groups/a body",
+		"GET /v1/messages/a body",
 		"POST /v1/user-tokens?user=a&subscribe=a",
 		"DELETE /v1/groups/a",
 		"GET /v1/status",
@@ -194,7 +197,6 @@ func (b browser) tryOtherCalls(token string) {
 	}
 
 	b.eventually("GET /v1/messages/../status", 404, "NO_MESSAGE", authorization) // to the node, that is a topic
-	b.want("GET /v1/messages/a body", 413, "nginx", authorization)
 	b.want("GET /v1/messages/a", 401, "UNAUTHENTICATED", "Cookie: chorale_token="+token, "Origin: "+b.site)
 }
 
