@@ -87,11 +87,21 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 func (p Position) CheckFilters(canonical []string) error {
 	switch {
 	case p.Filters != nil && !slices.Equal(p.Filters, canonical):
-		return fmt.Errorf("the position belongs to the filters %s, not to %s", p.Filters, canonical)
+		return fmt.Errorf("the position belongs to the filters %s, not to %s", excerpt(p.Filters), excerpt(canonical))
 	case p.FiltersSum != "" && p.FiltersSum != filtersSum(canonical):
-		return fmt.Errorf("the position belongs to other filters than %s", canonical)
+		return fmt.Errorf("the position belongs to other filters than %s", excerpt(canonical))
 	}
 	return nil
+}
+
+// excerpt formats the start of a list for an error. The list can have megabytes, but gRPC sends an error as metadata,
+// and many clients accept only 8 KiB of that.
+func excerpt(filters []string) string {
+	const shown = 5
+	if len(filters) <= shown {
+		return fmt.Sprintf("%.100s", filters)
+	}
+	return fmt.Sprintf("%.100s and %d more", filters[:shown], len(filters)-shown)
 }
 
 // AddFilters returns the position and the filters of a subscription to both lists. The position must belong to the

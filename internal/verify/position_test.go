@@ -66,3 +66,13 @@ func TestSubtreesOfPositionAreChecked(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorAboutOtherFiltersIsShort(t *testing.T) {
+	filters := slices.Repeat([]string{strings.Repeat("a", 1000)}, 1000)
+	long := Position{Filters: filters}
+	for _, p := range []Position{long, long.Short()} {
+		if text := p.CheckFilters(filters[1:]).Error(); len(text) > 2<<10 {
+			t.Errorf("the error has %d bytes", len(text))
+		}
+	}
+}
