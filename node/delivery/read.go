@@ -121,6 +121,11 @@ func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
 	if err != nil {
 		return err
 	}
+
+	// Only a forged position has spans after its seq. For each frame, the verifier would compare each of them with each
+	// filter, which can take a second and can't be interrupted.
+	r.position.Spans = r.position.At(r.position.Seq).Spans
+
 	r.position.Resume(q)
 	if len(q.Filters) == 0 {
 		q.Filters = r.position.Filters

@@ -3,6 +3,7 @@ package delivery
 import (
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 
 	"chorale/api"
@@ -61,5 +62,20 @@ func TestManyGaps(t *testing.T) {
 	}}
 	if err := r.decode(f); err != nil || got != "1 500 0\n0 1 501\n" {
 		t.Error(got, err)
+	}
+}
+
+func TestResumeIgnoresSpansAfterThePosition(t *testing.T) {
+	span := func(after, last uint64) verify.Span {
+		return verify.Span{Filter: "a/**", After: after, Last: last, Until: 99}
+	}
+	forged := verify.Position{
+		Cluster: "c", Seq: 10, Filters: []string{"a/**"}, Spans: []verify.Span{span(1, 5), span(5, 20), span(10, 20)},
+	}
+
+	var r reader
+	err := r.resume(&api.SubscribeRequest{}, forged.String())
+	if want := []verify.Span{span(1, 5), span(5, 10)}; err != nil || !slices.Equal(r.position.Spans, want) {
+		t.Errorf("got %v and %v, want %v", r.position.Spans, err, want)
 	}
 }
