@@ -48,7 +48,7 @@ func endUserAttacks(p plan) []maneuver {
 	}
 
 	var deep []string
-	for i := range 3000 {
+	for i := range 1700 { // about as many as fit into the request of an end user
 		deep = append(deep, fmt.Sprint("costly/", i, strings.Repeat("/x", topic.MaxLevels-2)))
 	}
 	deepRequest := encode(&api.SubscribeRequest{Filters: deep, UntilTip: true})

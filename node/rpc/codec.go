@@ -26,6 +26,10 @@ type boundedCodec struct{ encoding.CodecV2 }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	in := v.(*counted)
+	if data.Len() > maxUserRequestBytes && in.call.OfUser() {
+		return in.refuse(errUserRequestTooLarge)
+	}
+
 	whole := data.MaterializeToBuffer(api.Buffers)
 	defer whole.Free()
 
@@ -37,8 +41,7 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 
 	var entries listEntries
 	if err := entries.check(whole.ReadOnlyData(), m.ProtoReflect().Descriptor()); err != nil {
-		in.refusal = api.Error(codes.InvalidArgument, "INVALID", "invalid: "+err.Error(), nil)
-		return in.call.Decoding(0)
+		return in.refuse(err)
 	}
 	if entries.total() > manyEntries {
 		decodingMany.Lock()
@@ -53,6 +56,12 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		return err
 	}
 	return c.CodecV2.Unmarshal(mem.BufferSlice{whole}, in.message)
+}
+
+// refuse drops a request without decoding it. It fails only if the connection is closed.
+func (c *counted) refuse(why error) error {
+	c.refusal = api.Error(codes.InvalidArgument, "INVALID", "invalid: "+why.Error(), nil)
+	return c.call.Decoding(0)
 }
 
 func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -59,6 +60,26 @@ func TestLimitsApplyBeforeDecoding(t *testing.T) {
 		if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+}
+
+func TestRequestsOfEndUsersAreSmall(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	backend := r.token(t.Context(), "app", &api.Rights{Subscribe: []string{"a/**"}})
+	issued := must.Get(r.access.IssueUserToken(backend,
+		&api.IssueUserTokenRequest{User: "eve", Subscribe: []string{"a/**"}}))
+	user := r.with(&api.TokenSecret{Secret: issued.Token})
+
+	read := func(ctx context.Context, filters int) error {
+		q := &api.SubscribeRequest{Filters: slices.Repeat([]string{"a/" + strings.Repeat("x", 98)}, filters), UntilTip: true}
+		_, err := must.Get(api.NewMessagesClient(r.conn).Read(ctx, q)).Recv()
+		return err
+	}
+	must.OK(t, read(backend, 2000))
+	must.OK(t, read(user, 1000))
+	if err := read(user, 2000); status.Code(err) != codes.InvalidArgument {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -17,6 +17,10 @@ const (
 	// maxMetadataBytes limits the headers of a call. HTTP/2 compresses them, so one byte can expand to a 4 KiB header.
 	maxMetadataBytes = 16 << 10
 
+	// maxUserRequestBytes limits the request of an end user, who sends only filters and a position. A read copies its
+	// request and its filters, and closing the connection doesn't stop that. Over HTTP, the URL has such a limit.
+	maxUserRequestBytes = 128 << 10
+
 	// These limit the entries in the lists and maps of a whole request. An entry of five bytes can need over 100 bytes
 	// when it is decoded.
 	maxHeaders      = 1 << 19
@@ -42,6 +46,9 @@ func holdsContent(f protoreflect.FieldDescriptor) bool {
 }
 
 var errMalformed = errors.New("the request isn't valid proto3: use a client that is generated from the .proto files")
+
+var errUserRequestTooLarge = fmt.Errorf("a request with a user token can have at most %s: use fewer filters",
+	message.Size(maxUserRequestBytes))
 
 // listEntries counts the entries in all lists and maps of a request.
 type listEntries struct{ messages, headers, others int }

@@ -50,3 +50,13 @@ func (k *Call) AdmitUser() bool {
 	}
 	return k.user != nil
 }
+
+// OfUser reports whether the call is open, and AdmitUser has counted it.
+func (k *Call) OfUser() bool {
+	if k == nil {
+		return false
+	}
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	return k.user != nil
+}
