@@ -20,6 +20,7 @@ import (
 	"chorale/node/status"
 	"chorale/node/transport/secure"
 	"chorale/node/transport/websocket"
+	"chorale/node/web"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -67,7 +68,7 @@ func (m *mqttPort) serve(ctx context.Context, raw net.Conn) {
 
 	// A shutdown closes the connection only during the upgrade. Afterwards, the broker disconnects the client.
 	keep := context.AfterFunc(ctx, func() { raw.Close() })
-	conn, transport, err := m.upgrade(ctx, raw)
+	conn, transport, err := m.upgrade(ctx, raw, &c)
 	if !keep() || err != nil {
 		m.log.Debug("a connection has ended before its CONNECT", "address", c.Address, "reason", err)
 		return
@@ -82,7 +83,12 @@ func (m *mqttPort) serve(ctx context.Context, raw net.Conn) {
 const upgradeLimit = 10 * time.Second
 
 // upgrade returns the connection that carries the packets, and the name of its transport.
-func (m *mqttPort) upgrade(ctx context.Context, raw net.Conn) (conn net.Conn, transport string, err error) {
+//
+// For a web page, it removes the client certificate from c. A browser shows that for any page, so a script in an
+// application's page would have the rights of an operator who visits it.
+func (m *mqttPort) upgrade(
+	ctx context.Context, raw net.Conn, c *service.Credentials,
+) (conn net.Conn, transport string, err error) {
 	raw.SetDeadline(time.Now().Add(upgradeLimit))
 	defer raw.SetDeadline(time.Time{})
 
@@ -106,6 +112,10 @@ func (m *mqttPort) upgrade(ctx context.Context, raw net.Conn) (conn net.Conn, tr
 	}
 
 	conn, err = websocket.Accept(conn, "mqtt", func(r *http.Request) error {
+		if web.FromOtherOrigin(r) {
+			c.TLS = nil
+		}
+
 		r.TLS = state // as an http.Server would describe the request
 		return m.checkWebSocket(r.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, raw.LocalAddr())))
 	})

@@ -197,10 +197,47 @@ func TestMQTTWebSocketOrigins(t *testing.T) {
 		{at.MQTT, "null", "--http-origins"},
 		{rebound, "http://" + rebound, "--http-hosts"},
 	} {
-		request := fmt.Sprintf("GET /mqtt HTTP/1.1\r\nHost: %s\r\nOrigin: %s\r\nUpgrade: websocket\r\n"+
-			"Connection: upgrade\r\nSec-WebSocket-Key: a\r\nSec-WebSocket-Protocol: mqtt\r\nSec-WebSocket-Version: 13\r\n\r\n",
-			c.host, c.origin)
-		wants(t, exchangeBytes(at.MQTT, nil, []byte(request)), c.want)
+		wants(t, exchangeBytes(at.MQTT, nil, webSocketRequest(c.host, c.origin)), c.want)
+	}
+}
+
+func webSocketRequest(host, origin string) []byte {
+	return fmt.Appendf(nil, "GET /mqtt HTTP/1.1\r\nHost: %s\r\nOrigin: %s\r\nUpgrade: websocket\r\n"+
+		"Connection: upgrade\r\nSec-WebSocket-Key: a\r\nSec-WebSocket-Protocol: mqtt\r\nSec-WebSocket-Version: 13\r\n\r\n",
+		host, origin)
+}
+
+// TestMQTTPageNeedsItsOwnToken checks that an allowed page doesn't get the rights of its browser's certificate.
+func TestMQTTPageNeedsItsOwnToken(t *testing.T) {
+	t.Parallel()
+	n := bootTLS(t, "info")
+	operator := must.Get(n.files.ClientConfig())
+	admin := api.NewAdminClient(newVisitor(t, n.Addresses, operator).conn)
+	token := must.Get(admin.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "t"})).Secret
+
+	for _, c := range []struct {
+		origin, token string
+		want          packet.Reason
+	}{
+		{"", "", packet.Success},
+		{"https://" + n.MQTT, "", packet.Success}, // as some libraries send it
+		{"https://app.example.org", "", packet.NotAuthorized},
+		{"https://app.example.org", token, packet.Success},
+	} {
+		d := dialDevice(t, n.MQTT, operator, packet.V311)
+		must.Get(d.Write(webSocketRequest(n.MQTT, c.origin)))
+		must.Get(http.ReadResponse(d.in, nil)).Body.Close()
+
+		connect := must.Get(packet.Append(nil, &packet.Connect{
+			Version: d.version, CleanStart: true, Username: packet.Some("any"), Password: []byte(c.token),
+		}, d.version))
+		header := []byte{0x82, 0x80 | byte(len(connect)), 0, 0, 0, 0} // of a binary frame whose mask is 0
+		must.Get(d.Write(slices.Concat(header, connect)))
+
+		must.Get(d.in.Discard(2)) // the header of the node's frame
+		if got := d.read().(*packet.Connack).Reason; got != c.want {
+			t.Errorf("origin %q: got %v, want %v", c.origin, got, c.want)
+		}
 	}
 }
 

@@ -47,6 +47,7 @@ func bootTLS(t testing.TB, logLevel string) tlsNode {
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
 	must.Get(0, d.Save(c.ID, must.Get(n.ca.Node(c.ID, testValidity)), false))
 	c.TLS, c.LogLevel, c.MQTT = n.files, logLevel, "127.0.0.1:0"
+	c.HTTPOrigins = []string{"https://app.example.org"}
 	n.Addresses, n.stop = boot(t, c)
 	return n
 }

@@ -57,7 +57,7 @@ func (x *exchange) guard() (answered bool, err error) {
 	h := x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
-	if setsCookie(x.r) && fromOtherOrigin(x.r) {
+	if setsCookie(x.r) && FromOtherOrigin(x.r) {
 		return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
 			"only pages of the node's own origin can sign in or out: send a token in the header Authorization instead")
 	}
@@ -80,9 +80,9 @@ func (x *exchange) guard() (answered bool, err error) {
 	return preflight, nil
 }
 
-// fromOtherOrigin reports whether a browser has sent a request for a page of another origin, even an allowed one.
+// FromOtherOrigin reports whether a browser has sent a request for a page of another origin, even an allowed one.
 // Without TLS, a plain GET can lack both headers. But it changes nothing, and the page can't read its response.
-func fromOtherOrigin(r *http.Request) bool {
+func FromOtherOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
 		return site != "same-origin" && site != "none" // "none" means that the user has typed the URL
 	}

@@ -421,7 +421,7 @@ func credentialsOf(r *http.Request) service.Credentials {
 
 	// A browser adds its cookie and its client certificate for any page. If they counted, a script in an application's
 	// page would have the rights of an operator who uses the console in another tab.
-	if fromOtherOrigin(r) {
+	if FromOtherOrigin(r) {
 		return c
 	}
 	c.TLS = r.TLS
