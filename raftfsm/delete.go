@@ -97,7 +97,7 @@ func Victims(
 func victim(
 	id uint32, names *topic.View, stats *Stats, points *retention.TrimPoints,
 ) (retention.Deleted, bool) {
-	// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
+	// First includes expired messages. After the deletion, only the tombstone tells a reader that it has missed them.
 	first := max(names.First(id), points.Deletions().Of(id))
 	t := retention.Deleted{ID: id, Name: names.Name(id), First: first, Last: stats.At(id).LastSeq}
 	return t, points.OfID(names, id) <= t.Last
@@ -134,7 +134,7 @@ func (f *FSM) removalBy(filter string, erase bool) (part removal) {
 			part.filter = target.Canonical()[0]
 			part.own = part.count
 		}
-		if erase {
+		if erase { // it also removes the tombstones of forgotten topics, so its own must cover their seqs
 			for n := range f.TrimPoints().Deletions().ExpiredWithin(target.Canonical()[0]) {
 				part.covered.include(seqRange{n.First, n.Last})
 			}

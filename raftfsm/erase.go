@@ -135,7 +135,8 @@ func (f *FSM) countRewrite(edit segments.Edit) {
 
 	e.Batches = slices.Clone(e.Batches)
 	for _, file := range edit.Add {
-		if b := &e.Batches[len(e.Batches)-1]; !slices.Contains(edit.Remove, file.Hash) {
+		if unchanged := slices.Contains(edit.Remove, file.Hash); !unchanged {
+			b := &e.Batches[len(e.Batches)-1]
 			b.Files++
 			b.Bytes += file.Bytes
 		}

@@ -33,7 +33,8 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 }
 
 // ExistsSince returns the seq since which a topic has existed without interruption, or 0 if it doesn't exist. Earlier
-// messages belong to a former topic of that name. If that one was deleted, the result can be the seq of the deletion.
+// messages belong to a former topic of that name. If that one was deleted, the result can be the seq that follows the
+// deletion.
 //
 // A topic can begin in three ways: with a new ID, after a deletion, or with a message that arrives when all earlier
 // ones have expired (perTopic.recreated). The latest of these counts.

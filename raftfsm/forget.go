@@ -8,6 +8,13 @@ import (
 	"chorale/internal/retention"
 )
 
+// This file forgets empty topics. A topic takes memory on every node and counts toward the topic limit, even when it
+// has no message left. So the leader looks for such topics, and proposes a Forget.
+//
+// Files can still have their records, under an ID that another topic then gets. The new topic's first seq tells them
+// apart. For example, a has ID 7 and is forgotten, and b gets that ID at seq 500. All records with ID 7 before seq 500
+// count as removed.
+
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.
 var ErrBadForget = errors.New("bad list of topics")
 
@@ -53,7 +60,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 
 	// The IDs will be reused, and an ID must mean one topic within a segment. So seal the memtable if it has them.
 	if err := f.history.CutIfOpen(empty.lastSeq); err != nil {
-		return f.stop(err).Err
+		return f.stop(err).Err // a disk error is no refusal, because the other nodes apply the command
 	}
 
 	// Expired topics get tombstones before they lose their names, so a slow reader still learns what it has missed.
@@ -64,7 +71,8 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	// Until now, the topics' own trim points have hidden their messages. From now on, the topic table does: a message
 	// counts as removed if its ID is free, or belongs to a newer topic.
 	f.setTrimPoints(f.state.subtrees.TrimPoints.Without(empty.ids))
-	f.forgot()
+
+	f.forgot() // lets the node drop what it has cached about topics
 	return nil
 }
 
@@ -112,12 +120,17 @@ func (f *FSM) freeIDs(ids []uint32) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	// The active job and the quotas on topics come first, because they need the names and the seqs.
+	// Compaction leaves out the messages of forgotten topics. But a faster node may have built the active job's files
+	// already, and all nodes must build the same. So the job must still treat these topics as it did when it started.
 	f.spareInJob(ids)
+
+	// The topics no longer count toward the quotas of their subtrees.
 	for _, id := range ids {
 		f.countTopic(f.topics.Name(id), -1)
 	}
 
+	// This comes last, because the steps above need the names and the seqs. The stream's last seq marks the moment, for
+	// surveys and for readers with an older view of the table.
 	f.state.perTopic.forget(ids, f.state.seq)
 	f.topics.Forget(ids, f.state.seq)
 }

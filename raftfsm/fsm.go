@@ -44,7 +44,8 @@ type Options struct {
 	Halt func(error)
 	// Mismatch is called if this node has built a file that differs from the one in the manifest.
 	Mismatch func(error)
-	// Forgot, if not nil, is called when topics may have been forgotten.
+	// Forgot, if not nil, is called when topics may have been forgotten, so that the node can drop what it has cached
+	// about them.
 	Forgot func()
 	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant. It
 	// must not block.

@@ -69,6 +69,7 @@ func (f *FSM) spareInJob(ids []uint32) {
 		return
 	}
 
+	// The inputs are in the order of the manifest, so the first and the last give the seqs of the job.
 	input := func(i int) segments.FileMeta {
 		return m.Files[slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[i] })]
 	}

@@ -31,9 +31,12 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	}
 
 	raised := slices.DeleteFunc(slices.Clone(c.Points), func(p retention.TopicPoint) bool {
-		if p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID) { // outdated, or the ID is free
+		// The topic may have been forgotten meanwhile. Its point is then outdated too: OfID is above all seqs for a free
+		// ID, and at least the new topic's first seq for a reused one.
+		if outdated := p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID); outdated {
 			return true
 		}
+
 		passesLastMessage := p.Seq > f.state.perTopic.lastSeq(p.ID)
 		return passesLastMessage || !topic.Covers(filter, f.topics.Name(p.ID))
 	})
@@ -41,6 +44,7 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 		return fmt.Errorf("%w: none of %d trim points of %s can be raised", ErrNotExpired, len(c.Points), filter)
 	}
 
+	// The points are kept by ID. The highest is also noted under the filter, as a bound for lookups by name.
 	f.setTrimPoints(s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised)))
 	return nil
 }

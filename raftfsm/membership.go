@@ -8,6 +8,8 @@ import (
 // separate from Raft's configuration: the leader watches the list, and changes the configuration to match.
 
 // changeMember changes the list of members. The leader has checked that the cluster will still have a quorum.
+// The state machine can't check that, because it doesn't know which nodes are healthy. The member's record keeps the
+// entry's index, which tells a newer record from an older one.
 func (f *FSM) changeMember(index uint64, c members.Change) error {
 	list, err := f.state.members.Apply(index, c)
 	if err != nil {
@@ -29,6 +31,7 @@ func (f *FSM) setMembers(l members.List) {
 	f.state.members = l
 	f.mu.Unlock()
 
+	// Swap first, so that a reader that wakes up finds the new list.
 	if old := f.members.Swap(&membersVersion{l, make(chan struct{})}); old != nil {
 		close(old.replaced)
 	}

@@ -1,7 +1,8 @@
 package raftfsm
 
 // pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
-// A page of topics must have the same IDs as a retention.Block, because perTopic.noteDeletion relies on that.
+// A page of topics must have the same IDs as a retention.Block, because perTopic.noteDeletion uses a block's number
+// as that of its page.
 const pageItems = blockLen
 
 // Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is
@@ -48,7 +49,7 @@ func (p *Pages[T]) Edit(i uint32) *T {
 	g := &p.pages[i/pageItems]
 	if g.items == nil {
 		*g = page[T]{p.version, new([pageItems]T)}
-	} else if g.version != p.version {
+	} else if shared := g.version != p.version; shared {
 		items := *g.items
 		*g = page[T]{p.version, &items}
 	}
@@ -56,7 +57,7 @@ func (p *Pages[T]) Edit(i uint32) *T {
 }
 
 // clearItems sets the items at the given indexes to zero, and frees each page that then holds only zeros. The
-// indexes must be ascending.
+// indexes must be ascending, so that each page is checked only once.
 func clearItems[T comparable](p *Pages[T], indexes []uint32) {
 	for k, i := range indexes {
 		if !p.allocated(i / pageItems) {

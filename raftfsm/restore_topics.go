@@ -122,6 +122,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
 	deletions := s.state.subtrees.TrimPoints.Deletions()
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
+		// ExpiredEnds is above the last seq of each expired topic that was forgotten, and Before is above all deletions.
 		switch name := known.Name(id); {
 		case name == "": // the ID is free here, too
 		case known.First(id) >= max(deletions.ExpiredEnds().Of(name), deletions.Before()):

@@ -280,7 +280,7 @@ func (d DropFiles) edit(
 			}
 		}
 
-		if before-len(rest) == len(r.Files) {
+		if dropsWholeRange := before-len(rest) == len(r.Files); dropsWholeRange {
 			return e, fmt.Errorf("%w: the range %d to %d would have no file", ErrBadDrop, r.First, r.Last)
 		}
 	}

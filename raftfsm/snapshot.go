@@ -247,6 +247,7 @@ func (s *snapshot) writeForgotten(w *frames.Writer, t segments.Memtable) {
 	forgotten := map[uint32]bool{}
 	for _, records := range t.Chunks {
 		for r := range message.Records(records) {
+			// First is above all seqs for a free ID. For a reused one, it is above those of the former topic.
 			if r.Seq() < s.names.First(r.Topic()) {
 				forgotten[r.Topic()] = true
 			}

@@ -16,8 +16,16 @@ import (
 // A survey is a cache, and not a part of the state. A Delete has the same result with all of it, a part of it, or none.
 // So snapshots don't have it, and nobody must finish or cancel the survey of a leader that has failed.
 //
-// The results are kept per block of consecutive topic IDs. For example, a survey of a/** begins at seq 100, and a/x
-// then gets seq 101. The Delete checks the block of a/x again, and takes all other blocks from the survey.
+// The results are kept per block of consecutive topic IDs. The Delete takes a block from the survey, unless:
+//
+//   - The survey hasn't reached the end of the block.
+//   - A topic of the block has got a message, or was deleted or forgotten. Each of these raises the block's
+//     perTopic.changedAt above the seq at which the survey began. That includes a Forget, although it takes no seq.
+//   - The last message of a matching topic may have expired. Expiry moves a trim point and visits no topic, so
+//     changedAt doesn't show it. The Delete compares the trim points with those that the survey has saved.
+//
+// For example, a survey of a/** begins at seq 100, and a/x then gets seq 101. The Delete checks the block of a/x again,
+// and takes all other blocks from the survey.
 
 // DefaultTopicsPerEntry is how many topics one Survey examines.
 const DefaultTopicsPerEntry = 1 << 16
@@ -35,11 +43,14 @@ type Survey struct {
 func (c Delete) Surveys(names *topic.View, perEntry int) (list []Survey) {
 	targets, _ := c.Targets() // an invalid Delete is refused at once
 	for _, target := range targets {
-		if ids, ok := names.Find(target, perEntry); ok && len(ids) <= perEntry {
+		ids, finished := names.Find(target, perEntry) // gives up after about perEntry lookups
+		if fitsOneEntry := finished && len(ids) <= perEntry; fitsOneEntry {
 			continue
 		}
+
+		filter := target.Canonical()[0] // a target is a set of one filter
 		for done := 0; done < int(names.Len()); done += perEntry {
-			list = append(list, Survey{Filter: target.Canonical()[0], Topics: uint32(perEntry), First: len(list) == 0})
+			list = append(list, Survey{Filter: filter, Topics: uint32(perEntry), First: len(list) == 0})
 		}
 	}
 	return list
@@ -48,18 +59,25 @@ func (c Delete) Surveys(names *topic.View, perEntry int) (list []Survey) {
 // survey is what the Survey commands for one filter have found.
 type survey struct {
 	seq    uint64                // the end of the stream when the survey began
-	points *retention.TrimPoints // of the same moment
+	points *retention.TrimPoints // of the same moment; only those of limits on age and size
 	next   uint32                // all lower IDs have been examined
 	found  []matches             // ascending
 }
 
 // matches describes the topics in one block of IDs that match a filter.
+//
+// A Delete removes the living topics, which are those with a message left. The others are empty, but not forgotten yet.
+// They matter to an erasure, because it removes their names too.
 type matches struct {
-	all, living retention.Block // a living topic has a message left
-	// These are the ranges of the messages that no deletion has removed. They include expired messages: a reader that
-	// has missed them can't learn that from the topic any more, once it is deleted.
+	all, living retention.Block
+
+	// The tombstone gets its range of seqs from livingSeqs, or from allSeqs for an erasure. Both leave out what an earlier
+	// deletion has removed. They include expired messages, because afterwards only the tombstone can tell a slow reader
+	// that it has missed those.
 	allSeqs, livingSeqs seqRange
-	lastSeqs            seqRange // of the last messages of the living topics
+
+	// lastSeqs spans the last messages of the living topics. Only expiry within it can make one of them empty.
+	lastSeqs seqRange
 }
 
 func noMatches(number uint32) matches {
@@ -157,12 +175,15 @@ func (m *matcher) examine(id uint32) (match, unexpired bool) {
 	}
 
 	last := m.state.perTopic.lastSeq(id)
-	return true, last >= m.points.ExpiredBefore() || last >= m.points.Of(name)
+	aboveAllPoints := last >= m.points.ExpiredBefore() // saves the lookup by name
+	return true, aboveAllPoints || last >= m.points.Of(name)
 }
 
 // add adds a matching topic to its block.
 func (m *matcher) add(block *matches, id uint32, unexpired bool) {
-	seqs := seqRange{max(m.names.First(id), m.points.Deletions().Of(id)), m.state.perTopic.lastSeq(id)}
+	// A deleted topic keeps its ID and its last seq. So its range is empty until it gets a new message.
+	deletedBefore := m.points.Deletions().Of(id) // 0 if it was never deleted
+	seqs := seqRange{max(m.names.First(id), deletedBefore), m.state.perTopic.lastSeq(id)}
 	block.all.Add(id)
 	block.allSeqs.include(seqs)
 
@@ -192,7 +213,7 @@ func (m *matcher) complete(s *survey) iter.Seq[matches] {
 	return func(yield func(matches) bool) {
 		expired := m.expiredSince(s.points)
 		found := s.found
-		for i, changed := range m.state.perTopic.changedAt {
+		for i, changedAt := range m.state.perTopic.changedAt {
 			block := noMatches(uint32(i))
 			if len(found) > 0 && found[0].all.Number == block.all.Number {
 				block, found = found[0], found[1:]
@@ -200,7 +221,8 @@ func (m *matcher) complete(s *survey) iter.Seq[matches] {
 
 			end := min(uint32(i+1)*blockLen, m.state.perTopic.len())
 			unfinished := end > s.next // the survey hasn't examined the whole block
-			if unfinished || changed > s.seq || expired.overlaps(block.lastSeqs) {
+			changed := changedAt > s.seq
+			if unfinished || changed || expired.overlaps(block.lastSeqs) {
 				block = m.update(&block, end, s, expired)
 			}
 			if !yield(block) {
@@ -221,6 +243,8 @@ func (m *matcher) update(old *matches, end uint32, s *survey, expired seqRanges)
 			continue
 		}
 
+		// Without a new message, an empty topic stays empty, whether it has expired or was deleted. If a living one was
+		// deleted since the survey, add notices that.
 		match, unexpired := old.all.Has(id), old.living.Has(id)
 		unseen := id >= s.next || last > s.seq
 		if unseen || (unexpired && expired.overlaps(seqRange{last, last})) {

@@ -22,7 +22,8 @@ import (
 // stream. A filter's root is its part before the first wildcard.
 //
 // A forgotten topic has no last seq any more. Deletions.ExpiredEnds has a bound above it, by name. If the bound allows
-// a message after the condition's seq, the search can't rule out a change.
+// a message after the condition's seq, the search can't rule out a change. A bound of 101 allows seqs up to 100, so
+// the code compares bounds with since+1.
 
 // The limits of the searches. They decide when a condition is TooOld, so they must be the same on all nodes.
 const (
@@ -115,7 +116,8 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 		return 0, forgotten.Of(filter) <= since+1
 	}
 
-	// Both searches are exact if they succeed, so their order affects only the cost.
+	// Both searches are exact if they succeed, so their order affects only the cost. bySubtree is slow while many topics
+	// aren't sorted yet, as after a restore, because it must check each of those.
 	first, second := s.bySubtree, s.byRecency
 	if s.jumps.Count(since, f.state.seq) <= nearlyCurrent || s.view.Unsorted() > recentMessages {
 		first, second = second, first

@@ -12,16 +12,21 @@ import (
 )
 
 // This file enforces the quotas on stored bytes. The scope of a quota is what it limits: a tenant or a subtree.
+//
+// Each such quota has exactly one Usage, so a publish can charge it without a check for nil. A new Usage begins at 0.
+// The messages that were stored earlier count from the leader's first Recount on.
 
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
 
 // ExemptTenant takes the place of the tenant in a batch that no limit on stored bytes or on topics may refuse. Nodes
-// use it for messages that free space, or that replace a message which a quota has admitted before.
+// use it for messages that free space, or that replace a message which a quota has admitted before. Their bytes still
+// count toward the quotas of subtrees.
 const ExemptTenant access.ID = math.MaxUint64
 
 // Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
 // tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
+// It shares that work by Tenant.
 type Usage struct {
 	ID     uint64       `json:"id,omitzero"` // the index of the entry that set the quota
 	Scope  access.Scope `json:"scope,omitzero"`
@@ -131,6 +136,8 @@ type Recount struct {
 
 // recount sets the counted bytes, and adds what was stored while the leader counted.
 // For example, it has counted 400 bytes as of Added = 1,000. If Added is now 1,050, the usage becomes 450.
+//
+// A quota that was removed and set again has a new ID, and its Added has restarted at 0. So an older count is refused.
 func (f *FSM) recount(_ uint64, c Recount) error {
 	u := f.state.usages[c.Usage.Scope]
 	if u == nil || u.ID != c.Usage.ID || u.Added < c.Usage.Added {

@@ -44,7 +44,7 @@ func (list filterVersions) of(filter string) uint64 {
 		return list[i].Index
 	}
 
-	if len(list) == maxFilterVersions {
+	if len(list) == maxFilterVersions { // a change that was dropped is no newer than the oldest that remains
 		return list[0].Index
 	}
 	return 0
