@@ -7,6 +7,7 @@ import (
 
 // This file applies changes of the tokens and quotas, which package access keeps in one immutable value. It also
 // enforces the quotas on the number of topics in a subtree. usage.go enforces those on stored bytes.
+// An access.Limit is a quota together with what it limits, such as a subtree.
 
 // accessVersion has the current tokens and quotas. Its channel is closed when they are replaced.
 type accessVersion struct {
@@ -83,7 +84,7 @@ func (f *FSM) countAllTopics() {
 	}
 
 	for id := uint32(0); len(f.counted) > 0 && id < f.topics.Len(); id++ {
-		if name := f.topics.Name(id); name != "" {
+		if name := f.topics.Name(id); name != "" { // a free ID has no name
 			f.countTopic(name, 1)
 		}
 	}

@@ -93,6 +93,11 @@ func (c *streamClock) advance(now Clock) (wentBack bool) {
 
 // revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set
 // the time back without stamping a message, and the next message could be slightly older than its predecessor.
+//
+// For example, the newest message has 12:00:00, and an entry with 11:00:00 stores nothing. Without revert, a reading of
+// 11:59:30 would then look like a step forward, and the next message would get that time instead of 12:00:00.
+//
+// before is c as it was before the entry, and unused is the entry's reading. The uptime never goes back.
 func (c *streamClock) revert(before streamClock, unused Clock) {
 	if c.time == unused.Time {
 		c.time, c.sure = before.time, before.sure

@@ -185,6 +185,7 @@ func (e *Entry) decode(b []byte) error {
 	return nil
 }
 
+// decodePublish decodes the body of a publish entry: the clock, the number of batches (4 bytes), and the batches.
 func (e *Entry) decodePublish(b []byte) error {
 	if len(b) < publishHeadBytes-entryHeadBytes {
 		return fmt.Errorf("%w: publish of %d bytes is truncated", ErrCorrupt, len(b))

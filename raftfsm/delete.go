@@ -162,6 +162,7 @@ func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 		}
 	}
 
+	// Announce alone must not remove topics that have begun after AsOf, because the command may be a retry.
 	needed := old || c.Erase || (c.Announce && !changed)
 	conditionFailed := c.Unchanged && changed
 	return Removed{End: f.state.seq}, !needed || conditionFailed

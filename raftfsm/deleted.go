@@ -32,6 +32,8 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 }
 
 // SurelyDeleted is like Deleted, but false if expiry may have removed the message.
+// A group asks it when a merged tombstone leaves open whether an input was deleted. The message must have been stored:
+// if its topic is forgotten and no trim point covers it, SurelyDeleted concludes that it was deleted.
 func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 	names, points := f.Topics(), f.TrimPoints()
 	if id, ok := names.Lookup(name); ok && seq >= names.First(id) { // the message's topic still has its ID

@@ -26,6 +26,7 @@ type Epochs []Epoch
 const maxEpochs = 1000
 
 // with returns the list after a publish entry of the term e.Term. It adds e if that term has no epoch yet.
+// An entry may store nothing, so the last epoch can be empty. e then replaces it.
 func (all Epochs) with(e Epoch) (_ Epochs, added bool) {
 	n := len(all)
 	if n > 0 && all.term() == e.Term {
@@ -49,6 +50,9 @@ func (all Epochs) Of(seq uint64) uint64 {
 // Confirm reports whether a subscriber can resume after seq. That is the case if the epoch with this ID contains
 // seq, or begins after it. Confirm also returns true if it can't tell, because the ID is 0 or seq is before the
 // oldest epoch in the list.
+//
+// A later epoch counts because a position from the middle of a response names the epoch of that response's end. If the
+// stream still has that epoch, it has lost nothing before it.
 func (all Epochs) Confirm(id, seq uint64) bool {
 	i := all.after(seq)
 	return id == 0 || i == 0 || slices.ContainsFunc(all[i-1:], func(e Epoch) bool { return e.ID == id })

@@ -86,6 +86,7 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uin
 type BeginErasures struct {
 	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
 	// Extra limits the command to the erasures that are already permitted; see Erasures.Due.
+	// Such a batch comes between the regular ones, and doesn't restart the interval.
 	Extra bool `json:"extra,omitzero"`
 }
 
@@ -154,14 +155,17 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	e := f.state.erasures
 	m := f.history.Manifest()
 	batch := e.Rewriting()
+	isActive := len(batch) > 0 && e.Begun().Number == c.Batch
+	allInFiles := m.End() >= e.Begun().Seq // otherwise a memtable may still bring erased messages into a new file
 	switch {
-	case len(batch) == 0 || e.Begun().Number != c.Batch || m.End() < e.Begun().Seq:
+	case !isActive || !allInFiles:
 		return fmt.Errorf("%w: the rewrite for batch %d can't end", ErrErasureStep, c.Batch)
 	case f.state.job.Index != 0: // it may have the names, in its cuts or its trim points
 		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
 	}
 
 	// Retired objects and running uploads may have erased messages. This edit makes them orphans, which nodes delete.
+	// It drops the keys of the former. It also raises the version, so the edit that would add such an upload is refused.
 	edit := segments.ObjectEdit{Version: m.Bucket.Version}
 	for _, r := range m.Bucket.Retired {
 		edit.Deleted = append(edit.Deleted, r.Key)
@@ -184,6 +188,11 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 
 // dropNames removes the names of erased topics that retention has left: among the forgotten topics, and in trim points
 // that have neither a rule nor a topic any more.
+//
+// A name can itself be data that must be erased. For example, users/ann has expired and was forgotten before its
+// erasure. The Delete has found no topic, but the tombstone of the forgotten topic still has the name.
+//
+// Erased.Before returns the seq before which a name is erased, or 0. What refers to later messages must stay.
 func (f *FSM) dropNames(erased Erased) {
 	s := f.state.subtrees
 	deletions := s.TrimPoints.Deletions().WithoutExpired(func(n *retention.Tombstone) bool {

@@ -77,7 +77,7 @@ func (f *FSM) spareInJob(ids []uint32) {
 	names := f.topics.View()
 
 	for _, id := range ids {
-		// If the ID is used and forgotten again during the job, its first seq is too high for this condition.
+		// No ID is spared twice: a topic that reuses it during the job begins after the inputs.
 		first, last := names.First(id), f.state.perTopic.lastSeq(id)
 		overlapsInputs := first <= to && last >= from
 		if overlapsInputs && last >= j.TrimPoints.OfTopic(id, names.Name(id)) {

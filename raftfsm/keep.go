@@ -44,7 +44,8 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 		return fmt.Errorf("%w: none of %d trim points of %s can be raised", ErrNotExpired, len(c.Points), filter)
 	}
 
-	// The points are kept by ID. The highest is also noted under the filter, as a bound for lookups by name.
+	// The points are kept by ID. The highest is also noted under the filter. So code that has only the name of a subtree
+	// can tell from which seq on nothing there is trimmed, without visiting its topics.
 	f.setTrimPoints(s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised)))
 	return nil
 }

@@ -43,7 +43,8 @@ type Outcome struct {
 	// Seq depends on Kind. For Stored and Duplicate, it's the seq of the first message, and the other messages
 	// follow without a gap. For ConditionFailed, it's the last seq of the topic. For NumberGap, it's the number
 	// that the producer must send next, and also for NumberReused. For Changed, it's the seq of a matching
-	// message, or 0 if the condition's seq is after the end of the stream. Otherwise it's 0.
+	// message or deletion, or 0 if the condition's seq is inside a jump or after the end of the stream. Otherwise it's 0.
+	// If the condition of a register has failed, it's Registers.Version.
 	Seq           uint64
 	AtomicBatches uint32 // how many atomic batches have this outcome, at least 1
 	// for ConditionFailed, Changed and TooOld: which message of the atomic batch failed its condition;

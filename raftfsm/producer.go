@@ -82,6 +82,8 @@ func fingerprint(records []byte, n int, b *message.Batch) uint32 {
 	var h uint64
 	for range n {
 		r := first(records)
+
+		// Until a record is stamped, Prev holds its condition on the topic's last seq.
 		for _, v := range [...]uint64{xxhash.Sum64(b.Topics[r.Topic()]), r.Prev(), hashBody(r)} {
 			h = bits.RotateLeft64(h^v, 31) * 0x9e3779b97f4a7c15
 		}

@@ -187,6 +187,7 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	number := first(b.Records).Number()
 
 	// An unknown producer that doesn't start at 1 may have been forgotten, so its batch could be a retry.
+	// One with an instance must be created by OpenProducer, or a replaced instance could return once it is forgotten.
 	slot, known := table.index[b.Producer]
 	if !known && (number != 1 || b.Instance != 0) {
 		return none, Outcome{Kind: ProducerUnknown}

@@ -168,6 +168,7 @@ func (r *registers) fits(writes []message.Write) bool {
 //
 // The batch is one atomic batch. A write can demand a version of its register, or that no deletion since a seq matches
 // the topics of the messages. A write with CheckOnly is only a condition.
+// The batch has no producer, so only its conditions can keep a retry from being stored twice.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
 	r := &f.state.registers
 	messages := b.Count - len(writes)

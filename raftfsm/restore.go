@@ -256,7 +256,8 @@ func (s *restored) readMemtables(r *frames.Reader) {
 	for i, count := uint64(0), r.Uvarint(); i < count && r.Err == nil; i++ {
 		t := segments.Memtable{First: r.Uvarint(), Last: r.UpTo(s.state.seq), Sealed: r.UpTo(1) == 1}
 
-		// The first memtable may overlap the files. Each later one must begin where the previous one ends.
+		// The first memtable may overlap the files, because the manifest can list a segment before a node has built it.
+		// Each later one must begin where the previous one ends.
 		overlapsFiles := i == 0 && t.First > 0 && t.First < next
 		misplaced := t.First != next && !overlapsFiles
 		if r.Err == nil && (t.First > t.Last || misplaced) {

@@ -129,7 +129,7 @@ func (f *FSM) expire(index uint64, x Expire) error {
 	}
 
 	// A trim point hides the expired messages that remain in files or in memory.
-	if len(dropped) == 0 || m.Files[len(dropped)].First < x.Oldest {
+	if expiredRemain := len(dropped) == 0 || m.Files[len(dropped)].First < x.Oldest; expiredRemain {
 		f.setTrimPoints(f.state.subtrees.TrimPoints.WithOldest(x.Oldest))
 	}
 	if len(dropped) == 0 {
@@ -270,6 +270,7 @@ func (d DropFiles) edit(
 			rest = rest[1:]
 
 			// A file with 50 messages from seq 100 on has one at 149 or later. So it needs a trim point of at least 150.
+			// No topic of the file has a higher one than the highest in their common subtree, or than the newest deletion.
 			below := max(points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)), points.Deletions().Before())
 			if below < f.First+f.Messages {
 				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d",

@@ -51,6 +51,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 
 	// This node may still have memtables that the manifest has too. They must not bring erased messages into a snapshot.
+	// Leaving them out loses nothing: the batch has sealed them, and its rewrite has ended only when files had their seqs.
 	erased := f.state.erasures.Rewritten().Seq
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 

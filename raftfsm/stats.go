@@ -6,6 +6,10 @@ import (
 )
 
 // This file has the stats of topics, and the methods with which other goroutines read them. perTopic maintains them.
+//
+// Stats are kept by ID, and a topic.View gives the IDs their names. New topics appear in the current view, but
+// forgetting replaces the view, because it frees IDs. So while a view is current, each ID keeps its meaning, and the
+// number of topics can only grow.
 
 // TopicStats holds the message count, total size and last seq of a topic. Expiry doesn't lower them.
 type TopicStats struct {

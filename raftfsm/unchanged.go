@@ -21,6 +21,10 @@ import (
 // The outcome depends only on the names and last seqs of the topics, on the tombstones, and on the last seq of the
 // stream. A filter's root is its part before the first wildcard.
 //
+// A change can show in three places: as the last seq of a topic (newestMatch), as the tombstone of a deletion
+// (firstDeletion), or only as a bound, if the topic has since expired and been forgotten. Expiry itself is no change,
+// and a message counts even after it has expired. The exception is the seq 0, which asks only that no topic exists.
+//
 // A forgotten topic has no last seq any more. Deletions.ExpiredEnds has a bound above it, by name. If the bound allows
 // a message after the condition's seq, the search can't rule out a change. A bound of 101 allows seqs up to 100, so
 // the code compares bounds with since+1.
@@ -72,7 +76,8 @@ func (c *changes) restore(s *state, jumps jump.List) {
 
 // checkUnchanged returns Changed or TooOld if a condition doesn't hold. Otherwise it returns the zero Outcome.
 func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
-	if _, lost := f.changes.jumps.Around(u.Since); lost || u.Since > f.state.seq { // the publisher has read another stream
+	// This stream has never had a seq inside a jump or after its end, so the publisher has read another stream.
+	if _, insideJump := f.changes.jumps.Around(u.Since); insideJump || u.Since > f.state.seq {
 		return Outcome{Kind: Changed}
 	}
 
@@ -184,6 +189,7 @@ type changeSearch struct {
 }
 
 // lastSeq returns the seq of a topic's last message that counts for the search, or 0.
+// It is 0 for a free ID, and for a deleted topic, whose change firstDeletion finds.
 func (s *changeSearch) lastSeq(id uint32) uint64 {
 	if id >= s.state.perTopic.len() {
 		return 0
@@ -191,14 +197,16 @@ func (s *changeSearch) lastSeq(id uint32) uint64 {
 	if s.lastKept != nil {
 		return s.lastKept(id)
 	}
-	return s.state.statsOf(id).prev()
+	return s.state.statsOf(id).prev() // the prev of the topic's next message
 }
 
 // mayMiss reports whether a forgotten topic below the root may have had a message after s.since.
 func (s *changeSearch) mayMiss(forgotten *retention.TrimPoints) bool {
 	if s.root != "" {
-		return forgotten.Reach(s.root) > s.since+1
+		return forgotten.Reach(s.root) > s.since+1 // the highest bound in the subtree
 	}
+
+	// The filter begins with a wildcard, so it can match any topic except the reserved ones.
 	return slices.ContainsFunc(forgotten.List(), func(p retention.TrimPoint) bool {
 		return p.Seq > s.since+1 && !topic.Reserved(p.Filter)
 	})
@@ -226,6 +234,8 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 		return 0, false
 	}
 
+	// Only topics below the root use up the limit, as in bySubtree. Back skips the jumps: with 0 it returns the seq of the
+	// newest message, and with 1 that of the message before.
 	left := s.maxTopics
 	for seq := s.jumps.Back(s.state.seq, 0); seq > s.since; seq = s.jumps.Back(seq, 1) {
 		id := *s.at(seq)
@@ -247,7 +257,8 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 	return 0, true
 }
 
-// hashUnchanged is a condition's part of a fingerprint, so it must not change.
+// hashUnchanged is a condition's part of a fingerprint, the hash that tells a retry from other content with the same
+// number. Snapshots contain fingerprints, so the function must not change.
 func hashUnchanged(u *message.Unchanged) uint64 {
 	b := binary.LittleEndian.AppendUint64(nil, u.Since)
 	for _, filter := range u.Filters {

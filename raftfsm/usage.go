@@ -26,7 +26,7 @@ const ExemptTenant access.ID = math.MaxUint64
 
 // Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
 // tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
-// It shares that work by Tenant.
+// Counting reads files, so the leader has a worker for each Tenant. One tenant's quotas then can't hold up all others.
 type Usage struct {
 	ID     uint64       `json:"id,omitzero"` // the index of the entry that set the quota
 	Scope  access.Scope `json:"scope,omitzero"`
@@ -112,7 +112,7 @@ func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u 
 	tenant := f.state.access.ByID(access.ID(b.Tenant))
 	for range n {
 		r := first(records)
-		name := b.Topics[r.Topic()]
+		name := b.Topics[r.Topic()] // until it is stamped, a record has an index in place of the topic ID
 		bytes := message.Stride(len(r))
 		if tenant != nil && tenant.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
 			charge(f.state.usages[access.Scope{Token: tenant.Name}], uint64(bytes))

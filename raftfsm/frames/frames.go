@@ -85,6 +85,7 @@ func NewWriter(w io.Writer) *Writer {
 	return fw
 }
 
+// write writes the buffer, and leaves room in it for the header of the next frame.
 func (w *Writer) write() {
 	if w.err == nil {
 		_, w.err = w.w.Write(w.buf)

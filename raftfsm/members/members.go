@@ -3,6 +3,18 @@
 //
 // The list says what operators want. Package membership/voters changes Raft's configuration until it matches
 // the list.
+//
+// The problem: Raft knows a node only by its ID, and relies on it to remember its votes and entries. A node with a new
+// disk, or with an old copy of its disk, has the same ID but has forgotten them.
+//
+// The rule: an ID belongs to one data directory (Incarnation), and to the copy of it that registered the latest start
+// (Run). Another directory gets the ID only if it is empty, and the member was removed first.
+//
+// For example, n1 has registered run 5, and its disk is copied. n1 restarts, and registers run 8 after 5. The copy
+// knows only run 5, so it is refused.
+//
+// The initial members, which have bootstrapped the cluster, begin in Raft's configuration without a record. They get
+// one with their first Join. If a Remove or a SetVoter comes earlier, it creates a record whose directory is unknown.
 package members
 
 import (
@@ -132,9 +144,10 @@ type Change struct {
 	// Run is the random ID that the node picked at its latest start. The field After holds the ID that the node registered
 	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that
 	// run must equal Run or After. Otherwise the Join is refused.
+	// So only one of two copies can follow a run, and a repeated Join does no harm.
 	Run   Run `json:"run,omitzero"`
 	After Run `json:"after,omitzero"`
-	// Voter is for Join and SetVoter.
+	// Voter is for SetVoter, and for the Join of a new member. A member that joins again keeps its role.
 	Voter bool `json:"voter,omitzero"`
 	// HasData is only set for Join. It is true if the data directory already holds data of the cluster.
 	HasData bool `json:"has_data,omitzero"`
@@ -196,18 +209,28 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //
 // A node with an empty directory can't use a member's ID. The node may be a member that has lost its disk, including
 // the record of its votes. If it were let in, it could vote twice in one term.
+//
+// A removed ID can return only with an empty directory. The record names at most the last directory, so one with data
+// may be from any removed node that had this ID.
+//
+// Without a record, join trusts the leader, which also sees Raft's configuration (Voters.Join). If an empty node has
+// the ID of an initial member, the leader removes that member first. It refuses a node with data that isn't in the
+// configuration, so a removed node stays out even after its record was forgotten.
 func (m Member) join(known bool, c Change) (Member, error) {
 	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: c.Voter}
+	sameDirectory := m.Incarnation == c.Incarnation
+	outdatedCopy := m.Run != 0 && m.Run != c.Run && m.Run != c.After
+
 	switch {
 	case !known:
 		return fresh, nil
-	case m.Removed && (c.HasData || c.Incarnation == m.Incarnation):
+	case m.Removed && (c.HasData || sameDirectory):
 		return m, fmt.Errorf("%w: %s", ErrRemoved, m.ID)
 	case m.Removed:
 		return fresh, nil
-	case m.Incarnation == c.Incarnation && m.Run != 0 && m.Run != c.Run && m.Run != c.After:
+	case sameDirectory && outdatedCopy:
 		return m, fmt.Errorf("%w: %s", ErrOtherRun, m.ID)
-	case m.Incarnation == c.Incarnation:
+	case sameDirectory:
 		m.Run = c.Run
 		return m, nil
 	case m.Incarnation == 0 && c.HasData:
@@ -264,6 +287,9 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 			steps = append(steps, Change{Op: Remove, ID: other})
 		}
 	}
+
+	// The Join checks the directory, but accepts any copy of it: it follows the registered run, and clears it. It doesn't
+	// change the role of a member, so a non-voter also needs the SetVoter.
 	survivor, _ := l.Find(id)
 	steps = append(steps, Change{
 		Op: Join, ID: id, Incarnation: directory, After: survivor.Run, Voter: true, HasData: true,

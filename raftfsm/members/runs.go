@@ -48,6 +48,8 @@ func (d Directory) Register(index uint64) Directory {
 // directory, such as a copy of d. Superseded ignores m unless m is newer than d's last registration, because an older
 // record comes from a lagging node. m is the node's record in the member list, and m.Changed is its Raft index.
 func (d Directory) Superseded(m Member) bool {
-	return m.Changed > d.Registered && m.Run != 0 && !m.Removed &&
-		(m.Incarnation != d.Incarnation || !slices.Contains(d.Runs, m.Run))
+	newerRecord := m.Changed > d.Registered
+	showsStart := m.Run != 0 && !m.Removed
+	startedHere := m.Incarnation == d.Incarnation && slices.Contains(d.Runs, m.Run)
+	return newerRecord && showsStart && !startedHere
 }
