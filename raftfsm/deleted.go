@@ -39,7 +39,9 @@ func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 	if id, ok := names.Lookup(name); ok && seq >= names.First(id) { // the message's topic still has its ID
 		return seq < points.Deletions().Of(id)
 	}
-	return seq >= points.Of(name) // the topic was forgotten, and not because it expired
+
+	// The topic was forgotten. Expiry sets no trim point if it only drops whole files, so Oldest counts too.
+	return seq >= max(points.Of(name), f.Oldest())
 }
 
 // deletedSince reports whether a deletion after seq matches a topic of a batch. If the batch has no messages, any

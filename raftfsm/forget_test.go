@@ -216,3 +216,27 @@ func TestRecreatedTopic(t *testing.T) {
 		t.Errorf("after a restart, the topic exists since seq %d, want 2: %v", f.fsm.ExistsSince("a"), err)
 	}
 }
+
+// TestExpiredIsNotSurelyDeleted expires whole files, which sets no trim point. If such a message counted as deleted,
+// a group could drop its outputs because of another topic's tombstone, and report no gap.
+func TestExpiredIsNotSurelyDeleted(t *testing.T) {
+	f := newFixture(t, 1) // each message gets its own file
+	for _, name := range []string{"expired", "deleted", "kept"} {
+		f.publishNames(1, name)
+		f.build()
+	}
+	f.must(Encode(SetRetention{Retention: Retention{Age: 10}}))
+	f.must(Encode(Expire{Uptime: 20, Oldest: 2}))
+	f.must(Encode(Delete{Filter: "deleted", AsOf: 3}))
+	f.must(Encode(Forget{Topics: []uint32{0, 1}}))
+	if point := f.fsm.TrimPoints().Of("expired"); point != 0 {
+		t.Fatalf("the trim point is %d, want none", point)
+	}
+
+	if f.fsm.SurelyDeleted("expired", 1) {
+		t.Error("the expired message counts as surely deleted")
+	}
+	if !f.fsm.SurelyDeleted("deleted", 2) {
+		t.Error("the deleted message doesn't count as surely deleted")
+	}
+}
