@@ -22,7 +22,7 @@ class Handler:
 
     def __post_init__(self) -> None:
         if not callable(self.function):
-            raise InvalidError(f"the handler is a {type(self.function).__name__}: pass a function")
+            raise InvalidError(f"the handler has type {type(self.function).__name__}: pass a function")
         size = self.max_batch
         if size is not None and not (isinstance(size, int) and size >= 1):
             raise InvalidError("max_batch must be at least 1")

@@ -410,7 +410,7 @@ def check_filters(filters: tuple[str, ...]) -> None:
 def escape(name: str) -> str:
     """Return a name as one element of a path. The node refuses it if it isn't Unicode."""
     if not isinstance(name, str):
-        raise errors.InvalidError(f"a name is a {type(name).__name__}: pass a str")
+        raise errors.InvalidError(f"a name has type {type(name).__name__}: pass a str")
     return quote(name, safe="", errors="surrogatepass")
 
 

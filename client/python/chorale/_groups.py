@@ -174,7 +174,7 @@ def config(filters: tuple[str, ...], start: Start | None, slots: int | None, key
         return query
     if not isinstance(start, Start):
         raise errors.InvalidError(
-            f"the start is a {type(start).__name__}: pass chorale.first(), chorale.tip() or " "another Start"
+            f"the start has type {type(start).__name__}: pass chorale.first(), chorale.tip() or another Start"
         )
     return query | dict([start._parameter])
 

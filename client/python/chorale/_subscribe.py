@@ -529,13 +529,14 @@ def diff(cluster: Cluster, filters: tuple[str, ...], since: Moment, options: Dif
 def _check(filters: tuple[str, ...], start: Start, options: Mapping[str, Any], declared: type) -> None:
     for key, value in options.items():
         if key not in declared.__annotations__:
-            raise TypeError(f"unexpected keyword argument {key!r}: use {', '.join(declared.__annotations__)}")
+            known = ["since" if declared is DiffOptions else "start", *declared.__annotations__]
+            raise TypeError(f"unexpected keyword argument {key!r}: use {', '.join(known)}")
         if inspect.iscoroutinefunction(value):
             raise errors.InvalidError(f"{key} is an async function: pass a plain function")
 
     if not isinstance(start, Start):
         raise errors.InvalidError(
-            f"start is a {type(start).__name__}: pass chorale.resume(position), "
+            f"start has type {type(start).__name__}: pass chorale.resume(position), "
             "chorale.after_seq(seq) or another Start"
         )
 

@@ -176,6 +176,9 @@ class Client:
     def subscribe(self, *filters: str, start: Start = first(), **options: Unpack[SubscribeOptions]) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
 
+        `start` says where to begin, by default at `chorale.first()`. To continue an earlier
+        subscription, pass `start=chorale.resume(subscription.position)`.
+
         `chorale.SubscribeOptions` describes the options. `where` is experimental. `on_warning` is experimental.
         """
         steps = _subscribe.subscribe(self._cluster, filters, start, options)

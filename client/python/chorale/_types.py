@@ -272,7 +272,7 @@ def resume(position: Position | str) -> Start:
     if isinstance(position, str):
         position = Position.parse(position)
     if not isinstance(position, Position):
-        raise InvalidError(f"the position is a {type(position).__name__}: pass a Position or a str")
+        raise InvalidError(f"the position has type {type(position).__name__}: pass a Position or a str")
     has_filters = "filter" in _fields(position._text)  # sending them again would double the URL
     return Start(("position", position._text), () if has_filters else position.filters)
 
@@ -307,7 +307,7 @@ def encode_messages(messages: Iterable[Message]) -> list[bytes]:
     lines: list[bytes] = []
     for m in messages:
         if not isinstance(m, Message):
-            raise InvalidError(f"got a {type(m).__name__}: pass chorale.Message(topic, payload)")
+            raise InvalidError(f"a message has type {type(m).__name__}: pass chorale.Message(topic, payload)")
         try:
             lines.append(json.dumps(_encode(m), ensure_ascii=False).encode())
         except UnicodeEncodeError as e:
@@ -317,7 +317,7 @@ def encode_messages(messages: Iterable[Message]) -> list[bytes]:
 
 def _encode(m: Message) -> dict[str, Any]:
     if not isinstance(m.topic, str):
-        raise InvalidError(f"a topic is a {type(m.topic).__name__}: pass a str")
+        raise InvalidError(f"a topic has type {type(m.topic).__name__}: pass a str")
     pairs = list(m.headers.items() if isinstance(m.headers, Mapping) else m.headers)
     if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):
         raise InvalidError('a header isn\'t a pair: pass headers={"key": "value"}')
@@ -362,7 +362,7 @@ def _base64(data: bytes | str) -> str:
     if isinstance(data, str):
         data = data.encode(errors="surrogateescape")
     elif not isinstance(data, bytes | bytearray | memoryview):
-        raise InvalidError(f"a payload or header is a {type(data).__name__}: pass bytes or a str")
+        raise InvalidError(f"a payload or header has type {type(data).__name__}: pass bytes or a str")
     return b64encode(data).decode()
 
 

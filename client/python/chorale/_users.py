@@ -26,7 +26,7 @@ def issue(cluster: Cluster, user: str, subscribe: Filters, ttl: float) -> Steps[
     if not all(isinstance(value, str) for _, value in query):  # None must not become the user "None"
         raise InvalidError("the user and each filter must be a str")
     if not isinstance(ttl, int | float):
-        raise InvalidError(f"ttl is a {type(ttl).__name__}: pass a number of seconds")
+        raise InvalidError(f"ttl has type {type(ttl).__name__}: pass a number of seconds")
     query.append(("ttl", f"{ttl:.3f}s"))
 
     issued = yield from cluster.ask("user-tokens?" + urlencode(query, errors="surrogatepass"), b"")

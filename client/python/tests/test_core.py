@@ -173,7 +173,12 @@ class SubscriptionTest(unittest.TestCase):
         client = Script(self, []).client
         self.assertRaisesRegex(TypeError, "backward", client.subscribe, "a", backward=True)
         self.assertRaisesRegex(TypeError, "on_live", client.backward, "a", on_live=print)
-        self.assertRaisesRegex(TypeError, "compress", client.diff, "a", since=1, compress=True)
+        self.assertRaisesRegex(TypeError, "'compress': use since, ", client.diff, "a", since=1, compress=True)
+        self.assertRaisesRegex(TypeError, "'resume': use start, ", client.subscribe, "a", resume="")
+
+    def test_start_of_wrong_type(self):
+        client = Script(self, []).client
+        self.assertRaisesRegex(chorale.InvalidError, "start has type int: ", client.subscribe, "a", start=1)
 
     def read(self, *responses, **options):
         self.script = Script(self, responses)
