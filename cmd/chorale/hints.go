@@ -38,6 +38,8 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 		hint := ""
 		if m := meant(f); m != "" {
 			hint = fmt.Sprintf("; did you mean '%s'? Levels are separated by /, * is any one level, ** everything below", m)
+		} else if !strings.HasSuffix(f, "**") && surelyExists(ctx, c, f+"/**") {
+			hint = fmt.Sprintf("; to include the topics below it, write '%s/**'", f)
 		}
 		fmt.Fprintf(w, "chorale: no topic matches '%s' yet%s\n", f, hint)
 	}

@@ -300,6 +300,6 @@ func printDev(out io.Writer, list []node.Addresses) {
 	if apis[0] != cli.DefaultAddr || hasContext {
 		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
 	}
-	fmt.Fprintf(out, "  chorale publish app/hello 'first message'\n"+
+	fmt.Fprintf(out, "  chorale publish app/orders/created 'order 1'\n"+
 		"  chorale subscribe 'app/**' --until-tip\n  chorale status\n\nPress Ctrl-C to stop it.\n")
 }
