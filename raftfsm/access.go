@@ -91,6 +91,7 @@ func (f *FSM) countAllTopics() {
 }
 
 // countTopic updates f.counted when a topic is created (1) or forgotten (-1).
+// SubtreeLimits counts _retained/a/b toward the subtrees of a/b, so the result agrees with topicsIn.
 func (f *FSM) countTopic(name string, change int64) {
 	if len(f.counted) == 0 {
 		return

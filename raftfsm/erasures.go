@@ -15,6 +15,13 @@ import (
 //
 // Erasures are numbered from 1. Each waits in a queue until a batch begins. The leader then has the files rewritten.
 // After that, the state forgets the filters, and each node purges what it still has of the old files and the old log.
+//
+// Rewriting is expensive, so a regular batch begins only once per erase interval. It permits all erasures so far, and
+// restarts the interval. An operator can do that early, and so does a queue that is half full; see erase.go.
+//
+// The files don't wait for consumer groups, but a tombstone keeps its filter until they have handled the deletion. If
+// that outlasts the rewrite, new snapshots still have the name. So the erasure returns to the queue, and the nodes
+// purge again. It keeps its number, and is therefore still permitted.
 type Erasures struct {
 	Count uint64 `json:"count,omitzero"` // the number of the newest erasure
 
@@ -33,7 +40,7 @@ type Erasures struct {
 // Erasure asks to remove the bytes of the deleted messages up to Seq whose topics match a filter.
 type Erasure struct {
 	Number  uint64    `json:"number,omitzero"`
-	Filters []string  `json:"filters,omitempty"` // the first is that of the Delete; the others match copies
+	Filters []string  `json:"filters,omitempty"` // Delete.Filter, then those for copies and retained messages
 	Seq     uint64    `json:"seq,omitzero"`
 	Tenant  access.ID `json:"tenant,omitzero"` // 0 for an operator
 	Time    int64     `json:"time,omitzero"`   // in ns since 1970 UTC
@@ -41,8 +48,8 @@ type Erasure struct {
 
 // ErasureBatch is a series of erasures that are worked off together. Its times are in ns since 1970 UTC.
 type ErasureBatch struct {
-	Number   uint64  `json:"number,omitzero"` // batches are numbered from 1
-	Erasures Numbers `json:"erasures,omitempty"`
+	Number   uint64  `json:"number,omitzero"`    // batches are numbered from 1
+	Erasures Numbers `json:"erasures,omitempty"` // the set of their numbers
 
 	// These fields describe the oldest and the newest of the erasures.
 	FirstSeq uint64 `json:"first_seq,omitzero"`
@@ -61,7 +68,7 @@ type ErasureBatch struct {
 	Done int64 `json:"done,omitzero"`
 }
 
-// Backup is the newest backup at one place.
+// Backup is the newest backup at one place, such as a directory. An erasure can't change it, and only reports it.
 type Backup struct {
 	Place string `json:"place,omitzero"`
 	Index uint64 `json:"index,omitzero"` // View.Index of its state
@@ -138,8 +145,8 @@ func (e Erasures) Unpurged(about Numbers) bool {
 //
 // An erasure normally waits for the erase interval. One that is already permitted gets an extra batch, for example if
 // it has returned to the queue after a consumer group handled its deletion. The pauses between extra batches double, so
-// that a group can't keep the disks busy. For example, after a regular batch at 12:00 and an extra one at 12:10, the
-// next ones are due at 12:20 and 12:40.
+// that a group can't keep the disks busy. For example, a regular batch begins at 12:00. An erasure that returns at
+// 12:10 gets an extra one at once. The next ones are due at 12:20 and 12:40.
 func (e Erasures) Due(x Erasure, s Settings) int64 {
 	begun := e.Begun().Begun
 	permitted := x.Number <= e.Permitted

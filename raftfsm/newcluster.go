@@ -57,6 +57,8 @@ func (v View) Successor(now time.Time, firstSeq uint64) (c NewCluster, err error
 func (v View) firstSeqAt(now time.Time) (uint64, error) {
 	seq := uint64(max(now.Sub(time.Date(firstYear, 1, 1, 0, 0, 0, 0, time.UTC))/seqEvery, 0))
 
+	// SureTime is the newest time that a majority of the old voters has confirmed. A clock that is behind it could choose
+	// seqs that were in use. maxLag allows for the usual differences between clocks.
 	var why string
 	switch known := time.Unix(0, v.SureTime); {
 	case known.Sub(now) > time.Duration(maxLag):
@@ -74,8 +76,11 @@ func (v View) firstSeqAt(now time.Time) (uint64, error) {
 }
 
 // ForNewCluster returns the first snapshot of a new cluster with the same data, which has no members yet. The directory
-// has the data files, and gets a few more. Call ForNewCluster only once.
+// has the data files, and gets a few more. It is for a restore, in which s is the decoded snapshot of the backup.
+//
+// Call it only once, because it hands the state of s to a temporary state machine, without a copy.
 func (s *Saved) ForNewCluster(c NewCluster, files disk.FS, dir string) (raft.FSMSnapshot, error) {
+	// Without a limit on sealed memtables, install builds no segments. That is left to become.
 	history, err := segments.Open(segments.Options{FS: files, Dir: dir, Topics: s.names, MaxSealed: math.MaxInt})
 	if err != nil {
 		return nil, err
@@ -91,7 +96,7 @@ func (s *Saved) ForNewCluster(c NewCluster, files disk.FS, dir string) (raft.FSM
 
 // ForNewCluster returns the first snapshot of a new cluster with the same data, whose only member is this node. The
 // argument "configured" lists the IDs of the nodes in Raft's configuration. Don't apply entries afterwards. If the node
-// can't be a member, ForNewCluster returns an error and changes nothing.
+// can't be a member, ForNewCluster returns an error and changes nothing. It is for a quorum recovery.
 func (f *FSM) ForNewCluster(
 	c NewCluster, id string, directory members.Incarnation, configured []string,
 ) (raft.FSMSnapshot, error) {
@@ -112,19 +117,23 @@ func (f *FSM) ForNewCluster(
 // become changes the state to that of a new cluster, and returns its snapshot.
 func (f *FSM) become(c NewCluster, list members.List) (raft.FSMSnapshot, error) {
 	s := &f.state
+
+	// JumpTo writes the memtables to files, and adds a placeholder file for the skipped seqs.
 	if err := f.history.JumpTo(c.FirstSeq-1, s.clock.time); err != nil {
 		return nil, fmt.Errorf("write the data files: %w", err)
 	}
 	s.seq = f.history.End()
-	s.ages.Add(s.seq, s.clock.uptime)
+	s.ages.Add(s.seq, s.clock.uptime) // so that a limit on age can expire the placeholder too
 
 	// The versions of registers jump too. A version below the floor shows that a register is from the old cluster.
+	// Leases and instances follow: a new lease is the next version, and a client chooses its instance above the floor.
 	s.registers.floor = max(s.seq, s.registers.version+1)
 	s.registers.version = s.registers.floor
 
 	s.genesis.Cluster = c.ID
 	s.members = list
-	s.epochs = nil
+	s.epochs = nil // they have the old cluster's terms, and the cluster's ID now tells old positions from new ones
+
 	s.erasures.Backups = slices.Clone(s.erasures.Backups)
 	for i := range s.erasures.Backups {
 		s.erasures.Backups[i].Pin = "" // it protects the old cluster's objects, which the new one never deletes

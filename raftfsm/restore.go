@@ -38,7 +38,7 @@ type restored struct {
 // version can't decode, stops the state machine.
 //
 // A restore can't undo changes to the topic table. So if this node has created or forgotten a topic,
-// the snapshot must include that change.
+// the snapshot must include that change. Otherwise readTopics refuses it, like a damaged one.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
 		return f.halted
@@ -203,11 +203,11 @@ func (s *restored) readSpan(r *frames.Reader, seen int64) span {
 		kind:          OutcomeKind(r.UpTo(uint64(TooOld))),
 		atomicBatches: uint32(r.UpTo(maxSpanLength)),
 		seq:           r.UpTo(s.state.seq),
-		detail:        uint32(r.UpTo(message.MaxBatchMessages)),
+		detail:        uint32(r.UpTo(message.MaxBatchMessages)), // messages per atomic batch, or which one has failed
 		at:            seen - int64(r.UpTo(uint64(seen))),
 	}
 
-	// Only these outcomes use up a number, so no others are recorded.
+	// Only these outcomes use up one of the producer's numbers, so no others are recorded.
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
 	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld}
 	refused := slices.Contains(refusals, v.kind)

@@ -118,9 +118,9 @@ func (f *FSM) expire(index uint64, x Expire) error {
 
 	r := f.state.retention
 	m := f.history.Manifest()
-	lastTooOld := f.Before(f.state.clock.uptime - r.Age)
+	lastTooOld := f.Before(f.state.clock.uptime - r.Age) // the last seq that was stored before that uptime
 	if keep := max(f.Oldest(), r.Oldest(m, lastTooOld)); x.Oldest > keep {
-		f.refusedPoint(index, retention.WholeStream)
+		f.refusedPoint(index, retention.WholeStream) // only tells the models of tests
 		return fmt.Errorf("%w: only messages before %d can be deleted, not before %d", ErrNotExpired, keep, x.Oldest)
 	}
 	dropped := x.Files(m)
@@ -254,12 +254,13 @@ func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
 
 // edit returns the manifest edit that removes the files, or an error. The manifest doesn't list the topics of a file,
 // so edit can't verify that all messages have expired. It trusts the leader, unless the manifest and the trim points
-// prove the leader wrong. Each range must keep at least one file. The inputs of the active compaction job can't be
-// removed, because that would end the job.
+// prove the leader wrong. Each range must keep at least one file, so that the ranges stay contiguous. The inputs of
+// the active compaction job can't be removed, because that would end the job.
 func (d DropFiles) edit(
 	m segments.Manifest, points *retention.TrimPoints, inputs []segments.Hash,
 ) (segments.Edit, error) {
-	e := segments.Edit{Remove: d.Files, Trims: true}
+	e := segments.Edit{Remove: d.Files, Trims: true} // Trims allows a range to lose messages
+
 	rest := d.Files // those that haven't been found in the manifest yet
 	for _, r := range m.Ranges() {
 		before := len(rest)

@@ -83,7 +83,8 @@ func (f *FSM) notePolicies(index uint64, filters ...string) {
 type ChangeID = message.ProducerID
 
 // once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer
-// change. It remembers the ID as a producer without messages, so the limits and shares of producers apply.
+// change. It remembers the ID as a producer without messages, so the limits of producers bound the memory.
+// Once that producer is forgotten, only the version stops a late attempt.
 func (f *FSM) once(id ChangeID, tenant access.ID, change func() error) error {
 	if _, made := f.state.producers.find(id); made {
 		return nil
