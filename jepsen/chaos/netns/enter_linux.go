@@ -38,12 +38,18 @@ func Enter() (code int, ran bool) {
 			return 0, true
 		case errors.As(err, &exit) && exit.ExitCode() != unable:
 			return max(exit.ExitCode(), 1), true // -1 after a signal
-		case errors.Is(err, syscall.ENOSPC):
-			err = fmt.Errorf("the sysctl limits user.max_user_namespaces or user.max_net_namespaces are reached: %w", err)
 		}
-		missing = errors.Join(missing, fmt.Errorf("create a network namespace: %w", err))
+		missing = fmt.Errorf("create a network namespace: %w", explain(err))
 	}
 	return 0, false
+}
+
+// explain says why the system has refused a namespace, and what to do.
+func explain(err error) error {
+	if errors.Is(err, syscall.ENOSPC) { // its own text suggests a full disk
+		err = errors.New("the sysctl limit user.max_user_namespaces or user.max_net_namespaces is reached")
+	}
+	return fmt.Errorf("%w: run as root, or allow user namespaces", err)
 }
 
 // runChild runs cmd and passes SIGTERM on to it. It doesn't pass on SIGINT, because a terminal sends
