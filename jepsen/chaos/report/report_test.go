@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -84,5 +85,29 @@ func TestMissingEffect(t *testing.T) {
 		if got := (&Run{Events: events}).missingEffect(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
+	}
+}
+
+// TestLateAnswer checks that a paused leader is drawn as silent until it answers.
+func TestLateAnswer(t *testing.T) {
+	e := judge.Evidence{Nodes: []judge.Node{{Name: "n1"}}}
+	for i, state := range []string{"leader", "leader", "", "leader", "follower"} {
+		at := time.Duration(i+1) * time.Second
+		e.Samples = append(e.Samples, judge.Sample{At: at, Node: "n1", State: state, Ready: state != ""})
+	}
+
+	picture := &timeline{length: 5 * time.Second}
+	picture.nodes(e)
+
+	var got []string
+	for _, b := range picture.Boxes {
+		got = append(got, strings.TrimSuffix(b.Title, ", term 0"))
+	}
+	want := []string{
+		"n1 from 1.0 s to 2.0 s: leader", "n1 from 2.0 s to 4.0 s: no answer",
+		"n1 from 4.0 s to 4.0 s: leader", "n1 from 4.0 s to 5.0 s: follower",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -130,6 +130,9 @@ func stateOf(s judge.Sample) string {
 
 // nodes draws a lane for each node. It draws a sample's state for the interval before the sample, not after it. The
 // reason is that a node's silence is recorded only when the request times out.
+//
+// Silence also lasts until the next answer. A paused leader answers a waiting request when it resumes, and must not
+// appear as a leader while it was paused.
 func (t *timeline) nodes(e judge.Evidence) {
 	for _, n := range e.Nodes {
 		t.Texts = append(t.Texts, text{0, t.Height + 13, "name", n.Name})
@@ -139,10 +142,15 @@ func (t *timeline) nodes(e judge.Evidence) {
 			since = cmp.Or(since, s.At)
 			stateEnds := i+1 == len(samples) || stateOf(samples[i+1]) != stateOf(s)
 			if stateEnds {
+				until := s.At
+				if answersAgain := s.State == "" && i+1 < len(samples); answersAgain {
+					until = samples[i+1].At
+				}
+
 				title := fmt.Sprintf("%s from %.1f s to %.1f s: %s, term %d",
-					n.Name, since.Seconds(), s.At.Seconds(), cmp.Or(s.State, "no answer"), s.Term)
-				t.Boxes = append(t.Boxes, t.span(since, s.At, t.Height, laneHeight-4, stateOf(s), title))
-				since = s.At
+					n.Name, since.Seconds(), until.Seconds(), cmp.Or(s.State, "no answer"), s.Term)
+				t.Boxes = append(t.Boxes, t.span(since, until, t.Height, laneHeight-4, stateOf(s), title))
+				since = until
 			}
 		}
 		t.Height += laneHeight
