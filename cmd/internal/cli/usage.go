@@ -84,7 +84,7 @@ func prepare(cmd *cobra.Command) {
 	}
 
 	cmd.Aliases = append(cmd.Aliases, Verbs[cmd.Name()]...)
-	if singular, ok := strings.CutSuffix(cmd.Name(), "s"); ok && cmd.HasSubCommands() {
+	if singular, ok := strings.CutSuffix(cmd.Name(), "s"); ok && cmd.HasParent() && cmd.HasSubCommands() {
 		cmd.Aliases = append(cmd.Aliases, singular)
 	}
 
