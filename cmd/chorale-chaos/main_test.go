@@ -252,3 +252,25 @@ func TestOptionalFaults(t *testing.T) {
 		}
 	}
 }
+
+// TestLeftOutFaults checks that a random plan names the faults that can't run, unless the user has chosen others.
+func TestLeftOutFaults(t *testing.T) {
+	for args, want := range map[string]string{
+		"--nodes 3": "Leaving out upgrade: it needs a second binary",
+		"--nodes 1": "wipe: it needs at least 3 nodes",
+	} {
+		if out, code := plan(strings.Fields(args)...); code != 0 || !strings.Contains(out, want) {
+			t.Errorf("%s: got %v and %q, want %q", args, code, out, want)
+		}
+	}
+
+	if out, code := plan("--faults", "kill"); code != 0 || strings.Contains(out, "Leaving out") {
+		t.Errorf("got %v and %q, want only the plan", code, out)
+	}
+}
+
+func TestProgramHasNoAlias(t *testing.T) {
+	if got := newRootCmd().Aliases; len(got) > 0 {
+		t.Errorf("got the aliases %q", got)
+	}
+}

@@ -141,6 +141,10 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
+	for _, line := range chaos.LeftOut(s, c.Config) {
+		fmt.Fprintln(cmd.ErrOrStderr(), "Leaving out", line)
+	}
+
 	worst := judge.Passed
 	for i := 0; i < c.count; i, s.Seed = i+1, s.Seed+1 {
 		if cmd.Context().Err() != nil {

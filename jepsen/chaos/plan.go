@@ -46,7 +46,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		if name == "all" {
 			random = append(random, slices.DeleteFunc(faults.All(), func(f *faults.Fault) bool {
 				// A fatal fault destroys all copies of some messages, so no cluster could pass.
-				return f.Fatal || s.Nodes < f.MinNodes || c.Lacks(f.Needs) != nil
+				return f.Fatal || obstacle(f, s.Nodes, c) != nil
 			})...)
 			continue
 		}
@@ -77,6 +77,33 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		}
 	}
 	return s, nil
+}
+
+// LeftOut says which faults "random all" leaves out because they can't run here. It returns one line per reason.
+func LeftOut(s scenario.Scenario, c testbed.Config) (lines []string) {
+	if !slices.Contains(s.Random, "all") {
+		return nil
+	}
+
+	names := map[string][]string{} // by reason
+	for _, f := range faults.All() {
+		if err := obstacle(f, s.Nodes, c); err != nil && !f.Fatal {
+			names[err.Error()] = append(names[err.Error()], f.Name)
+		}
+	}
+
+	for _, reason := range slices.Sorted(maps.Keys(names)) {
+		lines = append(lines, strings.Join(names[reason], ", ")+": "+reason)
+	}
+	return lines
+}
+
+// obstacle returns why a fault can't run on this machine or cluster, or nil if it can.
+func obstacle(f *faults.Fault, nodes int, c testbed.Config) error {
+	if nodes < f.MinNodes {
+		return fmt.Errorf("it needs at least %d nodes", f.MinNodes)
+	}
+	return c.Lacks(f.Needs)
 }
 
 // optional returns s.Optional, and the faults that only "random all" has drawn. The user hasn't asked for those by
