@@ -218,7 +218,8 @@ func (s *setup) link(dir string) {
 
 // command returns the command that runs a scenario file in the same way.
 func (s *setup) command(cmd *cobra.Command, file string) string {
-	words := []string{"chorale-chaos run", quote(file)}
+	// Name the program as the user did, because it may not be in PATH.
+	words := []string{quote(os.Args[0]), "run", quote(file)}
 	for _, line := range s.app.Exec {
 		words = append(words, "--exec", quote(line))
 	}
