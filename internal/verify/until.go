@@ -36,12 +36,12 @@ func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
 	return nil
 }
 
-// reportOpenSpans records a gap for each span after the given seq that won't close before an exact end. Only later
-// messages could show which topics have lost something there, so the gap names a filter. The records are those of the
-// frame that began after that seq.
+// reportOpenSpans records a gap for each span after the given seq whose gaps may show only after an exact end. Only
+// later messages could show which topics have lost something there, so the gap names a filter. The records are those
+// of the frame that began after that seq.
 func (v *Verifier) reportOpenSpans(after uint64, records []byte) {
 	for _, s := range v.gaps.spans {
-		if s.Until <= v.until || s.Last <= after || v.hasEverySeq(records, max(s.After, after), s.Last) {
+		if v.showsAllGaps(s) || s.Last <= after || v.hasEverySeq(records, max(s.After, after), s.Last) {
 			continue
 		}
 
@@ -61,6 +61,15 @@ func (v *Verifier) reportOpenSpans(after uint64, records []byte) {
 		gap := Expired{Topic: filter, After: s.From, Last: last, Forgotten: true, Cause: retentionCause(s.Version > 0)}
 		v.gaps.found = append(v.gaps.found, Gap{max(s.After, after), gap})
 	}
+}
+
+// showsAllGaps reports whether all gaps of a span show before an exact end. A gap of replaced messages shows at the
+// last of them, which is before the bound of its policy.
+func (v *Verifier) showsAllGaps(s Span) bool {
+	if s.Version > 0 {
+		return max(v.bounds.Of(s.Filter), 1)-1 <= v.until
+	}
+	return s.Until <= v.until
 }
 
 // hasEverySeq reports whether there is a record for each seq in (after, last]. If so, none of them has expired.

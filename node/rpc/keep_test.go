@@ -78,3 +78,41 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 		t.Errorf("a node that is behind: got %v", err)
 	}
 }
+
+// TestRangeUnderTwoPolicies reads ranges of a stream in which one subtree has expired, and another keeps only its last
+// messages. A policy must not cause a gap in the subtree of the other.
+func TestRangeUnderTwoPolicies(t *testing.T) {
+	t.Parallel()
+	p := newPast(t, 0, nil)
+	p.Publish("x", "logs/a", "prices/a", "prices/b")
+	p.expireAll("logs/**")
+	p.Publish("x", "logs/a", "prices/a", "c", "prices/a")
+	must.Get(p.access.SetRetention(t.Context(),
+		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "prices/**", KeepLast: 1}}))
+	p.Until("seqs 2 and 5 are replaced", func() bool { return must.Get(p.Catalog().Topics("prices/a"))[0].TrimPoint == 6 })
+
+	for _, c := range []struct {
+		name, filter string
+		until        uint64
+		want         []uint64
+		wantReplaced []string
+	}{
+		{"the last replaced message is in the range", "**", 6, []uint64{3, 4, 6}, []string{"prices/a"}},
+		{"it is at the end", "**", 5, []uint64{3, 4}, []string{"prices/a"}},
+		{"it is after the end", "**", 4, []uint64{3, 4}, []string{"prices/**"}},
+		{"it is in another topic", "prices/b", 4, []uint64{3}, nil},
+	} {
+		var replaced []string
+		s := must.Get(p.c.Subscribe(t.Context(), client.SubscribeOptions{
+			Filters: []string{c.filter}, From: client.AfterSeq(1), Until: client.AtSeq(c.until),
+			OnReplaced: func(g client.Gap) { replaced = append(replaced, g.Filter) },
+		}))
+		var r result
+		r.collect(s.Messages(t.Context()))
+
+		if r.err != nil || !slices.Equal(r.seqs, c.want) || !slices.Equal(replaced, c.wantReplaced) {
+			t.Errorf("%s: got %v, replaced %q and the error %v, want %v and replaced %q",
+				c.name, r.seqs, replaced, r.err, c.want, c.wantReplaced)
+		}
+	}
+}

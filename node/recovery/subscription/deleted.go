@@ -173,7 +173,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 	if !p.DeletesAfter(after, s.Filters) {
 		return
 	}
-	s.noteBounds(p.PerTopic(), after)
+	s.noteBounds(p, after)
 
 	behind := after < s.Live
 	if after < s.Latest {
@@ -254,8 +254,11 @@ type straddling struct {
 	below    uint64 // the highest trim point of the topics that straddle the end
 }
 
-// straddlesEnd reports whether a matching topic may have lost a message between a seq and the subscription's exact end,
-// and continues after that end. Only then can a gap remain that the subscription doesn't reveal.
+// straddlesEnd reports whether a matching topic may have an expired message between a seq and the subscription's exact
+// end, and continues after that end. Only then can a gap remain that the subscription doesn't reveal.
+//
+// Replaced messages don't count; see noteBounds. Otherwise, one busy topic that keeps only its last messages would put
+// every expired subtree in doubt.
 func (s *Subscription) straddlesEnd(t *topicSnapshot, p *retention.TrimPoints, after uint64) bool {
 	if s.straddling.snapshot != t {
 		s.straddling = straddling{snapshot: t}
@@ -265,7 +268,7 @@ func (s *Subscription) straddlesEnd(t *topicSnapshot, p *retention.TrimPoints, a
 				break
 			}
 			first := max(names.First(id), p.Deletions().Of(id))
-			point := p.OfID(names, id)
+			point := p.Of(names.Name(id))
 			if first < point && first <= s.Until && s.Until < t.stats.At(id).LastSeq {
 				s.straddling.below = max(s.straddling.below, point)
 			}
@@ -286,15 +289,37 @@ func (s *Subscription) Forgotten() []Forgotten {
 // than last time, an ID may now belong to a different topic.
 func (s *Subscription) Topics() *topic.View { return s.cursor.Selection().View() }
 
-// noteBounds saves p.Bounds() for the next call of s.Bounds. It does so only if p is a new version that may have
-// deleted a matching message after the given seq.
-func (s *Subscription) noteBounds(p *retention.TopicPoints, after uint64) {
-	if p.Version() > s.boundsVersion && p.Bounds().DeletesAfter(after, s.Filters) {
-		s.bounds = slices.DeleteFunc(slices.Clone(p.Bounds().List()), func(b retention.TrimPoint) bool {
-			return b.Seq <= after+1
-		})
-		s.boundsVersion = p.Version()
+// noteBounds saves the bounds of the KeepLast rules for the next call of s.Bounds. It does so only if they have a new
+// version that may have deleted a matching message after the given seq.
+//
+// A topic's gap is reported at its last replaced message. If that is beyond an exact end, the report never comes, so
+// the client takes a bound beyond the end for a possible gap. If no report is missing, the bounds stop at the end.
+func (s *Subscription) noteBounds(p *retention.TrimPoints, after uint64) {
+	bounds, version := p.PerTopic().Bounds(), p.PerTopic().Version()
+	if version <= s.boundsVersion || !bounds.DeletesAfter(after, s.Filters) {
+		return
 	}
+
+	s.bounds = slices.DeleteFunc(slices.Clone(bounds.List()), func(b retention.TrimPoint) bool { return b.Seq <= after+1 })
+	s.boundsVersion = version
+
+	if s.exact && bounds.Highest()-1 > s.Until && !s.replacedBeyondEnd(p) {
+		for i, b := range s.bounds {
+			s.bounds[i].Seq = min(b.Seq, s.Until+1)
+		}
+	}
+}
+
+// replacedBeyondEnd reports whether a matching topic has replaced messages on both sides of the subscription's end.
+func (s *Subscription) replacedBeyondEnd(p *retention.TrimPoints) bool {
+	names := s.source.Topics.View()
+	for id := range names.Matching(s.filters) {
+		first := max(names.First(id), p.Deletions().Of(id))
+		if first <= s.Until && p.PerTopic().Of(id) > s.Until+1 {
+			return true
+		}
+	}
+	return false
 }
 
 // Bounds is like TrimPoints, but for KeepLast rules. It returns one upper bound per rule, and only some of the messages
