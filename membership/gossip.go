@@ -68,6 +68,7 @@ const (
 	leaveWait   = 500 * time.Millisecond // for the other nodes to hear that this one leaves
 	answerWait  = 2 * time.Second        // for a node to answer
 	lookupWait  = 10 * time.Second       // for DNS
+	silentWait  = 5 * time.Second        // before a warning about a seed, which may be starting, too
 )
 
 // Gossip exchanges metadata with the other nodes. It is safe for concurrent use.
@@ -76,8 +77,10 @@ type Gossip struct {
 	list    *memberlist.Memberlist
 	keyring *memberlist.Keyring // nil without encryption
 	address string
+	started time.Time
 
 	unresolved sync.Map // the keys are the addresses that Run has warned about
+	silent     sync.Map // the same, for seeds that don't answer
 
 	// updating is held while changed metadata is being sent, so a concurrent Update waits for the send, too. Otherwise
 	// the caller could shut the node down, and memberlist would drop the unsent update.
@@ -99,6 +102,7 @@ type Gossip struct {
 func Start(c Config) (*Gossip, error) {
 	g := &Gossip{
 		config:  c,
+		started: time.Now(),
 		meta:    c.Meta,
 		refused: map[string]Member{},
 		members: map[string]Member{},
@@ -285,6 +289,21 @@ func (g *Gossip) exchange(address string, alone bool) {
 	}
 	if err != nil {
 		g.config.Log.Debug("a seed didn't answer", "address", address, "error", err)
+		g.warnSilent(address, err)
+	}
+}
+
+// warnSilent warns once per address if an empty node finds no other node. Often, --join has the port of the API.
+func (g *Gossip) warnSilent(address string, err error) {
+	searching := !g.config.Meta.HasData && len(g.known()) == 0
+	if !searching || time.Since(g.started) < silentWait {
+		return
+	}
+
+	if _, warned := g.silent.LoadOrStore(address, nil); !warned {
+		err = cmp.Or(errors.Unwrap(err), err) // memberlist wraps it in a list of several lines
+		g.config.Log.Warn("an address in --join doesn't answer gossip: check that the node runs, "+
+			"and that this is its gossip port (7073 by default)", "address", address, "error", err)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -52,6 +53,33 @@ func TestSilentSeeds(t *testing.T) {
 		c.SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 		if _, err := io.ReadAll(c); err == nil {
 			t.Errorf("the node gave up seed %d before it had contacted all others", i)
+		}
+	}
+}
+
+// TestWrongSeed checks that a node warns once about a seed, unless it has just started or has found another node.
+func TestWrongSeed(t *testing.T) {
+	for name, c := range map[string]struct {
+		age   time.Duration
+		found bool
+		want  int
+	}{
+		"starting":  {-time.Hour, false, 0},
+		"alone":     {silentWait, false, 1},
+		"not alone": {silentWait, true, 0},
+	} {
+		var log strings.Builder
+		g := start(t, "n1", 1, "127.0.0.1:1")
+		g.config.Log = hclog.New(&hclog.LoggerOptions{Output: &log})
+		g.started = g.started.Add(-c.age)
+		if c.found {
+			g.members["n2"] = Member{ID: "n2"}
+		}
+
+		g.contact(t.Context())
+		g.contact(t.Context())
+		if got := log.String(); strings.Count(got, "7073 by default") != c.want || strings.Count(got, "\n") != c.want {
+			t.Errorf("%s: got %q, want %d lines", name, got, c.want)
 		}
 	}
 }
