@@ -98,7 +98,8 @@ func (p *process) refuse(r *datadir.Refusal) error {
 	return g.Run()
 }
 
-const refusesToRun = "this node refuses to run"
+const refusesToRun = "this node refuses to run; its process stays up only to report why, " +
+	"because a supervisor would restart it in a loop"
 
 // openRefused opens the ports of the API, HTTP and gossip. It uses those files of the directory that it can read.
 func (p *process) openRefused(r *datadir.Refusal) error {

@@ -274,6 +274,11 @@ func (vs *Voters) commit(ctx context.Context, c members.Change) error {
 		vs.unsettled = true
 		return err
 	}
+
+	// The advice of explain is for the removed node, not for an operator who repeats a command.
+	if c.Op != members.Join && errors.Is(result.Err, members.ErrRemoved) {
+		return &Refusal{ReasonRemoved, fmt.Sprintf("node %s was already removed from the cluster", c.ID)}
+	}
 	return vs.explain(result.Err, raft.ServerID(c.ID))
 }
 
