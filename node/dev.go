@@ -88,8 +88,11 @@ func RunDev(ctx context.Context, d Dev) error {
 		c.Ready = func(a Addresses) { change(func() { serving[a.ID] = a }) }
 		nodes.Go(func() error {
 			err := Run(ctx, c)
-			if ctx.Err() != nil || (err != nil && !NotMember(err)) {
+			if err != nil && !NotMember(err) {
 				return err
+			}
+			if ctx.Err() != nil { // a removal just before the end is no failure, and the next start reports it
+				return nil
 			}
 
 			// This node was drained, removed or not admitted. The others keep running.

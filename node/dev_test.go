@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -120,6 +121,46 @@ func TestDevMembersChange(t *testing.T) {
 			t.Errorf("nodes %v, and %d have left", a, len(left))
 		}
 	})
+}
+
+// TestDevEndsDuringRemoval stops the cluster as soon as a node learns of its removal. That is no error.
+func TestDevEndsDuringRemoval(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	log := cancelingLog{&testLog{t: t}, "this node was removed", cancel}
+	defer log.dumpIfFailed()
+
+	err := RunDev(ctx, Dev{
+		Nodes: 3, Port: devPort(t, 3), Dir: t.TempDir(), LogOutput: log, Left: func(string, error) {},
+		Ready: func(a []Addresses) {
+			admin := api.NewAdminClient(conn(t, a[0].API))
+			(&testCluster{t: t}).until("n3 is removed", func() bool { // refused while another node stalls
+				_, err := admin.ChangeMember(ctx, &api.ChangeMemberRequest{NodeId: "n3", Change: api.ChangeMemberRequest_REMOVE})
+				return err == nil || ctx.Err() != nil
+			})
+		},
+	})
+	if err != nil || !log.says(log.text) || log.says(stoppedByError) {
+		t.Errorf("got %v, want a removal and no error, also in the log", err)
+	}
+}
+
+// cancelingLog calls cancel when a line contains the text.
+type cancelingLog struct {
+	*testLog
+	text   string
+	cancel func()
+}
+
+func (l cancelingLog) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(l.text)) {
+		l.cancel()
+	}
+	return l.testLog.Write(line)
 }
 
 // devPort reserves the ports of a dev cluster and returns the first one.

@@ -296,7 +296,11 @@ func (p *process) run() error {
 	if newer, ok := errors.AsType[*raftfsm.FeatureError](err); ok {
 		err = errors.Join(err, p.saveFeatures(newer.Cluster))
 	}
-	p.log.Error(stoppedByError, "error", err)
+
+	reportedByDev := p.config.hush != nil && NotMember(err) // see Dev.Left
+	if !reportedByDev {
+		p.log.Error(stoppedByError, "error", err)
+	}
 	return err
 }
 

@@ -7,7 +7,9 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -255,18 +257,9 @@ func newDevCmd() *cobra.Command {
 		Example: "  chorale dev --dir /tmp/tour",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			out := cmd.OutOrStdout()
-			d.Ready = func(list []node.Addresses) { printDev(out, list) }
-			d.Left = func(id string, err error) {
-				if err == nil {
-					fmt.Fprintf(out, "\n%s was drained and has stopped. The others keep running. Run chorale dev again to start it.\n",
-						id)
-					return
-				}
-				fmt.Fprintf(out,
-					"\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, "+
-						"and run chorale dev again.\n", id, err, filepath.Join(d.Dir, id))
-			}
+			p := &devPrinter{out: cmd.OutOrStdout(), dir: d.Dir}
+			d.Ready = p.ready
+			d.Left = p.left
 
 			d.LogOutput = queueLog(cmd, d.LogJSON)
 			return inUse(configError(node.RunDev(cmd.Context(), d)), "choose others with --port")
@@ -285,20 +278,64 @@ func newDevCmd() *cobra.Command {
 	return cmd
 }
 
-// printDev prints where the nodes are and what to try next.
-func printDev(out io.Writer, list []node.Addresses) {
+// devPrinter tells the user of chorale dev which nodes run.
+type devPrinter struct {
+	out io.Writer
+	dir string
+
+	mu      sync.Mutex
+	running []node.Addresses // empty until the cluster is ready
+}
+
+func (p *devPrinter) ready(list []node.Addresses) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.running = list
+	printDev(p.out, list)
+}
+
+func (p *devPrinter) left(id string, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		fmt.Fprintf(p.out, "\n%s was drained and has stopped. The others keep running. Run chorale dev again to start it.\n",
+			id)
+	} else {
+		fmt.Fprintf(p.out,
+			"\n%s has stopped, but the others keep running: %v\nTo replace it, stop chorale dev, delete %s, "+
+				"and run chorale dev again.\n", id, err, filepath.Join(p.dir, id))
+	}
+
+	// By default, commands ask only the first node.
+	wasFirst := len(p.running) > 0 && p.running[0].ID == id
+	p.running = slices.DeleteFunc(p.running, func(a node.Addresses) bool { return a.ID == id })
+	if wasFirst && len(p.running) > 0 {
+		fmt.Fprint(p.out, "To reach the other nodes:\n\n")
+		printDevAddr(p.out, p.running)
+	}
+}
+
+// printDevAddr prints the shell command that directs later commands to the nodes.
+func printDevAddr(out io.Writer, list []node.Addresses) {
 	var apis []string
 	for _, a := range list {
-		fmt.Fprintf(out, "%-8s  API %s  HTTP %s  MQTT %s\n", a.ID, a.API, a.HTTP, a.MQTT)
 		apis = append(apis, a.API)
+	}
+	fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
+}
+
+// printDev prints where the nodes are and what to try next.
+func printDev(out io.Writer, list []node.Addresses) {
+	for _, a := range list {
+		fmt.Fprintf(out, "%-8s  API %s  HTTP %s  MQTT %s\n", a.ID, a.API, a.HTTP, a.MQTT)
 	}
 
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)
 	// If the user has a current context, the commands printed below would go to that context's cluster.
 	current, _ := cli.CurrentContext()
 	hasContext := current != cli.NoContext || os.Getenv(cli.EnvName("context")) != ""
-	if apis[0] != cli.DefaultAddr || hasContext {
-		fmt.Fprintf(out, "  export %s=%s\n", cli.EnvName("addr"), strings.Join(apis, ","))
+	if list[0].API != cli.DefaultAddr || hasContext {
+		printDevAddr(out, list)
 	}
 	fmt.Fprintf(out, "  chorale publish app/orders/created 'order 1'\n"+
 		"  chorale subscribe 'app/**' --until-tip\n  chorale status\n\nPress Ctrl-C to stop it.\n")

@@ -57,7 +57,7 @@ func (vs *Voters) Watch(ctx context.Context) error {
 		}
 	}
 
-	vs.Log.Error("this node was removed from the cluster")
+	vs.Log.Info("this node was removed from the cluster")
 	return vs.AwaitRemoval(ctx, &RemovedError{vs.ID})
 }
 
