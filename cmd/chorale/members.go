@@ -59,6 +59,7 @@ func newMembersCmd() *cobra.Command {
 		Long:  membersLong,
 	}
 	cmd.SuggestFor = []string{"nodes"}
+	cmd.Annotations = map[string]string{cli.InsteadOfCreate: "to add a node, start it with chorale serve --join"}
 
 	var m membersCmd
 	add := func(sub *cobra.Command, run cli.ClientFunc) { cmd.AddCommand(m.nodeCommand(sub, run)) }

@@ -112,6 +112,9 @@ func refuseEmpty(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
+// InsteadOfCreate is the annotation of a noun without the verb create. It says what to do instead.
+const InsteadOfCreate = "instead-of-create"
+
 // wantSubcommand returns the usage error for a missing or unknown subcommand.
 func wantSubcommand(cmd *cobra.Command, args []string) error {
 	var names []string
@@ -123,6 +126,9 @@ func wantSubcommand(cmd *cobra.Command, args []string) error {
 		return Usagef("missing command: %s", strings.Join(names, ", "))
 	}
 	hint := cmp.Or(didYouMean(args[0], names, ""), ": want "+strings.Join(names, ", "))
+	if instead := cmd.Annotations[InsteadOfCreate]; instead != "" && verbOf(args[0]) == "create" {
+		hint = ": " + instead
+	}
 	return Usagef("unknown command %q for %q%s", args[0], cmd.CommandPath(), hint)
 }
 
