@@ -29,7 +29,7 @@ const (
 
 // showMembers replaces the node old by a new one, which it adds to c.Nodes.
 func showMembers(ctx context.Context, c *procs.Cluster, old *procs.Node, stream []tsv.Line) error {
-	all, err := procs.Dial(c.Nodes...)
+	all, err := dial(c.Nodes...)
 	if err != nil {
 		return err
 	}
@@ -68,6 +68,17 @@ func showMembers(ctx context.Context, c *procs.Cluster, old *procs.Node, stream 
 	step(begun, "%s has all %s messages that were published meanwhile", added.Name, count(published))
 	a.printLongest()
 	return nil
+}
+
+// dial returns a client that uses only the given nodes. Unlike with procs.Dial, its calls outlast an election.
+func dial(nodes ...*procs.Node) (*client.Client, error) {
+	var addresses []string
+	for _, n := range nodes {
+		addresses = append(addresses, n.API)
+	}
+
+	quiet := func(client.Wait) {} // the demo prints the longest wait itself
+	return client.Dial(addresses, client.Options{Nodes: client.GivenOnly, OnWait: quiet})
 }
 
 // join starts an empty node, and waits until it votes. The leader promotes it when it has all files.
@@ -151,7 +162,7 @@ func publishNumbers(ctx context.Context, c *client.Client, a *acks, stop <-chan 
 
 // checkNumbers checks that a node has each published number once, and in order.
 func checkNumbers(ctx context.Context, n *procs.Node, published int) error {
-	c, err := procs.Dial(n)
+	c, err := dial(n)
 	if err != nil {
 		return err
 	}
