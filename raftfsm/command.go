@@ -11,6 +11,9 @@ import (
 	"chorale/raftfsm/frames"
 )
 
+// This file encodes and decodes the entries of the Raft log. A state machine that can't decode an entry halts, because
+// skipping it could leave this node with another state than the others.
+
 var (
 	// ErrCorrupt means that an entry or a snapshot is damaged or malformed.
 	ErrCorrupt = frames.ErrCorrupt
@@ -61,7 +64,8 @@ var commands = [...]command{
 	26: jsonCommand((*FSM).applySurvey),
 }
 
-// command holds the functions that decode and apply one kind of command.
+// command holds the functions that decode and apply one kind of command. An error from apply is a refusal, which
+// must be the same on all nodes. Only ErrNewer and a call of FSM.stop halt the state machine.
 type command struct {
 	of     reflect.Type
 	decode func([]byte) (any, error)

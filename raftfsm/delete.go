@@ -31,7 +31,7 @@ var ErrDeletionsFull = errors.New("the cluster has too many recent deletions: " 
 type Delete struct {
 	By     access.Credential `json:"by,omitzero"`
 	Filter string            `json:"filter,omitzero"`
-	// Copies are filters for topics that have copies of the messages. They are deleted too, whatever rights By has.
+	// Copies are filters for copies of the messages, such as dead letters. They are deleted too, whatever rights By has.
 	Copies []string `json:"copies,omitempty"`
 	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
 	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
@@ -39,11 +39,12 @@ type Delete struct {
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Unchanged also makes the command do nothing if one of the topics has a message after AsOf.
 	Unchanged bool `json:"unchanged,omitzero"`
-	// Announce makes the deletion an event even if no topic matches. Others can have copies of what has expired here.
+	// Announce makes the deletion an event even if no topic matches. A group that handles deletions may still have
+	// its own copies of messages that have expired here.
 	Announce bool `json:"announce,omitzero"`
 	// Erase also queues an Erasure for the filter, even if no topic matches it any more.
 	Erase bool `json:"erase,omitzero"`
-	// Clock has the same effect as in a publish entry. Without it, the stream's time stays.
+	// Clock is a reading of the leader's clocks. It advances the stream's time and the uptime, unless it is zero.
 	Clock Clock `json:"clock,omitzero"`
 }
 
@@ -105,11 +106,11 @@ func victim(
 
 // removal is what one filter of a Delete removes.
 type removal struct {
-	filter string // in canonical form
-	topics []retention.Block
-	count  int      // of the topics
-	own    int      // how many of them aren't the retained messages of the others
-	seqs   seqRange // of their messages
+	filter string            // in canonical form
+	topics []retention.Block // the IDs of the living topics
+	count  int               // of the topics
+	own    int               // how many of them aren't the retained messages of the others
+	seqs   seqRange          // of their messages
 	// covered is the range for the tombstone. For an erasure, it includes topics whose messages have all expired. The
 	// erasure removes their names, so only this range can then show a reader that it has missed messages.
 	covered seqRange
@@ -145,6 +146,7 @@ func (f *FSM) removalBy(filter string, erase bool) (part removal) {
 }
 
 // hasNothingToDo reports whether c must do nothing because of its AsOf, and returns its result for that case.
+// parts[0] belongs to c.Filter, and the rest to c.Copies.
 func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 	var old bool     // a topic that existed at AsOf is still there
 	var changed bool // a topic has a message after AsOf
@@ -170,6 +172,7 @@ func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 
 // delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
 // errors wrap topic.ErrFilter, access.ErrDenied, ErrDeletionsFull or ErrErasuresFull.
+// It leaves its result in f.scratch.removed, where Apply takes it.
 func (f *FSM) delete(_ uint64, c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()

@@ -22,7 +22,7 @@ type Epoch struct {
 // Epochs lists the newest epochs of a stream, oldest first. A list is never modified.
 type Epochs []Epoch
 
-// maxEpochs limits the length of Epochs.
+// maxEpochs limits the length of Epochs. Positions from before the oldest epoch are accepted unchecked.
 const maxEpochs = 1000
 
 // with returns the list after a publish entry of the term e.Term. It adds e if that term has no epoch yet.
@@ -88,7 +88,8 @@ func (f *FSM) noteTerm(term uint64, now Clock) {
 }
 
 // setEpochs sets the epochs of the state. It shows them to readers, unless readers already see a newer list. That
-// happens after an older snapshot is restored.
+// happens if a leader sends a snapshot that is older than this node's state. Its list may lack the epochs of messages
+// that readers have already seen.
 func (f *FSM) setEpochs(all Epochs) {
 	f.state.epochs = all
 	if all.term() >= f.Epochs().term() {

@@ -8,15 +8,15 @@ package raftfsm
 
 // lastKept returns the seq of a topic's last message, or 0 if the topic doesn't exist.
 func (f *FSM) lastKept(id uint32) uint64 {
-	last := f.state.statsOf(id).prev()
+	last := f.state.statsOf(id).prev() // 0 after a deletion
 	if f.expired(id, last) {
 		return 0
 	}
 	return last
 }
 
-// expired reports whether a limit on age or size has removed a message. It is AllTrimPoints().Expired, without the cost
-// of building that set.
+// expired reports whether a limit on age or size has removed a message. That is so if it lies before the oldest file,
+// or before a filter's trim point. It is AllTrimPoints().Expired, without the cost of building that set.
 func (f *FSM) expired(id uint32, seq uint64) bool {
 	return seq < f.oldestInFiles() || f.state.subtrees.TrimPoints.Expired(f.topics.View(), id, seq)
 }

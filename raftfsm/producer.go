@@ -45,10 +45,10 @@ const (
 // numbers 7 to 9 had two messages each, and got the seqs 500 to 505, they need only one span.
 type span struct {
 	first         uint64 // the producer's number for the first atomic batch
-	seq           uint64 // Stored: seq of the first message; otherwise Outcome.Seq
+	seq           uint64 // Stored: seq of the first message; otherwise Outcome.Seq, such as the topic's last seq
 	at            int64  // the cluster's uptime when the last atomic batch was added
 	atomicBatches uint32
-	detail        uint32 // Stored: messages per atomic batch; otherwise Outcome.Index
+	detail        uint32 // Stored: messages per atomic batch; otherwise Outcome.Index, the message that failed
 	kind          OutcomeKind
 }
 
@@ -95,8 +95,8 @@ func fingerprint(records []byte, n int, b *message.Batch) uint32 {
 	return uint32(h >> 32)
 }
 
-// hashBody hashes the body of a record as if it had no publisher. So a retry is recognized even if
-// Settings.RecordPublisher has changed since the first attempt.
+// hashBody hashes the body of a record as if it had no message.PublisherHeader, in which the leader can name the
+// caller. So a retry is recognized even if Settings.RecordPublisher has changed since the first attempt.
 func hashBody(r message.Record) uint64 {
 	publisher, headers := r.Publisher()
 	if publisher == nil {
@@ -117,7 +117,7 @@ func hashBody(r message.Record) uint64 {
 type producer struct {
 	id       message.ProducerID
 	tenant   access.ID
-	instance uint64 // only batches of this instance are accepted; see OpenProducer
+	instance uint64 // only batches of this instance are accepted; OpenProducer raises it
 	last     uint64 // number of the last atomic batch
 	seen     int64  // the cluster's uptime when the producer was last active
 
@@ -128,7 +128,7 @@ type producer struct {
 	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
 
 	links [2]link // in the lists of all producers and of the tenant's producers; see list
-	place int32   // in tenant.withOutcomes
+	place int32   // in tenant.withOutcomes, the heap that chooses whose outcomes are forgotten next
 }
 
 // oldestKnown returns the number of the oldest atomic batch that p remembers.
@@ -167,7 +167,8 @@ func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 	p.newest = span{first: p.last, seq: v.Seq, at: p.seen, atomicBatches: 1, detail: detail, kind: v.Kind}
 }
 
-// forgetBefore forgets the atomic batches with lower numbers. The number must not exceed p.last.
+// forgetBefore forgets the atomic batches with lower numbers. The number must not exceed p.last, because the last
+// outcome always stays.
 func (p *producer) forgetBefore(number uint64) {
 	before := p.bytes()
 	if oldest := p.oldestKnown(); number > oldest {
@@ -187,6 +188,7 @@ func (p *producer) forgetBefore(number uint64) {
 }
 
 // reused returns the first number that a batch uses for other content than before, or 0 if there is none.
+// It can't check forgotten numbers. For those, recall answers OutcomeForgotten, which no client reports as success.
 func (p *producer) reused(b *message.Batch) uint64 {
 	oldest := p.oldestKnown()
 	for rest := b.Records; len(rest) > 0 && first(rest).Number() <= p.last; {

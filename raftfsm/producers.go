@@ -11,6 +11,9 @@ import (
 // This file is the table of producers. Each has the outcomes of its recent atomic batches, from which the state machine
 // answers retries. The table is in memory on every node, so it must be bounded, and all nodes must evict the same
 // entries. A slot is here the index of a producer in the table. A span is a series of equal outcomes.
+//
+// A producer that has left the table gets ProducerUnknown, because its batch could be a retry. The exception is a batch
+// that begins at number 1 and has no instance: it looks like that of a new producer.
 
 // All tenants share these limits. At a limit, the tenant that uses the most gives something up. So a tenant that uses
 // less than an equal share loses nothing, whatever the other tenants do. A cluster of small nodes gets only a part of
@@ -51,7 +54,8 @@ type tenant struct {
 	placeByProducers, placeByBytes int32
 }
 
-// producers is the table of all producers.
+// producers is the table of all producers. Snapshots share the pages of slots, so write only through slots.Edit, which
+// copies a shared page first. slots.At is for reading.
 type producers struct {
 	slots  Pages[producer]
 	index  map[message.ProducerID]uint32 // the slot of each producer

@@ -20,6 +20,7 @@ import (
 )
 
 // This file writes snapshots, and restore.go reads them. Each write method writes one section of package frames.
+// A frames.Writer keeps its first error until End, so the single writes need no check.
 
 // snapshot is an immutable copy of the state, which lets Raft shorten its log. Entries wait while FSM.Snapshot takes
 // it, so the large arrays are shared with the state machine, and copied on write (Pages). Persist then writes it while
@@ -33,7 +34,7 @@ type snapshot struct {
 	memtables []segments.Memtable
 }
 
-// Snapshot implements raft.FSM.
+// Snapshot implements raft.FSM. A halted state machine takes none, because it may have applied only a part of an entry.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if f.halted != nil {
 		return nil, f.halted
@@ -51,7 +52,8 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	}
 
 	// This node may still have memtables that the manifest has too. They must not bring erased messages into a snapshot.
-	// Leaving them out loses nothing: the batch has sealed them, and its rewrite has ended only when files had their seqs.
+	// Leaving them out loses nothing: a batch of erasures seals the memtable when it begins, and counts as rewritten only
+	// when files have all seqs up to its Seq.
 	erased := f.state.erasures.Rewritten().Seq
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 
@@ -100,18 +102,18 @@ type savedState struct {
 	Seq       uint64           `json:"seq,omitzero"`
 	Time      int64            `json:"time,omitzero"`
 	Uptime    int64            `json:"uptime,omitzero"`
-	SureTime  int64            `json:"sure_time,omitzero"`
-	Ages      []retention.Mark `json:"ages,omitempty"`
+	SureTime  int64            `json:"sure_time,omitzero"` // the newest time that a majority has confirmed
+	Ages      []retention.Mark `json:"ages,omitempty"`     // the uptimes at which seqs were stored
 	Retention Retention        `json:"retention,omitzero"`
-	Subtrees  Subtrees         `json:"subtrees,omitzero"`
-	Versions  filterVersions   `json:"policy_versions,omitempty"`
+	Subtrees  Subtrees         `json:"subtrees,omitzero"`         // rules and trim points
+	Versions  filterVersions   `json:"policy_versions,omitempty"` // when each retention policy last changed
 	Members   members.List     `json:"members,omitempty"`
 	Job       ActiveJob        `json:"job,omitzero"`
 	Access    *access.Policy   `json:"policy,omitzero"`
 	Usages    []Usage          `json:"usages,omitempty"`
 	Epochs    Epochs           `json:"epochs,omitempty"`
 	Erasures  Erasures         `json:"erasures,omitzero"`
-	Floor     uint64           `json:"floor,omitzero"` // see Registers.Floor
+	Floor     uint64           `json:"floor,omitzero"` // the registers' version at which this cluster began
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
