@@ -12,8 +12,8 @@ import (
 
 // Clock is a reading of the leader's clocks.
 type Clock struct {
-	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It also names epochs, but decides
-	// nothing, because a wall clock can be wrong.
+	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. A new epoch takes its ID from it.
+	// It doesn't decide what expires, because a wall clock can be wrong.
 	Time int64 `json:"time,omitzero"`
 	// Uptime is how long the cluster has been running, in ns. It decides what expires. Each leader starts from the
 	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time
@@ -98,6 +98,7 @@ func (c *streamClock) advance(now Clock) (wentBack bool) {
 // 11:59:30 would then look like a step forward, and the next message would get that time instead of 12:00:00.
 //
 // before is c as it was before the entry, and unused is the entry's reading. The uptime never goes back.
+// If the stream didn't adopt the reading, its time stood still or followed the uptime, and nothing needs undoing.
 func (c *streamClock) revert(before streamClock, unused Clock) {
 	if c.time == unused.Time {
 		c.time, c.sure = before.time, before.sure
@@ -132,6 +133,7 @@ func (f *FSM) advanceUptime(uptime int64) {
 }
 
 // Before returns the seq of the last message that is known to have been stored before the given uptime, or 0.
+// The state has the uptimes of only a few seqs, so the result can be too low. A message can expire late, never early.
 func (f *FSM) Before(uptime int64) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -53,7 +53,8 @@ func (f *FSM) installState(s *restored) (wakeRegisterReaders func(), err error) 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	// While f.end is 0, End waits for the lock. So a reader that has seen a new trim point never gets an end before it.
+	// f.end is the stream's last seq, for readers without a lock. While it is 0, End waits for the lock.
+	// So a reader that has seen a new trim point never gets an end before it.
 	f.end.Store(0)
 	defer f.end.Store(s.state.seq)
 
@@ -65,7 +66,7 @@ func (f *FSM) installState(s *restored) (wakeRegisterReaders func(), err error) 
 	f.state.erasures = old.erasures // until the last step of install
 	f.state.registers = old.registers
 	wakeRegisterReaders = f.state.registers.restore(s.state.registers.Registers)
-	f.followCapacity()
+	f.followCapacity() // the limits on producers and registers depend on the genesis
 
 	// A position names the epoch of its seq. So the epochs come before the trim points, to which a reader can advance.
 	f.setEpochs(s.state.epochs)
@@ -80,6 +81,8 @@ func (f *FSM) installTopics(s *restored, oldEnd uint64) error {
 	points := s.state.subtrees.TrimPoints
 	oldAndNew := points.Deletions().WithPointsOf(f.TrimPoints().Deletions())
 	f.trimPoints.Store(points.WithDeletions(oldAndNew))
+
+	// The manifest is replaced later. Until then, only this tells readers that the seqs before its files have expired.
 	f.restoredOldest.Store(s.manifest.Oldest())
 
 	err := s.topics.apply(f.topics, oldEnd)
@@ -93,8 +96,10 @@ func (f *FSM) installTopics(s *restored, oldEnd uint64) error {
 // rebuildCaches computes or discards what is derived from the state, and therefore isn't in a snapshot.
 func (f *FSM) rebuildCaches(s *restored) {
 	clear(f.surveys)
-	f.countAllTopics()
-	f.forgot()
+	f.countAllTopics() // for the quotas on the number of topics
+	f.forgot()         // lets the node drop what it has cached about topics
+
+	// f.changes has the topics of the newest messages, for conditions on filters.
 	f.changes.restore(&f.state, s.manifest.Jumps)
 	f.queuedBytes = sizeOfQueue(s.state.erasures.Queue)
 }
@@ -109,7 +114,7 @@ func (f *FSM) installMessages(s *restored) error {
 	if err := f.history.Restore(s.manifest, next); err != nil {
 		return err
 	}
-	if s.state.genesis != (Genesis{}) {
+	if s.state.genesis != (Genesis{}) { // a snapshot from before the genesis has no settings
 		f.history.SetTarget(s.state.genesis.Settings.SegmentBytes)
 	}
 
@@ -120,6 +125,7 @@ func (f *FSM) installMessages(s *restored) error {
 		}
 	}
 
+	// Readers see the replayed messages only now.
 	f.history.Publish()
 	f.tip.Publish()
 	return nil

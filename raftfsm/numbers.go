@@ -9,7 +9,10 @@ import (
 const coarseIntervals = 200
 
 // Numbers is an immutable set of numbers of erasures. It has the first and the last number of each interval, ascending.
-// For example, the erasures 1, 2, 3 and 7 are {{1, 3}, {7, 7}}. A batch of erasures lists its members in this form.
+// For example, the erasures 1, 2, 3 and 7 are {{1, 3}, {7, 7}}. Intervals neither overlap nor touch.
+//
+// Erasures are numbered from 1, and a batch of erasures lists its members in this form. Most are consecutive, but an
+// old erasure can return for a second batch; see Release.
 type Numbers [][2]uint64
 
 // Has reports whether n is in the set.
@@ -53,7 +56,8 @@ func (s Numbers) With(numbers ...uint64) (out Numbers) {
 }
 
 // Coarse returns a set of bounded size. If necessary, it adds the numbers between the lowest intervals.
-// The state keeps finished batches in this form, so that their records stay small.
+// The state keeps finished batches in this form, so that their records stay small. The extra numbers can't make an
+// erasure look purged, because only the queue of erasures and the unfinished batches decide that.
 func (s Numbers) Coarse() Numbers {
 	if len(s) <= coarseIntervals {
 		return s

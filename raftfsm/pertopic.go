@@ -7,7 +7,7 @@ const blockLen = retention.BlockLen
 
 // perTopic holds what the state knows about each topic, by topic ID. Only the name and the first seq are elsewhere: in
 // the topic table, which readers use without a lock. The arrays are separate because most topics need only their stats,
-// and a page of zeros takes no memory.
+// and a page of zeros takes no memory. Pages is a copy-on-write array with one page per block, so snapshots are cheap.
 //
 // Only the methods in this file change the fields. Between two entries, these invariants hold:
 //
@@ -23,13 +23,16 @@ type perTopic struct {
 	stats Pages[TopicStats] // a deleted topic keeps its old counts here; see TopicStats.after
 
 	// recreated has the seq of the newest message that arrived when all earlier ones had expired, or 0.
+	// The topic counts as a new one from there on, although it has kept its ID; see FSM.ExistsSince.
 	recreated Pages[uint64]
 
-	// lastSizes has the size of each reserved topic's last message in bytes, and 0 for other topics; see reserved.go.
+	// lastSizes has the size of each reserved topic's last message in bytes, and 0 for other topics.
+	// The limit on the total size of MQTT's retained messages needs it; see reserved.go.
 	lastSizes      Pages[uint32]
 	lastSizesTotal int64
 
-	// changedAt isn't in snapshots. It begins with zeros after a restore, which discards all surveys.
+	// changedAt has the seq of each block's last change. It isn't in snapshots.
+	// It begins with zeros after a restore, which discards all surveys.
 	changedAt []uint64
 }
 

@@ -61,8 +61,9 @@ func (r Registers) Used() float64 { return float64(r.bytes) / float64(r.limit) }
 // Version grows by one with each atomic batch that writes registers.
 func (r Registers) Version() uint64 { return r.version }
 
-// Floor returns the version at which this cluster has begun. It is 0 unless the cluster has inherited its state; see
-// NewCluster. A register with a lower version is inherited, and clients may have seen later values that are lost.
+// Floor returns the version at which this cluster has begun. It is 0 unless the cluster has inherited its state from
+// a backup or a quorum recovery. A register with a lower version is inherited, and clients may have seen later values
+// that are lost.
 func (r Registers) Floor() uint64 { return r.floor }
 
 // Get returns a register, and a channel that is closed when it changes. The channel can be closed for other reasons,
@@ -108,7 +109,7 @@ type registersVersion struct {
 
 // registers is the part of the state that holds the registers.
 type registers struct {
-	Registers                       // as of the last entry
+	Registers                       // tree is as of the last entry; version and bytes include txn
 	txn       *iradix.Txn[Register] // the writes of the current entry, or nil
 }
 
@@ -169,6 +170,9 @@ func (r *registers) fits(writes []message.Write) bool {
 // The batch is one atomic batch. A write can demand a version of its register, or that no deletion since a seq matches
 // the topics of the messages. A write with CheckOnly is only a condition.
 // The batch has no producer, so only its conditions can keep a retry from being stored twice.
+//
+// The condition on deletions keeps a group's commit or a will from bringing deleted data back. Outcome.Index says which
+// record has failed; the writes count as records after the messages. Nothing is stored until all checks have passed.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
 	r := &f.state.registers
 	messages := b.Count - len(writes)
@@ -185,7 +189,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	if !r.fits(writes) {
 		return Outcome{Kind: RegistersFull}
 	}
-	v := f.check(b.Records, messages, b, topics)
+	v := f.check(b.Records, messages, b, topics) // the conditions of the messages, and the topic limit
 	if v.Kind != Stored {
 		return v
 	}
@@ -244,7 +248,7 @@ func (r *registers) restore(to Registers) (wake func()) {
 
 	to.limit = r.limit
 	*r = registers{Registers: to}
-	r.begin()
+	r.begin() // publishRegisters does nothing without a transaction
 	return old.Notify
 }
 

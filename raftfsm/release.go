@@ -14,6 +14,9 @@ import (
 //
 // Afterwards, the tombstones can be merged, and those of an erasure lose their names (Deletions.Settle). A topic's name
 // can itself be data that must be erased.
+//
+// Erasures wait in a queue, and are carried out in batches: files are rewritten, and then the nodes purge. A batch
+// doesn't wait for consumers. So an erasure can leave the queue while its tombstones still have the names.
 type Release struct {
 	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
 }
@@ -30,14 +33,15 @@ func (f *FSM) release(_ uint64, c Release) error {
 		}
 	}
 	if len(erasures) > 0 {
-		f.requeue(erasures) // first, so that none seems to be done in between
+		f.requeue(erasures) // first, because an erasure that is neither awaited nor queued can look done
 	}
 
 	f.setDeletions(deletions.Settle(seqs))
 	return nil
 }
 
-// erasureOf rebuilds an erasure from the tombstones of its deletion.
+// erasureOf rebuilds an erasure from the tombstones of its deletion. There is one per filter. Each has the erasure's
+// number, which is 0 for a plain deletion. An erasure also covers the retained messages of its topics.
 func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	var filters []string
 	for _, n := range tombstones {
@@ -51,7 +55,8 @@ func erasureOf(tombstones []*retention.Tombstone) Erasure {
 }
 
 // requeue gives released erasures a second batch if they have left the queue. The snapshots since their first batch
-// have the name, so the nodes must purge again. It ignores the queue's limit, because awaited deletions have their own.
+// have the names in the tombstones, so the nodes must purge again. It ignores the queue's size limit, because awaited
+// deletions have their own.
 func (f *FSM) requeue(released []Erasure) {
 	e := f.state.erasures
 	e.Queue = slices.Clone(e.Queue)

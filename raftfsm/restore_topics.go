@@ -13,6 +13,9 @@ import (
 
 // This file restores the topics of a snapshot. Subscriptions keep using the node's topic table during a restore, so it
 // is edited rather than replaced. IDs are reused: a topic is the same only if its ID, name and first seq all agree.
+//
+// Reading only collects the changes, so a damaged snapshot changes nothing. The first error stays in the frames.Reader.
+// Fail reports a value that makes no sense, and Refuse a snapshot that doesn't fit this node, where another one may.
 
 // topicChanges is the difference between the topics of this node and those of a snapshot.
 type topicChanges struct {
@@ -36,8 +39,8 @@ func (c *topicChanges) add(t topic.Topic) {
 	*b = append(*b, t.Name...)
 }
 
-// apply makes the changes in a topic table. The argument seq is the node's last seq before the restore. apply frees the
-// memory of c, so call it only once.
+// apply makes the changes in a topic table. The table's old view ends at seq, the node's last seq before the restore.
+// The table copies the names, and apply frees the memory of c as it goes, so call it only once.
 func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	return table.Restore(c.forgotten, func(yield func(topic.Topic) bool) {
 		le := binary.LittleEndian
@@ -54,8 +57,8 @@ func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 	}, seq)
 }
 
-// readTopic reads what writeTopic has written. The argument "next" is the lowest ID that the topic can have. The name
-// is valid until buf changes.
+// readTopic reads an element of a list of topics that is sorted by ID. The ID is stored as its distance from "next",
+// the lowest one that the topic can have. The name is valid until buf changes.
 func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uint32, name string) {
 	id = next + uint32(r.UpTo(uint64(topic.MaxTopics-next)))
 	b := buf[:r.UpTo(topic.MaxBytes)]
@@ -92,7 +95,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 
 		// A new topic gets the lowest free ID, so its ID is always less than the seq of its first message.
 		idTooHigh := uint64(id) >= first
-		deleted := t.LastSeq < deletions.Of(id)
+		deleted := t.LastSeq < deletions.Of(id) // Of is the trim point of the topic's last deletion, or 0
 		wrongCount := (t.Messages == 0) != deleted || t.Messages > t.LastSeq-first+1
 		if idTooHigh || wrongCount {
 			r.Fail("topic %d has %d messages from seq %d to %d", id, t.Messages, first, t.LastSeq)

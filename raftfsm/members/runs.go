@@ -29,13 +29,15 @@ func (d Directory) Run() Run {
 	return d.Runs[len(d.Runs)-1]
 }
 
-// Started returns a copy of d with r as the current run.
+// Started returns a copy of d with r as the current run. Sync it to disk before another node sees r. Otherwise the
+// directory could look outdated at the next start.
 func (d Directory) Started(r Run) Directory {
 	d.Runs = append(slices.Clone(d.Runs), r)
 	return d
 }
 
 // Register returns a copy of d with the current run marked as registered at the given Raft index.
+// It drops the earlier runs, because Superseded ignores the records up to that index.
 func (d Directory) Register(index uint64) Directory {
 	if index > d.Registered {
 		d.Runs = []Run{d.Run()}
@@ -49,7 +51,7 @@ func (d Directory) Register(index uint64) Directory {
 // record comes from a lagging node. m is the node's record in the member list, and m.Changed is its Raft index.
 func (d Directory) Superseded(m Member) bool {
 	newerRecord := m.Changed > d.Registered
-	showsStart := m.Run != 0 && !m.Removed
+	showsStart := m.Run != 0 && !m.Removed // a removed node is refused for its removal instead
 	startedHere := m.Incarnation == d.Incarnation && slices.Contains(d.Runs, m.Run)
 	return newerRecord && showsStart && !startedHere
 }
