@@ -17,13 +17,17 @@ var errNoProducer = errors.New("the command names no producer")
 //
 // This is fencing. If a standby opens instance 8 while the old process still runs as instance 5, all later batches of
 // the old process are refused. So the standby can continue after the producer's last number without a collision.
+//
+// The table of producers is bounded, and drops idle ones. The instance is then lost too. Only this command can create
+// a producer with an instance, so a late batch of the old process is still refused.
 type OpenProducer struct {
 	Producer message.ProducerID `json:"producer,omitzero"`
-	Tenant   access.ID          `json:"tenant,omitzero"`
+	Tenant   access.ID          `json:"tenant,omitzero"` // a new producer counts toward its share of the table
 	Instance uint64             `json:"instance,omitzero"`
-	Uptime   int64              `json:"uptime,omitzero"` // the cluster's uptime in ns
+	Uptime   int64              `json:"uptime,omitzero"` // the cluster's uptime in ns, to measure idle time
 }
 
+// openProducer applies an OpenProducer. It accepts the current instance again, so that a retry succeeds.
 func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 	if c.Producer == (message.ProducerID{}) {
 		return errNoProducer
@@ -43,7 +47,7 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 		return ErrFenced
 	}
 
-	table.touch(slot, now)
+	table.touch(slot, now) // restarts its idle time
 	table.slots.Edit(slot).instance = c.Instance
 	return nil
 }

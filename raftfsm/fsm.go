@@ -34,7 +34,7 @@ var (
 	ErrBadGenesis = errors.New("bad genesis")
 )
 
-// Options of a state machine.
+// Options of a state machine. The goroutine that applies entries runs the callbacks.
 type Options struct {
 	Topics  *topic.Table
 	Tip     *tip.Tip
@@ -43,14 +43,15 @@ type Options struct {
 	// that this version can't read.
 	Halt func(error)
 	// Mismatch is called if this node has built a file that differs from the one in the manifest.
+	// The state machine continues: the file is in quarantine, and repair fetches the right one.
 	Mismatch func(error)
 	// Forgot, if not nil, is called when topics may have been forgotten, so that the node can drop what it has cached
 	// about them.
 	Forgot func()
-	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant. It
-	// must not block.
+	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant,
+	// which marks a node's batches that no storage quota may refuse. It must not block.
 	Published func(access.ID)
-	// RefusedPoint, if not nil, is called for each trim point that an entry proposes in vain. It is for the models of
+	// RefusedPoint, if not nil, is called for each proposed trim point that is refused. It is for the models of
 	// tests, which can't predict that: they know neither the files nor the rounded ages.
 	RefusedPoint func(index uint64, filter string)
 	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
@@ -87,7 +88,10 @@ type FSM struct {
 	erasuresChanged chan struct{} // likewise when state.erasures changes
 	nextDeletion    chan struct{} // likewise at each deletion
 
-	// The atomic fields need no lock. end mirrors state.seq after each entry, and is 0 during a restore.
+	// The atomic fields need no lock. Most mirror a part of the state: they are copies that its writer keeps current.
+
+	// end mirrors state.seq after each entry. It is 0 during a restore, so that End waits for mu. Otherwise a reader could
+	// see a restored trim point, and then an end before it.
 	end atomic.Uint64
 	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
 	members atomic.Pointer[membersVersion]
@@ -95,7 +99,8 @@ type FSM struct {
 	trimPoints atomic.Pointer[retention.TrimPoints]
 	// epochs mirrors state.epochs in the same way.
 	epochs atomic.Pointer[Epochs]
-	// restoredOldest is the oldest seq of the last restored snapshot; see oldestInFiles.
+	// restoredOldest is the oldest seq of the last restored snapshot. A restore forgets topics before it replaces the
+	// manifest. In between, only this field tells readers that their messages have expired.
 	restoredOldest atomic.Uint64
 	// genesis mirrors state.genesis, so that publishers and subscriptions can read it without a lock.
 	genesis atomic.Pointer[Genesis]
@@ -105,20 +110,20 @@ type FSM struct {
 	registers atomic.Pointer[registersVersion]
 
 	// Only the goroutine that applies entries uses the remaining fields. Snapshots don't have them.
-	queuedBytes int // of state.erasures.Queue
-	counted     topicCounts
+	queuedBytes int                // of state.erasures.Queue
+	counted     topicCounts        // the number of topics in subtrees with a quota
 	surveys     map[string]*survey // by filter
-	work        surveyWork
-	scratch     scratch
-	changes     *changes
+	work        surveyWork         // counters with which tests bound the work of an entry
+	scratch     scratch            // reused memory; also passes the term to a command, and Removed back
+	changes     *changes           // finds the newest message that matches a filter, for conditions
 }
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
 type state struct {
 	genesis Genesis
-	index   uint64 // of the last applied entry
-	seq     uint64 // of the last message, or the end of a jump after it
-	clock   streamClock
+	index   uint64      // of the last applied entry
+	seq     uint64      // of the last message, or the end of a jump after it
+	clock   streamClock // the stream's time and the uptime, derived from the entries
 
 	epochs   Epochs
 	ages     retention.Ages // at which uptime the seqs were stored
@@ -126,14 +131,14 @@ type state struct {
 	members  members.List
 	features FeatureLevel
 
-	retention Retention // the policy for the whole stream
-	subtrees  Subtrees  // the other policies, and the trim points
-	versions  filterVersions
+	retention Retention      // the policy for the whole stream
+	subtrees  Subtrees       // the other policies, and the trim points
+	versions  filterVersions // at which Raft index each policy last changed
 
 	access *access.Policy // the tokens and quotas
-	usages usages
+	usages usages         // the stored bytes that count toward quotas
 
-	perTopic  perTopic
+	perTopic  perTopic // each topic's last seq and counts, by topic ID
 	producers *producers
 	registers registers
 	erasures  Erasures
@@ -226,7 +231,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 		r.Err = commands[e.kind].apply(f, l.Index, e.Command)
 		if errors.Is(r.Err, ErrNewer) {
 			failed = r.Err
-		} else if f.halted != nil { // the command has met a disk error
+		} else if f.halted != nil { // the command has met a disk error, and has called stop
 			return r
 		}
 		r.Removed = f.scratch.removed
@@ -286,13 +291,13 @@ func (f *FSM) stop(cause error) Result {
 	return Result{Err: f.halted}
 }
 
-// View is a consistent copy of the small parts of the state.
+// View is a consistent copy of the small parts of the state. Times are in ns since 1970 UTC, and Uptime is in ns.
 type View struct {
 	Genesis   Genesis // zero before genesis
 	Index     uint64  // last applied Raft index
 	LastSeq   uint64
-	LastTime  int64 // timestamp of the newest message; it can decrease
-	SureTime  int64 // the newest time that a majority confirmed; see Clock
+	LastTime  int64 // timestamp of the newest message; it can decrease when a wrong clock is corrected
+	SureTime  int64 // the newest time on which a majority of the voters' clocks agreed
 	Uptime    int64
 	Topics    uint32
 	Producers int
@@ -301,7 +306,7 @@ type View struct {
 	Features  FeatureLevel
 
 	TopicBytes int64       // about how much space the topics take in a snapshot
-	TopicUsage topic.Usage // of Settings.TopicLimit
+	TopicUsage topic.Usage // how much of Settings.TopicLimit the topics use
 }
 
 // View returns the current state.
@@ -337,7 +342,7 @@ func (f *FSM) End() uint64 {
 	return f.View().LastSeq
 }
 
-// Jumps returns the ranges of seqs that the stream skipped when it became a new cluster's. It takes no lock.
+// Jumps returns the ranges of seqs that the stream skipped at restores and quorum recoveries. It takes no lock.
 func (f *FSM) Jumps() jump.List { return f.history.Jumps() }
 
 // Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.

@@ -12,6 +12,12 @@ import (
 
 // This file tracks the compaction job, and applies edits of the manifest. Each node builds the job's files at its own
 // pace, while later entries expire messages and forget topics. So the job records what decides its content.
+//
+// Topic IDs are reused. The first seq of an ID is that of its current topic's first message, and is higher than any seq
+// while the ID is free. A job leaves out earlier messages with that ID, because their topic was forgotten.
+//
+// For example, ID 7 has the first seq 100 when a job starts. One node builds the files, and then the topic is
+// forgotten. A slower node would now leave out all its messages. So ActiveJob.Spared records (7, 100) for it to use.
 
 // Errors of commands about compaction jobs.
 var (
@@ -40,11 +46,11 @@ type ActiveJob struct {
 	// job's files unless TrimPoints delete them, because other nodes may have built these files already.
 	Spared []retention.TopicPoint `json:"spared,omitempty"`
 
-	topics *topic.View // of the same moment as Spared
+	topics *topic.View // set by FSM.Job, from the same moment as Spared
 }
 
-// TrimPoint returns a function for segments.MergeOptions. It keeps the same messages on all nodes and at any time.
-// A message before the first seq of its ID belongs to a forgotten topic, and is left out.
+// TrimPoint returns a function that gives the first seq that the job keeps of a topic, for segments.MergeOptions.
+// It keeps the same messages on all nodes and at any time. The job must come from FSM.Job.
 func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	spared := make(map[uint32]uint64, len(j.Spared))
 	for _, t := range j.Spared {
@@ -61,7 +67,7 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 }
 
 // spareInJob adds topics that are about to be forgotten to ActiveJob.Spared, if the job's outputs may have messages of
-// them. The caller must hold f.mu until the topic table has forgotten them.
+// them. The caller must hold f.mu until the topic table has forgotten them, so that Job sees both changes or none.
 func (f *FSM) spareInJob(ids []uint32) {
 	j := &f.state.job
 	m := f.history.Manifest()
@@ -100,7 +106,7 @@ func (f *FSM) startJob(index uint64, j segments.Job) error {
 		return ErrJobInputs
 	}
 
-	// A job needs no tombstones, and each snapshot would have them twice.
+	// A job needs the trim points of deletions, but not their tombstones, which each snapshot would then have twice.
 	points := f.state.subtrees.TrimPoints
 	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: points.WithDeletions(points.Deletions().OnlyPoints())})
 	return nil
@@ -151,8 +157,8 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	return nil
 }
 
-// applyEdit applies an edit that the leader has proposed. Only the jobs of erasures name stores in Job.Only, and their
-// new files count in the statistics of the erasure's batch.
+// applyEdit applies an edit that the leader has proposed. Job.Only limits a rewrite to some stores, and only erasures
+// set it. The new files of such a job count in the statistics of the erasure's batch.
 func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	if err := f.state.job.checkEdit(e); err != nil {
 		return err
@@ -167,7 +173,8 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 }
 
 // changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its
-// inputs. A job's outputs can be the same files as its inputs.
+// inputs. A job's outputs can be the same files as its inputs, so the manifest alone doesn't show completion.
+// All nodes refuse the same edits. A mismatch is local and no refusal: this node has built a different file.
 func (f *FSM) changeFiles(e segments.Edit) error {
 	refused, mismatch := f.history.Install(e)
 	if mismatch != nil && f.mismatch != nil {

@@ -7,6 +7,10 @@ import "fmt"
 type OutcomeKind uint8
 
 // The kinds. Only Stored adds messages to the stream.
+//
+// Stored, ConditionFailed, TooManyTopics, StorageFull, Changed and TooOld use up the atomic batch's number. The state
+// remembers them, to answer a retry. NumberGap, ProducerUnknown, Fenced and NumberReused refuse the whole batch, and
+// use up no number.
 const (
 	Stored           OutcomeKind = iota + 1
 	Duplicate                    // an earlier attempt was stored
@@ -18,8 +22,8 @@ const (
 	Fenced                       // the batch isn't from the producer's current instance
 	NumberReused                 // the producer has used the number for other content
 	StorageFull                  // a quota for stored bytes would be exceeded
-	Changed                      // the filters of a condition match a newer message or deletion
-	TooOld                       // the state can't tell any more whether they do
+	Changed                      // a condition's filters match a message or deletion after its seq
+	TooOld                       // the condition's seq is too old to rule out Changed
 	// RegistersFull refuses only atomic batches that write registers. Clients can't send those, so api.Outcome lacks it.
 	RegistersFull
 )
@@ -44,11 +48,12 @@ type Outcome struct {
 	// follow without a gap. For ConditionFailed, it's the last seq of the topic. For NumberGap, it's the number
 	// that the producer must send next, and also for NumberReused. For Changed, it's the seq of a matching
 	// message or deletion, or 0 if the condition's seq is inside a jump or after the end of the stream. Otherwise it's 0.
-	// If the condition of a register has failed, it's Registers.Version.
+	// If the condition of a register has failed, it's the version of all registers (Registers.Version), so that the
+	// caller can wait until its node has the newer value.
 	Seq           uint64
 	AtomicBatches uint32 // how many atomic batches have this outcome, at least 1
-	// for ConditionFailed, Changed and TooOld: which message of the atomic batch failed its condition;
-	// for NumberReused: which atomic batch in the batch
+	// Index counts from 0. For ConditionFailed, Changed and TooOld, it says which message of the atomic batch failed its
+	// condition. Writes of registers count after the messages. For NumberReused, it says which atomic batch in the batch.
 	Index uint32
 }
 
@@ -83,5 +88,5 @@ func (o *outcomeList) add(v Outcome, messages int) {
 	o.next = v.Seq + uint64(messages)
 }
 
-// batch returns the outcomes of the current batch.
+// batch returns the outcomes of the current batch. The capacity is cut, so an append can't overwrite the next ones.
 func (o *outcomeList) batch() []Outcome { return o.list[o.start:len(o.list):len(o.list)] }

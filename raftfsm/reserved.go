@@ -3,8 +3,10 @@ package raftfsm
 import "chorale/internal/message"
 
 // This file measures the last message of each reserved topic. It exists for MQTT's retained messages, which the leader
-// keeps beyond retention. The service limits their total size, and the stream's size limit leaves them out. The state
-// machine only counts, and decides nothing by it.
+// publishes again before they would expire. The state machine only counts, for two users:
+//   - The service limits their total size, because retention doesn't bound them.
+//   - The leader adds their size to the stream's size limit. Otherwise publishing them again would make more files
+//     expire, without end.
 
 // reservedSize returns how many bytes a message of a reserved topic counts while it is the topic's last one. An empty
 // payload counts as 0, because it clears a retained message.
@@ -12,7 +14,7 @@ func reservedSize(name string, r message.Record) uint32 {
 	if len(r.Payload()) == 0 {
 		return 0
 	}
-	return uint32(message.Stride(len(r)) + len(name))
+	return uint32(message.Stride(len(r)) + len(name)) // the padded record, and the name, which a record lacks
 }
 
 // ReservedBytesOf returns the size of the last message of a reserved topic, including the topic's name. It returns 0 if

@@ -20,7 +20,8 @@ type OwnedRule struct {
 	retention.Rule `json:"rule,omitzero"`
 	// Owner is the filter that a token must administer to loosen or remove the rule.
 	Owner string `json:"owner,omitzero"`
-	// Tenant is the tenant that has last changed the rule, or 0 for an operator. The leader shares its work by tenant.
+	// Tenant is the tenant that has last changed the rule, or 0 for an operator. The leader checks limits on size and
+	// number with one worker per tenant, so that one tenant's costly rules can't occupy all workers.
 	Tenant access.ID `json:"tenant,omitzero"`
 }
 
@@ -28,10 +29,11 @@ type OwnedRule struct {
 // with the same filter, and a rule without limits removes it. The rules of other filters stay. So repeating the
 // command changes nothing.
 type SetRules struct {
-	ID    ChangeID          `json:"id,omitzero"`
-	By    access.Credential `json:"by,omitzero"`
+	ID    ChangeID          `json:"id,omitzero"` // the same in each retry; optional
+	By    access.Credential `json:"by,omitzero"` // identifies the caller's token
 	Rules []retention.Rule  `json:"rules,omitempty"`
-	// Version, if not 0, is a log index after which the rules must not have changed; see ErrPolicyChanged.
+	// Version, if not 0, is a Raft index from before the request was sent. The command is refused if the rule of one of
+	// its filters has changed since, so that a delayed request can't undo a newer change.
 	Version uint64 `json:"version,omitzero"`
 }
 
@@ -98,6 +100,8 @@ func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 		s.Rules = slices.Insert(s.Rules, i, OwnedRule{})
 	}
 
+	// The owner becomes the token's admin filter if that covers the old owner, or if the rule is new. Otherwise the owner
+	// stays, and loosening is an error. A removal counts as loosening.
 	old := s.Rules[i]
 	owner, err := by.OwnerAfterChange(r.Filter, old.Owner, r.Loosens(old.Rule))
 	switch {
@@ -121,6 +125,7 @@ func (s Subtrees) checkLimits(old Subtrees) error {
 			retention.ErrBad, retention.MaxRules)
 	}
 
+	// A change that adds no filter must pass even above the limit, so that rules can still be changed and removed.
 	if used := len(s.usedFilters()); used > retention.MaxTrimPoints && used > len(old.usedFilters()) {
 		return fmt.Errorf("%w: the cluster can have at most %d filters that have a policy or have lost messages to one: "+
 			"use wider filters", retention.ErrBad, retention.MaxTrimPoints)
@@ -136,6 +141,7 @@ func (s Subtrees) ruleFilters() (out []string) {
 }
 
 // usedFilters returns the filters that have a trim point, or can get one from a rule.
+// A rule with KeepLast sets points for single topics. They count once, as the filter of their upper bound (Bounds).
 func (s Subtrees) usedFilters() []string {
 	filters := s.ruleFilters()
 	for _, p := range slices.Concat(s.TrimPoints.List(), s.TrimPoints.PerTopic().Bounds().List()) {

@@ -14,8 +14,8 @@ import (
 type Saved struct {
 	View
 	Manifest segments.Manifest
-	decoded  *restored
-	names    *topic.Table
+	decoded  *restored    // all that the decoder has read
+	names    *topic.Table // the snapshot's topics
 }
 
 // ReadSaved reads and checks a snapshot. The error wraps ErrCorrupt or ErrNewer, or comes from r.
@@ -26,17 +26,17 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.topics.apply(names, 0); err != nil {
+	if err := s.topics.apply(names, 0); err != nil { // 0 is the last seq of the empty table
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 
-	f := FSM{state: s.state, topics: names}
+	f := FSM{state: s.state, topics: names} // only to compute the View
 	return &Saved{f.View(), s.manifest, s, names}, nil
 }
 
 // Epochs returns the epochs of the stream.
 func (s *Saved) Epochs() Epochs { return s.decoded.state.epochs }
 
-// Erased returns the newest batch of erasures whose messages are in none of the manifest's files.
-// A backup notes that number in its pin.
+// Erased returns the number of the newest batch of erasures whose messages are in none of the manifest's files.
+// A backup notes it in its pin, so that those erasures needn't wait for the pin. It is 0 if there is no such batch.
 func (s *Saved) Erased() uint64 { return s.decoded.state.erasures.Rewritten().Number }
