@@ -1,8 +1,9 @@
 package raftfsm
 
 // Any client that may publish can fill the tables of producers and registers. At their full limits, these take about
-// 700 MiB, so a small node would be killed, and again at each start. So a cluster of small nodes gets only a part of
-// those limits. The topic limit already says how much memory the nodes have, so that part follows from it.
+// 700 MiB, so a small node would run out of memory, and again at each start. So a cluster of small nodes gets only a
+// part of those limits. All nodes must refuse the same writes, so that part can't depend on a node's own memory. It
+// follows from Genesis.Capacity, the highest topic limit so far, which already says how much memory the nodes have.
 //
 // For example, nodes with 1 GiB begin with a limit of 3,000,000 topics, and so with three eighths: 375,000 producers
 // and 96 MiB of registers. The part grows when an operator raises the topic limit. It never shrinks, because a lower
@@ -29,6 +30,8 @@ func (f *FSM) followCapacity() {
 
 	s.producers.maxProducers = int(s.genesis.partOf(MaxProducers))
 	s.producers.maxBytes = int(s.genesis.partOf(MaxOutcomeBytes))
-	s.registers.begin() // so that publishRegisters shows readers the new limit
-	s.registers.limit = min(s.genesis.partOf(RegistersLimit), f.registersLimit)
+
+	// begin opens a transaction, so that publishRegisters shows readers the new limit.
+	s.registers.begin()
+	s.registers.limit = min(s.genesis.partOf(RegistersLimit), f.registersLimit) // tests can set a lower limit
 }

@@ -11,6 +11,7 @@ import (
 
 // Raft doesn't notice if an entry is damaged on its way to a follower. So package raftlog calls CheckSeal before a
 // follower stores an entry. Nodes also compare seals, to tell apart two entries with the same index and term.
+// Raft takes those to be equal, but they can differ if a majority has lost entries, as by running outdated copies.
 
 // When the leader creates an entry, it puts a checksum (the seal) into raft.Log.Extensions. Raft stores and
 // replicates that field with the entry. The seal has this layout (offset, size, name):
@@ -33,6 +34,7 @@ func sum(l *raft.Log) uint32 {
 }
 
 // Seal adds the checksum to an entry that this node has created as leader.
+// Package raftlog calls it when it stores the entry, because the index and term aren't known when it is proposed.
 func Seal(l *raft.Log) {
 	b := binary.LittleEndian.AppendUint32(make([]byte, 0, sealBytes), sealMagic)
 	l.Extensions = binary.LittleEndian.AppendUint32(b, sum(l))

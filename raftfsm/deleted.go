@@ -9,9 +9,12 @@ import (
 // only have removed messages before that seq.
 //
 // Consumer groups ask whether an input was deleted while a member handled it, because its outputs can be copies of it.
+//
+// A message is removed if its seq is below a trim point. FSM.Oldest is the point of the whole stream. TrimPoints.Of
+// gives that of the filters that match a name, and Deletions.Of that of a deleted topic until it is forgotten.
 
 // Deleted reports whether a deletion has removed the message with this topic and seq. For one that has expired, the
-// answer can be true as well.
+// answer can be true as well. The name "" stands for no message, as in a slot without a failure.
 func (f *FSM) Deleted(name string, seq uint64) bool {
 	points := f.TrimPoints()
 	later := points.Deletions().Since(seq)
@@ -44,8 +47,9 @@ func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 	return seq >= max(points.Of(name), f.Oldest())
 }
 
-// deletedSince reports whether a deletion after seq matches a topic of a batch. If the batch has no messages, any
-// deletion counts. It decides the condition message.Write.UnlessDeleted.
+// deletedSince reports whether a deletion after seq matches a topic of a batch. It decides the condition
+// message.Write.UnlessDeleted, which keeps a batch from bringing deleted data back. If the batch has no messages, any
+// deletion counts: a register can quote a message of any topic, as when a slot records a failure.
 //
 // names has the batch's topics, followed by the names of the registers that it writes.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {

@@ -23,6 +23,8 @@ import (
 //
 // The interval is the setting EraseInterval. All erasures up to the number Erasures.Permitted are permitted. The first
 // Erasures.Active elements of the queue are the batch that is being rewritten.
+//
+// Readers and snapshots share the slices of Erasures. So a command copies a slice before it changes an element.
 
 var (
 	// ErrErasuresFull is the refusal of a Delete whose erasure doesn't fit into the queue. Nothing was deleted.
@@ -60,6 +62,7 @@ func sizeOfQueue(queue []Erasure) (bytes int) {
 }
 
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
+// Each target has exactly one filter.
 func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uint64, error) {
 	all := f.state.erasures
 	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Tenant: access.ID(n.Tenant), Time: n.Time}
@@ -96,6 +99,8 @@ func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 		e.Permitted, e.PermitTime = e.Count, c.Time
 	}
 
+	// The queue isn't sorted by number. An erasure returns to it if its tombstone was still awaited after the rewrite,
+	// because snapshots then still have the name.
 	var ready, rest []Erasure
 	for _, x := range e.Waiting() {
 		if x.Number > e.Permitted {
@@ -107,11 +112,11 @@ func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 
 	if e.Active == 0 && len(ready) > 0 {
 		b := BatchFor(ready)
-		b.Number = e.Begun().Number + 1
+		b.Number = e.Begun().Number + 1 // Begun returns the newest batch
 		b.Seq = f.state.seq
 		b.Begun = c.Time
 		if err := f.history.CutIfOpen(b.Seq); err != nil { // only files can be rewritten
-			return f.stop(err).Err
+			return f.stop(err).Err // halt: a refusal on this node alone would make the states differ
 		}
 
 		e.Queue = append(ready, rest...)
@@ -179,7 +184,7 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	// The batch leaves the queue. The rest is copied, so that the erased filters don't stay in the array.
 	e.Queue = append([]Erasure(nil), e.Waiting()...)
 	e.Batches = slices.Clone(e.Batches)
-	e.Batches[len(e.Batches)-1].Index = index
+	e.Batches[len(e.Batches)-1].Index = index // marks the batch as rewritten
 	e.Active = 0
 	f.queuedBytes = sizeOfQueue(e.Queue)
 	f.setErasures(e)
@@ -211,6 +216,7 @@ func (f *FSM) dropNames(erased Erased) {
 		}
 
 		// If the name was used again after the erasure, the point must stay, to hide those newer messages.
+		// Reach returns a seq above the last messages of the forgotten topics in the name's subtree.
 		hidesNewer := p.Seq > erasedBefore && deletions.ExpiredEnds().Reach(p.Name()) > erasedBefore
 		return !hidesNewer
 	}
@@ -247,15 +253,16 @@ func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
 	for i, b := range e.Batches {
 		if b.Number <= c.Batch {
 			e.Batches[i].Done = cmp.Or(b.Done, c.Time, 1) // never 0, which means unfinished
-			e.Batches[i].Erasures = b.Erasures.Coarse()
+			e.Batches[i].Erasures = b.Erasures.Coarse()   // a superset of bounded size, to keep the state small
 		}
 	}
 	f.setErasures(e)
 	return nil
 }
 
-// RecordBackup is the command that replaces what the state knows about the backup at a place. If the backup has no
-// Index, the state forgets the place. An erasure doesn't change backups, so it must report which may have its messages.
+// RecordBackup is the command that replaces what the state knows about the backup at a place, such as a directory.
+// If the backup has no Index (the Raft index of its state), the state forgets the place.
+// An erasure doesn't change backups, so it must report which may have its messages.
 type RecordBackup struct {
 	Backup Backup `json:"backup,omitzero"`
 }

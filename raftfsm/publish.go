@@ -17,12 +17,15 @@ import (
 //
 // An atomic batch passes these steps: is it a retry, do its conditions hold, and is it within the limits? Its records
 // are then stamped with topic ID, seq and time, and appended to the memtable and the tip.
+//
+// One goroutine applies entries. It holds f.mu while it changes the state, and needs no lock to read it.
+// ExemptTenant marks a batch that no limit on topics or stored bytes may refuse, such as one that frees space.
 
 // scratch is memory that Apply reuses.
 type scratch struct {
 	entry   Entry
 	batches []message.Batch
-	writes  [][]message.Write // of each batch
+	writes  [][]message.Write // each batch's writes to registers
 	topics  []topicRef        // the topic tables of all batches, concatenated
 	ids     []uint32
 	record  []byte  // copy of the record that is being stamped
@@ -43,19 +46,19 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 	}
 
 	clock, seq := f.state.clock, f.state.seq
-	if err := f.advance(e.Clock); err != nil {
+	if err := f.advance(e.Clock); err != nil { // e.Clock is the leader's, so all nodes stamp the same time
 		return Result{}, err
 	}
 
 	r := Result{Outcomes: make([][]Outcome, 0, len(e.Batches))}
 	f.mu.Lock()
-	f.noteTerm(term, e.Clock)
+	f.noteTerm(term, e.Clock) // a new term begins an epoch
 	out := outcomeList{list: make([]Outcome, 0, len(e.Batches))}
 	topics := f.scratch.topics
 	for i := range f.scratch.batches {
 		b := &f.scratch.batches[i]
 		out.begin()
-		if writes := f.scratch.writes[i]; len(writes) > 0 {
+		if writes := f.scratch.writes[i]; len(writes) > 0 { // such a batch is one atomic batch, without a producer
 			out.add(f.applyWrites(b, topics[:len(b.Topics)], writes), b.Count)
 		} else {
 			f.applyBatch(b, topics[:len(b.Topics)], &out)
@@ -63,6 +66,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
 
+		// Fair sharing needs to know which tenants are publishing.
 		if f.published != nil && access.ID(b.Tenant) != ExemptTenant && string(b.Topics[0]) != access.AuditTopic {
 			f.published(access.ID(b.Tenant))
 		}
@@ -72,7 +76,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 	if f.state.seq == seq {
 		f.state.clock.revert(clock, e.Clock)
 	}
-	f.state.ages.Add(f.state.seq, f.state.clock.uptime)
+	f.state.ages.Add(f.state.seq, f.state.clock.uptime) // for expiry by age
 	f.end.Store(f.state.seq)
 	f.mu.Unlock()
 
@@ -149,7 +153,7 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 		}
 
 		p = f.state.producers.slots.Edit(slot)
-		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window)
+		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window) // forgets old outcomes
 	}
 
 	for rest := b.Records; len(rest) > 0; {
@@ -181,7 +185,7 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 }
 
 // admit finds or adds the producer of a batch, or returns why the whole batch is refused. The atomic batches in a batch
-// are numbered consecutively, so the first number shows whether there is a gap.
+// are numbered consecutively, so the first number shows whether one was skipped. A refusal has the slot none.
 func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	table := f.state.producers
 	number := first(b.Records).Number()
@@ -211,6 +215,10 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 
 // check decides whether an atomic batch of n messages can be stored. If so, it returns Stored with the seq that the
 // first message will get. Otherwise it returns ConditionFailed, Changed, TooOld or TooManyTopics.
+//
+// A record can have two conditions. Expected is the last seq of its topic, or 0 if that has no message left. Unchanged
+// demands that no message or deletion after a seq matches some filters. TooOld means that this can't be decided.
+// Both refer to the stream before the atomic batch. Outcome.Index is the record whose condition has failed.
 func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) Outcome {
 	rest := records
 	names := b.Topics
@@ -246,7 +254,7 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 // because that change needs an audit record.
 func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topicRef) bool {
 	limit := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit)
-	anyNamesFit := f.topics.View().Usage().WithLargest(n).Counted() <= limit
+	anyNamesFit := f.topics.View().Usage().WithLargest(n).Counted() <= limit // long names count as more topics
 	if anyNamesFit && !f.state.access.HasSubtreeLimits() {
 		return false
 	}
@@ -305,7 +313,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		s.seq++
 		bytes := message.Stride(len(r)) // with padding
 		prev := s.perTopic.addMessage(p.id, s.seq, uint64(bytes), deletions.Of(p.id))
-		if prev != 0 && f.expired(p.id, prev) {
+		if prev != 0 && f.expired(p.id, prev) { // an empty topic begins anew, as if it had been forgotten
 			s.perTopic.setRecreatedAt(p.id, s.seq)
 		}
 
@@ -315,11 +323,11 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		f.history.Append(stamped)
 		reserved := f.topics.View().Reserved(p.id)
 		f.tip.Append(p.partition, stamped, reserved)
-		if reserved {
+		if reserved { // for the limit on the total size of MQTT's retained messages
 			s.perTopic.setLastSize(p.id, reservedSize(f.topics.Name(p.id), stamped))
 		}
 
-		f.changes.note(s.seq, p.id)
+		f.changes.note(s.seq, p.id) // for the condition Unchanged
 		records = records[bytes:]
 	}
 	return records
@@ -330,7 +338,7 @@ func (f *FSM) intern(name []byte) topicRef {
 	id, fresh := f.topics.InternAt(name, f.state.seq+1)
 	if fresh {
 		f.state.perTopic.create(id)
-		f.countTopic(f.topics.Name(id), 1)
+		f.countTopic(f.topics.Name(id), 1) // for the quotas of subtrees
 	}
 	return topicRef{id: id, partition: f.topics.Partition(id)}
 }

@@ -28,6 +28,7 @@ type Settings struct {
 	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
 	EraseInterval int64 `json:"erase_interval,omitzero"`
 	// EraseWait is how long the status of an erasure waits for groups, in ns. 0 means DefaultEraseWait.
+	// Groups may have copies of the messages until they have handled the deletion. The rewrite of files doesn't wait.
 	EraseWait int64 `json:"erase_wait,omitzero"`
 
 	// RecordPublisher makes the leader add message.PublisherHeader to each message. "" means Off.
@@ -37,7 +38,7 @@ type Settings struct {
 	SessionExpiry int64 `json:"session_expiry,omitzero"`
 }
 
-// Switch is a setting that is On or Off. Unlike a bool, it has a zero value that changes nothing.
+// Switch is a setting that is On or Off. Unlike a bool, it has a zero value that changes nothing in Settings.With.
 type Switch string
 
 // The values of a Switch.
@@ -101,6 +102,7 @@ const DefaultProducerRetention = 90 * 24 * time.Hour
 type Genesis struct {
 	Cluster ClusterID `json:"cluster,omitzero"` // not zero
 	// ProducerRetention is how long an idle producer is remembered, in ns of uptime. 0 means forever.
+	// After that, its retries can't be recognized.
 	ProducerRetention int64    `json:"producer_retention,omitzero"`
 	Settings          Settings `json:"settings,omitzero"` // can be changed later
 
@@ -124,7 +126,7 @@ func (g Genesis) validate() error {
 }
 
 // Limits of Settings.SegmentBytes. Operators can't choose less than MinSegmentBytes, because tiny segments would
-// mean too many files. Tests and simulations can use smaller values.
+// mean too many files. Check doesn't enforce that minimum, so that tests and simulations can use smaller values.
 const (
 	MinSegmentBytes = 64 << 10
 	MaxSegmentBytes = 4 << 30
@@ -178,7 +180,7 @@ func (f *FSM) changeSettings(_ uint64, change Settings) error {
 		return err
 	}
 
-	if g.Capacity != 0 {
+	if g.Capacity != 0 { // it never shrinks, because that would evict producers or stop groups
 		g.Capacity = max(g.Capacity, g.Settings.TopicLimit)
 	}
 	f.setGenesis(g)
@@ -192,7 +194,7 @@ func (f *FSM) setGenesis(g Genesis) {
 	f.followCapacity()
 	f.mu.Unlock()
 
-	f.publishRegisters()
+	f.publishRegisters() // shows readers the new limit of the registers
 	f.genesis.Store(&g)
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }

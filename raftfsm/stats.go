@@ -10,6 +10,8 @@ import (
 // Stats are kept by ID, and a topic.View gives the IDs their names. New topics appear in the current view, but
 // forgetting replaces the view, because it frees IDs. So while a view is current, each ID keeps its meaning, and the
 // number of topics can only grow.
+//
+// Applying an entry needs f.mu, so these methods must hold it only briefly.
 
 // TopicStats holds the message count, total size and last seq of a topic. Expiry doesn't lower them.
 type TopicStats struct {
@@ -32,7 +34,7 @@ func (t TopicStats) prev() uint64 {
 // Stats is an immutable copy of the stats of all topics, by ID. A free ID has zero stats.
 // FSM.AllTopicStats makes the copy, so that callers can go through all topics without delaying entries.
 type Stats struct {
-	counted   Pages[TopicStats]
+	counted   Pages[TopicStats] // copy-on-write; deleted topics still have their old counts here
 	deletions *retention.Deletions
 }
 
@@ -61,6 +63,7 @@ func (t TopicStats) after(deletion uint64) TopicStats {
 // AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the
 // copy. A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For
 // such a topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
+// First is the seq of a topic's first message, which comes after all messages of the ID's former topic.
 func (f *FSM) AllTopicStats() (stats Stats, end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -14,8 +14,10 @@ import (
 
 // A snapshot is a header followed by frames. A section consists of the payloads of consecutive frames with the
 // same section number. The checksums are chained: each frame's CRC starts from the value of the previous one.
-// So the reader detects a frame that was lost, repeated, moved or taken from another snapshot. The columns are
-// offset, size and name:
+// So the reader detects a frame that was lost, repeated, moved or taken from another snapshot. An empty frame of the
+// section "end" comes last, so that a truncated snapshot is detected too.
+//
+// Numbers are little-endian. The columns are offset, size and name:
 //
 //	head   0  8  magic    "CHSNAP" and two zeros
 //	       8  4  version
@@ -145,8 +147,11 @@ func (w *Writer) Uvarint(v uint64) {
 	w.Bytes(b[:binary.PutUvarint(b[:], v)])
 }
 
-// Reader reads the sections that a Writer wrote. After an error all reads return zeros, so callers must check
-// Err before they use a number as the size of a loop or an allocation.
+// Reader reads the sections that a Writer wrote. A section has no length or field names, so the caller must read
+// exactly what was written, in the same order.
+//
+// After an error, reads return the rest of the current frame and then zeros. So callers must check Err before they use
+// a number as the size of a loop or an allocation.
 type Reader struct {
 	r       io.Reader
 	section Section
@@ -271,7 +276,7 @@ func (r *Reader) Full(b []byte) {
 	}
 }
 
-// Uvarint reads a number. It refuses a varint that is longer than necessary.
+// Uvarint reads a number. It refuses a varint that is longer than necessary, because no Writer writes one.
 func (r *Reader) Uvarint() (v uint64) {
 	for shift := 0; shift < 64; shift += 7 {
 		if len(r.payload) == 0 {
