@@ -272,7 +272,7 @@ func (p *process) run() error {
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
 		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData, p.checkGuess,
-		p.watchRevocations, p.watchOwnCertificate, p.service.RecordRefusals,
+		p.watchRevocations, p.watchOwnCertificate, p.service.RecordRefusals, p.watchFormerLeaders,
 	} {
 		add(func() error { return actor(rest) })
 	}

@@ -36,6 +36,8 @@ const (
 	// leaderWait, it reports that it isn't ready.
 	leaderEvery = 2 * time.Second
 	leaderWait  = 3 * time.Second
+	// formerLeaderWait is how long a node that has lost the leadership may take to show that it still runs.
+	formerLeaderWait = time.Second
 )
 
 // watch keeps readiness up to date, and reports on other nodes, until ctx ends.
@@ -266,6 +268,26 @@ func (p *process) watchRestarts(ctx context.Context) error {
 				note(moved, true)
 			}
 		}
+		if !wait.For(ctx, changed) {
+			return nil
+		}
+	}
+}
+
+// watchFormerLeaders ends the calls to a leader that was replaced and doesn't answer, until ctx ends. A frozen node
+// keeps its connections open. So publishes that were forwarded to it would wait 13 s for gRPC's keepalive, although the
+// election takes one. A node that has only handed over its leadership answers, and its calls keep their results.
+func (p *process) watchFormerLeaders(ctx context.Context) error {
+	var last raft.ServerID
+	for {
+		changed := p.replica.Raft().LeaderChanged()
+		if leader, _ := p.replica.Raft().Leader(); leader != "" && leader != last {
+			if last != "" && last != p.replica.ID() {
+				p.peers.DropIfSilent(ctx, last, formerLeaderWait)
+			}
+			last = leader
+		}
+
 		if !wait.For(ctx, changed) {
 			return nil
 		}

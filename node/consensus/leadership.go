@@ -90,6 +90,9 @@ func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raf
 // that has won an election names itself only after it has taken over.
 func (n *Node) Leader() (id raft.ServerID, local bool) { return n.leadership.now() }
 
+// LeaderChanged returns a channel that is closed when the result of Leader changes.
+func (n *Node) LeaderChanged() <-chan struct{} { return n.leadership.nextChange() }
+
 // AwaitLeader is like Leader, but waits up to LeaderWait for a leader. A node that is stopping won't learn of one, so
 // it doesn't keep its clients from trying another node.
 func (n *Node) AwaitLeader(ctx context.Context) (id raft.ServerID, local bool) {

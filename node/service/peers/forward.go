@@ -80,7 +80,7 @@ func (p *Peers) Submit(
 
 // openStream opens a new stream to a node. The caller must hold n.sending.
 func (p *Peers) openStream(n *peer) (*forwardStream, error) {
-	ctx, cancel := context.WithCancel(markForwarded(p.life))
+	ctx, cancel := context.WithCancel(markForwarded(n.life))
 	stream, err := api.NewStreamClient(n.conn).Publish(ctx)
 	if err != nil {
 		cancel()
@@ -96,7 +96,11 @@ func (p *Peers) openStream(n *peer) (*forwardStream, error) {
 	}
 	p.running.Go(func() {
 		defer cancel()
-		s.fail(s.receive())
+		err := s.receive()
+		if n.life.Err() != nil {
+			err = errors.New("this node has closed it") // gRPC only says "context canceled"
+		}
+		s.fail(err)
 	})
 	n.stream = s
 	return s, nil

@@ -74,6 +74,9 @@ type peer struct {
 	address string
 	conn    *grpc.ClientConn
 
+	life context.Context // ends as soon as the connection is dropped
+	end  context.CancelFunc
+
 	// sending is a lock that guards stream, and is held while a batch is forwarded. It keeps batches in order, and puts
 	// backpressure on the senders if the other node stops reading.
 	sending *semaphore.Weighted
@@ -100,7 +103,10 @@ func (p *Peers) Close() {
 }
 
 // drop closes a connection in the background: closing takes seconds if the other node is silent. The caller holds p.mu.
-func (p *Peers) drop(n *peer) { p.running.Go(func() { n.conn.Close() }) }
+func (p *Peers) drop(n *peer) {
+	n.end()
+	p.running.Go(func() { n.conn.Close() })
+}
 
 // peer returns the connection to a node. It creates a new one if the node's address has changed.
 func (p *Peers) peer(id raft.ServerID) (*peer, error) {
@@ -134,6 +140,7 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	}
 
 	n := &peer{address: address, conn: conn, sending: semaphore.NewWeighted(1)}
+	n.life, n.end = context.WithCancel(p.life)
 	p.peers[id] = n
 	return n, nil
 }
@@ -171,6 +178,21 @@ func (p *Peers) Restarted(id raft.ServerID) {
 	}
 }
 
+// DropIfSilent calls a node, and closes the connection if no answer comes within the timeout. That ends all calls that
+// wait for the node, as a broken connection would.
+func (p *Peers) DropIfSilent(ctx context.Context, id raft.ServerID, timeout time.Duration) {
+	n, err := p.peer(id)
+	if err != nil {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if _, err := p.Health(ctx, id, voters.HealthRequest{}); status.Code(err) == codes.DeadlineExceeded {
+		p.tryNext(id, n)
+	}
+}
+
 // markForwarded marks a call, so that the other node doesn't forward it again.
 func markForwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1")
@@ -182,7 +204,13 @@ func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string
 	if err != nil {
 		return err
 	}
-	return n.conn.Invoke(markForwarded(ctx), method, request, answer)
+
+	err = n.conn.Invoke(markForwarded(ctx), method, request, answer)
+	if dropped := status.Code(err) == codes.Canceled && n.life.Err() != nil; dropped {
+		// The client hasn't cancelled anything, and must see an error after which it can retry.
+		return status.Errorf(codes.Unavailable, "the connection to node %s was closed", leader)
+	}
+	return err
 }
 
 // AskJoin sends this node's join request to the given node, which forwards it to the leader. cluster is this node's

@@ -39,6 +39,8 @@ type fakeNode struct {
 	file    []byte
 	breakAt int  // if above 0, FetchFile fails at this offset
 	damaged bool // it fails because the file is damaged
+
+	frozen chan struct{} // if not nil, GetHealth reports each call here, and never answers
 }
 
 func (f *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
@@ -69,6 +71,12 @@ func (f *fakeNode) FetchFile(q *api.FetchFileRequest, s grpc.ServerStreamingServ
 }
 
 func (f *fakeNode) GetHealth(ctx context.Context, _ *api.GetHealthRequest) (*api.GetHealthResponse, error) {
+	if f.frozen != nil {
+		f.frozen <- struct{}{}
+		<-ctx.Done()
+		return nil, status.Error(codes.DeadlineExceeded, "frozen")
+	}
+
 	self := handshake.Node{
 		ID:        f.id,
 		Cluster:   func() raftfsm.ClusterID { return raftfsm.ClusterID{} },
@@ -288,6 +296,52 @@ func TestClose(t *testing.T) {
 	}
 	if got := submit(p, "a", 1); !errors.Is(got[0].err, replica.ErrUnavailable) {
 		t.Errorf("after Close: %v", got)
+	}
+}
+
+// TestSilentNodeIsDropped checks that all calls which wait for a frozen node end with errors that allow a retry.
+func TestSilentNodeIsDropped(t *testing.T) {
+	node := &fakeNode{frozen: make(chan struct{}, 2)}
+	node.publish = func(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
+		<-s.Context().Done()
+		return nil
+	}
+	p, _ := serve(t, node)
+
+	published, forwarded := make(chan error, 1), make(chan error, 1)
+	p.Submit(t.Context(), "a", replica.Root, []byte("x"), func(_ []raftfsm.Outcome, err error) { published <- err })
+	go func() {
+		const method = api.Peer_GetHealth_FullMethodName
+		forwarded <- p.Forward(t.Context(), "a", method, &api.GetHealthRequest{}, &api.GetHealthResponse{})
+	}()
+	<-node.frozen
+
+	p.DropIfSilent(t.Context(), "a", time.Millisecond)
+	if err := <-published; !errors.Is(err, replica.ErrUnknown) {
+		t.Errorf("the batch: got %v, want ErrUnknown", err)
+	}
+	if err := <-forwarded; status.Code(err) != codes.Unavailable {
+		t.Errorf("the unary call: got %v, want Unavailable", err)
+	}
+}
+
+// TestAnsweringNodeIsKept checks that a batch keeps its result if the node is only slow to store it.
+func TestAnsweringNodeIsKept(t *testing.T) {
+	stored := make(chan struct{})
+	node := &fakeNode{id: "a"}
+	node.publish = func(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
+		<-stored
+		return s.Send(&api.PublishResponse{Id: 1})
+	}
+	p, _ := serve(t, node)
+
+	published := make(chan error, 1)
+	p.Submit(t.Context(), "a", replica.Root, []byte("x"), func(_ []raftfsm.Outcome, err error) { published <- err })
+	p.DropIfSilent(t.Context(), "a", time.Hour)
+
+	close(stored)
+	if err := <-published; err != nil {
+		t.Error(err)
 	}
 }
 
