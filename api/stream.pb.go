@@ -1515,7 +1515,8 @@ type SubscribeResponse struct {
 	// Without this list, the client wouldn't notice the deletion, because no later message points back to the deleted
 	// ones. The list also has the topics whose older messages a policy with keep_last has deleted.
 	Deleted []*DeletedTopic `protobuf:"bytes,7,rep,name=deleted,proto3" json:"deleted,omitempty"`
-	// The stream's last seq at the time the node computed `deleted`. 0 if nothing was deleted.
+	// The stream's last seq at the time the node computed `deleted`. 0 if nothing was deleted. If the request has
+	// `until`, it is beyond that end only if an expired message may go unreported.
 	DeletedAsOf uint64 `protobuf:"varint,8,opt,name=deleted_as_of,json=deletedAsOf,proto3" json:"deleted_as_of,omitempty"`
 	// The node has no contact with the leader, so it may lack newer messages. In the first response, the start and the
 	// end in `opened` may then be out of date, too. This field is only set if the request has allow_stale.
@@ -1880,7 +1881,8 @@ type TrimPoint struct {
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	Seq    uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
 	// If not 0, a policy with keep_last has deleted only some of the messages before seq. A DeletedTopic reports each
-	// gap. The version counts such deletions in the cluster.
+	// gap. The version counts such deletions in the cluster. If the request has `until`, and seq - 1 is beyond that end,
+	// a gap may go unreported.
 	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
