@@ -205,6 +205,10 @@ func (p *Peers) Forward(ctx context.Context, leader raft.ServerID, method string
 		return err
 	}
 
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.life, cancel)()
+
 	err = n.conn.Invoke(markForwarded(ctx), method, request, answer)
 	if dropped := status.Code(err) == codes.Canceled && n.life.Err() != nil; dropped {
 		// The client hasn't cancelled anything, and must see an error after which it can retry.
