@@ -4,6 +4,8 @@ import "fmt"
 
 // OutcomeKind says whether an atomic batch (one or more messages) was stored, and if not, why. The values are stored
 // in snapshots, so they must not change.
+//
+// An atomic batch that writes registers has no producer. So its outcome isn't remembered, and a retry is decided anew.
 type OutcomeKind uint8
 
 // The kinds. Only Stored adds messages to the stream.
