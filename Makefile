@@ -99,6 +99,7 @@ lint: ## check the format of Go, Python, JavaScript, TypeScript and Java, and ru
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
+	GOOS=darwin $(GO) list -deps -test ./... >/dev/null # only files for Linux may import packages for Linux
 	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done
 	$(GO) run honnef.co/go/tools/cmd/staticcheck ./...
 	@if $(GOVULNCHECK) -scan package ./internal/bom 2>&1 | grep -q 'fetching vulnerabilities'; \
