@@ -260,6 +260,11 @@ type straddling struct {
 // Replaced messages don't count; see noteBounds. Otherwise, one busy topic that keeps only its last messages would put
 // every expired subtree in doubt.
 func (s *Subscription) straddlesEnd(t *topicSnapshot, p *retention.TrimPoints, after uint64) bool {
+	reachesRange := func(point retention.TrimPoint) bool { return point.Seq > after+1 }
+	if !slices.ContainsFunc(p.List(), reachesRange) {
+		return false // without a pass over the topics, which each page of a backward read would repeat
+	}
+
 	if s.straddling.snapshot != t {
 		s.straddling = straddling{snapshot: t}
 		names := s.source.Topics.View()
