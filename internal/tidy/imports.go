@@ -66,7 +66,7 @@ var layers = [][]string{
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
 	{"cmd/bench/laps", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
-	{"cmd/bench/crowd", "cmd/internal/kcat"},
+	{"cmd/bench/crowd", "cmd/bench/volume", "cmd/internal/kcat"},
 	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 	{"deploy/release", "deploy/release/setlicense", "deploy/release/setmodule"},

@@ -15,6 +15,7 @@ import (
 
 	"chorale/cmd/bench/laps"
 	"chorale/cmd/bench/live"
+	"chorale/cmd/bench/volume"
 	"chorale/internal/disk"
 
 	"golang.org/x/sync/errgroup"
@@ -29,6 +30,11 @@ const (
 const (
 	crowdTime      = "crowd: until the last client is done, s"
 	crowdDelivered = "crowd: delivered within the limit, %"
+	crowdReads     = "crowd: disk reads"
+	crowdSize      = "crowd: data directory, GB"
+
+	// limitedDisk precedes the results with -iops.
+	limitedDisk = "limited disk, "
 )
 
 // crowd is the scenario in which many clients read one account each from one server, with cold caches. It has the
@@ -37,6 +43,7 @@ type crowd struct {
 	work, plot string
 	loadOnly   bool
 	limit      time.Duration
+	iops       int
 	messages   uint64
 	binary     string // of Chorale
 	tools      string // the directory with the other programs
@@ -46,6 +53,7 @@ func (c *crowd) flags() {
 	flag.StringVar(&c.work, "work", "", "in crowd, keep the data in this `directory`, and use it again")
 	flag.BoolVar(&c.loadOnly, "load-only", false, "in crowd, fill -work and measure nothing")
 	flag.DurationVar(&c.limit, "limit", 2*time.Minute, "in crowd, stop the clients after this time")
+	flag.IntVar(&c.iops, "iops", 0, "in crowd, also measure with this many disk `reads` per second (needs root)")
 	flag.StringVar(&c.plot, "plot", "", "draw the result of crowd in this SVG `file`")
 }
 
@@ -59,6 +67,8 @@ type archive interface {
 	Connect(ctx context.Context) (recoverer, error)
 	// Publisher returns a function that adds a message to the history. It has its own connection, until Stop.
 	Publisher(ctx context.Context) (publish func(topic string, payload []byte) error, err error)
+	// PID returns the ID of the server's main process.
+	PID() int
 	Stop()
 }
 
@@ -67,12 +77,44 @@ type recoverer func(context.Context, *laps.Check) error
 
 // outcome is what the clients have achieved. Its fields have the same names in the JSON of `make bench NAME=history`.
 type outcome struct {
-	Seconds  float64
-	Messages uint64
+	Seconds   float64
+	Messages  uint64
+	DiskReads uint64 `json:"disk_reads"` // 0 if they can't be counted
 }
 
-// run loads a system unless that was done before, and measures it.
-func (c crowd) run(ctx context.Context, name string, add func(what string, value float64)) (err error) {
+// run measures a system on this machine's disk, and then on the limited one.
+func (c crowd) run(ctx context.Context, name string, add func(what string, value float64)) error {
+	unlimited := c
+	unlimited.iops = 0
+	if err := unlimited.runOnce(ctx, name, add); err != nil || c.loadOnly {
+		return err
+	}
+
+	size, err := sizeOf(filepath.Join(c.work, name))
+	if err != nil {
+		return err
+	}
+	add(crowdSize, float64(size)/1e9)
+
+	if c.iops == 0 {
+		return nil
+	}
+	return c.runOnce(ctx, name, func(what string, value float64) { add(limitedDisk+what, value) })
+}
+
+// sizeOf returns the bytes of all files below dir, including the server's write-ahead log.
+func sizeOf(dir string) (bytes int64, err error) {
+	err = filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil {
+			bytes += info.Size()
+		}
+		return err
+	})
+	return bytes, err
+}
+
+// runOnce loads a system unless that was done before, and measures it.
+func (c crowd) runOnce(ctx context.Context, name string, add func(what string, value float64)) (err error) {
 	s := laps.Accounts(crowdAccounts, "middle")
 	history := s.History(c.messages)
 	var checks []*laps.Check
@@ -96,6 +138,9 @@ func (c crowd) run(ctx context.Context, name string, add func(what string, value
 	if err == nil && !c.loadOnly {
 		add(crowdTime, o.Seconds)
 		add(crowdDelivered, 100*float64(o.Messages)/float64(max(want, 1)))
+		if o.DiskReads > 0 {
+			add(crowdReads, float64(o.DiskReads))
+		}
 	}
 	return err
 }
@@ -109,7 +154,7 @@ func (c crowd) runHistory(ctx context.Context, dir string) (outcome, error) {
 	if c.loadOnly {
 		cmd.Args = append(cmd.Args, "-grow-only")
 	} else {
-		cmd.Args = append(cmd.Args, "-only", "crowd, one each", "-timeout", c.limit.String())
+		cmd.Args = append(cmd.Args, "-only", "crowd, one each", "-timeout", c.limit.String(), "-iops", fmt.Sprint(c.iops))
 	}
 	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
 	if err := cmd.Run(); err != nil || c.loadOnly {
@@ -166,10 +211,13 @@ func (c crowd) runArchive(
 		return o, err
 	}
 	// The live messages stay in dir. They match no client's filter, so it can be used again.
-	err = live.During("bank/live", publish, func() (err error) {
-		o, err = c.recoverAll(ctx, clients, checks)
-		return err
+	reads, err := volume.During(a.PID(), dir, c.iops, func() error {
+		return live.During("bank/live", publish, func() (err error) {
+			o, err = c.recoverAll(ctx, clients, checks)
+			return err
+		})
 	})
+	o.DiskReads = reads
 	return o, err
 }
 

@@ -47,6 +47,8 @@ func (j *jetStreamArchive) Start(ctx context.Context, dir string) error {
 	})
 }
 
+func (j *jetStreamArchive) PID() int { return j.server.Process.Pid }
+
 func (j *jetStreamArchive) connect() (jetstream.JetStream, error) {
 	conn, err := nats.Connect(j.address)
 	if err != nil {

@@ -21,37 +21,57 @@ const (
 // crowdSystems has the title of each system that takes part in the scenario crowd.
 var crowdSystems = map[string]string{"chorale": "Chorale", "postgres": "PostgreSQL", "js": "NATS JetStream"}
 
-// writePlot draws a bar for the time of each system, as SVG.
-func (c crowd) writePlot(r *results) error {
-	times, delivered := r.row(crowdTime), r.row(crowdDelivered)
-	if times == nil {
-		return errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
-	}
+// bar is the time of one system on one disk.
+type bar struct {
+	system, label string
+	seconds       float64
+}
 
-	systems := slices.DeleteFunc(slices.Clone(r.Systems), func(s string) bool { return times.Median(s) == 0 })
-	slices.SortStableFunc(systems, func(a, b string) int { return cmp.Compare(times.Median(a), times.Median(b)) })
-
-	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
-	p := plot.New(title, plotWidth, plotTop+len(systems)*barStep+10)
-	p.Text(20, 32, plot.Title, title)
-	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, while publishing goes on.")
-
-	for i, s := range systems {
-		y := float64(plotTop + i*barStep)
-		width := longestBar * times.Percent(s) / 100
-		color := plot.Grey
-		if s == "chorale" {
-			color = plot.Blue
+// crowdBars returns the results whose names have a prefix, the fastest first.
+func crowdBars(r *results, prefix, disk string) (bars []bar) {
+	times, delivered := r.row(prefix+crowdTime), r.row(prefix+crowdDelivered)
+	for _, s := range r.Systems {
+		if times == nil || times.Median(s) == 0 {
+			continue
 		}
+
 		label := format(times.Median(s)) + " s"
 		// The time limit has stopped this system, so its bar is only a lower bound. Rounding down keeps it below 100 %.
 		if percent := delivered.Median(s); percent < 100 {
 			label = fmt.Sprintf("stopped after %s, %g %% done", label, math.Floor(10*percent)/10)
 		}
+		bars = append(bars, bar{s, label + disk, times.Median(s)})
+	}
+	slices.SortStableFunc(bars, bySeconds)
+	return bars
+}
 
-		p.Text(20, y+16, plot.Title, crowdSystems[s])
+func bySeconds(a, b bar) int { return cmp.Compare(a.seconds, b.seconds) }
+
+// writePlot draws a bar for the time of each system on each disk, as SVG.
+func (c crowd) writePlot(r *results) error {
+	bars := append(crowdBars(r, "", ""), crowdBars(r, limitedDisk, fmt.Sprintf(" with %d IOPS", c.iops))...)
+	if len(bars) == 0 {
+		return errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
+	}
+
+	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
+	p := plot.New(title, plotWidth, plotTop+len(bars)*barStep+10)
+	p.Text(20, 32, plot.Title, title)
+	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, while publishing goes on.")
+
+	longest := slices.MaxFunc(bars, bySeconds).seconds
+	for i, b := range bars {
+		y := float64(plotTop + i*barStep)
+		width := longestBar * b.seconds / longest
+		color := plot.Grey
+		if b.system == "chorale" {
+			color = plot.Blue
+		}
+
+		p.Text(20, y+16, plot.Title, crowdSystems[b.system])
 		p.Bar(barLeft, y, width, barHeight, color)
-		p.Text(barLeft+width+8, y+16, plot.Title, label)
+		p.Text(barLeft+width+8, y+16, plot.Title, b.label)
 	}
 	return os.WriteFile(c.plot, p.SVG(), 0o644)
 }

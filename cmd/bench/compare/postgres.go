@@ -109,6 +109,8 @@ func (p *postgres) growPool(ctx context.Context) error {
 	return err
 }
 
+func (p *postgres) PID() int { return p.server.Process.Pid }
+
 func (p *postgres) Stop() {
 	if p.writer != nil {
 		_ = p.writer.Close(context.Background())

@@ -52,16 +52,6 @@ func (r *row) Median(system string) float64 {
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
 }
 
-// Percent returns the median of a system as a percentage of the largest one in the row. The plot uses it for the length
-// of a bar.
-func (r *row) Percent(system string) float64 {
-	largest := 0.0
-	for s := range r.values {
-		largest = max(largest, r.Median(s))
-	}
-	return 100 * r.Median(system) / max(largest, 1e-9)
-}
-
 func format(v float64) string {
 	if v >= 1000 {
 		return fmt.Sprintf("%.0f", v)

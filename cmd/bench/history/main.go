@@ -32,6 +32,7 @@ type options struct {
 	binary, work, steps       string
 	serve                     []string // flags for the node
 	clients, stalled, freeGiB int
+	iops                      int
 	only                      *regexp.Regexp // nil for the default recoveries
 	growOnly                  bool
 	timeout, stallFor         time.Duration
@@ -51,6 +52,7 @@ func parse(args []string) (o options, err error) {
 	f.StringVar(&o.work, "work", "", "keep the data and the results in this `directory`, and continue from there")
 	f.IntVar(&o.freeGiB, "keep-free", 4, "stop publishing when the disk has less than this many `GiB` free")
 	f.IntVar(&o.clients, "clients", 1000, "clients in a crowd")
+	f.IntVar(&o.iops, "iops", 0, "limit recoveries to this many disk `reads` and 125 MiB per second (needs root)")
 	f.Func("only", "measure the recoveries whose names match this `regexp`; . selects all", func(s string) (err error) {
 		o.only, err = regexp.Compile(s)
 		return err

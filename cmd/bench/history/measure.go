@@ -14,6 +14,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/volume"
 	"chorale/internal/wait"
 
 	"golang.org/x/sync/errgroup"
@@ -59,10 +60,13 @@ func (b *bench) measureTasks(ctx context.Context, s *step, tasks []task) (err er
 	b.node.lowest = math.MaxUint64
 	for _, t := range tasks {
 		var r recovery
-		err := b.node.whileLive(ctx, func() (err error) {
-			r, err = b.recover(ctx, t, s.Messages)
-			return err
+		reads, err := volume.During(b.node.PID(), b.node.Dir, b.iops, func() error {
+			return b.node.whileLive(ctx, func() (err error) {
+				r, err = b.recover(ctx, t, s.Messages)
+				return err
+			})
 		})
+		r.DiskReads, r.IOPS = reads, b.iops
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.name, err)
 		}

@@ -69,6 +69,8 @@ type recovery struct {
 	CPUSeconds float64 `json:"cpu_seconds"`
 	ReadBytes  uint64  `json:"read_bytes"`
 	DiskBytes  uint64  `json:"disk_bytes"`
+	DiskReads  uint64  `json:"disk_reads,omitempty"` // only root can count them
+	IOPS       int     `json:"iops_limit,omitempty"`
 	PeakBytes  uint64  `json:"peak_memory_bytes"`
 	Requests   uint64  `json:"object_requests,omitempty"`
 	// These two are the node's plan for reading its files, for up to explainedReaders clients.
@@ -160,8 +162,14 @@ func (r *results) print(w io.Writer, i int) {
 		"decoded ÷ wanted\tpeak MiB\t\n", "recovery")
 	for _, x := range s.Recoveries {
 		note := ""
+		if x.DiskReads > 0 {
+			note += fmt.Sprintf("  %s disk reads", commas(x.DiskReads))
+		}
+		if x.IOPS > 0 {
+			note += fmt.Sprintf("  at most %d reads per second", x.IOPS)
+		}
 		if x.Requests > 0 {
-			note = fmt.Sprintf("  %s requests to the object store", commas(x.Requests))
+			note += fmt.Sprintf("  %s requests to the object store", commas(x.Requests))
 		}
 		if x.TimedOut {
 			note += "  TIMED OUT"
