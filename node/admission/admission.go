@@ -11,6 +11,10 @@
 // 7.5 s of work ahead of it. With the queue, about two recoveries run and the others sleep. The heartbeat then waits
 // only for the end of a time slice, which is 0.5 ms.
 //
+// A slow disk leaves the processors idle, too. If all 5,000 then started, each would block a thread, and each read
+// would wait for seconds behind the others, while its client hears nothing. So the classes that read files get no
+// permit while the disk is busy. They wait in this queue instead, where they keep their order and can send keep-alives.
+//
 // The model is the admission control of CockroachDB (Sumeer Bhola, "Admission Control", in its technical notes).
 // DESIGN.md has the differences.
 package admission
@@ -27,6 +31,9 @@ import (
 // timeSlice is how long a permit lasts. It is also about the longest that a publish waits for a processor at each of
 // its steps, while recoveries keep all of them busy.
 const timeSlice = 500 * time.Microsecond
+
+// diskPoll is how often the queue looks whether the disk is still busy, while all its tasks wait for that.
+const diskPoll = time.Millisecond
 
 // Class is a kind of work. Classes are listed by priority, highest first, but none starves.
 type Class int
@@ -47,6 +54,9 @@ const (
 	// Classes is the number of classes.
 	Classes
 )
+
+// readsFiles reports whether the class waits while the disk is busy.
+func (c Class) readsFiles() bool { return c == Recovery || c == Background }
 
 // String returns the name of the class in metrics.
 func (c Class) String() string {
@@ -152,7 +162,7 @@ func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
 	defer q.mu.Unlock()
 
 	q.order.update(t, midStep)
-	if q.inBurst(t) || q.hasIdleProcessor() {
+	if q.inBurst(t) || q.hasRoom(t.class) {
 		t.permits++
 		return false
 	}
@@ -165,13 +175,15 @@ func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
 	return true
 }
 
-// hasIdleProcessor reports whether a processor is idle, and no task waits for it. The caller holds q.mu.
-func (q *Queue) hasIdleProcessor() bool {
-	idle := !q.dispatching && q.processors.Idle() > 0
-	if idle {
-		q.burst = 0
+// hasRoom reports whether a processor is idle, no task waits for it, and the disk allows the class to run. The caller
+// holds q.mu.
+func (q *Queue) hasRoom(c Class) bool {
+	othersWait := q.dispatching && (c.readsFiles() || !q.order.awaitsDisk())
+	if othersWait || q.processors.Idle() == 0 {
+		return false
 	}
-	return idle
+	q.burst = 0
+	return !c.readsFiles() || !q.processors.DiskBusy()
 }
 
 // await waits until a queued task has its permit, or takes it out of the queue when ctx ends.
@@ -204,27 +216,36 @@ func (q *Queue) await(ctx context.Context, t *Task) (err error) {
 
 // dispatch grants a permit for each processor that becomes idle, until no task waits.
 func (q *Queue) dispatch() {
-	for more := true; more; {
+	for {
 		began := time.Now()
 		q.processors.AwaitIdle()
 		q.grantMissedTurns(time.Since(began))
-		more = q.grant(1 + q.processors.Idle()) // the 1 is the processor on which this goroutine runs
+
+		idle := 1 + q.processors.Idle() // the 1 is the processor on which this goroutine runs
+		more, awaitsDisk := q.grant(idle, q.processors.DiskBusy())
+		if !more {
+			return
+		}
+		if awaitsDisk {
+			time.Sleep(diskPoll)
+		}
 	}
 }
 
-// grant grants up to n permits, and reports whether tasks are still waiting.
-func (q *Queue) grant(n int) (more bool) {
+// grant grants up to n permits. It reports whether tasks are still waiting, and whether they all wait for the disk.
+func (q *Queue) grant(n int, diskBusy bool) (more, awaitsDisk bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	for ; n > 0 && q.order.waiting > 0; n-- {
+	q.order.diskBusy = diskBusy
+	for ; n > 0 && q.order.ready() > 0; n-- {
 		t := q.order.pop(q.order.nextClass(time.Now()))
 		t.permits++
 		t.granted <- time.Time{}
 	}
 	q.burst = 0
 	q.dispatching = q.order.waiting > 0
-	return q.dispatching
+	return q.dispatching, q.order.awaitsDisk()
 }
 
 // InBackground returns a function that background work calls between its steps, to wait for a permit. Several

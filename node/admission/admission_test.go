@@ -21,8 +21,9 @@ type machine struct {
 	start time.Time
 	tasks sync.WaitGroup
 
-	cores int
-	busy  atomic.Int64
+	cores    int
+	busy     atomic.Int64
+	diskBusy atomic.Bool
 }
 
 // tick is how often the machine looks for an idle processor.
@@ -30,6 +31,8 @@ const tick = timeSlice / 50
 
 // Idle returns 0, so that the queue admits one task per tick, and the order is the same in each run.
 func (m *machine) Idle() int { return 0 }
+
+func (m *machine) DiskBusy() bool { return m.diskBusy.Load() }
 
 func (m *machine) AwaitIdle() {
 	time.Sleep(tick)
@@ -48,7 +51,7 @@ func onMachine(t *testing.T, cores int, test func(*machine)) {
 		cancel()
 		m.tasks.Wait()
 		time.Sleep(time.Second) // for the last call of AwaitIdle
-		if m.grant(0) {
+		if more, _ := m.grant(0, false); more {
 			t.Error("tasks have stayed in the queue after their context ended")
 		}
 	})
@@ -122,6 +125,29 @@ func TestShortReadPassesLongOnes(t *testing.T) {
 		m.pass(4)
 		if short.worked.Load() == 0 {
 			m.t.Error("the short read is still waiting")
+		}
+	})
+}
+
+func TestOnlyReadersOfFilesWaitForTheDisk(t *testing.T) {
+	onMachine(t, 2, func(m *machine) {
+		m.diskBusy.Store(true)
+		var jobs [Classes]*job
+		for c := range Classes {
+			jobs[c] = m.add(c, 1, 1)
+		}
+
+		m.pass(100)
+		for c, want := range [Classes]int64{Live: 1, Start: 1, Recovery: 0, Compute: 1, Background: 0} {
+			if got := jobs[c].worked.Load(); got != want {
+				m.t.Errorf("%v has made %d steps beside a busy disk", Class(c), got)
+			}
+		}
+
+		m.diskBusy.Store(false)
+		m.pass(10)
+		if jobs[Recovery].worked.Load() == 0 || jobs[Background].worked.Load() == 0 {
+			m.t.Error("tasks still wait, although the disk is idle")
 		}
 	})
 }

@@ -86,7 +86,7 @@ func (o *order) moveBack(t *Task, messages int) {
 func (o *order) liveGoesFirst(now time.Time) bool {
 	waiting := o.classes[Live].waiting
 	hasTurn := time.Duration(now.UnixNano())%livePeriod < liveTurn
-	return waiting > 0 && (hasTurn || waiting == o.waiting)
+	return waiting > 0 && (hasTurn || waiting == o.ready())
 }
 
 // grantMissedTurns grants a live permit for each livePeriod in which no processor was idle. Publishers need no permits,

@@ -135,8 +135,9 @@ func TestSlowStartEnds(t *testing.T) {
 // neverIdle stands for processors that publishers keep busy. Only the runtime's periodic poll ends a wait.
 type neverIdle struct{}
 
-func (neverIdle) Idle() int  { return 0 }
-func (neverIdle) AwaitIdle() { time.Sleep(20 * time.Millisecond) }
+func (neverIdle) DiskBusy() bool { return false }
+func (neverIdle) Idle() int      { return 0 }
+func (neverIdle) AwaitIdle()     { time.Sleep(20 * time.Millisecond) }
 
 func TestPublishersDontStarveLiveDelivery(t *testing.T) {
 	onMachine(t, 1, func(m *machine) {

@@ -49,7 +49,27 @@ type order struct {
 	waiting  int
 	arrivals atomic.Uint64
 	frames   uint64 // counts the calls of Task.Sent
+	diskBusy bool   // at the last grant
 }
+
+// readyIn returns how many tasks of a class wait only for a processor.
+func (o *order) readyIn(c Class) int {
+	if o.diskBusy && c.readsFiles() {
+		return 0
+	}
+	return o.classes[c].waiting
+}
+
+// ready is like readyIn, for all classes.
+func (o *order) ready() (n int) {
+	for c := range Classes {
+		n += o.readyIn(c)
+	}
+	return n
+}
+
+// awaitsDisk reports whether only the disk holds tasks back.
+func (o *order) awaitsDisk() bool { return o.diskBusy && o.ready() == 0 }
 
 type classQueue struct {
 	tenants map[access.ID]*tenantQueue // those that have waiting tasks
@@ -128,7 +148,7 @@ func (o *order) nextClass(now time.Time) (chosen *classQueue) {
 
 	for c := Start; c < Classes; c++ {
 		class := &o.classes[c]
-		if class.waiting == 0 {
+		if o.readyIn(c) == 0 {
 			continue
 		}
 		if chosen == nil || class.passed >= maxPassed[c] {

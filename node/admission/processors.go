@@ -16,6 +16,9 @@ type Processors interface {
 	// AwaitIdle returns when the caller's processor has no other work. If that never happens, it must still return now
 	// and then, or the queue would starve. Only one goroutine calls it at a time.
 	AwaitIdle()
+	// DiskBusy reports whether so many goroutines wait for the disk that more would only make its queue longer. It must be
+	// safe for concurrent use.
+	DiskBusy() bool
 }
 
 // Virtual stands for the processors in virtual time, where work takes no time, and nothing may wait for the operating
@@ -27,6 +30,9 @@ func (Virtual) Idle() int { return 0 }
 
 // AwaitIdle implements Processors.
 func (Virtual) AwaitIdle() { runtime.Gosched() }
+
+// DiskBusy implements Processors.
+func (Virtual) DiskBusy() bool { return false }
 
 // Runtime watches the processors of Go's scheduler, of which there are GOMAXPROCS.
 type Runtime struct {
@@ -59,6 +65,18 @@ func (r *Runtime) Idle() int {
 	processors := int(samples[0].Value.Uint64())
 	busy := int(samples[1].Value.Uint64() + samples[2].Value.Uint64())
 	return max(processors-busy, 0)
+}
+
+// The disk is busy if leastBlocked goroutines wait for it, or blockedPerProcessor for each processor if that is more.
+// With 1 ms per read, 64 of them can still make 64,000 reads per second.
+const leastBlocked, blockedPerProcessor = 64, 8
+
+// DiskBusy implements Processors. It counts the goroutines in system calls. Those that wait for the network aren't in
+// one, so nearly all of them wait for a file.
+func (r *Runtime) DiskBusy() bool {
+	samples := []metrics.Sample{{Name: "/sched/gomaxprocs:threads"}, {Name: "/sched/goroutines/not-in-go:goroutines"}}
+	metrics.Read(samples)
+	return samples[1].Value.Uint64() >= max(leastBlocked, blockedPerProcessor*samples[0].Value.Uint64())
 }
 
 // AwaitIdle implements Processors. It sends itself a byte through a pipe, and sleeps until the scheduler notices.

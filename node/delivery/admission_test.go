@@ -45,6 +45,8 @@ type busyProcessors struct{ sync.Mutex }
 
 func (p *busyProcessors) Idle() int { return 0 }
 
+func (p *busyProcessors) DiskBusy() bool { return false }
+
 func (p *busyProcessors) AwaitIdle() {
 	p.Lock()
 	defer p.Unlock()
