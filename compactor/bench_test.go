@@ -53,6 +53,6 @@ func BenchmarkBuild(b *testing.B) {
 			bytes += f.Bytes
 		}
 		b.ReportMetric(float64(total)/float64(bytes), "in/out")
-		h.check(h.log.DeleteUnneeded(0, 0))
+		h.check(h.log.DeleteUnneeded())
 	}
 }

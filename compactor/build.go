@@ -109,16 +109,17 @@ type Retention struct {
 // Work says how fast a node builds a job.
 type Work struct {
 	Pace     Pace
-	Parallel int // see segments.MergeOptions
+	Yield    func() // see segments.MergeOptions
+	Parallel int    // see segments.MergeOptions
 }
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. Their content
 // depends only on the job, the trim points and the messages, so all nodes agree on it. Build leaves out expired and
 // deleted messages: trimPoint returns the first seq to keep of each topic. jobIndex is the job's log index.
 //
-// After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a
-// time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors
-// are ErrImpossible, disk errors, and errors from ctx or the pace callback.
+// After an interruption, call Build again: it doesn't rewrite finished files. Builds with common seqs must not run at
+// the same time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible
+// errors are ErrImpossible, disk errors, and errors from ctx or the pace callback.
 func Build(
 	ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job,
 	trimPoint func(id uint32, name string) uint64, w Work,
@@ -129,7 +130,8 @@ func Build(
 	}
 
 	return history.Merge(segments.MergeOptions{
-		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, TrimPoint: trimPoint, Parallel: w.Parallel,
+		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, GroupBytes: job.GroupBytes,
+		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})
 }

@@ -238,7 +238,7 @@ func TestBuildIsDeterministic(t *testing.T) {
 				h.same()
 				_, err := h.log.BuildOne() // lets go of the replaced files
 				h.check(err)
-				h.check(h.log.DeleteUnneeded(0, 0))
+				h.check(h.log.DeleteUnneeded())
 				if missing := h.log.Missing(); len(missing) > 0 {
 					t.Fatalf("missing: %v", missing)
 				}

@@ -36,15 +36,20 @@ type Settings struct {
 	MaxStores  int
 	// MaxBacklog is how many ranges may wait to be merged before the leader refuses new messages.
 	MaxBacklog int
-	// RangeBytes limits the size of the result of a merge, and RangeSpan the time that it covers, in ns. A RangeSpan of
+	// RangeBytes limits the size of the inputs of a merge, and RangeSpan the time that they cover, in ns. A RangeSpan of
 	// 0 means no limit.
 	RangeBytes, RangeSpan int64
+	// GroupBytes is segments.Job.GroupBytes.
+	GroupBytes int64
 }
 
-// DefaultSettings returns the settings of a new node. With segments of 16 MiB, there are two tiers of sorted runs: 512
-// MiB in 16 stores, and 16 GiB in 32.
+// DefaultSettings returns the settings of a new node. Eight segments of 16 MiB make one row group, and fill half of the
+// tip. So they are normally merged before a reader needs them.
 func DefaultSettings() Settings {
-	return Settings{FanOut: 32, StoreBytes: 32 << 20, MaxStores: 32, MaxBacklog: 1024, RangeBytes: 16 << 30}
+	return Settings{
+		FanOut: 8, StoreBytes: 32 << 20, MaxStores: 32, MaxBacklog: 1024, RangeBytes: 16 << 30,
+		GroupBytes: segments.MaxGroupBytes,
+	}
 }
 
 // Validate returns an error if a setting is out of range.
@@ -102,13 +107,43 @@ func Choose(ranges []Range, s Settings) (Task, bool) {
 	return Task{}, false
 }
 
+// overtakingShare is how many times smaller than the active job a merge must be to overtake it.
+const overtakingShare = 4
+
+// ChooseOvertaking is like Choose, while a job works on the given seqs. That job can take minutes, in which hundreds of
+// segments would pile up. So a much smaller merge of later ranges doesn't wait for it.
+func ChooseOvertaking(ranges []Range, active segments.Seqs, s Settings) (Task, bool) {
+	later, activeBytes := 0, int64(0)
+	for i, r := range ranges {
+		if r.Files[0].Seqs().Overlaps(active) {
+			later = i + 1
+			activeBytes += r.Bytes
+		}
+	}
+
+	for _, t := range s.due(ranges[later:]) {
+		t.From += later
+		t.To += later
+		if t.Bytes(ranges) <= activeBytes/overtakingShare {
+			return t, true
+		}
+	}
+	return Task{}, false
+}
+
+// Bytes returns the size of the task's inputs.
+func (t Task) Bytes(ranges []Range) (sum int64) {
+	for _, r := range ranges[t.From:t.To] {
+		sum += r.Bytes
+	}
+	return sum
+}
+
 // Backlog returns how many ranges wait to be merged, and their size.
 func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
 	for _, t := range s.due(ranges) {
-		for _, r := range ranges[t.From:t.To] {
-			n++
-			bytes += r.Bytes
-		}
+		n += t.To - t.From
+		bytes += t.Bytes(ranges)
 	}
 	return n, bytes
 }
@@ -211,22 +246,4 @@ func Rewrite(ranges []Range, i int, affectedBytes, leftBytes int64, s Settings) 
 		return Task{}, false
 	}
 	return Task{i, i + 1, s.stores(leftBytes)}, true
-}
-
-// Outputs returns the range of seqs that a job with these inputs covers. If the first or last input isn't in the
-// manifest, the corresponding result is 0.
-func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
-	if len(inputs) == 0 {
-		return 0, 0
-	}
-
-	for _, f := range m.Files {
-		if f.Hash == inputs[0] {
-			first = f.First
-		}
-		if f.Hash == inputs[len(inputs)-1] {
-			last = f.Last
-		}
-	}
-	return first, last
 }

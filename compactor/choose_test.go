@@ -80,13 +80,21 @@ type compacted struct {
 	Settings
 	ranges          []Range
 	stream, written int64
+	idle            bool // there is always time for optional merges
+}
+
+func (m *compacted) next() (Task, bool) {
+	if task, due := Choose(m.ranges, m.Settings); due || !m.idle {
+		return task, due
+	}
+	return ChooseOptional(m.ranges, m.Settings)
 }
 
 // add adds a segment, and does the merges that are then due.
 func (m *compacted) add(bytes int64, messages uint64) {
 	m.ranges = append(m.ranges, Range{Bytes: bytes, Messages: messages, Files: make([]segments.FileMeta, 1)})
 	m.stream, m.written = m.stream+bytes, m.written+bytes
-	for task, due := Choose(m.ranges, m.Settings); due; task, due = Choose(m.ranges, m.Settings) {
+	for task, due := m.next(); due; task, due = m.next() {
 		var run Range
 		tier := 0
 		for _, r := range m.ranges[task.From:task.To] {
@@ -109,9 +117,51 @@ func TestTenBillion(t *testing.T) {
 	for _, r := range m.ranges {
 		files += len(r.Files)
 	}
-	if len(m.ranges) > 170 || files > 5000 || m.written > 3*m.stream {
+	if len(m.ranges) > 230 || files > 7000 || m.written > 4*m.stream {
 		t.Errorf("%d ranges, %d files, and each byte was written %.2f times",
 			len(m.ranges), files, float64(m.written)/float64(m.stream))
+	}
+}
+
+// TestSteadyStream grows a history to 200 million messages, so slowly that every optional merge happens. That is the
+// worst case for writing. At each length, the runs must be few.
+func TestSteadyStream(t *testing.T) {
+	const messages, bytes = 123_000, 10 << 20 // of a segment, once it is in both orders
+	m := &compacted{Settings: DefaultSettings(), idle: true}
+	rng := rand.New(rand.NewPCG(1, 1))
+
+	mostRuns, worstLength := 0, 0
+	for length := messages; length < 200_000_000; length += messages {
+		m.add(bytes, messages+rng.Uint64N(1000))
+		runs := slices.DeleteFunc(slices.Clone(m.ranges), func(r Range) bool { return r.Tier == 0 })
+		if len(runs) > mostRuns {
+			mostRuns, worstLength = len(runs), length
+		}
+	}
+
+	laterMerges := float64(m.written)/float64(m.stream) - 2 // not the segment, and not its first merge
+	t.Logf("%d runs at %d messages; %.1f later merges per message", mostRuns, worstLength, laterMerges)
+	if mostRuns > 9 || laterMerges >= 4 {
+		t.Fail()
+	}
+}
+
+func TestChooseOvertaking(t *testing.T) {
+	s := DefaultSettings()
+	s.FanOut = 2
+	for input, want := range map[string]Task{ // the active job has the first two ranges
+		"1:40 1:40 0:10 0:10":           {2, 4, 1},
+		"1:40 1:40 0:10 0:11":           {},
+		"1:40 1:40 1:40 1:40 0:10 0:10": {4, 6, 1},
+		"1:40 1:40 0:10":                {},
+	} {
+		ranges := parseRanges(t, input)
+		for i := range ranges {
+			ranges[i].Files = []segments.FileMeta{{First: uint64(i + 1), Last: uint64(i + 1)}}
+		}
+		if got, _ := ChooseOvertaking(ranges, segments.Seqs{First: 1, Last: 2}, s); got != want {
+			t.Errorf("%s: got %+v, want %+v", input, got, want)
+		}
 	}
 }
 
@@ -123,6 +173,7 @@ func TestBounds(t *testing.T) {
 			FanOut: rapid.IntRange(2, 32).Draw(t, "fan-out"), RangeBytes: rapid.Int64Range(1<<20, 1<<30).Draw(t, "range bytes"),
 			StoreBytes: 1 << 20, MaxStores: 4,
 		}}
+		m.idle = rapid.Bool().Draw(t, "idle")
 		segment := rapid.Int64Range(1<<10, 1<<17).Draw(t, "segment bytes")
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 		var settled []Range

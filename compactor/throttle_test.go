@@ -32,7 +32,8 @@ func TestThrottle(t *testing.T) {
 					}
 					return m
 				}
-				throttle := NewThrottle(64*mib, DefaultSettings(), c.backlog, manifest)
+				urgent := func() bool { return c.backlog+len(manifest().Files) > 128 }
+				throttle := NewThrottle(64*mib, urgent, manifest)
 				for range 64 {
 					if err := throttle.Wait(t.Context(), mib); err != nil {
 						t.Fatal(err)

@@ -165,8 +165,8 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	switch {
 	case !isActive || !allInFiles:
 		return fmt.Errorf("%w: the rewrite for batch %d can't end", ErrErasureStep, c.Batch)
-	case f.state.job.Index != 0: // it may have the names, in its cuts or its trim points
-		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
+	case len(f.state.jobs) > 0: // a job may have the names, in its cuts or its trim points
+		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.jobs.Newest().Index)
 	}
 
 	// Retired objects and running uploads may have erased messages. This edit makes them orphans, which nodes delete.

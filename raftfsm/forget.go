@@ -122,7 +122,7 @@ func (f *FSM) freeIDs(ids []uint32) {
 
 	// Compaction leaves out the messages of forgotten topics. But a faster node may have built the active job's files
 	// already, and all nodes must build the same. So the job must still treat these topics as it did when it started.
-	f.spareInJob(ids)
+	f.spareInJobs(ids)
 
 	// The topics no longer count toward the quotas of their subtrees.
 	for _, id := range ids {

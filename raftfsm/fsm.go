@@ -84,7 +84,7 @@ type FSM struct {
 	mu              sync.Mutex
 	halted          error // wraps ErrHalted; nil while running
 	state           state
-	jobChanged      chan struct{} // closed and replaced when the active job changes
+	jobsChanged     chan struct{} // closed and replaced when a job starts or ends
 	erasuresChanged chan struct{} // likewise when state.erasures changes
 	nextDeletion    chan struct{} // likewise at each deletion
 
@@ -127,7 +127,7 @@ type state struct {
 
 	epochs   Epochs
 	ages     retention.Ages // at which uptime the seqs were stored
-	job      ActiveJob
+	jobs     Jobs
 	members  members.List
 	features FeatureLevel
 
@@ -168,7 +168,7 @@ func New(o Options) *FSM {
 		registersLimit: cmp.Or(o.RegistersLimit, RegistersLimit),
 
 		state:           newState(),
-		jobChanged:      make(chan struct{}),
+		jobsChanged:     make(chan struct{}),
 		erasuresChanged: make(chan struct{}),
 		nextDeletion:    make(chan struct{}),
 

@@ -41,7 +41,7 @@ func (f *FSM) install(s *restored) error {
 
 	// 6. The node's tasks wake up last, because they act on the rest. The job reads files of the new manifest. A purge
 	// keeps the files of the manifest, so with the old one it would keep erased messages.
-	f.setJob(s.state.job)
+	f.setJobs(s.state.jobs)
 	f.setErasures(s.state.erasures)
 	f.setMembers(s.state.members)
 	return nil

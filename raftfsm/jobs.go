@@ -10,7 +10,7 @@ import (
 	"chorale/segments"
 )
 
-// This file tracks the compaction job, and applies edits of the manifest. Each node builds the job's files at its own
+// This file tracks the compaction jobs, and applies edits of the manifest. Each node builds a job's files at its own
 // pace, while later entries expire messages and forget topics. So the job records what decides its content.
 //
 // Topic IDs are reused. The first seq of an ID is that of its current topic's first message, and is higher than any seq
@@ -33,9 +33,8 @@ var (
 	ErrJobOver = errors.New("the compaction job isn't active")
 )
 
-// ActiveJob is the compaction job that all nodes are working on. At most one job is active. It ends when its
-// manifest edit is applied, when it is cancelled, or when another edit removes one of its inputs. The zero value
-// means that no job is active.
+// ActiveJob is a compaction job that all nodes are working on. It ends when its manifest edit is applied, when it is
+// cancelled, or when another edit removes one of its inputs. The zero value stands for no job.
 type ActiveJob struct {
 	Index        uint64 `json:"index,omitzero"` // of the Raft entry that started it
 	segments.Job `json:"job,omitzero"`
@@ -46,11 +45,60 @@ type ActiveJob struct {
 	// job's files unless TrimPoints delete them, because other nodes may have built these files already.
 	Spared []retention.TopicPoint `json:"spared,omitempty"`
 
-	topics *topic.View // set by FSM.Job, from the same moment as Spared
+	topics *topic.View // set by FSM.Jobs, from the same moment as Spared
+}
+
+// Jobs lists the active jobs, oldest first. There are at most two: any job, and a short one on later seqs that
+// overtakes it. The state replaces the slice at each change, because snapshots share it.
+type Jobs []ActiveJob
+
+// Newest returns the job that has started last, or the zero value. The nodes report their results for this one, so the
+// leader completes it first.
+func (js Jobs) Newest() ActiveJob {
+	if len(js) == 0 {
+		return ActiveJob{}
+	}
+	return js[len(js)-1]
+}
+
+// find returns the job with a log index, or the zero value.
+func (js Jobs) find(index uint64) ActiveJob {
+	for _, j := range js {
+		if j.Index == index {
+			return j
+		}
+	}
+	return ActiveJob{}
+}
+
+// Has reports whether the job with a log index is active.
+func (js Jobs) Has(index uint64) bool { return js.find(index).Index != 0 }
+
+// Seqs returns the seqs that each job covers.
+func (js Jobs) Seqs(m segments.Manifest) (seqs []segments.Seqs) {
+	for _, j := range js {
+		seqs = append(seqs, m.SeqsOf(j.Job))
+	}
+	return seqs
+}
+
+func (js Jobs) inputs() (all []segments.Hash) {
+	for _, j := range js {
+		all = append(all, j.Inputs...)
+	}
+	return all
+}
+
+// admit reports whether a job may start beside these.
+func (js Jobs) admit(j segments.Job, m segments.Manifest) bool {
+	if len(js) == 0 {
+		return true
+	}
+	return len(js) == 1 && j.Overtakes == js[0].Index && m.SeqsOf(j).First > m.SeqsOf(js[0].Job).Last
 }
 
 // TrimPoint returns a function that gives the first seq that the job keeps of a topic, for segments.MergeOptions.
-// It keeps the same messages on all nodes and at any time. The job must come from FSM.Job.
+// It keeps the same messages on all nodes and at any time. The job must come from FSM.Jobs.
 func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	spared := make(map[uint32]uint64, len(j.Spared))
 	for _, t := range j.Spared {
@@ -66,28 +114,20 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	}
 }
 
-// spareInJob adds topics that are about to be forgotten to ActiveJob.Spared, if the job's outputs may have messages of
-// them. The caller must hold f.mu until the topic table has forgotten them, so that Job sees both changes or none.
-func (f *FSM) spareInJob(ids []uint32) {
-	j := &f.state.job
-	m := f.history.Manifest()
-	if j.Index == 0 {
-		return
-	}
-
-	// The inputs are in the order of the manifest, so the first and the last give the seqs of the job.
-	input := func(i int) segments.FileMeta {
-		return m.Files[slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[i] })]
-	}
-	from, to := input(0).First, input(len(j.Inputs)-1).Last
+// spareInJobs adds topics that are about to be forgotten to ActiveJob.Spared, if a job's outputs may have messages of
+// them. The caller must hold f.mu until the topic table has forgotten them, so that Jobs sees both changes or none.
+func (f *FSM) spareInJobs(ids []uint32) {
 	names := f.topics.View()
+	f.state.jobs = slices.Clone(f.state.jobs)
 
-	for _, id := range ids {
-		// No ID is spared twice: a topic that reuses it during the job begins after the inputs.
-		first, last := names.First(id), f.state.perTopic.lastSeq(id)
-		overlapsInputs := first <= to && last >= from
-		if overlapsInputs && last >= j.TrimPoints.OfTopic(id, names.Name(id)) {
-			j.Spared = append(j.Spared, retention.TopicPoint{ID: id, Seq: first})
+	for i, inputs := range f.state.jobs.Seqs(f.history.Manifest()) {
+		j := &f.state.jobs[i]
+		for _, id := range ids {
+			// No ID is spared twice: a topic that reuses it during the job begins after the inputs.
+			life := segments.Seqs{First: names.First(id), Last: f.state.perTopic.lastSeq(id)}
+			if life.Overlaps(inputs) && life.Last >= j.TrimPoints.OfTopic(id, names.Name(id)) {
+				j.Spared = append(j.Spared, retention.TopicPoint{ID: id, Seq: life.First})
+			}
 		}
 	}
 }
@@ -97,59 +137,72 @@ type CancelJob struct {
 	Index uint64 `json:"index,omitzero"`
 }
 
-// startJob makes a job the active one, with the current trim points.
+// startJob makes a job active, with the current trim points.
 func (f *FSM) startJob(index uint64, j segments.Job) error {
-	switch {
-	case f.state.job.Index != 0:
-		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
-	case !f.history.Manifest().Fits(j):
+	switch m := f.history.Manifest(); {
+	case !f.state.jobs.admit(j, m):
+		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.jobs.Newest().Index)
+	case !m.Fits(j):
 		return ErrJobInputs
 	}
 
 	// A job needs the trim points of deletions, but not their tombstones, which each snapshot would then have twice.
 	points := f.state.subtrees.TrimPoints
-	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: points.WithDeletions(points.Deletions().OnlyPoints())})
+	started := ActiveJob{Index: index, Job: j, TrimPoints: points.WithDeletions(points.Deletions().OnlyPoints())}
+	f.setJobs(append(slices.Clone(f.state.jobs), started))
 	return nil
 }
 
 func (f *FSM) cancelJob(_ uint64, c CancelJob) error {
-	if c.Index == 0 || c.Index != f.state.job.Index {
+	if !f.state.jobs.Has(c.Index) {
 		return fmt.Errorf("%w: %d", ErrJobOver, c.Index)
 	}
-	f.setJob(ActiveJob{})
+	f.endJobs(func(j ActiveJob) bool { return j.Index == c.Index })
 	return nil
 }
 
-func (f *FSM) setJob(j ActiveJob) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.state.job = j
-	close(f.jobChanged)
-	f.jobChanged = make(chan struct{})
-}
-
-// Job returns the active compaction job, and a channel that is closed when the job changes.
-func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-
-	j := f.state.job
-	if j.Index != 0 {
-		j.topics = f.topics.View()
+func (f *FSM) endJobs(isOver func(ActiveJob) bool) {
+	if left := slices.DeleteFunc(slices.Clone(f.state.jobs), isOver); len(left) < len(f.state.jobs) {
+		f.setJobs(left)
 	}
-	return j, f.jobChanged
 }
 
-// checkEdit refuses an edit that belongs to another job or that doesn't match its job.
+func (f *FSM) setJobs(js Jobs) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state.jobs = js
+	close(f.jobsChanged)
+	f.jobsChanged = make(chan struct{})
+}
+
+// Jobs returns the active compaction jobs, and a channel that is closed when one starts or ends.
+func (f *FSM) Jobs() (Jobs, <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	js := slices.Clone(f.state.jobs)
+	for i := range js {
+		js[i].topics = f.topics.View()
+	}
+	return js, f.jobsChanged
+}
+
+// Job is like Jobs, but returns only Jobs.Newest.
+func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
+	js, changed := f.Jobs()
+	return js.Newest(), changed
+}
+
+// checkEdit refuses an edit whose job is over, or that doesn't match its job.
 // Edit.Trims means that the new files may lack messages, which only a job with trim points can cause.
 func (j ActiveJob) checkEdit(e segments.Edit) error {
 	switch {
-	case e.Trims && (e.Job == 0 || j.TrimPoints == nil):
+	case e.Job != j.Index:
+		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
+	case e.Trims && j.TrimPoints == nil:
 		return fmt.Errorf("%w: it deletes messages", ErrJobEdit)
 	case e.Job == 0: // the edit belongs to no job, as for a new segment
 		return nil
-	case e.Job != j.Index:
-		return fmt.Errorf("%w: %d", ErrJobOver, e.Job)
 	case !slices.Equal(e.Remove, j.Inputs) || len(e.Add) > j.Stores():
 		return fmt.Errorf("%w: it replaces %d files with %d, but the job replaces %d with at most %d",
 			ErrJobEdit, len(e.Remove), len(e.Add), len(j.Inputs), j.Stores())
@@ -160,19 +213,19 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 // applyEdit applies an edit that the leader has proposed. Job.Only limits a rewrite to some stores, and only erasures
 // set it. The new files of such a job count in the statistics of the erasure's batch.
 func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
-	if err := f.state.job.checkEdit(e); err != nil {
+	job := f.state.jobs.find(e.Job)
+	if err := job.checkEdit(e); err != nil {
 		return err
 	}
 
-	erases := e.Job != 0 && len(f.state.job.Only) > 0 // before the edit ends the job
 	err := f.changeFiles(e)
-	if err == nil && erases {
+	if erases := len(job.Only) > 0; err == nil && erases {
 		f.countRewrite(e)
 	}
 	return err
 }
 
-// changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its
+// changeFiles applies an edit to the manifest. An active job ends if the edit completes it, or removes one of its
 // inputs. A job's outputs can be the same files as its inputs, so the manifest alone doesn't show completion.
 // All nodes refuse the same edits. A mismatch is local and no refusal: this node has built a different file.
 func (f *FSM) changeFiles(e segments.Edit) error {
@@ -181,11 +234,10 @@ func (f *FSM) changeFiles(e segments.Edit) error {
 		f.mismatch(mismatch)
 	}
 
-	j := f.state.job
-	completed := e.Job == j.Index && refused == nil
-	if j.Index != 0 && (completed || !f.history.Manifest().Fits(j.Job)) {
-		f.setJob(ActiveJob{})
-	}
+	f.endJobs(func(j ActiveJob) bool {
+		completed := e.Job == j.Index && refused == nil
+		return completed || !f.history.Manifest().Fits(j.Job)
+	})
 	return refused
 }
 

@@ -54,3 +54,38 @@ func TestJobWithoutChange(t *testing.T) {
 		t.Errorf("job %d is still active", job.Index)
 	}
 }
+
+// A second job must name the first, and have later inputs. Either can end before the other.
+func TestOvertakingJob(t *testing.T) {
+	f := newFixture(t, 1_000)
+	for range 4 {
+		var b message.Builder
+		b.Add(0, message.Entry{Topic: "a", Draft: message.Draft{Payload: make([]byte, 2_000)}})
+		f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
+		f.build()
+	}
+	m := f.history.Manifest()
+	jobFor := func(file int, overtakes uint64) segments.Job {
+		return segments.Job{Inputs: []segments.Hash{m.Files[file].Hash}, Overtakes: overtakes}
+	}
+	active := func() Jobs { jobs, _ := f.fsm.Jobs(); return jobs }
+
+	f.must(Encode(jobFor(1, 0)))
+	long := active().Newest().Index
+	for _, refused := range []segments.Job{jobFor(2, 0), jobFor(0, long), jobFor(1, long)} {
+		if active().admit(refused, m) {
+			t.Errorf("%+v may start", refused)
+		}
+	}
+
+	f.must(Encode(jobFor(2, long)))
+	short := active().Newest().Index
+	if active().admit(jobFor(3, long), m) || active().admit(jobFor(3, short), m) {
+		t.Error("a third job may start")
+	}
+
+	f.must(Encode(CancelJob{Index: long}))
+	if active().Has(long) || !active().Has(short) {
+		t.Errorf("after cancelling %d, these are active: %+v", long, active())
+	}
+}

@@ -116,7 +116,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.subtrees = v.Subtrees
 	t.versions = v.Versions
 	t.members = v.Members
-	t.job = v.Job
+	t.jobs = v.Jobs
 	t.epochs = v.Epochs
 	t.access = cmp.Or(v.Access, t.access)
 	t.usages = newUsages(v.Usages)
@@ -235,7 +235,7 @@ func (s *restored) readManifest(r *frames.Reader) {
 		r.Fail("%w", err)
 	case m.End() > s.state.seq:
 		r.Fail("files up to seq %d, the stream has %d messages", m.End(), s.state.seq)
-	case s.state.job.Index != 0 && !m.Fits(s.state.job.Job):
+	case slices.ContainsFunc(s.state.jobs, func(j ActiveJob) bool { return !m.Fits(j.Job) }):
 		r.Fail("%w", ErrJobInputs)
 	}
 	s.manifest = m

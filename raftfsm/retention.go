@@ -245,7 +245,7 @@ type DropFiles struct {
 }
 
 func (f *FSM) dropFiles(_ uint64, d DropFiles) error {
-	e, err := d.edit(f.history.Manifest(), f.state.subtrees.TrimPoints, f.state.job.Inputs)
+	e, err := d.edit(f.history.Manifest(), f.state.subtrees.TrimPoints, f.state.jobs.inputs())
 	if err != nil {
 		return err
 	}

@@ -25,6 +25,7 @@ var (
 	sampleGenesis = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings, Capacity: 5}
 	sampleJob     = segments.Job{
 		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}},
+		GroupBytes: 3, Overtakes: 4,
 	}
 	sampleObject = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
 	sampleRule   = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}
@@ -150,9 +151,9 @@ func sampleSections(t tester) map[string]any {
 			Members: members.List{
 				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true},
 			},
-			Job: ActiveJob{
+			Jobs: Jobs{{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
-			},
+			}},
 			Access: samplePolicy(t),
 			Usages: []Usage{sampleUsage},
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},

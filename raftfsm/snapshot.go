@@ -108,7 +108,7 @@ type savedState struct {
 	Subtrees  Subtrees         `json:"subtrees,omitzero"`         // rules and trim points
 	Versions  filterVersions   `json:"policy_versions,omitempty"` // when each retention policy last changed
 	Members   members.List     `json:"members,omitempty"`
-	Job       ActiveJob        `json:"job,omitzero"`
+	Jobs      Jobs             `json:"jobs,omitempty"`
 	Access    *access.Policy   `json:"policy,omitzero"`
 	Usages    []Usage          `json:"usages,omitempty"`
 	Epochs    Epochs           `json:"epochs,omitempty"`
@@ -132,7 +132,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Subtrees:  t.subtrees,
 		Versions:  t.versions,
 		Members:   t.members,
-		Job:       t.job,
+		Jobs:      t.jobs,
 		Access:    t.access,
 		Epochs:    t.epochs,
 		Usages:    t.usages.list(),

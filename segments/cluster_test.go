@@ -145,7 +145,7 @@ func (c *cluster) step(t *testing.T) {
 	case k < 17 && c.faulty:
 		c.restart(t, n)
 	case k < 17:
-		must.OK(t, n.log.DeleteUnneeded(0, 0))
+		must.OK(t, n.log.DeleteUnneeded())
 	default:
 		c.follow(t, n, n.readers[c.rng.IntN(len(n.readers))])
 	}
@@ -181,7 +181,7 @@ func (c *cluster) compactSome(t *testing.T) {
 	}
 	if c.rng.IntN(8) == 0 { // the plan is abandoned
 		for _, n := range c.nodes {
-			must.OK(t, n.log.DeleteUnneeded(0, 0))
+			must.OK(t, n.log.DeleteUnneeded())
 		}
 		return
 	}
@@ -448,7 +448,7 @@ func (c *cluster) settled(t *testing.T, n *member) {
 		}
 		c.apply(t, Edit{Add: p})
 	}
-	must.OK(t, n.log.DeleteUnneeded(0, 0))
+	must.OK(t, n.log.DeleteUnneeded())
 	_, err := n.log.BuildOne()
 	must.OK(t, err)
 	if s := n.log.Stats(); s.Orphans+len(n.log.outputs)+s.Superseded+s.Memtables+s.Missing != 0 ||

@@ -12,22 +12,27 @@ import (
 // copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time. It decodes
 // a block only if its topics are sorted again, if it also has other topics, or if it may have expired messages.
 //
-// A quiet topic has too few messages to fill blocks of its own. Copying its blocks would leave it scattered, so its
-// messages from several inputs are sorted into one new row group. The blocks of busy topics are copied as they are.
+// It passes over the inputs twice. For the row groups, it sorts the quiet topics of inputs that are joined, and copies
+// all other blocks as they are. For the projection, it sorts the scattered topics of all inputs.
 type copier struct {
 	*merge
 	to      *format.Writer
-	quiet   *format.RowGroup // gets the messages that are sorted again
+	sorter  *format.RowGroup // gets the messages that are sorted again
 	hashing bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
+	// Exactly one of these is set.
+	group     *inputGroup     // the inputs of the row group that is being written
+	projected map[uint32]bool // the IDs of the topics that are being written to the projection
+
 	// The current input:
-	in      *file
-	group   *inputGroup // of c.in
-	topics  []keptTopic
-	byBlock [][]uint32 // for each block of the input: its kept topics, as indexes in c.topics
+	in     *file
+	topics []keptTopic
+	pages  []*keptPage // by page of the block index; nil if none of its blocks is needed
 
 	// buffers
 	entries         []format.Topic
+	blocks          []format.Block
+	sparePages      []*keptPage
 	ids             []uint32
 	stored, records []byte
 }
@@ -35,13 +40,27 @@ type copier struct {
 // keptTopic is a topic of which the store gets at least one message from the input.
 type keptTopic struct {
 	id    uint32
-	sorts bool   // the topic is quiet, so its messages are sorted again instead of being copied in blocks
+	sorts bool   // its messages are sorted again instead of being copied in blocks
 	trim  uint64 // the trim point, or 0 if no message has expired
 	name  string // only set if trim is
 }
 
+// keptPage has the kept topics of each block in a page of the block index, as indexes in copier.topics.
+type keptPage [format.PageBlocks][]uint32
+
 // topicPagesAtOnce is how many pages of a topic index are read at a time, if all are needed.
 const topicPagesAtOnce = 16
+
+// copySpan copies the topics of a span from some inputs, which are in the order of the manifest.
+func (c *copier) copySpan(inputs []*file, s topic.Span) error {
+	for _, c.in = range overlapping(inputs, s) {
+		if err := c.h.readFile(c.in, func(r io.ReaderAt) error { return c.copy(r, s) }); err != nil {
+			return err
+		}
+	}
+	c.to.Flush(c.sorter)
+	return nil
+}
 
 // copy copies the topics of a span from c.in, whose bytes r reads.
 func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
@@ -50,9 +69,10 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		return err
 	}
 
-	c.byBlock = make([][]uint32, d.Blocks)
+	c.pages = make([]*keptPage, len(d.BlockPages))
 	c.topics = c.topics[:0]
 	for from, to := d.PageOf(s.From), d.PageOf(s.To)+1; from < to; from += topicPagesAtOnce {
+		c.o.Yield()
 		c.entries, err = c.in.Topics(c.entries[:0], r, d, from, min(from+topicPagesAtOnce, to))
 		if err != nil {
 			return err
@@ -64,19 +84,33 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		}
 	}
 
-	blocks, err := c.in.Blocks(r, d)
-	if err != nil {
-		return err
+	for number, page := range c.pages {
+		if page == nil {
+			continue
+		}
+		c.blocks, err = c.in.Blocks(c.blocks[:0], r, d, number, number+1)
+		if err != nil {
+			return err
+		}
+		if err := c.copyBlocks(r, c.blocks, page); err != nil {
+			return err
+		}
+		c.sparePages = append(c.sparePages, page)
 	}
-	return c.copyBlocks(r, blocks)
+	return nil
 }
 
-// addTopic notes the blocks of a topic, unless all its messages have expired.
+// addTopic notes the blocks of a topic, if the store needs any of its messages in this pass.
 //
 // A later input may use the ID of a forgotten topic for another topic. But all messages of a forgotten topic have
 // expired, so it is left out here.
 func (c *copier) addTopic(t *format.Topic) {
-	kept := keptTopic{id: t.ID, sorts: c.group.sorts(t.Name)}
+	projecting := c.projected != nil
+	if projecting && !c.projected[t.ID] {
+		return
+	}
+
+	kept := keptTopic{id: t.ID, sorts: projecting || c.group.sorts(t.Name)}
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {
 	case t.First >= trim: // nothing has expired, so the input's totals stay true
 		c.to.Count(t.TopicVolume)
@@ -86,18 +120,48 @@ func (c *copier) addTopic(t *format.Topic) {
 		return
 	}
 
-	for block := range t.Blocks() {
-		c.byBlock[block] = append(c.byBlock[block], uint32(len(c.topics)))
-	}
 	c.topics = append(c.topics, kept)
+	if projecting {
+		for block := range t.GatheredBlocks() {
+			c.addBlock(block)
+		}
+	} else {
+		for block := range t.Blocks() {
+			c.addBlock(block)
+		}
+	}
 }
 
-// copyBlocks reads the blocks that have kept topics, neighbours together.
-func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
+// addBlock notes that a block has the last of c.topics.
+func (c *copier) addBlock(block uint32) {
+	number, i := block/format.PageBlocks, block%format.PageBlocks
+	if c.pages[number] == nil {
+		c.pages[number] = c.newPage()
+	}
+	c.pages[number][i] = append(c.pages[number][i], uint32(len(c.topics)-1))
+}
+
+// newPage returns an empty page. Reusing the lists of an earlier input saves several allocations for each block.
+func (c *copier) newPage() *keptPage {
+	last := len(c.sparePages) - 1
+	if last < 0 {
+		return new(keptPage)
+	}
+
+	page := c.sparePages[last]
+	c.sparePages = c.sparePages[:last]
+	for i := range page {
+		page[i] = page[i][:0]
+	}
+	return page
+}
+
+// copyBlocks reads the blocks of a page that have kept topics, neighbours together.
+func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block, kept *keptPage) error {
 	var numbers []int
 	var parts []format.Part
-	for i, topics := range c.byBlock {
-		if topics != nil {
+	for i, topics := range kept {
+		if len(topics) > 0 {
 			numbers, parts = append(numbers, i), append(parts, blocks[i].Part())
 		}
 	}
@@ -120,17 +184,23 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 
 		stored := c.stored
 		for _, i := range numbers[:n] {
-			if err := c.copyBlock(blocks[i], stored[:blocks[i].Stored], c.byBlock[i]); err != nil {
+			c.o.Yield()
+			if err := c.copyBlock(blocks[i], stored[:blocks[i].Stored], kept[i]); err != nil {
 				return err
 			}
 			stored = stored[blocks[i].Stored:]
+
+			// Only a span of a single topic gets this large, and its records arrive in order.
+			if c.projected != nil && c.sorter.Bytes() > c.h.sortBytes {
+				c.to.Flush(c.sorter)
+			}
 		}
 		numbers, parts = numbers[n:], parts[n:]
 	}
 	return nil
 }
 
-// copyBlock copies a block, or the part of it that the store gets. kept is the block's element of c.byBlock.
+// copyBlock copies a block, or the part of it that the store gets. kept is the block's element of its keptPage.
 func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	whole := len(kept) == int(x.Topics) // the store gets every record
 	sorted := 0
@@ -153,7 +223,7 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 		var err error
 		c.records, err = c.in.Decompress(c.records, x, stored)
 		if err == nil {
-			c.quiet.Add(c.records)
+			c.sorter.Add(c.records)
 		}
 		return err
 	}
@@ -194,7 +264,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 		}
 
 		if t.sorts {
-			c.quiet.Add(padded)
+			c.sorter.Add(padded)
 		} else {
 			c.records = append(c.records, padded...) // in place
 		}

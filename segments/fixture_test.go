@@ -30,6 +30,8 @@ type stream struct {
 	// trims are those of topics, by id: what lies below may be in a file or not.
 	trims map[uint32]uint64
 	pace  func() // called for each read of a merge; can be nil
+
+	groupBytes int64 // see MergeOptions
 }
 
 // left reports whether a message lies below no trim point.

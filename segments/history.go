@@ -33,6 +33,7 @@ type (
 	Job          = manifest.Job
 	Manifest     = manifest.Manifest
 	Range        = manifest.Range
+	Seqs         = manifest.Seqs
 	Compressor   = format.Compressor
 	MissingError = files.MissingError
 
@@ -105,8 +106,8 @@ type History struct {
 	o       Options
 	scanner scan.Scanner
 	dir     *files.Directory
-	// These are the constants mergedGroupBytes and sortBytes. Only tests use other sizes.
-	groupBytes, sortBytes int64
+	// sortBytes is the constant of that name. Only tests use other sizes.
+	sortBytes int64
 
 	// h.view is what readers see, and h.end is the newest visible seq. Readers load both with h.visible.
 	view atomic.Pointer[view]
@@ -123,6 +124,7 @@ type History struct {
 	changed     chan struct{}   // closed and replaced when the view changes
 	importing   map[Hash]bool   // files that Import or Reclaim is working on
 	writing     map[uint64]bool // first seqs of the memtables that are being written, even if Restore has dropped them
+	merging     map[uint64]bool // MergeOptions.Job of the merges that are running
 	removed     []*file         // files that edits have removed; Build deletes them
 	evicted     []*file         // like removed, but their objects are verified
 	outputs     []output        // files from Merge that aren't in the manifest yet
@@ -130,7 +132,6 @@ type History struct {
 	quarantined map[string]bool // original names of files in quarantine
 	copies      map[string]bool // orphans that were imported from the leader before their edit; see HasCopy
 
-	merging  atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
 	detached atomic.Uint64 // counts the calls of DetachReaders
 
 	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
@@ -155,12 +156,12 @@ func Open(o Options) (*History, error) {
 	h := &History{
 		o:           o,
 		dir:         files.NewDirectory(o.FS),
-		groupBytes:  mergedGroupBytes,
 		sortBytes:   sortBytes,
 		next:        1,
 		changed:     make(chan struct{}),
 		importing:   make(map[Hash]bool),
 		writing:     make(map[uint64]bool),
+		merging:     make(map[uint64]bool),
 		orphans:     make(map[string]bool),
 		quarantined: make(map[string]bool),
 		copies:      make(map[string]bool),

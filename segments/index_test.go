@@ -88,9 +88,16 @@ func TestShortReadOfARowGroup(t *testing.T) {
 	}
 }
 
-// TestRequestsOfAnAccount checks that the block index takes one request, although the account is in four row groups.
+// TestRequestsOfAnAccount reads an account that is in four row groups. In either order, the directory and each index
+// take one request.
 func TestRequestsOfAnAccount(t *testing.T) {
+	testRequestsOfAnAccount(t, scan.Cheaper, 3+1)
+	testRequestsOfAnAccount(t, scan.RowGroups, 3+4)
+}
+
+func testRequestsOfAnAccount(t *testing.T, order scan.Order, want int) {
 	inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
+		s.log.scanner.Order = order
 		const groups, topics = 4, 3 * format.PageBlocks
 		for range groups {
 			for i := range topics {
@@ -104,7 +111,7 @@ func TestRequestsOfAnAccount(t *testing.T) {
 		s.evict(t, s.log.Manifest().Files[0])
 		s.store.reset()
 		s.expect(t, 0, 64<<10, "t/5")
-		if want := 3 + groups; s.store.requests != want {
+		if s.store.requests != want {
 			t.Errorf("%d requests, want %d: the directory, topics, the block index, and each block", s.store.requests, want)
 		}
 	})

@@ -21,6 +21,8 @@ type MergeOptions struct {
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
 	Cuts   []string   // the topic with which each store but the first begins, in tree order
 	Only   []Hash     // if not empty, the rewrite of a run changes only these stores
+	// GroupBytes limits the records that the merge joins into one row group. 0 means MaxGroupBytes.
+	GroupBytes int64
 	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. If
 	// none remains, it writes a placeholder, so that each range has at least one file.
 	TrimPoint func(id uint32, name string) uint64
@@ -28,6 +30,8 @@ type MergeOptions struct {
 	// merge only looks for a store that it has written before, so that a restart doesn't take as long as the work that
 	// it saves.
 	Pace func(bytes int64) error
+	// Yield, if not nil, is called between short steps, to let more urgent work go first.
+	Yield func()
 	// Parallel is how many stores are written at a time. A value above 1 needs Options.Go, and callbacks that are safe for
 	// concurrent use.
 	Parallel int
@@ -60,8 +64,13 @@ type store struct {
 // Merge writes the stores of a sorted run and returns their descriptions, in the order of the manifest. The files are
 // durable, but unused until an edit adds them to the manifest. If no edit does, DeleteUnneeded deletes them. A store
 // that exists already, for example after a restart, is not written again. The content depends only on the inputs, the
-// cuts and the trim points.
+// cuts, GroupBytes and the trim points. Merges may run at the same time if they have no seq in common.
 func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
+	o.GroupBytes = cmp.Or(o.GroupBytes, MaxGroupBytes)
+	if o.Yield == nil {
+		o.Yield = func() {}
+	}
+
 	first, last := o.Inputs[0], o.Inputs[len(o.Inputs)-1]
 	m := &merge{h: h, o: o, find: h.finder(first.First, last.Last)}
 	m.header = format.Header{First: first.First, Last: last.Last, FirstTime: first.FirstTime, LastTime: last.LastTime}
@@ -74,8 +83,8 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 		m.tier++
 	}
 
-	h.merging.Store(o.Job)
-	defer h.merging.Store(0)
+	end := h.beginMerge(o.Job)
+	defer end()
 
 	var err error
 	m.inputs, err = h.refAll(o.Inputs)
@@ -113,6 +122,19 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 		metas = nil
 	}
 	return metas, errors.Join(err, h.addOutputs(o.Job, files, err == nil))
+}
+
+// beginMerge records that a job is running, so that an erasure waits for it.
+func (h *History) beginMerge(job uint64) (end func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.merging[job] = true
+
+	return func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		delete(h.merging, job)
+	}
 }
 
 // storesOf divides the whole topic tree at the cuts.

@@ -84,7 +84,7 @@ func TestMergeCopiesBlocks(t *testing.T) {
 	}
 	before := blocks()
 	s.compact(t, 0, 3, s.cuts(1))
-	if after := blocks(); after != before {
+	if after := blocks() - int64(s.projectionBytes(t)); after != before {
 		t.Fatalf("%d bytes of blocks became %d", before, after)
 	}
 	s.expect(t, 0, 1000, "p3/**")
@@ -115,7 +115,7 @@ func TestPaceEndsAMerge(t *testing.T) {
 	if !errors.Is(err, io.ErrClosedPipe) {
 		t.Fatal(err)
 	}
-	must.OK(t, s.log.DeleteUnneeded(0, 0))
+	must.OK(t, s.log.DeleteUnneeded())
 	if st := s.log.Stats(); st.Orphans > 0 {
 		t.Fatalf("%+v", st)
 	}
@@ -142,7 +142,7 @@ func TestEditDuringMerge(t *testing.T) {
 		if reads < at {
 			break // the merge has ended before
 		}
-		must.OK(t, slow.log.DeleteUnneeded(0, 0))
+		must.OK(t, slow.log.DeleteUnneeded())
 		slow.upToDate()
 		_, err = slow.log.BuildOne() // deletes the inputs
 		must.OK(t, err)
@@ -184,7 +184,7 @@ func TestLateOutputIsSuperseded(t *testing.T) {
 		slow.commit(t, later)
 	})
 	_, err := slow.buildRun(slow.log, old.Ranges(), fast.cuts(2))
-	must.OK(t, errors.Join(err, slow.log.DeleteUnneeded(0, 0)))
+	must.OK(t, errors.Join(err, slow.log.DeleteUnneeded()))
 	for _, m := range old.Files {
 		if _, err := slowDisk.ReadFile("data/" + m.Name()); err != nil {
 			t.Error(err)

@@ -69,9 +69,12 @@ func (h *History) stillWriting(seq, index uint64) bool {
 		}
 	}
 
-	job := h.merging.Load()
-	olderJob := job != 0 && job < index
-	return olderJob || slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
+	for job := range h.merging {
+		if job < index {
+			return true
+		}
+	}
+	return slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
 }
 
 // ClearCache drops the indexes and blocks that readers share in memory.

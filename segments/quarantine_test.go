@@ -14,7 +14,7 @@ import (
 func TestQuarantinedFilesGo(t *testing.T) {
 	d := newDamaged(t)
 	aside := func(m FileMeta) bool {
-		must.OK(t, d.log.DeleteUnneeded(0, 0))
+		must.OK(t, d.log.DeleteUnneeded())
 		_, err := d.fsys.ReadFile("data/" + m.Name() + format.QuarantinedSuffix)
 		return err == nil
 	}
@@ -79,7 +79,7 @@ func TestOutputsOfOtherJobs(t *testing.T) {
 		if (mismatch != nil) != want {
 			t.Errorf("the stores of job 7, and the edit of job %d: got mismatch %v", job, mismatch)
 		}
-		must.OK(t, s.log.DeleteUnneeded(0, 0))
+		must.OK(t, s.log.DeleteUnneeded())
 		_, err := s.log.BuildOne() // deletes the inputs
 		if left, _ := s.log.o.FS.List("data"); err != nil || !want && len(left) != 1 {
 			t.Errorf("job %d: got files %v, error %v", job, left, err)

@@ -124,7 +124,7 @@ func (s *stream) compactUntil(ctx context.Context, t *testing.T, m *disk.Mem, co
 			<-p.installed
 		case <-ctx.Done():
 		}
-		if err := s.log.DeleteUnneeded(0, 0); err != nil {
+		if err := s.log.DeleteUnneeded(); err != nil {
 			t.Error(err)
 		}
 	}

@@ -210,6 +210,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 // openRange starts a scan of the files that have the next message.
 func (r *Reader) openRange(v *view) (int64, error) {
 	before, readBefore := r.q.BytesExamined, r.q.BytesRead
+	r.q.End = r.end
 	early := r.takeEarly()
 	x, _, err := r.choose(v, r.pos+1)
 	if early != nil {
@@ -284,7 +285,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 		r.pos = c.Emit(out, r.pos)
 		// The reader has finished the window quickly, so it may have a larger one while memory is short.
 		if !c.Loaded() && r.stall.age <= quickChecks {
-			r.q.Portion = min(2*r.q.Portion, 2*mergedGroupBytes)
+			r.q.Portion = min(2*r.q.Portion, 2*MaxGroupBytes)
 		}
 		return int64(len(out.Bytes)-before) + 1, nil
 	}

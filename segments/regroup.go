@@ -14,9 +14,9 @@ import (
 // of neighbouring ranges, and sorts their quiet topics again. This file decides which ranges and which topics.
 
 const (
-	// mergedGroupBytes limits the records of the ranges that a merge joins into one row group. Eight segments of the
+	// MaxGroupBytes limits the records of the ranges that a merge joins into one row group. Eight segments of the
 	// default size fit. docs/decisions/row-groups.md has the measurements.
-	mergedGroupBytes = 144 << 20
+	MaxGroupBytes = 144 << 20
 	// sortBytes is about how many bytes of records a store sorts at a time.
 	sortBytes = 8 << 20
 )
@@ -59,7 +59,7 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 			return nil, err
 		}
 
-		if len(groups) == 0 || sum+bytes > m.h.groupBytes {
+		if len(groups) == 0 || sum+bytes > m.o.GroupBytes {
 			groups = append(groups, new(inputGroup))
 			sum = 0
 		}
@@ -88,13 +88,15 @@ func (m *merge) recordBytes(files []*file) (sum int64, err error) {
 			if err != nil {
 				return err
 			}
-			blocks, err := f.Blocks(r, d)
+			blocks, err := f.Blocks(nil, r, d, 0, d.RowGroupPages())
 			for _, b := range blocks {
-				sum += int64(b.Bytes)
+				if !b.Projected {
+					sum += int64(b.Bytes)
+				}
 			}
 			return err
 		})
-		if err != nil || sum > m.h.groupBytes {
+		if err != nil || sum > m.o.GroupBytes {
 			break
 		}
 	}
@@ -107,6 +109,7 @@ func (m *merge) survey(g *inputGroup) error {
 	g.busy = make(map[string]bool)
 	var bytes int64
 	for t, err := range m.h.topicsOf(g.files) {
+		m.o.Yield()
 		switch {
 		case err != nil:
 			return err
@@ -122,22 +125,46 @@ func (m *merge) survey(g *inputGroup) error {
 	return m.o.Pace(0)
 }
 
-// fill writes the messages of a store.
+// fill writes the messages of a store: its row groups, and then its projection (format/projection.go).
 // If the output is io.Discard, the merge only wants the hash, to find a store that it has written before.
 func (m *merge) fill(to io.Writer, store topic.Span) (format.Summary, error) {
 	w := format.NewWriter(to, m.header).With(m.h.o.Compressor)
-	c := copier{merge: m, to: w, quiet: w.NewRowGroup(), hashing: to == io.Discard}
+	c := copier{merge: m, to: w, sorter: w.NewRowGroup(m.o.Yield), hashing: to == io.Discard}
 	for _, c.group = range m.groups {
 		for _, span := range c.group.spans(store) {
-			for _, c.in = range overlapping(c.group.files, span) {
-				if err := m.h.readFile(c.in, func(r io.ReaderAt) error { return c.copy(r, span) }); err != nil {
-					return format.Summary{}, err
-				}
+			if err := c.copySpan(c.group.files, span); err != nil {
+				return format.Summary{}, err
 			}
-			w.Flush(c.quiet)
 		}
 	}
+
+	if err := c.project(w.BeginProjection(), store.To); err != nil {
+		return format.Summary{}, err
+	}
 	return w.Finish()
+}
+
+// project writes the projection of a store: these topics, from all inputs. It sorts as many of them at a time as fit
+// into sortBytes. end is the name at which the store ends.
+func (c *copier) project(topics []format.TopicVolume, end string) error {
+	c.group, c.projected = nil, make(map[uint32]bool)
+	for len(topics) > 0 {
+		span := topic.Span{From: topics[0].Name, To: end}
+		clear(c.projected)
+		for bytes := int64(0); len(topics) > 0; topics = topics[1:] {
+			bytes += int64(topics[0].Bytes)
+			if bytes > c.h.sortBytes && len(c.projected) > 0 {
+				span.To = topics[0].Name
+				break
+			}
+			c.projected[topics[0].ID] = true
+		}
+
+		if err := c.copySpan(c.inputs, span); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // overlapping returns the files that may have topics of a span.

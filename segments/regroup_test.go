@@ -124,7 +124,7 @@ func TestEveryLayout(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := newStream(t, disk.NewMem(1).Mount())
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))
-		s.log.groupBytes, s.log.sortBytes = 1<<(14+rng.IntN(10)), 1<<(10+rng.IntN(12))
+		s.groupBytes, s.log.sortBytes = 1<<(14+rng.IntN(10)), 1<<(10+rng.IntN(12))
 		s.log.scanner.Window, s.log.scanner.Budget = 1<<(11+rng.IntN(8)), scan.NewBudget(1<<(14+rng.IntN(10)))
 		const segments = 6
 		for range segments {
@@ -180,7 +180,7 @@ func TestQuietStoreBesideABusyOne(t *testing.T) {
 	}
 	const segments = 10
 	s, n := newStream(t, disk.NewMem(1).Mount()), 0
-	s.log.groupBytes = 1
+	s.groupBytes = 1
 	for range segments {
 		s.publish("a", 0)
 		s.entry(format.PageBlocks, func() (string, int) { n++; return fmt.Sprint("b/", n), format.SeparateBytes })

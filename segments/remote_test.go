@@ -361,7 +361,7 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 		s.store.Set(faulty.Unreachable)
 		onDisk := func() int {
 			_, err := s.log.BuildOne()
-			must.OK(t, errors.Join(err, s.log.DeleteUnneeded(0, 0)))
+			must.OK(t, errors.Join(err, s.log.DeleteUnneeded()))
 			list, _ := s.disk.List("data")
 			return len(list)
 		}

@@ -203,10 +203,10 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 }
 
 // DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose
-// range has expired or is covered by other files. The arguments are the first and last seq of the active compaction
-// job, whose outputs are not deleted. Pass 0, 0 if none is active. Call DeleteUnneeded after log replay and
-// whenever a compaction ends.
-func (h *History) DeleteUnneeded(first, last uint64) error {
+// range has expired or is covered by other files. The arguments are the seqs of the compaction jobs that are active or
+// still being built, whose outputs are not deleted. Call DeleteUnneeded after log replay and whenever a compaction
+// ends.
+func (h *History) DeleteUnneeded(jobs ...Seqs) error {
 	var names []string
 	var outputs []*file
 
@@ -214,7 +214,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 	v := h.view.Load()
 	for name := range h.orphans {
 		a, b, _ := format.RangeOf(name)
-		ofActiveJob := a == first && b == last
+		ofActiveJob := slices.Contains(jobs, Seqs{First: a, Last: b})
 		if !ofActiveJob && v.complete(a, b) {
 			// Never delete a file of the manifest: it may be the only copy.
 			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool {
@@ -235,7 +235,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 	}
 
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
-		if f.Meta.First == first && f.Meta.Last == last {
+		if slices.Contains(jobs, f.Meta.Seqs()) {
 			return false
 		}
 		if used := v.supersededFile(f.Meta.Hash); used != nil {

@@ -158,7 +158,7 @@ func TestRepairedFileIsNoOrphan(t *testing.T) {
 				t.Errorf("%d orphans, want 0", n)
 			}
 			d.log.orphans[m.Name()] = true // even a wrong entry must not delete the file
-			must.OK(t, d.log.DeleteUnneeded(0, 0))
+			must.OK(t, d.log.DeleteUnneeded())
 			must.OK(t, d.log.Verify(m, anyPace))
 		})
 	}

@@ -125,7 +125,7 @@ func benchBare(b *testing.B, s *stream) {
 			must.OK(b, err)
 			d, err := f.Directory(h)
 			must.OK(b, err)
-			blocks, err := f.Blocks(h, d)
+			blocks, err := f.Blocks(nil, h, d, 0, len(d.BlockPages))
 			must.OK(b, err)
 			parts := make([]format.Part, len(blocks))
 			for i, x := range blocks {
@@ -173,7 +173,7 @@ func BenchmarkMerge(b *testing.B) {
 			for b.Loop() {
 				_, err := s.buildRun(s.log, s.log.Manifest().Ranges(), s.cuts(stores))
 				must.OK(b, err)
-				must.OK(b, s.log.DeleteUnneeded(0, 0))
+				must.OK(b, s.log.DeleteUnneeded())
 			}
 		})
 	}

@@ -34,8 +34,8 @@ func newPlanNode(t *testing.T, seed uint64) *planNode {
 	return n
 }
 
-// groupBytes returns the size of two segments. So a merge of four has two row groups to sort, topic by topic.
-func (n *planNode) groupBytes() (bytes int64) {
+// twoSegments returns the size of two segments. So a merge of four has two row groups to sort, topic by topic.
+func (n *planNode) twoSegments() (bytes int64) {
 	for _, r := range n.all[:2*entryLen] {
 		bytes += int64(message.Stride(len(r)))
 	}
@@ -50,7 +50,7 @@ func (n *planNode) start() error {
 	}
 	n.log, n.warns = l, nil
 	l.SetTarget(1)
-	l.groupBytes, l.sortBytes = n.groupBytes(), 1
+	n.groupBytes, l.sortBytes = n.twoSegments(), 1
 	edits := n.edits
 	if n.snapshot {
 		var m Manifest
@@ -108,7 +108,7 @@ func (n *planNode) run() error {
 			return err
 		}
 		if !more {
-			return n.log.DeleteUnneeded(0, 0)
+			return n.log.DeleteUnneeded()
 		}
 	}
 }
@@ -217,7 +217,7 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	first := build()
 	n.fsys.Crash()
 	must.OK(t, n.start())
-	must.OK(t, n.log.DeleteUnneeded(ranges[1].First, ranges[3].Last)) // spares what the plan has built
+	must.OK(t, n.log.DeleteUnneeded(Seqs{First: ranges[1].First, Last: ranges[3].Last})) // spares what the plan has built
 	must.OK(t, n.fsys.Fault("on create * fail EROFS"))
 	second := build()
 	n.fsys.ClearFaults()

@@ -34,7 +34,7 @@ func (s *stream) buildRun(l *History, ranges []Range, cuts []string) (Edit, erro
 		return nil
 	}
 	add, err := l.Merge(MergeOptions{
-		Job: edit.Job, Inputs: inputs, Pace: pace,
+		Job: edit.Job, Inputs: inputs, Pace: pace, GroupBytes: s.groupBytes,
 		Cuts:      cuts,
 		TrimPoint: func(_ uint32, name string) uint64 { return s.trims[s.id(name)] },
 	})

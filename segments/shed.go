@@ -17,13 +17,14 @@ type Listing struct {
 	// Names has the checksum of each file's name, sorted. A collision only keeps a file longer.
 	Names []uint32
 	// The next edits can add files that a node has built already. These are the files after End, and the outputs of the
-	// active compaction job, which have the range from JobFirst to JobLast.
-	End, JobFirst, JobLast uint64
+	// active compaction jobs.
+	End  uint64
+	Jobs []Seqs
 }
 
-// NewListing returns the listing of a manifest. first and last are the seqs of the active compaction job, or 0.
-func NewListing(m Manifest, first, last uint64) Listing {
-	l := Listing{End: m.End(), JobFirst: first, JobLast: last}
+// NewListing returns the listing of a manifest, given the seqs of the active compaction jobs.
+func NewListing(m Manifest, jobs ...Seqs) Listing {
+	l := Listing{End: m.End(), Jobs: jobs}
 	for _, f := range m.Files {
 		l.Names = append(l.Names, crc32.ChecksumIEEE([]byte(f.Name())))
 	}
@@ -35,7 +36,7 @@ func NewListing(m Manifest, first, last uint64) Listing {
 func (l Listing) Obsolete(name string) bool {
 	first, last, ok := format.RangeOf(name)
 	_, listed := slices.BinarySearch(l.Names, crc32.ChecksumIEEE([]byte(name)))
-	ofActiveJob := first == l.JobFirst && last == l.JobLast
+	ofActiveJob := slices.Contains(l.Jobs, Seqs{First: first, Last: last})
 	return ok && !listed && last <= l.End && !ofActiveJob
 }
 

@@ -29,7 +29,7 @@ func TestShed(t *testing.T) {
 		job, err := s.buildRun(s.log, own.Ranges()[2:4], nil)
 		must.OK(t, err)
 		prepare(s, fsys, leader.compact(t, 0, 2, nil))
-		must.OK(t, s.log.Shed(NewListing(leader.log.Manifest(), job.Add[0].First, job.Add[0].Last)))
+		must.OK(t, s.log.Shed(NewListing(leader.log.Manifest(), job.Add[0].Seqs())))
 		for _, m := range slices.Concat(own.Files, job.Add) {
 			_, err := fsys.ReadFile("data/" + m.Name())
 			if obsolete := m.Last <= own.Files[1].Last; obsolete != (err != nil) {

@@ -70,7 +70,7 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		refused, mismatch := p.log.Install(p.edit)
 		return answer("", refused) + answer("", mismatch)
 	case "tidy":
-		return answer("", p.log.DeleteUnneeded(0, 0))
+		return answer("", p.log.DeleteUnneeded())
 	case "expire":
 		return p.expire()
 	case "read":
@@ -247,7 +247,7 @@ func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 		p.copies[m.Hash] = b
 	}
 	if d.HasArg("elsewhere") {
-		must.OK(t, p.log.DeleteUnneeded(0, 0))
+		must.OK(t, p.log.DeleteUnneeded())
 	}
 	if !d.HasArg("deviating") {
 		p.edit = edit

@@ -62,8 +62,8 @@ type Health struct {
 	// Uncopied says why the node can't copy the first offered segment, or is "".
 	Uncopied string
 
-	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files, and
-	// JobContent is that of their content. Both are zero if the job failed.
+	// Job is a compaction job that the node has finished: the newest active one, or else its last. JobSum is the checksum
+	// of that job's output files, and JobContent is that of their content. Both are zero if the job failed.
 	Job                uint64
 	JobSum, JobContent segments.Hash
 	Copied             CopiedStores `json:",omitzero"`

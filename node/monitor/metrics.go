@@ -141,8 +141,8 @@ var statusMetrics = []statusMetric{
 		return s.BacklogBytes
 	}),
 	number("compaction_backlog",
-		"Segments and runs that are due for a merge. The leader slows down publishers above 512, "+
-			"and refuses messages at 1,024.", func(s stats) int { return s.Backlog }),
+		"Segments and runs that are due for a merge. From 32 on, the cluster slows down bulk loads, "+
+			"and it refuses messages at 1,024.", func(s stats) int { return s.Backlog }),
 
 	number("fetch_received_bytes_total", "Bytes of data files received from other nodes.", func(s stats) int64 {
 		return int64(s.Fetch.Received)

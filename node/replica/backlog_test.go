@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 // TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay
 // forwarded batches. These share one stream, so their delays would add up.
 func TestBackPressureIsEven(t *testing.T) {
-	const backlog, pause = 1000, backlogPause * (1000 - 512) / (1024 - 1000)
+	const backlog, payload, pause = 1000, 512 << 10, time.Second / 8 // at 4 MiB/s
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
 		pass(time.Second)
@@ -18,7 +19,7 @@ func TestBackPressureIsEven(t *testing.T) {
 		pass(time.Second)
 		took := func(publish func([]byte) error) time.Duration {
 			start := time.Now()
-			if err := publish(batchOf(message.ProducerID{}, 0, "a", "x")); err != nil {
+			if err := publish(batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", payload))); err != nil {
 				t.Fatal(err)
 			}
 			return time.Since(start)

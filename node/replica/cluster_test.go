@@ -41,11 +41,8 @@ const (
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )
 
-// The tests expect these limits of package compaction.
-const (
-	backlogPause = 10 * time.Millisecond
-	repairWait   = time.Minute
-)
+// The tests expect this limit of package compaction.
+const repairWait = time.Minute
 
 // cluster runs replicas in one synctest bubble, with disks and network in memory.
 type cluster struct {

@@ -12,6 +12,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/leader/expiry"
 	"chorale/node/status"
@@ -244,7 +245,8 @@ func TestCompactionOff(t *testing.T) {
 		if got := n.tiers(); got[0] < 4 {
 			t.Errorf("got %v ranges by tier", got)
 		}
-		p, _, err := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history).Next(t.Context(), n.settings.Compaction)
+		chooser := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history)
+		p, _, err := chooser.Next(t.Context(), n.settings.Compaction, raftfsm.ActiveJob{}, false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -319,7 +321,7 @@ func TestJobExpires(t *testing.T) {
 		c.until("the job is over", func() bool { now, _ := leader.replica.fsm.Job(); return now.Index != job })
 		c.retain(raftfsm.Retention{})
 		for _, n := range c.nodes {
-			if done, _ := n.replica.builds.Newest(); n != leader && done.Job == job {
+			if done := n.replica.builds.Result(job); n != leader && done.Job == job {
 				t.Fatalf("%s has finished the job, so the test proves nothing", n.id)
 			}
 		}
@@ -341,9 +343,56 @@ func TestJobFailsOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.until("the job fails", func() bool {
-			done, _ := follower.replica.builds.Newest()
+			done := follower.replica.builds.Result(job)
 			return done.Job == job && done.Failed != nil
 		})
 		c.settled()
+	})
+}
+
+// TestSegmentsOvertakeALongMerge publishes during a long job, and restarts the leader while both jobs are active.
+func TestSegmentsOvertakeALongMerge(t *testing.T) {
+	largeRuns := func(s *Settings) {
+		slowly(s)
+		s.Compaction.RangeBytes = 1 << 20
+	}
+	inBubble(t, 3, largeRuns, func(c *cluster) {
+		jobs := func() raftfsm.Jobs { active, _ := c.leader().replica.fsm.Jobs(); return active }
+		for round := 0; len(jobs()) < 2; round++ {
+			if round == 200 {
+				t.Fatal("no job was overtaken")
+			}
+			c.traffic(c.leader(), 1)
+			pass(time.Second)
+		}
+
+		leader := c.leader()
+		must.OK(t, leader.stop())
+		leader.start()
+		pass(2 * time.Minute)
+		c.settled()
+		c.sameEverywhere()
+	})
+}
+
+// TestIdleClusterMergesFurther leaves three runs, which are too few for a fan-out of 4.
+func TestIdleClusterMergesFurther(t *testing.T) {
+	wider := func(s *Settings) {
+		compacting(s)
+		s.Compaction.FanOut, s.Compaction.RangeBytes = 4, 1<<20
+	}
+	inBubble(t, 3, wider, func(c *cluster) {
+		leader := c.leader()
+		for leader.tiers()[1] < 3 {
+			c.traffic(leader, 1)
+			c.settled()
+		}
+		must.Equal(t, leader.replica.Status().Backlog, 3)
+
+		pass(10 * time.Second)
+		if got := leader.tiers(); got[1] != 0 || got[2] != 1 || leader.replica.Status().Backlog != 0 {
+			t.Errorf("got %v ranges by tier", got)
+		}
+		c.sameEverywhere()
 	})
 }

@@ -73,7 +73,8 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 // Health returns what the leader needs to know about this node. A file doesn't count as missing while the node builds
 // it, or reads from a twin: a file of its own with the same messages, but another compression.
 func (r *Replica) Health() voters.Health {
-	built, _ := r.builds.Newest()
+	job, _ := r.fsm.Job()
+	built := r.builds.Result(job.Index)
 	h := voters.Health{
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run,
 		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(), JobContent: built.Content(),

@@ -149,7 +149,8 @@ func TestJobWaitsForTheStore(t *testing.T) {
 				waiting, _ := n.replica.fsm.Job()
 				store.Set(faulty.None)
 				pass(repairWait / 2)
-				if got, _ := n.replica.builds.Newest(); waiting.Index == 0 || got.Job < waiting.Index || got.Failed != nil {
+				got := n.replica.builds.Result(waiting.Index)
+				if waiting.Index == 0 || got.Job < waiting.Index || got.Failed != nil {
 					t.Errorf("job %d was waiting; the last result is %+v", waiting.Index, got)
 				}
 			})

@@ -28,7 +28,7 @@ func (r *Replica) offerFor(id raft.ServerID) (o voters.Offer) {
 	o.Segments = proposals[:min(len(proposals), maxOffered)]
 
 	job, _ := r.fsm.Job()
-	built, _ := r.builds.Newest()
+	built := r.builds.Result(job.Index)
 	if job.Index == 0 || built.Job != job.Index {
 		return o
 	}
@@ -74,7 +74,7 @@ type storeCount struct {
 
 // countStores moves the count past the offered stores that this node has built with the same bytes, or has copied.
 func (r *Replica) countStores(o voters.Offer) voters.CopiedStores {
-	built, _ := r.builds.Newest()
+	built := r.builds.Result(o.Job)
 	if built.Job != o.Job || built.Failed != nil {
 		return voters.CopiedStores{}
 	}

@@ -64,7 +64,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		watchdog: raftlog.NewWatchdog(),
 		queued:   semaphore.NewWeighted(s.QueueBytes),
 		share:    quota.NewShare(),
-		pressure: compaction.Pressure{MaxBacklog: int64(s.Compaction.MaxBacklog)},
+		pressure: compaction.Pressure{Settings: s.Compaction},
 		builds:   compaction.NewBuilds(),
 	}
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
@@ -236,7 +236,7 @@ func (r *Replica) createDuties() {
 		State:     r.fsm.FSM,
 		History:   r.history,
 		Space:     r.space,
-		Limits:    r.limits,
+		Pressure:  &r.pressure,
 		Builds:    r.builds,
 		Admission: r.env.Admission,
 		Rate:      s.CompactRate,

@@ -133,10 +133,8 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	} else if why := r.explainStall(s.Quorum); why != "" {
 		add(status.KindWriteStallNoProgress, status.Critical, "publishing is stalled at "+string(s.ID), why)
 	}
-	if n, limit := r.pressure.Backlog.Load(), r.pressure.MaxBacklog; n > limit/2 && n < limit {
-		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers",
-			fmt.Sprintf("its backlog is %d ranges, and publishing stops at %d. "+
-				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
+	if text := r.pressure.Warning(); text != "" {
+		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers", text)
 	}
 
 	if settings := r.fsm.Settings(); settings.NearTopicLimit(s.View.TopicUsage) {

@@ -21,7 +21,7 @@ import (
 // The rule: work can pile up in four places. Each has a limit, which applies before the batch enters the log.
 //
 //   - The queue. A node has at most Settings.QueueBytes of unanswered batches. Further ones wait (accept).
-//   - Compaction. Above half of the backlog's limit, the client's node delays each batch. At the limit, the leader
+//   - Compaction. If several merges are due, the client's node delays large batches. At a far higher limit, the leader
 //     refuses batches (compaction.Pressure).
 //   - The disks. The leader refuses batches unless it has space, and a majority does (leader.Duties.CheckDisks).
 //   - The memtables. While the leader has more than maxMemtables, batches wait (awaitMemory). The limit is lower if
@@ -77,7 +77,7 @@ func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done f
 		return
 	}
 
-	r.pressure.Wait(ctx)
+	r.pressure.Wait(ctx, len(batch))
 	switch leader, local := r.raft.AwaitLeader(ctx); {
 	case local:
 		r.propose(ctx, by, batch, found, done)

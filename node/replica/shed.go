@@ -3,7 +3,7 @@ package replica
 import (
 	"time"
 
-	"chorale/compactor"
+	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -22,19 +22,17 @@ func (r *Replica) listingFor(id raft.ServerID) (_ *segments.Listing, index uint6
 		return nil, 0
 	}
 
-	// Nothing is applied during the pause, so the manifest, the job and the index belong together.
+	// Nothing is applied during the pause, so the manifest, the jobs and the index belong together.
 	var m segments.Manifest
-	var inputs []segments.Hash
+	var jobs raftfsm.Jobs
 	r.raft.Pause(func() {
-		job, _ := r.fsm.Job()
+		jobs, _ = r.fsm.Jobs()
 		m = r.history.Manifest()
-		inputs = job.Inputs
 		index = r.fsm.View().Index
 	})
 
-	// The stores of the active job aren't in the manifest yet. The listing has their seqs, so the follower spares them.
-	first, last := compactor.Outputs(m, inputs)
-	return new(segments.NewListing(m, first, last)), index
+	// The stores of active jobs aren't in the manifest yet. The listing has their seqs, so the follower spares them.
+	return new(segments.NewListing(m, jobs.Seqs(m)...)), index
 }
 
 // shed deletes the files that are obsolete in the leader's listing, if there is one. It ignores a listing whose entry

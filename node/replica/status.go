@@ -44,7 +44,7 @@ func (r *Replica) Status() status.Status {
 		FeaturesWaitReason: r.voters.FeaturesWaitReason(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
-	s.Backlog, s.BacklogBytes = r.limits.Backlog()
+	s.Backlog, s.BacklogBytes = r.limits.Pending()
 
 	if r.raft.Started() {
 		p := r.raft.Progress()

@@ -37,8 +37,8 @@ type Status struct {
 	WarmUp     WarmUp
 
 	History      segments.Stats
-	Job          uint64 // index of the active compaction job, or 0
-	Backlog      int    // ranges that wait for compaction
+	Job          uint64 // index of the newest active compaction job, or 0
+	Backlog      int    // ranges that wait for compaction; see compaction.Limits.Pending
 	BacklogBytes int64  // their size
 	Mismatches   int64  // files built here that differed from the cluster's
 	Scrub        repair.ScrubStatus

@@ -14,11 +14,12 @@ import (
 // The block index says where each block is, the time index which seqs have which time, and the topic index which blocks
 // have a topic. A page is divided into leaves, which have the entries.
 type Directory struct {
-	Blocks     int         // number of blocks
-	BlockPages []BlockPage // page i has the blocks from i*PageBlocks on
-	TimePages  []TimePage
-	TopicPages []TopicPage // in tree order
-	LastTopic  string
+	Blocks         int         // number of blocks
+	RowGroupBlocks int         // how many of them make up the row groups; the rest is the projection
+	BlockPages     []BlockPage // page i has the blocks from i*PageBlocks on
+	TimePages      []TimePage
+	TopicPages     []TopicPage // in tree order
+	LastTopic      string
 }
 
 // BlockPage describes a page of the block index, and sums up its blocks.
@@ -32,6 +33,9 @@ type TopicPage struct {
 	Page
 	FirstTopic string
 }
+
+// RowGroupPages returns how many pages of the block index have blocks of row groups.
+func (d *Directory) RowGroupPages() int { return (d.RowGroupBlocks-1)/PageBlocks + 1 }
 
 // MemoryBytes returns about how much memory the directory takes.
 func (d *Directory) MemoryBytes() int64 {
@@ -92,7 +96,8 @@ func search(f *topic.Filters, n int, bound func(int) string) (found []int) {
 }
 
 func (d *Directory) encode(h Header) []byte {
-	b := appendUvarints(nil, uint64(d.Blocks), uint64(len(d.TimePages)), uint64(len(d.TopicPages)))
+	b := appendUvarints(nil, uint64(d.RowGroupBlocks), uint64(d.Blocks-d.RowGroupBlocks),
+		uint64(len(d.TimePages)), uint64(len(d.TopicPages)))
 	for _, p := range d.BlockPages {
 		b = appendUvarints(appendPage(b, p.Page), uint64(p.First), uint64(p.Last-p.First))
 	}
@@ -111,17 +116,18 @@ func (d *Directory) encode(h Header) []byte {
 
 // decodeDirectory is the inverse of encode. Offsets aren't stored: the pages must fill their sections exactly.
 func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
-	var n [3]uint64
+	var n [4]uint64
 	b, ok := takeUvarints(b, n[:])
-	blocks, times, topics := n[0], n[1], n[2]
-	if !ok || min(blocks, times, topics) == 0 || blocks > h.Last-h.First+1 ||
+	grouped, projected, times, topics := n[0], n[1], n[2], n[3]
+	blocks := grouped + projected
+	if !ok || min(grouped, times, topics) == 0 || max(grouped, projected) > min(h.Last-h.First+1, MaxMessages) ||
 		max(blocks/PageBlocks, times, topics) > uint64(len(b)) {
 		return nil, fmt.Errorf("%w: a directory of %d bytes for %d blocks, %d pages of times and %d pages of topics",
 			ErrCorrupt, len(b), blocks, times, topics)
 	}
 
 	d := &Directory{
-		Blocks: int(blocks), BlockPages: make([]BlockPage, (blocks-1)/PageBlocks+1),
+		Blocks: int(blocks), RowGroupBlocks: int(grouped), BlockPages: make([]BlockPage, (blocks-1)/PageBlocks+1),
 		TimePages: make([]TimePage, times), TopicPages: make([]TopicPage, topics),
 	}
 

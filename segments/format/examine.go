@@ -23,7 +23,8 @@ type Report struct {
 	Footer    Footer        `json:"-"`
 	Content   uint32        `json:"-"` // see Summary.Content; only set if the file is intact
 	Blocks    int           `json:"blocks"`
-	Records   uint64        `json:"record_bytes"` // of all blocks, before compression
+	Records   uint64        `json:"record_bytes"`     // of all blocks, before compression
+	Projected uint64        `json:"projection_bytes"` // of the blocks in the projection, as stored
 	Topics    []TopicVolume `json:"topics"`
 	Findings  []string      `json:"findings"` // empty if the file is intact
 	first     error
@@ -50,7 +51,8 @@ func (r *Report) Err() error { return r.first }
 
 // Examine reads a whole file and checks everything that can be checked without other files. It verifies the checksums
 // and each message's link to the previous message of its topic. Then it rebuilds the indexes from the messages and
-// compares them with the stored indexes. If the file is damaged, the report describes the readable parts.
+// compares them with the stored indexes. It also compares the projection with the row groups. If the file is damaged,
+// the report describes the readable parts.
 //
 // It serves chorale inspect, and locates the damage in a file with a wrong hash.
 func Examine(r io.ReaderAt, size int64, path string) *Report {
@@ -80,17 +82,18 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 
 	topics, err := f.Topics(nil, r, d, 0, len(d.TopicPages))
 	x.add(err)
-	e := examiner{file: f, report: x, topics: make(map[uint32]*TopicVolume)}
+	e := examiner{file: f, report: x, topics: make(map[uint32]*examinedTopic)}
 	for _, t := range topics {
 		x.Topics = append(x.Topics, t.TopicVolume)
-		e.topics[t.ID] = &TopicVolume{Name: t.Name, ID: t.ID}
+		none := tally{TopicVolume: TopicVolume{Name: t.Name, ID: t.ID}}
+		e.topics[t.ID] = &examinedTopic{none, none}
 	}
 
 	for _, p := range d.TimePages {
 		x.add(f.eachLeaf(r, []Page{p.Page}, func(l Leaf, b []byte) error { return f.EachInstant(l, b, func(Instant) {}) }))
 	}
 
-	blocks, err := f.Blocks(r, d)
+	blocks, err := f.Blocks(nil, r, d, 0, len(d.BlockPages))
 	x.Blocks = d.Blocks
 	if err != nil {
 		x.add(err)
@@ -104,7 +107,15 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 type examiner struct {
 	file   *File
 	report *Report
-	topics map[uint32]*TopicVolume // counted from the messages
+	topics map[uint32]*examinedTopic
+}
+
+// examinedTopic counts a topic's records in the row groups, and in the projection.
+type examinedTopic struct{ grouped, projected tally }
+
+type tally struct {
+	TopicVolume
+	sum uint32 // of the records
 }
 
 // blocks checks all blocks. To check the indexes, it rebuilds the file from the blocks and compares the hashes.
@@ -122,11 +133,16 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 		}
 		e.report.add(err)
 		e.report.Records += uint64(b.Bytes)
-		e.report.Messages += uint64(b.Count)
+		if b.Projected {
+			e.report.Projected += uint64(b.Stored)
+		} else {
+			e.report.Messages += uint64(b.Count)
+		}
 
 		if e.report.first == nil {
 			x, topics := w.describe(records)
 			x.Stored, x.Sum = b.Stored, b.Sum
+			w.projecting = b.Projected
 			w.Copy(x, stored, topics)
 		}
 	}
@@ -135,7 +151,11 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	}
 
 	for _, t := range e.topics {
-		w.Count(*t)
+		w.topic(t.grouped.ID).volume = t.grouped.TopicVolume
+		if t.projected.Messages > 0 && t.projected != t.grouped {
+			e.report.add(e.file.Damage(HeaderBytes,
+				fmt.Errorf("topic %d has other messages in the projection than in the row groups", t.grouped.ID)))
+		}
 	}
 	s, err := w.Finish()
 	e.report.add(err)
@@ -146,7 +166,7 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	}
 }
 
-// records checks and counts the records of a block. Within a file, the records of a topic are in stream order. The Prev
+// records checks and counts the records of a block. In either order, the records of a topic ascend by seq. The Prev
 // of a topic's first record is not checked, because the previous message may be deleted or in another file.
 func (e *examiner) records(b Block, records []byte) error {
 	h := e.file.Header
@@ -159,7 +179,7 @@ func (e *examiner) records(b Block, records []byte) error {
 			return e.file.Damage(b.Off, err)
 		}
 
-		t := e.topics[r.Topic()]
+		t := e.tallyOf(r.Topic(), b)
 		switch {
 		case r.Seq() < h.First || r.Seq() > h.Last || t == nil:
 			err = fmt.Errorf("seq %d of topic %d doesn't belong to the file", r.Seq(), r.Topic())
@@ -172,7 +192,20 @@ func (e *examiner) records(b Block, records []byte) error {
 		}
 
 		t.Add(r.Seq(), message.Stride(len(r)))
+		t.sum = message.SumMore(message.SumMore(t.sum, r[:sumsAt]), r.Body()) // their own CRCs would cancel them out
 		records = rest
 	}
 	return nil
+}
+
+// tallyOf returns the tally to which a topic's records in a block belong, or nil if the topic index lacks the topic.
+func (e *examiner) tallyOf(id uint32, b Block) *tally {
+	switch t := e.topics[id]; {
+	case t == nil:
+		return nil
+	case b.Projected:
+		return &t.projected
+	default:
+		return &t.grouped
+	}
 }

@@ -181,35 +181,40 @@ func (f *File) DecodeBlocks(dst []Block, d *Directory, first int, l Leaf, b []by
 	if err != nil {
 		return nil, f.Damage(l.Off, err)
 	}
+
+	for i := range n {
+		dst[len(dst)-n+i].Projected = first+i >= d.RowGroupBlocks
+	}
 	return dst, nil
 }
 
 // DecodeTopics appends the entries of a leaf of the topic index to dst, given the bytes of the leaf. The entries refer
 // to these bytes.
 func (f *File) DecodeTopics(dst []Topic, d *Directory, l Leaf, b []byte) ([]Topic, error) {
-	dst, err := decodeTopics(dst, l.key, b, f.Header, d.Blocks)
+	dst, err := decodeTopics(dst, l.key, b, f.Header, d)
 	if err != nil {
 		return nil, f.Damage(l.Off, err)
 	}
 	return dst, nil
 }
 
-// Blocks reads the whole block index.
-func (f *File) Blocks(r io.ReaderAt, d *Directory) ([]Block, error) {
-	pages := make([]Page, len(d.BlockPages))
-	for i, p := range d.BlockPages {
-		pages[i] = p.Page
+// Blocks appends the entries of the pages [from, to) of the block index to dst.
+func (f *File) Blocks(dst []Block, r io.ReaderAt, d *Directory, from, to int) ([]Block, error) {
+	pages := make([]Page, to-from)
+	for i := range pages {
+		pages[i] = d.BlockPages[from+i].Page
 	}
 
-	blocks := make([]Block, 0, d.Blocks)
+	next := from * PageBlocks
 	err := f.eachLeaf(r, pages, func(l Leaf, b []byte) (err error) {
-		blocks, err = f.DecodeBlocks(blocks, d, len(blocks), l, b)
+		dst, err = f.DecodeBlocks(dst, d, next, l, b)
+		next += LeafBlocks
 		return err
 	})
-	if err == nil && len(blocks) < d.Blocks {
+	if err == nil && next < min(to*PageBlocks, d.Blocks) {
 		err = f.Damage(pages[0].Table.Off, errTable)
 	}
-	return blocks, err
+	return dst, err
 }
 
 // Topics appends the entries of the pages [from, to) of the topic index to dst.

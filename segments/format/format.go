@@ -2,7 +2,7 @@
 //
 // A file has a header, blocks of messages, three indexes, a directory and a footer. The indexes consist of pages, and
 // the directory says which page has which blocks, times or topics. So a reader searches the indexes instead of reading
-// them.
+// them. rowgroup.go and projection.go explain the order of the blocks.
 //
 // The manifest has the checksum of the footer. The footer has those of the header and the directory, the directory has
 // those of the pages, a page has those of its leaves, and the block index has those of the blocks. So every byte that
@@ -33,7 +33,7 @@ var (
 )
 
 const (
-	version = 3
+	version = 4
 	// HeaderBytes and FooterBytes are the sizes of header and footer.
 	HeaderBytes = 64
 	FooterBytes = 64

@@ -56,9 +56,10 @@ func FuzzTopicPage(f *testing.F) {
 		f.Add(x.Bound(0), whole[x.TopicPages[0].Body.Off:][:x.TopicPages[0].Body.Bytes], uint16(len(x.blocks)))
 	}
 	f.Fuzz(func(t *testing.T, key string, b []byte, blocks uint16) {
-		topics, _ := decodeTopics(nil, key, b, Header{First: 1, Last: 9}, int(blocks))
+		d := &Directory{Blocks: int(blocks), RowGroupBlocks: int(blocks) / 2}
+		topics, _ := decodeTopics(nil, key, b, Header{First: 1, Last: 9}, d)
 		for _, x := range topics {
-			if list := slices.Collect(x.Blocks()); len(list) == 0 || slices.Max(list) >= uint32(blocks) {
+			if list := slices.Collect(x.GatheredBlocks()); len(list) == 0 || slices.Max(list) >= uint32(blocks) {
 				t.Fatalf("%q has the blocks %d of %d", x.Name, list, blocks)
 			}
 		}

@@ -29,6 +29,7 @@ type Block struct {
 	Count       uint32 // records
 	Topics      uint32 // different topics
 	Sum         uint32 // checksum of the stored bytes
+	Projected   bool   // it belongs to the projection; not stored, since its number tells
 }
 
 // BufferBytes returns how much memory Decompress needs for the block, including spare bytes that let zstd use its

@@ -65,6 +65,9 @@ func (r *Report) print(w io.Writer, topics bool) error {
 		row("seqs", fmt.Sprintf("%d to %d, %d messages", r.First, r.Last, r.Messages))
 		row("times", r.FirstTime.Format(time.RFC3339Nano)+" to "+r.LastTime.Format(time.RFC3339Nano))
 		row("blocks", fmt.Sprintf("%d, %d bytes, %d bytes uncompressed", r.Blocks, r.Footer.Blocks, r.Records))
+		if r.Projected > 0 {
+			row("projection", fmt.Sprintf("%d bytes of these blocks are a second copy of scattered topics", r.Projected))
+		}
 		for i, s := range r.Footer.Sections {
 			row(Section(i), fmt.Sprintf("%d bytes at %d", s.Bytes, s.Off))
 		}

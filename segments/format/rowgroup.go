@@ -26,14 +26,14 @@ import (
 //
 // A memtable becomes one row group, or several if it exceeds RowGroupBytes, and a merge joins them into larger ones.
 // Each block holds one topic, or a set of small neighbouring topics, in the order of their seqs.
-// docs/decisions/row-groups.md has the costs and the rejected alternatives.
+// projection.go continues with the topics that are still scattered then.
 
 const (
 	// RowGroupBytes is the largest size of a row group in a segment.
 	RowGroupBytes = 32 << 20
 
-	// blockTarget is the largest size of a block, unless one record is larger.
-	blockTarget = 64 << 10
+	// BlockBytes is the largest size of a block, unless one record is larger.
+	BlockBytes = 64 << 10
 
 	// A memtable is larger than the CPU cache, and a topic's records are scattered over it. So while the writer copies
 	// record i, it prefetches up to prefetchBytes of record i+prefetchAhead.
@@ -79,9 +79,9 @@ func newRowGroup(w *Writer, name func(topic uint32) string, yield func()) *RowGr
 	return &RowGroup{file: &w.topics, name: name, yield: yield}
 }
 
-// NewRowGroup returns an empty group for records from other files.
-func (w *Writer) NewRowGroup() *RowGroup {
-	return &RowGroup{file: &w.topics, yield: func() {}, merged: true, chunks: make([][]byte, 1)}
+// NewRowGroup returns an empty group for records from other files. It calls yield between short steps of its work.
+func (w *Writer) NewRowGroup(yield func()) *RowGroup {
+	return &RowGroup{file: &w.topics, yield: yield, merged: true, chunks: make([][]byte, 1)}
 }
 
 // Add copies valid padded records, in any order, to a group from NewRowGroup. Pass their topics to Writer.Count before
@@ -101,8 +101,11 @@ func (g *RowGroup) Add(records []byte) {
 	}
 }
 
+// Bytes returns the size of the records in the group.
+func (g *RowGroup) Bytes() int64 { return int64(g.bytes) }
+
 // Flush writes the blocks of a group from NewRowGroup, and empties it. A topic's records must be later than those that
-// the file has already.
+// the row groups have already, or after BeginProjection, than those that the projection has.
 func (w *Writer) Flush(g *RowGroup) {
 	if len(g.records) == 0 {
 		return
@@ -191,7 +194,9 @@ func (g *RowGroup) write(w *Writer) {
 	})
 	// Small neighbouring topics form a set that shares blocks, because tiny blocks compress badly.
 	heads := g.share(g.present)
-	w.sorted = g.present
+	if len(g.present) == w.topics.len() {
+		w.sorted = g.present
+	}
 	sorted := g.sort(heads)
 
 	var block []byte
@@ -207,7 +212,7 @@ func (g *RowGroup) write(w *Writer) {
 			later := g.record(sorted[min(k+prefetchAhead, len(sorted)-1)])
 			memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
 			r := g.record(sorted[k])
-			if len(block) > 0 && len(block)+len(r) > blockTarget {
+			if len(block) > 0 && len(block)+len(r) > BlockBytes {
 				w.Add(block)
 				g.yield()
 				block = block[:0]

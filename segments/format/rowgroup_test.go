@@ -97,7 +97,7 @@ func TestRowGroup(t *testing.T) {
 		}
 		seen, before := make(map[uint64]bool), ""
 		for i, b := range blocks {
-			if len(b) > 1 && b.bytes() > blockTarget {
+			if len(b) > 1 && b.bytes() > BlockBytes {
 				t.Fatalf("block %d: %d records of %d bytes", i, len(b), b.bytes())
 			}
 			seq := uint64(0)

@@ -45,7 +45,7 @@ func (g *RowGroup) sharers(topics []int32) int {
 
 	best := 0                     // the best place so far, as a number of topics
 	fewest := topic.MaxLevels + 1 // how many levels the neighbours have in common there
-	most := blockTarget           // the size at which the search ends
+	most := BlockBytes            // the size at which the search ends
 	bytes, records := 0, 0
 	for n := 1; ; n++ {
 		t := g.topics[topics[n-1]]

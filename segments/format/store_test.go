@@ -71,7 +71,7 @@ func openFile(t must.T, b []byte) (f *File, x indexes) {
 	must.OK(t, err)
 	x.Directory, err = f.Directory(r)
 	must.OK(t, err)
-	x.blocks, err = f.Blocks(r, x.Directory)
+	x.blocks, err = f.Blocks(nil, r, x.Directory, 0, len(x.BlockPages))
 	must.OK(t, err)
 	x.topics, err = f.Topics(nil, r, x.Directory, 0, len(x.TopicPages))
 	must.OK(t, err)
@@ -129,7 +129,7 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if e.Count > 1 && len(records) > blockTarget {
+		if e.Count > 1 && len(records) > BlockBytes {
 			t.Fatalf("block %d of %d records has %d bytes", i, e.Count, len(records))
 		}
 		for before := uint64(0); len(records) > 0; before = got[len(got)-1].Seq() {
@@ -171,10 +171,11 @@ func TestBlockList(t *testing.T) {
 				t.Fatalf("block %d is new exactly once", b)
 			}
 		}
-		x := Topic{runs: l.appendRuns(nil)}
 		last := int(want[len(want)-1])
-		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || !validRuns(x.runs, last+1) ||
-			validRuns(x.runs, last) {
+		x := Topic{runs: l.appendRuns(nil), projection: uint32(last + 1)}
+		end, _ := endOfRuns(x.runs, last+1)
+		_, fitsFewer := endOfRuns(x.runs, last)
+		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || int(end) != last+1 || fitsFewer {
 			t.Fatalf("got %v, want %v", got, want)
 		}
 	})
@@ -232,7 +233,7 @@ func TestSearch(t *testing.T) {
 func TestCompressionForgets(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for i := range 200 {
-		b := make([]byte, 1+rng.IntN(blockTarget))
+		b := make([]byte, 1+rng.IntN(BlockBytes))
 		for j := range b {
 			b[j] = byte(rng.IntN(1 + i%7*9))
 		}
@@ -348,3 +349,24 @@ func resumAll(b []byte) []byte {
 }
 
 func le32(v uint32) []byte { return []byte{byte(v), byte(v >> 8), byte(v >> 16), byte(v >> 24)} }
+
+// TestWrongProjection writes files whose checksums and indexes are all right, but whose two orders may differ.
+func TestWrongProjection(t *testing.T) {
+	record := func(payload string) []byte {
+		return message.AppendPadded(nil, message.NewRecord(message.Draft{Payload: []byte(payload)}, 0, 1, 0, 0))
+	}
+
+	for payload, intact := range map[string]bool{"one": true, "two": false} {
+		var out bytes.Buffer
+		w := NewWriter(&out, Header{First: 1, Last: 1})
+		w.Add(record("one"))
+		w.Count(TopicVolume{Name: "a", Messages: 1, Bytes: uint64(len(record("one"))), First: 1, Last: 1})
+		w.BeginProjection()
+		w.Add(record(payload))
+		must.Get(w.Finish())
+
+		if err := examine(out.Bytes()).Err(); (err == nil) != intact {
+			t.Errorf("a projection with %q: got %v", payload, err)
+		}
+	}
+}

@@ -40,15 +40,33 @@ func (v *TopicVolume) Add(seq uint64, bytes int) {
 // Topic is an entry of the topic index. Its name shares memory with the other names of its leaf.
 type Topic struct {
 	TopicVolume
-	runs []byte // the topic's blocks; see takeRun
+	runs       []byte // the topic's blocks; see takeRun
+	end        uint32 // the number after that of its last block
+	projection uint32 // the number at which the file's projection begins
 }
 
-// Blocks returns the numbers of the blocks that have messages of the topic, in the order of those messages.
-func (t *Topic) Blocks() iter.Seq[uint32] {
+// Projected reports whether the file's projection has the topic.
+func (t *Topic) Projected() bool { return t.end > t.projection }
+
+// Blocks returns the numbers of the topic's blocks in the row groups, in the order of its messages.
+func (t *Topic) Blocks() iter.Seq[uint32] { return t.blocksIn(0, t.projection) }
+
+// GatheredBlocks is like Blocks, but returns the blocks of the projection if that has the topic.
+func (t *Topic) GatheredBlocks() iter.Seq[uint32] {
+	from := uint32(0)
+	if t.Projected() {
+		from = t.projection
+	}
+	return t.blocksIn(from, t.end)
+}
+
+// blocksIn returns those of the topic's blocks whose numbers are in [from, to).
+func (t *Topic) blocksIn(from, to uint32) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
 		for b, at := t.runs, uint32(0); len(b) > 0; at++ {
-			var block uint32
-			for block, at, b, _ = takeRun(b, at); block < at; block++ {
+			var first uint32
+			first, at, b, _ = takeRun(b, at)
+			for block := max(first, from); block < min(at, to); block++ {
 				if !yield(block) {
 					return
 				}
@@ -94,8 +112,8 @@ func appendTopic(b []byte, h Header, before string, v TopicVolume, runs []byte) 
 	return append(b, runs...)
 }
 
-// decodeTopics decodes a leaf of the topic index of a file that has the given number of blocks.
-func decodeTopics(topics []Topic, key string, b []byte, h Header, blocks int) ([]Topic, error) {
+// decodeTopics decodes a leaf of the topic index.
+func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory) ([]Topic, error) {
 	names := nameDecoder{name: key}
 	names.text.Grow(2 * min(len(b), topicLeafBytes))
 	for i := 0; len(b) > 0; i++ {
@@ -104,26 +122,31 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, blocks int) ([
 		if ok {
 			rest, ok = takeUvarints(rest, f[:])
 		}
-		if !ok || f[0] > math.MaxUint32 || f[1] == 0 || f[5] > uint64(len(rest)) || !validRuns(rest[:f[5]], blocks) {
+		var end uint32
+		if ok = ok && f[5] <= uint64(len(rest)); ok {
+			end, ok = endOfRuns(rest[:f[5]], d.Blocks)
+		}
+		if !ok || f[0] > math.MaxUint32 || f[1] == 0 {
 			return nil, fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
 		}
 
 		first := h.First + f[3]
 		v := TopicVolume{Name: names.name, ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4]}
-		topics = append(topics, Topic{v, rest[:f[5]]})
+		topics = append(topics, Topic{v, rest[:f[5]], end, uint32(d.RowGroupBlocks)})
 		b = rest[f[5]:]
 	}
 	return topics, nil
 }
 
-// validRuns reports whether b holds one or more runs of blocks, all below the given number.
-func validRuns(b []byte, blocks int) (ok bool) {
-	for at := uint32(0); len(b) > 0; at++ {
-		if _, at, b, ok = takeRun(b, at); !ok || int(at) > blocks {
-			return false
+// endOfRuns returns the end of the last run in b. ok is false unless b holds one or more runs of blocks, all below the
+// given number.
+func endOfRuns(b []byte, blocks int) (end uint32, ok bool) {
+	for at := uint32(0); len(b) > 0; at = end + 1 {
+		if _, end, b, ok = takeRun(b, at); !ok || int(end) > blocks {
+			return 0, false
 		}
 	}
-	return ok
+	return end, ok
 }
 
 // takeRun decodes a run of blocks [from, to). The encoded start is relative to the given block number.
@@ -158,7 +181,16 @@ type blockList struct {
 // encodedRuns is a sequence of runs in the form of the topic index.
 type encodedRuns struct {
 	at    uint32 // where the next run can begin
+	count uint32
 	bytes []byte
+}
+
+// pieces returns the number of runs. Each takes a read of its own.
+func (l *blockList) pieces() int {
+	if l.older == nil {
+		return 1
+	}
+	return int(l.older.count) + 1
 }
 
 // add adds a block, and reports whether it is new. Blocks must be added in ascending order.
@@ -174,7 +206,7 @@ func (l *blockList) add(block uint32) bool {
 		if l.older == nil {
 			l.older = new(encodedRuns)
 		}
-		*l.older = encodedRuns{l.to + 1, l.appendNewest(l.older.bytes, l.older.at)}
+		*l.older = encodedRuns{l.to + 1, l.older.count + 1, l.appendNewest(l.older.bytes, l.older.at)}
 		l.from, l.to = block, block+1
 	}
 	return true

@@ -28,7 +28,9 @@ type Writer struct {
 
 	coder  blockEncoder
 	ids    []uint32 // buffer that w.describe reuses
-	sorted []int32  // the topics of the last row group, in tree order
+	sorted []int32  // all topics in tree order, unless some were added since
+
+	projecting bool // the row groups are complete
 
 	content uint32 // checksum of the heads of all records so far, for Summary.Content
 }
@@ -134,11 +136,20 @@ func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 
 	heads, _ := headsOf(stored) // a malformed block has none, and so changes the content
 	w.content = message.SumMore(w.content, heads)
+	if w.projecting {
+		return
+	}
+
+	w.dir.RowGroupBlocks++
 	_ = eachHead(stored, func(_ uint32, seq, _ uint64, time int64) { w.times.add(uint32(seq-w.header.First), time) })
 }
 
 // Count adds v to its topic's totals in the topic index. The calls for one topic must be in the order of their seqs.
 func (w *Writer) Count(v TopicVolume) {
+	if w.projecting {
+		return
+	}
+
 	t := &w.topic(v.ID).volume
 	if t.Messages == 0 {
 		t.Name = strings.Clone(v.Name)
@@ -211,18 +222,20 @@ func (w *Writer) writeSection(pieces ...[]byte) SectionRef {
 
 // sortedTopics returns the topics in tree order.
 func (w *Writer) sortedTopics() []*topicEntry {
-	entries := make([]*topicEntry, w.topics.len())
-	if len(w.sorted) == len(entries) { // the last row group had all topics, and has sorted them
-		for i, number := range w.sorted {
-			entries[i] = w.topics.at(number)
+	if len(w.sorted) < w.topics.len() {
+		w.sorted = make([]int32, w.topics.len())
+		for i := range w.sorted {
+			w.sorted[i] = int32(i)
 		}
-		return entries
+		slices.SortFunc(w.sorted, func(a, b int32) int {
+			return topic.Compare(w.topics.at(a).volume.Name, w.topics.at(b).volume.Name)
+		})
 	}
 
-	for i := range entries {
-		entries[i] = w.topics.at(int32(i))
+	entries := make([]*topicEntry, len(w.sorted))
+	for i, number := range w.sorted {
+		entries[i] = w.topics.at(number)
 	}
-	slices.SortFunc(entries, func(a, b *topicEntry) int { return topic.Compare(a.volume.Name, b.volume.Name) })
 	return entries
 }
 

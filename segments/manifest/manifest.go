@@ -128,6 +128,39 @@ type Job struct {
 	// Only, if not empty, lists the stores that the rewrite of a run must change. The others stay as they are, even if
 	// they have deleted messages. Erasures use it.
 	Only []Hash `json:"only,omitempty"`
+	// GroupBytes limits the records that the job joins into one row group. 0 means segments.MaxGroupBytes.
+	GroupBytes int64 `json:"group_bytes,omitzero"`
+	// Overtakes is the log index of an active job beside which this one may run, or 0.
+	Overtakes uint64 `json:"overtakes,omitzero"`
+}
+
+// Seqs is an interval of seqs, including both ends. The zero value has no message.
+type Seqs struct{ First, Last uint64 }
+
+// Overlaps reports whether two intervals have a seq in common.
+func (s Seqs) Overlaps(other Seqs) bool { return s.First <= other.Last && other.First <= s.Last }
+
+// Seqs returns the seqs of the file's range.
+func (f FileMeta) Seqs() Seqs { return Seqs{f.First, f.Last} }
+
+// SeqsOf returns the seqs that a job covers, or the zero value if its inputs have left the manifest.
+func (m Manifest) SeqsOf(j Job) (s Seqs) {
+	if len(j.Inputs) == 0 {
+		return Seqs{}
+	}
+
+	for _, f := range m.Files {
+		if f.Hash == j.Inputs[0] {
+			s.First = f.First
+		}
+		if f.Hash == j.Inputs[len(j.Inputs)-1] {
+			s.Last = f.Last
+		}
+	}
+	if s.First == 0 || s.Last == 0 {
+		return Seqs{}
+	}
+	return s
 }
 
 // Stores returns the largest number of files that the job makes.

@@ -44,7 +44,26 @@ func (c *Scan) prefetchIndex(p *part, pages []format.Page) {
 			parts = append(parts, page.Table, page.Body)
 		}
 	}
+	if p.file.Remote == nil {
+		parts = indexUnits(parts)
+	}
 	c.prefetch(p, parts)
+}
+
+// indexUnit is the size and the alignment of the pieces in which indexes come from the disk. A page has only a few KiB,
+// so each client of a crowd would need two reads for the indexes of a run, and only one for its messages. But a unit
+// costs little more than a page, and serves the readers of thousands of topics.
+const indexUnit = 64 << 10
+
+// indexUnits returns the units that cover parts of an index, which are sorted by offset. They have no checksums.
+func indexUnits(parts []format.Part) (units []format.Part) {
+	next := int64(0)
+	for _, p := range parts {
+		for next = max(next, p.Off-p.Off%indexUnit); next < p.Off+p.Bytes; next += indexUnit {
+			units = append(units, format.Part{Off: next, Bytes: indexUnit})
+		}
+	}
+	return units
 }
 
 func (c *Scan) prefetchTopics(p *part, pages []int) {
@@ -114,7 +133,7 @@ type Early struct {
 // OpenEarly is like Open, but works in the background, and also requests the blocks. Scanner.Go must be set.
 func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
-	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, filters: q.filters}}
+	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, End: q.End, filters: q.filters}}
 	e.opened = make(chan *Scan, 1)
 	e.q.Yield = func() error {
 		if e.discarded.Load() {

@@ -112,6 +112,7 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 		case seq < uint64(e.First) || seq > uint64(e.Last) || len(k.records) >= maxChunkBytes:
 			return e.part.file.Damage(e.Off, fmt.Errorf("seq %d doesn't belong to the block", r.Seq()))
 		case r.Seq() <= c.end || seq > uint64(l.end): // it belongs to another window
+		case !e.supplies(r.Topic()):
 		case c.q.Only != nil || (e.part.mayWant(r.Topic()) && c.q.sel.Match(r.Topic())):
 			c.w.add(k, uint32(seq), records[:len(records)-len(rest)])
 		default:

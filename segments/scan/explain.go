@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"chorale/internal/topic"
+	"chorale/segments/files"
 	"chorale/segments/format"
 )
 
@@ -49,6 +50,8 @@ type Plan struct {
 	Stored      uint64 // bytes of the blocks, as they are in the files
 	Cached      uint64 // how many bytes of indexes and blocks are in the cache now
 	Decoded     uint64 // bytes of the blocks after decompression
+	// Reads is about how many reads the indexes and blocks take from the local disk, if nothing is cached.
+	Reads uint64
 	// Remote is how many of the files are read from the object store. Requests and Fetched (in bytes) are the cost of
 	// fetching the blocks that aren't cached.
 	Remote            int
@@ -65,6 +68,8 @@ func (p Plan) Read() uint64 { return p.IndexBytes + p.Stored }
 func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64) (Plan, error) {
 	p := Plan{First: pos + 1, Last: min(until, r.Last), Asked: len(r.Files)}
 	q.indexBytes, q.cachedIndexBytes = 0, 0
+	q.indexReads = indexReads{}
+	q.End = until
 	c, err := s.Open(q, r, pos, 0)
 	if err != nil {
 		return p, err
@@ -79,6 +84,7 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64
 		}
 		p.addBlocks(c, totals)
 	}
+	p.Reads += uint64(len(q.indexReads))
 	p.IndexBytes = uint64(q.indexBytes)
 	p.Cached += uint64(q.cachedIndexBytes)
 
@@ -131,7 +137,39 @@ func (p *Plan) addBlocks(c *Scan, totals []blockTotals) {
 			p.Fetched += bytes
 		}
 	})
+	p.Reads += blockReads(blocks) // eachFile has sorted them
 	c.blocks = c.blocks[:0]
+}
+
+// largestDiskRead is the size above which a cloud volume counts a read as several.
+const largestDiskRead = 256 << 10
+
+// blockReads returns how many reads of the local disk some blocks take. They must be in file order.
+func blockReads(blocks []extent) (n uint64) {
+	var file *part
+	var next, limit int64 // where the current read has got to, and where it must end
+	for _, e := range blocks {
+		if e.part.file.Remote != nil {
+			continue
+		}
+		if continues := e.part == file && e.Off == next; !continues {
+			file, limit = e.part, e.Off
+		}
+		for next = e.Off + int64(e.Stored); limit < next; limit += largestDiskRead {
+			n++
+		}
+	}
+	return n
+}
+
+// indexReads is the set of the units (see indexUnit) in which reads of local indexes begin. If it is nil, it stays
+// empty.
+type indexReads map[key]bool
+
+func (r indexReads) add(f *files.File, at format.Part) {
+	if r != nil && f.Remote == nil {
+		r[key{f, at.Off / indexUnit}] = true
+	}
 }
 
 // reservedTopics matches all that "**" doesn't.

@@ -19,7 +19,7 @@ import (
 const pagesAhead = 128
 
 // blockSet is a set of blocks. It has a bitmap for each page of the block index that has any. nil is the set of all
-// blocks.
+// blocks of the row groups.
 type blockSet map[uint32]*pageSet
 
 // pageSet has a bit for each block of each leaf.
@@ -32,6 +32,13 @@ func (s blockSet) add(block uint32) {
 		s[block/format.PageBlocks] = page
 	}
 	page[block%format.PageBlocks/format.LeafBlocks] |= 1 << (block % format.LeafBlocks)
+}
+
+func (s blockSet) len() (n int) {
+	for _, page := range s {
+		n += page.len()
+	}
+	return n
 }
 
 func (s pageSet) len() (n int) {
@@ -48,7 +55,7 @@ func (p *part) wantedIn(page int) (s pageSet) {
 	}
 
 	for i := range s {
-		left := p.dir.Blocks - page*format.PageBlocks - i*format.LeafBlocks
+		left := p.dir.RowGroupBlocks - page*format.PageBlocks - i*format.LeafBlocks
 		s[i] = 1<<min(max(left, 0), format.LeafBlocks) - 1
 	}
 	return s
@@ -75,6 +82,7 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 
 	c.q.BytesExamined += at.Bytes
 	c.q.indexBytes += at.Bytes
+	c.q.indexReads.add(p.file, at)
 	if cached {
 		c.q.cachedIndexBytes += at.Bytes
 	} else {
@@ -248,29 +256,38 @@ func (c *Scan) eachTopicIn(p *part, f *topic.Filters, page int, use func(*format
 	})
 }
 
-// search finds the blocks of a file that may have wanted messages after the scan's position. It adds their pages to
-// c.pages. It needs no topic index if the whole file is wanted.
+// search finds the blocks of a file that may have wanted messages after the scan's position, in both orders. It needs
+// no topic index if the whole file is wanted.
 func (c *Scan) search(p *part) error {
+	if c.q.covers(&p.file.Meta) {
+		return nil
+	}
+
+	p.wanted = blockSet{}
+	if hasProjection := p.dir.Blocks > p.dir.RowGroupBlocks; hasProjection {
+		p.projected = &projectedRead{blocks: blockSet{}}
+	}
+	err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) })
+	p.leaves = nil
+	return err
+}
+
+// addPages adds the pages of a file's block index that have wanted blocks to c.pages.
+func (c *Scan) addPages(p *part) {
 	add := func(page int) {
 		if p.dir.BlockPages[page].Last >= c.start() {
 			c.pages = append(c.pages, p.pageRef(page))
 		}
 	}
 
-	if c.q.covers(&p.file.Meta) {
-		for page := range p.dir.BlockPages {
+	if p.wanted == nil {
+		for page := range p.dir.RowGroupPages() {
 			add(page)
 		}
-		return nil
 	}
-
-	p.wanted = blockSet{}
-	err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) })
-	p.leaves = nil
 	for _, page := range slices.Sorted(maps.Keys(p.wanted)) {
 		add(int(page))
 	}
-	return err
 }
 
 // want adds the wanted blocks of a matching topic to p.wanted.
@@ -289,6 +306,7 @@ func (c *Scan) want(p *part, t *format.Topic) error {
 	for block := range t.Blocks() {
 		p.wanted.add(block)
 	}
+	c.planProjected(p, t)
 	return nil
 }
 

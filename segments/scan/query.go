@@ -35,7 +35,9 @@ type Query struct {
 	filters  *topic.Filters
 	thinning int64 // at most one in this many decoded bytes was wanted in the last large window
 
-	indexBytes, cachedIndexBytes int64 // for Explain
+	// For Explain:
+	indexBytes, cachedIndexBytes int64
+	indexReads                   indexReads
 }
 
 // Wanted is a set with at most one message per topic. It must be safe for concurrent use.

@@ -38,6 +38,7 @@ type Scan struct {
 	q           *Query
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
+	wantedBytes int64  // estimated size of the wanted records; see order.go
 	parts       []*part
 
 	// The position in the block indexes:
@@ -62,6 +63,8 @@ type part struct {
 	wanted blockSet
 	topics []uint32                  // the IDs of the wanted topics, but at most fewTopics+1; see mayWant
 	leaves map[uint32][]format.Block // leaves of the block index that Scan.block has decoded, by number
+
+	projected *projectedRead // nil if only the row groups are read
 }
 
 const fewTopics = 8
@@ -153,6 +156,10 @@ func (c *Scan) searchAll() error {
 		}
 	}
 
+	c.chooseOrders()
+	for _, p := range c.parts {
+		c.addPages(p)
+	}
 	slices.SortStableFunc(c.pages, func(a, b pageRef) int { return cmp.Compare(a.first, b.first) })
 	c.allPages = c.pages
 	return nil
@@ -233,7 +240,7 @@ func (c *Scan) rewind() {
 // It reads as much of the block index as that takes, but gives up before c.blocks grows beyond maxBlocks.
 //
 // It takes blocks until it has the size or has passed Query.Until. Then it keeps taking blocks as long as the next
-// block's seqs overlap those of the window. Such overlaps never extend past the end of a row group.
+// block's seqs overlap those of the window. Such overlaps end with a row group, unless the projection is read.
 func (c *Scan) next(least, maxBlocks int) (n, size int, err error) {
 	start := c.start()
 	reach := start // the highest seq of the blocks taken so far

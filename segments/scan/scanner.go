@@ -17,6 +17,7 @@ type Scanner struct {
 	Cache  *Cache
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
+	Order  Order
 
 	// Go, if not nil, runs a function in a new goroutine.
 	Go func(func())

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"syscall"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"chorale/segments"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/errgroup"
 )
 
 // FailurePause is how long a leader waits after canceling a job. Without a pause, it would propose the same job at
@@ -37,75 +39,97 @@ const repairRetry = 2 * time.Second
 // readers.
 const processorsPerStore = 4
 
+// maxBuilds is how many jobs a node builds at a time: a long one, and one that overtakes it.
+const maxBuilds = 2
+
 // Builder runs compaction jobs on this node. Set all fields, and call Run.
 type Builder struct {
-	State   *raftfsm.FSM
-	History *segments.History
-	Space   *disk.SpaceMonitor
-	Limits  *Limits
-	// Builds records the running job and the results.
+	State    *raftfsm.FSM
+	History  *segments.History
+	Space    *disk.SpaceMonitor
+	Pressure *Pressure
+	// Builds records the running jobs and the results.
 	Builds *Builds
 	// Rate limits the bytes per second that a job copies, unless compaction has fallen behind.
 	Rate int64
-	// Admission lets other work go first, unless compaction has fallen behind. Then publishers would soon have to wait.
+	// Admission lets other work go first, such as a crowd that recovers.
 	Admission *admission.Queue
 	// MayFree is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
 	MayFree, CaughtUp <-chan struct{}
 	Log               hclog.Logger
 }
 
-// Run runs each compaction job that becomes active, and deletes leftover files of earlier jobs. It repeats a failed job
-// for as long as the job is active: if another voter is down, the leader waits for this node.
-//
-// A job is identified by its Raft index, and 0 means none. State.Job also returns a channel (over) that is closed when
-// the active job changes. Run records each result in Builds, from which the leader learns whether a majority agrees.
+// Run builds each compaction job that becomes active, and deletes leftover files of earlier jobs. It records each
+// result in Builds, from which the leader learns whether a majority agrees. An error means that the disk failed.
 func (b *Builder) Run(ctx context.Context) error {
 	if !wait.For(ctx, b.MayFree) {
 		return nil
 	}
 
 	// A node with a full disk may need the space of the leftovers to catch up.
-	if job, _ := b.State.Job(); !wait.Closed(b.CaughtUp) {
-		if err := b.deleteLeftovers(job); err != nil {
+	if jobs, _ := b.State.Jobs(); !wait.Closed(b.CaughtUp) {
+		if err := b.deleteLeftovers(jobs); err != nil {
 			return err
 		}
 	}
 	wait.For(ctx, b.CaughtUp)
 
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return b.followJobs(ctx, group) })
+	return group.Wait()
+}
+
+// followJobs starts the builds in a group, until ctx ends. It repeats a failed job for as long as the job is active: if
+// another voter is down, the leader waits for this node.
+func (b *Builder) followJobs(ctx context.Context, group *errgroup.Group) error {
 	var retry <-chan time.Time
-	for again := false; ctx.Err() == nil; {
-		changed := b.History.Changed()
-		job, over := b.State.Job()
-		if err := b.deleteLeftovers(job); err != nil {
+	for retryDue := false; ctx.Err() == nil; {
+		filesChanged, buildsChanged := b.History.Changed(), b.Builds.Changed()
+		jobs, jobsChanged := b.State.Jobs()
+		if err := b.deleteLeftovers(jobs); err != nil {
 			return err
 		}
+		b.Builds.forgetResults(jobs)
 
-		done, _ := b.Builds.Newest()
-		isNew := job.Index != done.Job
-		retryDue := again && done.Failed != nil
-		if job.Index != 0 && (isNew || retryDue) {
-			if err := b.build(ctx, job, over); err != nil {
-				return fmt.Errorf("compaction job %d: %w", job.Index, err)
+		for _, job := range jobs {
+			x := &build{job, b.History.Manifest().SeqsOf(job.Job)}
+			if !b.mayBegin(x) {
+				continue
 			}
-			again = false
-			retry = time.After(FailurePause)
-			continue
+			switch done := b.Builds.Result(job.Index); {
+			case done.Job != job.Index, done.Failed != nil && retryDue:
+				b.Builds.begin(x)
+				group.Go(func() error { return b.build(ctx, x) })
+			case done.Failed != nil && retry == nil:
+				retry = time.After(FailurePause)
+			}
 		}
 
+		retryDue = false
 		select {
 		case <-retry:
-			again = true
-		case <-over:
-		case <-changed:
+			retry, retryDue = nil, true
+		case <-jobsChanged:
+		case <-buildsChanged:
+		case <-filesChanged:
 		case <-ctx.Done():
 		}
 	}
 	return nil
 }
 
-// deleteLeftovers deletes the files that neither the manifest nor the active job needs.
-func (b *Builder) deleteLeftovers(job raftfsm.ActiveJob) error {
-	if err := b.History.DeleteUnneeded(compactor.Outputs(b.History.Manifest(), job.Inputs)); err != nil {
+// mayBegin reports whether a build can run beside the current ones. One with common seqs is either the same job, or an
+// earlier one whose stores are inputs of this one, or have the same temporary names.
+func (b *Builder) mayBegin(x *build) bool {
+	running := b.Builds.runningSeqs()
+	hasEnded := x.seqs == segments.Seqs{}
+	return !hasEnded && len(running) < maxBuilds && !slices.ContainsFunc(running, x.seqs.Overlaps)
+}
+
+// deleteLeftovers deletes the files that neither the manifest nor a job needs.
+func (b *Builder) deleteLeftovers(jobs raftfsm.Jobs) error {
+	needed := append(jobs.Seqs(b.History.Manifest()), b.Builds.runningSeqs()...)
+	if err := b.History.DeleteUnneeded(needed...); err != nil {
 		return fmt.Errorf("delete files of earlier compaction jobs: %w", err)
 	}
 	return nil
@@ -114,83 +138,88 @@ func (b *Builder) deleteLeftovers(job raftfsm.ActiveJob) error {
 // build writes a job's stores (its output files), and stops early if the job is canceled. If faster nodes complete the
 // job first, this node keeps building, because that is cheaper than copying their stores. Until it is done, it serves
 // readers from the input files.
-func (b *Builder) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) error {
-	first, last := compactor.Outputs(b.History.Manifest(), job.Inputs)
-	b.Log.Debug("compaction job started", "job", job.Index, "first", first, "last", last)
-	b.Builds.setRange(first, last, job.Inputs)
-	defer b.Builds.setRange(0, 0, nil)
+func (b *Builder) build(ctx context.Context, x *build) error {
+	defer b.Builds.end(x)
+	b.Log.Debug("compaction job started", "job", x.job.Index, "first", x.seqs.First, "last", x.seqs.Last)
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	over := make(chan struct{})
 	go func() {
-		select {
-		case <-over:
-			if !b.hasStores(first, last) {
-				cancel()
-			}
-		case <-ctx.Done():
+		defer close(over)
+		if AwaitEnd(ctx, b.State, x.job.Index) && !b.hasStores(x.seqs) {
+			cancel()
 		}
 	}()
 
 	// Try again while an input is missing, for up to repairWait.
 	var late <-chan time.Time
 	for {
-		if done, err := b.tryBuild(ctx, job, over); done || err != nil {
-			return err
+		done, err := b.tryBuild(ctx, x.job)
+		if err != nil {
+			return fmt.Errorf("compaction job %d: %w", x.job.Index, err)
 		}
+		if done {
+			return nil
+		}
+
 		if late == nil {
 			late = time.After(repairWait)
 		}
 		select {
 		case <-time.After(repairRetry):
 		case <-late:
-			b.Builds.SetResult(Result{Job: job.Index, Failed: segments.ErrNotHere})
+			b.Builds.SetResult(Result{Job: x.job.Index, Failed: segments.ErrNotHere})
 			return nil
 		case <-over:
 			return nil
-		case <-ctx.Done():
-			return nil
 		}
 	}
+}
+
+// AwaitEnd waits until the job with a log index isn't active. It returns false if ctx ends first.
+func AwaitEnd(ctx context.Context, state *raftfsm.FSM, job uint64) bool {
+	for jobs, changed := state.Jobs(); jobs.Has(job); jobs, changed = state.Jobs() {
+		if !wait.For(ctx, changed) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasStores reports whether the manifest has stores of exactly this range. When a job is over, that tells whether it
 // was completed or canceled. Files of tier 0 are segments.
-func (b *Builder) hasStores(first, last uint64) bool {
-	for _, x := range b.History.Manifest().Ranges() {
-		if x.First == first && x.Last == last {
-			return x.Files[0].Tier > 0
-		}
-	}
-	return false
+func (b *Builder) hasStores(seqs segments.Seqs) bool {
+	return slices.ContainsFunc(b.History.Manifest().Files, func(f segments.FileMeta) bool {
+		return f.Seqs() == seqs && f.Tier > 0
+	})
 }
 
 // tryBuild makes one attempt at a job and records the result. It returns false if an input must be repaired first.
 // An error means that the disk failed.
-func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-chan struct{}) (done bool, err error) {
+func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (done bool, err error) {
 	begin := time.Now()
-	backlog, _ := b.Limits.Backlog()
-	throttle := compactor.NewThrottle(b.Rate, b.Limits.Settings, backlog, b.History.Manifest)
-	work := compactor.Work{Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1)}
-	yield := b.Admission.InBackground(ctx)
-	work.Pace = func(ctx context.Context, bytes int64) error {
-		if err := b.Space.Spare(); err != nil {
-			return err
-		}
-		if !throttle.Behind() {
-			yield()
-		}
-		return throttle.Wait(ctx, bytes)
+	throttle := compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
+	work := compactor.Work{
+		Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1),
+		Yield:    b.Admission.InBackground(ctx),
+		Pace: func(ctx context.Context, bytes int64) error {
+			if err := b.Space.Spare(); err != nil {
+				return err
+			}
+			return throttle.Wait(ctx, bytes)
+		},
 	}
 
 	stores, err := compactor.Build(ctx, b.History, job.Index, job.Job, job.TrimPoint(), work)
+	active, _ := b.State.Jobs()
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:
 		b.Log.Info("compaction job done", "job", job.Index, "inputs", len(job.Inputs), "stores", len(stores),
 			"took", time.Since(begin).Round(time.Millisecond))
 		b.Builds.SetResult(Result{Job: job.Index, Files: stores})
-	case errors.Is(err, compactor.ErrImpossible) && wait.Closed(over): // other nodes were faster
+	case errors.Is(err, compactor.ErrImpossible) && !active.Has(job.Index): // other nodes were faster
 	case errors.Is(err, compactor.ErrImpossible), errors.Is(err, syscall.ENOSPC), disk.IsShortage(err):
 		b.Log.Error("compaction job failed", "job", job.Index, "error", err)
 		b.Builds.SetResult(Result{Job: job.Index, Failed: err})

@@ -6,21 +6,27 @@ import (
 	"slices"
 	"sync"
 
+	"chorale/raftfsm"
 	"chorale/segments"
 )
 
-// Builds is the record of this node's running compaction job and its latest result. The Builder writes it. The leader
+// Builds is the record of this node's running compaction jobs and their results. The Builder writes it. The leader
 // compares the results of the nodes, to see whether a majority has built the same stores. Repair reads it, so that it
 // doesn't fetch a file that is being built. It is safe for concurrent use.
 type Builds struct {
-	mu          sync.Mutex
-	first, last uint64 // the range that is being built; both are 0 if no job runs
-	inputs      []segments.Hash
-	result      Result
-	changed     chan struct{} // closed at the next change
+	mu      sync.Mutex
+	running []*build
+	results []Result      // in the order in which they were recorded
+	changed chan struct{} // closed at the next change
 }
 
-// Result is the result of the newest job that this node has finished.
+// build is a job that this node is working on. Faster nodes may have completed it already.
+type build struct {
+	job  raftfsm.ActiveJob
+	seqs segments.Seqs
+}
+
+// Result is the result of a job on this node.
 type Result struct {
 	Job    uint64 // log index of the job, or 0
 	Files  []segments.FileMeta
@@ -63,33 +69,69 @@ func (b *Builds) change(edit func()) {
 	b.changed = make(chan struct{})
 }
 
-func (b *Builds) setRange(first, last uint64, inputs []segments.Hash) {
+func (b *Builds) begin(x *build) { b.change(func() { b.running = append(b.running, x) }) }
+
+func (b *Builds) end(x *build) {
+	b.change(func() { b.running = slices.DeleteFunc(b.running, func(y *build) bool { return y == x }) })
+}
+
+// runningSeqs returns the seqs of each running build.
+func (b *Builds) runningSeqs() (seqs []segments.Seqs) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, x := range b.running {
+		seqs = append(seqs, x.seqs)
+	}
+	return seqs
+}
+
+// SetResult records the result of a job.
+func (b *Builds) SetResult(r Result) {
 	b.change(func() {
-		b.first, b.last = first, last
-		b.inputs = inputs
+		b.results = slices.DeleteFunc(b.results, func(old Result) bool { return old.Job == r.Job })
+		b.results = append(b.results, r)
 	})
 }
 
-// SetResult records the result of a job, and wakes the callers of Newest.
-func (b *Builds) SetResult(r Result) { b.change(func() { b.result = r }) }
-
-// Newest returns the newest result, and a channel that is closed at the next change.
-func (b *Builds) Newest() (Result, <-chan struct{}) {
+// forgetResults drops the results of the jobs that are over, except for the newest result.
+func (b *Builds) forgetResults(active raftfsm.Jobs) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.result, b.changed
+	newest := b.newest()
+	b.results = slices.DeleteFunc(b.results, func(r Result) bool { return r.Job != newest.Job && !active.Has(r.Job) })
 }
 
-// IsBuilding reports whether a file is an output of the running job. It implements repair.Builds.
+// Result returns the result of the job with a log index. If there is none, it returns the newest result of any job, so
+// that the nodes can still compare their files after a job has ended.
+func (b *Builds) Result(job uint64) Result {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if i := slices.IndexFunc(b.results, func(r Result) bool { return r.Job == job }); i >= 0 {
+		return b.results[i]
+	}
+	return b.newest()
+}
+
+func (b *Builds) newest() Result {
+	if len(b.results) == 0 {
+		return Result{}
+	}
+	return b.results[len(b.results)-1]
+}
+
+// IsBuilding reports whether a file is an output of a running job. It implements repair.Builds.
 // The inputs of a rewrite cover the same seqs as its outputs. They don't count, so that Repair fetches a missing one.
 func (b *Builds) IsBuilding(m segments.FileMeta) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return m.First == b.first && m.Last == b.last && !slices.Contains(b.inputs, m.Hash)
+	return slices.ContainsFunc(b.running, func(x *build) bool {
+		return m.Seqs() == x.seqs && !slices.Contains(x.job.Inputs, m.Hash)
+	})
 }
 
-// Changed implements repair.Builds.
+// Changed returns a channel that is closed when a build begins, has a result, or ends. It implements repair.Builds.
 func (b *Builds) Changed() <-chan struct{} {
-	_, changed := b.Newest()
-	return changed
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.changed
 }

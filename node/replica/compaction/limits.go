@@ -1,6 +1,7 @@
 package compaction
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,9 @@ const (
 	// A merge keeps its inputs until all of its stores are written.
 	rangesPerFreeSpace = 2
 )
+
+// A row group follows the size of the segments. It has room for eight, each of which ends a little after that size.
+const segmentsPerGroup = 9
 
 // Limits adapts the settings of compaction to retention, the disk and the object store. Set all exported fields before
 // the first call. It is safe for concurrent use.
@@ -46,35 +50,29 @@ func (l *Limits) Current() compactor.Settings {
 	m := l.History.Manifest()
 	limits := l.State.View().Retention
 	s := l.Settings.Within(limits.Bytes, limits.Age, rangesPerRetention)
+	s.GroupBytes = min(s.GroupBytes, segmentsPerGroup*l.State.Settings().SegmentBytes)
 
 	if local := l.LocalHistory.Size(m, l.Now().UnixNano()); local > 0 {
-		least := l.smallestMerge()
-		if l.LocalHistory.Age > 0 { // an age says nothing about how much room the disk has
-			least = l.firstMerge()
-		}
-		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
+		s = s.Within(max(local/rangesPerLocalHistory, l.firstMerge()), 0, 1)
 	}
 
 	if space := l.Space.Status(); space.Total > 0 {
-		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could
+		// The space that an active job has taken will be free again. If it didn't count, the job's own inputs could
 		// look too large for a merge, and would be uploaded.
-		job, _ := l.State.Job()
-		s = s.Within(max(space.Free-space.Reserve+inputBytes(m, job.Job), 1), 0, rangesPerFreeSpace)
+		free := space.Free - space.Reserve
+		jobs, _ := l.State.Jobs()
+		for _, job := range jobs {
+			free += inputBytes(m, job.Job)
+		}
+		s = s.Within(max(free, 1), 0, rangesPerFreeSpace)
 	}
 	return s
 }
 
-// firstMerge returns at most how large a merge of segments is. Neither the age of the local history nor a failed
-// job prevents such a merge. Otherwise the history would stay in many small files.
+// firstMerge returns at most how large a merge of segments is. Neither the local history nor a failed job prevents such
+// a merge. An uploaded file is never merged again, so each reader of the object store would have to open every segment.
 func (l *Limits) firstMerge() int64 {
 	return int64(l.Settings.FanOut) * l.State.Settings().SegmentBytes
-}
-
-// smallestMerge returns the size of a merge that even the smallest local history allows. An uploaded file is never
-// merged again, so without it each reader of the object store would have to open every segment.
-func (l *Limits) smallestMerge() int64 {
-	const segments = 8
-	return int64(min(l.Settings.FanOut, segments)) * l.State.Settings().SegmentBytes
 }
 
 // ForNextJob is like Current, but also considers a failed job. That limit is temporary, so it doesn't decide on
@@ -104,9 +102,9 @@ func (l *Limits) NoteFailed(job segments.Job) {
 
 // inputBytes returns the size of the inputs of a job.
 func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
-	first, last := compactor.Outputs(m, job.Inputs)
-	for _, f := range m.Files[m.Find(first):] {
-		if f.Last > last {
+	seqs := m.SeqsOf(job)
+	for _, f := range m.Files[m.Find(seqs.First):] {
+		if f.Last > seqs.Last {
 			break
 		}
 		bytes += f.Bytes
@@ -119,13 +117,23 @@ func (l *Limits) Backlog() (ranges int, bytes int64) {
 	return compactor.Backlog(compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob())
 }
 
+// Pending is like Backlog. But if no merge is due, it counts the next optional one. So it is 0 only when merges rest.
+func (l *Limits) Pending() (ranges int, bytes int64) {
+	all, s := compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob()
+	if ranges, bytes = compactor.Backlog(all, s); ranges > 0 {
+		return ranges, bytes
+	}
+	task, _ := compactor.ChooseOptional(all, s)
+	return task.To - task.From, task.Bytes(all)
+}
+
 // Settled returns the files that compaction has finished with. Only those may move to the object store.
 func (l *Limits) Settled(m segments.Manifest) (out []segments.FileMeta) {
 	settled := compactor.Settled(compactor.Ranges(m), l.Current())
-	job, _ := l.State.Job()
-	first, last := compactor.Outputs(m, job.Inputs)
+	jobs, _ := l.State.Jobs()
+	active := jobs.Seqs(m)
 	for i, x := range m.Ranges() {
-		outsideJob := x.First < first || x.Last > last
+		outsideJob := !slices.ContainsFunc(active, x.Files[0].Seqs().Overlaps)
 		if !l.Enabled || (settled[i] && outsideJob) {
 			out = append(out, x.Files...)
 		}

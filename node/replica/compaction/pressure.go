@@ -6,43 +6,96 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/compactor"
 	"chorale/internal/wait"
 	"chorale/node/status/failure"
 )
 
-// backlogPause is how long a batch waits if the backlog is three quarters of its limit. The wait grows steeply near the
-// limit, so publishers slow down to the pace of compaction.
-const backlogPause = 10 * time.Millisecond
+// Each range that waits for a merge costs each recovering client a search and a disk read. So a bulk load must not get
+// far ahead of compaction. But an ordinary publisher mustn't stall because a crowd holds up the merges for a while.
+//
+// The rule: a backlog limits the bytes per second that a node accepts, and its publishers share them equally. Each
+// further job that is due halves the rate, down to a floor. With the default fan-out of 8:
+//
+//	backlog, in ranges   what happens
+//	up to 23             merges give way to publishers, so a burst runs at full speed
+//	24                   merges run at full speed
+//	32, 40, 48           a node accepts 32, 16, 8 MiB/s
+//	56                   it accepts 4 MiB/s, and reports that compaction is behind
+//	1,024                the leader refuses batches: compaction is broken
+//
+// At 8 MiB/s, the 1 MiB batches of a bulk load wait 125 ms each. A batch of 8 KiB beside them waits 2 ms, and a single
+// small message doesn't wait. The other kinds of backpressure are explained in node/replica/publish.go.
+const (
+	urgentJobs, limitingJobs = 3, 4
+	firstRate, leastRate     = 32 << 20, 4 << 20
+
+	// A shorter delay isn't worth a timer, which can be late by as much.
+	leastDelay = time.Millisecond
+)
 
 // Pressure applies backpressure to publishers when compaction falls behind. It is safe for concurrent use.
-//
-// A hard limit alone would let publishers alternate between full speed and refusals. So batches are delayed first.
-// With a limit of 100 ranges, a batch doesn't wait up to a backlog of 50. It waits 10 ms at 75, 40 ms at 90 and 490 ms
-// at 99, and is refused at 100. The other kinds of backpressure are explained in node/replica/publish.go.
 type Pressure struct {
-	// MaxBacklog is the backlog at which the leader refuses batches, in ranges.
-	MaxBacklog int64
+	// Settings has the fan-out, and the backlog at which the leader refuses batches.
+	Settings compactor.Settings
 	// Backlog is the number of ranges that wait for compaction, as the leader counts them. Followers get the value with
 	// the health requests.
 	Backlog atomic.Int64
+
+	waiting atomic.Int64 // batches in Wait
+}
+
+// dueJobs converts the backlog to jobs. A small fan-out makes more jobs of it, but doesn't make it worse for readers.
+func (p *Pressure) dueJobs() int64 {
+	return p.Backlog.Load() / int64(max(p.Settings.FanOut, compactor.DefaultSettings().FanOut))
+}
+
+// Urgent reports whether merges must run at full speed.
+func (p *Pressure) Urgent() bool { return p.dueJobs() >= urgentJobs }
+
+// rate returns how many bytes per second this node accepts, or 0 if there is no limit.
+func (p *Pressure) rate() int64 {
+	halvings := p.dueJobs() - limitingJobs
+	if halvings < 0 {
+		return 0
+	}
+	return max(int64(firstRate)>>halvings, leastRate)
 }
 
 // Wait delays a batch if compaction has fallen behind. The node that the client is connected to calls it. If the leader
 // delayed forwarded batches, all clients of a follower would wait for each other, because they share one stream.
-func (p *Pressure) Wait(ctx context.Context) {
-	n := p.Backlog.Load()
-	if over := n - p.MaxBacklog/2; over > 0 && n < p.MaxBacklog {
-		wait.Sleep(ctx, backlogPause*time.Duration(over)/time.Duration(p.MaxBacklog-n))
+func (p *Pressure) Wait(ctx context.Context, bytes int) {
+	rate := p.rate()
+	if rate == 0 {
+		return
 	}
+
+	sharers := p.waiting.Add(1)
+	defer p.waiting.Add(-1)
+	alone := time.Duration(bytes) * time.Second / time.Duration(rate)
+	if delay := alone * time.Duration(sharers); delay >= leastDelay {
+		wait.Sleep(ctx, delay)
+	}
+}
+
+// Warning returns a text for the operator if publishers are slowed down as far as possible, but not refused. Otherwise
+// it returns "". A milder limit is normal during a bulk load.
+func (p *Pressure) Warning() string {
+	if p.rate() != leastRate || p.Check() != nil {
+		return ""
+	}
+	return fmt.Sprintf("its backlog is %d ranges, so each node accepts only %d MiB/s, and publishing stops at %d. "+
+		"Look for slow disks, and for failed compaction jobs in the leader's log",
+		p.Backlog.Load(), leastRate>>20, p.Settings.MaxBacklog)
 }
 
 // Check refuses a batch if the backlog is at its limit. The leader calls it. The error wraps failure.ErrUnavailable.
 func (p *Pressure) Check() error {
-	if n := p.Backlog.Load(); n >= p.MaxBacklog {
+	if n := p.Backlog.Load(); n >= int64(p.Settings.MaxBacklog) {
 		return fmt.Errorf("%w: the cluster takes no new messages because compaction has fallen behind: "+
 			"its backlog is %d ranges, and the limit is %d: "+
 			"try again later, and look for failed compaction jobs in the leader's log",
-			failure.ErrUnavailable, n, p.MaxBacklog)
+			failure.ErrUnavailable, n, p.Settings.MaxBacklog)
 	}
 	return nil
 }

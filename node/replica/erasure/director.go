@@ -166,8 +166,8 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	if err := d.Propose(ctx, job); err != nil {
 		return err
 	}
-	if active, over := d.State.Job(); slices.Equal(active.Only, job.Only) {
-		wait.For(ctx, over)
+	if active, _ := d.State.Jobs(); len(active) > 0 && slices.Equal(active[0].Only, job.Only) {
+		compaction.AwaitEnd(ctx, d.State, active[0].Index)
 	}
 
 	// A job that has succeeded has replaced its inputs.

@@ -16,45 +16,70 @@ import (
 
 // This file is the leader's part in compaction. The leader commits a job, which names the files to merge. Every node
 // then builds the resulting stores by itself. When a majority has the same stores, the leader commits the edit of the
-// manifest that replaces the inputs. Only one job is active at a time.
+// manifest that replaces the inputs. While a long job is active, one short merge at a time can overtake it.
+
+const (
+	// idleAfter is how long no job must have been active before the leader proposes an optional merge. A bulk load never
+	// leaves such a pause, so its messages are merged once when it ends, instead of again and again.
+	idleAfter = 5 * time.Second
+	// majorityWait is how long the leader waits for a majority to build a job, before it looks for other work.
+	majorityWait = time.Second
+)
 
 // directCompaction drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
 // when a majority has built them. It also takes over a job that an earlier leader started.
 func (d *Duties) directCompaction(ctx context.Context) {
 	chooser := expiry.NewChooser(d.State, d.History)
-	for {
-		job, jobChanged := d.State.Job()
-		result, buildsChanged := d.Builds.Newest()
-		filesChanged := d.History.Changed()
-		if empty := chooser.Empty(job); len(empty) > 0 && d.dropFiles(ctx, empty) {
+	lastBusy := time.Now()
+	for ctx.Err() == nil {
+		jobs, jobsChanged := d.State.Jobs()
+		buildsChanged, filesChanged := d.Builds.Changed(), d.History.Changed()
+		if empty := chooser.Empty(jobs); len(empty) > 0 && d.dropFiles(ctx, empty) {
 			continue
 		}
 
-		var err error
-		switch {
-		case job.Index != 0 && job.Index == result.Job:
-			err = d.finishJob(ctx, job, result)
-		case job.Index == 0 && d.Limits.Enabled:
-			err = d.proposeJob(ctx, chooser)
-		default:
-			err = errNothingToDo
-		}
-
+		untilIdle := idleAfter - time.Since(lastBusy)
+		err := d.advanceJobs(ctx, chooser, jobs, untilIdle <= 0)
 		if errors.Is(err, errNothingToDo) {
+			pause := expiry.ChooseEvery
+			if untilIdle > 0 {
+				pause = untilIdle
+			}
 			select {
-			case <-jobChanged:
+			case <-jobsChanged:
 			case <-buildsChanged:
 			case <-filesChanged:
-			case <-time.After(expiry.ChooseEvery):
+			case <-time.After(pause):
 			case <-ctx.Done():
 			}
 		} else if err != nil {
 			wait.Sleep(ctx, retryWait)
 		}
-		if ctx.Err() != nil {
-			return
+
+		if len(jobs) > 0 {
+			lastBusy = time.Now()
 		}
 	}
+}
+
+// advanceJobs finishes the newest job, or else proposes another. errNothingToDo means that it waits for a change on
+// this node.
+func (d *Duties) advanceJobs(ctx context.Context, chooser *expiry.Chooser, jobs raftfsm.Jobs, idle bool) error {
+	job := jobs.Newest()
+	result := d.Builds.Result(job.Index)
+	if isBuiltHere := job.Index != 0 && result.Job == job.Index; !isBuiltHere {
+		return d.proposeJob(ctx, chooser, jobs, idle)
+	}
+
+	if err := d.finishJob(ctx, job, result); !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+
+	// The followers are slower, and may need minutes more.
+	if err := d.proposeJob(ctx, chooser, jobs, idle); !errors.Is(err, errNothingToDo) {
+		return err
+	}
+	return nil
 }
 
 var (
@@ -73,12 +98,12 @@ func (d *Duties) dropFiles(ctx context.Context, files []segments.Hash) bool {
 }
 
 // proposeJob commits the next job. It returns errNothingToDo if none is due, or the disk has no space to spare.
-func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser) error {
-	if d.Space.Spare() != nil {
+func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser, active raftfsm.Jobs, idle bool) error {
+	if !d.Limits.Enabled || len(active) > 1 || d.Space.Spare() != nil {
 		return errNothingToDo
 	}
 
-	job, due, err := chooser.Next(ctx, d.Limits.ForNextJob())
+	job, due, err := chooser.Next(ctx, d.Limits.ForNextJob(), active.Newest(), idle)
 	if err != nil {
 		d.Log.Debug("a compaction job can't be planned yet", "error", err)
 	}
@@ -94,12 +119,12 @@ func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser) error 
 }
 
 // finishJob puts the stores of a job into the manifest when a majority has built them. If that isn't possible,
-// it cancels the job.
+// it cancels the job. It returns context.DeadlineExceeded if the majority isn't done yet.
 func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built compaction.Result) error {
 	cause := built.Failed
 	if cause == nil {
 		// The majority may never come, for example if retention ends the job. So return from time to time.
-		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
+		waiting, cancel := context.WithTimeout(ctx, majorityWait)
 		defer cancel()
 
 		// sum covers the bytes of the stores, and content ignores their compression. CountJob is 1 for a node that has the

@@ -43,7 +43,7 @@ func (d *Duties) ExplainCompaction() string {
 		return "no job is running"
 	}
 
-	own, _ := d.Builds.Newest()
+	own := d.Builds.Result(job.Index)
 	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
 		switch {
 		case h.Job != job.Index:

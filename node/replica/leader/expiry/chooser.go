@@ -47,6 +47,8 @@ type Chooser struct {
 	// next recount is due at turnDue, and begins with the range whose first seq is c.turn.
 	turn    uint64
 	turnDue time.Time
+
+	rewroteLast bool // the last task was a rewrite
 }
 
 // remains describes the unexpired part of a range of stores.
@@ -79,19 +81,18 @@ func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
 	return &Chooser{state: state, history: h, topics: h.Volumes}
 }
 
-// Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
-func (c *Chooser) Empty(job raftfsm.ActiveJob) []segments.Hash {
+// Empty returns the stores whose messages have all expired. It omits the inputs of the active jobs.
+func (c *Chooser) Empty(jobs raftfsm.Jobs) []segments.Hash {
 	m := c.history.Manifest()
 	points := c.state.TrimPoints()
 	c.names = c.state.Topics() // after the points, which a topic loses when it is forgotten
 	c.update(m.Ranges(), points)
-	first, last := compactor.Outputs(m, job.Inputs)
-	return c.empty(m.Ranges(), first, last)
+	return c.empty(m.Ranges(), jobs.Seqs(m)...)
 }
 
-func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segments.Hash) {
+func (c *Chooser) empty(ranges []segments.Range, active ...segments.Seqs) (out []segments.Hash) {
 	for _, r := range ranges {
-		if r.First < first || r.Last > last {
+		if !slices.ContainsFunc(active, segments.Seqs{First: r.First, Last: r.Last}.Overlaps) {
 			out = append(out, c.ranges[r.First].empty...)
 		}
 	}
@@ -100,9 +101,20 @@ func (c *Chooser) empty(ranges []segments.Range, first, last uint64) (out []segm
 
 // Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half
 // expired. Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
-func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.Job, due bool, err error) {
-	ranges := compactor.Ranges(c.history.Manifest(), c.history.Unusable()...)
-	task, due := c.choose(ranges, s)
+//
+// If a job is active, the next one must be able to overtake it. idle says that there is time for an optional merge.
+func (c *Chooser) Next(
+	ctx context.Context, s compactor.Settings, active raftfsm.ActiveJob, idle bool,
+) (job segments.Job, due bool, err error) {
+	m := c.history.Manifest()
+	ranges := compactor.Ranges(m, c.history.Unusable()...)
+
+	var task compactor.Task
+	if active.Index != 0 {
+		task, due = compactor.ChooseOvertaking(ranges, m.SeqsOf(active.Job), s)
+	} else if task, due = c.choose(ranges, s); !due && idle {
+		task, due = compactor.ChooseOptional(ranges, s)
+	}
 	if !due {
 		return job, false, nil
 	}
@@ -110,6 +122,7 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 	subtrees := c.state.Subtrees()
 	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: c.state.Topics()}
 	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
+	job.GroupBytes, job.Overtakes = s.GroupBytes, active.Index
 	return job, err == nil, err
 }
 
@@ -117,10 +130,10 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 func (c *Chooser) choose(ranges []compactor.Range, s compactor.Settings) (task compactor.Task, due bool) {
 	merge, mergeDue := compactor.Choose(ranges, s)
 
-	// One deletion can make hundreds of rewrites due. They don't shorten the backlog, so publishing would stall until
-	// the last of them. A lower threshold would let a lasting load put off the rewrites until the disk is full.
-	backlog, _ := compactor.Backlog(ranges, s)
-	if nearWriteStall := backlog+s.FanOut >= s.MaxBacklog; mergeDue && nearWriteStall {
+	// The two kinds take turns. One deletion can make hundreds of rewrites due, during which the backlog would slow down
+	// publishers. And under a lasting load, a merge is always due, so the rewrites would wait until the disk is full.
+	if mergeDue && c.rewroteLast {
+		c.rewroteLast = false
 		return merge, true
 	}
 
@@ -133,6 +146,7 @@ func (c *Chooser) choose(ranges []compactor.Range, s compactor.Settings) (task c
 			continue
 		}
 		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
+			c.rewroteLast = true
 			return rewrite, true
 		}
 	}

@@ -176,17 +176,17 @@ func TestChooser(t *testing.T) {
 				w.broken = false
 			}
 			c.update(w.m.Ranges(), p)
-			if got, want := c.empty(w.m.Ranges(), 0, 0), w.emptied(p); !slices.Equal(got, want) {
+			if got, want := c.empty(w.m.Ranges()), w.emptied(p); !slices.Equal(got, want) {
 				t.Fatalf("files without messages: got %v, want %v with %v", got, want, p.List())
 			}
 			ranges := w.m.Ranges()
 			reads := ranges[rapid.IntRange(0, len(ranges)-1).Draw(t, "range of the active job")]
-			for _, f := range c.empty(ranges, reads.First, reads.Last) {
+			for _, f := range c.empty(ranges, reads.Files[0].Seqs()) {
 				if slices.ContainsFunc(reads.Files, func(m segments.FileMeta) bool { return m.Hash == f }) {
 					t.Fatalf("file %v is to be deleted, but the active job reads it", f)
 				}
 			}
-			w.drop(c.empty(ranges, 0, 0))
+			w.drop(c.empty(ranges))
 			c.update(w.m.Ranges(), p)
 			for i, r := range w.m.Ranges() {
 				before := w.m
@@ -282,25 +282,20 @@ func TestPartlyExpired(t *testing.T) {
 	}
 }
 
-// TestRewritesCauseNoWriteStall lets segments pile up behind a range of the top tier that is always due for a rewrite.
-func TestRewritesCauseNoWriteStall(t *testing.T) {
-	for _, fanOut := range []int{2, 3, 32} {
-		s := compactor.Settings{FanOut: fanOut, MaxBacklog: 100, StoreBytes: 1, MaxStores: 1, RangeBytes: 1000}
-		top := compactor.Range{Bytes: 1000, Files: []segments.FileMeta{{First: 1}}}
-		expired := remains{version: version{files: filesOf(top.Files)}, affected: top.Bytes}
-		c := Chooser{ranges: map[uint64]remains{1: expired}}
+// TestRewritesAndMergesTakeTurns has a rewrite and a merge that are always due. Neither may starve.
+func TestRewritesAndMergesTakeTurns(t *testing.T) {
+	s := compactor.Settings{FanOut: 2, StoreBytes: 1, MaxStores: 1, RangeBytes: 1000}
+	ranges := []compactor.Range{
+		{Bytes: 1000, Files: []segments.FileMeta{{First: 1}}},
+		{Bytes: 1, Files: []segments.FileMeta{{First: 2}}},
+		{Bytes: 1, Files: []segments.FileMeta{{First: 3}}},
+	}
+	expired := remains{version: version{files: filesOf(ranges[0].Files)}, affected: ranges[0].Bytes}
+	c := Chooser{ranges: map[uint64]remains{1: expired}}
 
-		ranges := []compactor.Range{top}
-		for waiting := range 2 * s.MaxBacklog {
-			task, due := c.choose(ranges, s)
-			rewrites := due && task.From == 0
-			if waiting <= s.MaxBacklog/2 && !rewrites {
-				t.Fatalf("fan-out %d: the rewrite yields to only %d segments", fanOut, waiting)
-			}
-			if waiting >= s.MaxBacklog-1 && (rewrites || !due) {
-				t.Fatalf("fan-out %d: no merge, although %d segments wait", fanOut, waiting)
-			}
-			ranges = append(ranges, compactor.Range{Bytes: 1, Files: []segments.FileMeta{{First: uint64(2 + waiting)}}})
+	for turn := range 4 {
+		if task, due := c.choose(ranges, s); !due || task.From != turn%2 {
+			t.Fatalf("turn %d: got %+v, due: %t", turn, task, due)
 		}
 	}
 }

@@ -59,7 +59,9 @@ func (e *Expirer) forgetDeleted(ctx context.Context, d *retention.Deletions) {
 // forget reports whether the state machine has accepted all commands.
 func (e *Expirer) forget(ctx context.Context, ids []uint32) bool {
 	for piece := range raftfsm.ForgetInPieces(ids, e.TopicsPerEntry) {
-		if job, _ := e.State.Job(); len(job.Spared) >= maxSpared || !e.put(ctx, piece) {
+		jobs, _ := e.State.Jobs()
+		sparesTooMany := slices.ContainsFunc(jobs, func(j raftfsm.ActiveJob) bool { return len(j.Spared) >= maxSpared })
+		if sparesTooMany || !e.put(ctx, piece) {
 			return false
 		}
 	}

@@ -1,0 +1,57 @@
+package compaction
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/compactor"
+)
+
+// TestPressure lets bulk publishers send batches of 1 MiB for a minute of virtual time. Together they must get the rate
+// of the backlog, however many they are, while a single small message passes.
+func TestPressure(t *testing.T) {
+	for _, c := range []struct {
+		backlog, publishers, mibPerSecond int64
+		warns                             bool
+	}{
+		{32, 1, 32, false},
+		{32, 8, 32, false},
+		{48, 1, 8, false},
+		{56, 8, 4, true},
+		{1000, 1, 4, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := Pressure{Settings: compactor.DefaultSettings()}
+			p.Backlog.Store(c.backlog)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+
+			var batches atomic.Int64
+			var bulk sync.WaitGroup
+			for range c.publishers {
+				bulk.Go(func() {
+					for ctx.Err() == nil {
+						p.Wait(ctx, 1<<20)
+						batches.Add(1)
+					}
+				})
+			}
+
+			synctest.Wait()
+			began := time.Now()
+			p.Wait(ctx, 200)
+			if time.Since(began) > 0 {
+				t.Errorf("%+v: a small message has waited for %v", c, time.Since(began))
+			}
+
+			bulk.Wait()
+			if got := batches.Load() / 60; got != c.mibPerSecond || (p.Warning() != "") != c.warns {
+				t.Errorf("%+v: got %d MiB/s, and the warning %q", c, got, p.Warning())
+			}
+		})
+	}
+}

@@ -1,0 +1,140 @@
+package scan
+
+import (
+	"math/bits"
+	"slices"
+
+	"chorale/segments/format"
+)
+
+// A store has its scattered topics in two orders: in row groups, and in the projection (format/projection.go). This
+// file chooses between them, for each file of a scan.
+//
+// The projection saves reads, but its blocks span the whole range, so the scan must hold all that it wants at once.
+// A scan therefore takes the projection if that fits into one window, and the saved reads cost more than its bytes.
+//
+// For example, take a run of 40 row groups with 100,000 accounts, which have 54 kB each.
+//
+//   - One account saves 39 reads, which are worth 2.5 MB. It takes the projection.
+//   - So do 1,000 accounts from all over the tree, since each of them saves as much.
+//   - 1,000 neighbouring accounts also save only 39 reads, but have 54 MB. They take the row groups.
+//   - An account that starts in the last row group saves nothing.
+//   - Every tenth account has 540 MB, which is too much for a window.
+
+// Order says which copy of a scattered topic the scans read.
+type Order int
+
+// Only tests force an order.
+const (
+	Cheaper Order = iota
+	RowGroups
+	Projection
+)
+
+const (
+	// The messages that a scan reads with the projection must fit into 1/projectionShare of the Budget.
+	projectionShare = 2
+	// These serve to estimate that size where the topic index doesn't tell it. A block that quiet topics share decodes to
+	// about sharedBlockBytes, and a whole file to about expansion times its size.
+	sharedBlockBytes = 4 << 10
+	expansion        = 4
+)
+
+// projectedRead describes how a scan reads a file with its projection.
+type projectedRead struct {
+	blocks blockSet // of the projection, and those of the row groups for the wanted topics that it lacks
+	topics []uint32 // the IDs of the wanted topics that it has; sorted once the order is chosen
+	bytes  int64    // that these topics would decode
+}
+
+// mayProject reports whether the projection is an option, given the topics that the scan has found so far.
+func (c *Scan) mayProject() bool {
+	if c.q.Only != nil { // one message per topic is one block in either order
+		return false
+	}
+	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= c.Budget.limit/projectionShare)
+}
+
+// planProjected notes what a wanted topic would cost if its file were read with the projection.
+func (c *Scan) planProjected(p *part, t *format.Topic) {
+	c.wantedBytes += int64(portion(t.Bytes, t.First, t.Last, c.end+1, c.last).Estimate)
+	if p.projected == nil || !c.mayProject() {
+		return
+	}
+
+	for block := range t.GatheredBlocks() {
+		p.projected.blocks.add(block)
+	}
+	if t.Projected() {
+		// A read of a part of the range also decodes the rest of the blocks in which it begins and ends.
+		wanted := portion(t.Bytes, t.First, t.Last, c.end+1, c.likelyLast()).Estimate
+		p.projected.bytes += int64(min(wanted+format.BlockBytes, t.Bytes))
+		p.projected.topics = append(p.projected.topics, t.ID)
+	}
+}
+
+// chooseOrders decides the order of each file, when all have been searched. Afterwards, part.wanted has the blocks of
+// that order, and part.projected is nil unless the projection is read.
+func (c *Scan) chooseOrders() {
+	blocks := 0
+	for _, p := range c.parts {
+		if p.wanted == nil {
+			c.wantedBytes += expansion * p.file.Size
+		} else if p.projected != nil {
+			blocks += p.projected.blocks.len()
+		}
+	}
+	c.wantedBytes = max(c.wantedBytes, int64(blocks)*sharedBlockBytes)
+
+	for _, p := range c.parts {
+		if p.projected != nil && c.mayProject() && c.prefersProjection(p) {
+			p.wanted = p.projected.blocks
+			slices.Sort(p.projected.topics)
+		} else {
+			p.projected = nil
+		}
+	}
+}
+
+func (c *Scan) prefersProjection(p *part) bool {
+	savedReads := c.reads(p, p.wanted) - c.reads(p, p.projected.blocks)
+	return c.Order == Projection || int64(savedReads)*format.ReadBytes > p.projected.bytes
+}
+
+// reads estimates how many reads some blocks take. Neighbours share one. It leaves out the pages of the block index
+// whose seqs the reader doesn't need.
+func (c *Scan) reads(p *part, blocks blockSet) (n int) {
+	for number, set := range blocks {
+		page := p.dir.BlockPages[number]
+		if page.Last < c.start() || c.first+uint64(page.First) > c.likelyLast() {
+			continue
+		}
+
+		// A read begins at each wanted block whose predecessor isn't wanted.
+		var before uint16
+		for _, leaf := range set {
+			predecessors := leaf<<1 | before>>(format.LeafBlocks-1)
+			n += bits.OnesCount16(leaf &^ predecessors)
+			before = leaf
+		}
+	}
+	return n
+}
+
+// likelyLast returns the last seq of the range that the reader will probably need.
+func (c *Scan) likelyLast() uint64 {
+	if c.end < c.q.End {
+		return min(c.q.End, c.last)
+	}
+	return c.last
+}
+
+// supplies reports whether the scan takes a topic's records from this block. It may read both orders of a file, since
+// the projection lacks some topics. Their blocks also have records of projected neighbours, which must not come twice.
+func (e extent) supplies(id uint32) bool {
+	if e.part.projected == nil {
+		return true
+	}
+	_, fromProjection := slices.BinarySearch(e.part.projected.topics, id)
+	return fromProjection == e.Projected
+}
