@@ -2344,7 +2344,9 @@ type ExplainPart struct {
 	ColdRequests uint64 `protobuf:"varint,16,opt,name=cold_requests,json=coldRequests,proto3" json:"cold_requests,omitempty"`
 	ColdBytes    uint64 `protobuf:"varint,17,opt,name=cold_bytes,json=coldBytes,proto3" json:"cold_bytes,omitempty"`
 	// The files whose part of the topic tree overlaps the filters. A reader skips all others without opening them.
-	Stores        []*Store `protobuf:"bytes,18,rep,name=stores,proto3" json:"stores,omitempty"`
+	Stores []*Store `protobuf:"bytes,18,rep,name=stores,proto3" json:"stores,omitempty"`
+	// About how many reads of up to 256 KiB the indexes and blocks take from the node's disk, if nothing is cached.
+	DiskReads     uint64 `protobuf:"varint,19,opt,name=disk_reads,json=diskReads,proto3" json:"disk_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2505,6 +2507,13 @@ func (x *ExplainPart) GetStores() []*Store {
 	return nil
 }
 
+func (x *ExplainPart) GetDiskReads() uint64 {
+	if x != nil {
+		return x.DiskReads
+	}
+	return 0
+}
+
 // Store is a data file. It has all topics of its run from first_topic to last_topic, in the order of the tree.
 type Store struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2599,7 +2608,9 @@ type ExplainTotal struct {
 	Cold *durationpb.Duration `protobuf:"bytes,8,opt,name=cold,proto3" json:"cold,omitempty"`
 	// The caller may not read all topics, so the sizes of files, indexes and blocks are 0, here and in all parts. They
 	// depend on the payloads of other topics. `bytes` and `messages` are never hidden.
-	SizesHidden   bool `protobuf:"varint,9,opt,name=sizes_hidden,json=sizesHidden,proto3" json:"sizes_hidden,omitempty"`
+	SizesHidden bool `protobuf:"varint,9,opt,name=sizes_hidden,json=sizesHidden,proto3" json:"sizes_hidden,omitempty"`
+	// The sum of the parts' `disk_reads`. These follow from sizes, and are hidden with them.
+	DiskReads     uint64 `protobuf:"varint,10,opt,name=disk_reads,json=diskReads,proto3" json:"disk_reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2695,6 +2706,13 @@ func (x *ExplainTotal) GetSizesHidden() bool {
 		return x.SizesHidden
 	}
 	return false
+}
+
+func (x *ExplainTotal) GetDiskReads() uint64 {
+	if x != nil {
+		return x.DiskReads
+	}
+	return 0
 }
 
 type TopicName struct {
@@ -3324,7 +3342,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x06Amount\x12\x1a\n" +
 	"\bestimate\x18\x01 \x01(\x04R\bestimate\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x12\n" +
-	"\x04high\x18\x03 \x01(\x04R\x04high\"\xaa\x05\n" +
+	"\x04high\x18\x03 \x01(\x04R\x04high\"\xc9\x05\n" +
 	"\vExplainPart\x126\n" +
 	"\x06source\x18\x01 \x01(\x0e2\x1e.chorale.v1.ExplainPart.SourceR\x06source\x12\x1b\n" +
 	"\tfirst_seq\x18\x02 \x01(\x04R\bfirstSeq\x12\x19\n" +
@@ -3350,7 +3368,9 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\rcold_requests\x18\x10 \x01(\x04R\fcoldRequests\x12\x1d\n" +
 	"\n" +
 	"cold_bytes\x18\x11 \x01(\x04R\tcoldBytes\x12)\n" +
-	"\x06stores\x18\x12 \x03(\v2\x11.chorale.v1.StoreR\x06stores\"9\n" +
+	"\x06stores\x18\x12 \x03(\v2\x11.chorale.v1.StoreR\x06stores\x12\x1d\n" +
+	"\n" +
+	"disk_reads\x18\x13 \x01(\x04R\tdiskReads\"9\n" +
 	"\x06Source\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05FILES\x10\x01\x12\n" +
@@ -3364,7 +3384,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"last_topic\x18\x02 \x01(\tR\tlastTopic\x12\x16\n" +
 	"\x06topics\x18\x03 \x01(\x04R\x06topics\x12\x1a\n" +
 	"\bmessages\x18\x04 \x01(\x04R\bmessages\x12\x14\n" +
-	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\"\xe5\x02\n" +
+	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\"\x84\x03\n" +
 	"\fExplainTotal\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x04R\treadBytes\x12!\n" +
@@ -3376,7 +3396,10 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"cold_bytes\x18\a \x01(\x04R\tcoldBytes\x12-\n" +
 	"\x04cold\x18\b \x01(\v2\x19.google.protobuf.DurationR\x04cold\x12!\n" +
-	"\fsizes_hidden\x18\t \x01(\bR\vsizesHidden\"/\n" +
+	"\fsizes_hidden\x18\t \x01(\bR\vsizesHidden\x12\x1d\n" +
+	"\n" +
+	"disk_reads\x18\n" +
+	" \x01(\x04R\tdiskReads\"/\n" +
 	"\tTopicName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"-\n" +

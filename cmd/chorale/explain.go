@@ -23,6 +23,7 @@ range's FILES, the node doesn't even open those that are SKIPPED. It searches th
 others, and finds messages in the MATCHING ones. READ is the size of the indexes and blocks read.
 DECODED is the size of the blocks after decompression. DELIVER is the size of the matching messages.
 Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
+The disk reads below the table are those of one client alone. A crowd shares most reads of indexes.
 
 --stores also lists the files that aren't skipped, with their part of the topic tree. The names of
 topics that you may not read are hidden. Unless you may read **, so are READ, DECODED and the
@@ -187,6 +188,11 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 				float64(decoded)/float64(wanted), cli.Bytes(decoded-wanted))
 		}
 		fmt.Fprintln(t)
+	}
+
+	if total.DiskReads > 0 {
+		fmt.Fprintf(t, "With cold caches, that takes about %s, including those of the indexes.\n",
+			cli.Plural(total.DiskReads, "disk read"))
 	}
 
 	if total.ColdRequests > 0 {

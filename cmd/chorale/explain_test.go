@@ -39,6 +39,7 @@ func TestExplanation(t *testing.T) {
 		Total: &api.ExplainTotal{
 			ReadBytes:    4<<10 + 200,
 			CachedBytes:  1 << 10,
+			DiskReads:    9,
 			DecodedBytes: 64 << 10,
 			Bytes:        &api.Amount{Estimate: 50<<10 + 96, Low: 48<<10 + 96, High: 60<<10 + 96},
 			Messages:     &api.Amount{Estimate: 1202, Low: 1102, High: 1302},
@@ -53,6 +54,7 @@ total             files         14     8        3         4.2 KiB  64 KiB   ~50 
 total             all                                                       ~50.1 KiB  ~1,202
 
 The node would skip 8 of 14 files. It would decode 1.28 bytes per byte wanted, and waste 14 KiB.
+With cold caches, that takes about 9 disk reads, including those of the indexes.
 `
 	var b strings.Builder
 	if err := printExplanation(&b, x); err != nil || b.String() != want {

@@ -100,6 +100,7 @@ type explanation struct {
 
 	// The totals of all parts so far.
 	read, decoded, cached uint64
+	diskReads             uint64
 	requests, fetched     uint64
 	bytes, messages       segments.Amount
 }
@@ -117,11 +118,13 @@ func (x *explanation) add(p recovery.Part) error {
 		p.Cached = 0
 		p.Decoded = 0
 		p.Fetched = 0
+		p.Reads = 0
 	}
 
 	x.read += p.Read()
 	x.decoded += p.Decoded
 	x.cached += p.Cached
+	x.diskReads += p.Reads
 	x.requests += p.Requests
 	x.fetched += p.Fetched
 	x.bytes = x.bytes.Plus(p.Bytes)
@@ -134,7 +137,7 @@ func (x *explanation) add(p recovery.Part) error {
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
 		DecodedBytes: p.Decoded, Bytes: lag.DescribeAmount(p.Bytes), Messages: lag.DescribeAmount(p.Messages), Tier: tier,
-		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
+		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores, DiskReads: p.Reads,
 	})
 
 	// searchBytes is the fixed amount that prepay has charged. The difference can be a refund.
@@ -219,6 +222,7 @@ func (x *explanation) total() *api.ExplainTotal {
 		DecodedBytes: x.decoded,
 		Bytes:        lag.DescribeAmount(x.bytes),
 		Messages:     lag.DescribeAmount(x.messages),
+		DiskReads:    x.diskReads,
 		ColdRequests: x.requests,
 		ColdBytes:    x.fetched,
 		Cold:         api.Duration(x.allowed.node.Replica.Repairer().EstimateRequests(x.requests)),
