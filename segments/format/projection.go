@@ -5,18 +5,20 @@ import "slices"
 // A projection is a second copy of some messages, in another order. The term is C-Store's (Stonebraker and others,
 // "C-Store: a column-oriented DBMS", 2005). A covering index in PostgreSQL is the same idea.
 //
-// Row groups (rowgroup.go) gather a topic only within a part of the stream. A quiet topic that is always active has a
-// small piece in each of them, and each piece is one read of the disk. So its reader pays for the length of other
-// people's history. Larger row groups would cure that, but the reader of all topics needs a whole one in memory.
+// Row groups (rowgroup.go) gather a topic only within a part of the stream, at most 144 MiB. A topic that is always
+// active has a piece in each of them, and each piece is one read of the disk. If the pieces are small, the topic is
+// quiet. If there are also three or more, it is scattered: its reader pays for the length of other people's history.
+// Larger row groups would cure that, but the reader of all topics needs a whole one in memory.
 //
-// So a store keeps such scattered topics twice. After the row groups, it has them again, sorted by topic over the whole
-// file. With the quiet topics a and b, a busy topic X, and three row groups:
+// So a merge writes scattered topics twice. After its row groups, a store has them again, sorted by topic over the
+// whole file. With the quiet topics a and b, a busy topic X, and three row groups:
 //
 //	row groups:  [a1] [b2] [X3…X9] | [a11] [b10] [X12…X19] | [a20] [b29] [X21…X28]
 //	projection:  [a1 a11 a20] [b2 b10 b29]
 //
 // The reader of a takes the projection, and needs one read instead of three. The reader of everything takes the row
-// groups, one at a time. X is stored only once, because each of its pieces is large enough to be worth a read.
+// groups, one at a time. X is stored only once, because each of its pieces is large enough to be worth a read. The
+// reader of a and X uses both orders.
 //
 // The blocks of the projection are ordinary blocks with the highest numbers, and both indexes list them as usual. The
 // directory says where they begin. A projection has either all of a topic's messages in the file, or none.

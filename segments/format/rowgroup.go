@@ -3,11 +3,11 @@ package format
 import (
 	"cmp"
 	"slices"
+	"sync"
 	"unsafe"
 
 	"chorale/internal/memory"
 	"chorale/internal/message"
-	"chorale/internal/topic"
 )
 
 // A row group is a part of the stream that is sorted by topic when it is written. The term is Apache Parquet's, which
@@ -66,7 +66,7 @@ type RowGroup struct {
 
 	chunks  [][]byte    // of padded records
 	records []recordRef // in the order of the stream, unless merged is set
-	merged  bool        // the records come from other files, and are copied to one chunk
+	merged  bool        // the records come from other files, and are copied to chunks from sortChunks
 	bytes   int
 	steps   uint8 // wraps around, which makes step yield
 
@@ -81,25 +81,34 @@ func newRowGroup(w *Writer, name func(topic uint32) string, yield func()) *RowGr
 
 // NewRowGroup returns an empty group for records from other files. It calls yield between short steps of its work.
 func (w *Writer) NewRowGroup(yield func()) *RowGroup {
-	return &RowGroup{file: &w.topics, yield: yield, merged: true, chunks: make([][]byte, 1)}
+	return &RowGroup{file: &w.topics, yield: yield, merged: true}
 }
 
 // Add copies valid padded records, in any order, to a group from NewRowGroup. Pass their topics to Writer.Count before
 // calling Writer.Flush.
 func (g *RowGroup) Add(records []byte) {
-	if g.bytes+len(records) > cap(g.chunks[0]) { // append would grow it in many small steps
-		g.chunks[0] = slices.Grow(g.chunks[0], g.bytes+len(records))
+	last := len(g.chunks) - 1
+	if last < 0 || len(g.chunks[last])+len(records) > sortChunkBytes {
+		g.chunks = append(g.chunks, sortChunks.Get().(*[sortChunkBytes]byte)[:0])
+		last++
 	}
-	g.chunks[0] = append(g.chunks[0], records...)
+	off := len(g.chunks[last])
+	g.chunks[last] = append(g.chunks[last], records...)
+	g.bytes += len(records)
 
 	for len(records) > 0 {
 		r := message.Record(records)
 		n := message.Stride(r.Size())
-		g.records = append(g.records, recordRef{0, uint32(g.bytes), uint32(n), g.file.number(r.Topic())})
-		g.bytes += n
+		g.records = append(g.records, recordRef{uint32(last), uint32(off), uint32(n), g.file.number(r.Topic())})
+		off += n
 		records = records[n:]
 	}
 }
+
+// sortChunks holds buffers for RowGroup.Add. Growing a new one for each store took a tenth of a merge's time.
+var sortChunks = sync.Pool{New: func() any { return new([sortChunkBytes]byte) }}
+
+const sortChunkBytes = 8 * BlockBytes
 
 // Bytes returns the size of the records in the group.
 func (g *RowGroup) Bytes() int64 { return int64(g.bytes) }
@@ -111,7 +120,13 @@ func (w *Writer) Flush(g *RowGroup) {
 		return
 	}
 	g.write(w)
-	g.chunks[0] = g.chunks[0][:0]
+
+	for _, chunk := range g.chunks {
+		if cap(chunk) == sortChunkBytes { // a huge record makes it larger
+			sortChunks.Put((*[sortChunkBytes]byte)(chunk[:sortChunkBytes]))
+		}
+	}
+	g.chunks = nil
 	g.records = g.records[:0]
 	g.bytes = 0
 }
@@ -188,10 +203,7 @@ func (g *RowGroup) count() {
 // write writes the blocks of the group.
 func (g *RowGroup) write(w *Writer) {
 	g.count()
-	slices.SortFunc(g.present, func(a, b int32) int {
-		g.step()
-		return topic.Compare(g.nameOf(a), g.nameOf(b))
-	})
+	g.file.sort(g.present, g.step)
 	// Small neighbouring topics form a set that shares blocks, because tiny blocks compress badly.
 	heads := g.share(g.present)
 	if len(g.present) == w.topics.len() {

@@ -370,3 +370,20 @@ func TestWrongProjection(t *testing.T) {
 		}
 	}
 }
+
+func TestTopicsAreSortedInTreeOrder(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		names := rapid.SliceOf(rapid.StringMatching(`(a/b)?[-/aé]{1,10}`)).Draw(t, "names")
+		table := topicTable{numbers: make(map[uint32]int32)}
+		numbers := make([]int32, len(names))
+		for i, name := range names {
+			numbers[i] = table.number(uint32(i))
+			table.at(numbers[i]).volume.Name = name
+		}
+
+		table.sort(numbers, func() {})
+		if !slices.IsSortedFunc(numbers, func(a, b int32) int { return topic.Compare(names[a], names[b]) }) {
+			t.Fatalf("got the order %v", numbers)
+		}
+	})
+}

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"hash"
 	"io"
-	"slices"
 	"strings"
 
 	"chorale/internal/message"
-	"chorale/internal/topic"
 )
 
 // Writer writes a data file front to back, block by block. It is not safe for concurrent use.
@@ -33,40 +31,6 @@ type Writer struct {
 	projecting bool // the row groups are complete
 
 	content uint32 // checksum of the heads of all records so far, for Summary.Content
-}
-
-// topicEntry is what the indexes say about a topic.
-type topicEntry struct {
-	volume TopicVolume
-	blocks blockList
-}
-
-// topicTable numbers the topics of a file in the order in which they appear. A file can have as many topics as
-// messages, so the entries are allocated in pages, which never move.
-type topicTable struct {
-	numbers map[uint32]int32 // by topic id
-	pages   []*[pageTopics]topicEntry
-}
-
-const pageTopics = 128
-
-func (t *topicTable) len() int { return len(t.numbers) }
-
-func (t *topicTable) at(number int32) *topicEntry {
-	return &t.pages[number/pageTopics][number%pageTopics]
-}
-
-// number returns the number of a topic. If the topic is new, number adds it without a name.
-func (t *topicTable) number(id uint32) int32 {
-	n, known := t.numbers[id]
-	if !known {
-		if n = int32(t.len()); n%pageTopics == 0 {
-			t.pages = append(t.pages, new([pageTopics]topicEntry))
-		}
-		t.numbers[id] = n
-		t.at(n).volume.ID = id
-	}
-	return n
 }
 
 // NewWriter starts a file.
@@ -227,9 +191,7 @@ func (w *Writer) sortedTopics() []*topicEntry {
 		for i := range w.sorted {
 			w.sorted[i] = int32(i)
 		}
-		slices.SortFunc(w.sorted, func(a, b int32) int {
-			return topic.Compare(w.topics.at(a).volume.Name, w.topics.at(b).volume.Name)
-		})
+		w.topics.sort(w.sorted, func() {})
 	}
 
 	entries := make([]*topicEntry, len(w.sorted))
