@@ -125,19 +125,21 @@ func TestChoiceOfOrder(t *testing.T) {
 	for _, c := range []struct {
 		reader  string
 		filters []string
+		after   uint64
 		budget  int64
 		want    scan.Order
 	}{
-		{"scattered accounts", some, DefaultWindowBytes, scan.Projection},
-		{"the same without memory", some, 32 << 10, scan.RowGroups},
-		{"nearly everything", []string{"bank/*/trade"}, DefaultWindowBytes, scan.RowGroups},
+		{"scattered accounts", some, 0, DefaultWindowBytes, scan.Projection},
+		{"the same without memory", some, 0, 32 << 10, scan.RowGroups},
+		{"the same in the last row group", some, 1000*groups - 500, DefaultWindowBytes, scan.RowGroups},
+		{"nearly everything", []string{"bank/*/trade"}, 0, DefaultWindowBytes, scan.RowGroups},
 	} {
 		s.log.scanner.Budget = scan.NewBudget(c.budget)
 		plan := func(order scan.Order) (plan Plan) {
 			s.log.ClearCache()
 			s.log.scanner.Order = order
 			sel := topic.NewSelection(s.table, filters(t, c.filters...))
-			must.OK(t, s.log.Explain(sel, TrimPoints{}, 0, s.log.End(), func(p Plan) error { plan = p; return nil }))
+			must.OK(t, s.log.Explain(sel, TrimPoints{}, c.after, s.log.End(), func(p Plan) error { plan = p; return nil }))
 			return plan
 		}
 

@@ -14,7 +14,10 @@ import (
 )
 
 // smallFiles are flags for the nodes. With the defaults, the whole sample would stay in memory and in a few segments.
-var smallFiles = []string{"--tip-size", "8MiB", "--segment-size", "2MiB", "--store-size", "2MiB"}
+// The fan-out makes one run of it at once, so that the demo needn't wait for an optional merge.
+var smallFiles = []string{
+	"--tip-size", "8MiB", "--segment-size", "2MiB", "--store-size", "2MiB", "--compact-fan-out", "32",
+}
 
 // awaitCompaction waits until a node has merged all segments that are due, and returns the layout of its files.
 func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err error) {

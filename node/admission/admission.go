@@ -32,8 +32,13 @@ import (
 // its steps, while recoveries keep all of them busy.
 const timeSlice = 500 * time.Microsecond
 
-// diskPoll is how often the queue looks whether the disk is still busy, while all its tasks wait for that.
-const diskPoll = time.Millisecond
+const (
+	// diskPoll is how often the queue looks whether the disk is still busy, while all its tasks wait for that.
+	diskPoll = time.Millisecond
+	// After each diskPatience, the queue grants some permits anyway. The blocked goroutines may wait for another device,
+	// such as a network file system that hangs.
+	diskPatience = 100 * time.Millisecond
+)
 
 // Class is a kind of work. Classes are listed by priority, highest first, but none starves.
 type Class int
@@ -216,13 +221,19 @@ func (q *Queue) await(ctx context.Context, t *Task) (err error) {
 
 // dispatch grants a permit for each processor that becomes idle, until no task waits.
 func (q *Queue) dispatch() {
+	diskWasFree := time.Now()
 	for {
 		began := time.Now()
 		q.processors.AwaitIdle()
 		q.grantMissedTurns(time.Since(began))
 
+		diskBusy := q.processors.DiskBusy() && time.Since(diskWasFree) < diskPatience
+		if !diskBusy {
+			diskWasFree = time.Now()
+		}
+
 		idle := 1 + q.processors.Idle() // the 1 is the processor on which this goroutine runs
-		more, awaitsDisk := q.grant(idle, q.processors.DiskBusy())
+		more, awaitsDisk := q.grant(idle, diskBusy)
 		if !more {
 			return
 		}

@@ -149,6 +149,13 @@ func TestOnlyReadersOfFilesWaitForTheDisk(t *testing.T) {
 		if jobs[Recovery].worked.Load() == 0 || jobs[Background].worked.Load() == 0 {
 			m.t.Error("tasks still wait, although the disk is idle")
 		}
+
+		m.diskBusy.Store(true)
+		starving := m.add(Recovery, 1, 1)
+		time.Sleep(2 * diskPatience)
+		if starving.worked.Load() == 0 {
+			m.t.Error("a disk that stays busy stops all recoveries")
+		}
 	})
 }
 

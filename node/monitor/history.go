@@ -92,7 +92,7 @@ func latency(before, after *dto.Histogram) *api.Latency {
 }
 
 // writeAmplification returns how many times the stored bytes were written on average. A byte is written once to a
-// segment, and once more by each merge.
+// segment, and once more by each merge. It is an upper bound, because an optional merge also has inputs of lower tiers.
 func writeAmplification(files []segments.FileMeta) float64 {
 	var written, stored int64
 	for _, f := range files {

@@ -27,7 +27,7 @@ import (
 //   - The memtables. While the leader has more than maxMemtables, batches wait (awaitMemory). The limit is lower if
 //     memory is scarce.
 //
-// A waiting batch blocks its caller and keeps its bytes in the queue, so the delay reaches the publisher. A refusal
+// A waiting batch blocks its caller, so the delay reaches the publisher. A refusal
 // is ErrUnavailable: nothing was stored, and the client can safely try again. The leader's own commands don't pass
 // through here, because they are what frees memory and disks.
 //
@@ -72,12 +72,12 @@ func (e *PayloadError) Error() string { return e.Text }
 // runs. One goroutine's batches are answered in order, except that a refusal can overtake earlier results. Errors wrap
 // ErrInvalid, ErrUnavailable or ErrUnknown.
 func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done func([]raftfsm.Outcome, error)) {
+	r.pressure.Wait(ctx, len(batch)) // in the queue, a delayed bulk load would leave no room for other batches
 	found, done := r.accept(ctx, batch, done)
 	if done == nil {
 		return
 	}
 
-	r.pressure.Wait(ctx, len(batch))
 	switch leader, local := r.raft.AwaitLeader(ctx); {
 	case local:
 		r.propose(ctx, by, batch, found, done)

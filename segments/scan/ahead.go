@@ -133,8 +133,8 @@ type Early struct {
 // OpenEarly is like Open, but works in the background, and also requests the blocks. Scanner.Go must be set.
 func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
-	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, End: q.End, filters: q.filters}}
-	e.opened = make(chan *Scan, 1)
+	e := &Early{After: pos, Last: r.Last, opened: make(chan *Scan, 1)}
+	e.q = Query{Only: q.Only, Until: q.Until, End: q.End, Portion: q.Portion, filters: q.filters}
 	e.q.Yield = func() error {
 		if e.discarded.Load() {
 			return errDiscarded

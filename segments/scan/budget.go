@@ -14,10 +14,10 @@ const smallWindow = 256 << 10
 // is in use. If scans must wait, the tenant that uses the least memory goes first, however many scans it has. The scans
 // of one tenant get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
-// A window holds the messages that a scan has loaded to sort them by seq, and can take 144 MiB. Without a limit, 100
-// clients that recover at once could need 14 GiB. So a scan reserves an estimate before it loads a window, corrects it
-// afterwards, and releases it with the last message. With a budget of 512 MiB, three such windows fit, and a fourth
-// scan waits. That is backpressure: a lack of memory costs time. So that a slow client can't block the queue,
+// A window holds the messages that a scan has loaded to sort them by seq, such as a row group of 144 MiB. Without a
+// limit, 100 clients that recover at once could need 14 GiB. So a scan reserves an estimate before it loads a window,
+// corrects it afterwards, and releases it with the last message. With a budget of 512 MiB, three such windows fit, and
+// a fourth scan waits. That is backpressure: a lack of memory costs time. So that a slow client can't block the queue,
 // segments.Reader takes the window from a scan that stalls.
 //
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client

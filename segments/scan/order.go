@@ -52,7 +52,12 @@ func (c *Scan) mayProject() bool {
 	if c.q.Only != nil { // one message per topic is one block in either order
 		return false
 	}
-	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= c.Budget.limit/projectionShare)
+
+	window := c.Budget.limit / projectionShare
+	if isSlow := c.q.Portion > 0; isSlow { // it would decode the whole projection again for each of its small windows
+		window = min(window, c.q.Portion)
+	}
+	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= window)
 }
 
 // planProjected notes what a wanted topic would cost if its file were read with the projection.
@@ -101,22 +106,29 @@ func (c *Scan) prefersProjection(p *part) bool {
 	return c.Order == Projection || int64(savedReads)*format.ReadBytes > p.projected.bytes
 }
 
-// reads estimates how many reads some blocks take. Neighbours share one. It leaves out the pages of the block index
-// whose seqs the reader doesn't need.
+// reads estimates how many reads some blocks take, for the seqs that the reader needs.
 func (c *Scan) reads(p *part, blocks blockSet) (n int) {
 	for number, set := range blocks {
 		page := p.dir.BlockPages[number]
-		if page.Last < c.start() || c.first+uint64(page.First) > c.likelyLast() {
-			continue
-		}
+		needed := portion(set.pieces(), c.first+uint64(page.First), c.first+uint64(page.Last), c.end+1, c.likelyLast())
 
-		// A read begins at each wanted block whose predecessor isn't wanted.
-		var before uint16
-		for _, leaf := range set {
-			predecessors := leaf<<1 | before>>(format.LeafBlocks-1)
-			n += bits.OnesCount16(leaf &^ predecessors)
-			before = leaf
+		// A page can have several row groups, of which the reader needs some. But a piece of the projection spans them all.
+		if inRowGroups := int(number) < p.dir.RowGroupPages(); inRowGroups {
+			n += int(needed.Estimate)
+		} else {
+			n += int(needed.High)
 		}
+	}
+	return n
+}
+
+// pieces counts the runs of neighbouring blocks. One begins at each block whose predecessor isn't in the set.
+func (s pageSet) pieces() (n uint64) {
+	var before uint16
+	for _, leaf := range s {
+		predecessors := leaf<<1 | before>>(format.LeafBlocks-1)
+		n += uint64(bits.OnesCount16(leaf &^ predecessors))
+		before = leaf
 	}
 	return n
 }

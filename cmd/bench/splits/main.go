@@ -37,7 +37,7 @@ func parse(args []string) (o options, err error) {
 	o.Source.Flags(f)
 	f.StringVar(&o.length, "length", "14M", "`length` of the history, in messages (10M) or laps (20laps)")
 	f.Int64Var(&o.segmentKiB, "segment-size", 16<<10, "size of a memtable in `KiB`")
-	f.IntVar(&o.fanOut, "fan-out", defaults.FanOut, "segments per sorted run")
+	f.IntVar(&o.fanOut, "fan-out", 32, "segments per sorted run")
 	f.Int64Var(&o.storeKiB, "store-size", defaults.StoreBytes>>10, "size of an adaptive store in `KiB`")
 	f.IntVar(&o.readers, "readers", 30, "readers in each size class")
 	f.DurationVar(&o.latency, "latency", 20*time.Millisecond, "added to each request to the object store")

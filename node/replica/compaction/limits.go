@@ -18,8 +18,8 @@ const (
 	rangesPerRetention = 8
 	// A range moves to the object store only when compaction has finished with it.
 	rangesPerLocalHistory = 2
-	// A merge keeps its inputs until all of its stores are written.
-	rangesPerFreeSpace = 2
+	// A merge keeps its inputs until all of its stores are written, and a new projection can double their size.
+	rangesPerFreeSpace = 3
 )
 
 // A row group follows the size of the segments. It has room for eight, each of which ends a little after that size.
@@ -53,7 +53,11 @@ func (l *Limits) Current() compactor.Settings {
 	s.GroupBytes = min(s.GroupBytes, segmentsPerGroup*l.State.Settings().SegmentBytes)
 
 	if local := l.LocalHistory.Size(m, l.Now().UnixNano()); local > 0 {
-		s = s.Within(max(local/rangesPerLocalHistory, l.firstMerge()), 0, 1)
+		least := l.firstMerge()
+		if l.LocalHistory.Age > 0 { // an age says nothing about how much room the disk has, so allow a second merge
+			least *= int64(min(s.FanOut, compactor.DefaultSettings().FanOut))
+		}
+		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
 	}
 
 	if space := l.Space.Status(); space.Total > 0 {

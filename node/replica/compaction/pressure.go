@@ -19,19 +19,21 @@ import (
 //
 //	backlog, in ranges   what happens
 //	up to 23             merges give way to publishers, so a burst runs at full speed
-//	24                   merges run at full speed
+//	24                   merges take all the time that the processors can spare
 //	32, 40, 48           a node accepts 32, 16, 8 MiB/s
 //	56                   it accepts 4 MiB/s, and reports that compaction is behind
 //	1,024                the leader refuses batches: compaction is broken
 //
 // At 8 MiB/s, the 1 MiB batches of a bulk load wait 125 ms each. A batch of 8 KiB beside them waits 2 ms, and a single
-// small message doesn't wait. The other kinds of backpressure are explained in node/replica/publish.go.
+// small message rarely waits. The other kinds of backpressure are explained in node/replica/publish.go.
 const (
 	urgentJobs, limitingJobs = 3, 4
 	firstRate, leastRate     = 32 << 20, 4 << 20
 
 	// A shorter delay isn't worth a timer, which can be late by as much.
 	leastDelay = time.Millisecond
+	// recheckEvery is how often a waiting batch looks whether its share has changed.
+	recheckEvery = 250 * time.Millisecond
 )
 
 // Pressure applies backpressure to publishers when compaction falls behind. It is safe for concurrent use.
@@ -43,6 +45,7 @@ type Pressure struct {
 	Backlog atomic.Int64
 
 	waiting atomic.Int64 // batches in Wait
+	unpaid  atomic.Int64 // bytes of the small batches that have passed without a delay
 }
 
 // dueJobs converts the backlog to jobs. A small fan-out makes more jobs of it, but doesn't make it worse for readers.
@@ -50,7 +53,7 @@ func (p *Pressure) dueJobs() int64 {
 	return p.Backlog.Load() / int64(max(p.Settings.FanOut, compactor.DefaultSettings().FanOut))
 }
 
-// Urgent reports whether merges must run at full speed.
+// Urgent reports whether merges must ignore their rate limit.
 func (p *Pressure) Urgent() bool { return p.dueJobs() >= urgentJobs }
 
 // rate returns how many bytes per second this node accepts, or 0 if there is no limit.
@@ -70,12 +73,26 @@ func (p *Pressure) Wait(ctx context.Context, bytes int) {
 		return
 	}
 
-	sharers := p.waiting.Add(1)
-	defer p.waiting.Add(-1)
-	alone := time.Duration(bytes) * time.Second / time.Duration(rate)
-	if delay := alone * time.Duration(sharers); delay >= leastDelay {
-		wait.Sleep(ctx, delay)
+	// The bytes of small batches add up, until they are worth a timer. Otherwise thousands of them would have no limit.
+	if transferTime(p.unpaid.Add(int64(bytes)), rate) < leastDelay {
+		return
 	}
+	left := p.unpaid.Swap(0)
+
+	p.waiting.Add(1)
+	defer p.waiting.Add(-1)
+	for ; rate > 0; rate = p.rate() {
+		share := max(rate/p.waiting.Load(), 1)
+		delay := transferTime(left, share)
+		if !wait.Sleep(ctx, min(delay, recheckEvery)) || delay <= recheckEvery {
+			return
+		}
+		left -= share / int64(time.Second/recheckEvery)
+	}
+}
+
+func transferTime(bytes, rate int64) time.Duration {
+	return time.Duration(bytes) * time.Second / time.Duration(rate)
 }
 
 // Warning returns a text for the operator if publishers are slowed down as far as possible, but not refused. Otherwise

@@ -55,3 +55,18 @@ func TestPressure(t *testing.T) {
 		})
 	}
 }
+
+func TestSmallBatchesHaveTheSameLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := Pressure{Settings: compactor.DefaultSettings()}
+		p.Backlog.Store(56)
+
+		began := time.Now()
+		for range (4 << 20) / 256 {
+			p.Wait(t.Context(), 256)
+		}
+		if took := time.Since(began).Round(10 * time.Millisecond); took != time.Second {
+			t.Errorf("4 MiB took %v", took)
+		}
+	})
+}
