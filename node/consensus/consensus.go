@@ -165,7 +165,9 @@ func (n *Node) Start() error {
 	returned := make(chan struct{})
 	go func() {
 		defer close(returned)
-		raftNode, err = raft.NewRaft(n.raftConfig(), n.fsm, logs, in.terms, snapshots, in)
+		config := n.raftConfig()
+		n.transport.maxEntries = config.MaxAppendEntries
+		raftNode, err = raft.NewRaft(config, n.fsm, logs, in.terms, snapshots, in)
 	}()
 	<-returned
 	if cause := snapshots.unopened.Load(); err != nil && cause != nil {
@@ -204,13 +206,17 @@ func (n *Node) Run(ctx context.Context, term Term) {
 	tasks.Wait()
 }
 
-// Drain refuses new and waiting proposals, and waits a short time for the results of the entries in flight. If the node
-// has failed, it also falls silent, so that the others elect a leader at once. Otherwise it can still transfer
-// leadership.
+// Drain refuses new and waiting proposals, and waits a short time for the results of the entries in flight. The node
+// can then still transfer leadership.
+//
+// A node that has failed falls silent instead, so that the others elect a leader at once. Its write to the log may
+// never end, so it abandons the entries in flight. Their publishers can then retry at the next leader.
 func (n *Node) Drain(failed bool) {
 	n.committer.close()
 	if failed {
 		n.transport.mute(forever)
+		n.Abandon()
+		return
 	}
 	awaitFor(n.answered, resultsWait)
 }

@@ -74,6 +74,36 @@ func TestDiskHangs(t *testing.T) {
 	})
 }
 
+// TestFailedLeaderReleasesPublishes fails a leader whose write to the log hangs. One batch is in that write, and the
+// others wait for it.
+func TestFailedLeaderReleasesPublishes(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		c.untilWell()
+		leader := c.leader()
+		synced := make(chan error)
+		defer close(synced)
+		leader.nextSync.Store(&synced)
+
+		const batches = 4
+		results := make(chan error, batches)
+		for range batches {
+			go func() { results <- leader.fill(1) }()
+			pass(10 * syncTime)
+		}
+
+		leader.replica.Fail(errors.New("the disk hangs"))
+		pass(time.Millisecond)
+		if len(results) != batches {
+			t.Errorf("%d of %d batches have a result", len(results), batches)
+		}
+		for range len(results) {
+			if err := <-results; !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrUnavailable) {
+				t.Errorf("got %v, want an error after which the publisher retries", err)
+			}
+		}
+	})
+}
+
 // TestReadiness checks what a follower says when it is cut off, and when it starts.
 func TestReadiness(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {

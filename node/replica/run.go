@@ -103,7 +103,7 @@ func (r *Replica) failure() error {
 	return nil
 }
 
-// stopRaft stops Raft when the results of all entries in flight are known. Unless the node has failed, it first waits
+// stopRaft stops Raft. Unless the node has failed, it first waits for the results of the entries in flight, and
 // until the other nodes no longer need this one.
 func (r *Replica) stopRaft(failed bool) {
 	r.raft.Drain(failed)
