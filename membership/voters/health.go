@@ -46,6 +46,11 @@ type Health struct {
 	// Silent lists the members that don't answer the node, if it leads.
 	Silent []raft.ServerID `json:",omitempty"`
 
+	// FastestSync and SlowestSync are the extremes of the recent syncs of the node's log, or 0 if there were too few.
+	// Overloaded is true if recoveries have recently had to wait, and WasUnfit is the result of Voters.WasUnfit.
+	FastestSync, SlowestSync time.Duration `json:",omitzero"`
+	Overloaded, WasUnfit     bool          `json:",omitzero"`
+
 	MissingFiles int
 	MissingBytes int64
 	// Undurable counts the files that the manifest lists but the node doesn't have on disk. It includes missing files, and

@@ -319,8 +319,9 @@ func (v view) unhealthySuccessor(s raft.Server) error {
 		"node %s can't lead because it %s: repair that first (see chorale status)", s.ID, v.unhealthy(s))}
 }
 
-// bestSuccessor returns the voter with the smallest lag. It prefers healthy voters, and then those with a correct
-// clock. An unhealthy one is still better than none if the leader stops, or is faulty itself.
+// bestSuccessor returns the voter with the smallest lag. It prefers healthy voters, then those with a correct clock,
+// and then those with a faster disk if the leader's is slow. An unhealthy one is still better than none if the leader
+// stops, or is faulty itself.
 func (v view) bestSuccessor() (best raft.Server, err error) {
 	if v.others(v.self) == 0 {
 		return best, &Refusal{ReasonLastVoter, "there is no other voter: add one first"}
@@ -332,6 +333,9 @@ func (v view) bestSuccessor() (best raft.Server, err error) {
 		}
 		if wrong := v.wrongClock(a.ID); wrong != v.wrongClock(b.ID) {
 			return !wrong
+		}
+		if faster := v.hasFasterDisk(a); faster != v.hasFasterDisk(b) {
+			return faster
 		}
 		return v.reports[a.ID].Lag < v.reports[b.ID].Lag
 	}

@@ -20,7 +20,7 @@ import (
 // segment. A file enters the manifest only when a majority has it, so such a leader could add no more files.
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
-	unreached, uncopied := 0, 0
+	unreached, uncopied, faster := 0, 0, 0
 	otherSegments, otherStores := map[uint32]int{}, map[segments.Hash]int{} // voters, by the checksum of their content
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
@@ -33,6 +33,9 @@ func (v view) unfit() string {
 		}
 		if r.Uncopied != "" {
 			uncopied++
+		}
+		if v.hasFasterDisk(s) {
+			faster++
 		}
 
 		// All nodes must build the same content. If a majority agrees on another one, the leader's is wrong.
@@ -60,6 +63,9 @@ func (v view) unfit() string {
 	}
 	if uncopied >= majority {
 		return "a majority can't copy a file that it has built: see their logs, and check its memory and its disk"
+	}
+	if faster >= majority {
+		return "its disk is much slower than those of a majority: check whether it is throttled or failing"
 	}
 	return ""
 }

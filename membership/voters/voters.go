@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/wait"
@@ -111,7 +112,8 @@ type Voters struct {
 	counted   time.Time                // when the quorum was counted
 	asked     chan struct{}            // closed and replaced after each round of health requests
 
-	hurry wait.Signal // WithMajority sends on it to start the next round early
+	unfitAt atomic.Pointer[time.Time] // when this node last began to hand over because of a fault
+	hurry   wait.Signal               // WithMajority sends on it to start the next round early
 }
 
 // New returns the Voters of a node. Call Lead when the node becomes the leader.
@@ -206,6 +208,7 @@ func (vs *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool)
 	id := s.server.ID
 	if self, _ := v.find(vs.ID); s.kind == stepTransfer && v.stays(self) {
 		vs.Log.Warn("handing over leadership because of a fault of this node", "fault", s.why)
+		vs.unfitAt.Store(new(time.Now()))
 	} else {
 		vs.Log.Info("changing Raft's configuration", "step", s.kind, "node", id, "reason", s.why)
 	}

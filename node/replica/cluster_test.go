@@ -86,6 +86,7 @@ type testNode struct {
 	voteless    atomic.Bool                // answers to its vote requests are lost
 	nextSync    atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
 	slowSync    atomic.Int64               // extra time for each write to the log, in ns
+	recentSync  atomic.Int64               // the same, but it only shows in the statistics of the recent syncs
 	narrow      atomic.Bool                // its large entries are lost
 	slowInstall atomic.Int64               // extra time for each snapshot that it sends, in ns
 	installs    atomic.Int64               // snapshots that it has sent

@@ -95,6 +95,11 @@ func (r *Replica) Health() voters.Health {
 		}
 	}
 
+	syncs := r.env.LogSyncs()
+	h.FastestSync, h.SlowestSync = syncs.Fastest, syncs.Slowest
+	h.Overloaded = r.progress.overloaded()
+	h.WasUnfit = r.voters.WasUnfit()
+
 	h.Site = r.env.Site
 	h.Erased, h.Erasing = r.purger.Progress()
 	h.Applied = r.raft.Progress().Applied

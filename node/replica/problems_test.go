@@ -43,6 +43,8 @@ func (n *testNode) logSyncs() (s raftlog.SyncStats) {
 	if took := time.Duration(n.slowSync.Load()); took >= 250*time.Millisecond {
 		s.Slow = "syncs took " + took.String()
 	}
+	s.Fastest = syncTime + time.Duration(n.recentSync.Load())
+	s.Slowest = s.Fastest
 	return s
 }
 

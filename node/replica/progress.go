@@ -12,6 +12,8 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/membership/voters"
+	"chorale/node/admission"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/status"
 )
 
@@ -45,6 +47,8 @@ type progress struct {
 	due atomic.Uint64
 	// behind is the latest result of lagMeter.check.
 	behind atomic.Bool
+	// overloadedAt is the time of the last check before which recoveries were queuing.
+	overloadedAt atomic.Pointer[time.Time]
 
 	// These count the checks for which a condition has lasted.
 	stalled    atomic.Int64 // batches waited or failed, and none was answered
@@ -68,12 +72,19 @@ func (p *progress) finish(err error) {
 	p.answered.Add(1)
 }
 
+// overloaded reports whether recoveries were queuing during the recent syncs, and may have delayed them.
+func (p *progress) overloaded() bool {
+	at := p.overloadedAt.Load()
+	return at != nil && time.Since(*at) < raftlog.RecentWindow
+}
+
 // watchProgress notices what stands still, and logs problems, until ctx ends.
 func (r *Replica) watchProgress(ctx context.Context) error {
 	p := &r.progress
 	var commits [lagChecks]uint64
 	var lastAnswered, lastFailed, lastEnd uint64
 	var lastAttempt int
+	var lastWaited time.Duration
 	var lag lagMeter
 	var seen map[problemKey]bool
 
@@ -103,6 +114,14 @@ func (r *Replica) watchProgress(ctx context.Context) error {
 
 		leader, local := r.raft.Leader()
 		countWhile(&p.unasked, leader != "" && !local)
+
+		// Recoveries queue for processors. If the disk is the limit, they queue for the memory of those that read it.
+		_, waited := r.env.Admission.Stats(admission.Recovery)
+		lackProcessors := waited-lastWaited >= checkEvery // on average, at least one was waiting
+		if lackMemory := r.history.Stats().Waiting > 0; lackProcessors || lackMemory {
+			p.overloadedAt.Store(new(time.Now()))
+		}
+		lastWaited = waited
 
 		if check%logChecks == 0 {
 			seen = r.logProblems(seen, check%repeatChecks == 0)

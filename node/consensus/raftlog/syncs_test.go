@@ -67,3 +67,32 @@ func TestSyncs(t *testing.T) {
 		})
 	}
 }
+
+// TestRecentSyncs follows one disk through several phases.
+func TestRecentSyncs(t *testing.T) {
+	const ms, s = time.Millisecond, time.Second
+	synctest.Test(t, func(t *testing.T) {
+		var r syncRecorder
+		for _, phase := range []struct {
+			name                   string
+			count                  int
+			took, fastest, slowest time.Duration
+		}{
+			{"too short to judge", 900, 10 * ms, 0, 0},
+			{"a healthy disk", 300, 10 * ms, 10 * ms, 10 * ms},
+			{"a few pauses of the process", 3, time.Hour, 10 * ms, time.Hour},
+			{"healthy again", 1200, 10 * ms, 10 * ms, 10 * ms},
+			{"slow for a short time", 9, s, 10 * ms, s},
+			{"slow for the whole window", 2, s, s, s},
+			{"one fast sync", 1, ms, ms, s},
+		} {
+			for range phase.count {
+				time.Sleep(phase.took)
+				r.record(phase.took)
+			}
+			if got := r.stats(); got.Fastest != phase.fastest || got.Slowest != phase.slowest {
+				t.Errorf("%s: got %v to %v, want %v to %v", phase.name, got.Fastest, got.Slowest, phase.fastest, phase.slowest)
+			}
+		}
+	})
+}

@@ -1,0 +1,33 @@
+package replica
+
+import (
+	"testing"
+	"time"
+)
+
+// TestLeaderWithSlowDiskHandsOver makes the disk of whichever node leads slow. The leadership must move, but not go
+// round and round.
+func TestLeaderWithSlowDiskHandsOver(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		c.untilWell()
+		first := c.leader()
+		first.recentSync.Store(int64(time.Second))
+		pass(2 * time.Second)
+		second := c.leader()
+		if second == first {
+			t.Fatal("the leader has stayed")
+		}
+
+		first.recentSync.Store(0)
+		second.recentSync.Store(int64(time.Second))
+		pass(9 * time.Minute)
+		if c.leader() != second {
+			t.Fatal("the leadership has moved again within ten minutes")
+		}
+
+		pass(2 * time.Minute)
+		if c.leader() == second {
+			t.Error("the second leader never hands over")
+		}
+	})
+}
