@@ -78,6 +78,10 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 				"drop what isn't committed", ErrLeaseLost, c.Slot, c.Group)
 		}
 
+		if !moves && c.Failure == nil && !c.Release {
+			return slot.renewal(g), nil
+		}
+
 		if moves {
 			if err := c.checkMove(g, at); err != nil {
 				return registers.Change{}, err
@@ -120,7 +124,7 @@ func (gs *Groups) atomicBatch(
 		}
 	}
 
-	// Even a write that changes nothing gives the register a new version. That renews the lease.
+	// Even a write that changes nothing gives the register a new version. So each commit renews the lease.
 	next.Writes = []message.Write{slot.write(g.Name), unchanged}
 	if letters == 0 && c.Letter == 0 {
 		return next, nil

@@ -277,7 +277,7 @@ func (gs *Groups) Delete(ctx context.Context, write Write, allowed Allowed, name
 
 		writes := []message.Write{{Key: groupKey(name), Expected: &g.version}}
 		for number := range g.Slots() {
-			writes = append(writes, message.Write{Key: slotKey(name, number)})
+			writes = append(writes, deleteSlot(name, number)...)
 		}
 		writes = append(writes, message.Write{Key: lettersKey(name)})
 		for _, m := range g.Members {

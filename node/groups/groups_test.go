@@ -236,7 +236,7 @@ func TestMemberBehindItsMessages(t *testing.T) {
 	}
 }
 
-// TestRareMessagesNeedNoRenewal matters because a renewal would conflict with the member's commit, and delay it.
+// TestRareMessagesNeedNoRenewal matters because each renewal costs a write.
 func TestRareMessagesNeedNoRenewal(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)

@@ -235,7 +235,7 @@ func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	writes := []message.Write{g.write()}
 	writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
 	for number := next.Slots; number < len(slots); number++ {
-		writes = append(writes, message.Write{Key: slotKey(g.Name, number)})
+		writes = append(writes, deleteSlot(g.Name, number)...)
 	}
 	return writes
 }

@@ -45,6 +45,8 @@ type slotWatcher struct {
 	// quiet is the slot as it was when the member was last heard from, and quietSince is that time.
 	quiet      Slot
 	quietSince time.Time
+	// renewal is the version of the last renewal that the watcher has seen.
+	renewal uint64
 	// evictAt is zero unless the member has been asked to renew its lease.
 	evictAt time.Time
 }
@@ -167,15 +169,20 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 	return false
 }
 
-// checkProgress waits until ctx ends, unless the member holds up the slot. That is the case if the slot has unhandled
-// messages, and the member doesn't commit although it was asked to.
+// checkProgress waits until ctx ends or the lease is renewed, unless the member holds up the slot. That is the case if
+// the slot has unhandled messages, and the member doesn't commit although it was asked to.
 func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) error {
-	if w.quiet.version != slot.version {
+	renewal, _ := w.m.groups.State().lastRenewal(g.Name, w.number)
+	ctx, cancel := w.untilRenewal(ctx, g, renewal)
+	defer cancel()
+
+	if renewed := renewal != w.renewal; renewed || w.quiet.version != slot.version {
 		// The leader also moves the positions of idle slots. That is no sign of life from the member.
 		advanced := slot.committed == w.quiet.committed && slot.Position.Seq != w.quiet.Position.Seq // see Groups.Advance
-		if slot.Lease == w.quiet.Lease && !advanced {
+		if slot.Lease == w.quiet.Lease && (renewed || !advanced) {
 			w.m.lastCommit.Store(new(time.Now()))
 		}
+		w.renewal = renewal
 		w.quiet = slot
 		w.quietSince = time.Now()
 		w.evictAt = time.Time{}
@@ -187,7 +194,7 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 		if !wait.Sleep(ctx, time.Until(w.quietSince.Add(patience))) {
 			return nil
 		}
-		// If the slot was idle, the member has only just got the message, and a renewal would conflict with its commit.
+		// If the slot was idle, the member has only just got the message, and will probably commit without being asked.
 		idleSince := time.Now()
 		if !w.awaitUnhandled(ctx, g, slot) || !wait.Sleep(ctx, min(time.Since(idleSince), patience)) {
 			return nil
@@ -207,7 +214,9 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 		w.quietSince = time.Now()
 		return nil
 	}
-	if r, _ := w.m.groups.State().registers.Get(slotKey(g.Name, w.number)); r.Version != slot.version {
+	current := w.m.groups.State()
+	stored, _ := current.registers.Get(slotKey(g.Name, w.number))
+	if newest, _ := current.lastRenewal(g.Name, w.number); newest != renewal || stored.Version != slot.version {
 		return nil
 	}
 
@@ -219,6 +228,21 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 	}
 	return fmt.Errorf("%w, because it made no commit for %v while slot %d had unhandled messages",
 		ErrRemoved, w.m.Timeout, w.number)
+}
+
+// untilRenewal returns a context that also ends when the slot's last renewal is no longer the given one.
+func (w *slotWatcher) untilRenewal(ctx context.Context, g Group, seen uint64) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for {
+			newest, changed := w.m.groups.State().lastRenewal(g.Name, w.number)
+			if newest != seen || !wait.For(ctx, changed) {
+				return
+			}
+		}
+	}()
+	return ctx, cancel
 }
 
 // awaitUnhandled waits until the slot has a message after its position, or can't be read. It returns false if ctx ends

@@ -71,7 +71,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		defer done()
 	}
 
-	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
+	// A commit that waited here for a quota could be overtaken by a change of the group, and would have to pay again.
 	result, err := s.groups.Commit(quota.WithShortWait(ctx), s.writeAtomic, s.mayRead, c)
 	// Sift leaves out the outputs that would bring deleted data back. If it can't be sure, the lease must end, so that
 	// the member reads the remaining inputs again.

@@ -84,7 +84,8 @@ func (t Table) AwaitWrite(ctx context.Context, w message.Write) error {
 // error wraps ErrFull if the registers have no capacity.
 type Write func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error)
 
-// Change is an atomic batch for Update. Its first write must change a register, and have a condition.
+// Change is an atomic batch for Update. Its first write must have a condition. If that write changes its register,
+// Update gives this node a moment to apply it.
 type Change struct {
 	Writes   []message.Write
 	Messages []message.Entry
@@ -128,7 +129,7 @@ func (t Table) Update(
 				return o, err
 			}
 			continue
-		case o.Kind == raftfsm.Stored:
+		case o.Kind == raftfsm.Stored && !c.Writes[0].CheckOnly:
 			briefly, cancel := context.WithTimeout(ctx, applyWait)
 			_ = t.AwaitWrite(briefly, c.Writes[0]) // only so that the caller's next step needn't ask the leader
 			cancel()
