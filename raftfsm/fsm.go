@@ -7,6 +7,7 @@ package raftfsm
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -87,6 +88,9 @@ type FSM struct {
 	jobChanged      chan struct{} // closed and replaced when the active job changes
 	erasuresChanged chan struct{} // likewise when state.erasures changes
 	nextDeletion    chan struct{} // likewise at each deletion
+	// visible is the last entry of which readers see all effects. It is lower than state.index during a restore.
+	visible        uint64
+	visibleChanged chan struct{} // made by AwaitIndex, and nil while no reader waits
 
 	// The atomic fields need no lock. Most mirror a part of the state: they are copies that its writer keeps current.
 
@@ -245,10 +249,39 @@ func (f *FSM) Apply(l *raft.Log) any {
 	return r
 }
 
+// applied ends an entry or a restore, and wakes the callers of AwaitIndex.
 func (f *FSM) applied(index uint64) {
 	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.state.index = index
-	f.mu.Unlock()
+	f.visible = index
+
+	if f.visibleChanged != nil {
+		close(f.visibleChanged)
+		f.visibleChanged = nil
+	}
+}
+
+// AwaitIndex waits until the command with this Raft index is applied. The error is that of ctx.
+func (f *FSM) AwaitIndex(ctx context.Context, index uint64) error {
+	for {
+		f.mu.Lock()
+		if f.visible >= index {
+			f.mu.Unlock()
+			return nil
+		}
+		if f.visibleChanged == nil {
+			f.visibleChanged = make(chan struct{})
+		}
+		changed := f.visibleChanged
+		f.mu.Unlock()
+
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }
 
 // malformedAdvice ends the error for an entry or a snapshot that has correct checksums, but can't be decoded.

@@ -44,6 +44,7 @@ func (f *FSM) install(s *restored) error {
 	f.setJob(s.state.job)
 	f.setErasures(s.state.erasures)
 	f.setMembers(s.state.members)
+	f.applied(s.state.index)
 	return nil
 }
 

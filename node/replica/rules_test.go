@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
@@ -201,6 +202,33 @@ func TestRuleKeepLast(t *testing.T) {
 }
 
 // TestRulesRefused checks that rules are refused if they are invalid, canceled, or sent to a follower.
+// TestSyncWaitsForRetention has a follower with all messages, which gets the command that removes two of them late.
+func TestSyncWaitsForRetention(t *testing.T) {
+	for name, read := range map[string]func(*testNode){
+		"a load": func(n *testNode) { must.Get(n.replica.Stream().Sync(n.c.t.Context(), false)) },
+		"the latest values": func(n *testNode) {
+			must.Get(n.subscribe(subscription.Request{Filters: []string{"a/b"}, FromLatest: true})).Close()
+		},
+		"the last messages": func(n *testNode) {
+			must.Get(n.subscribe(subscription.Request{Filters: []string{"a/b"}, Last: 3})).Close()
+		},
+	} {
+		inBubble(t, 3, nil, func(c *cluster) {
+			leader, follower := c.leader(), c.follower()
+			c.rule(retention.Rule{Filter: "a/**", KeepLast: 1})
+			leader.mustPublish("a/b", "1", "2", "3")
+			follower.slowSync.Store(int64(300 * time.Millisecond))
+
+			trimmed := func(n *testNode) bool { return n.replica.State().TrimPoints().PerTopic().Version() > 0 }
+			c.until("the leader removes messages", func() bool { return trimmed(leader) })
+			read(follower)
+			if !trimmed(follower) {
+				t.Errorf("%s: the follower still has the messages", name)
+			}
+		})
+	}
+}
+
 func TestRulesRefused(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, ctx := c.leader().replica, context.Background()

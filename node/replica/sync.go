@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"chorale/internal/wait"
 	"chorale/node/recovery/subscription"
 
 	"github.com/hashicorp/raft"
@@ -71,8 +70,9 @@ func (r *Replica) CommitBarrier(ctx context.Context) error {
 	return err
 }
 
-// SyncCommands is like Sync, but also waits for the commands after the last message.
-func (r *Replica) SyncCommands(ctx context.Context) error {
+// Sync waits until this node has applied every entry that any node had applied before the call. Waiting for the last
+// message wouldn't be enough: retention removes messages with a command that has no seq. Errors wrap ErrUnavailable.
+func (r *Replica) Sync(ctx context.Context) error {
 	_, index, err := r.askLeader(ctx)
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func (r *Replica) SyncCommands(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
 	defer cancel()
-	if !wait.Until(ctx, 10*time.Millisecond, func() bool { return r.fsm.View().Index >= index }) {
+	if r.fsm.AwaitIndex(ctx, index) != nil {
 		return fmt.Errorf("%w: this node is behind: it hasn't applied the leader's last command", ErrUnavailable)
 	}
 	return nil
@@ -118,21 +118,11 @@ func (r *Replica) AwaitCommitted(ctx context.Context, seq uint64) error {
 	return nil
 }
 
-// Sync waits until this node has applied all messages that were acknowledged before the call, and the commands before
-// them. Errors wrap ErrUnavailable.
-func (r *Replica) Sync(ctx context.Context) error {
-	end, err := r.ClusterEnd(ctx)
-	if err != nil {
-		return err
-	}
-	return r.AwaitCommitted(ctx, end)
-}
-
 // Snapshot returns a snapshot of the replicated state, with every change that was acknowledged before the call. If
 // this node can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data
 // is in memory twice.
 func (r *Replica) Snapshot(ctx context.Context) (raft.FSMSnapshot, error) {
-	if err := r.SyncCommands(ctx); err != nil {
+	if err := r.Sync(ctx); err != nil {
 		return nil, err
 	}
 	return r.raft.Capture()

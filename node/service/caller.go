@@ -285,8 +285,7 @@ func (s *core) checkKnowsTokens(ctx context.Context, r *rule) error {
 	return nil
 }
 
-// syncPolicy waits until this node knows all tokens that were created before the call. Replica.Sync only waits for
-// messages, but that is enough: each change of a token is followed by a message in the audit log. Concurrent callers
+// syncPolicy waits until this node knows all tokens that were created before the call. Concurrent callers
 // share one request to the leader.
 func (s *core) syncPolicy(ctx context.Context) error {
 	result := s.syncs.DoChan("", func() (any, error) {

@@ -211,7 +211,7 @@ func (s *Caller) catchUp(ctx context.Context) error {
 	if err := s.caughtUp(); err != nil {
 		return err
 	}
-	if err := s.replica.SyncCommands(ctx); err != nil {
+	if err := s.replica.Sync(ctx); err != nil {
 		return err
 	}
 	return s.checkValid()

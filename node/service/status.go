@@ -64,7 +64,7 @@ func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHe
 // getStatus handles GetStatus. It also works if the node isn't ready.
 func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	if q.GetCurrent() && s.cluster() != "" {
-		if err := s.replica.SyncCommands(ctx); err != nil {
+		if err := s.replica.Sync(ctx); err != nil {
 			return nil, err
 		}
 	}

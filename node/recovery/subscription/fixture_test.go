@@ -55,8 +55,6 @@ func (f *follower) Sync(context.Context) error {
 	return f.isolated
 }
 
-func (f *follower) SyncCommands(ctx context.Context) error { return f.Sync(ctx) }
-
 func (f *follower) ClusterReadiness() status.Readiness { return status.Readiness{} }
 
 func (f *follower) ClusterEnd(ctx context.Context) (uint64, error) {

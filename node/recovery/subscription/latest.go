@@ -17,7 +17,7 @@ const fewTopics = 4096
 
 // latestOf prepares a subscription that begins with the last message of each topic. It returns the seq at which this
 // first phase ends, or 0 if the request has no such phase. If the phase isn't over yet, latestOf also returns the last
-// seq of each topic. The argument end is the result of Node.ClusterEnd.
+// seq of each topic. The argument end is the result of endOf.
 //
 // A new request has FromLatest. One that resumes has the end of the phase in q.Latest instead, so that it gets the rest
 // of the same values, on any node.

@@ -22,10 +22,8 @@ type Node interface {
 	ClusterEnd(ctx context.Context) (uint64, error)
 	// AwaitSeq waits until the node has applied seq. It returns a *BeyondEndError if the stream ends before seq.
 	AwaitSeq(ctx context.Context, seq uint64) error
-	// Sync waits until the node has applied all messages that were acknowledged before the call.
+	// Sync waits until the node has applied all messages and commands that any node had applied before the call.
 	Sync(ctx context.Context) error
-	// SyncCommands waits until the node has applied all commands that any node had applied before the call.
-	SyncCommands(ctx context.Context) error
 	// ClusterReadiness says whether the node is an up-to-date member of its cluster.
 	ClusterReadiness() status.Readiness
 }
@@ -166,7 +164,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		s.Live = end
 	}
 	if q.AllTrimPoints {
-		if err := st.node.SyncCommands(ctx); err != nil {
+		if err := st.node.Sync(ctx); err != nil {
 			return nil, err
 		}
 		s.AllTrimPoints = st.trimPoints().List()
@@ -221,16 +219,17 @@ func (st *Stream) checkCluster(wanted raftfsm.ClusterID) error {
 	return nil
 }
 
-// endOf returns the end of the stream for a request. Without q.AllowStale, it is the same as Node.ClusterEnd. With
-// q.AllowStale, it tries to catch up with the leader, and returns the end of this node's stream. The result is stale if
-// the node isn't ready or couldn't catch up.
+// endOf returns the end of the stream for a request.
+//
+// A read of the newest messages first catches up with the leader, so that it gets none that retention has removed.
+// Other reads only ask for the end: a node that lags can deliver their older messages in the meantime.
 func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool, err error) {
-	if !q.AllowStale {
-		end, err = st.node.ClusterEnd(ctx)
-		return end, false, err
+	if readsNewest := q.FromLatest || q.Last > 0; readsNewest || q.AllowStale {
+		stale, err = st.Sync(ctx, q.AllowStale)
+		return st.state.End(), stale, err
 	}
-	stale = !st.node.ClusterReadiness().Ready() || st.node.Sync(ctx) != nil
-	return st.state.End(), stale, nil
+	end, err = st.node.ClusterEnd(ctx)
+	return end, false, err
 }
 
 // startOf returns the seq after which the subscription starts.

@@ -30,14 +30,13 @@ type TopicReader struct {
 	returned    uint64 // the seq of the newest message that Next has returned, or 0
 }
 
-// Sync waits until this node has every message that was acknowledged before the call. With allowStale, it doesn't fail
-// without a leader, but reports that the node may lack messages.
+// Sync waits until this node has applied all that any node had applied before the call. With allowStale, it doesn't
+// fail if the node isn't ready or can't catch up, but reports that the node may lack messages.
 func (st *Stream) Sync(ctx context.Context, allowStale bool) (stale bool, err error) {
-	end, stale, err := st.endOf(ctx, Request{AllowStale: allowStale})
-	if err != nil {
-		return false, err
+	if !allowStale {
+		return false, st.node.Sync(ctx)
 	}
-	return stale, st.node.AwaitSeq(ctx, end)
+	return !st.node.ClusterReadiness().Ready() || st.node.Sync(ctx) != nil, nil
 }
 
 // ReadTopic returns a reader of a topic's messages in (after, last]. last must be the seq of one of them. The caller
