@@ -57,10 +57,18 @@ func (q *followerQueue) pop() (mayHaveBeenFull bool) {
 	return mayHaveBeenFull
 }
 
+// full reports whether another request would only wait at the follower.
 func (q *followerQueue) full() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.unanswered) >= maxQueued && time.Since(q.unanswered[maxQueued-1]) > q.roundTrip
+	if len(q.unanswered) < maxQueued {
+		return false
+	}
+
+	// If the disk takes longer than the network, a request that is still on its way will have to wait, too.
+	haveArrived := time.Since(q.unanswered[maxQueued-1]) > q.roundTrip
+	diskIsSlower := time.Since(q.unanswered[0]) > 2*q.roundTrip
+	return haveArrived || diskIsSlower
 }
 
 // setRoundTrip tells a follower's pipeline how long a heartbeat has taken.

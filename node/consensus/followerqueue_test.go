@@ -94,6 +94,7 @@ func TestFollowerLag(t *testing.T) {
 		{"a much slower disk", [3]time.Duration{ms, ms, 200 * ms}, 0, 10 * ms, 3 * 200 * ms},
 		{"a much slower disk, and rare entries", [3]time.Duration{ms, ms, 700 * ms}, 0, 300 * ms, 3 * 700 * ms},
 		{"two slower disks", [3]time.Duration{ms, 30 * ms, 30 * ms}, 0, 10 * ms, 3 * 30 * ms},
+		{"a slower disk in another zone", [3]time.Duration{ms, ms, 50 * ms}, 10 * ms, 2 * ms, 3 * 50 * ms},
 		{"a distant node", [3]time.Duration{ms, ms, ms}, 200 * ms, 30 * ms, 105 * ms},
 		{"a distant node, and many entries", [3]time.Duration{ms, ms, ms}, 200 * ms, 2 * ms, 300 * ms},
 	} {

@@ -15,19 +15,19 @@ func TestLeaderWithSlowDiskHandsOver(t *testing.T) {
 		pass(2 * time.Second)
 		second := c.leader()
 		if second == first {
-			t.Fatal("the leader has stayed")
+			c.t.Fatal("the leader has stayed")
 		}
 
 		first.recentSync.Store(0)
 		second.recentSync.Store(int64(time.Second))
 		pass(9 * time.Minute)
 		if c.leader() != second {
-			t.Fatal("the leadership has moved again within ten minutes")
+			c.t.Fatal("the leadership has moved again within ten minutes")
 		}
 
 		pass(2 * time.Minute)
 		if c.leader() == second {
-			t.Error("the second leader never hands over")
+			c.t.Error("the second leader never hands over")
 		}
 	})
 }
