@@ -52,6 +52,7 @@ type summary struct {
 	LongestGap float64        `json:"longest_gap_seconds"`
 	Faults     map[string]int `json:"faults"` // how often each fault had an effect
 	Invariants []verdict      `json:"invariants"`
+	Pauses     []pause        `json:"longest_pauses,omitempty"`
 	Takeovers  []takeover     `json:"takeovers,omitempty"`
 	Resources  []judge.Trend  `json:"resources,omitempty"` // during the soak
 	Report     string         `json:"report"`
@@ -59,6 +60,14 @@ type summary struct {
 
 	headline string
 	reasons  []string // why invariants didn't pass, the worst first
+}
+
+// pause is the longest pause of any single client during one fault. Times are in seconds.
+type pause struct {
+	Fault   string  `json:"fault"` // as in the scenario
+	Began   float64 `json:"fault_began_seconds"`
+	Client  string  `json:"client"`
+	Seconds float64 `json:"seconds"`
 }
 
 // takeover says how quickly a consumer group rebalanced after one kind of fault of one member. Times are in seconds.
@@ -102,6 +111,12 @@ func summarize(r *report.Run, dir string) summary {
 			out.Findings = append(out.Findings, f.Text)
 		}
 		s.Invariants = append(s.Invariants, out)
+	}
+
+	for _, e := range r.Events {
+		if p := r.LongestPause(e); p != nil {
+			s.Pauses = append(s.Pauses, pause{e.Line, e.Began.Seconds(), p.Client, p.Length.Seconds()})
+		}
 	}
 
 	for _, t := range r.Takeovers() {

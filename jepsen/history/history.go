@@ -194,6 +194,7 @@ type History struct {
 	Gets          []Get         `json:"gets,omitempty"`
 	Looks         []Look        `json:"looks,omitempty"`
 	Policies      []Policy      `json:"policies,omitempty"`
+	Pauses        []Pause       `json:"pauses,omitempty"`
 	Faults        []Fault       `json:"faults"`
 
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers

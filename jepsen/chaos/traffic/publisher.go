@@ -160,6 +160,7 @@ func (p *Publisher) send(ctx context.Context, ab atomicBatch) <-chan history.Att
 		a.Sent = sent
 		a.Answered = p.rec.Now()
 		p.rec.Answer(attempt, a)
+		p.rec.Pause(history.Pause{Client: fmt.Sprint("publisher ", p.id), From: a.Sent, To: a.Answered})
 
 		switch {
 		case a.Acknowledged() || a.Result == history.Refused:

@@ -34,6 +34,7 @@ type Reader struct {
 	reached atomic.Uint64
 
 	library  library // nil means the Go client
+	timed    bool    // it reads all messages live, so each wait for the next one is a pause
 	from     start   // of the next session
 	fromTime int64   // in Unix ns, until the first message
 	latest   uint64  // Position.Latest of the session that started at the tip or the latest messages
@@ -115,7 +116,11 @@ func (r *Record) receive(ctx context.Context, s *Reader, sub subscription) (out 
 			r.stalled.Add(-1)
 		}
 
+		asked := r.Now()
 		d, err := sub.Next(ctx)
+		if s.timed {
+			r.Pause(history.Pause{Client: "the live subscriber", From: asked, To: r.Now()})
+		}
 		if err != nil {
 			return out, err
 		}

@@ -65,6 +65,7 @@ type Options struct {
 //   - Contenders compete for a few topics with conditional publishes.
 //   - Followers are readers that stay live. They have nothing to do with Raft's followers.
 //   - Recoverers read from a random position towards the end of the stream, again and again.
+//   - Loaders make calls with deadlines.
 //
 // A probe is one message from a new client. It shows that the cluster can store messages.
 type Traffic struct {
@@ -126,7 +127,7 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 		t.run(&t.sending, func() error { return p.contend(sending) })
 	}
 
-	follower := &Reader{ID: t.newID(), Filters: t.rec.everything()}
+	follower := &Reader{ID: t.newID(), Filters: t.rec.everything(), timed: true}
 	t.followers = append(t.followers, follower)
 	for _, s := range []*Reader{
 		follower,
@@ -145,6 +146,8 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 		rng := t.rand(t.newID())
 		t.sending.Go(func() { t.retain(sending, rng) })
 	}
+
+	t.startLoaders(sending)
 	return nil
 }
 
