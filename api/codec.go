@@ -71,6 +71,7 @@ const (
 	fieldLastDeletion = 14
 	fieldThrottled    = 15
 	fieldTopicsReset  = 16
+	fieldKeepAlive    = 17
 	fieldSkipped      = 40
 	fieldWarning      = 41
 
@@ -115,6 +116,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
 	}
 	tail = appendUint64(tail, fieldTopicsReset, uint64(f.TopicsReset))
+	tail = appendUint64(tail, fieldKeepAlive, f.KeepAliveMillis)
 	if len(f.Skipped) > 0 {
 		tail = protowire.AppendBytes(protowire.AppendTag(tail, fieldSkipped, protowire.BytesType), f.Skipped)
 	}
@@ -226,6 +228,8 @@ func (f *Frame) setUint64(field protowire.Number, v uint64) {
 		f.LastDeletion = v
 	case fieldTopicsReset:
 		f.TopicsReset = uint32(v)
+	case fieldKeepAlive:
+		f.KeepAliveMillis = v
 	}
 }
 

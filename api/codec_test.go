@@ -30,17 +30,18 @@ func cut(b []byte, piece int) (out mem.BufferSlice) {
 
 func drawResponse(t *rapid.T) *SubscribeResponse {
 	m := &SubscribeResponse{
-		Records:      rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "records"),
-		ScannedSeq:   rapid.Uint64().Draw(t, "scanned"),
-		TipSeq:       rapid.Uint64Max(2).Draw(t, "tip"),
-		Stale:        rapid.Bool().Draw(t, "stale"),
-		Skipped:      rapid.SliceOfN(rapid.Byte(), 0, 3).Draw(t, "skipped"),
-		DeletedAsOf:  rapid.Uint64Max(2).Draw(t, "as of"),
-		Epoch:        rapid.Uint64Max(2).Draw(t, "epoch"),
-		LastDeletion: rapid.Uint64Max(2).Draw(t, "deletions"),
-		Throttled:    rapid.String().Draw(t, "throttled"),
-		Warning:      rapid.String().Draw(t, "warning"),
-		TopicsReset:  rapid.Uint32().Draw(t, "reset"),
+		Records:         rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "records"),
+		ScannedSeq:      rapid.Uint64().Draw(t, "scanned"),
+		TipSeq:          rapid.Uint64Max(2).Draw(t, "tip"),
+		Stale:           rapid.Bool().Draw(t, "stale"),
+		KeepAliveMillis: rapid.Uint64Max(2).Draw(t, "keep-alive"),
+		Skipped:         rapid.SliceOfN(rapid.Byte(), 0, 3).Draw(t, "skipped"),
+		DeletedAsOf:     rapid.Uint64Max(2).Draw(t, "as of"),
+		Epoch:           rapid.Uint64Max(2).Draw(t, "epoch"),
+		LastDeletion:    rapid.Uint64Max(2).Draw(t, "deletions"),
+		Throttled:       rapid.String().Draw(t, "throttled"),
+		Warning:         rapid.String().Draw(t, "warning"),
+		TopicsReset:     rapid.Uint32().Draw(t, "reset"),
 	}
 	for seq := range rapid.Uint64Max(2).Draw(t, "events") {
 		m.Deletions = append(m.Deletions, &Deletion{Seq: seq, Filter: rapid.String().Draw(t, "deleted filter")})
@@ -60,21 +61,22 @@ func drawResponse(t *rapid.T) *SubscribeResponse {
 
 func frameOf(m *SubscribeResponse) *Frame {
 	f := &Frame{
-		Opened:       m.Opened,
-		Topics:       m.Topics,
-		TrimPoints:   m.TrimPoints,
-		ScannedSeq:   m.ScannedSeq,
-		TipSeq:       m.TipSeq,
-		Stale:        m.Stale,
-		Skipped:      m.Skipped,
-		Deleted:      m.Deleted,
-		DeletedAsOf:  m.DeletedAsOf,
-		Epoch:        m.Epoch,
-		LastDeletion: m.LastDeletion,
-		Deletions:    m.Deletions,
-		Throttled:    m.Throttled,
-		Warning:      m.Warning,
-		TopicsReset:  m.TopicsReset,
+		Opened:          m.Opened,
+		Topics:          m.Topics,
+		TrimPoints:      m.TrimPoints,
+		ScannedSeq:      m.ScannedSeq,
+		TipSeq:          m.TipSeq,
+		Stale:           m.Stale,
+		KeepAliveMillis: m.KeepAliveMillis,
+		Skipped:         m.Skipped,
+		Deleted:         m.Deleted,
+		DeletedAsOf:     m.DeletedAsOf,
+		Epoch:           m.Epoch,
+		LastDeletion:    m.LastDeletion,
+		Deletions:       m.Deletions,
+		Throttled:       m.Throttled,
+		Warning:         m.Warning,
+		TopicsReset:     m.TopicsReset,
 	}
 	if m.Records != nil {
 		f.Records = wrap(m.Records)
@@ -87,7 +89,7 @@ func (f *Frame) response() *SubscribeResponse {
 		Opened: f.Opened, Topics: f.Topics, TrimPoints: f.TrimPoints, Records: bytes.Clone(f.RecordBytes()),
 		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale, Skipped: f.Skipped, Deleted: f.Deleted,
 		DeletedAsOf: f.DeletedAsOf, Epoch: f.Epoch, LastDeletion: f.LastDeletion, Throttled: f.Throttled,
-		Deletions: f.Deletions, TopicsReset: f.TopicsReset, Warning: f.Warning,
+		Deletions: f.Deletions, TopicsReset: f.TopicsReset, Warning: f.Warning, KeepAliveMillis: f.KeepAliveMillis,
 	}
 }
 

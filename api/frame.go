@@ -30,6 +30,8 @@ type Frame struct {
 	// TopicsReset, if not 0, says that the node names each topic again. A client that knows at least this many topics
 	// should drop them, to bound its memory.
 	TopicsReset uint32
+	// KeepAliveMillis says when the next frame is due. 0 means KeepAlive.
+	KeepAliveMillis uint64
 	// Skipped has the links of the messages that a search has skipped; see message.Link.
 	Skipped []byte
 
@@ -74,6 +76,9 @@ func (f *Frame) AddTopic(id uint32, name string) {
 // SetRecords gives the frame its records, in a buffer from Buffers. The frame must have none yet. Release returns the
 // buffer to the pool.
 func (f *Frame) SetRecords(buffer *[]byte) { f.Records = mem.NewBuffer(buffer, Buffers) }
+
+// GetKeepAliveMillis is like that of a SubscribeResponse.
+func (f *Frame) GetKeepAliveMillis() uint64 { return f.KeepAliveMillis }
 
 // RecordBytes returns the records. They are valid until Release.
 func (f *Frame) RecordBytes() []byte { return bufferBytes(f.Records) }

@@ -1006,8 +1006,8 @@ type JoinGroupRequest struct {
 	// The member is removed if a slot has unhandled messages, and the member makes no Commit for this long. It is also
 	// the time that the member has to release a slot. 1 s to 10 min; the default is 10 s.
 	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// See SubscribeRequest.stall_after_millis.
-	StallAfterMillis uint64 `protobuf:"varint,6,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
+	// See SubscribeRequest.max_keep_alive_millis.
+	MaxKeepAliveMillis uint64 `protobuf:"varint,6,opt,name=max_keep_alive_millis,json=maxKeepAliveMillis,proto3" json:"max_keep_alive_millis,omitempty"`
 	// Deliver the messages of the member's slots in this call. Otherwise the member subscribes to each slot itself.
 	Deliver bool `protobuf:"varint,7,opt,name=deliver,proto3" json:"deliver,omitempty"`
 	// These apply if `deliver` is set. See SubscribeRequest.
@@ -1092,9 +1092,9 @@ func (x *JoinGroupRequest) GetTimeout() *durationpb.Duration {
 	return nil
 }
 
-func (x *JoinGroupRequest) GetStallAfterMillis() uint64 {
+func (x *JoinGroupRequest) GetMaxKeepAliveMillis() uint64 {
 	if x != nil {
-		return x.StallAfterMillis
+		return x.MaxKeepAliveMillis
 	}
 	return 0
 }
@@ -1155,6 +1155,8 @@ type JoinGroupResponse struct {
 	Joined    *Joined       `protobuf:"bytes,1,opt,name=joined,proto3" json:"joined,omitempty"`
 	Event     *SlotEvent    `protobuf:"bytes,2,opt,name=event,proto3" json:"event,omitempty"`
 	Delivered *SlotMessages `protobuf:"bytes,3,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	// See SubscribeResponse.keep_alive_millis.
+	KeepAliveMillis uint64 `protobuf:"varint,4,opt,name=keep_alive_millis,json=keepAliveMillis,proto3" json:"keep_alive_millis,omitempty"`
 	// Experimental.
 	Retry         *Retry `protobuf:"bytes,20,opt,name=retry,proto3" json:"retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1210,6 +1212,13 @@ func (x *JoinGroupResponse) GetDelivered() *SlotMessages {
 		return x.Delivered
 	}
 	return nil
+}
+
+func (x *JoinGroupResponse) GetKeepAliveMillis() uint64 {
+	if x != nil {
+		return x.KeepAliveMillis
+	}
+	return 0
 }
 
 func (x *JoinGroupResponse) GetRetry() *Retry {
@@ -2256,15 +2265,15 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x122\n" +
 	"\x06joined\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06joined\x12\x14\n" +
 	"\x05slots\x18\x05 \x03(\rR\x05slots\x12\x18\n" +
-	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xa2\x04\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xa7\x04\n" +
 	"\x10JoinGroupRequest\x12-\n" +
 	"\x05group\x18\x01 \x01(\v2\x17.chorale.v1.GroupConfigR\x05group\x12\x1f\n" +
 	"\vmember_name\x18\x02 \x01(\tR\n" +
 	"memberName\x12\x1b\n" +
 	"\tmember_id\x18\x03 \x01(\tR\bmemberId\x12@\n" +
 	"\x06leases\x18\x04 \x03(\v2(.chorale.v1.JoinGroupRequest.LeasesEntryR\x06leases\x123\n" +
-	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12,\n" +
-	"\x12stall_after_millis\x18\x06 \x01(\x04R\x10stallAfterMillis\x12\x18\n" +
+	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x121\n" +
+	"\x15max_keep_alive_millis\x18\x06 \x01(\x04R\x12maxKeepAliveMillis\x12\x18\n" +
 	"\adeliver\x18\a \x01(\bR\adeliver\x12\x12\n" +
 	"\x04text\x18\b \x01(\bR\x04text\x12\x1d\n" +
 	"\n" +
@@ -2278,11 +2287,12 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"deadLetter\x1a9\n" +
 	"\vLeasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcd\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xf9\x01\n" +
 	"\x11JoinGroupResponse\x12*\n" +
 	"\x06joined\x18\x01 \x01(\v2\x12.chorale.v1.JoinedR\x06joined\x12+\n" +
 	"\x05event\x18\x02 \x01(\v2\x15.chorale.v1.SlotEventR\x05event\x126\n" +
-	"\tdelivered\x18\x03 \x01(\v2\x18.chorale.v1.SlotMessagesR\tdelivered\x12'\n" +
+	"\tdelivered\x18\x03 \x01(\v2\x18.chorale.v1.SlotMessagesR\tdelivered\x12*\n" +
+	"\x11keep_alive_millis\x18\x04 \x01(\x04R\x0fkeepAliveMillis\x12'\n" +
 	"\x05retry\x18\x14 \x01(\v2\x11.chorale.v1.RetryR\x05retry\"\x92\x01\n" +
 	"\x06Joined\x12\x1d\n" +
 	"\n" +

@@ -51,7 +51,7 @@ type GroupsClient interface {
 	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(ctx context.Context, in *GroupConfig, opts ...grpc.CallOption) (*Group, error)
 	// JoinGroup makes the caller a member for as long as the call lasts. The node leases slots for the member, and tells
-	// it when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
+	// it when it must release one. It sends a response every second; see also max_keep_alive_millis.
 	//
 	// Codes: NOT_FOUND if the group doesn't exist or is deleted; UNAVAILABLE if the caller should join again.
 	JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[JoinGroupResponse], error)
@@ -260,7 +260,7 @@ type GroupsServer interface {
 	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(context.Context, *GroupConfig) (*Group, error)
 	// JoinGroup makes the caller a member for as long as the call lasts. The node leases slots for the member, and tells
-	// it when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
+	// it when it must release one. It sends a response every second; see also max_keep_alive_millis.
 	//
 	// Codes: NOT_FOUND if the group doesn't exist or is deleted; UNAVAILABLE if the caller should join again.
 	JoinGroup(*JoinGroupRequest, grpc.ServerStreamingServer[JoinGroupResponse]) error

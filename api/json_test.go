@@ -59,9 +59,11 @@ func TestNanos(t *testing.T) {
 func TestProtoFiles(t *testing.T) {
 	// These belong to publishing and subscribing, and never appear in JSON.
 	numbers := map[protoreflect.FullName]bool{
-		"chorale.v1.PublishError.retry_after_millis":     true,
-		"chorale.v1.SubscribeRequest.stall_after_millis": true,
-		"chorale.v1.JoinGroupRequest.stall_after_millis": true,
+		"chorale.v1.PublishError.retry_after_millis":        true,
+		"chorale.v1.SubscribeRequest.max_keep_alive_millis": true,
+		"chorale.v1.SubscribeResponse.keep_alive_millis":    true,
+		"chorale.v1.JoinGroupResponse.keep_alive_millis":    true,
+		"chorale.v1.JoinGroupRequest.max_keep_alive_millis": true,
 	}
 	temporal := regexp.MustCompile(`(^|_)(time|age|nanos|micros|millis|seconds)$`)
 	protoregistry.GlobalFiles.RangeFilesByPackage("chorale.v1", func(file protoreflect.FileDescriptor) bool {

@@ -7,10 +7,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// ProgressInterval is the longest pause between two responses of a subscription. A node responds even if it has no
-// records to send. A client that receives nothing for several intervals considers the connection dead. A client can
-// allow longer pauses with SubscribeRequest.StallAfterMillis.
-const ProgressInterval = 2 * time.Second
+// KeepAlive is the pause between two responses of an idle stream, so that a client can tell it from a silent node. A
+// client can allow longer pauses with SubscribeRequest.MaxKeepAliveMillis.
+const KeepAlive = time.Second
 
 // ClusterKey is the metadata key for the cluster ID that the caller expects. Nodes of other clusters refuse the call.
 const ClusterKey = "chorale-cluster"

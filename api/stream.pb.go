@@ -589,10 +589,9 @@ type SubscribeRequest struct {
 	TrimVersion uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
 	// The largest size of the records in one response, in bytes. 0 lets the node choose.
 	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
-	// The client gives up on a node that is silent for this many milliseconds. If this is 0, the node responds at least
-	// every two seconds. Otherwise, a node with more than 1,000 subscriptions may pause longer, for up to this limit
-	// minus 5 s.
-	StallAfterMillis uint64 `protobuf:"varint,11,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
+	// The longest pause between two responses that the client allows, in milliseconds. A node with more than 1,000
+	// subscriptions uses it to send fewer keep-alives; see SubscribeResponse.keep_alive_millis.
+	MaxKeepAliveMillis uint64 `protobuf:"varint,11,opt,name=max_keep_alive_millis,json=maxKeepAliveMillis,proto3" json:"max_keep_alive_millis,omitempty"`
 	// How many topic names the client is willing to keep, in addition to those of one response. The default is 4,096, or
 	// a share of that for a slot. The node goes beyond the default only while the subscription catches up, and only if it
 	// would otherwise send the same names again and again. See SubscribeResponse.topics_reset.
@@ -834,9 +833,9 @@ func (x *SubscribeRequest) GetMaxBatchBytes() uint32 {
 	return 0
 }
 
-func (x *SubscribeRequest) GetStallAfterMillis() uint64 {
+func (x *SubscribeRequest) GetMaxKeepAliveMillis() uint64 {
 	if x != nil {
-		return x.StallAfterMillis
+		return x.MaxKeepAliveMillis
 	}
 	return 0
 }
@@ -1502,6 +1501,8 @@ type SubscribeResponse struct {
 	// If not 0, the node has forgotten which names it has sent. From this response on, it names each topic again. To bound
 	// its memory, a client that knows at least this many topics should drop them before it reads the response.
 	TopicsReset uint32 `protobuf:"varint,16,opt,name=topics_reset,json=topicsReset,proto3" json:"topics_reset,omitempty"`
+	// The next response is due within this many milliseconds, even if there is nothing to deliver. 0 means one second.
+	KeepAliveMillis uint64 `protobuf:"varint,17,opt,name=keep_alive_millis,json=keepAliveMillis,proto3" json:"keep_alive_millis,omitempty"`
 	// Padded records in the order of their seq.
 	Records []byte `protobuf:"bytes,3,opt,name=records,proto3" json:"records,omitempty"`
 	// The resume position: every matching message up to this seq was delivered. 0 only in the first response.
@@ -1587,6 +1588,13 @@ func (x *SubscribeResponse) GetTopics() []*TopicName {
 func (x *SubscribeResponse) GetTopicsReset() uint32 {
 	if x != nil {
 		return x.TopicsReset
+	}
+	return 0
+}
+
+func (x *SubscribeResponse) GetKeepAliveMillis() uint64 {
+	if x != nil {
+		return x.KeepAliveMillis
 	}
 	return 0
 }
@@ -3157,7 +3165,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\x8a\b\n" +
+	"\tTHROTTLED\x10\x05\"\x8f\b\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -3186,8 +3194,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05epoch\x18\x0f \x01(\x04R\x05epoch\x12!\n" +
 	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12&\n" +
-	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12,\n" +
-	"\x12stall_after_millis\x18\v \x01(\x04R\x10stallAfterMillis\x12\x1d\n" +
+	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x121\n" +
+	"\x15max_keep_alive_millis\x18\v \x01(\x04R\x12maxKeepAliveMillis\x12\x1d\n" +
 	"\n" +
 	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12\x12\n" +
 	"\x04text\x18\x1b \x01(\bR\x04text\x12\x1d\n" +
@@ -3246,11 +3254,12 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xcc\x04\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xf8\x04\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12!\n" +
-	"\ftopics_reset\x18\x10 \x01(\rR\vtopicsReset\x12\x18\n" +
+	"\ftopics_reset\x18\x10 \x01(\rR\vtopicsReset\x12*\n" +
+	"\x11keep_alive_millis\x18\x11 \x01(\x04R\x0fkeepAliveMillis\x12\x18\n" +
 	"\arecords\x18\x03 \x01(\fR\arecords\x12\x1f\n" +
 	"\vscanned_seq\x18\x04 \x01(\x04R\n" +
 	"scannedSeq\x12\x17\n" +

@@ -43,8 +43,8 @@ type StreamClient interface {
 	// change later: call GetStatus for the current value.
 	Publish(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PublishRequest, PublishResponse], error)
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at
-	// the tip if until_tip is set. While there is nothing to deliver, the node sends a response without records every two
-	// seconds, so that a client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
+	// the tip if until_tip is set. While there is nothing to deliver, the node sends a response without records every
+	// second, so that a client can tell a quiet stream from a dead node. See also SubscribeRequest.max_keep_alive_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream
 	// (reason BEYOND_END in google.rpc.ErrorInfo), or if the cluster has lost messages before it (reason POSITION_LOST);
@@ -201,8 +201,8 @@ type StreamServer interface {
 	// change later: call GetStatus for the current value.
 	Publish(grpc.BidiStreamingServer[PublishRequest, PublishResponse]) error
 	// Subscribe delivers exactly the messages that the filters match, in order, from the start position on. It ends at
-	// the tip if until_tip is set. While there is nothing to deliver, the node sends a response without records every two
-	// seconds, so that a client can tell a quiet stream from a dead node. See also SubscribeRequest.stall_after_millis.
+	// the tip if until_tip is set. While there is nothing to deliver, the node sends a response without records every
+	// second, so that a client can tell a quiet stream from a dead node. See also SubscribeRequest.max_keep_alive_millis.
 	//
 	// Codes: INVALID_ARGUMENT for an invalid filter or start; OUT_OF_RANGE if the start is after the end of the stream
 	// (reason BEYOND_END in google.rpc.ErrorInfo), or if the cluster has lost messages before it (reason POSITION_LOST);

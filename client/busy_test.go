@@ -237,9 +237,7 @@ func TestSlowOpening(t *testing.T) {
 		w, until := newNetwork(t, 2, 0), time.Now().Add(time.Minute)
 		w.cluster.nodes[1].stop()
 		w.cluster.nodes[0].onFrame = func(*api.SubscribeResponse) error {
-			if time.Now().Before(until) {
-				return errMute
-			}
+			time.Sleep(time.Until(until))
 			return nil
 		}
 		if err := firstMessage(w.client(t, 2, Options{}), nil); err != nil {

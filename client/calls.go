@@ -18,8 +18,6 @@ import (
 // This file has the failover of single calls, such as Get or Topics. Unlike a publisher or a subscription, such a call
 // doesn't wait out an outage: it waits long enough for an election, and then returns an error.
 
-var errStalled = errors.New("no answer in time")
-
 // try makes a call on one node after the other until one succeeds. It tries each about once, and goes on while the
 // cluster may be changing its leader. It also waits for nodes that are too busy to connect.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
@@ -50,7 +48,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 		case !ok:
 			return err
 		case last == nil:
-			firstFailure = time.Now() // not the beginning, because a frozen leader can take all of StallAfter
+			firstFailure = time.Now() // not the beginning, because a busy node can take long to fail
 		}
 
 		// An error of the client's token or TLS settings also says more than a later failure to connect.
@@ -117,6 +115,9 @@ func (c *Client) tryOne(ctx context.Context, n *node, waits *waiter, call func(c
 		err = call(ctx, n)
 	}
 
+	if err != nil {
+		awaitDeadline(ctx)
+	}
 	switch {
 	case err == nil:
 		c.nodes.worked(n)
@@ -136,6 +137,14 @@ func (c *Client) tryOne(ctx context.Context, n *node, waits *waiter, call func(c
 	return e
 }
 
+// awaitDeadline waits for the end of a context whose deadline has passed. gRPC and the node can notice a deadline
+// before the context's timer fires, and that error must not count against the node.
+func awaitDeadline(ctx context.Context) {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-ctx.Done()
+	}
+}
+
 // sleep returns false if ctx ends or the client is closed before the time has passed.
 func (c *Client) sleep(ctx context.Context, d time.Duration) bool {
 	ctx, cancel := context.WithCancel(ctx)
@@ -144,34 +153,23 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) bool {
 	return wait.Sleep(ctx, d)
 }
 
-// receive passes each response of a stream to the callback "take", and stops when the callback returns false. receive
-// returns errStalled if the next response takes longer than the stall timeout.
+// receive passes each response of a stream to the callback "take", and stops when the callback returns false.
 func receive[R any](
-	ctx context.Context, stall time.Duration, open func(context.Context) (grpc.ServerStreamingClient[R], error),
-	take func(*R) bool,
+	ctx context.Context, open func(context.Context) (grpc.ServerStreamingClient[R], error), take func(*R) bool,
 ) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	late := time.AfterFunc(stall, func() { cancel(errStalled) })
-	defer late.Stop()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 
 	stream, err := open(ctx)
 	for err == nil {
 		var r *R
-		if r, err = stream.Recv(); err == nil {
-			late.Stop() // a slow callback must not count as a stalled node
-			if !take(r) {
-				return nil
-			}
-			late.Reset(stall)
+		if r, err = stream.Recv(); err == nil && !take(r) {
+			return nil
 		}
 	}
 
 	if err == io.EOF {
 		return nil
-	}
-	if context.Cause(ctx) == errStalled {
-		return errStalled
 	}
 	return err
 }

@@ -120,6 +120,8 @@ func (s *nodes) choose(ctx context.Context, r *route) (*node, error) {
 		case n != nil && !time.Now().Before(wakeAt):
 			n.conn.unwanted = false
 			d = n.conn.connect()
+		case n == nil && len(slow) == 0: // the end of a ping wakes this call
+			wakeAt = time.Now().Add(pendingEvery)
 		case n == nil, len(slow) > 0 && reportAt.Before(wakeAt):
 			wakeAt = reportAt
 		}
@@ -169,9 +171,13 @@ func closesBefore(ctx context.Context, c <-chan struct{}, deadline time.Time) bo
 }
 
 // pick returns the best working node, or else the one whose backoff ends first, and when the client may use it. It
-// leaves out nodes that are slow to connect, so it may return nil. The caller holds the lock.
+// leaves out nodes that are slow to connect or to confirm, so it may return nil. The caller holds the lock.
 func (s *nodes) pick(r *route) (*node, time.Time) {
-	list := slices.DeleteFunc(s.ranked(r.key), func(n *node) bool { return n.conn.dial.slow() })
+	list := slices.DeleteFunc(s.ranked(r.key), func(n *node) bool {
+		confirmBy := n.conn.confirmBy()
+		slowToConfirm := !confirmBy.IsZero() && !time.Now().Before(confirmBy)
+		return n.conn.dial.slow() || slowToConfirm
+	})
 	if len(list) == 0 {
 		return nil, time.Time{}
 	}
@@ -181,10 +187,7 @@ func (s *nodes) pick(r *route) (*node, time.Time) {
 		n = slices.MinFunc(list, byRest)
 	}
 
-	if hedge := s.hedgeAt(); hedge.After(n.rest) {
-		return n, hedge
-	}
-	return n, n.rest
+	return n, slices.MaxFunc([]time.Time{n.rest, s.hedgeAt(), n.conn.confirmBy()}, time.Time.Compare)
 }
 
 func byRest(a, b *node) int { return a.rest.Compare(b.rest) }
@@ -217,10 +220,15 @@ func (s *nodes) hedgeAt() time.Time {
 	return latest.Add(time.Duration(float64(laterHedge) * s.jitter))
 }
 
-// dialEnded acts on the result of an attempt to connect. The caller holds the lock.
-func (s *nodes) dialEnded(n *node, d *dial) {
+// notifyChange wakes the calls that wait in choose. The caller holds the lock.
+func (s *nodes) notifyChange() {
 	close(s.changed)
 	s.changed = make(chan struct{})
+}
+
+// dialEnded acts on the result of an attempt to connect. The caller holds the lock.
+func (s *nodes) dialEnded(n *node, d *dial) {
+	s.notifyChange()
 
 	// A server with another protocol ends the connection soon. A node that does so after a long wait is busy.
 	waited := d.accepted() && time.Since(d.began) >= dialTimeout
@@ -288,6 +296,9 @@ func (s *nodes) failed(n *node, e *nodeError) {
 	}
 	if !e.connecting && !n.conn.dial.pending() { // dialEnded handles the other failures
 		n.backOff()
+	}
+	if e.answered {
+		s.confirmOthers(n)
 	}
 }
 

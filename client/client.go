@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	defaultStallAfter      = 10 * time.Second
+	defaultStallAfter      = 3 * time.Second
 	defaultCallGiveUpAfter = 10 * time.Second
 	defaultConnectTimeout  = 5 * time.Second
 	defaultSilenceTimeout  = 30 * time.Second
@@ -32,10 +32,12 @@ type Options struct {
 	Token string
 	// TokenSource replaces Token in a program that runs for longer than one JWT is valid. Don't set both.
 	TokenSource TokenSource
-	// StallAfter is how long the client waits for an answer or a delivery before it tries another node. The default
-	// is 10 s. Even an idle subscription gets a response every api.ProgressInterval, and these responses advance its
-	// Position. A node with more than 1,000 subscriptions sends these responses less often, but never stretches the
-	// interval beyond StallAfter minus 5 s.
+	// StallAfter is how long a node may be silent before the client leaves it for one that answers. The default is 3 s.
+	// The client pings the node after half of that time, even if the caller has given up by then. A node that answers
+	// the ping is only busy, and its calls wait. If a proxy may be in between, they wait for 12 times StallAfter.
+	//
+	// An idle subscription gets a response every second, which advances its Position. A node with more than 1,000
+	// subscriptions pauses longer, up to a little more than StallAfter, so its silence is noticed later.
 	StallAfter time.Duration
 	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it expires,
 	// they fail with ErrUnavailable, because the addresses are probably wrong. The limit doesn't apply while a busy node
@@ -81,7 +83,6 @@ const (
 // Safe for concurrent use.
 type Client struct {
 	nodes        *nodes
-	stall        time.Duration // StallAfter
 	giveUp       time.Duration // GiveUpAfter
 	connect      time.Duration // ConnectTimeout
 	silence      time.Duration // ConnectTimeout for an address that doesn't answer at all
@@ -102,13 +103,13 @@ type Client struct {
 // Dial returns a client for a cluster. Each address names a node, as host:port or any gRPC target. The client connects
 // lazily, so nodes may be down. Close the client when you are done.
 func Dial(addresses []string, o Options) (*Client, error) {
-	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
+	c := &Client{connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
 	c.silence = cmp.Or(o.ConnectTimeout, defaultSilenceTimeout)
 	c.giveUp = cmp.Or(o.GiveUpAfter, defaultCallGiveUpAfter)
 	c.closeTimeout = cmp.Or(o.CloseTimeout, defaultCloseTimeout)
 	c.onWait = o.OnWait
-	if c.stall <= 0 {
-		c.stall = defaultStallAfter
+	if o.StallAfter <= 0 {
+		o.StallAfter = defaultStallAfter
 	}
 	c.appenders.lent = make(chan struct{}, maxAppends)
 	c.ctx, c.cancel = context.WithCancel(context.Background())

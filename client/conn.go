@@ -19,13 +19,13 @@ import (
 //	overview, err := api.NewAdminClient(c.Conn()).GetOverview(ctx, &api.GetOverviewRequest{})
 //
 // A call has the client's credentials, and tries the nodes until Options.GiveUpAfter. It waits for quotas, and repeats
-// no change that must not be made twice. It waits up to two minutes for a busy node to complete the connection. Then
-// each response must come within Options.StallAfter. The errors are those of this package, and also have the node's
+// no change that must not be made twice. It waits up to two minutes for a busy node to complete the connection. It
+// leaves a silent node after Options.StallAfter. The errors are those of this package, and also have the node's
 // gRPC status.
 //
 // A stream doesn't fail over after its first response, because the responses of two nodes may not fit together. Calls
 // with a stream of requests aren't supported.
-func (c *Client) Conn() grpc.ClientConnInterface { return conn{client: c, stall: c.stall} }
+func (c *Client) Conn() grpc.ClientConnInterface { return conn{client: c} }
 
 // OnNode makes a call of Client.Conn ask only one node. The client must know the address; see Client.Addresses.
 func OnNode(address string) grpc.CallOption { return onNode{address: address} }
@@ -35,16 +35,13 @@ type onNode struct {
 	address string
 }
 
-// conn is the result of Client.Conn. Only package admin uses WithStallAfter, Nodes and Request.
+// conn is the result of Client.Conn. Only package admin uses SlowAnswer, Nodes and Request.
 type conn struct {
 	client *Client
-	stall  time.Duration
 }
 
-// WithStallAfter returns the connection with another value of Options.StallAfter.
-func (c conn) WithStallAfter(stall time.Duration) grpc.ClientConnInterface {
-	return conn{client: c.client, stall: stall}
-}
+// SlowAnswer returns the option for a call whose answer can take up to limit.
+func (conn) SlowAnswer(limit time.Duration) grpc.CallOption { return slowAnswer{limit: limit} }
 
 // Nodes returns all addresses for OnNode, including the learned ones. The working nodes come first.
 func (c conn) Nodes() []string { return c.client.nodes.inTurn() }
@@ -82,8 +79,6 @@ func (c conn) try(ctx context.Context, options []grpc.CallOption, call func(cont
 // Invoke makes a unary call.
 func (c conn) Invoke(ctx context.Context, method string, q, answer any, options ...grpc.CallOption) error {
 	return c.try(ctx, options, func(ctx context.Context, n *node) error {
-		ctx, cancel := context.WithTimeout(ctx, c.stall)
-		defer cancel()
 		return n.conn.Invoke(ctx, method, q, answer, options...)
 	})
 }
@@ -109,7 +104,7 @@ type serverStream struct {
 
 	node   *node
 	stream grpc.ClientStream // nil until a node was asked
-	cancel context.CancelCauseFunc
+	cancel context.CancelFunc
 	err    error // why the stream has ended
 }
 
@@ -158,8 +153,8 @@ func (s *serverStream) receiveFirst(response any) error {
 	empty := false
 	err := s.conn.try(s.ctx, s.options, func(ctx context.Context, n *node) error {
 		s.node = n
-		ctx, s.cancel = context.WithCancelCause(ctx)
-		err := s.inTime(func() (err error) {
+		ctx, s.cancel = context.WithCancel(ctx)
+		err := s.step(func() (err error) {
 			s.stream, err = n.conn.NewStream(ctx, s.desc, s.method, s.options...)
 			if err != nil {
 				return err
@@ -187,7 +182,7 @@ func (s *serverStream) receiveFirst(response any) error {
 
 // receiveMore waits for a later response. It never fails over.
 func (s *serverStream) receiveMore(response any) error {
-	err := s.inTime(func() error { return s.stream.RecvMsg(response) })
+	err := s.step(func() error { return s.stream.RecvMsg(response) })
 	switch {
 	case err == nil, err == io.EOF:
 		return err
@@ -204,19 +199,12 @@ func (s *serverStream) receiveMore(response any) error {
 	return e.full()
 }
 
-// inTime ends the stream if a step fails or stalls.
-func (s *serverStream) inTime(step func() error) error {
-	cancel := s.cancel
-	late := time.AfterFunc(s.conn.stall, func() { cancel(errStalled) })
-	err := step()
-	stalled := !late.Stop()
-	if err == nil {
-		return nil
-	}
-
-	cancel(nil)
-	if stalled && err != io.EOF {
-		return errStalled
+// step ends the stream if a step fails.
+func (s *serverStream) step(do func() error) error {
+	err := do()
+	if err != nil {
+		s.cancel()
+		awaitDeadline(s.ctx)
 	}
 	return err
 }

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
@@ -61,9 +62,18 @@ func (o Options) tokenSource() (TokenSource, error) {
 	return func(context.Context) (string, error) { return o.Token, nil }, checkToken(o.Token)
 }
 
+// tokenTimeout is how long one attempt waits for a TokenSource.
+const tokenTimeout = 10 * time.Second
+
+func (source TokenSource) get(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
+	defer cancel()
+	return source(ctx)
+}
+
 // authorize adds the token to the metadata of a call.
 func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
-	token, err = source(ctx)
+	token, err = source.get(ctx)
 	if err == nil && token == "" { // without a token, a call might get the rights of an anonymous caller
 		err = errors.New("the source returned an empty token")
 	}
@@ -104,7 +114,7 @@ func (source TokenSource) hasReplaced(ctx context.Context, token string, failure
 	if status.Code(failure) != codes.Unauthenticated || api.Reason(failure) == api.ReasonTokenExpired {
 		return false
 	}
-	next, err := source(ctx)
+	next, err := source.get(ctx)
 	return err == nil && next != token
 }
 
@@ -119,13 +129,13 @@ func (source TokenSource) watch(ctx context.Context) (replaced func() bool) {
 		return func() bool { return false }
 	}
 
-	first, _ := source(ctx)
+	first, _ := source.get(ctx)
 	asked := time.Now()
 	return func() bool {
 		if time.Since(asked) < time.Second {
 			return false
 		}
-		token, err := source(ctx)
+		token, err := source.get(ctx)
 		asked = time.Now()
 		return err == nil && token != first
 	}
@@ -137,6 +147,10 @@ func (source TokenSource) dialOptions() []grpc.DialOption {
 		grpc.WithChainUnaryInterceptor(func(
 			ctx context.Context, method string, q, answer any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 		) error {
+			if method == health.Health_Check_FullMethodName { // a slow source must not make the node look silent
+				return call(ctx, method, q, answer, c, o...)
+			}
+
 			// Retry once if the node has refused a token that the source has replaced in the meantime.
 			for again := false; ; again = true {
 				authorized, token, err := source.authorize(ctx)

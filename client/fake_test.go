@@ -257,6 +257,8 @@ type fakeNode struct {
 	cutOff atomic.Bool
 	// asked counts the calls of GetStatus, opened all subscriptions, and serving the open ones.
 	asked, opened, serving atomic.Int64
+	// keepAlive, if not 0, is the longer pause that the node announces to idle subscriptions.
+	keepAlive time.Duration
 	// frameMessages bounds the messages of a response; 0 means 100.
 	frameMessages int
 	topicLimit    int // if not 0, a subscription resets its topics when it has named so many
@@ -481,6 +483,7 @@ func (n *fakeNode) deliver(
 				return err
 			}
 		}
+		m.KeepAliveMillis = uint64(n.keepAlive.Milliseconds())
 		if err := s.Send(m); err != nil {
 			return err
 		}
@@ -491,8 +494,10 @@ func (n *fakeNode) deliver(
 		for after == uint64(len(records)) {
 			select {
 			case <-grown:
-			case <-time.After(api.ProgressInterval / 2):
-				if err := s.Send(&api.SubscribeResponse{ScannedSeq: after, TipSeq: after, Stale: n.cutOff.Load()}); err != nil {
+			case <-time.After(max(api.KeepAlive, n.keepAlive)):
+				idle := &api.SubscribeResponse{ScannedSeq: after, TipSeq: after, Stale: n.cutOff.Load()}
+				idle.KeepAliveMillis = uint64(n.keepAlive.Milliseconds())
+				if err := s.Send(idle); err != nil {
 					return err
 				}
 			case <-s.Context().Done():

@@ -8,7 +8,6 @@ import (
 	"io"
 	"math"
 	"slices"
-	"time"
 
 	"chorale/api"
 	"chorale/internal/verify"
@@ -62,22 +61,14 @@ type source struct {
 	stream grpc.ServerStreamingClient[api.SubscribeResponse]
 	first  api.Frame // the response that has opened the stream, without records
 	cancel context.CancelCauseFunc
-	late   *time.Timer // ends a silent stream
 	search search
 }
 
-func (s *source) close() {
-	s.late.Stop()
-	s.cancel(nil)
-}
+func (s *source) close() { s.cancel(nil) }
 
 // receive waits for the next frame.
 func (s *source) receive(frame *api.Frame) error {
 	err := s.stream.RecvMsg(frame)
-	s.late.Stop()
-	if why := context.Cause(s.stream.Context()); errors.Is(why, errStalled) {
-		return why
-	}
 	if err == io.EOF {
 		return errors.New("the node ended the stream")
 	}
@@ -140,7 +131,6 @@ func (f *feed) relay(s *source) (moved *source, err error) {
 	s.search = nextSearch()
 	for first := true; f.scanned < f.until; first = false {
 		out := feedResult{node: s.node.address, first: first}
-		s.late.Reset(f.client.stall)
 		if err := s.receive(&out.frame); err != nil {
 			return nil, err
 		}
@@ -248,7 +238,7 @@ func (f *feed) tryPatiently(ctx context.Context, n *node) (*source, error) {
 // try opens a stream on one node and waits for the first response. ctx limits only this wait, not the stream.
 func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 	whole, cancel := context.WithCancelCause(f.ctx)
-	s := &source{node: n, cancel: cancel, late: time.AfterFunc(f.client.stall, func() { cancel(errStalled) })}
+	s := &source{node: n, cancel: cancel}
 	unhook := context.AfterFunc(ctx, func() { cancel(ctx.Err()) })
 	defer func() {
 		if !unhook() && err == nil {

@@ -63,9 +63,6 @@ func (p *Publisher) isOpen() bool {
 // once. So it's safe to repeat after a failure, and an attempt that arrives late can't fence this publisher or a
 // successor.
 func (p *Publisher) takeOver(ctx context.Context, n *node) error {
-	ctx, cancel := context.WithTimeout(ctx, p.client.stall)
-	defer cancel()
-
 	id := p.options.Producer[:]
 	if p.requested == 0 {
 		now, err := n.stream.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id})

@@ -84,9 +84,7 @@ func (r *reporter) report() {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(r.ctx, r.client.stall)
-	defer cancel()
-	answer, err := n.stream.ReportHandled(ctx, q)
+	answer, err := n.stream.ReportHandled(r.ctx, q)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -188,7 +188,7 @@ func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error
 			open := func(ctx context.Context) (grpc.ServerStreamingClient[api.ReadResponse], error) {
 				return api.NewMessagesClient(n.conn).Read(ctx, r.request)
 			}
-			err := receive(ctx, r.client.stall, open, func(response *api.ReadResponse) bool {
+			err := receive(ctx, open, func(response *api.ReadResponse) bool {
 				r.handle(n, response, take)
 				if response.Opened == nil {
 					giveUp = time.Now().Add(failoverTimeout)

@@ -84,8 +84,8 @@ func (c *Client) joinRequest(o GroupOptions) (*api.JoinGroupRequest, error) {
 	}
 	return &api.JoinGroupRequest{
 		Group: config, MemberName: o.Member, MemberId: rand.Text()[:16], Timeout: api.Duration(o.Timeout),
-		StallAfterMillis: uint64(c.stall.Milliseconds()), Deletions: o.Deletions, KeepLayout: o.KeepLayout,
-		DeadLetter: o.deadLetter,
+		MaxKeepAliveMillis: uint64(c.nodes.patience.maxKeepAlive.Milliseconds()),
+		Deletions:          o.Deletions, KeepLayout: o.KeepLayout, DeadLetter: o.deadLetter,
 	}, nil
 }
 
@@ -163,7 +163,7 @@ func (m *groupMember) join(ctx context.Context, n *node) error {
 	}
 
 	var refusal error
-	err := receive(ctx, m.client.stall, open, func(r *api.JoinGroupResponse) bool {
+	err := receive(ctx, open, func(r *api.JoinGroupResponse) bool {
 		switch {
 		case r.Joined != nil:
 			refusal = m.welcome(n, r.Joined)

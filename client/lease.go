@@ -128,8 +128,7 @@ func encodeOutput(m Message) *api.Message {
 	return out
 }
 
-// call repeats a commit until a node decides it. The first attempt gives up early enough for another one to keep the
-// lease. Later ones wait longer, because a large commit can be slow.
+// call repeats a commit until a node decides it.
 func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Group = c.group
 	q.Slot = uint32(c.Slot)
@@ -139,14 +138,9 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	r, done := c.client.nodes.callRoute()
 	defer done()
 
-	for patience := min(c.timeout/3, c.client.stall); ; {
+	for {
 		n, err := c.client.tryNext(ctx, r, c.waits, func(ctx context.Context, n *node) error {
-			ctx, cancel := context.WithTimeout(ctx, patience)
-			defer cancel()
 			_, err := n.groups.Commit(ctx, q)
-			if ctx.Err() != nil {
-				patience = min(2*patience, c.client.stall)
-			}
 			return err
 		})
 

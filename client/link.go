@@ -47,8 +47,9 @@ func dialError(text string) error {
 // the old failure while a new connection waits for a busy node. gRPC also has only one timeout for TCP and the
 // handshake.
 type link struct {
-	nodes *nodes
-	node  *node
+	nodes  *nodes
+	node   *node
+	direct atomic.Bool // a member advertises the address, so no proxy is in between
 
 	// Guarded by nodes.mu:
 	channel  *channel // may be nil
@@ -58,10 +59,21 @@ type link struct {
 	unwanted bool // the connection ends with the last of them, unless the node is chosen again
 }
 
-// channel is a gRPC channel that shows how far an attempt to connect has got.
+// channel is a gRPC channel that shows how far an attempt to connect has got, and when the node was last heard.
 type channel struct {
 	*grpc.ClientConn
 	socket atomic.Pointer[net.Conn] // nil until TCP has connected
+	link   *link
+
+	// See silence.go.
+	created   time.Time
+	heard     atomic.Int64 // the time from created to the last sign of life
+	suspected atomic.Bool  // a ping is pending
+	silent    atomic.Bool  // the client has closed the channel, because the node was silent
+
+	// Guarded by nodes.mu:
+	askedAt     time.Time // by confirmOthers
+	unconfirmed bool      // that ping is pending
 }
 
 // noticeSocket wraps credentials, because gRPC calls them as soon as TCP has connected, with any dialer.
@@ -74,7 +86,12 @@ func (n noticeSocket) ClientHandshake(
 	ctx context.Context, authority string, socket net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
 	n.channel.socket.Store(&socket)
-	return n.TransportCredentials.ClientHandshake(ctx, authority, socket)
+
+	var conn net.Conn = heardConn{socket, n.channel}
+	if _, buffered := n.TransportCredentials.(bufferedTLS); !buffered {
+		conn = api.NewSocket(conn) // with a wrapped socket, gRPC would keep its read buffer while it is idle
+	}
+	return n.TransportCredentials.ClientHandshake(ctx, authority, conn)
 }
 
 func (n noticeSocket) Clone() credentials.TransportCredentials {
@@ -106,7 +123,7 @@ func (l *link) newChannel() (_ *channel, err error) {
 		target = "passthrough:///" + target
 	}
 
-	c := new(channel)
+	c := &channel{link: l, created: time.Now()}
 	secure := []grpc.DialOption{grpc.WithTransportCredentials(noticeSocket{l.nodes.credentials, c})}
 	c.ClientConn, err = grpc.NewClient(target, slices.Concat(secure, l.nodes.options)...)
 	if err != nil {
@@ -169,7 +186,7 @@ func (l *link) start(d *dial) (err error) {
 		}
 
 		if wasConnected && d.err != errSilent { // a node that stops refuses connections, but completes the running calls
-			wait.Sleep(ctx, l.nodes.client.stall)
+			wait.Sleep(ctx, l.nodes.patience.dead)
 		}
 		d.channel.Close()
 	})
@@ -222,7 +239,7 @@ func (c *channel) connect(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-// await waits for the connection.
+// await waits for the connection, for a call that can't use another node.
 func (l *link) await(ctx context.Context) (*channel, error) {
 	for {
 		l.nodes.mu.Lock()
@@ -230,10 +247,13 @@ func (l *link) await(ctx context.Context) (*channel, error) {
 		d.callers.Add(1)
 		l.nodes.mu.Unlock()
 
-		done := wait.For(ctx, d.done)
+		done := !d.pending() || closesBefore(ctx, d.done, time.Now().Add(l.nodes.patience.dead))
 		d.callers.Add(-1)
-		if !done {
+		if ctx.Err() != nil {
 			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+		if !done {
+			return nil, errStalled
 		}
 		if d.err != errAbandoned {
 			return d.channel, d.err
@@ -283,7 +303,11 @@ func (l *link) Invoke(ctx context.Context, method string, q, answer any, options
 	if err != nil {
 		return err
 	}
-	return c.Invoke(ctx, method, q, answer, options...)
+
+	e := c.newExpectation(ctx, options)
+	defer e.cancel(nil)
+	e.expect()
+	return e.settle(answer, c.Invoke(e.ctx, method, q, answer, options...))
 }
 
 // NewStream opens a stream. The caller must cancel ctx when the stream has ended.
@@ -295,7 +319,13 @@ func (l *link) NewStream(
 	if err != nil {
 		return nil, err
 	}
-	return c.NewStream(ctx, desc, method, options...)
+
+	e := c.newExpectation(ctx, options)
+	stream, err := c.NewStream(e.ctx, desc, method, options...)
+	if err != nil {
+		return nil, e.settle(nil, err)
+	}
+	return watchedStream{ClientStream: stream, expectation: e, manyRequests: desc.ClientStreams}, nil
 }
 
 // close ends the connection for good. It takes seconds if the node doesn't answer.

@@ -54,6 +54,7 @@ type node struct {
 type nodes struct {
 	client      *Client
 	choice      NodeChoice
+	patience    patience
 	source      TokenSource // that of the options, or nil
 	options     []grpc.DialOption
 	credentials credentials.TransportCredentials
@@ -78,7 +79,7 @@ type nodes struct {
 	silent  bool          // since a node last worked, an attempt to connect got no answer
 	awaited *node         // it has connected slowly, and no call has used it yet; may be nil
 	busyAt  time.Time     // when a long wait for a busy node has last ended
-	changed chan struct{} // closed and replaced when an attempt to connect ends
+	changed chan struct{} // closed and replaced when an attempt to connect or a ping ends
 }
 
 // dialNodes returns the nodes at these addresses. Nothing is connected yet.
@@ -90,7 +91,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	s := &nodes{
 		client: c, choice: o.Nodes, seed: maphash.MakeSeed(), key: rand.Uint64(),
 		source: o.TokenSource, credentials: insecure.NewCredentials(), jitter: 0.5 + rand.Float64(),
-		learnedFirst: make(chan struct{}), changed: make(chan struct{}),
+		learnedFirst: make(chan struct{}), changed: make(chan struct{}), patience: newPatience(o.StallAfter),
 	}
 	if len(addresses) > 1 && o.Nodes == GivenFirst { // it can fail over already, so it spares the nodes a call at first
 		s.learnAt = nextLearning()
@@ -110,10 +111,10 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
 	s.options = append(s.options, grpc.WithChainUnaryInterceptor(onceIfUnsafe))
+	s.options = append(s.options, grpc.WithReadBufferSize(0)) // noticeSocket adds a buffer
 
 	if o.TLS != nil {
 		s.credentials = bufferedTLS{credentials.NewTLS(o.TLS)}
-		s.options = append(s.options, grpc.WithReadBufferSize(0)) // bufferedTLS has its own buffer
 	}
 	if source != nil && o.TLS == nil {
 		if i := slices.IndexFunc(addresses, func(a string) bool { return !api.Loopback(a) }); i >= 0 {
@@ -229,10 +230,8 @@ func (s *nodes) worked(n *node) {
 
 // learn asks a node for the members of the cluster, and replaces the previously learned nodes with these members.
 func (s *nodes) learn(from *node) {
-	ctx, cancel := context.WithTimeout(s.client.ctx, s.client.stall)
-	defer cancel()
 	var remote peer.Peer
-	st, err := from.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true}, grpc.Peer(&remote))
+	st, err := from.stream.GetStatus(s.client.ctx, &api.GetStatusRequest{MembersOnly: true}, grpc.Peer(&remote))
 	if err == nil {
 		err = s.belongs(from, st.ClusterId)
 	}
@@ -287,6 +286,10 @@ func (s *nodes) markFallbacks(members []*api.MemberStatus) {
 	alive := map[string]bool{} // by advertised address
 	for _, m := range members {
 		alive[m.ApiAddress] = m.Gossip == "alive"
+	}
+	for _, n := range s.list {
+		_, isMember := alive[n.member]
+		n.conn.direct.Store(isMember)
 	}
 	s.direct = s.direct || slices.ContainsFunc(s.list, func(n *node) bool { return !n.learned && alive[n.member] })
 

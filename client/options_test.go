@@ -191,24 +191,6 @@ func TestConnectTimeoutAfterAnAnswer(t *testing.T) {
 	})
 }
 
-// TestStallAfterDefault: the client tries another node after 10 s.
-func TestStallAfterDefault(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, next := newCluster(t, 2), mute
-		for _, n := range c.nodes {
-			n.misbehave(func() (v verdict) {
-				v, next = next, take
-				return v
-			})
-		}
-		begin := time.Now()
-		_, err := publisher(t, c.dial(t, Options{}), PublisherOptions{}).Publish(ctx, Message{Topic: "a"}).Wait(ctx)
-		if took := time.Since(begin); err != nil || took.Truncate(time.Second) != 10*time.Second {
-			t.Errorf("after %v: %v", took, err)
-		}
-	})
-}
-
 func TestPublisherOptionRanges(t *testing.T) {
 	c := newCluster(t, 1).dial(t, Options{})
 	for want, list := range map[error][]PublisherOptions{

@@ -97,7 +97,6 @@ type Publisher struct {
 	forgotten          error // set if an outcome was forgotten since the last Flush
 
 	progress time.Time   // when a batch last got its outcome; with WaitForQuota, also the end of a pause
-	stall    *time.Timer // fires if an answer is late
 	giveUp   *time.Timer // fires if the oldest atomic batch has waited too long
 }
 

@@ -117,6 +117,7 @@ func surviveAnything(t *testing.T, seed uint64) {
 	}
 }
 
+// The address is none of a member, so it may be a proxy that passes the pings to another node.
 func TestPublishGoesOnWhenANodeStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2)
@@ -130,13 +131,13 @@ func TestPublishGoesOnWhenANodeStalls(t *testing.T) {
 				return take
 			}
 		}
-		p := publisher(t, c.dial(t, Options{StallAfter: 5 * time.Second}), PublisherOptions{})
+		p := publisher(t, c.dial(t, Options{}), PublisherOptions{})
 		begin := time.Now()
 		ack, err := p.Publish(context.Background(), Message{Topic: "a"}).Wait(context.Background())
 		if err != nil || !ack.Duplicate || ack.Seq != 1 {
 			t.Fatalf("%+v, %v", ack, err)
 		}
-		if d := time.Since(begin); d < 5*time.Second || d > 6*time.Second {
+		if d := time.Since(begin); d < 36*time.Second || d > 37*time.Second {
 			t.Fatalf("it took %v", d)
 		}
 		if err := p.Close(context.Background()); err != nil {

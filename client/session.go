@@ -77,9 +77,6 @@ func (p *Publisher) pending() bool {
 func (p *Publisher) session(n *node) error {
 	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
-	p.mu.Lock()
-	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // also covers opening the stream
-	p.mu.Unlock()
 
 	replaced := p.client.nodes.source.watch(ctx)
 	s, err := p.connect(ctx, n)
@@ -104,10 +101,6 @@ func (p *Publisher) session(n *node) error {
 		if renew && err != errCallback {
 			err = errNewToken
 		}
-	}
-
-	if errors.Is(context.Cause(ctx), errStalled) {
-		err = errStalled
 	}
 	return err
 }
@@ -277,15 +270,8 @@ func (p *Publisher) settle(atomicBatches int) {
 	p.moved = make(chan struct{})
 }
 
-// rearm resets the stall and give-up timers. The caller holds the lock.
+// rearm resets the give-up timer. The caller holds the lock.
 func (p *Publisher) rearm() {
-	if p.stall != nil {
-		p.stall.Stop()
-		if p.sent > 0 {
-			p.stall.Reset(p.client.stall)
-		}
-	}
-
 	p.giveUp.Stop()
 	if since := p.oldest(); !since.IsZero() {
 		p.giveUp.Reset(time.Until(since.Add(p.options.GiveUpAfter)))
@@ -312,7 +298,6 @@ func (p *Publisher) oldest() time.Time {
 func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.stall.Stop()
 
 	u := new(undecided)
 	refused := errors.As(err, &u) && u.nothing

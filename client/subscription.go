@@ -211,7 +211,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if err != nil {
 		return nil, err
 	}
-	request.StallAfterMillis = uint64(c.stall.Milliseconds())
+	request.MaxKeepAliveMillis = uint64(c.nodes.patience.maxKeepAlive.Milliseconds())
 
 	f := &feed{
 		client:  c,

@@ -375,6 +375,7 @@ func TestHandOverBetweenNodesIsVerified(t *testing.T) {
 	})
 }
 
+// The node answers pings, but one stream gets no keep-alives.
 func TestAStalledNodeIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := filled(t, 2, 50)
@@ -389,12 +390,12 @@ func TestAStalledNodeIsLeft(t *testing.T) {
 			}
 		}
 		begin := time.Now()
-		s := subscribe(t, c.dial(t, Options{StallAfter: 7 * time.Second}),
+		s := subscribe(t, c.dial(t, Options{}),
 			SubscribeOptions{Filters: []string{"**"}, Until: AtTip()})
 		if got := rest(t, s); len(got) != 50 || got[49] != "49" {
 			t.Fatal(got)
 		}
-		if d := time.Since(begin); d < 7*time.Second || d > 8*time.Second {
+		if d := time.Since(begin); d < 10*time.Second || d > 11*time.Second {
 			t.Fatalf("it took %v", d)
 		}
 	})

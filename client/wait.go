@@ -32,7 +32,7 @@ const (
 // Wait reports why a publisher, a subscription or a call is waiting, or that the wait is over.
 //
 // OnWait is first called when no node has been available for 250 ms, so a faster failover is not reported. It is
-// called again every five seconds, and once more when the wait is over. A node that doesn't answer counts as failed
+// called again every five seconds, and once more when the wait is over. A silent node counts as failed
 // after Options.StallAfter. A wait for a slow connection is reported after two seconds.
 //
 // A quota that slows the work down is reported at once, with an Err that wraps ErrThrottled. Such a wait goes on while

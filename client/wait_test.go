@@ -131,7 +131,7 @@ func TestAWaitingSubscriptionTells(t *testing.T) {
 			t.Cleanup(n.stop)
 			c.nodes = append(c.nodes, n)
 			c.fill(10)
-			client := c.dial(t, Options{StallAfter: 3 * time.Second})
+			client := c.dial(t, Options{StallAfter: 300 * time.Millisecond})
 			ends := func() { time.AfterFunc(8*time.Second, func() { kind.end(n) }) }
 			next := func(s *Subscription, messages int) {
 				for range messages {
@@ -185,7 +185,7 @@ func TestAWaitingPublisherTells(t *testing.T) {
 			c, log := newCluster(t, 1), new(waitLog)
 			n := c.nodes[0]
 			kind.begin(n)
-			p := publisher(t, c.dial(t, Options{StallAfter: time.Second}),
+			p := publisher(t, c.dial(t, Options{StallAfter: 100 * time.Millisecond}),
 				PublisherOptions{OnWait: log.hear, GiveUpAfter: 10 * time.Minute})
 			publish := func() *Result { return p.Publish(ctx, Message{Topic: "a"}) }
 			time.AfterFunc(2200*time.Millisecond, func() { kind.end(n) })

@@ -281,10 +281,12 @@ func (p *process) watchFormerLeaders(ctx context.Context) error {
 	var last raft.ServerID
 	for {
 		changed := p.replica.Raft().LeaderChanged()
-		if leader, _ := p.replica.Raft().Leader(); leader != "" && leader != last {
-			if last != "" && last != p.replica.ID() {
-				p.peers.DropIfSilent(ctx, last, formerLeaderWait)
-			}
+		// Don't wait for a successor. A node that is cut off never learns of one, and its clients stay while it answers.
+		leader, _ := p.replica.Raft().Leader()
+		if leader != last && last != "" && last != p.replica.ID() {
+			p.peers.DropIfSilent(ctx, last, formerLeaderWait)
+		}
+		if leader != "" {
 			last = leader
 		}
 

@@ -36,7 +36,7 @@ type Admin struct {
 // conn is the result of client.Client.Conn. It has three methods for this package, which applications don't need.
 type conn interface {
 	grpc.ClientConnInterface
-	WithStallAfter(time.Duration) grpc.ClientConnInterface
+	SlowAnswer(time.Duration) grpc.CallOption
 	Nodes() []string
 	Request(client.SubscribeOptions) (*api.SubscribeRequest, error)
 }

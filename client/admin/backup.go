@@ -23,8 +23,7 @@ const stateTimeout = time.Minute
 
 // ReadState writes the replicated state of a node to w. It returns the first response, which describes the node.
 func (a *Admin) ReadState(ctx context.Context, w io.Writer) (from *api.ReadStateResponse, _ error) {
-	stub := api.NewAdminClient(a.conn.WithStallAfter(stateTimeout))
-	for r, err := range api.Responses(ctx, stub.ReadState, &api.ReadStateRequest{}) {
+	for r, err := range api.Responses(ctx, a.stub.ReadState, &api.ReadStateRequest{}, a.conn.SlowAnswer(stateTimeout)) {
 		if err != nil {
 			return from, err
 		}

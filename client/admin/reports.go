@@ -33,7 +33,7 @@ func (a *Admin) Explain(ctx context.Context, o client.SubscribeOptions) iter.Seq
 
 // VerifyFiles reports the state of each data file of a node. The client must be connected to that node only. If deep is
 // true, the node first reads each file, and repairs those that are damaged. The node sends the list in pages, and
-// Options.StallAfter applies to each page.
+// each may take 12 times Options.StallAfter.
 func (a *Admin) VerifyFiles(ctx context.Context, deep bool) (*api.VerifyFilesResponse, error) {
 	var files []*api.FileCheck
 	node := ""

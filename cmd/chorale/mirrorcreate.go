@@ -31,9 +31,9 @@ The current context and CHORALE_TOKEN don't apply.`
 const createMirrorExample = `  chorale mirrors create mirrors/shop 'shop/**' --source prod --target staging
   chorale mirrors create mirrors/17 '**' --prefix sites/17 --source 127.0.0.1:7070 --target centre`
 
-// mirrorCommitTimeout is how long a mirror waits for a node of the target before it tries another. A commit is larger
-// than a publisher's usual batch, and must get through the slow link of an edge site.
-const mirrorCommitTimeout = time.Minute
+// mirrorStallAfter is how long a node of the target may be silent before a mirror tries another. On the slow link of an
+// edge site, a ping waits behind the part of a large commit that is already in the socket's buffer.
+const mirrorStallAfter = time.Minute
 
 // mirrorEnds has the flags for the two clusters of a mirror.
 type mirrorEnds struct{ source, target cli.Endpoint }
@@ -47,7 +47,7 @@ func (e *mirrorEnds) dial() (source, target *client.Client, err error) {
 	if source, err = e.source.Dial(0); err != nil {
 		return nil, nil, err
 	}
-	if target, err = e.target.Dial(mirrorCommitTimeout); err != nil {
+	if target, err = e.target.Dial(mirrorStallAfter); err != nil {
 		source.Close()
 		return nil, nil, err
 	}

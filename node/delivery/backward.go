@@ -215,7 +215,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 				return err
 			}
 
-			if time.Since(b.sent) < KeepAlive {
+			if time.Since(b.sent) < api.KeepAlive {
 				return nil
 			}
 			return b.send(&api.ReadResponse{})

@@ -158,7 +158,7 @@ func (x *explanation) prepay() error {
 	}
 
 	for {
-		untilDue, cancel := context.WithTimeout(x.ctx, KeepAlive)
+		untilDue, cancel := context.WithTimeout(x.ctx, api.KeepAlive)
 		err := x.allowed.recovery.Acquire(untilDue)
 		cancel()
 		if err == nil || x.ctx.Err() != nil {

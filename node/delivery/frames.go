@@ -41,6 +41,7 @@ func (d *stream) sendFrame(frame *api.Frame) error {
 	frame.DeletedAsOf = d.asOf
 	frame.LastDeletion = d.sub.LastDeletion()
 	d.trimPoints = nil
+	frame.KeepAliveMillis = d.keepAliveMillis
 	frame.Stale = d.stale()
 	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)
 	frame.Throttled = d.allowed.throttled

@@ -28,7 +28,7 @@ import (
 const (
 	// A response ends once it has pageBytes, or has taken pageTime. Its client hears nothing until then.
 	pageBytes = 1 << 20
-	pageTime  = api.ProgressInterval
+	pageTime  = 2 * api.KeepAlive
 	// deliveryBytes and headerBytes are the memory of an api.Delivery and an api.Header, without their contents.
 	deliveryBytes, headerBytes = 256, 128
 )

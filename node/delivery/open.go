@@ -40,7 +40,9 @@ func (n *Node) whileAlive(ctx context.Context) (context.Context, context.CancelF
 // subscribe is Node.Subscribe, for a read that has been admitted.
 func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) (err error) {
 	n := a.node
-	d := stream{node: n, allowed: a, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
+	d := stream{
+		node: n, allowed: a, out: send, limit: batchBytes(q.MaxBatchBytes), maxKeepAliveMillis: q.MaxKeepAliveMillis,
+	}
 	d.call = budget.From(ctx)
 	d.search, err = a.openSearch(ctx, q)
 	if err != nil {
@@ -97,12 +99,13 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 		opened.LiveSeq = new(sub.Live)
 	}
 	first := &api.Frame{
-		Opened:       opened,
-		TipSeq:       n.Replica.State().End(),
-		Stale:        sub.Stale || d.stale(),
-		Epoch:        sub.Epoch(sub.After),
-		LastDeletion: sub.LastDeletion(),
-		TrimPoints:   TrimPoints(a.token, sub.AllTrimPoints, 0),
+		Opened:          opened,
+		KeepAliveMillis: d.keepAliveMillis,
+		TipSeq:          n.Replica.State().End(),
+		Stale:           sub.Stale || d.stale(),
+		Epoch:           sub.Epoch(sub.After),
+		LastDeletion:    sub.LastDeletion(),
+		TrimPoints:      TrimPoints(a.token, sub.AllTrimPoints, 0),
 	}
 	if err := send(first); err != nil {
 		return err

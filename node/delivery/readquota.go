@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/node/admission"
@@ -132,7 +133,7 @@ func withSingleAnswer(ctx context.Context) context.Context {
 const UnnamedQuota = "a quota is used up: slow down, or try again later"
 
 // Take waits for the quotas and charges them. It calls keepAlive early in a wait, so that the
-// client learns the reason, and then after each KeepAlive.
+// client learns the reason, and then after each api.KeepAlive.
 func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -159,7 +160,7 @@ func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() erro
 		if err := cmp.Or(a.node.Life.Err(), keepAlive()); err != nil {
 			return err
 		}
-		timeout = KeepAlive
+		timeout = api.KeepAlive
 	}
 }
 

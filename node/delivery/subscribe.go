@@ -26,12 +26,6 @@ const (
 	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two
 	// batches and their topic names in memory.
 	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
-	// KeepAlive is how often an idle subscription sends its position. It is half of the longest pause that the API
-	// allows.
-	KeepAlive = api.ProgressInterval / 2
-	// An idle subscription sends its position at least stallMargin before the client would give up. The margin covers
-	// network delays, and the 3 s that a node needs to notice that it is cut off.
-	stallMargin = 5 * time.Second
 	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
 	// interrupt and a system call.
 	progressGrid = 100 * time.Millisecond
@@ -39,18 +33,21 @@ const (
 	fewMessages = 4096
 )
 
-// NextKeepAlive returns when an idle stream must send again, if the node has that many streams. stallMillis is from the
-// request.
-func NextKeepAlive(streams int64, stallMillis uint64) time.Time {
-	return onGrid(time.Now().Add(idleInterval(streams, stallMillis)))
+// NextKeepAlive returns when an idle stream must send again, if the node has that many streams. maxMillis is from the
+// request. The response must announce the pause with millis, or the client would ping the node meanwhile.
+func NextKeepAlive(streams int64, maxMillis uint64) (due time.Time, millis uint64) {
+	pause := idleInterval(streams, maxMillis)
+	if pause > api.KeepAlive {
+		millis = uint64(pause.Milliseconds())
+	}
+	return onGrid(time.Now().Add(pause)), millis
 }
 
 // idleInterval returns how long a subscription may stay silent. The interval grows with the number of subscriptions, so
-// that the node sends about 1,000 positions per second in total. It stops growing at the client's
-// limit minus stallMargin.
-func idleInterval(subscriptions int64, stallMillis uint64) time.Duration {
-	stall := time.Duration(min(stallMillis, math.MaxInt32)) * time.Millisecond
-	return max(KeepAlive, min(time.Duration(subscriptions)*time.Millisecond, stall-stallMargin))
+// that the node sends about 1,000 positions per second in total. It stops growing at the client's limit.
+func idleInterval(subscriptions int64, maxMillis uint64) time.Duration {
+	allowed := time.Duration(min(maxMillis, math.MaxInt32)) * time.Millisecond
+	return max(api.KeepAlive, min(time.Duration(subscriptions)*time.Millisecond, allowed))
 }
 
 func batchBytes(requested uint32) int {
@@ -94,11 +91,12 @@ type stream struct {
 	topics *topic.View
 
 	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
-	sent        uint64
-	due         time.Time
-	timer       dueTimer
-	stallMillis uint64 // from the request
-	allowStale  bool   // from the request
+	sent               uint64
+	due                time.Time
+	timer              dueTimer
+	keepAliveMillis    uint64 // announces d.due to the client
+	maxKeepAliveMillis uint64 // from the request
+	allowStale         bool   // from the request
 
 	// The next frame carries the following fields to the client.
 	trimPoints []*api.TrimPoint
@@ -422,7 +420,7 @@ func (d *stream) sendProgress() error {
 
 func (d *stream) noteSent(position uint64) {
 	d.sent = position
-	d.due = NextKeepAlive(d.node.Metrics.Subscriptions.Load(), d.stallMillis)
+	d.due, d.keepAliveMillis = NextKeepAlive(d.node.Metrics.Subscriptions.Load(), d.maxKeepAliveMillis)
 }
 
 // onGrid rounds a time down to a multiple of progressGrid. Truncate would drop the monotonic clock.

@@ -35,12 +35,12 @@ func TestCrowdedBatchBytes(t *testing.T) {
 func TestIdleInterval(t *testing.T) {
 	for _, c := range []struct {
 		subscriptions int64
-		stallMillis   uint64
+		maxMillis     uint64
 		seconds       float64
 	}{
-		{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 10_000, 5}, {20_000, 0, 1}, {20_000, 1500, 1}, {20_000, 1<<64 - 1, 20},
+		{10, 10_000, 1}, {3000, 10_000, 3}, {20_000, 3500, 3.5}, {20_000, 0, 1}, {20_000, 500, 1}, {20_000, 1<<64 - 1, 20},
 	} {
-		if got := idleInterval(c.subscriptions, c.stallMillis); got.Seconds() != c.seconds {
+		if got := idleInterval(c.subscriptions, c.maxMillis); got.Seconds() != c.seconds {
 			t.Errorf("%+v: got %v", c, got)
 		}
 	}

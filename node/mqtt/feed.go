@@ -93,7 +93,7 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 	}
 
 	q.MaxBatchBytes = batchBytes
-	q.StallAfterMillis = idleMillis
+	q.MaxKeepAliveMillis = idleMillis
 	q.Name = c.subscriptionName()
 	if f.flight == nil && f.retained == nil && f.until == 0 && !c.watch(f, q) {
 		return

@@ -40,7 +40,7 @@ func (c *conn) watch(f *feed, q *api.SubscribeRequest) bool {
 	}
 
 	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: c.watchedAfter}
-	q.StallAfterMillis = 0 // a frame without messages then comes after a second, and ends the feed
+	q.MaxKeepAliveMillis = 0 // a frame without messages then comes after a second, and ends the feed
 	f.endsIfIdle = true
 	if time.Since(c.lastBusy) > busyFor {
 		q.UntilSeq = c.broker.backend.End()

@@ -104,7 +104,7 @@ func (c *conn) startShare(ctx context.Context, s *subscription) {
 			Start: &api.GroupStart{Start: &api.GroupStart_AfterSeq{AfterSeq: s.Share.Start}},
 		},
 		MemberName: c.subscriptionName(), Timeout: api.Duration(2 * shareTimeout),
-		StallAfterMillis: idleMillis, Deliver: true, AllowGaps: true,
+		MaxKeepAliveMillis: idleMillis, Deliver: true, AllowGaps: true,
 	}}
 	c.spawn(func() error { return m.run(ctx) })
 }

@@ -143,16 +143,18 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 		ClusterId: s.cluster(), NodeId: membership.Node, MemberId: membership.ID,
 		Timeout: api.Duration(membership.Timeout),
 	}}
-	silence := time.NewTimer(delivery.KeepAlive)
+	silence := time.NewTimer(api.KeepAlive)
 	defer silence.Stop()
 
 	for {
+		streams := s.metrics.Subscriptions.Load() + s.metrics.GroupMembers.Load()
+		due, millis := delivery.NextKeepAlive(streams, m.request.MaxKeepAliveMillis)
+		out.KeepAliveMillis = millis
 		if err := m.send(out); err != nil {
 			return err
 		}
 
-		streams := s.metrics.Subscriptions.Load() + s.metrics.GroupMembers.Load()
-		silence.Reset(time.Until(delivery.NextKeepAlive(streams, m.request.StallAfterMillis)))
+		silence.Reset(time.Until(due))
 		out = &api.JoinGroupResponse{}
 		var err error
 		select {

@@ -214,7 +214,7 @@ func (s *Caller) listGroups(
 		}
 
 		page.Groups = append(page.Groups, g)
-		if size += proto.Size(g); size >= groups.PageBytes || time.Since(sent) >= delivery.KeepAlive {
+		if size += proto.Size(g); size >= groups.PageBytes || time.Since(sent) >= api.KeepAlive {
 			if err := send(page); err != nil {
 				return err
 			}

@@ -224,7 +224,7 @@ func TestSubscriptionParameters(t *testing.T) {
 		limit wait compress lastEventId`)
 	setByHand := strings.Fields(`after_seq from_time from_tip from_latest from_last position until until_tip until_seq
 		since slot text`)
-	onlyForGRPC := strings.Fields("resume compress max_batch_bytes max_topics stall_after_millis")
+	onlyForGRPC := strings.Fields("resume compress max_batch_bytes max_topics max_keep_alive_millis")
 
 	o := operations()["GET /v1/messages"]
 	fields := new(api.SubscribeRequest).ProtoReflect().Descriptor().Fields()

@@ -35,7 +35,8 @@ func (n *Connection) DialOnly(addresses ...string) (*client.Client, error) {
 
 // DialPatiently is like DialOnly, for calls whose answers can take up to maxWait. It doesn't repeat them.
 func (n *Connection) DialPatiently(address string, maxWait time.Duration) (*client.Client, error) {
-	return n.dial([]string{address}, client.Options{Nodes: client.GivenOnly, StallAfter: maxWait, GiveUpAfter: -1})
+	stallAfter := maxWait / 12 // a node that answers pings gets 12 times as long
+	return n.dial([]string{address}, client.Options{Nodes: client.GivenOnly, StallAfter: stallAfter, GiveUpAfter: -1})
 }
 
 // DialWithoutRetries is like DialOnly, for a command that repeats its calls itself, within its own time limit.

@@ -39,7 +39,7 @@ func (e *Endpoint) AddFlags(cmd *cobra.Command, role, usage string) {
 
 // Dial returns a client without contacting a node. The client uses only the given addresses, because those that a
 // distant cluster advertises can mean other machines here.
-// stallAfter is how long the client waits for a node before it tries another; 0 means the client's default.
+// stallAfter is how long the client waits for a silent node before it tries another; 0 means the client's default.
 func (e *Endpoint) Dial(stallAfter time.Duration) (*client.Client, error) {
 	if e.cluster == "" {
 		return nil, Usagef("missing --%s: name a context (see chorale contexts list), or give host:port", e.role)

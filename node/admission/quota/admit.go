@@ -18,7 +18,7 @@ import (
 
 // How long Admit lets a request wait.
 const (
-	// LongWait is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
+	// LongWait is the default. It slows down clients that don't retry.
 	LongWait = 5 * time.Second
 	// ShortWait is for clients that wait on their own side. Such a client knows why it waits, and that its
 	// request had no effect.
