@@ -36,8 +36,6 @@ const (
 	// leaderWait, it reports that it isn't ready.
 	leaderEvery = 2 * time.Second
 	leaderWait  = 3 * time.Second
-	// formerLeaderWait is how long a node that has lost the leadership may take to show that it still runs.
-	formerLeaderWait = time.Second
 )
 
 // watch keeps readiness up to date, and reports on other nodes, until ctx ends.
@@ -274,26 +272,10 @@ func (p *process) watchRestarts(ctx context.Context) error {
 	}
 }
 
-// watchFormerLeaders ends the calls to a leader that was replaced and doesn't answer, until ctx ends. A frozen node
-// keeps its connections open. So publishes that were forwarded to it would wait 13 s for gRPC's keepalive, although the
-// election takes one. A node that has only handed over its leadership answers, and its calls keep their results.
+// watchFormerLeaders ends the calls to a leader that has fallen silent, until ctx ends.
 func (p *process) watchFormerLeaders(ctx context.Context) error {
-	var last raft.ServerID
-	for {
-		changed := p.replica.Raft().LeaderChanged()
-		// Don't wait for a successor. A node that is cut off never learns of one, and its clients stay while it answers.
-		leader, _ := p.replica.Raft().Leader()
-		if leader != last && last != "" && last != p.replica.ID() {
-			p.peers.DropIfSilent(ctx, last, formerLeaderWait)
-		}
-		if leader != "" {
-			last = leader
-		}
-
-		if !wait.For(ctx, changed) {
-			return nil
-		}
-	}
+	p.peers.WatchFormerLeaders(ctx, p.replica)
+	return nil
 }
 
 // watchLeader keeps checking that this node can call the leader's API, until ctx ends. A follower needs that API to

@@ -67,7 +67,7 @@ type world struct {
 
 // cluster holds the simulated machines and records everything that happens to them. A run has a main cluster. The
 // target of its mirror, and what is restored from its backups, are further clusters with one machine each. A
-// loadDrill has its own, too.
+// loadDrill and a silenceDrill have their own, too.
 type cluster struct {
 	*world
 	site   string // where the machines are

@@ -158,6 +158,7 @@ func (p *process) serve(log hclog.Logger) {
 	ctx, stop := context.WithCancel(context.Background())
 	p.stopService = stop
 	go func() { _ = p.service.Run(ctx) }()
+	go p.peers.WatchFormerLeaders(ctx, p.replica)
 	p.stopMQTT = p.serveMQTT(ctx, log)
 }
 

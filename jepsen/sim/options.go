@@ -61,6 +61,7 @@ type plan struct {
 	leaderLeaves bool
 	copied       bool // at the end, a process starts on a copy of a data directory
 	loadDrill    bool // at the end, another cluster runs a loadDrill
+	silenceDrill bool // likewise for a silenceDrill
 
 	retainEvery    time.Duration // the longest time between two changes of the retention
 	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
@@ -155,6 +156,7 @@ func newPlan(rng *rand.Rand) plan {
 	}
 	p.topicsPerEntry = pick(rng, 2, 4, 16, raftfsm.DefaultTopicsPerEntry)
 	p.loadDrill = rng.IntN(3) == 0
+	p.silenceDrill = rng.IntN(4) == 0
 	return p
 }
 

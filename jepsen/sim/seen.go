@@ -55,6 +55,7 @@ var events = []string{
 	"the filters of a group were rolled back", "a group skipped a message", "a group skipped a gap",
 	"a will and a retained message were erased",
 	"erasures had a short deadline for groups", "a replaced leader got loads",
+	"clients lost a silent leader", "clients lost a silent follower",
 }
 
 // saw records an event.

@@ -97,6 +97,9 @@ func Run(o Options) Report {
 	if c.plan.loadDrill {
 		c.drillLoads()
 	}
+	if c.plan.silenceDrill {
+		c.drillSilence()
+	}
 
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// After this sleep, synctest reports any remaining goroutine as a leak.

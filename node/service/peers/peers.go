@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/node/transport/handshake"
@@ -175,6 +176,31 @@ func (p *Peers) Restarted(id raft.ServerID) {
 	if n := p.peers[id]; n != nil && n.conn.GetState() == connectivity.TransientFailure {
 		p.drop(n)
 		delete(p.peers, id)
+	}
+}
+
+// formerLeaderWait is how long a node that has lost the leadership may take to show that it still runs.
+const formerLeaderWait = time.Second
+
+// WatchFormerLeaders ends the calls to a leader that was replaced and doesn't answer, until ctx ends. A frozen node
+// keeps its connections open. So publishes that were forwarded to it would wait 13 s for gRPC's keepalive, although the
+// election takes one. A node that has only handed over its leadership answers, and its calls keep their results.
+func (p *Peers) WatchFormerLeaders(ctx context.Context, r *replica.Replica) {
+	var last raft.ServerID
+	for {
+		changed := r.Raft().LeaderChanged()
+		// Don't wait for a successor. A node that is cut off never learns of one, and its clients stay while it answers.
+		leader, _ := r.Raft().Leader()
+		if leader != last && last != "" && last != r.ID() {
+			p.DropIfSilent(ctx, last, formerLeaderWait)
+		}
+		if leader != "" {
+			last = leader
+		}
+
+		if !wait.For(ctx, changed) {
+			return
+		}
 	}
 }
 
