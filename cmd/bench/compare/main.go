@@ -36,7 +36,7 @@ func main() {
 	}
 
 	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
-		"what to compare, separated by commas; there are also crowd, catch-up, fan-out and entities")
+		"what to compare, separated by commas; there are also silence, crowd, catch-up, fan-out and entities")
 	systems := flag.String("systems", "chorale,nats,js-fsync,js,js-batch,js-republish,mosquitto,postgres",
 		"systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
@@ -206,7 +206,7 @@ func brokers(dir, binary string) map[string]broker {
 func (r run) scenario(name, dir string) error {
 	work := map[string]func(context.Context) error{
 		"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle,
-		"groups": r.groups, "mqtt": func(ctx context.Context) error { return r.mqtt(ctx, dir) },
+		"silence": r.silence, "groups": r.groups, "mqtt": func(ctx context.Context) error { return r.mqtt(ctx, dir) },
 	}[name]
 	if work == nil {
 		return fmt.Errorf("unknown scenario %q", name)

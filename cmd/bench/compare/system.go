@@ -39,6 +39,10 @@ type system interface {
 	) (stop func(), err error)
 	// KillLeader kills the leader. It is not restarted.
 	KillLeader(ctx context.Context) error
+	// LeaderIndex returns the leader's index in PIDs, while all nodes run.
+	LeaderIndex(ctx context.Context) (int, error)
+	// FailoverClients connects one client to a node for each of the settings that are compared.
+	FailoverClients(node int) ([]failoverClient, error)
 	// PrepareGroups configures a cluster without messages for Join.
 	PrepareGroups(ctx context.Context) error
 	// Join creates a group for app/**, and connects its members. It returns errors.ErrUnsupported if the system has no
