@@ -25,7 +25,7 @@ func dialGo(s *settings) driver {
 	if !s.NoCallbacks {
 		o.OnWait = s.onWait
 	}
-	if s.Deadline > 0 {
+	if s.Patient {
 		o.StallAfter = time.Hour
 	}
 	if s.GivenOnly {

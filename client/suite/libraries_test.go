@@ -124,7 +124,7 @@ func closing(s *scene) {
 
 // deadlines freezes all nodes. A call ends at its deadline, on an open connection and on a new one.
 func deadlines(s *scene) {
-	s.tuning = tuning{Deadline: time.Second, GivenOnly: true}
+	s.tuning = tuning{Deadline: time.Second, Patient: true, GivenOnly: true}
 	d, m := s.library(), s.message("t", "a")
 	var p func(message) event
 	s.await("a publish in time", func() bool { // a slow machine can miss the deadline
@@ -143,6 +143,40 @@ func deadlines(s *scene) {
 
 	if s.ctx.Err() != nil {
 		s.t.Error("the calls have ended only with the scenario")
+	}
+}
+
+// silence silences each node of three in turn, so it meets those that the clients use. A publisher, a member and a
+// subscriber carry on. So does a caller whose deadline always ends its call before the node counts as silent.
+func silence(s *scene) {
+	s.tuning = tuning{GivenOnly: true}
+	d := s.library()
+	hasty := s.newDriver(&settings{
+		t: s.t, ctx: s.ctx, binary: s.binary, api: s.api, http: s.http, token: s.token, tls: s.tls,
+		tuning: tuning{Deadline: time.Second, GivenOnly: true},
+	})
+
+	p := d.publisher(publishing{})
+	o := consuming{Group: s.root + "/group", Filter: s.root + "/in", Output: s.root + "/out"}
+	go d.consume(o, func(event) {})
+	outputs := follow(d, reading{Filter: o.Output})
+
+	passMessage := func(payload string) {
+		s.t.Helper()
+		outcome := start(p, s.message("in", payload))
+		s.await("a call in time", func() bool { return hasty.latest(s.root).Kind == noMessage })
+		if got := <-outcome; got.Kind != duplicate { // the silent node may have stored it
+			s.acked(got, message{})
+		}
+
+		got := <-outputs
+		s.expect(got, event{Kind: delivered, Seq: got.Seq, message: s.message("out", payload)})
+	}
+
+	passMessage("first")
+	for _, n := range s.cluster.Nodes {
+		s.relay.silence(n)
+		passMessage(n.API)
 	}
 }
 

@@ -39,6 +39,7 @@ var scenarios = []struct {
 	{name: "logging", run: logging, libraries: true, calm: true, slow: true},
 	{name: "lag", run: lag, libraries: true, calm: true, slow: true},
 	{name: "deadlines", run: deadlines, libraries: true, slow: true},
+	{name: "silence", run: silence, libraries: true, slow: true},
 	{name: "appends", run: appends, libraries: true, calm: true},
 	{name: "warnings", run: warnings, libraries: true},
 	{name: "handlers", run: failingHandlers, libraries: true, calm: true},

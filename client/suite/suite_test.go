@@ -62,8 +62,10 @@ type settings struct {
 
 // tuning has the settings that only a library knows. The zero value stands for the defaults.
 type tuning struct {
-	// Deadline limits each call. The client then never leaves a silent node by itself, so only this ends a wait.
+	// Deadline limits each call.
 	Deadline time.Duration
+	// Patient keeps the client from leaving a silent node, so only a deadline ends a wait.
+	Patient bool
 	// NoCallbacks leaves waits and warnings to the client's log.
 	NoCallbacks bool
 	// GivenOnly keeps a client that finds other nodes from bypassing the relay.
@@ -339,10 +341,12 @@ type relay struct {
 	mu     sync.Mutex
 	links  []*link
 	frozen bool
+	silent []string // the addresses of a node whose answers are dropped
 }
 
 type link struct {
 	client, node net.Conn
+	address      string // of the node
 	muted        atomic.Bool
 }
 
@@ -366,9 +370,9 @@ func (r *relay) listen(t *testing.T, address string) string {
 				front.Close()
 				continue
 			}
-			l := &link{client: front, node: back}
+			l := &link{client: front, node: back, address: address}
 			r.mu.Lock()
-			l.muted.Store(r.frozen)
+			l.muted.Store(r.frozen || slices.Contains(r.silent, address))
 			r.links = append(r.links, l)
 			r.mu.Unlock()
 			go func() { io.Copy(back, front); back.Close() }()
@@ -395,6 +399,21 @@ func (r *relay) freeze() {
 	r.frozen = true
 	r.mu.Unlock()
 	r.mute()
+}
+
+// silence freezes one node. The one that was silent before works again, but has lost its connections.
+func (r *relay) silence(n *procs.Node) {
+	r.mu.Lock()
+	r.silent = []string{n.API, n.HTTP}
+	r.mu.Unlock()
+
+	r.each(func(l *link) {
+		if slices.Contains(r.silent, l.address) {
+			l.muted.Store(true)
+		} else if l.muted.Load() {
+			l.client.Close()
+		}
+	})
 }
 
 // cut closes the connections that are open.

@@ -8,7 +8,9 @@ import re
 import ssl
 import threading
 import time
+import weakref
 from collections import defaultdict, deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -18,9 +20,10 @@ from . import _errors as errors
 from . import _http, _settings
 from ._http import Response
 from ._io import Background, BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection
-from ._io import process, sleep, within
+from ._io import Overdue, process, sleep, within
 from ._nodes import Nodes, chance
 from ._settings import Node, Options
+from ._silence import Expectation, Listener, Silence
 from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
 from ._waits import LONG_WAIT_SECONDS, Rarely, Wait, warn_in_background
 
@@ -28,7 +31,6 @@ _CLOSE_SECONDS = 10  # how long closing waits for pending publishes
 _LAST_ATTEMPT_SECONDS = 1
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
-_MAX_STALL_FACTOR = 4  # how far repeated stalls stretch stall_timeout
 _REFRESH_SECONDS = 10, 15  # the range of the pauses between asking for the members, and between probes of failed nodes
 _FIRST_DIAL_SECONDS = 0.25  # how long a call tries to connect to a member that may be out of the client's reach
 _MEMBERS = "status?members_only=true"
@@ -94,12 +96,13 @@ class Cluster:
         self._background = Background()
         self.connect_timeout = _settings.seconds(options, "connect_timeout", 5)
         self._silence_timeout = _settings.seconds(options, "connect_timeout", 30)
-        self.stall_timeout = _settings.seconds(options, "stall_timeout", 10)
+        stall_timeout = _settings.seconds(options, "stall_timeout", 3)
+        weak = weakref.proxy(self)  # a cycle would keep the sockets of a dropped client open
+        self.silence = Silence(stall_timeout, self.nodes, lambda node: weak._ping(node))
         self.give_up_after = _settings.seconds(options, "give_up_after", 120)
         self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
         self._limit_is_set = options.get("give_up_after") is not None
         self.scope, self.reached = Scope(), False
-        self._stall_factors: dict[Node, int] = {}  # of the nodes that have stalled since any last answered
         self._idle: dict[Node, deque[_Idle]] = defaultdict(lambda: deque(maxlen=16))
         self.publishing: set[Publish] = set()
 
@@ -155,7 +158,10 @@ class Cluster:
 
     def leave(self, node: Node, why: Exception, since: float) -> str:
         """Fail over to another node, and return a description of the failure."""
-        self.nodes.failed(node)
+        if not isinstance(why, Overdue):
+            self.nodes.failed(node)
+        if not isinstance(why, Stalled | Silent):  # the failure has settled what the node owed
+            self.silence.states[node].settle()
         text = f"node {node.address}: {why}"
         self.waits(errors.UnavailableError(text), since)
         return text
@@ -174,18 +180,22 @@ class Cluster:
         failures: dict[Node, str] = {}
         busy: set[Node] = set()  # their last attempt has stalled
         key = self.nodes.key if request.key is None else request.key
+
+        def report_late(node: Node) -> None:
+            self.waits(errors.UnavailableError(f"node {node.address}: no answer yet: it is busy or frozen"), since)
+
         while not (self.scope.closed or request.stream and request.stream.closed):
             yield from self.refresh()
-            node, seconds = self.nodes.choose(key, failures), backoff.pause()
-            factor = self._stall_factors.get(node, 1)
+            node = yield from self._choose(key, failures)
+            seconds = backoff.pause()
             deadline = self._deadline(healthy) if has_deadline else math.inf
             try:
                 if time.monotonic() >= self._learn_at:
-                    yield from within(deadline, self._learn(node))
-                    asked, node = node, self.nodes.choose(key, failures)
+                    yield from within(deadline, self._learn(node, report_late))
+                    asked, node = node, (yield from self._choose(key, failures))
                     if node is not asked:
                         self._idle.pop(asked, None)  # the given nodes must not keep a connection of every client
-                return node, (yield from within(deadline, self.attempt(node, request)))
+                return node, (yield from within(deadline, self.attempt(node, request, report_late)))
             except errors.QuotaError as e:
                 healthy, failures = time.monotonic(), {}
                 limit = self.quota_timeout if e.retry_after else patience
@@ -207,13 +217,11 @@ class Cluster:
                 if isinstance(e, Stalled):
                     busy.add(node)
                     wrong_at = max(wrong_at, time.monotonic() + self.connect_timeout)
-                    # A retry starts at the end of the node's queue, so it must wait longer to get through.
-                    self._stall_factors[node] = min(2 * factor, _MAX_STALL_FACTOR)
                 else:
                     busy.discard(node)
 
                 wrong = not (self.reached or busy) and time.monotonic() >= wrong_at
-                overdue = time.monotonic() - healthy >= patience
+                overdue = isinstance(e, Overdue) or time.monotonic() - healthy >= patience
                 tried_all = all(n in failures for n in self.nodes.all)
                 if (overdue and has_deadline) or (tried_all and (wrong or overdue)):
                     clear = kind is errors.TLSError or isinstance(e, _settings.NoToken)
@@ -224,6 +232,26 @@ class Cluster:
             yield from sleep(seconds)
         raise errors.ClosedError("the client is closed")
 
+    def _choose(self, key: int, failures: dict[Node, str]) -> Steps[Node]:
+        """Return the node for a call's next attempt. Add the nodes that don't answer to its failures."""
+        order = self.nodes.in_order(key, failures)
+        for node in order:
+            if (yield from self.silence.confirm(node)):
+                return node
+            if self.silence.ignores_ping(node):
+                failures.setdefault(node, f"node {node.address}: it doesn't answer")
+        return order[0]
+
+    def _ping(self, node: Node) -> Steps[None]:
+        while True:  # Silence ends a ping that takes too long
+            try:
+                yield from self.attempt(node, Request(_MEMBERS, probe=True))
+            except (Silent, Stalled):
+                continue
+            except (Broken, errors.Error):
+                pass
+            return
+
     def _deadline(self, healthy: float) -> float:
         """Return when the next attempt must end.
 
@@ -233,10 +261,10 @@ class Cluster:
         least = min(self.give_up_after, _LAST_ATTEMPT_SECONDS)
         return max(healthy + self.give_up_after, time.monotonic() + least)
 
-    def _learn(self, node: Node) -> Steps[None]:
+    def _learn(self, node: Node, on_late: Callable[[Node], None] | None = None) -> Steps[None]:
         """Ask a node for the members. Behind a proxy, or without the right to see them, ask only once."""
         try:
-            response = yield from self.attempt(node, Request(_MEMBERS))
+            response = yield from self.attempt(node, Request(_MEMBERS), on_late)
             status = _status(response)
             if not status.get("members"):  # the node has no cluster yet
                 return
@@ -249,6 +277,8 @@ class Cluster:
         self._learn_at = _next_refresh() if self.nodes.direct else math.inf
         for former in self._idle.copy().keys() - self.nodes.all:
             self._idle.pop(former, None)
+        for former in self.silence.states.copy().keys() - self.nodes.all:
+            self.silence.states.pop(former, None)
 
     def refresh(self, working: Node | None = None) -> Steps[None]:
         """Keep the nodes up to date in the background. A stream passes its node, which is asked for the members."""
@@ -284,8 +314,11 @@ class Cluster:
         self.nodes.worked(node)
         return True
 
-    def _connect(self, node: Node, tls: ssl.SSLContext | None, request: Request) -> Steps[Connection]:
+    def _connect(
+        self, node: Node, tls: ssl.SSLContext | None, request: Request, watcher: Listener
+    ) -> Steps[Connection]:
         own = request.stream
+        timeout = self.silence.dead if request.probe else self.silence.lost
         while not own or request.ends:
             try:
                 idle = self._idle[node].pop()
@@ -295,10 +328,11 @@ class Cluster:
             if idle.connection.context is tls and fresh and idle.connection.is_idle():
                 if own:
                     idle.connection.enter(own)
+                idle.connection.watcher, idle.connection.timeout = watcher, timeout
                 return idle.connection
         scopes = (self.scope, own) if own else (self.scope,)
-        timeout = self.stall_timeout * self._stall_factors.get(node, 1)
         connection = TLSConnection(scopes, timeout, tls) if tls else Connection(scopes, timeout)
+        connection.watcher = watcher
         if not (node.reached or request.probe or node in self.nodes.given):
             connection.dial_timeout = _FIRST_DIAL_SECONDS
         yield from connection.connect(node.host, node.port)
@@ -309,17 +343,19 @@ class Cluster:
         if not r.done or not r.reusable or r.abandoned:
             return
         r.reusable = False  # it must not be released twice
+        r.connection.watcher = None
         if not stream or r.connection.leave(stream):
             self._idle[node].append(_Idle(r.connection, time.monotonic()))
 
-    def attempt(self, node: Node, request: Request) -> Steps[Response]:
-        """Send a request to one node, once."""
-        # If the node held the request for a quota, it would look as if it had stalled.
+    def attempt(self, node: Node, request: Request, on_late: Callable[[Node], None] | None = None) -> Steps[Response]:
+        """Send a request to one node, once. Call on_late if the answer takes long."""
+        # If the node held the request for a quota, the client couldn't say why it waits.
         headers = node.headers() | request.headers | {"Prefer": "wait=0"}
         if self._id:
             headers["Chorale-Cluster"] = self._id
         tls = node.tls.context() if node.tls else None
-        connection = yield from self._connect(node, tls, request)
+        watcher = Listener(self.silence, node) if request.probe else Expectation(self.silence, node, on_late)
+        connection = yield from self._connect(node, tls, request, watcher)
         method = request.method or ("GET" if request.body is None else "POST")
         request.unanswered += 1
         try:
@@ -335,11 +371,11 @@ class Cluster:
             raise _settings.NoToken(str(error))  # connect_timeout applies, in case no JWT works
         self.reached = True
         self._id = self._id or r.cluster_id
-        if request.target != _MEMBERS:  # or a call in a long queue would lose its patience at each refresh
-            self._stall_factors.clear()
+        if r.status >= 500 and not request.probe:
+            self.silence.refused(node)
         if r.status < 500 and not request.probe:
             self.nodes.worked(node)
-        connection.timeout = self.stall_timeout
+        connection.timeout = self.silence.stream_timeout
         if not request.stream or request.ends:
             self.release(node, r, request.stream)
         if r.status >= 300 and not r.used_numbers:  # such a refusal is an outcome, which the publisher reads

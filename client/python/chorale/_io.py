@@ -16,7 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 T = TypeVar("T")
 
@@ -31,6 +31,10 @@ class BadCertificate(Broken):
 
 class Stalled(Broken):
     """A node has accepted the connection, but doesn't answer in time. It's busy or frozen."""
+
+
+class Overdue(Stalled):
+    """The caller's deadline has passed. That says nothing about the node."""
 
 
 class Silent(Broken):
@@ -89,7 +93,7 @@ def sleep(seconds: float) -> Steps[None]:
 
 
 def within(deadline: float, steps: Steps[T]) -> Steps[T]:
-    """Run steps, and raise Stalled if they still wait at the deadline (time.monotonic)."""
+    """Run steps, and raise Overdue if they still wait at the deadline (time.monotonic)."""
     while True:
         try:
             step = next(steps)
@@ -99,7 +103,7 @@ def within(deadline: float, steps: Steps[T]) -> Steps[T]:
 
         if time.monotonic() >= deadline:
             steps.close()
-            raise Stalled("it hasn't answered in time, and may be busy or frozen")
+            raise Overdue("it hasn't answered in time, and may be busy or frozen")
         yield step._replace(until=deadline) if isinstance(step, Wait) and step.until > deadline else step
 
 
@@ -199,12 +203,23 @@ def process() -> tuple[int, int]:
     return _process.check()
 
 
+class Watcher(Protocol):
+    """Follows whether the other end of a connection is alive."""
+
+    def hear(self) -> None:
+        """Note that bytes have arrived."""
+
+    def check(self, since: float) -> Steps[float]:
+        """Note that the connection has been waiting since a time. Return when to check again, or raise Stalled."""
+
+
 class Connection:
     """A TCP connection. Failures and timeouts raise Broken."""
 
     socket: Socket
     remote: str  # the IP address and the port
     context: ssl.SSLContext | None = None
+    watcher: Watcher | None = None
     dial_timeout = 3.0  # how long an attempt to connect waits for an answer from TCP
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
@@ -253,7 +268,10 @@ class Connection:
 
     def read(self) -> Steps[bytes]:
         """Return the next bytes, or none at the end of the connection."""
-        return self._when_ready(lambda: self.socket.recv(1 << 16))
+        data = yield from self._when_ready(lambda: self.socket.recv(1 << 16))
+        if data and self.watcher:
+            self.watcher.hear()
+        return data
 
     def enter(self, scope: Scope) -> None:
         """Let another scope shut down the connection."""
@@ -273,7 +291,8 @@ class Connection:
         return False
 
     def _when_ready(self, operation: Callable[[], T], writing: bool = False, limit: float = math.inf) -> Steps[T]:
-        until = time.monotonic() + min(self.timeout, limit)
+        since = time.monotonic()
+        until = since + min(self.timeout, limit)
         while self._process == process() and not any(scope.closed for scope in self._scopes):
             try:
                 return operation()
@@ -285,7 +304,8 @@ class Connection:
                 raise Broken(e.strerror) from None
             if time.monotonic() >= until:
                 raise Stalled("it has accepted the connection, but is busy or frozen")
-            yield Wait(until, self.socket, writing)
+            check_at = (yield from self.watcher.check(since)) if self.watcher else until
+            yield Wait(min(until, check_at), self.socket, writing)
         raise Broken("the connection was closed")
 
 

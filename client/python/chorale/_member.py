@@ -174,7 +174,7 @@ class Member:
         self._abort()
         try:
             if self._tasks:
-                await asyncio.wait(self._tasks, timeout=self._settings.cluster.stall_timeout)
+                await asyncio.wait(self._tasks, timeout=self._settings.cluster.silence.dead)
             if self._tasks:
                 self._error = self._error or errors.UncertainError(
                     "the last commit got no answer, so the next owner may handle messages again"

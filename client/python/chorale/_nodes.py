@@ -32,9 +32,9 @@ class Nodes:
         """Return all nodes, the best one first."""
         return sorted(self.all, key=lambda n: (n not in self.preferred, hash(f"{key} {n.member}")))
 
-    def choose(self, key: int, tried: Container[Node]) -> Node:
-        """Return the best working node that a call hasn't tried, or the one that has failed longest ago."""
-        return min(self.ranked(key), key=lambda n: (n in tried, self.failed_at.get(n, -math.inf)))
+    def in_order(self, key: int, tried: Container[Node] = ()) -> list[Node]:
+        """Return the working nodes that a call hasn't tried, and then those that have failed longest ago."""
+        return sorted(self.ranked(key), key=lambda n: (n in tried, self.failed_at.get(n, -math.inf)))
 
     def failed(self, node: Node) -> None:
         self.failed_at[node] = time.monotonic()

@@ -35,8 +35,8 @@ class Options(TypedDict, total=False):
     tls_key: the file of the client's key. The default is $CHORALE_TLS_KEY.
     connect_timeout: how long a call retries if no node has ever answered, and none is busy. The
         default is 5, or 30 if an address doesn't answer at all.
-    stall_timeout: how long a node may be silent before the next one is tried. The default is 10.
-        While no node answers, a retry waits up to four times as long.
+    stall_timeout: how long a node may be silent before the client leaves it for one that answers.
+        The default is 3. A node that answers a ping is only busy, and gets 12 times as long.
     give_up_after: how long a call retries, or waits for a frozen node or a quota. By default, it
         gives up after 120, but waits as long as a rate quota requires. With 0, it tries each node
         once. A subscription that has been opened retries forever.

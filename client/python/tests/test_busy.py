@@ -7,9 +7,9 @@ from collections import Counter
 from unittest import mock
 
 import chorale
-from chorale import _cluster, _io, _nodes
+from chorale import _cluster, _io, _nodes, _silence
 
-from .test_core import PLAIN, answer
+from .test_core import PLAIN, answer, error
 
 
 class Network:
@@ -21,23 +21,27 @@ class Network:
     def __init__(self, test, queue=0, full_until=0, down=(), down_until=math.inf):
         self.queue, self.full_until, self.down, self.down_until = queue, full_until, down, down_until
         self.now, self.dials = 0, 0
+        self.frozen = ()  # these ports never answer
+        self.work, self.elected_at = 0, 0  # a call takes `work` seconds, and needs a leader; a ping doesn't
+        self.attempts = []  # the ports that have got a call
         test.enterContext(mock.patch.object(_io, "Socket", lambda _: FakeSocket(self)))
-        for module in _io, _cluster, _nodes:
+        for module in _io, _cluster, _nodes, _silence:
             test.enterContext(mock.patch.object(module, "time", self))
 
     def monotonic(self):
         return self.now
 
-    def client(self, nodes=3):
-        options = PLAIN | dict(fixed=True, on_wait=lambda _: None)
+    def client(self, nodes=3, **options):
+        options |= PLAIN | dict(fixed=True, on_wait=lambda _: None)
         return _cluster.Cluster(tuple(f"127.0.0.1:{i + 1}" for i in range(nodes)), options)
 
-    def call(self, client):
-        """Make a call, and return the port that has answered."""
+    def call(self, client, timeout=math.inf):
+        """Make a call, and return the port that has answered. Cancel it after the timeout."""
+        deadline = self.now + timeout
         steps = client.call(_cluster.Request("status"))
         try:
-            while wait := next(steps):
-                self.now = min(wait.until, wait.socket.ready if wait.socket else math.inf)
+            while self.now < deadline and (wait := next(steps)):
+                self.now = min(deadline, wait.until, wait.socket.ready if wait.socket else math.inf)
         except StopIteration as result:
             return result.value[0].port
 
@@ -58,15 +62,22 @@ class FakeSocket:
             return errno.ECONNREFUSED
         if network.now < network.full_until:
             return errno.EINPROGRESS
-        self.ready = network.now + network.queue
+        self.port = address[1]
+        self.ready = math.inf if self.port in network.frozen else network.now + network.queue
         return 0
 
     def send(self, data):
+        self.is_call = b"members_only" not in bytes(data)
+        if self.is_call:
+            self.ready += self.network.work
+            self.network.attempts.append(self.port)
         return len(data)
 
     def recv(self, _):
         if self.network.now < self.ready:
             raise BlockingIOError
+        if self.is_call and self.network.now < self.network.elected_at:
+            return error(503, "UNAVAILABLE")
         return answer({})
 
 
@@ -84,6 +95,47 @@ class BusyTest(unittest.TestCase):
             with self.subTest(nodes=nodes, **trouble):
                 network = Network(self, **trouble)
                 network.call(network.client(nodes))
+
+    def test_silent_node(self):
+        for timeout, pause in (math.inf, 0), (3, 0), (0.5, 0.5), (0.1, 0):
+            with self.subTest(timeout=timeout):
+                network = Network(self)
+                client = network.client()
+                network.frozen = [network.call(client)]
+                while not network.call(client, timeout) and network.now < 10:
+                    network.now += pause
+                self.assertLess(network.now, 3.5)
+
+                for _ in range(10):  # the client stays away
+                    network.now += 5
+                    self.assertTrue(network.call(client, 0.1))
+
+    def test_busy_node_keeps_its_calls(self):
+        network = Network(self)
+        network.work = 30
+        network.call(network.client())
+        self.assertEqual(len(network.attempts), 1)
+
+    def test_deadlines_dont_count_against_a_node(self):
+        network = Network(self)
+        network.work, client = 1, network.client(give_up_after=0.1)
+        for _ in range(50):
+            network.call(client, 0.05)
+            self.assertRaises(chorale.UnavailableError, network.call, client)
+        self.assertEqual(len(set(network.attempts)), 1)
+
+    def test_no_failover_to_a_silent_leader(self):
+        network = Network(self)
+        client = network.client()
+        leader = client.nodes.ranked(client.nodes.key)[1].port
+        network.now, network.frozen, network.elected_at = 1, [leader], 2
+        network.call(client)
+        self.assertLess(network.now, 2.5)
+
+        for _ in range(20):  # later calls don't go there either
+            network.now += 1
+            network.call(client)
+        self.assertNotIn(leader, network.attempts)
 
     def test_client_gives_up(self):
         for text, within, trouble in (

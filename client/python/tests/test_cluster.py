@@ -72,7 +72,7 @@ class ClusterTest(unittest.TestCase):
 
         # With one address, the client tries to discover the others. Another test has killed a node.
         backend.get("users/a")
-        running = backend._cluster.nodes.choose(backend._cluster.nodes.key, ()).address
+        running = backend._cluster.nodes.in_order(backend._cluster.nodes.key)[0].address
         alice = self.enterContext(chorale.dial(running, token=token, connect_timeout=120))
         self.assertRaises(chorale.DeniedError, alice.get, "users/b")
         messages = self.enterContext(alice.subscribe("users/a"))

@@ -64,6 +64,7 @@ class Script:
 
     def __init__(self, test, responses, prefix="", **options):
         self.responses, self.requests = iter(responses), []
+        self.refused = False
         self.asked, self.hung_up = threading.Semaphore(0), threading.Semaphore(0)
         servers = [test.enterContext(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
         for server in servers:
@@ -82,10 +83,13 @@ class Script:
         with connection, suppress(OSError):
             if not (request := connection.recv(1 << 16).decode()):
                 return
+            if self.refused and "members_only" in request:  # the ping before a failover
+                return connection.sendall(answer({}))
             self.requests.append(request)
             response = next(self.responses)
             self.asked.release()
             response = response(request) if callable(response) else response
+            self.refused |= isinstance(response, bytes) and response.startswith(b"HTTP/1.1 5")
             for part in [response] if response is SILENCE or isinstance(response, bytes) else response:
                 connection.recv(1) if part is SILENCE else connection.sendall(part)
         self.hung_up.release()

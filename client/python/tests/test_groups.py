@@ -307,8 +307,8 @@ class Scenarios:
         self.assertFalse(call(own.delete_group, self.name))
 
     def test_answers_to_commits_are_lost(self):
-        def lossy(cluster, node, request):
-            response = yield from attempt(cluster, node, request)
+        def lossy(cluster, node, request, *rest):
+            response = yield from attempt(cluster, node, request, *rest)
             if request.target.startswith(("commit/", "seek/")) and request.unanswered == 1:
                 raise Broken("the answer is lost")
             return response

@@ -8,7 +8,7 @@ from collections import Counter
 from unittest import mock
 
 import chorale
-from chorale import _cluster, _handled, _io, _nodes, _subscribe
+from chorale import _cluster, _handled, _io, _nodes, _silence, _subscribe
 
 from .test_core import PLAIN, answer, error, message, stream
 
@@ -27,7 +27,7 @@ class World:
         test.enterContext(mock.patch.object(_io._process, "scope", _io.Scope()))  # a fork closes its sockets
         test.enterContext(mock.patch.object(_io, "Socket", lambda _: FakeSocket(self)))
         test.enterContext(mock.patch.object(_io.Wait, "block", lambda wait, until: self.sleep(wait.seconds(until))))
-        for module in _io, _cluster, _handled, _nodes, _subscribe:
+        for module in _io, _cluster, _handled, _nodes, _silence, _subscribe:
             test.enterContext(mock.patch.object(module, "time", self))
         self.client = chorale.dial(*(f"127.0.0.1:{port}" for port in ports), **PLAIN | options)
 

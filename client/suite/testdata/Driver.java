@@ -99,7 +99,10 @@ final class Driver {
                 .connectTimeout(Duration.ofNanos(settings.number("ConnectTimeout")));
         Json tuning = settings.object("Tuning");
         if (tuning.number("Deadline") > 0) {
-            options.giveUpAfter(Duration.ofNanos(tuning.number("Deadline"))).stallTimeout(Duration.ofHours(1));
+            options.giveUpAfter(Duration.ofNanos(tuning.number("Deadline")));
+        }
+        if (tuning.flag("Patient")) {
+            options.stallTimeout(Duration.ofHours(1));
         }
         if (!tuning.flag("NoCallbacks")) {
             options.onWait(wait -> {

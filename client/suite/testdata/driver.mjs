@@ -23,7 +23,8 @@ const kinds = {
 
 const addresses = process.argv.slice(3);
 const {tuning, ...options} = JSON.parse(process.argv[2]);
-if (tuning.Deadline) Object.assign(options, {giveUpAfterMs: tuning.Deadline / 1e6, stallTimeoutMs: 3600e3});
+if (tuning.Deadline) options.giveUpAfterMs = tuning.Deadline / 1e6;
+if (tuning.Patient) options.stallTimeoutMs = 3600e3;
 if (!tuning.NoCallbacks) options.onWait = (wait) => wait && emit({Reason: wait.reason, ...failure(wait.error)});
 
 const client = dial(addresses, options);

@@ -33,7 +33,9 @@ addresses, options = sys.argv[3:], json.loads(sys.argv[2])
 tuning = options.pop("tuning")
 options["fixed"] = tuning["GivenOnly"]
 if tuning["Deadline"]:
-    options |= dict(give_up_after=tuning["Deadline"] / 1e9, stall_timeout=3600)
+    options["give_up_after"] = tuning["Deadline"] / 1e9
+if tuning["Patient"]:
+    options["stall_timeout"] = 3600
 if not tuning["NoCallbacks"]:
     options["on_wait"] = lambda wait: emit(Reason=wait.reason, **failure(wait.error))
 

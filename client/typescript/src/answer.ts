@@ -3,6 +3,9 @@ import type {ChoraleError} from "./errors.js";
 import type {Exchange, Head} from "./transport.js";
 import {decodeError, type Json, parseLines} from "./wire.js";
 
+/** Waits for a part of an answer, and tells Silence about it. */
+export type Watch = <T>(part: Promise<T>) => Promise<T>;
+
 /** The answer of one node to one request. Only the time in which a method waits for the node counts as silence. */
 export class Answer {
   // `receive` sets these.
@@ -13,12 +16,12 @@ export class Answer {
   #partialLine = "";
   #stopListening = () => {};
 
-  constructor(readonly node: URL, readonly token: string, readonly exchange: Exchange) {}
+  constructor(readonly node: URL, readonly token: string, readonly exchange: Exchange, private readonly watch: Watch) {}
 
   /** Reads the whole answer, or the first lines of a stream. The signals apply until `close`. */
   async receive(isStream: boolean, timeoutMs: number, signals: Signals): Promise<void> {
     this.#stopListening = onAbort(signals, () => this.close());
-    this.head = await unlessStalled(this.exchange.head(), timeoutMs);
+    this.head = await unlessStalled(this.watch(this.exchange.head()), timeoutMs);
 
     const {status} = this.head;
     const ok = status >= 200 && status < 300;
@@ -63,7 +66,8 @@ export class Answer {
 
   #read(timeoutMs: number): ReturnType<Exchange["read"]> {
     const text = this.exchange.read();
-    return typeof text === "object" ? unlessStalled(text, timeoutMs) : text; // what has arrived needs no timer
+    if (typeof text !== "object") return text; // what has arrived needs no timer
+    return unlessStalled(this.watch(text), timeoutMs);
   }
 }
 

@@ -81,10 +81,20 @@ export function yieldIfBusy(): Promise<void> | undefined {
 /** Something has been silent for too long. */
 export class Stalled extends Error {}
 
+/** A wait has reached its time limit. */
+export class TimedOut extends Stalled {}
+
 const maxTimerMs = 2 ** 31 - 1; // a longer timer fires at once
 
+/** Starts a timer that doesn't keep the process alive. */
+export function backgroundTimer(callback: () => void, ms: number): number {
+  const timer = setTimeout(callback, Math.min(Math.max(ms, 0), maxTimerMs));
+  Object(timer).unref?.(); // only Node.js has it
+  return timer;
+}
+
 /**
- * Waits for a promise, but rejects with Stalled after `ms`.
+ * Waits for a promise, but rejects with TimedOut after `ms`.
  *
  * If the program blocks the event loop, or the computer sleeps, a timer can fire before an answer that has long
  * arrived is read. So the last tenth of the time has a second timer, and the answer is read between the two.
@@ -92,7 +102,7 @@ const maxTimerMs = 2 ** 31 - 1; // a longer timer fires at once
 export function unlessStalled<T>(promise: Promise<T>, ms: number): Promise<T> {
   let timer: number;
   return new Promise<T>((resolve, reject) => {
-    const fail = () => reject(new Stalled(`no answer for ${Math.round(ms)} ms`));
+    const fail = () => reject(new TimedOut(`no answer for ${Math.round(ms)} ms`));
     timer = setTimeout(() => (timer = setTimeout(fail, 0.1 * ms)), Math.min(0.9 * ms, maxTimerMs));
     promise.then(resolve, reject);
   }).finally(() => clearTimeout(timer));

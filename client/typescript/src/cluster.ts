@@ -1,12 +1,15 @@
 // Calls to a cluster: failover, waiting for quotas, and renewing tokens. Every request is safe to repeat.
 
-import {Answer} from "./answer.js";
-import {abortable, Backoff, type Signals, sleep, Stalled, throwIfAborted, unlessStalled} from "./async.js";
+import {Answer, type Watch} from "./answer.js";
+import {
+  abortable, backgroundTimer, Backoff, type Signals, sleep, Stalled, throwIfAborted, TimedOut, unlessStalled,
+} from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
 import {Nodes, type Ranking, Search} from "./nodes.js";
 import {Notices} from "./notices.js";
 import {type Options, parseAddress} from "./options.js";
 import {page} from "./page.js";
+import {Silence} from "./silence.js";
 import {Tokens} from "./tokens.js";
 import {mayLackConnections, type Transport} from "./transport.js";
 import {decodeError, describe, encodeQuery, type Json, type Query} from "./wire.js";
@@ -25,6 +28,8 @@ export interface Request {
   /** A successful answer with fewer lines was truncated. */
   minLines?: number;
   isStream?: boolean;
+  /** No caller waits for it, so a missing answer causes no pings and no report. */
+  isProbe?: boolean;
   retryForever?: boolean;
   /** The stream has its own ranking of the nodes, and moves if a better one becomes ready. */
   moves?: boolean;
@@ -38,6 +43,8 @@ export interface Request {
 interface Failure {
   kind: "broken" | "busy" | "no connection" | "no token";
   reason: string;
+  /** The attempt has used up its time. */
+  timedOut?: boolean;
 }
 
 const defaultGiveUpAfterMs = 120_000;
@@ -45,6 +52,7 @@ const maxBodyLength = 32 << 20; // a node closes the connection for more, which 
 const maxQuotaPauseMs = 5000; // an operator may raise the quota in the meantime
 const lastAttemptMs = 1000; // a shorter attempt would fail even on a working node
 const probeTimeoutMs = 3000;
+const probe = {path: "status", query: {members_only: true}, isProbe: true};
 const stableStreamMs = 5000; // a stream that breaks sooner doesn't reset the backoff
 const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKED"];
 const connectionsHint = "With HTTP/1.1, all tabs share six connections per host, and each subscription takes one. " +
@@ -63,23 +71,23 @@ export class Cluster {
   readonly closeTimeoutMs: number;
   readonly notices: Notices;
   readonly #tokens: Tokens;
-  readonly #stallTimeoutMs: number;
 
   readonly #nodes: Nodes;
+  readonly #silence: Silence;
   #reached = false; // a node has answered, so the addresses aren't wrong
   #clusterId?: string; // from the first answer; a restored cluster refuses it
-  readonly #lastEventAt = new Map<URL, number>(); // of any stream, by node
 
   constructor(addresses: readonly string[], private readonly options: Options, private readonly transport: Transport) {
-    const {token, stallTimeoutMs = 10_000, closeTimeoutMs = 10_000} = options;
+    const {token, stallTimeoutMs = 3000, closeTimeoutMs = 10_000} = options;
     this.closeTimeoutMs = closeTimeoutMs;
-    this.#stallTimeoutMs = stallTimeoutMs;
     this.#tokens = new Tokens(token);
     this.notices = new Notices(options.onWait);
 
     if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
     const urls = addresses.map((address) => parseAddress(address, transport.scheme, Boolean(token)));
     this.#nodes = new Nodes(urls, (node) => this.#isReady(node));
+    const ping = (node: URL) => this.tryOnce(node, {...probe, endedBy: [this.ended]});
+    this.#silence = new Silence(stallTimeoutMs, this.#nodes, ping);
   }
 
   /** Makes `flush` and `close` wait for a publish. */
@@ -118,28 +126,27 @@ export class Cluster {
     const failures = new Map<URL, Failure>();
     const began = page.now();
     let outageBegan = began;
-    let stalls = 0;
     let justRenewed = false;
 
     try {
       while (true) {
         if (request.isStream && page.left.aborted) await abortable(page.nextVisit(), signals);
 
-        const node = this.#nodes.choose(ranking, failures);
-        const timeoutMs = Math.min(this.#timeoutMs(request, stalls), this.#leftMs(request, outageBegan));
-        const result = await this.#attempt(node, request, timeoutMs, signals);
+        const order = this.#nodes.inOrder(ranking, failures);
+        const node = this.#silence.isDoubtful(order[0]) ? await this.#confirm(order, failures, signals) : order[0];
+        const timeoutMs = Math.min(this.#lostMs(request), this.#leftMs(request, outageBegan));
+        const result = await this.#attempt(node, request, timeoutMs, signals, (late) => this.#report(request, late));
         if (result instanceof Answer) this.#nodes.worked(node);
         let pauseMs = backoff.nextMs();
 
         if (!(result instanceof Answer)) {
           throwIfAborted(signals);
-          if (result.kind === "busy" || result.kind === "no connection") stalls++;
+          const hitDeadline = result.timedOut && timeoutMs < this.#lostMs(request); // that says nothing about the node
           if (result.kind !== "no token") {
             failures.set(node, result);
-            this.#nodes.failed(node);
+            if (!hitDeadline) this.#failed(node);
           }
-          const reason = result.kind === "no connection" ? "connections" : "outage";
-          this.notices.setWait(request, {reason, error: new UnavailableError(result.reason)});
+          this.#report(request, result);
 
           const elapsedAtRetryMs = page.now() + pauseMs - outageBegan;
           if (!request.retryForever) this.#checkOutage(result, [...failures.values()], elapsedAtRetryMs);
@@ -165,6 +172,25 @@ export class Cluster {
     }
   }
 
+  /** Returns the first node that a call may use. It adds the nodes that don't answer to the call's failures. */
+  async #confirm(order: URL[], failures: Map<URL, Failure>, signals: Signals): Promise<URL> {
+    for (const node of order) {
+      if (!this.#silence.isDoubtful(node) || (await abortable(this.#silence.confirm(node), signals))) return node;
+      if (this.#silence.ignoresPing(node)) failures.set(node, {kind: "busy", reason: `node ${node.host}: no answer`});
+    }
+    return order[0];
+  }
+
+  #failed(node: URL): void {
+    this.#nodes.failed(node);
+    this.#silence.settle(node);
+  }
+
+  #report(request: Request, failure: Failure): void {
+    const reason = failure.kind === "no connection" ? "connections" : "outage";
+    this.notices.setWait(request, {reason, error: new UnavailableError(failure.reason)});
+  }
+
   /**
    * Yields the events of a stream, as many as have arrived. If the stream breaks, it repeats the request on another
    * node. The caller has seen all earlier events by then, so its function `query` knows where to continue.
@@ -187,7 +213,7 @@ export class Cluster {
 
         throwIfAborted(signals);
         if (end) {
-          this.#nodes.failed(answer.node);
+          this.#failed(answer.node);
           const error = new UnavailableError(`node ${answer.node.host}: ${end}`);
           this.notices.setWait(request, {reason: "outage", error});
         }
@@ -212,7 +238,6 @@ export class Cluster {
     let events = answer.lines.splice(0);
     try {
       while (events.at(-1)?.event !== "error") {
-        this.#lastEventAt.set(answer.node, page.now());
         const quota = events.at(-1)?.throttled;
         this.notices.setWait(request, quota ? {reason: "quota", error: new QuotaError(quota)} : undefined);
         yield events;
@@ -222,7 +247,7 @@ export class Cluster {
         const moved = better && (await this.tryOnce(better, request));
         if (moved && !moved.error) return moved;
 
-        events = await answer.nextLines(this.#stallTimeoutMs);
+        events = await answer.nextLines(this.#silence.streamTimeoutMs);
       }
     } catch (error) {
       return left.aborted ? "" : describe(error);
@@ -241,13 +266,13 @@ export class Cluster {
   }
 
   async #isReady(node: URL): Promise<boolean> {
-    const answer = await this.tryOnce(node, {path: "status", query: {members_only: true}}, probeTimeoutMs);
+    const answer = await this.tryOnce(node, {...probe}, probeTimeoutMs);
     if (answer?.error) return answer.head.status === 403; // a user token learns only that the node answers
     return answer !== undefined && !answer.lines[0].not_ready;
   }
 
   /** Makes an attempt whose failure the application needn't know. */
-  async tryOnce(node: URL, request: Request, timeoutMs = this.#stallTimeoutMs): Promise<Answer | undefined> {
+  async tryOnce(node: URL, request: Request, timeoutMs = this.#silence.deadMs): Promise<Answer | undefined> {
     const result = await this.#attempt(node, request, timeoutMs, this.#signals(request)).catch(() => undefined);
     return result instanceof Answer ? result : undefined;
   }
@@ -256,18 +281,28 @@ export class Cluster {
     return [...endedBy, signal];
   }
 
-  /** Sends a request to one node, once. */
-  async #attempt(node: URL, request: Request, timeoutMs: number, signals: Signals): Promise<Answer | Failure> {
+  /** Sends a request to one node, once. If the answer takes long, `onLate` gets the reason. */
+  async #attempt(
+    node: URL, request: Request, timeoutMs: number, signals: Signals, onLate?: (late: Failure) => void,
+  ): Promise<Answer | Failure> {
+    const {deadMs} = this.#silence;
     throwIfAborted(signals);
     let token;
     try {
-      token = this.#tokens.current ?? (await this.#tokens.renew(timeoutMs, signals));
+      token = this.#tokens.current ?? (await this.#tokens.renew(Math.min(timeoutMs, deadMs), signals));
     } catch (error) {
       if (error instanceof DeniedError) throw error;
       return {kind: "no token", reason: `can't get a token: ${describe(error)}`};
     }
 
     const answer = this.#send(node, token, request);
+    let unreached = false;
+    const late = backgroundTimer(() => {
+      unreached = !answer.exchange.connected;
+      if (unreached) answer.close(); // the address is wrong, or the node's listen backlog is full
+      else if (!answer.head) onLate?.(this.#explainSilence(answer, "no answer yet", deadMs));
+    }, deadMs);
+
     try {
       const {isStream = false} = request;
       await answer.receive(isStream, timeoutMs, isStream ? [...signals, page.left] : signals);
@@ -276,14 +311,22 @@ export class Cluster {
       const {connected} = answer.exchange;
       answer.close();
       request.uncertain ||= connected;
-      if (connected && error instanceof Stalled) return this.#explainSilence(answer, error, timeoutMs);
-      return {kind: "broken", reason: `node ${node.host}: ${describe(error)}`};
+
+      const timedOut = error instanceof TimedOut;
+      if (connected && error instanceof Stalled) {
+        return {...this.#explainSilence(answer, error.message, Math.min(timeoutMs, deadMs)), timedOut};
+      }
+      const reason = unreached ? "the address doesn't answer" : describe(error);
+      return {kind: "broken", reason: `node ${node.host}: ${reason}`, timedOut};
+    } finally {
+      clearTimeout(late);
     }
 
     this.#reached = true;
     this.#clusterId ??= answer.head.header("chorale-cluster");
     if (!answer.error || answer.head.status < 500) return answer;
 
+    if (!request.isProbe) this.#silence.refused(node);
     const hadNoEffect = answer.head.status === 503 && answer.error.code !== ""; // a proxy's 503 doesn't promise that
     request.uncertain ||= !hadNoEffect;
     return {kind: "broken", reason: `node ${node.host}: ${answer.error.message}`};
@@ -293,36 +336,37 @@ export class Cluster {
    * A browser silently queues a request for which it has no connection, so that looks like a frozen node. But if a
    * stream still gets events from the same node, then the node isn't frozen.
    */
-  #explainSilence({node, head}: Answer, {message}: Stalled, timeoutMs: number): Failure {
+  #explainSilence({node, head}: Answer, message: string, timeoutMs: number): Failure {
     const silence = `node ${node.host}: ${message}`;
     if (head || !mayLackConnections(node)) return {kind: "busy", reason: silence};
 
-    const nodeWorks = page.now() - (this.#lastEventAt.get(node) ?? -Infinity) < timeoutMs / 2;
+    const nodeWorks = this.#silence.heardWithin(node, timeoutMs / 2);
     if (!nodeWorks) return {kind: "busy", reason: `${silence}, or the browser has no connection. ${connectionsHint}`};
     return {kind: "no connection", reason: `the browser seems to have no connection left. ${connectionsHint}`};
   }
 
-  #send(node: URL, token: string, {path, query, headers, body}: Request): Answer {
+  #send(node: URL, token: string, {path, query, headers, body, isProbe}: Request): Answer {
     if (body && body.length > maxBodyLength) {
       throw new InvalidError("the messages have more than 32 MiB as JSON: send smaller ones");
     }
 
-    headers = {Prefer: "wait=0", ...headers}; // a node that held the request for a quota would seem to have stalled
+    headers = {Prefer: "wait=0", ...headers}; // a node that held the request for a quota wouldn't say so
     if (token) headers["Authorization"] = "Bearer " + token;
     if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
 
     const target = node.pathname + path + encodeQuery(typeof query === "function" ? query() : query);
-    return new Answer(node, token, this.transport.send(node, target, headers, body));
+    const watch: Watch = async (part) => {
+      const value = await (isProbe ? part : this.#silence.expect(node, part));
+      this.#silence.hear(node);
+      return value;
+    };
+    return new Answer(node, token, this.transport.send(node, target, headers, body), watch);
   }
 
-  /**
-   * Returns how long an attempt may be silent. A retry starts at the end of a busy node's queue, so the time doubles
-   * after all nodes have stalled, at most twice. An upload shows no progress, so it gets more time for each MiB.
-   */
-  #timeoutMs(request: Request, stalls: number): number {
-    const rounds = Math.min(Math.floor(stalls / this.#nodes.all.length), 2);
+  /** Returns how long an attempt may get no answer. An upload shows no progress, so it gets more time for each MiB. */
+  #lostMs(request: Request): number {
     const mebibytes = (request.body?.length ?? 0) / (1 << 20);
-    return this.#stallTimeoutMs * 2 ** rounds * (1 + mebibytes);
+    return this.#silence.lostMs * (1 + mebibytes / 4);
   }
 
   /** Returns how long a call may still wait for a silent node before it must give up. */

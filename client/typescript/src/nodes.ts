@@ -25,13 +25,13 @@ export class Nodes {
     return ranking;
   }
 
-  /** Returns the best working node that a call hasn't tried, or else the one that has failed longest ago. */
-  choose(ranking: Ranking, tried: ReadonlyMap<URL, unknown>): URL {
+  /** Returns the working nodes that a call hasn't tried, and then those that have failed longest ago. */
+  inOrder(ranking: Ranking, tried: ReadonlyMap<URL, unknown>): URL[] {
     const working = ranking.filter((node) => !this.#failed.has(node));
     if (working.length > 0) this.#probeFailed();
 
     const order = [...working, ...this.#failed.keys()];
-    return order.find((node) => !tried.has(node)) ?? order[0];
+    return order.sort((a, b) => Number(tried.has(a)) - Number(tried.has(b)));
   }
 
   failed(node: URL): void {

@@ -21,7 +21,10 @@ export interface Options {
   tlsKey?: string;
   /** How long a call retries if no node has ever answered, and none is busy. The default is 5,000. */
   connectTimeoutMs?: number;
-  /** How long a node may be silent. The default is 10,000. A quiet stream has an event every two seconds. */
+  /**
+   * How long a node may be silent before the client leaves it for one that answers. The default is 3,000. A node that
+   * answers a ping is only busy, and gets 12 times as long.
+   */
   stallTimeoutMs?: number;
   /**
    * How long a call retries, or waits for a silent node or a quota. By default, it gives up after 120,000, but waits as

@@ -132,15 +132,16 @@ testBoth("a subscription returns to its best node once that accepts it", async (
     response.on("close", () => clearInterval(timer)).on("close", () => left = true);
   };
   const ready = send(line({not_ready: ""}));
-  const {urls, addresses} = await startPair(t, refuse(503, "UNAVAILABLE"), quiet, send(line({not_ready: "starting"})),
-    ready, refuse(429, "QUOTA_EXCEEDED"), ready, sendAndHang(opened(1), message(2, "b")));
+  const starting = send(line({not_ready: "starting"}));
+  const {urls, addresses} = await startPair(t, refuse(503, "UNAVAILABLE"), ready, quiet, starting, ready,
+    refuse(429, "QUOTA_EXCEEDED"), ready, sendAndHang(opened(1), message(2, "b")));
 
   const waits = [];
-  const client = dial(addresses, {onWait: (wait) => waits.push(wait && wait.reason)});
+  const client = dial(addresses, {stallTimeoutMs: Infinity, onWait: (wait) => waits.push(wait && wait.reason)});
   const messages = (await client.subscribe("t"))[Symbol.asyncIterator]();
   await messages.next();
   const second = messages.next();
-  for (const requests of [3, 5, 7]) {
+  for (const requests of [4, 6, 8]) {
     advance(180_000);
     await until(() => urls.length >= requests);
   }
@@ -149,7 +150,7 @@ testBoth("a subscription returns to its best node once that accepts it", async (
   client.close();
 
   const [best, probe] = [urls[0], urls[0].replace("messages", "status")];
-  assert.deepEqual(urls.slice(2), [probe, probe, best, probe, best]);
+  assert.deepEqual(urls.slice(3), [probe, probe, best, probe, best]);
   assert.deepEqual(waits, ["outage", undefined]);
 });
 
@@ -167,9 +168,49 @@ testBoth("calls return to a node that has failed", async (t, dial) => {
   }
 });
 
+testBoth("a node that answers pings keeps its call, also after aborted ones", async (t, dial) => {
+  let pings = 0;
+  const calls = [];
+  const {addresses} = await startPair(t, (response, {path, headers}) => {
+    if (path !== "/v1/status") return calls.push({response, host: headers.host});
+    if (headers.host !== calls[0]?.host) return; // without a witness, a slow machine can't cause a failover
+    pings++;
+    send(line({}))(response);
+  });
+  const client = dial(addresses, {stallTimeoutMs: 1000, onWait: hang});
+  t.after(() => client.close());
+
+  const stop = new AbortController();
+  const aborted = assert.rejects(client.get("t", {signal: stop.signal}));
+  await until(() => calls.length === 1);
+  stop.abort();
+  await aborted;
+  await until(() => pings > 0);
+
+  const call = client.get("t");
+  await until(() => pings > 3 && calls.length > 1);
+  send(message(1))(calls.at(-1).response);
+  await call;
+  assert.deepEqual(calls.map(({host}) => host), [calls[0].host, calls[0].host]);
+});
+
+testBoth("a refused call doesn't fail over to a silent node", async (t, dial) => {
+  const hosts = [];
+  const {addresses} = await startPair(t, (response, {path, headers}) => {
+    if (path === "/v1/status") return;
+    hosts.push(headers.host);
+    (hosts.length < 3 ? refuse(503, "UNAVAILABLE", {message: "no leader"}) : send(message(1)))(response);
+  });
+  const client = dial(addresses, {stallTimeoutMs: Infinity});
+  t.after(() => client.close());
+
+  await client.get("t");
+  assert.equal(new Set(hosts).size, 1);
+});
+
 testBoth("a publish is repeated unchanged after silence, a cut and a proxy's error", async (t, dial) => {
   const node = await startNode(t, hang, cut, (response) => response.writeHead(502).end("<html>"), store);
-  await dial(`http://${node.address}/prefix/`, {stallTimeoutMs: 200, connectTimeoutMs: 1e6}).publish("t", "a");
+  await dial(`http://${node.address}/prefix/`, {stallTimeoutMs: 20, connectTimeoutMs: 1e6}).publish("t", "a");
   assert.deepEqual(header(node, "chorale-number").slice(0, 4), ["1", "1", "1", "1"]);
   assert.equal(new Set(header(node, "chorale-producer")).size, 1);
   assert.equal(node.requests[0].path, "/prefix/v1/messages");
@@ -352,7 +393,7 @@ testBoth("a wrong address fails with a hint, but a busy node is awaited", async 
   const busy = await startNode(t, hang, send(message(1)));
   const down = "127.0.0.1:2"; // another test could take a port that we have closed
 
-  const options = {connectTimeoutMs: 1, stallTimeoutMs: 300};
+  const options = {connectTimeoutMs: 1, stallTimeoutMs: 100};
   await assert.rejects(dial(down, {connectTimeoutMs: 1}).get("t"), /Unavailable.*(--http-origins|tlsCa)/);
   await dial([down, busy.address], options).get("t");
 });

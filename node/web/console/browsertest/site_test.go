@@ -134,7 +134,7 @@ func (s *publicSite) useAllConnections(*testing.T) {
 	s.MustEval(`async () => {
 		const {dial} = await import("/chorale/index.js");
 		const token = await (await fetch("/token", {method: "POST"})).text();
-		const client = dial(location.origin, {token, stallTimeoutMs: 5000, onWait: (wait) => window.wait = wait});
+		const client = dial(location.origin, {token, stallTimeoutMs: 1700, onWait: (wait) => window.wait = wait});
 		for (let i = 0; i < 6; i++) {
 			client.subscribe("chat/lobby").then(async (subscription) => { for await (const _ of subscription); });
 		}

@@ -6,10 +6,11 @@ import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpConnectTimeoutException;
 import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.net.http.HttpTimeoutException;
 import java.time.Duration;
-import java.util.HashMap;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLHandshakeException;
@@ -17,7 +18,6 @@ import javax.net.ssl.SSLHandshakeException;
 /** The attempts to get a final answer to one request: failover, waiting for quotas, and renewing the token. */
 final class Call {
     private static final Duration MAX_QUOTA_PAUSE = Duration.ofSeconds(5); // an operator may raise the quota meanwhile
-    private static final int MAX_STALL_FACTOR = 4;
     private static final Duration LAST_ATTEMPT = Duration.ofSeconds(1);
     /** A node that refuses a request without reading its body discards this much, and then closes the connection. */
     private static final int DISCARDED_BYTES = 256 << 10;
@@ -31,7 +31,6 @@ final class Call {
     private final long startedAt = System.nanoTime();
     private long healthyAt = startedAt; // when the call began, or was last throttled
     private final Map<URI, Exception> failures = new LinkedHashMap<>(); // the last one of each node since healthyAt
-    private final Map<URI, Integer> stallFactors = new HashMap<>();
 
     Call(Cluster cluster, Request request, Scope scope) {
         this.cluster = cluster;
@@ -55,6 +54,7 @@ final class Call {
                     Json error = response.lines.get(0);
                     boolean refusedByNode = response.status == 503 && error.has("code"); // a proxy's has no code
                     request.unanswered |= !refusedByNode;
+                    cluster.silence.of(node).refused();
                     node = failOver(node, ChoraleException.from(response.status, error));
                 } else {
                     cluster.nodes.worked(node);
@@ -77,7 +77,16 @@ final class Call {
 
     private URI nextNode() {
         var ranking = request.ranking == null ? cluster.nodes.shared : request.ranking;
-        return cluster.nodes.choose(ranking, failures.keySet());
+        List<URI> order = cluster.nodes.inOrder(ranking, failures.keySet());
+        for (URI node : order) {
+            if (cluster.silence.of(node).confirm(scope)) {
+                return node;
+            }
+            if (cluster.silence.of(node).ignoresPing()) {
+                failures.putIfAbsent(node, new HttpTimeoutException("it doesn't answer"));
+            }
+        }
+        return order.get(0);
     }
 
     /** Sends the request, and once more with a new token if the node refuses the current one. */
@@ -102,8 +111,7 @@ final class Call {
         Scope exchange = scope.child();
         boolean streaming = false;
         try {
-            Response response = exchange.await(
-                    () -> client.send(http, info -> new Response(node, info, exchange, options.stallTimeout))).body();
+            Response response = send(client, http, node, exchange);
             if (request.stream && response.status == 200) {
                 response.readFirst(deadline);
                 streaming = true;
@@ -132,6 +140,35 @@ final class Call {
         }
     }
 
+    /** Returns when the response begins. If the node turns out to be silent, this wait or the response fails. */
+    private Response send(HttpClient client, HttpRequest http, URI node, Scope exchange) throws IOException {
+        Silence.Node watched = cluster.silence.of(node);
+        Duration timeout = cluster.silence.streamTimeout;
+        HttpResponse.BodyHandler<Response> handler = info -> new Response(node, info, exchange, timeout, watched::hear);
+
+        Response response;
+        try (Scope sending = exchange.child()) {
+            if (!request.probe) {
+                watched.expect(sending, sending::close, () -> reportLate(node));
+            }
+            response = sending.await(() -> client.send(http, handler)).body();
+        } catch (ClosedException e) {
+            exchange.checkOpen();
+            throw new HttpTimeoutException(Silence.REASON);
+        }
+
+        if (!request.probe) {
+            watched.expect(exchange, () -> response.onError(new HttpTimeoutException(Silence.REASON)), null);
+        }
+        watched.hear();
+        return response;
+    }
+
+    private void reportLate(URI node) {
+        var why = new HttpTimeoutException("no answer yet: it is busy or frozen");
+        cluster.report(new UnavailableException(Cluster.describe(node, why)), startedAt);
+    }
+
     /** Reports whether the program's own limit applies. Other calls try each node, and finish their last attempt. */
     private boolean hasDeadline() {
         return request.giveUpAfter == null && options.hasDeadline;
@@ -142,6 +179,9 @@ final class Call {
      * didn't, a publish that the nodes have always refused would end as uncertain.
      */
     private Duration timeForAttempt() {
+        if (request.probe) {
+            return cluster.silence.dead;
+        }
         if (!hasDeadline()) {
             return Cluster.FOREVER;
         }
@@ -153,10 +193,10 @@ final class Call {
 
     private HttpRequest build(URI node, Tokens.Token token, Duration allowed) {
         // The JDK's timeout lasts until the response's headers, so it includes the upload. Each MiB extends it.
-        int factor = stallFactors.getOrDefault(node, 1) + (request.body.length >> 20);
+        Duration lost = cluster.silence.lost.plus(cluster.silence.dead.multipliedBy(request.body.length >> 20));
         var http = HttpRequest.newBuilder(URI.create(node + request.target()))
-                .timeout(Cluster.min(options.stallTimeout.multipliedBy(factor), allowed))
-                .header("Prefer", "wait=0"); // a node that held the request for a quota would seem silent
+                .timeout(Cluster.min(lost, allowed))
+                .header("Prefer", "wait=0"); // a node that held the request for a quota wouldn't say so
         if (request.method.equals("POST")) {
             http.POST(HttpRequest.BodyPublishers.ofByteArray(request.body));
         }
@@ -189,16 +229,15 @@ final class Call {
     private URI failOver(URI node, Exception why) {
         scope.checkOpen();
         failures.put(node, why);
-        if (why instanceof HttpTimeoutException) {
-            // A retry starts at the end of a busy node's queue, so it must wait longer to get through.
-            stallFactors.put(node, Math.min(2 * stallFactors.getOrDefault(node, 1), MAX_STALL_FACTOR));
-        }
 
         boolean triedAll = failures.size() == cluster.nodes.all.size();
         Duration left = left(healthyAt, limit(options.giveUpAfter));
         boolean overdue = left.toMillis() <= 0 && (hasDeadline() || triedAll); // the JDK's timers round down to 1 ms
         if (overdue || (triedAll && addressesAreWrong())) {
-            cluster.nodes.failed(node); // the next call begins with another node
+            boolean hitDeadline = hasDeadline() && why instanceof HttpTimeoutException; // no fault of the node
+            if (!hitDeadline) {
+                cluster.nodes.failed(node); // the next call begins with another node
+            }
             String all = failures.entrySet().stream().map(f -> Cluster.describe(f.getKey(), f.getValue()))
                     .collect(Collectors.joining("; "));
             String hint = cluster.reached ? "" : ". Check the TLS options, and use HTTP ports (7071, not 7070)";

@@ -16,6 +16,7 @@ final class Cluster {
 
     final DialOptions options;
     final Nodes nodes;
+    final Silence silence;
     final Tokens tokens;
     final Connections connections;
     final Scope scope = new Scope("the client is closed: dial again");
@@ -32,6 +33,7 @@ final class Cluster {
     Cluster(DialOptions options) {
         this.options = options;
         nodes = new Nodes(List.copyOf(options.nodes()), this::isReady);
+        silence = new Silence(options.stallTimeout, nodes, scope, this::isReady);
         tokens = new Tokens(options.token);
         connections = new Connections(options);
         scope.onClose(connections::close);
@@ -48,7 +50,9 @@ final class Cluster {
     }
 
     private boolean isReady(URI node) {
-        Response status = new Call(this, new Request("GET", "status").with("members_only", true), scope).tryOnce(node);
+        var request = new Request("GET", "status").with("members_only", true);
+        request.probe = true;
+        Response status = new Call(this, request, scope).tryOnce(node);
         if (status == null) {
             return false;
         }
@@ -60,6 +64,7 @@ final class Cluster {
     /** Reports that a node has failed. The caller has been waiting since a value of {@link System#nanoTime}. */
     void leave(URI node, Exception why, long since) {
         nodes.failed(node);
+        silence.of(node).settle();
         report(new UnavailableException(describe(node, why)).causedBy(why), since);
     }
 

@@ -123,7 +123,7 @@ final class Commits {
     Request request() {
         var request = new Request("POST", "commit/").with("group", consumer.options.group)
                 .with("slot", leased.number("slot")).with("lease", leased.number("lease"));
-        request.giveUpAfter = () -> consumer.isStopping() ? consumer.cluster.options.stallTimeout : Cluster.FOREVER;
+        request.giveUpAfter = () -> consumer.isStopping() ? consumer.cluster.silence.dead : Cluster.FOREVER;
         return request;
     }
 

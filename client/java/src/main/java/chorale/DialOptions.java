@@ -21,7 +21,7 @@ public final class DialOptions implements Cloneable {
     SSLContext sslContext;
     Duration connectTimeout = Duration.ofSeconds(5);
     Duration silentConnectTimeout = Duration.ofSeconds(30);
-    Duration stallTimeout = Duration.ofSeconds(10);
+    Duration stallTimeout = Duration.ofSeconds(3);
     Duration giveUpAfter = Duration.ofMinutes(2);
     boolean hasDeadline; // the program has set giveUpAfter
     Consumer<Wait> onWait; // can be null
@@ -81,8 +81,8 @@ public final class DialOptions implements Cloneable {
     }
 
     /**
-     * Sets how long a node may be silent before the client leaves it. The default is 10 s. A healthy stream can be
-     * silent for 2 s. While no node answers, a retry waits up to four times as long.
+     * Sets how long a node may be silent before the client leaves it for one that answers. The default is 3 s. A node
+     * that answers a ping is only busy, and gets 12 times as long.
      */
     public DialOptions stallTimeout(Duration timeout) {
         stallTimeout = positive(timeout);

@@ -4,6 +4,7 @@ import java.net.URI;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -47,8 +48,8 @@ final class Nodes {
         return ranking;
     }
 
-    /** Returns the best working node that a call hasn't tried, or else the one that has failed longest ago. */
-    synchronized URI choose(List<URI> ranking, Set<URI> tried) {
+    /** Returns the working nodes that a call hasn't tried, and then those that have failed longest ago. */
+    synchronized List<URI> inOrder(List<URI> ranking, Set<URI> tried) {
         var order = new ArrayList<>(ranking);
         order.removeAll(failed.keySet());
         if (!order.isEmpty()) {
@@ -56,7 +57,8 @@ final class Nodes {
         }
 
         order.addAll(failed.keySet());
-        return order.stream().filter(node -> !tried.contains(node)).findFirst().orElse(order.get(0));
+        order.sort(Comparator.comparing(tried::contains));
+        return order;
     }
 
     synchronized void failed(URI node) {

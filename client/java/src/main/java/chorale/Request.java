@@ -23,6 +23,8 @@ final class Request {
 
     /** If set, the call returns after the first line, and the caller reads and closes the response. */
     boolean stream;
+    /** No caller waits for it, so a missing answer causes no pings. */
+    boolean probe;
     /** If set, it replaces {@link Nodes#shared}. */
     List<URI> ranking;
     /** A successful response with fewer lines is truncated. */

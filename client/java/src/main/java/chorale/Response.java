@@ -37,7 +37,8 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     /** The lines that the call has read: the first one of a stream, or all of any other response. */
     final List<Json> lines = new ArrayList<>();
 
-    private final Duration stallTimeout;
+    private final Duration timeout;
+    private final Runnable onHeard;
     private final BlockingQueue<Chunk> chunks = new LinkedBlockingQueue<>();
     private volatile Flow.Subscription flow;
     private volatile boolean complete;
@@ -51,11 +52,12 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     /** When the reader last made room for a chunk. An empty queue means that the node has been silent since then. */
     private long requestedAt = System.nanoTime();
 
-    /** The response owns the scope. */
-    Response(URI node, HttpResponse.ResponseInfo info, Scope scope, Duration stallTimeout) {
+    /** The response owns the scope. It fails if nothing arrives within the timeout, and otherwise calls onHeard. */
+    Response(URI node, HttpResponse.ResponseInfo info, Scope scope, Duration timeout, Runnable onHeard) {
         this.node = node;
         this.scope = scope;
-        this.stallTimeout = stallTimeout;
+        this.timeout = timeout;
+        this.onHeard = onHeard;
         status = info.statusCode();
         headers = info.headers();
     }
@@ -138,14 +140,17 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     /** Appends a chunk to the buffer. Returns false at the deadline. */
     private boolean receive(long deadline) throws IOException {
         long now = System.nanoTime();
-        long untilStall = requestedAt + stallTimeout.toNanos() - now;
+        long untilStall = requestedAt + timeout.toNanos() - now;
         long wait = Math.min(untilStall, Math.max(deadline - now, 0));
         Chunk chunk = scope.await(() -> chunks.poll(wait, TimeUnit.NANOSECONDS));
         if (chunk == null && wait == untilStall) {
-            throw new HttpTimeoutException("it has been silent for " + stallTimeout.toMillis() + " ms");
+            throw new HttpTimeoutException("it has been silent for " + timeout.toMillis() + " ms");
         }
         if (chunk == null) {
             return false;
+        }
+        if (chunk.failure() instanceof HttpTimeoutException silent) {
+            throw silent;
         }
         if (chunk.failure() != null) {
             throw new IOException("the connection broke", chunk.failure());
@@ -200,6 +205,7 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
 
     @Override
     public void onNext(List<ByteBuffer> buffers) {
+        onHeard.run();
         chunks.add(new Chunk(buffers, false, null));
     }
 

@@ -36,6 +36,11 @@ class CallTest {
     void leavesANodeThatIsSilentBeforeOrAfterItsHeaders() {
         List<String> targets = new CopyOnWriteArrayList<>();
         node.serve(request -> {
+            if (request.target().contains("status")) { // so only the connections are dead
+                request.reply(200, "{}");
+                return;
+            }
+
             targets.add(request.target());
             if (targets.size() == 2) {
                 request.stream();
@@ -45,10 +50,33 @@ class CallTest {
         });
 
         var options = new DialOptions(node.address() + "/a/", "http://" + node.address() + "/b");
-        try (Client client = Client.dial(options.stallTimeout(Duration.ofMillis(300)).onWait(wait -> {}))) {
+        try (Client client = Client.dial(options.stallTimeout(Duration.ofMillis(100)).onWait(wait -> {}))) {
             assertEquals(Optional.empty(), client.get("t"));
         }
         assertEquals(Set.of("/a/v1/messages/?topic=t", "/b/v1/messages/?topic=t"), Set.copyOf(targets));
+    }
+
+    @Test
+    void aRefusedCallDoesNotFailOverToASilentNode() throws Exception {
+        var options = new DialOptions(node.address() + "/a", node.address() + "/b").stallTimeout(Duration.ofHours(1));
+        try (Client client = Client.dial(options.onWait(wait -> {}))) {
+            List<String> targets = new CopyOnWriteArrayList<>();
+            node.serve(request -> {
+                if (request.target().contains("status")) {
+                    return;
+                }
+
+                targets.add(request.target());
+                if (targets.size() < 3) {
+                    request.reply(503, "{'code':'UNAVAILABLE'}");
+                } else {
+                    request.reply(404, NO_MESSAGE);
+                }
+            });
+
+            client.get("t");
+            assertEquals(1, Set.copyOf(targets).size());
+        }
     }
 
     @Test

@@ -61,10 +61,10 @@ class SubscriptionTest {
             requests.add(exchange.header("Host") + exchange.http().getRequestURI().getPath());
             switch (requests.size()) {
                 case 1 -> exchange.reply(503, "{'code':'UNAVAILABLE'}");
-                case 2 -> exchange.stream(opened(0), event("message", 1));
-                case 3 -> exchange.reply(200, "{'not_ready':'starting'}");
-                case 4, 6 -> exchange.reply(200, "{'not_ready':''}");
-                case 5 -> exchange.reply(429, "{'code':'QUOTA_EXCEEDED'}");
+                case 3 -> exchange.stream(opened(0), event("message", 1));
+                case 4 -> exchange.reply(200, "{'not_ready':'starting'}");
+                case 2, 5, 7 -> exchange.reply(200, "{'not_ready':''}");
+                case 6 -> exchange.reply(429, "{'code':'QUOTA_EXCEEDED'}");
                 default -> exchange.stream(opened(1), event("message", 2));
             }
         };
@@ -79,9 +79,9 @@ class SubscriptionTest {
             var subscription = new ResumingSubscription(cluster, cluster.scope, options).open(options.start, null);
             subscription.next();
 
-            for (int expected : List.of(3, 5, 7)) {
+            for (int expected : List.of(4, 6, 8)) {
                 now.addAndGet(Duration.ofMinutes(3).toNanos());
-                while (requests.size() < expected || (expected == 7 && subscription.seq() < 2)) {
+                while (requests.size() < expected || (expected == 8 && subscription.seq() < 2)) {
                     subscription.poll(Duration.ofMillis(5));
                 }
             }
@@ -90,7 +90,7 @@ class SubscriptionTest {
 
         String best = requests.get(0);
         String probe = best.replace("messages", "status");
-        assertEquals(List.of(probe, probe, best, probe, best), requests.subList(2, 7));
+        assertEquals(List.of(probe, probe, best, probe, best), requests.subList(3, 8));
         assertEquals(1, waits.get());
     }
 
@@ -157,7 +157,7 @@ class SubscriptionTest {
     @Test
     void aSlowProgramIsNotASilentNode() throws Exception {
         HttpResponse.ResponseInfo info = new Info(200, null, null);
-        try (var response = new Response(null, info, new Scope("closed"), Duration.ofMillis(1))) {
+        try (var response = new Response(null, info, new Scope("closed"), Duration.ofMillis(1), () -> {})) {
             response.onNext(List.of(ByteBuffer.wrap("{\"seq\":1}\n".getBytes(UTF_8))));
             response.onComplete();
             Thread.sleep(10);
