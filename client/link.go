@@ -68,8 +68,9 @@ type channel struct {
 	// See silence.go.
 	created   time.Time
 	heard     atomic.Int64 // the time from created to the last sign of life
-	suspected atomic.Bool  // a ping is pending
-	silent    atomic.Bool  // the client has closed the channel, because the node was silent
+	slowness  atomic.Pointer[slowness]
+	suspected atomic.Bool // a ping is pending
+	silent    atomic.Bool // the client has closed the channel, because the node was silent
 
 	// Guarded by nodes.mu:
 	askedAt     time.Time // by confirmOthers
@@ -203,6 +204,7 @@ func (l *link) finish(ctx context.Context, d *dial, err error) {
 	if err != nil {
 		l.channel = nil
 	}
+	d.channel.noteDelay(time.Since(d.began))
 	d.err = err
 	close(d.done)
 	l.nodes.dialEnded(l.node, d)

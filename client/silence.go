@@ -40,6 +40,7 @@ type patience struct {
 	quiet        time.Duration // 1.5 s: from the last sign of life to the ping
 	step         time.Duration // 0.75 s: from the ping to asking a witness, and from its answer to leaving the node
 	late         time.Duration // 0.5 s: from a missed keep-alive to the ping
+	maxExtra     time.Duration // 3 s: what a slow node can gain for each step
 	maxKeepAlive time.Duration // 3.5 s: the longest pause that the client allows an idle stream
 	dead         time.Duration // 9 s: for a ping without a witness, and for a keep-alive of a node that answers pings
 	lost         time.Duration // 36 s: for an answer through a proxy that answers pings
@@ -51,6 +52,7 @@ func newPatience(stallAfter time.Duration) patience {
 		quiet:        stallAfter / 2,
 		step:         stallAfter / 4,
 		late:         stallAfter / 6,
+		maxExtra:     stallAfter,
 		maxKeepAlive: stallAfter + stallAfter/6,
 		dead:         3 * stallAfter,
 		lost:         12 * stallAfter,
@@ -73,6 +75,30 @@ func (c heardConn) Read(b []byte) (int, error) {
 
 func (c *channel) hear()              { c.heard.Store(int64(time.Since(c.created))) }
 func (c *channel) heardAt() time.Time { return c.created.Add(time.Duration(c.heard.Load())) }
+
+// slowness is a recent delay of a node's handshake or ping.
+type slowness struct {
+	extra time.Duration
+	until time.Time
+}
+
+// noteDelay gives a node that was slow to answer more time for a while. Otherwise the pings and the witnesses of a
+// crowd would take the processors that its calls are waiting for, and ever more pings would be late.
+//
+// For example, after a handshake of 1 s, each step of the rule takes 2 s longer for the next 10 s.
+func (c *channel) noteDelay(delay time.Duration) {
+	if extra := min(2*delay, c.link.nodes.patience.maxExtra); extra >= c.extra() {
+		c.slowness.Store(&slowness{extra: extra, until: time.Now().Add(5 * extra)})
+	}
+}
+
+// extra returns how much longer each step of the rule takes for this node.
+func (c *channel) extra() time.Duration {
+	if s := c.slowness.Load(); s != nil && time.Now().Before(s.until) {
+		return s.extra
+	}
+	return 0
+}
 
 // expectation follows what a node owes one call or stream. It is safe for concurrent use.
 type expectation struct {
@@ -180,7 +206,10 @@ func (e *expectation) check() {
 		return
 	}
 
-	untilPing := e.quiet() - time.Since(e.channel.heardAt())
+	// The longer a call has been waiting for a node that answers, the rarer its pings are.
+	heardAt := e.channel.heardAt()
+	queued := min(heardAt.Sub(e.since), e.channel.link.nodes.patience.dead)
+	untilPing := max(e.quiet(), queued) + e.channel.extra() - time.Since(heardAt)
 	if untilPing <= 0 {
 		e.channel.suspect()
 		untilPing = e.quiet()
@@ -190,7 +219,7 @@ func (e *expectation) check() {
 		e.cancel(errStalled)
 	}
 	if e.ctx.Err() == nil {
-		e.timer.Reset(untilPing)
+		e.timer.Reset(min(untilPing, e.quiet()))
 	}
 }
 
@@ -247,7 +276,11 @@ func (c *channel) suspect() {
 	_ = c.link.nodes.client.start(func() { // fails only if the client is closed
 		ctx, cancel := context.WithCancel(c.link.nodes.client.ctx)
 		defer cancel()
-		c.conclude(c.isSilent(ctx))
+
+		began := time.Now()
+		silent := c.isSilent(ctx)
+		c.noteDelay(time.Since(began))
+		c.conclude(silent)
 	})
 }
 
@@ -265,14 +298,15 @@ func (c *channel) isSilent(ctx context.Context) bool {
 	})
 	staysQuiet := func(d time.Duration) bool { return wait.Sleep(unanswered, d) && c.heard.Load() == before }
 
-	giveUp := time.Now().Add(s.patience.dead - s.patience.step)
-	if !staysQuiet(s.patience.step) {
+	step := s.patience.step + c.extra()
+	if !staysQuiet(step) {
 		return false
 	}
 
 	// One witness at a time, because in a crowd each new connection makes things worse.
 	witnesses := s.witnesses(c.link.node)
 	answers := make(chan time.Duration, len(witnesses))
+	giveUp := time.Now().Add(s.patience.dead - 2*s.patience.step)
 	for c.heard.Load() == before && time.Now().Before(giveUp) {
 		if len(witnesses) > 0 {
 			witness := witnesses[0]
@@ -282,13 +316,13 @@ func (c *channel) isSilent(ctx context.Context) bool {
 
 		select {
 		case took := <-answers: // if the witness was slow, the node gets as long again
-			return staysQuiet(max(s.patience.step, took))
+			return staysQuiet(max(step, took))
 		case <-unanswered.Done():
 			return false
-		case <-time.After(s.patience.quiet):
+		case <-time.After(2 * step):
 		}
 	}
-	return staysQuiet(s.patience.step) // a process that has been paused must first read what has arrived
+	return staysQuiet(step) // a process that has been paused must first read what has arrived
 }
 
 // witnesses returns the other nodes. Those that work come first, and among them the connected ones.

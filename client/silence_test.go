@@ -202,6 +202,23 @@ func TestClientStays(t *testing.T) {
 		if dials, _ := g.totals(); dials != 1 || g.attempts.Load() != 1 {
 			t.Errorf("%d connections and %d attempts, want one of each", dials, g.attempts.Load())
 		}
+		if pings := g.pings.Load(); pings > 10 {
+			t.Errorf("%d pings in a minute, want at most 10", pings)
+		}
+	})
+
+	inBubble(t, "with a node that was slow before", func(t *testing.T) {
+		g := newGrayCluster(t, 3)
+		for name := range g.queues {
+			g.queues[name] = 900 * time.Millisecond
+		}
+		g.silent.Store(g.node(t), true)
+		time.AfterFunc(5*time.Second, g.silent.Clear)
+
+		succeedsWithin(t, 6*time.Second, time.Hour, g.call)
+		if dials, _ := g.totals(); dials != 1 {
+			t.Errorf("%d connections, want 1", dials)
+		}
 	})
 
 	inBubble(t, "with tiny deadlines", func(t *testing.T) {

@@ -67,6 +67,16 @@ class _State:
         self.owes_since = math.inf  # since when the client expects something, and has heard nothing
         self.suspicion: _Suspicion | None = None
         self.ping: _Ping | None = None
+        self._extra, self._extra_until = 0.0, -math.inf
+
+    @property
+    def extra(self) -> float:
+        """How much longer each step of the rule takes, because the node was slow to answer a ping."""
+        return self._extra if time.monotonic() < self._extra_until else 0
+
+    def extend(self, extra: float) -> None:
+        if extra >= self.extra:
+            self._extra, self._extra_until = extra, time.monotonic() + 5 * extra
 
     def settle(self) -> None:
         self.owes_since, self.suspicion = math.inf, None
@@ -78,6 +88,7 @@ class Silence:
     def __init__(self, stall_timeout: float, nodes: Nodes, ping: Callable[[Node], Steps[None]]) -> None:
         self.quiet = stall_timeout / 2  # from the last sign of life to the ping
         self.step = stall_timeout / 4  # from the ping to asking a witness, and from its answer to leaving the node
+        self.max_extra = stall_timeout  # what a slow node can gain for each step
         self.dead = 3 * stall_timeout  # for a ping, and for a keep-alive that is due
         self.stream_timeout = _KEEP_ALIVE_SECONDS + self.dead
         self.lost = 12 * stall_timeout  # for an answer, because a ping says nothing about another connection
@@ -123,16 +134,16 @@ class Silence:
     def examine(self, node: Node) -> Steps[float]:
         """Apply the rule to a node that owes something. Return when to do so again."""
         state, now = self.states[node], time.monotonic()
-        ping_at = min(state.owes_since, now) + self.quiet
+        ping_at = state.owes_since + self.quiet + state.extra
         if now < ping_at:
-            return ping_at
+            return min(ping_at, now + self.quiet)
         others = [n for n in self._nodes.in_order(self._nodes.key) if n.member != node.member]
         if not others:
             return math.inf
 
         if not (suspicion := state.suspicion):
             # If no call was waiting when the ping was due, the witness follows sooner.
-            suspicion = state.suspicion = _Suspicion(ask_at=max(ping_at + self.step, now + self.step / 3))
+            suspicion = state.suspicion = _Suspicion(ask_at=max(ping_at + self.step, now + self.step / 3) + state.extra)
             self._ping(node)
         for asked in (node, *suspicion.witnesses):
             if ping := self.states[asked].ping:
@@ -144,10 +155,11 @@ class Silence:
 
     def _decide(self, node: Node, suspicion: _Suspicion, others: list[Node], now: float) -> None:
         state = self.states[node]
+        step = self.step + state.extra
         for witness, asked_at in suspicion.witnesses.copy().items():
             heard_at = self.states[witness].heard_at
             if heard_at >= asked_at:  # if the witness was slow, the node gets as long again
-                suspicion.leave_at = min(suspicion.leave_at, heard_at + max(self.step, heard_at - asked_at))
+                suspicion.leave_at = min(suspicion.leave_at, heard_at + max(step, heard_at - asked_at))
 
         unasked = [n for n in others if n not in suspicion.witnesses]
         if now >= suspicion.leave_at:
@@ -159,7 +171,7 @@ class Silence:
         elif unasked and now >= suspicion.ask_at and suspicion.leave_at == math.inf:
             # One witness at a time, because in a crowd each new connection makes things worse.
             suspicion.witnesses[unasked[0]] = now
-            suspicion.ask_at = now + self.quiet
+            suspicion.ask_at = now + 2 * step
             self._ping(unasked[0])
 
 
@@ -167,10 +179,12 @@ class Listener:
     """The watcher of a ping's connection. It notes signs of life, but expects none."""
 
     def __init__(self, silence: Silence, node: Node) -> None:
-        self._state = silence.states[node]
+        self._silence, self._state = silence, silence.states[node]
 
     def hear(self) -> None:
-        self._state.heard_at = time.monotonic()
+        now = self._state.heard_at = time.monotonic()
+        if suspicion := self._state.suspicion:
+            self._state.extend(min(2 * (now - suspicion.began), self._silence.max_extra))
         self._state.settle()
 
     def check(self, since: float) -> Steps[float]:
@@ -183,7 +197,7 @@ class Expectation(Listener):
 
     def __init__(self, silence: Silence, node: Node, on_late: Callable[[Node], None] | None) -> None:
         super().__init__(silence, node)
-        self._silence, self._node, self._began = silence, node, time.monotonic()
+        self._node, self._began = node, time.monotonic()
         self._on_late = on_late  # called once if the answer takes long to begin
 
     def hear(self) -> None:
@@ -193,7 +207,10 @@ class Expectation(Listener):
     def check(self, since: float) -> Steps[float]:
         state, check_at = self._state, math.inf
         if state.silent_at <= self._began:
-            state.owes_since = min(state.owes_since, max(since, state.heard_at))
+            # The longer a call has been waiting for a node that answers, the rarer its pings are.
+            queued = min(state.heard_at - since, self._silence.dead)
+            later = max(queued - self._silence.quiet, 0)
+            state.owes_since = min(state.owes_since, max(since, state.heard_at) + later)
             check_at = yield from self._silence.examine(self._node)
         if state.silent_at > self._began:
             raise Stalled("it is silent, while another node answers")

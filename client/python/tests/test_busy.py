@@ -115,6 +115,7 @@ class BusyTest(unittest.TestCase):
         network.work = 30
         network.call(network.client())
         self.assertEqual(len(network.attempts), 1)
+        self.assertLess(network.dials, 8, "the pings must become rarer")
 
     def test_deadlines_dont_count_against_a_node(self):
         network = Network(self)

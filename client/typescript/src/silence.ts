@@ -24,8 +24,18 @@ class State {
   silent = false;
   watched = false;
   ping?: Ping;
-  /** Each function ends one wait for the node. */
-  readonly waits = new Set<(error: Stalled) => void>();
+  /** Each function ends one wait for the node. The value says when that wait began. */
+  readonly waits = new Map<(error: Stalled) => void, number>();
+  #extra = {ms: 0, until: 0};
+
+  /** How much longer each step of the rule takes, because the node was slow to answer a ping. */
+  get extraMs(): number {
+    return performance.now() < this.#extra.until ? this.#extra.ms : 0;
+  }
+
+  extend(ms: number): void {
+    if (ms >= this.extraMs) this.#extra = {ms, until: performance.now() + 5 * ms};
+  }
 }
 
 export class Silence {
@@ -33,6 +43,8 @@ export class Silence {
   readonly #quietMs: number;
   /** From the ping to asking a witness, and from its answer to leaving the node. */
   readonly #stepMs: number;
+  /** What a slow node can gain for each step. */
+  readonly #maxExtraMs: number;
   /** The limit for a ping, and for a keep-alive that is due. */
   readonly deadMs: number;
   readonly streamTimeoutMs: number;
@@ -46,6 +58,7 @@ export class Silence {
   constructor(stallTimeoutMs: number, readonly nodes: Nodes, readonly sendPing: (node: URL) => Promise<unknown>) {
     this.#quietMs = stallTimeoutMs / 2;
     this.#stepMs = stallTimeoutMs / 4;
+    this.#maxExtraMs = stallTimeoutMs;
     this.deadMs = 3 * stallTimeoutMs;
     this.streamTimeoutMs = keepAliveMs + this.deadMs;
     this.lostMs = 12 * stallTimeoutMs;
@@ -63,7 +76,7 @@ export class Silence {
 
     return new Promise((resolve, reject) => {
       const remove = () => state.waits.delete(reject);
-      state.waits.add(reject);
+      state.waits.set(reject, performance.now());
       part.then(remove, remove);
       part.then(resolve, reject);
     });
@@ -138,13 +151,16 @@ export class Silence {
     while (state.owesSince !== undefined) {
       const since = state.owesSince;
       const stillOwes = () => state.owesSince === since;
-      await pause(since + this.#quietMs - performance.now());
-      if (!stillOwes()) continue;
+      const untilPingMs = this.#pingAt(state, since) - performance.now();
+      if (untilPingMs > 0) {
+        await pause(Math.min(untilPingMs, this.#quietMs));
+        continue;
+      }
 
       if (await this.#isSilent(node, stillOwes)) {
         state.silent = true;
         this.nodes.failed(node);
-        state.waits.forEach((end) => end(new Stalled("it is silent, while another node answers")));
+        state.waits.forEach((_, end) => end(new Stalled("it is silent, while another node answers")));
         state.waits.clear();
       }
       if (stillOwes()) this.settle(node);
@@ -152,11 +168,20 @@ export class Silence {
     state.watched = false;
   }
 
+  /** The longer the calls have been waiting for a node that answers, the rarer its pings are. */
+  #pingAt(state: State, owesSince: number): number {
+    const newestWait = [...state.waits.values()].at(-1) ?? owesSince;
+    const queuedMs = Math.min(owesSince - newestWait, this.deadMs);
+    return owesSince + Math.max(this.#quietMs, queuedMs) + state.extraMs;
+  }
+
   /** Pings a node, and asks a witness if the answer is late. */
   async #isSilent(node: URL, stillOwes: () => boolean): Promise<boolean> {
     const giveUpAt = performance.now() + this.deadMs;
-    this.#ping(node);
-    await pause(this.#stepMs);
+    const state = this.#state(node);
+    const stepMs = this.#stepMs + state.extraMs;
+    void this.#timePing(node).then((tookMs) => state.extend(Math.min(2 * tookMs, this.#maxExtraMs)));
+    await pause(stepMs);
 
     // One witness at a time, because in a crowd each new connection makes things worse.
     const witnesses = this.nodes.shared.filter((other) => other !== node);
@@ -164,11 +189,11 @@ export class Silence {
     const answers: Promise<number>[] = [];
     while (stillOwes() && performance.now() < giveUpAt) {
       const witness = witnesses.shift();
-      if (witness) answers.push(this.#askWitness(witness));
+      if (witness) answers.push(this.#timePing(witness));
 
-      const tookMs = await Promise.race([...answers, pause(this.#quietMs)]);
+      const tookMs = await Promise.race([...answers, pause(2 * stepMs)]);
       if (typeof tookMs === "number") {
-        await pause(Math.max(this.#stepMs, tookMs)); // if the witness was slow, the node gets as long again
+        await pause(Math.max(stepMs, tookMs)); // if the witness was slow, the node gets as long again
         await pause(1); // a program that has blocked its event loop must first read what has arrived
         return stillOwes();
       }
@@ -177,7 +202,7 @@ export class Silence {
   }
 
   /** Resolves to the time that a node took to answer, or never. */
-  #askWitness(node: URL): Promise<number> {
+  #timePing(node: URL): Promise<number> {
     const began = performance.now();
     return new Promise((resolve) => {
       void this.#ping(node).done.then(() => this.#state(node).heardAt >= began && resolve(performance.now() - began));

@@ -188,7 +188,7 @@ testBoth("a node that answers pings keeps its call, also after aborted ones", as
   await until(() => pings > 0);
 
   const call = client.get("t");
-  await until(() => pings > 3 && calls.length > 1);
+  await until(() => pings > 2 && calls.length > 1);
   send(message(1))(calls.at(-1).response);
   await call;
   assert.deepEqual(calls.map(({host}) => host), [calls[0].host, calls[0].host]);

@@ -36,6 +36,7 @@ final class Silence {
     final Duration lost;
     private final long quiet; // from the last sign of life to the ping
     private final long step; // from the ping to asking a witness, and from its answer to leaving the node
+    private final long maxExtra; // what a slow node can gain for each step
 
     private final long origin = System.nanoTime(); // of all times
     private final Map<URI, Node> nodes = new LinkedHashMap<>();
@@ -49,6 +50,7 @@ final class Silence {
         Duration unit = Cluster.min(stallTimeout, Duration.ofDays(365)); // its multiples must not overflow
         quiet = unit.toNanos() / 2;
         step = unit.toNanos() / 4;
+        maxExtra = unit.toNanos();
         dead = unit.multipliedBy(3);
         streamTimeout = KEEP_ALIVE.plus(dead);
         lost = unit.multipliedBy(12);
@@ -77,7 +79,8 @@ final class Silence {
     private final class Expectation {
         final long began = now();
         final Runnable onSilent;
-        Runnable onLate; // null once it has run
+        final Runnable onLate; // null if the response has begun
+        boolean reported;
 
         Expectation(Runnable onSilent, Runnable onLate) {
             this.onSilent = onSilent;
@@ -96,6 +99,8 @@ final class Silence {
         private long askedAt = NEVER; // when the first request was sent since the node was last heard
         private boolean watched;
         private Ping ping;
+        private long extra;
+        private long extraUntil;
 
         private Node(URI address) {
             this.address = address;
@@ -108,7 +113,7 @@ final class Silence {
 
         /**
          * Expects something from the node until the scope is closed. If it is closed early, the node still owes a sign
-         * of life. The function onLate, which may be null, runs once if the wait is long.
+         * of life. The function onLate runs once if the wait is long. It is null if the response has begun.
          */
         void expect(Scope during, Runnable onSilent, Runnable onLate) {
             var expectation = new Expectation(onSilent, onLate);
@@ -189,14 +194,36 @@ final class Silence {
             try {
                 sleep(quiet); // even if the answer has come, or each call would start a thread
                 for (long since = keepWatching(); since != NEVER; since = keepWatching()) {
-                    sleep(since + quiet - now());
-                    if (owesSince() == since) {
+                    long began = now();
+                    long untilPing = pingAt(since) - began;
+                    if (untilPing > 0) {
+                        sleep(Math.min(untilPing, quiet));
+                    } else {
                         conclude(since, isSilent(since));
+                        extend(Math.min(2 * (heardAt - began), maxExtra));
                     }
                     reportLate();
                 }
             } catch (ClosedException e) {
                 // Nothing waits for the node any more.
+            }
+        }
+
+        /** The longer the calls have been waiting for a node that answers, the rarer its pings are. */
+        private synchronized long pingAt(long since) {
+            long queued = expectations.stream().mapToLong(e -> e.onLate == null ? 0 : since - e.began).min().orElse(0);
+            return since + Math.max(quiet, Math.min(queued, dead.toNanos())) + extra();
+        }
+
+        /** Returns how much longer each step of the rule takes, because the node was slow to answer a ping. */
+        private synchronized long extra() {
+            return now() < extraUntil ? extra : 0;
+        }
+
+        private synchronized void extend(long by) {
+            if (by >= extra()) {
+                extra = by;
+                extraUntil = now() + 5 * by;
             }
         }
 
@@ -217,7 +244,8 @@ final class Silence {
             }
 
             ping();
-            long askAt = now() + step;
+            long patience = step + extra();
+            long askAt = now() + patience;
             long giveUpAt = now() + dead.toNanos();
             Map<Node, Long> witnesses = new HashMap<>(); // when each was asked
             while (owesSince() == since && now() < giveUpAt) {
@@ -225,14 +253,14 @@ final class Silence {
                 if (!unasked.isEmpty() && now() >= askAt) {
                     witnesses.put(unasked.get(0), now());
                     unasked.remove(0).ping();
-                    askAt = now() + quiet;
+                    askAt = now() + 2 * patience;
                 }
 
                 sleep(POLL);
                 for (var witness : witnesses.entrySet()) {
                     long took = witness.getKey().heardAt - witness.getValue();
                     if (took >= 0) {
-                        sleep(Math.max(step, took)); // if the witness was slow, the node gets as long again
+                        sleep(Math.max(patience, took)); // if the witness was slow, the node gets as long again
                         sleep(POLL); // a process that has been paused must first read what has arrived
                         return owesSince() == since;
                     }
@@ -264,9 +292,10 @@ final class Silence {
             }
 
             for (Expectation expectation : all) {
-                if (expectation.onLate != null && now() - expectation.began >= dead.toNanos()) {
+                boolean unreported = expectation.onLate != null && !expectation.reported;
+                if (unreported && now() - expectation.began >= dead.toNanos()) {
                     expectation.onLate.run();
-                    expectation.onLate = null;
+                    expectation.reported = true;
                 }
             }
         }
