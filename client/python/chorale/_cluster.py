@@ -245,7 +245,9 @@ class Cluster:
     def _ping(self, node: Node) -> Steps[None]:
         while True:  # Silence ends a ping that takes too long
             try:
-                yield from self.attempt(node, Request(_MEMBERS, probe=True))
+                response = yield from self.attempt(node, Request(_MEMBERS, probe=True))
+                if _status(response).get("not_ready"):  # a caller with a short deadline may never see a refusal
+                    self.nodes.failed(node)
             except (Silent, Stalled):
                 continue
             except (Broken, errors.Error):

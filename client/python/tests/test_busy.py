@@ -21,6 +21,7 @@ class Network:
     def __init__(self, test, queue=0, full_until=0, down=(), down_until=math.inf):
         self.queue, self.full_until, self.down, self.down_until = queue, full_until, down, down_until
         self.now, self.dials = 0, 0
+        self.cut_off = ()  # these ports say that they aren't ready
         self.frozen = ()  # these ports never answer
         self.work, self.elected_at = 0, 0  # a call takes `work` seconds, and needs a leader; a ping doesn't
         self.attempts = []  # the ports that have got a call
@@ -78,7 +79,7 @@ class FakeSocket:
             raise BlockingIOError
         if self.is_call and self.network.now < self.network.elected_at:
             return error(503, "UNAVAILABLE")
-        return answer({})
+        return answer(dict(not_ready="no leader" if self.port in self.network.cut_off else ""))
 
 
 class BusyTest(unittest.TestCase):
@@ -124,6 +125,14 @@ class BusyTest(unittest.TestCase):
             network.call(client, 0.05)
             self.assertRaises(chorale.UnavailableError, network.call, client)
         self.assertEqual(len(set(network.attempts)), 1)
+
+    def test_hasty_caller_leaves_a_node_that_is_cut_off(self):
+        network = Network(self)
+        client = network.client()
+        network.cut_off, network.work = [network.call(client)], 1
+        for _ in range(6):
+            network.call(client, 0.5)
+        self.assertNotIn(network.attempts[-1], network.cut_off)
 
     def test_no_failover_to_a_silent_leader(self):
         network = Network(self)

@@ -86,8 +86,7 @@ export class Cluster {
     if (addresses.length === 0) throw new InvalidError("missing address: pass one such as localhost:7071");
     const urls = addresses.map((address) => parseAddress(address, transport.scheme, Boolean(token)));
     this.#nodes = new Nodes(urls, (node) => this.#isReady(node));
-    const ping = (node: URL) => this.tryOnce(node, {...probe, endedBy: [this.ended]});
-    this.#silence = new Silence(stallTimeoutMs, this.#nodes, ping);
+    this.#silence = new Silence(stallTimeoutMs, this.#nodes, (node) => this.#ping(node));
   }
 
   /** Makes `flush` and `close` wait for a publish. */
@@ -263,6 +262,11 @@ export class Cluster {
     }
     if (!problem.retry) throw decodeError(problem);
     return problem.message;
+  }
+
+  async #ping(node: URL): Promise<void> {
+    const answer = await this.tryOnce(node, {...probe, endedBy: [this.ended]});
+    if (answer?.lines[0]?.not_ready) this.#nodes.failed(node); // a caller with a short deadline may never see a refusal
   }
 
   async #isReady(node: URL): Promise<boolean> {

@@ -33,7 +33,7 @@ final class Cluster {
     Cluster(DialOptions options) {
         this.options = options;
         nodes = new Nodes(List.copyOf(options.nodes()), this::isReady);
-        silence = new Silence(options.stallTimeout, nodes, scope, this::isReady);
+        silence = new Silence(options.stallTimeout, nodes, scope, this::ping);
         tokens = new Tokens(options.token);
         connections = new Connections(options);
         scope.onClose(connections::close);
@@ -49,10 +49,21 @@ final class Cluster {
         return call(request, scope).result();
     }
 
-    private boolean isReady(URI node) {
+    private Response status(URI node) {
         var request = new Request("GET", "status").with("members_only", true);
         request.probe = true;
-        Response status = new Call(this, request, scope).tryOnce(node);
+        return new Call(this, request, scope).tryOnce(node);
+    }
+
+    private void ping(URI node) {
+        Response status = status(node);
+        if (status != null && status.status == 200 && !status.result().text("not_ready").isEmpty()) {
+            nodes.failed(node); // a caller with a short deadline may never see a refusal
+        }
+    }
+
+    private boolean isReady(URI node) {
+        Response status = status(node);
         if (status == null) {
             return false;
         }
