@@ -177,10 +177,12 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 			break // some messages have expired, and a tip can't have gaps
 		}
 
+		// A run can have a hundred times as many messages as the tip. Count only as many as could fit if they were empty.
 		last := min(r.Last, stats.First-1)
+		from := last - min(last-r.First, uint64(room/message.HeadBytes))
 		bytes := int64(0)
 		all := topic.NewSelection(s.Topics, topic.EveryTopic())
-		err := s.History.Explain(all, segments.TrimPoints{}, r.First-1, last, func(p segments.Plan) error {
+		err := s.History.Explain(all, segments.TrimPoints{}, from-1, last, func(p segments.Plan) error {
 			bytes += int64(p.Bytes.Estimate)
 			return nil
 		})
@@ -190,7 +192,10 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 
 		// If only the end of the range fits, assume that its messages have equal sizes.
 		if bytes > room {
-			return last - uint64(float64(last-r.First)*float64(room)/float64(bytes)), nil
+			return last - uint64(float64(last-from)*float64(room)/float64(bytes)), nil
+		}
+		if from > r.First {
+			return from, nil
 		}
 		first = r.First
 		room -= bytes
