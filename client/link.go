@@ -323,9 +323,10 @@ func (l *link) NewStream(
 	}
 
 	e := c.newExpectation(ctx, options)
+	e.expect() // gRPC waits here while the connection has as many streams as a proxy allows
 	stream, err := c.NewStream(e.ctx, desc, method, options...)
-	if err != nil {
-		return nil, e.settle(nil, err)
+	if err := e.settle(nil, err); err != nil {
+		return nil, err
 	}
 	return watchedStream{ClientStream: stream, expectation: e, manyRequests: desc.ClientStreams}, nil
 }

@@ -59,7 +59,8 @@ func newPatience(stallAfter time.Duration) patience {
 	}
 }
 
-// heardConn counts each byte as a sign of life, because a whole response can take long on a slow link.
+// heardConn counts each byte as a sign of life, because a whole response can take long on a slow link. A response
+// that gRPC hands over is no such sign: it may have been waiting for a slow reader since before the node froze.
 type heardConn struct {
 	net.Conn
 	channel *channel
@@ -147,7 +148,9 @@ func (e *expectation) settle(response any, err error) error {
 	defer e.mu.Unlock()
 
 	if err == nil {
-		e.channel.hear()
+		if response != nil && e.channel.socket.Load() == nil { // credentials in Options.DialOptions bypass heardConn
+			e.channel.hear()
+		}
 		if r, ok := response.(interface{ GetKeepAliveMillis() uint64 }); ok {
 			e.keepAlive = max(api.KeepAlive, time.Duration(r.GetKeepAliveMillis())*time.Millisecond)
 		}

@@ -193,6 +193,50 @@ func TestSilentNode(t *testing.T) {
 	}
 }
 
+// TestBacklogIsNoSignOfLife makes a call while a slow subscriber reads what the node has sent before it froze.
+func TestBacklogIsNoSignOfLife(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrayCluster(t, 3)
+		first := g.node(t)
+		s := subscribe(t, g.client, SubscribeOptions{Filters: []string{"**"}, From: Tip()})
+		for range 100 {
+			g.cluster.fill(1)
+			synctest.Wait()
+		}
+
+		go func() {
+			for wait.Sleep(t.Context(), 500*time.Millisecond) {
+				_, _ = s.Next(t.Context())
+			}
+		}()
+		g.silent.Store(first, true)
+		succeedsWithin(t, 3100*time.Millisecond, time.Minute, g.call)
+	})
+}
+
+// TestProxyLimitsStreams opens one stream more than a connection allows. That call must not wait forever.
+func TestProxyLimitsStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrayCluster(t, 1)
+		proxy := g.cluster.nodes[0]
+		proxy.stop()
+		proxy.options = append(proxy.options, grpc.MaxConcurrentStreams(1))
+		proxy.start()
+
+		c := dialWith(t, g.dial, Options{Nodes: GivenOnly, OnWait: func(Wait) {}}, g.cluster.members[0].ApiAddress)
+		subscribe(t, c, SubscribeOptions{Filters: []string{"**"}, From: Tip()})
+
+		limited, cancel := context.WithTimeout(ctx, 5*time.Minute)
+		defer cancel()
+		var err error
+		for _, err = range c.Topics(limited) {
+		}
+		if !errors.Is(err, ErrUnavailable) || limited.Err() != nil {
+			t.Errorf("got %v, want ErrUnavailable before the deadline", err)
+		}
+	})
+}
+
 // TestClientStays has the delays that aren't the fault of one silent node.
 func TestClientStays(t *testing.T) {
 	inBubble(t, "in a long queue", func(t *testing.T) {

@@ -362,7 +362,7 @@ func certificates(s *scene) {
 
 // throttling runs up a debt of many minutes with two quotas. The client says so and waits until they are lifted.
 func throttling(s *scene) {
-	const delay = 11 * time.Second // clients leave a node that is silent for 10 s
+	const delay = 11 * time.Second // clients give up on a stream that is silent for 10 s
 	limit := func(bytes uint64) {
 		quota := admin.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes}
 		s.admin(func(c *client.Client) error {

@@ -268,8 +268,12 @@ class Connection:
 
     def read(self) -> Steps[bytes]:
         """Return the next bytes, or none at the end of the connection."""
-        data = yield from self._when_ready(lambda: self.socket.recv(1 << 16))
-        if data and self.watcher:
+        limit = 1 << 16
+        data = yield from self._when_ready(lambda: self.socket.recv(limit))
+
+        # A slow reader's backlog is no sign of life, because the node may have sent it long ago.
+        is_backlog = len(data) == limit
+        if data and not is_backlog and self.watcher:
             self.watcher.hear()
         return data
 

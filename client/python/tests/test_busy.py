@@ -111,6 +111,18 @@ class BusyTest(unittest.TestCase):
                     network.now += 5
                     self.assertTrue(network.call(client, 0.1))
 
+    def test_backlog_is_no_sign_of_life(self):
+        network = Network(self)
+        client = network.client()
+        network.frozen = [network.call(client)]
+
+        stream = _io.Connection((), math.inf)
+        stream.socket = mock.Mock(recv=bytes)  # it always has as many bytes as the reader wants
+        stream.watcher = _silence.Expectation(client.silence, client.nodes.ranked(client.nodes.key)[0], None)
+        while not network.call(client, 0.5) and network.now < 10:
+            list(stream.read())
+        self.assertLess(network.now, 3.5)
+
     def test_busy_node_keeps_its_calls(self):
         network = Network(self)
         network.work = 30

@@ -205,7 +205,10 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
 
     @Override
     public void onNext(List<ByteBuffer> buffers) {
-        onHeard.run();
+        // A slow reader's backlog is no sign of life, because the node may have sent it long ago.
+        if (chunks.isEmpty()) {
+            onHeard.run();
+        }
         chunks.add(new Chunk(buffers, false, null));
     }
 

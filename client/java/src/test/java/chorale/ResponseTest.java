@@ -1,0 +1,32 @@
+package chorale;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpHeaders;
+import java.net.http.HttpResponse;
+import java.nio.ByteBuffer;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Test;
+
+/** Tests a response without a connection. */
+class ResponseTest {
+    private record Info(int statusCode, HttpHeaders headers, HttpClient.Version version)
+            implements HttpResponse.ResponseInfo {}
+
+    @Test
+    void aBacklogIsNoSignOfLife() {
+        var heard = new AtomicInteger();
+        var info = new Info(200, null, HttpClient.Version.HTTP_1_1);
+        var node = URI.create("http://node");
+
+        try (var response = new Response(node, info, new Scope("closed"), Cluster.FOREVER, heard::incrementAndGet)) {
+            for (int i = 0; i < 3; i++) {
+                response.onNext(List.of(ByteBuffer.allocate(1)));
+            }
+        }
+        assertEquals(1, heard.get());
+    }
+}
