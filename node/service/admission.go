@@ -40,13 +40,20 @@ var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.Er
 // admitBatch checks that the caller may publish a batch, and waits for its quotas. It also changes the batch in place:
 // it sets the tenant that pays for the stored bytes, and a producer ID that only this token can use (see ownProducer).
 func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) error {
-	if (kind == splittable || kind == unsplittable) && message.NamesRegister(batch) {
+	fromClient := kind == splittable || kind == unsplittable
+	if fromClient && message.NamesRegister(batch) {
 		return errRegisterTopic
 	}
 	if kind != fromGroups { // a client's message must not pass as a dead letter
 		if err := message.DisownLetters(batch); err != nil {
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
+	}
+
+	// A batch waits for an election, but not at a node that is cut off. A caller with a short deadline would never get
+	// the refusal, so its client would stay here.
+	if fromClient && s.isCutOff() {
+		return fmt.Errorf("%w: this node is not ready: no leader is known", replica.ErrUnavailable)
 	}
 
 	// Root has all rights, so its batches usually needn't be decoded here.

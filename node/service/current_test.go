@@ -4,10 +4,12 @@ import (
 	"context"
 	"math"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/must"
 	"chorale/node/replica"
@@ -28,6 +30,7 @@ type leaderLink struct {
 	servicetest.NoPeers
 	broken atomic.Bool
 	index  atomic.Uint64 // of the leader's last command
+	cutOff func()        // disconnects Raft
 }
 
 func (l *leaderLink) LeaderEnd(
@@ -48,7 +51,7 @@ func newFollower(t *testing.T) (*rig, *leaderLink) {
 	servicetest.Start(t, a, servicetest.NoPeers{},
 		raft.Server{ID: "a", Address: "a"}, raft.Server{ID: "b", Address: "b", Suffrage: raft.Nonvoter})
 
-	link := new(leaderLink)
+	link := &leaderLink{cutOff: a.DisconnectAll}
 	r := newRigOn(t, servicetest.Start(t, b, link))
 	r.service.options.Forward = func(context.Context, raft.ServerID, *access.Token, string, any, any) error {
 		return r.service.unavailable("the test forwards nothing")
@@ -97,5 +100,18 @@ func TestReadsWaitForCommands(t *testing.T) {
 			t.Errorf("%s has answered", name)
 		}
 		cancel()
+	}
+}
+
+// TestCutOffNodeRefusesPublishes checks that even Root's batch is refused on admission, and doesn't wait for a leader.
+func TestCutOffNodeRefusesPublishes(t *testing.T) {
+	t.Parallel()
+	r, link := newFollower(t)
+	link.cutOff()
+	r.Until("it is cut off", r.root.isCutOff)
+
+	_, err := Send.Do(t.Context(), r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a"}}})
+	if err == nil || !strings.Contains(err.Error(), "not ready") {
+		t.Errorf("got %v, want a refusal because the node isn't ready", err)
 	}
 }

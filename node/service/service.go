@@ -226,6 +226,12 @@ func (s *core) readable(allowStale bool) error {
 	return s.ready()
 }
 
+// isCutOff reports whether this node has lost its leader, and is no longer ready.
+func (s *core) isCutOff() bool {
+	leader, _ := s.replica.Raft().Leader()
+	return leader == "" && s.replica.CaughtUp() && !s.replica.ClusterReadiness().Ready()
+}
+
 // leads reports whether this node is the leader.
 func (s *core) leads() bool { return s.replica.Raft().CheckLeader() == nil }
 
