@@ -195,6 +195,17 @@ func (b *Builder) hasStores(seqs segments.Seqs) bool {
 	})
 }
 
+// newYield returns the function with which a job lets other work go first. An urgent job yields only to recoveries.
+// Yielding to publishers or to other processes would let the backlog grow, which then slows the publishers down.
+func (b *Builder) newYield(ctx context.Context) func() {
+	yield := b.Admission.InBackground(ctx)
+	return func() {
+		if recoveries, _ := b.Admission.Stats(admission.Recovery); recoveries > 0 || !b.Pressure.Urgent() {
+			yield()
+		}
+	}
+}
+
 // tryBuild makes one attempt at a job and records the result. It returns false if an input must be repaired first.
 // An error means that the disk failed.
 func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (done bool, err error) {
@@ -202,7 +213,7 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (done boo
 	throttle := compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
 	work := compactor.Work{
 		Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1),
-		Yield:    b.Admission.InBackground(ctx),
+		Yield:    b.newYield(ctx),
 		Pace: func(ctx context.Context, bytes int64) error {
 			if err := b.Space.Spare(); err != nil {
 				return err

@@ -19,7 +19,7 @@ import (
 //
 //	backlog, in ranges   what happens
 //	up to 23             merges give way to publishers, so a burst runs at full speed
-//	24                   merges take all the time that the processors can spare
+//	24                   merges run at full speed, and give way only to recoveries
 //	32, 40, 48           a node accepts 32, 16, 8 MiB/s
 //	56                   it accepts 4 MiB/s, and reports that compaction is behind
 //	1,024                the leader refuses batches: compaction is broken
