@@ -40,7 +40,7 @@ type patience struct {
 	quiet        time.Duration // 1.5 s: from the last sign of life to the ping
 	step         time.Duration // 0.75 s: from the ping to asking a witness, and from its answer to leaving the node
 	late         time.Duration // 0.5 s: from a missed keep-alive to the ping
-	maxExtra     time.Duration // 3 s: what a slow node can gain for each step
+	maxExtra     time.Duration // 9 s: what a slow node can gain for each step
 	maxKeepAlive time.Duration // 3.5 s: the longest pause that the client allows an idle stream
 	dead         time.Duration // 9 s: for a ping without a witness, and for a keep-alive of a node that answers pings
 	lost         time.Duration // 36 s: for an answer through a proxy that answers pings
@@ -52,7 +52,7 @@ func newPatience(stallAfter time.Duration) patience {
 		quiet:        stallAfter / 2,
 		step:         stallAfter / 4,
 		late:         stallAfter / 6,
-		maxExtra:     stallAfter,
+		maxExtra:     3 * stallAfter,
 		maxKeepAlive: stallAfter + stallAfter/6,
 		dead:         3 * stallAfter,
 		lost:         12 * stallAfter,

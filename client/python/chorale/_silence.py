@@ -88,7 +88,7 @@ class Silence:
     def __init__(self, stall_timeout: float, nodes: Nodes, ping: Callable[[Node], Steps[None]]) -> None:
         self.quiet = stall_timeout / 2  # from the last sign of life to the ping
         self.step = stall_timeout / 4  # from the ping to asking a witness, and from its answer to leaving the node
-        self.max_extra = stall_timeout  # what a slow node can gain for each step
+        self.max_extra = 3 * stall_timeout  # what a slow node can gain for each step
         self.dead = 3 * stall_timeout  # for a ping, and for a keep-alive that is due
         self.stream_timeout = _KEEP_ALIVE_SECONDS + self.dead
         self.lost = 12 * stall_timeout  # for an answer, because a ping says nothing about another connection

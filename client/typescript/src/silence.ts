@@ -58,7 +58,7 @@ export class Silence {
   constructor(stallTimeoutMs: number, readonly nodes: Nodes, readonly sendPing: (node: URL) => Promise<unknown>) {
     this.#quietMs = stallTimeoutMs / 2;
     this.#stepMs = stallTimeoutMs / 4;
-    this.#maxExtraMs = stallTimeoutMs;
+    this.#maxExtraMs = 3 * stallTimeoutMs;
     this.deadMs = 3 * stallTimeoutMs;
     this.streamTimeoutMs = keepAliveMs + this.deadMs;
     this.lostMs = 12 * stallTimeoutMs;

@@ -50,7 +50,7 @@ final class Silence {
         Duration unit = Cluster.min(stallTimeout, Duration.ofDays(365)); // its multiples must not overflow
         quiet = unit.toNanos() / 2;
         step = unit.toNanos() / 4;
-        maxExtra = unit.toNanos();
+        maxExtra = 3 * unit.toNanos();
         dead = unit.multipliedBy(3);
         streamTimeout = KEEP_ALIVE.plus(dead);
         lost = unit.multipliedBy(12);
