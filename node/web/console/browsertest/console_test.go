@@ -30,6 +30,7 @@ type visit struct {
 func TestConsole(t *testing.T) {
 	// Small files and snapshots give a small stream its stores, and make a new node copy files.
 	c := startCluster(t, "--tip-size", "4MiB", "--segment-size", "64KiB", "--store-size", "128KiB",
+		"--compact-fan-out", "32", // so that the layout has one run of tier 1, and some segments
 		"--snapshot-size", "8MiB")
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
