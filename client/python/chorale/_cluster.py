@@ -123,6 +123,7 @@ class Cluster:
     def close(self) -> None:
         self.scope.close()
         self._idle.clear()
+        self.silence.close()
 
     def waits(self, error: errors.Error, since: float) -> None:
         """Report a wait that began at the time `since` (time.monotonic)."""

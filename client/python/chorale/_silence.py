@@ -47,6 +47,11 @@ class _Ping:
         finally:
             self._paused.append(steps)
 
+    def abandon(self) -> None:
+        """Drop the steps, and with them their socket."""
+        self.ended = True
+        self._paused.clear()
+
 
 class _Suspicion:
     """The state of finding out whether a node is silent."""
@@ -96,6 +101,12 @@ class Silence:
         self.states: dict[Node, _State] = defaultdict(_State)
         self._nodes, self._send_ping = nodes, ping
         self._refused_at = -math.inf
+
+    def close(self) -> None:
+        """End the pending pings. No call will advance them any more, so they would keep their sockets."""
+        for state in self.states.copy().values():
+            if ping := state.ping:
+                ping.abandon()
 
     def refused(self, node: Node) -> None:
         """Note that a node can't serve. The cause may be a silent leader, so the others must be confirmed."""
