@@ -293,17 +293,26 @@ func (h *History) Files() []FileState {
 	v := h.view.Load()
 	out := make([]FileState, len(v.files))
 	for i, m := range v.manifest.Files {
-		_, superseded := v.supersededAt(m.First)
-		stored := v.remote[i] != nil
 		out[i] = FileState{
 			FileMeta: m,
 			Here:     !v.lacks(i) && !v.cold(i),
 			Cold:     v.cold(i),
-			Stored:   stored,
-			Readable: superseded || stored || !v.lacks(i),
+			Stored:   v.remote[i] != nil,
+			Readable: v.canRead(i),
 		}
 	}
 	return out
+}
+
+// Readable reports whether this node can read all messages; see FileState.Readable.
+func (h *History) Readable() bool {
+	v := h.view.Load()
+	for i := range v.files {
+		if !v.canRead(i) {
+			return false
+		}
+	}
+	return true
 }
 
 // Missing lists the files of the manifest that this node must fetch from another node.

@@ -99,6 +99,24 @@ func (v *view) complete(first, last uint64) bool {
 	return true
 }
 
+// hasReplaced reports whether all messages of a file are in superseded files or in memtables. A node that was away for
+// long can have the first inputs of a merge, and lack the later ones.
+func (v *view) hasReplaced(m FileMeta) bool {
+	for seq := m.First; seq <= m.Last; {
+		x, ok := v.supersededAt(seq)
+		if !ok {
+			return len(v.memtables) > 0 && v.memtables[0].first <= seq
+		}
+		seq = x.last + 1
+	}
+	return true
+}
+
+// canRead reports whether this node can read the messages of file i in any way.
+func (v *view) canRead(i int) bool {
+	return !v.lacks(i) || v.remote[i] != nil || v.hasReplaced(v.manifest.Files[i])
+}
+
 // supersededAt returns the superseded range that has seq, if there is one.
 func (v *view) supersededAt(seq uint64) (fileRange, bool) {
 	i := slices.IndexFunc(v.superseded, func(x fileRange) bool { return x.first <= seq && seq <= x.last })
