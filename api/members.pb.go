@@ -345,7 +345,7 @@ type Member struct {
 	LogLag       uint64 `protobuf:"varint,10,opt,name=log_lag,json=logLag,proto3" json:"log_lag,omitempty"`
 	MissingFiles uint64 `protobuf:"varint,11,opt,name=missing_files,json=missingFiles,proto3" json:"missing_files,omitempty"`
 	MissingBytes uint64 `protobuf:"varint,12,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`
-	// The node has all files, and its log_lag is small.
+	// The node's log_lag is small. It may still lack files.
 	CaughtUp bool `protobuf:"varint,13,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	// Empty if unknown.
 	Version string `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
@@ -358,7 +358,9 @@ type Member struct {
 	// The cluster can rely on this node. Quorum.healthy_voters counts the voters for which this is true.
 	Healthy bool `protobuf:"varint,18,opt,name=healthy,proto3" json:"healthy,omitempty"`
 	// Why the node isn't healthy, as the rest of a sentence about it. Empty if there is no leader.
-	Unhealthy     string `protobuf:"bytes,19,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
+	Unhealthy string `protobuf:"bytes,19,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
+	// The node would be healthy, but still copies data files. It can vote, but isn't a copy of the history.
+	Copying       bool `protobuf:"varint,20,opt,name=copying,proto3" json:"copying,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -524,6 +526,13 @@ func (x *Member) GetUnhealthy() string {
 		return x.Unhealthy
 	}
 	return ""
+}
+
+func (x *Member) GetCopying() bool {
+	if x != nil {
+		return x.Copying
+	}
+	return false
 }
 
 type ChangeMemberRequest struct {
@@ -817,7 +826,7 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
 	"\tleader_id\x18\x02 \x01(\tR\bleaderId\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12=\n" +
-	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xa5\x05\n" +
+	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xbf\x05\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12+\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x17.chorale.v1.Member.RoleR\x04role\x12:\n" +
@@ -840,7 +849,8 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\blast_seq\x18\x10 \x01(\x04R\alastSeq\x12\x18\n" +
 	"\arefused\x18\x11 \x01(\tR\arefused\x12\x18\n" +
 	"\ahealthy\x18\x12 \x01(\bR\ahealthy\x12\x1c\n" +
-	"\tunhealthy\x18\x13 \x01(\tR\tunhealthy\"*\n" +
+	"\tunhealthy\x18\x13 \x01(\tR\tunhealthy\x12\x18\n" +
+	"\acopying\x18\x14 \x01(\bR\acopying\"*\n" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +

@@ -477,14 +477,18 @@ func (x *Problem) GetText() string {
 	return ""
 }
 
-// Quorum says how many voters the cluster can lose, as the leader sees it.
+// Quorum says how many voters the cluster can lose, and how many copies its history has, as the leader sees it.
 type Quorum struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Voters uint32                 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
 	// The voters that could carry on: they answer, keep up with the log, and have their files and free disk space.
 	HealthyVoters uint32 `protobuf:"varint,2,opt,name=healthy_voters,json=healthyVoters,proto3" json:"healthy_voters,omitempty"`
-	// How many of the healthy voters can fail before publishing stops.
-	SpareVoters   uint32 `protobuf:"varint,3,opt,name=spare_voters,json=spareVoters,proto3" json:"spare_voters,omitempty"`
+	// How many of the healthy or copying voters can stop before publishing does. It says nothing about deleting a disk.
+	SpareVoters uint32 `protobuf:"varint,3,opt,name=spare_voters,json=spareVoters,proto3" json:"spare_voters,omitempty"`
+	// The voters that would be healthy, but still copy data files.
+	CopyingVoters uint32 `protobuf:"varint,4,opt,name=copying_voters,json=copyingVoters,proto3" json:"copying_voters,omitempty"`
+	// Each data file is on at least this many running nodes, unless they leave it in the object store.
+	Copies        uint32 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -536,6 +540,20 @@ func (x *Quorum) GetHealthyVoters() uint32 {
 func (x *Quorum) GetSpareVoters() uint32 {
 	if x != nil {
 		return x.SpareVoters
+	}
+	return 0
+}
+
+func (x *Quorum) GetCopyingVoters() uint32 {
+	if x != nil {
+		return x.CopyingVoters
+	}
+	return 0
+}
+
+func (x *Quorum) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
 	}
 	return 0
 }
@@ -1033,7 +1051,7 @@ type FetchStatus struct {
 	// Current rate and its limit in bytes per second. A limit of 0 means none.
 	Rate      uint64 `protobuf:"varint,9,opt,name=rate,proto3" json:"rate,omitempty"`
 	RateLimit uint64 `protobuf:"varint,10,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
-	// Estimated time until all files are here. 0 if none is being fetched.
+	// Estimated time until all files are here. 0 if none is being fetched, or if the copy isn't gaining.
 	Left          *durationpb.Duration `protobuf:"bytes,11,opt,name=left,proto3" json:"left,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1586,11 +1604,13 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\"j\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"\xa9\x01\n" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12%\n" +
 	"\x0ehealthy_voters\x18\x02 \x01(\rR\rhealthyVoters\x12!\n" +
-	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\">\n" +
+	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\x12%\n" +
+	"\x0ecopying_voters\x18\x04 \x01(\rR\rcopyingVoters\x12\x16\n" +
+	"\x06copies\x18\x05 \x01(\rR\x06copies\">\n" +
 	"\x04Jump\x12\x1b\n" +
 	"\tafter_seq\x18\x01 \x01(\x04R\bafterSeq\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\"\x8f\x02\n" +

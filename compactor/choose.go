@@ -18,14 +18,20 @@ type Range struct {
 	Bytes               int64 // of its files
 	FirstTime, LastTime int64 // of its messages, in ns
 
-	// Missing is true if the leader lacks one of the files. That file may be lost forever, so no job uses the range.
+	// Missing is true if the leader, or too many voters, lack one of the files. That file may be lost forever, so no job
+	// uses the range.
 	Missing bool
+	// BeingCopied is true if a node has yet to copy one of the files. The range may be rewritten, but not merged.
+	BeingCopied bool
 	// Uploaded is true if the object store has one of the files. A merge would undo that upload.
 	Uploaded bool
 	// Jump is true if the range only stands for skipped seqs.
 	Jump  bool
 	Files []segments.FileMeta
 }
+
+// waits reports whether the range must not be merged until some node has its files.
+func (r Range) waits() bool { return r.Missing || r.BeingCopied }
 
 // Settings of Choose and Rewrite. They may change at any time, since they only affect the next job.
 type Settings struct {
@@ -217,7 +223,7 @@ func (s Settings) tiers(ranges []Range) []int {
 	later := noTier
 	for i := len(ranges) - 1; i >= 0; i-- {
 		later = max(later, ranges[i].Tier)
-		if s.Top(ranges[i]) || ranges[i].Missing {
+		if s.Top(ranges[i]) || ranges[i].waits() {
 			later = noTier
 		}
 		tiers[i] = later

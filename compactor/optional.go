@@ -21,7 +21,7 @@ func ChooseOptional(ranges []Range, s Settings) (task Task, found bool) {
 	settled := Settled(ranges, s)
 	mayMerge := func(i int) bool {
 		// The newest segments are still in the tip, so nobody reads them.
-		return i < len(ranges) && ranges[i].Tier > 0 && !ranges[i].Missing && !settled[i]
+		return i < len(ranges) && ranges[i].Tier > 0 && !ranges[i].waits() && !settled[i]
 	}
 
 	for from := 0; from < len(ranges) && !found; from++ {

@@ -41,7 +41,7 @@ const (
 // watch keeps readiness up to date, and reports on other nodes, until ctx ends.
 func (p *process) watch(ctx context.Context) error {
 	tick := time.Tick(watchEvery)
-	ready, wasReady := false, false
+	var ready, wasReady, complete bool
 	foreign := map[string]bool{} // the nodes of other clusters that were logged
 	started := time.Now()
 
@@ -56,8 +56,13 @@ func (p *process) watch(ctx context.Context) error {
 			if ready && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
 				return nil
 			}
-			p.server.SetReady(ready)
-			p.log.Info("readiness", "ready", ready, "reason", now.Text)
+			p.log.Info("readiness", "ready", ready, "reason", now.Text, "has_history", p.replica.HasHistory())
+		}
+
+		// A supervisor may use the health service of gRPC to decide when the next node can stop.
+		if now := ready && p.replica.HasHistory(); now != complete {
+			complete = now
+			p.server.SetReady(complete)
 		}
 
 		if ready && !wasReady {

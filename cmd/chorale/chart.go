@@ -299,5 +299,10 @@ func worthWaiting(id string, list []*api.Member) bool {
 
 	// If all voters run and still have no healthy majority, the update may be the repair, for example for full disks.
 	completesMajority := own.Healthy && healthyOthers+1 == majority
-	return completesMajority || answering < voters
+	return completesMajority || answering < voters || copyUnderWay(list)
+}
+
+// copyUnderWay reports whether a member copies files that another one has. It will become healthy without a repair.
+func copyUnderWay(list []*api.Member) bool {
+	return slices.ContainsFunc(list, (*api.Member).GetCopying) && slices.ContainsFunc(list, (*api.Member).GetHealthy)
 }

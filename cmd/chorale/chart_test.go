@@ -18,7 +18,7 @@ import (
 	"chorale/client/admin"
 )
 
-// fakeMembers is a cluster whose members are words: an ID, and ":dead", ":joining", ":lacking" (a file),
+// fakeMembers is a cluster whose members are words: an ID, and ":dead", ":joining", ":copying" (files),
 // ":unhealthy", ":needed" or ":removed". Without words, it has no leader.
 // deploy/check runs the hooks with real clusters.
 type fakeMembers struct {
@@ -33,8 +33,9 @@ func (f *fakeMembers) Members(context.Context) (*api.ListMembersResponse, error)
 		m := &api.Member{
 			NodeId: id, Role: api.Member_VOTER, DesiredRole: api.Member_VOTER, Heard: state != "dead", Gossip: "alive",
 		}
-		m.CaughtUp = m.Heard && state != "lacking"
-		m.Healthy = m.CaughtUp && state != "unhealthy"
+		m.CaughtUp = m.Heard
+		m.Copying = state == "copying"
+		m.Healthy = m.Heard && !m.Copying && state != "unhealthy"
 		if state == "joining" {
 			m.Role = api.Member_NON_VOTER
 		} else if state == "removed" || slices.Contains(f.removed, id) {
@@ -98,7 +99,7 @@ func TestChartPrepare(t *testing.T) {
 		{"c-2", "c-0 c-2:dead", "forked", ".", false},
 		{"c-2", "c-0 c-2:removed", "", "old-data/1", false},
 		{"c-2", "c-0 c-2:removed", "removed", "", false},
-		{"c-2", "c-0:lacking c-2:removed", "removed", "old-data/1", false},
+		{"c-2", "c-0:copying c-2:removed", "removed", "old-data/1", false},
 		{"c-2", "c-0", "removed", "old-data/1", false},
 		{"c-2", "", "removed", ".", true},
 		{"c-3", "c-0 c-3:removed", "removed", ".", true},
@@ -139,6 +140,10 @@ func TestChartPreStop(t *testing.T) {
 		{"c-0:unhealthy c-1:unhealthy c-2:unhealthy", "c-ready", false},
 		{"c-0 c-1 c-2:dead", "broken", true},
 		{"c-0 c-1 c-2:joining", "c-ready", true},
+		{"c-0 c-1 c-2:copying", "c-ready", true},
+		{"c-0 c-1:copying c-2:joining", "c-ready", true},
+		{"c-0:copying c-1 c-2", "c-ready", false},
+		{"c-0:copying c-1:copying c-2:copying", "c-ready", false}, // a file is lost on all nodes
 		{"c-0 c-1 c-2:dead", "", false},
 		{"c-0 c-1 c-2 c-3 c-4:dead", "c-ready", false},
 		{"c-0 c-1", "c-ready", false},

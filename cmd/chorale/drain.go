@@ -26,8 +26,8 @@ cluster, use "chorale members delete".
 The systemd unit leaves a drained node stopped. Docker and Kubernetes start it again at once.
 
 The cluster refuses to drain a voter unless the other healthy voters are a majority; see
-"chorale members list". It waits a few seconds for them. Use --wait if another node may
-need longer to start.
+"chorale members list". A voter that still copies the history doesn't count. The cluster
+waits a few seconds for them. Use --wait if another node may need longer.
 
 Once the cluster has agreed, the command waits up to 30 seconds for the node to exit.`
 

@@ -24,8 +24,9 @@ import (
 
 const membersLong = `Show and change which nodes belong to the cluster.
 
-To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter it gets no vote.
+To add a node, start it with an empty data directory and --join. It votes within seconds,
+and copies the history meanwhile. If the voters with all files wouldn't remain a majority, it
+votes only after the copy. With --non-voter it gets no vote.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
 --remove-dead-after. The cluster refuses changes that would leave it without a majority
@@ -34,6 +35,7 @@ of healthy voters.`
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
 
 HEALTHY says whether the cluster can rely on the node. "chorale status" counts the healthy voters.
+"copying" means that the node works and can vote, but doesn't have the whole history yet.
 
 GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
 chorale drain), refused (it must not use its data directory), or unknown.`
@@ -198,7 +200,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 	change := admin.RemoveMember
 	if err := admin.New(c).CheckRemoval(cmd.Context(), args[0]); m.force && errors.Is(err, client.ErrLastCopy) {
 		change = admin.ForceRemoveMember
-		fmt.Fprintf(cmd.ErrOrStderr(), "The running nodes lack files. If only node %s has them, they are lost.\n", args[0])
+		fmt.Fprintf(cmd.ErrOrStderr(), "Some running nodes lack files. If only node %s has them, they are lost.\n", args[0])
 	} else if err != nil {
 		return maybeDone(err)
 	}
@@ -343,6 +345,8 @@ func healthOf(m *api.Member) string {
 	switch {
 	case m.Healthy:
 		return "yes"
+	case m.Copying:
+		return "copying"
 	case m.Unhealthy != "":
 		return "no"
 	default:

@@ -21,8 +21,8 @@ nothing is lost.
 First stop all surviving nodes. Then compare their data directories with --inspect. It changes no
 data, and the first directory that it prints is the best choice. If the directories are on
 different machines, inspect each one and compare the "last entry" lines. Choose the node with the
-highest term. If the terms are equal, choose the highest index. If the chosen node lacks files,
-copy them from the segments directory of another survivor.
+highest term. If the terms are equal, choose the highest index, and then the fewest missing files.
+If the chosen node lacks files, copy them from the segments directory of another survivor.
 
 Messages that the chosen node doesn't have are lost. The cluster gets a new id, so subscribers
 can't resume from old positions.

@@ -25,9 +25,9 @@ To create a cluster, start its nodes with --join, and run "chorale init --nodes 
 throw-away cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-limit and
 --segment-size only apply to a new cluster; change them later with "chorale settings".
 
-To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter, it gets no vote. A member that has lost its
-data comes back in the same way. Keep --join afterwards, in case all addresses change.
+To add a node, start it with an empty data directory and --join. It becomes a voter, and
+is ready when it has copied the data. With --non-voter, it gets no vote. A member that has
+lost its data comes back in the same way. Keep --join afterwards, in case all addresses change.
 
 With --object-store, the leader copies old data files to a bucket or a shared directory. Give all
 nodes the same URL. With --local-history, a node then deletes its own copies of the older files,

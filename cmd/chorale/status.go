@@ -23,9 +23,12 @@ import (
 )
 
 const statusLong = `Show the state of the cluster and of each node. The command asks the nodes in --addr and
-all other members that it can reach. It says how many voters the cluster can lose, and lists
-each problem with what to do next, including groups that are stuck, stopped or have dead letters.
---json shows much more about the nodes.
+all other members that it can reach. It lists each problem with what to do next, including
+groups that are stuck, stopped or have dead letters. --json shows much more about the nodes.
+
+"voters" says how many nodes may stop while publishing goes on. "copies" says how many running
+nodes have the least-copied data file. A new node soon counts as a voter, but it counts as a copy
+only when it has fetched the history.
 
 --watch refreshes the status every second (see --interval), and shows how fast messages arrive.
 With --json, it prints one object per line.
@@ -405,8 +408,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	fmt.Fprintf(t, "cluster\t%s\n", s.ClusterId)
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
 	if q, _ := clusterHealth(nodes); q != nil {
-		fmt.Fprintf(t, "voters\t%d of %d healthy, can lose %s\n",
-			q.HealthyVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
+		printQuorum(t, q)
 	}
 
 	stream := "empty"
@@ -448,6 +450,24 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	t.Flush()
 }
 
+func printQuorum(t io.Writer, q *api.Quorum) {
+	fmt.Fprintf(t, "voters\t%d of %d healthy", q.HealthyVoters, q.Voters)
+	if q.CopyingVoters > 0 {
+		fmt.Fprintf(t, ", %d copying", q.CopyingVoters)
+	}
+	fmt.Fprintf(t, ", can lose %s\n", cli.Plural(uint64(q.SpareVoters), "voter"))
+	fmt.Fprintf(t, "copies\t%d of the least-copied file\n", q.Copies)
+}
+
+// filesOf fills the column FILES.
+func filesOf(s *api.GetStatusResponse) string {
+	all := s.History.GetBytes() - s.ObjectStore.GetColdBytes()
+	if missing := s.Fetch.GetMissingBytes() - s.Fetch.GetPartialBytes(); missing > 0 {
+		return cli.Bytes(all-min(missing, all)) + " of " + cli.Bytes(all)
+	}
+	return cli.Bytes(all)
+}
+
 func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	s := n.Status
 	if s.State == string(status.RoleRefused) { // it hasn't opened its data, and must not look empty
@@ -469,7 +489,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 
 	return strings.Join([]string{
 		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(jump.ListOf(newest.Jumps).Count(s.LastSeq, newest.LastSeq)),
-		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, cli.Count(s.Subscriptions), n.Address,
+		filesOf(s), free, cli.Count(s.Subscriptions), n.Address,
 	}, "\t")
 }
 

@@ -50,28 +50,30 @@ func TestPrintStatus(t *testing.T) {
 			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
 			LastTime: api.Timestamp(1), Subscriptions: 1200,
 			Disk:     &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30},
-			Quorum:   &api.Quorum{Voters: 1, HealthyVoters: 1},
+			Quorum:   &api.Quorum{Voters: 1, HealthyVoters: 1, Copies: 1},
 			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "hearsay"}},
 		}},
 		{Address: "b:1", Status: &api.GetStatusResponse{
 			NodeId: "b", State: "follower", LastSeq: 90, Members: members, NotReady: "catching up",
 			History:  &api.HistoryStatus{Bytes: 100 << 20, MissingFiles: 3},
+			Fetch:    &api.FetchStatus{MissingBytes: 95 << 20, PartialBytes: 4 << 20},
 			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "details"}},
 		}},
 	})
 	const want = `cluster  c1
 leader   none
 voters   1 of 1 healthy, can lose 0 voters
+copies   1 of the least-copied file
 stream   seq 0 to 100, the last at 1970-01-01 00:00:00 UTC
 topics   0
 
 No leader is known. To elect one, a majority of the voters must run and reach each other.
 Until then, clients can't publish, and the nodes may have more messages than they show.
 
-NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES    DISK FREE  SUBSCRIPTIONS  API
-a     follower   ready      100       0       0 B      1 GiB      1,200          a:1
-b     non-voter  not ready  90        10      100 MiB  -          0              b:1
-c     non-voter  drained                                                         c:1
+NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES             DISK FREE  SUBSCRIPTIONS  API
+a     follower   ready      100       0       0 B               1 GiB      1,200          a:1
+b     non-voter  not ready  90        10      9 MiB of 100 MiB  -          0              b:1
+c     non-voter  drained                                                                  c:1
 
 critical: b is refused: details
 

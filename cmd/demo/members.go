@@ -81,7 +81,7 @@ func dial(nodes ...*procs.Node) (*client.Client, error) {
 	return client.Dial(addresses, client.Options{Nodes: client.GivenOnly, OnWait: quiet})
 }
 
-// join starts an empty node, and waits until it votes. The leader promotes it when it has all files.
+// join starts an empty node, and waits until it is ready. It can vote earlier, but no node may leave until then.
 func join(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 	begun := time.Now()
 	if err := n.Start(); err != nil {
@@ -94,7 +94,7 @@ func join(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 	if _, err := awaitVoters(ctx, cluster, 4); err != nil {
 		return err
 	}
-	step(begun, "%s has joined, has copied the history, and votes", n.Name)
+	step(begun, "%s has joined, votes, and has copied the history", n.Name)
 	return nil
 }
 

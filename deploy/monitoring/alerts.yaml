@@ -21,6 +21,14 @@ groups:
           summary: "{{ $labels.job }} stops if one more node fails."
           description: chorale status says which node to start, remove or add. See /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
 
+      - alert: ChoraleNoSpareCopy
+        expr: max by (job) (last_over_time(chorale_problem{kind="no_spare_copy"}[1m]))
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} may lose messages if one more disk fails."
+          description: Start the nodes that are down, and delete no disk. chorale status shows the progress of the copy.
+
       - alert: ChoraleWriteStall
         # last_over_time bridges elections, and the pauses of publishers that give up and start again.
         expr: max by (job, kind) (last_over_time(chorale_problem{kind=~"write_stall_.*"}[1m]))
@@ -42,7 +50,7 @@ groups:
         # All kinds that have no alert of their own. The node chooses the severity.
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
-            kind!~"write_stall_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
+            kind!~"write_stall_.*|no_majority|no_spare_voter|no_spare_copy|refused|compaction_behind|topic_limit",
             kind!~"not_ready|disk_full|disk_slow|delivery_late|files_damaged|object_store|clock_wrong|mqtt_drops"})
         for: 15m
         annotations:
@@ -190,7 +198,8 @@ groups:
           description: If the node runs, check /readyz and the credentials of Prometheus. Otherwise see /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
 
       - alert: ChoraleNodeNotReady
-        expr: chorale_ready == 0
+        # A new node copies for hours. If that copy isn't gaining, it reports another kind of problem.
+        expr: chorale_ready == 0 unless on (job, instance) chorale_problem{kind="files_missing"}
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -49,6 +49,23 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleNodeRefused",job="refused",severity="critical"}'}
           - {value: 1, labels: '{alertname="ChoraleProblem",job="scaled-down",kind="member_down",severity="warning"}'}
 
+  - name: copies
+    interval: 1m
+    input_series:
+      - {series: 'chorale_ready{job="ok",instance="a"}', values: 0x20}
+      - {series: 'chorale_problem{job="ok",instance="a",kind="files_missing",severity="note"}', values: 1x20}
+      - {series: 'chorale_problem{job="ok",kind="no_spare_copy",severity="warning"}', values: _x17 1x3} # a restart
+      - {series: 'chorale_ready{job="bad",instance="a"}', values: 0x20}
+      - {series: 'chorale_problem{job="bad",instance="a",kind="copy_not_gaining",severity="warning"}', values: 1x20}
+      - {series: 'chorale_problem{job="bad",kind="no_spare_copy",severity="warning"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {value: 1, labels: '{alertname="ChoraleNodeNotReady",job="bad"}'}
+          - {value: 1, labels: '{alertname="ChoraleProblem",job="bad"}'}
+          - {value: 1, labels: '{alertname="ChoraleNoSpareCopy",job="bad"}'}
+
   - name: publishing
     interval: 1m
     input_series:

@@ -62,7 +62,7 @@ func Patiently(ctx context.Context, attempt func() error) error {
 	for until := time.Now().Add(patience); ; {
 		err := attempt()
 		refusal, refused := errors.AsType[*Refusal](err)
-		mayPass := refused && (refusal.Reason == ReasonQuorum || refusal.Reason == ReasonBehind)
+		mayPass := refused && slices.Contains([]string{ReasonQuorum, ReasonBehind, ReasonFiles}, refusal.Reason)
 		if !mayPass || time.Now().After(until) || !wait.Sleep(ctx, retryEvery) {
 			return err
 		}

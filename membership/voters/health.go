@@ -40,9 +40,9 @@ type Health struct {
 
 	// Ends is true if the node is shutting down.
 	Ends bool
-	// Unhealthy says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
-	// It is only the node's own part of the answer: use view.unhealthy.
-	Unhealthy string `json:",omitempty"`
+	// Fault says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
+	// It is only the node's own part of the answer: use view.condition.
+	Fault string `json:",omitempty"`
 	// Silent lists the members that don't answer the node, if it leads.
 	Silent []raft.ServerID `json:",omitempty"`
 
@@ -51,8 +51,13 @@ type Health struct {
 	FastestSync, SlowestSync time.Duration `json:",omitzero"`
 	Overloaded, WasUnfit     bool          `json:",omitzero"`
 
+	// These describe the files that the node must fetch. MissingSeqs ascends, and joins neighbouring ranges.
 	MissingFiles int
 	MissingBytes int64
+	MissingSeqs  []segments.Seqs `json:",omitempty"`
+	// Incomplete is true if the node can't read some messages until it has those files. That needn't be so: it may have
+	// the inputs of a merge that it has missed, or read from the object store.
+	Incomplete bool `json:",omitzero"`
 	// Undurable counts the files that the manifest lists but the node doesn't have on disk. It includes missing files, and
 	// files that the node has yet to build from messages in memory.
 	Undurable int
@@ -99,7 +104,7 @@ type Report struct {
 	// ReplaceRequested is when an empty node first asked for this node's place. It is reset to zero whenever the node
 	// answers.
 	ReplaceRequested time.Time
-	// CaughtUpSince is zero if the node hasn't caught up.
+	// CaughtUpSince is zero if the node hasn't caught up with the log.
 	CaughtUpSince time.Time
 	// Former is the highest applied index that the node reported before its latest restart.
 	// If the node's log now ends before that, the node has started from an old copy of its data directory.
@@ -214,7 +219,7 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 	}
 
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
-	if n.Lag <= lagAllowed && h.MissingFiles == 0 {
+	if n.Lag <= lagAllowed {
 		n.CaughtUpSince = old.CaughtUpSince
 		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.Run != h.Run {
 			n.CaughtUpSince = now // a silence or a restart starts the count again

@@ -199,10 +199,7 @@ func (v view) mayReplace(id raft.ServerID) error {
 		return err
 	}
 
-	complete := func(s raft.Server) bool {
-		r := v.reports[s.ID]
-		return s.ID != id && v.stays(s) && r.Fresh(v.now) && r.Undurable == 0
-	}
+	complete := func(s raft.Server) bool { return s.ID != id && v.isCompleteVoter(s) }
 	if !slices.ContainsFunc(v.servers, complete) {
 		return fmt.Errorf("no other voter has all data files: bring the member's disk back. "+
 			"If it is lost, run chorale members delete %s", id)

@@ -153,14 +153,22 @@ func (vs *Voters) MayStop(ctx context.Context) error {
 			vs.ID)}
 	}
 
-	q := Quorum{Voters: len(v.voters), Unhealthy: v.withAnswers(vs.everyHealth(ctx)).unhealthyVoters(vs.ID)}
-	if q.Spare() > 0 {
+	q := v.withAnswers(vs.everyHealth(ctx)).countVoters(vs.ID)
+	if q.Healthy() > q.Majority() {
 		return nil
+	}
+	if q.Spare() > 0 {
+		return &Refusal{ReasonFiles, fmt.Sprintf(
+			"without node %s, publishing would go on, but only %d of %d voters would have all data files: "+
+				"wait for the copy to %s (see chorale status). If the node can't wait, stop it with SIGTERM, and keep its disk",
+			vs.ID, q.Healthy()-1, q.Voters, Names(q.Copying))}
 	}
 
 	advice := "add another voter first"
-	if len(q.Unhealthy) > 0 {
-		advice = strings.Join(q.Unhealthy, "; ") + ". Repair that first (see chorale status)"
+	if len(q.Faults) > 0 {
+		advice = strings.Join(q.Faults, "; ") + ". Repair that first (see chorale status)"
+	} else if len(q.Joining) > 0 {
+		advice = "wait for the copy to " + Names(q.Joining)
 	}
 	return &Refusal{ReasonQuorum, fmt.Sprintf(
 		"without node %s, too few voters would be healthy (%d of %d, but the cluster needs %d): %s",

@@ -104,14 +104,18 @@ func (v view) next() (step, bool) {
 	if err == nil && v.wrongClock(v.self) && !v.wrongClock(successor.ID) {
 		return step{stepTransfer, raft.Server{ID: v.self}, "its clock is wrong"}, true
 	}
-	if why := v.unfit(); err == nil && why != "" {
+	// Retention and erasures need a leader that can read the history.
+	if err == nil && v.reports[v.self].Incomplete && v.condition(successor) == Healthy && !v.wrongClock(successor.ID) {
+		return step{stepTransfer, raft.Server{ID: v.self}, "it lacks data files"}, true
+	}
+	if why := v.unfit(); err == nil && why != "" && !v.reports[successor.ID].Incomplete { // it would hand back
 		return step{stepTransfer, raft.Server{ID: v.self}, why}, true
 	}
 	return step{}, false
 }
 
-// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it is healthy, has
-// all data files, has applied its own record, and has been caught up with the log for v.steady.
+// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it has no fault,
+// has applied its own record, and has been caught up with the log for v.steady. For its files, see copying.go.
 func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	m, known := v.list.Find(string(s.ID))
 	votes := s.Suffrage == raft.Voter
@@ -124,10 +128,33 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 
 	r := v.reports[s.ID]
 	steady := v.now.Sub(r.CaughtUpSince)
-	ready := v.unhealthy(s) == "" && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
+	followsLog := v.condition(s) != Faulty && !r.CaughtUpSince.IsZero() && steady >= v.steady &&
 		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
-	awaitsVote := m.Voter && !m.Removed && !votes
-	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), awaitsVote && ready
+	enoughCopies := r.Undurable == 0 || v.mayAddIncompleteVoter()
+	why = fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond))
+	return why, v.awaitsVote(s) && followsLog && enoughCopies
+}
+
+// awaitsVote reports whether a server should vote, but doesn't yet.
+func (v view) awaitsVote(s raft.Server) bool {
+	m, _ := v.list.Find(string(s.ID))
+	return m.Voter && !m.Removed && s.Suffrage != raft.Voter
+}
+
+// joining returns the members that await their vote, and aren't silent.
+func (v view) joining() (ids []raft.ServerID) {
+	for _, s := range v.servers {
+		if v.awaitsVote(s) && !v.isSilent(s) {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids
+}
+
+// isSilent reports whether a member doesn't answer, although it has had time since it joined.
+func (v view) isSilent(s raft.Server) bool {
+	r := v.reports[s.ID]
+	return !r.Fresh(v.now) && v.now.Sub(r.Joined) > aliveTime
 }
 
 // Of returns the voters of a configuration, sorted. Nodes compare these lists to see whether they have the same
@@ -218,6 +245,12 @@ func (v view) mayLose(id raft.ServerID) error {
 		}
 	}
 
+	// A script that starts a new node and removes an old one, again and again, must not get down to one disk.
+	if joining := v.joining(); voters <= 1 && !harmless && len(joining) > 0 {
+		return &Refusal{ReasonFiles, fmt.Sprintf(
+			"without node %s, the history would have no spare copy: wait for the copy to %s (see chorale status)",
+			id, Names(joining))}
+	}
 	if voters == 0 {
 		return &Refusal{ReasonLastVoter, fmt.Sprintf("node %s is the last voter: add another node first", id)}
 	}
@@ -247,22 +280,31 @@ func (v view) mayLose(id raft.ServerID) error {
 	n -= len(incomplete)
 	if n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(
-			"wait until %v have fetched theirs (see chorale members list). If no node has those files, "+
-				"stop node %s and try again", incomplete, id))
+			"wait for the copy to %s (see chorale status). If no node has those files, stop node %s and try again",
+			Names(incomplete), id))
 	}
 	return nil
 }
 
 // mayLoseFiles returns an error if a stopped node may have the last copy of a file. That can't be the case if one of
 // the remaining voters has all files of the leader's manifest.
+//
+// During a copy, it takes two. Otherwise stopping a node first would get around mayLose, and leave the history on one
+// disk for hours. Waiting costs nothing, because that removal wouldn't give the cluster a spare voter.
 func (v view) mayLoseFiles(id raft.ServerID) error {
 	m, _ := v.list.Find(string(id))
 	if _, ok := v.find(id); !ok || m.Removed || id == v.self || v.reports[id].Fresh(v.now) {
 		return nil
 	}
 
+	if copying := v.incompleteVoters(); v.completeVoters() == 1 && len(copying) > 0 {
+		return &Refusal{ReasonLastCopy, fmt.Sprintf(
+			"node %s may have the last spare copy of some data files: start it, or wait for the copy to %s "+
+				"(see chorale status). If its disk is lost, run chorale members delete %s --force", id, Names(copying), id)}
+	}
+
 	for _, s := range v.servers {
-		if r := v.reports[s.ID]; v.stays(s) && r.Fresh(v.now) && r.Undurable == 0 && r.Applied >= v.reports[v.self].Applied {
+		if v.isCompleteVoter(s) && v.reports[s.ID].Applied >= v.reports[v.self].Applied {
 			return nil
 		}
 	}
@@ -315,21 +357,25 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 
 // unhealthySuccessor returns the refusal to make an unhealthy voter the leader.
 func (v view) unhealthySuccessor(s raft.Server) error {
+	advice := "repair that first"
+	if v.condition(s) == Copying {
+		advice = "wait until it has all"
+	}
 	return &Refusal{ReasonBehind, fmt.Sprintf(
-		"node %s can't lead because it %s: repair that first (see chorale status)", s.ID, v.unhealthy(s))}
+		"node %s can't lead because it %s: %s (see chorale status)", s.ID, v.unhealthy(s), advice)}
 }
 
-// bestSuccessor returns the voter with the smallest lag. It prefers healthy voters, then those with a correct clock,
-// and then those with a faster disk if the leader's is slow. An unhealthy one is still better than none if the leader
-// stops, or is faulty itself.
+// bestSuccessor returns the voter with the smallest lag. It prefers those in the best condition, then those with a
+// correct clock, and then those with a faster disk if the leader's is slow. An unhealthy one is still better than none
+// if the leader stops, or is faulty itself.
 func (v view) bestSuccessor() (best raft.Server, err error) {
 	if v.others(v.self) == 0 {
 		return best, &Refusal{ReasonLastVoter, "there is no other voter: add one first"}
 	}
 
 	better := func(a, b raft.Server) bool {
-		if healthy := v.unhealthy(a) == ""; healthy != (v.unhealthy(b) == "") {
-			return healthy
+		if v.condition(a) != v.condition(b) {
+			return v.condition(a) > v.condition(b)
 		}
 		if wrong := v.wrongClock(a.ID); wrong != v.wrongClock(b.ID) {
 			return !wrong

@@ -16,28 +16,37 @@ const QuorumLifetime = 10 * time.Second
 // Quorum says which members the leader can count on. It is zero if that is unknown. It is immutable.
 type Quorum struct {
 	Voters int
-	// Unhealthy has a sentence for each voter that couldn't carry on if another one failed.
-	Unhealthy []string `json:",omitempty"`
+	// Faults has a sentence for each voter whose Condition is Faulty. Copying lists the voters in that condition.
+	Faults  []string        `json:",omitempty"`
+	Copying []raft.ServerID `json:",omitempty"`
+	// Joining lists the running members that should vote, but don't yet.
+	Joining []raft.ServerID `json:",omitempty"`
+	// Copies is how many running members have the least-copied file, including those without a vote. A member that lacks
+	// one store of a sorted run counts for none of them, so the true number can be higher.
+	Copies int
 	// Silent lists the members that don't answer, including those without a vote.
 	Silent []raft.ServerID `json:",omitempty"`
 	// MajoritySeq is the highest seq that more than half of the members have applied, including those without a vote.
 	MajoritySeq uint64 `json:",omitzero"`
 }
 
-// Healthy returns how many voters could carry on.
-func (q Quorum) Healthy() int { return q.Voters - len(q.Unhealthy) }
+// Working returns how many voters could carry on.
+func (q Quorum) Working() int { return q.Voters - len(q.Faults) }
+
+// Healthy returns how many of the working voters have the whole history.
+func (q Quorum) Healthy() int { return q.Working() - len(q.Copying) }
 
 // Majority returns how many voters the cluster needs.
 func (q Quorum) Majority() int { return q.Voters/2 + 1 }
 
-// Spare returns how many of the healthy voters can fail before publishing stops.
-func (q Quorum) Spare() int { return max(q.Healthy()-q.Majority(), 0) }
+// Spare returns how many of the working voters can fail before publishing stops.
+func (q Quorum) Spare() int { return max(q.Working()-q.Majority(), 0) }
 
 // Quorum returns the result of this leader's latest round of health requests.
 func (vs *Voters) Quorum() Quorum {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	if time.Since(vs.counted) > QuorumLifetime {
+	if time.Since(vs.counted.now) > QuorumLifetime {
 		return Quorum{}
 	}
 	return vs.quorum
@@ -50,11 +59,11 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 		v = v.withAliveOnly(running)
 	}
 
-	q := Quorum{Voters: len(v.voters), Unhealthy: v.unhealthyVoters(""), MajoritySeq: v.majoritySeq()}
-	unhealthy := make(map[raft.ServerID]string)
+	q := v.countVoters("")
+	q.MajoritySeq = v.majoritySeq()
+	q.Copies = v.leastCopies()
 	for _, s := range v.servers {
-		unhealthy[s.ID] = v.unhealthy(s)
-		if r := v.reports[s.ID]; !r.Fresh(v.now) && v.now.Sub(r.Joined) > aliveTime {
+		if v.isSilent(s) {
 			q.Silent = append(q.Silent, s.ID)
 		}
 	}
@@ -62,8 +71,7 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	vs.quorum = q
-	vs.unhealthy = unhealthy
-	vs.counted = v.now
+	vs.counted = v
 }
 
 // majoritySeq returns Quorum.MajoritySeq. A silent member counts with its last report, because it can't take the
@@ -81,36 +89,60 @@ func (v view) majoritySeq() uint64 {
 	return seqs[(len(seqs)-1)/2]
 }
 
-// Unhealthy says why a member wasn't healthy when this leader counted its Quorum, or returns "" if it was.
-func (vs *Voters) Unhealthy(id raft.ServerID) string {
+// Condition returns that of a member when this leader counted its Quorum. Unless the member was healthy, why is the
+// rest of a sentence about it.
+func (vs *Voters) Condition(id raft.ServerID) (c Condition, why string) {
 	vs.mu.Lock()
-	defer vs.mu.Unlock()
+	v := vs.counted
+	vs.mu.Unlock()
 
-	why, asked := vs.unhealthy[id]
-	if !asked || time.Since(vs.counted) > QuorumLifetime {
-		return "hasn't been asked by the leader yet"
+	s, asked := v.find(id)
+	if !asked || time.Since(v.now) > QuorumLifetime {
+		return Faulty, "hasn't been asked by the leader yet"
 	}
-	return why
+	return v.condition(s), v.unhealthy(s)
 }
 
 // unhealthy says why the cluster can't rely on a member, as the rest of a sentence about it. It returns "" for a
 // healthy member.
-//
-// This is the only definition of a member's health. All reports and guards use it, so that they can't disagree. An
-// answer alone isn't enough: a voter with a full disk answers, but publishing stops as soon as the majority needs it.
 func (v view) unhealthy(s raft.Server) string {
-	return cmp.Or(v.excluded(s), v.reports[s.ID].Unhealthy)
+	if v.condition(s) == Copying {
+		return "is still copying data files"
+	}
+	return v.fault(s)
 }
 
-// unhealthyVoters returns a sentence for each unhealthy voter, except for the given one.
-func (v view) unhealthyVoters(except raft.ServerID) (sentences []string) {
+// fault says why a member couldn't carry on if another one failed, as the rest of a sentence about it, or returns "".
+//
+// All reports and guards use this one definition, so that they can't disagree. An answer alone isn't enough: a voter
+// with a full disk answers, but publishing stops as soon as the majority needs it.
+func (v view) fault(s raft.Server) string {
+	return cmp.Or(v.excluded(s), v.reports[s.ID].Fault)
+}
+
+// countVoters returns a Quorum with the conditions of the voters. It takes the given one for healthy.
+func (v view) countVoters(except raft.ServerID) Quorum {
+	q := Quorum{Voters: len(v.voters), Joining: v.joining()}
 	for _, id := range v.voters {
 		s, _ := v.find(id)
-		if why := v.unhealthy(s); why != "" && id != except {
-			sentences = append(sentences, fmt.Sprintf("%s %s", id, why))
+		switch {
+		case id == except:
+		case v.condition(s) == Faulty:
+			q.Faults = append(q.Faults, fmt.Sprintf("%s %s", id, v.fault(s)))
+		case v.condition(s) == Copying:
+			q.Copying = append(q.Copying, id)
 		}
 	}
-	return sentences
+	return q
+}
+
+// Names joins IDs for a sentence.
+func Names(ids []raft.ServerID) string {
+	var names []string
+	for _, id := range ids {
+		names = append(names, string(id))
+	}
+	return strings.Join(names, " and ")
 }
 
 // Explain says which voters WithMajority waits for, and why. For a voter that answers, the callback returns the rest of

@@ -24,7 +24,7 @@ func TestUnfitLeader(t *testing.T) {
 	overloaded, formerLeader, unhealthy := slow, fast, fast
 	overloaded.Overloaded = true
 	formerLeader.WasUnfit = true
-	unhealthy.Unhealthy = "waits for its disk"
+	unhealthy.Fault = "waits for its disk"
 
 	for _, c := range []struct {
 		what    string

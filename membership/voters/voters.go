@@ -104,13 +104,12 @@ type Voters struct {
 	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
 
-	mu        sync.Mutex // guards the fields of this group
-	reports   map[raft.ServerID]Report
-	clocks    clockComparison
-	quorum    Quorum
-	unhealthy map[raft.ServerID]string // the result of view.unhealthy for each server, at that count
-	counted   time.Time                // when the quorum was counted
-	asked     chan struct{}            // closed and replaced after each round of health requests
+	mu      sync.Mutex // guards the fields of this group
+	reports map[raft.ServerID]Report
+	clocks  clockComparison
+	quorum  Quorum
+	counted view          // from which the quorum was counted
+	asked   chan struct{} // closed and replaced after each round of health requests
 
 	unfitAt atomic.Pointer[time.Time] // when this node last began to hand over because of a fault
 	hurry   wait.Signal               // WithMajority sends on it to start the next round early

@@ -11,6 +11,7 @@ import (
 
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
+	"chorale/segments"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/hashicorp/go-hclog"
@@ -29,6 +30,7 @@ var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 //	... since=SECONDS             how long it has been caught up
 //	... lag=ENTRIES               committed entries that it has not applied
 //	... undurable=FILES           files of the manifest that aren't on its disk
+//	... copying=FIRST-LAST        it lacks the messages with these seqs
 //	... voters=ID                 the voters in its log; the greatest ID stands for the newest configuration
 //	... full                      it is unhealthy, but follows the leader
 //	... cut                       it is unhealthy, and has no leader
@@ -67,10 +69,15 @@ func parse(t *testing.T, input string) view {
 				}
 			case "undurable":
 				n.Undurable = seconds
+			case "copying":
+				var seqs segments.Seqs
+				fmt.Sscanf(value, "%d-%d", &seqs.First, &seqs.Last)
+				n.Incomplete, n.Undurable, n.Leader = true, 1, v.self
+				n.MissingSeqs = append(n.MissingSeqs, seqs)
 			case "full":
-				n.Unhealthy, n.Leader = "has a nearly full disk", v.self
+				n.Fault, n.Leader = "has a nearly full disk", v.self
 			case "cut":
-				n.Unhealthy = "is not ready"
+				n.Fault = "is not ready"
 			case "new":
 				n.Applied = 0
 			case "other":
@@ -116,6 +123,12 @@ func decide(t *testing.T, d *datadriven.TestData) string {
 		for _, s := range v.servers {
 			fmt.Fprintf(&b, "%s: %v\n", s.ID, v.mayLose(s.ID))
 		}
+	case "last-copy":
+		fmt.Fprintln(&b, v.mayLoseFiles("n2"))
+	case "count":
+		v.voters = Of(v.servers)
+		q := v.countVoters("")
+		fmt.Fprintf(&b, "%d healthy, %d spare, %d copies\n", q.Healthy(), q.Spare(), v.leastCopies())
 	case "features":
 		running := map[raft.ServerID]bool{v.self: true}
 		for id, n := range v.reports {

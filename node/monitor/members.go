@@ -21,8 +21,10 @@ func Members(r *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerI
 		addReports(list, r.Voters().Reports())
 		for id, m := range list {
 			if m.Role != api.Member_NONE {
-				m.Unhealthy = r.Voters().Unhealthy(raft.ServerID(id))
-				m.Healthy = m.Unhealthy == ""
+				condition, why := r.Voters().Condition(raft.ServerID(id))
+				m.Healthy = condition == voters.Healthy
+				m.Copying = condition == voters.Copying
+				m.Unhealthy = why
 			}
 		}
 	}

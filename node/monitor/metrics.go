@@ -71,6 +71,8 @@ var statusMetrics = []statusMetric{
 	}),
 	number("voters_spare", "How many more voters can fail before publishing stops; 0 if this node knows no leader.",
 		func(s stats) int { return s.Quorum.Spare() }),
+	number("data_copies", "Running nodes that have the least-copied data file; 0 if this node knows no leader.",
+		func(s stats) int { return s.Quorum.Copies }),
 	flag("upgrade_pending",
 		"1 if this node's version has features that the cluster doesn't use yet, because some members run an older version.",
 		func(s stats) bool { return s.View.Features < s.NewestFeatures }),

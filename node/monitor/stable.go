@@ -31,7 +31,7 @@ var stable = []string{
 	// Storage.
 	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "disk_sync_seconds", "data_files",
 	"data_bytes", "data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
-	"scrub_damaged_files_total", "compaction_backlog",
+	"data_copies", "scrub_damaged_files_total", "compaction_backlog",
 
 	// Clients.
 	"connections", "access_refusals_total",

@@ -153,6 +153,9 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := c.broker.backend.CheckHistory(); err != nil {
+		return err
+	}
 
 	s := &c.session
 	s.Connection = c.id

@@ -246,7 +246,7 @@ func TestCompactionOff(t *testing.T) {
 			t.Errorf("got %v ranges by tier", got)
 		}
 		chooser := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history)
-		p, _, err := chooser.Next(t.Context(), n.settings.Compaction, raftfsm.ActiveJob{}, false)
+		p, _, err := chooser.Next(t.Context(), n.replica.limits.Ranges(), n.settings.Compaction, raftfsm.ActiveJob{}, false)
 		if err != nil {
 			t.Fatal(err)
 		}

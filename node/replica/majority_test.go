@@ -161,11 +161,10 @@ func TestStoppedNodeWithLastCopy(t *testing.T) {
 		stopped.stop()
 		ctx, vs := context.Background(), leader.replica.Voters()
 		lost := leader.replica.Catalog().Files()[0]
+		if err := vs.MayRemove(ctx, stopped.id); err != nil {
+			t.Fatalf("while the others have the file: %v", err)
+		}
 		for _, n := range []*testNode{leader, c.follower()} {
-			if err := vs.MayRemove(ctx, stopped.id); err != nil {
-				t.Fatalf("while %s has the file: %v", n.id, err)
-			}
-			c.follower().stingy.Store(true)
 			if err := n.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
 				t.Fatal(err)
 			}

@@ -70,12 +70,15 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 	return h
 }
 
-// Health returns what the leader needs to know about this node. A file doesn't count as missing while the node builds
-// it, or reads from a twin: a file of its own with the same messages, but another compression.
+// Health returns what the leader needs to know about this node.
 func (r *Replica) Health() voters.Health {
+	// These come first. If a snapshot arrived later, the node would seem to be up to date and to miss no file.
+	applied, fault := r.raft.Progress().Applied, r.fault()
+
 	job, _ := r.fsm.Job()
 	built := r.builds.Result(job.Index)
 	h := voters.Health{
+		Applied: applied, Fault: fault,
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run,
 		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(), JobContent: built.Content(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
@@ -89,12 +92,7 @@ func (r *Replica) Health() voters.Health {
 		h.Built = append(h.Built, f.Hash)
 	}
 
-	for _, m := range r.history.Missing() {
-		if !r.builds.IsBuilding(m) && !r.history.ReadsTwin(m) {
-			h.MissingFiles++
-			h.MissingBytes += m.Bytes
-		}
-	}
+	r.reportMissing(&h)
 
 	syncs := r.env.LogSyncs()
 	h.FastestSync, h.SlowestSync = syncs.Fastest, syncs.Slowest
@@ -103,22 +101,37 @@ func (r *Replica) Health() voters.Health {
 
 	h.Site = r.env.Site
 	h.Erased, h.Erasing = r.purger.Progress()
-	h.Applied = r.raft.Progress().Applied
 	h.Voters = voters.Of(r.raft.Servers())
 	h.Leader = r.raft.Elected()
-	h.Unhealthy = r.unhealthy(h)
 	return h
 }
 
-// unhealthy says why the cluster can't rely on this node, as the rest of a sentence about it, or returns "".
-func (r *Replica) unhealthy(h voters.Health) string {
+// reportMissing adds the files that this node must fetch to its health. A file doesn't count while the node builds it,
+// or reads from a twin: a file of its own with the same messages, but another compression.
+func (r *Replica) reportMissing(h *voters.Health) {
+	for _, m := range r.history.Missing() {
+		if r.builds.IsBuilding(m) || r.history.ReadsTwin(m) {
+			continue
+		}
+		h.MissingFiles++
+		h.MissingBytes += m.Bytes
+
+		if last := len(h.MissingSeqs) - 1; last >= 0 && m.First <= h.MissingSeqs[last].Last+1 {
+			h.MissingSeqs[last].Last = m.Last
+		} else {
+			h.MissingSeqs = append(h.MissingSeqs, m.Seqs())
+		}
+	}
+	h.Incomplete = h.MissingFiles > 0 && !r.HasHistory()
+}
+
+// fault says why this node couldn't carry on if another one failed, as the rest of a sentence about it, or returns "".
+func (r *Replica) fault() string {
 	switch ready := r.Readiness(); {
 	case !ready.Ready():
 		return "is not ready (" + ready.Text + ")"
-	case h.Disk.Low:
+	case r.space.Status().Low:
 		return "has a nearly full disk"
-	case h.MissingFiles > 0 && r.files.Lacking() != "":
-		return "lacks data files"
 	}
 	return r.fallsBehind()
 }

@@ -229,6 +229,7 @@ func (r *Replica) createDuties() {
 		State:        r.fsm.FSM,
 		History:      r.history,
 		Space:        r.space,
+		MissingFiles: r.voters.MissingFiles,
 		Now:          r.clock.Time,
 	}
 

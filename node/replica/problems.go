@@ -51,7 +51,10 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 				"If it lasts, give the node more processors, or add a node with chorale serve --join")
 	}
 
-	if s.Fetch.Missing > 0 && s.Readiness.Reason != status.CatchingUp {
+	if s.Fetch.NotGaining {
+		add(status.KindCopyNotGaining, status.Warning, "doesn't get on with its copy", s.Fetch.String()+
+			". If bytes arrive, raise its --fetch-rate, and check its disk and its processors. If not, run chorale verify")
+	} else if s.Fetch.Missing > 0 {
 		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
 	}
 	if bad := s.Scrub.LastBad; time.Since(bad.Time) < damageShown {
@@ -89,7 +92,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	return list
 }
 
-// quorumProblems reports members that are down, unless a known problem says why, and the lack of a spare voter.
+// quorumProblems reports members that are down, unless a known problem says why, and the lack of a spare voter or copy.
 func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
@@ -102,24 +105,39 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 		}
 	}
 
+	if q.Copies <= 1 && len(q.Copying) > 0 {
+		add(status.KindNoSpareCopy, status.Warning, "some data files have no spare copy", fmt.Sprintf(
+			"at most one running node has them until the copy to %s ends. Start any node that is down, and delete no disk",
+			voters.Names(q.Copying)))
+	}
+
 	noSpare := "one more failure stops the cluster"
-	if q.Healthy() < q.Majority() {
+	if q.Working() < q.Majority() {
 		noSpare = "too few voters are healthy"
 	}
 	switch {
 	case q.Voters == 0 || q.Spare() > 0:
 	case q.Voters == 1:
-		add(status.KindSingleVoter, status.Note, "the cluster has only one voter",
-			"to survive a failure, add two nodes with chorale serve --join")
-	case len(q.Unhealthy) == 0:
-		add(status.KindNoSpareVoter, status.Warning, noSpare,
-			"it has two voters, and needs both. Add a third node with chorale serve --join")
+		add(status.KindSingleVoter, status.Note, "the cluster has only one voter", "to survive a failure, "+growthAdvice(q))
+	case len(q.Faults) == 0:
+		add(status.KindNoSpareVoter, status.Warning, noSpare, "it has two voters, and needs both: "+growthAdvice(q))
 	default:
 		add(status.KindNoSpareVoter, status.Warning, noSpare,
 			fmt.Sprintf("it needs %d of its %d voters, and %s. Don't stop another node",
-				q.Majority(), q.Voters, strings.Join(q.Unhealthy, "; ")))
+				q.Majority(), q.Voters, strings.Join(q.Faults, "; ")))
 	}
 	return list
+}
+
+// growthAdvice says how a cluster with one or two voters gets to three.
+func growthAdvice(q voters.Quorum) string {
+	switch q.Voters + len(q.Joining) {
+	case 1:
+		return "add two nodes with chorale serve --join"
+	case 2:
+		return "add a third node with chorale serve --join"
+	}
+	return "wait until the leader has promoted " + voters.Names(q.Joining)
 }
 
 // publishProblems reports what stalls or slows down publishers, and the limits that they will soon reach.

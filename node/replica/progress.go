@@ -230,7 +230,7 @@ func (r *Replica) explainStall(q voters.Quorum) string {
 	if p := r.raft.Progress(); p.Last > p.Commit {
 		clues = append(clues, "the newest entries of the log haven't reached a majority")
 	}
-	clues = append(clues, q.Unhealthy...)
+	clues = append(clues, q.Faults...)
 	return strings.Join(clues, "; ") + ". Check the disks of the voters, and the network between them"
 }
 

@@ -103,9 +103,6 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 		if r.raft.Elected() == "" {
 			return status.NotReady(status.NoLeader, "waiting for a leader")
 		}
-		if s := r.files.FetchStatus(); s.Missing > 0 {
-			return status.NotReady(status.CatchingUp, "fetching files: "+s.String())
-		}
 		p := r.raft.Progress()
 		return status.NotReady(status.CatchingUp, replayProgress(p.Applied, max(p.Commit, r.raft.LeaderCommit())))
 	case r.fsm.Cluster() == (raftfsm.ClusterID{}):
@@ -143,9 +140,9 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 	case r.mayBeCopy && m.Run != r.settings.Run:
 		why = "its last address is silent, and the leader hasn't confirmed yet that its data directory is the newest copy"
 	case !votes && (m.Voter || !listed):
-		why = "it doesn't vote yet: the leader promotes it when it has all files and keeps up with the log"
-	// Without a healthy majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
-	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Healthy() >= s.Quorum.Majority():
+		why = "it doesn't vote yet: the leader promotes it when it keeps up with the log, and most voters have all files"
+	// Without a working majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
+	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Working() >= s.Quorum.Majority():
 		why = "its disk is nearly full, so the cluster needs the other voters"
 	default:
 		return status.Readiness{}
@@ -165,8 +162,7 @@ func (r *Replica) fallsBehind() string {
 	return ""
 }
 
-// catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.
-// If the downloads of missing files stall, it stops waiting for them, so that a lost file doesn't keep the node down.
+// catchUp waits until this node has applied the log. Then it serves clients and merges, even if it lacks older files.
 func (r *Replica) catchUp(ctx context.Context) error {
 	var goal uint64 // the leader's commit index at goalTime
 	var goalTime time.Time
@@ -189,7 +185,7 @@ func (r *Replica) catchUp(ctx context.Context) error {
 			goal = r.raft.LeaderCommit()
 			goalTime = time.Now()
 		}
-		if goal > 0 && commit >= goal && !r.files.Progressing() && !r.raft.Passive() {
+		if goal > 0 && commit >= goal && !r.raft.Passive() {
 			r.setCaughtUp()
 		}
 	}
@@ -198,6 +194,14 @@ func (r *Replica) catchUp(ctx context.Context) error {
 
 // CaughtUp reports whether this node has caught up with its cluster at least once since it started.
 func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
+
+// HasHistory reports whether this node can read all messages of its manifest.
+func (r *Replica) HasHistory() bool { return r.history.Readable() }
+
+// OthersHaveMore reports whether this node lacks messages that a healthy voter has. A leader would have handed over.
+func (r *Replica) OthersHaveMore() bool {
+	return !r.HasHistory() && !r.raft.IsElected() && r.leaderHealthRequest().Quorum.Healthy() > 0
+}
 
 // Revocations returns the revoked certificates. The list that an earlier run has saved counts if it is newer, but only
 // until this node has caught up: a damaged or foreign list must not hide later revocations.

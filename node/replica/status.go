@@ -2,6 +2,7 @@ package replica
 
 import (
 	"strings"
+	"time"
 
 	"chorale/node/status"
 
@@ -62,6 +63,10 @@ func (r *Replica) Status() status.Status {
 	}
 	if s.Readiness.Ready() {
 		if lacking := r.files.Lacking(); lacking != "" {
+			if s.Fetch.Left > 0 { // an ordinary copy, so no single file is of interest
+				lacking = "it can't serve old messages until it has copied the missing files, in about " +
+					s.Fetch.Left.Round(time.Second).String()
+			}
 			s.Readiness = status.NotReady(status.FilesMissing, lacking)
 		}
 	}

@@ -50,6 +50,7 @@ type trio struct {
 	ctx              context.Context
 	vs               *voters.Voters // of the leader
 	lead, odd, other *testNode
+	onlyLacksFiles   bool // so the member can still vote
 }
 
 // refuses checks that a command was refused, and that the reason names the unwell member.
@@ -71,8 +72,9 @@ func (c trio) allows(command string, err error) {
 var memberCommands = map[string]func(c trio){
 	"report": func(c trio) {
 		for _, n := range []*testNode{c.lead, c.other} {
-			s, why := n.replica.Status(), c.vs.Unhealthy(n.id)
-			if s.Quorum.Healthy() != 2 || s.Quorum.Spare() != 0 || why != "" || !s.Readiness.Ready() {
+			s := n.replica.Status()
+			_, why := c.vs.Condition(n.id)
+			if s.Quorum.Healthy() != 2 || (s.Quorum.Spare() > 0) != c.onlyLacksFiles || why != "" || !s.Readiness.Ready() {
 				c.t.Errorf("%s has the quorum %+v, the readiness %+v, and is unhealthy: %q", n.id, s.Quorum, s.Readiness, why)
 			}
 		}
@@ -97,7 +99,7 @@ var memberCommands = map[string]func(c trio){
 		c.allows("demote the unwell member", c.vs.SetVoter(c.ctx, c.odd.id, false))
 		c.allows("promote it", c.vs.SetVoter(c.ctx, c.odd.id, true))
 		pass(5 * time.Second)
-		if role := c.is(c.odd.id); role != "Nonvoter" {
+		if role := c.is(c.odd.id); (role == "Voter") != c.onlyLacksFiles {
 			c.t.Errorf("the unwell member is a %s", role)
 		}
 	},
@@ -129,10 +131,13 @@ func TestUnwellMember(t *testing.T) {
 
 					harm(c, odd)
 					defer func() { pass(time.Duration(odd.slowSync.Swap(0))) }() // the last write must end
-					c.until("the leader notices", func() bool { return vs.Unhealthy(odd.id) != "" })
+					c.until("the leader notices", func() bool {
+						condition, _ := vs.Condition(odd.id)
+						return condition != voters.Healthy
+					})
 					pass(time.Second) // until it has told the followers
 
-					check(trio{c, c.t.Context(), vs, lead, odd, other})
+					check(trio{c, c.t.Context(), vs, lead, odd, other, fault == "files missing"})
 					pass(time.Second)
 					c.leader().mustPublish("a", "after")
 				})

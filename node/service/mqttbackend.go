@@ -363,6 +363,15 @@ func (b Backend) SessionExpiry() time.Duration {
 // Ready returns nil if the node can serve clients.
 func (b Backend) Ready() error { return b.s.ready() }
 
+// CheckHistory returns an error if a new client had better use a node with all messages. An MQTT client can only be
+// sent there when it connects. Later, its retained messages and its session would wait for the missing files.
+func (b Backend) CheckHistory() error {
+	if b.s.replica.OthersHaveMore() {
+		return b.s.unavailable("this node is still copying data files")
+	}
+	return nil
+}
+
 // Leads reports whether this node is the leader.
 func (b Backend) Leads() bool { return b.s.leads() }
 

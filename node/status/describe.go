@@ -100,7 +100,10 @@ func quorumStatus(q voters.Quorum) *api.Quorum {
 	if q.Voters == 0 {
 		return nil
 	}
-	return &api.Quorum{Voters: uint32(q.Voters), HealthyVoters: uint32(q.Healthy()), SpareVoters: uint32(q.Spare())}
+	return &api.Quorum{
+		Voters: uint32(q.Voters), HealthyVoters: uint32(q.Healthy()), CopyingVoters: uint32(len(q.Copying)),
+		SpareVoters: uint32(q.Spare()), Copies: uint32(q.Copies),
+	}
 }
 
 func diskStatus(s disk.SpaceStatus) *api.DiskStatus {

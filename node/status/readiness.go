@@ -27,7 +27,7 @@ const (
 	NoCluster         // it has no configuration, or the cluster isn't bootstrapped
 	Passive           // another process may run as this node
 	NoLeader          // it knows no leader, or has lost contact
-	CatchingUp        // it is applying the log or fetching files, for the first time since its start
+	CatchingUp        // it is applying the log, for the first time since its start
 	Behind            // it lacks messages that most members had many seconds ago
 
 	// With these reasons, the node serves the requests that it can. It still reports them, so that clients prefer other

@@ -31,7 +31,7 @@ const FailurePause = 10 * time.Second
 // continue with other ranges.
 const repairWait = time.Minute
 
-// repairRetry is how often a waiting job tries again. The job polls, because nothing tells it when the object store is
+// repairRetry is how often a waiting job tries again if no file arrives. Nothing tells it when the object store is
 // back.
 const repairRetry = 2 * time.Second
 
@@ -147,26 +147,29 @@ func (b *Builder) build(ctx context.Context, x *build) error {
 	over := make(chan struct{})
 	go func() {
 		defer close(over)
-		if AwaitEnd(ctx, b.State, x.job.Index) && !b.hasStores(x.seqs) {
+		if AwaitEnd(ctx, b.State, x.job.Index) && !b.hasStores(x) {
 			cancel()
 		}
 	}()
 
-	// Try again while an input is missing, for up to repairWait.
+	// Try again while an input is missing, for up to repairWait. Often this node is just about to write that file. If the
+	// others finished the job meanwhile, it would have to fetch their stores.
 	var late <-chan time.Time
 	for {
-		done, err := b.tryBuild(ctx, x.job)
+		missing, err := b.tryBuild(ctx, x.job)
 		if err != nil {
 			return fmt.Errorf("compaction job %d: %w", x.job.Index, err)
 		}
-		if done {
+		if missing == nil {
 			return nil
 		}
 
 		if late == nil {
+			b.Log.Info("compaction job is waiting until an input is written or fetched", "job", x.job.Index, "input", missing)
 			late = time.After(repairWait)
 		}
 		select {
+		case <-b.History.Changed():
 		case <-time.After(repairRetry):
 		case <-late:
 			b.Builds.SetResult(Result{Job: x.job.Index, Failed: segments.ErrNotHere})
@@ -187,12 +190,10 @@ func AwaitEnd(ctx context.Context, state *raftfsm.FSM, job uint64) bool {
 	return true
 }
 
-// hasStores reports whether the manifest has stores of exactly this range. When a job is over, that tells whether it
-// was completed or canceled. Files of tier 0 are segments.
-func (b *Builder) hasStores(seqs segments.Seqs) bool {
-	return slices.ContainsFunc(b.History.Manifest().Files, func(f segments.FileMeta) bool {
-		return f.Seqs() == seqs && f.Tier > 0
-	})
+// hasStores reports whether the manifest has an output of a build. When its job is over, that tells whether it was
+// completed or canceled.
+func (b *Builder) hasStores(x *build) bool {
+	return slices.ContainsFunc(b.History.Manifest().Files, x.isOutput)
 }
 
 // newYield returns the function with which a job lets other work go first. An urgent job yields only to recoveries.
@@ -206,9 +207,9 @@ func (b *Builder) newYield(ctx context.Context) func() {
 	}
 }
 
-// tryBuild makes one attempt at a job and records the result. It returns false if an input must be repaired first.
-// An error means that the disk failed.
-func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (done bool, err error) {
+// tryBuild makes one attempt at a job and records the result, unless an input is missing or damaged. err means that the
+// disk failed.
+func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (missing, err error) {
 	begin := time.Now()
 	throttle := compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
 	work := compactor.Work{
@@ -235,10 +236,9 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (done boo
 		b.Log.Error("compaction job failed", "job", job.Index, "error", err)
 		b.Builds.SetResult(Result{Job: job.Index, Failed: err})
 	case errors.Is(err, segments.ErrNotHere), errors.Is(err, segments.ErrCorrupt):
-		b.Log.Warn("compaction job is waiting until an input is written or repaired", "job", job.Index, "error", err)
-		return false, nil
+		return err, nil
 	default:
-		return false, err
+		return nil, err
 	}
-	return true, nil
+	return nil, nil
 }

@@ -26,6 +26,11 @@ type build struct {
 	seqs segments.Seqs
 }
 
+// isOutput reports whether the job writes a file. The seqs alone don't tell, because a rewrite's inputs have the same.
+func (x *build) isOutput(m segments.FileMeta) bool {
+	return m.Seqs() == x.seqs && !slices.Contains(x.job.Inputs, m.Hash)
+}
+
 // Result is the result of a job on this node.
 type Result struct {
 	Job    uint64 // log index of the job, or 0
@@ -120,13 +125,10 @@ func (b *Builds) newest() Result {
 }
 
 // IsBuilding reports whether a file is an output of a running job. It implements repair.Builds.
-// The inputs of a rewrite cover the same seqs as its outputs. They don't count, so that Repair fetches a missing one.
 func (b *Builds) IsBuilding(m segments.FileMeta) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.ContainsFunc(b.running, func(x *build) bool {
-		return m.Seqs() == x.seqs && !slices.Contains(x.job.Inputs, m.Hash)
-	})
+	return slices.ContainsFunc(b.running, func(x *build) bool { return x.isOutput(m) })
 }
 
 // Changed returns a channel that is closed when a build begins, has a result, or ends. It implements repair.Builds.

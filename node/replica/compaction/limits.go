@@ -7,6 +7,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
+	"chorale/membership/voters"
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -36,6 +37,8 @@ type Limits struct {
 	State   *raftfsm.FSM
 	History *segments.History
 	Space   *disk.SpaceMonitor
+	// MissingFiles returns what the members lack.
+	MissingFiles func() voters.MissingFiles
 	// Now returns the cluster's time.
 	Now func() time.Time
 
@@ -118,12 +121,12 @@ func inputBytes(m segments.Manifest, job segments.Job) (bytes int64) {
 
 // Backlog returns how many ranges of the stream are due for a merge, and their size in bytes.
 func (l *Limits) Backlog() (ranges int, bytes int64) {
-	return compactor.Backlog(compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob())
+	return compactor.Backlog(l.Ranges(), l.ForNextJob())
 }
 
 // Pending is like Backlog. But if no merge is due, it counts the next optional one. So it is 0 only when merges rest.
 func (l *Limits) Pending() (ranges int, bytes int64) {
-	all, s := compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob()
+	all, s := l.Ranges(), l.ForNextJob()
 	if ranges, bytes = compactor.Backlog(all, s); ranges > 0 {
 		return ranges, bytes
 	}

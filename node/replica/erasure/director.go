@@ -1,6 +1,7 @@
 package erasure
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -160,7 +161,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	if !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files
 	}
-	if err := d.Space.Spare(); err != nil {
+	if err := cmp.Or(d.Space.Spare(), d.Limits.CheckInputs(job)); err != nil {
 		return err
 	}
 	if err := d.Propose(ctx, job); err != nil {

@@ -62,9 +62,16 @@ func (d *Duties) directCompaction(ctx context.Context) {
 	}
 }
 
-// advanceJobs finishes the newest job, or else proposes another. errNothingToDo means that it waits for a change on
-// this node.
+// advanceJobs cancels a job whose inputs must be copied first, or finishes the newest job, or else proposes another.
+// errNothingToDo means that it waits for a change on this node.
 func (d *Duties) advanceJobs(ctx context.Context, chooser *expiry.Chooser, jobs raftfsm.Jobs, idle bool) error {
+	for _, job := range jobs {
+		if cause := d.Limits.CheckInputs(job.Job); cause != nil {
+			d.Log.Info("postponing a compaction job", "job", job.Index, "cause", cause)
+			return d.Propose(ctx, raftfsm.CancelJob{Index: job.Index})
+		}
+	}
+
 	job := jobs.Newest()
 	result := d.Builds.Result(job.Index)
 	if isBuiltHere := job.Index != 0 && result.Job == job.Index; !isBuiltHere {
@@ -103,11 +110,11 @@ func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser, active
 		return errNothingToDo
 	}
 
-	job, due, err := chooser.Next(ctx, d.Limits.ForNextJob(), active.Newest(), idle)
+	job, due, err := chooser.Next(ctx, d.Limits.Ranges(), d.Limits.ForNextJob(), active.Newest(), idle)
 	if err != nil {
 		d.Log.Debug("a compaction job can't be planned yet", "error", err)
 	}
-	if !due {
+	if !due || d.Limits.CheckInputs(job) != nil { // different voters may lack different inputs
 		return errNothingToDo
 	}
 

@@ -78,6 +78,7 @@ func newCluster(t *testing.T) *cluster {
 
 		TopicsPerEntry: 100,
 	}
+	limits.MissingFiles = c.Voters.MissingFiles
 	return c
 }
 

@@ -32,7 +32,7 @@ func (d *Duties) ExplainSegments() string {
 		case h.BuiltFrom == built[0].First:
 			return "has built a different file with version " + h.Version
 		}
-		return cmp.Or(h.Unhealthy, "hasn't written it")
+		return cmp.Or(h.Fault, "hasn't written it")
 	}), "the voters have it, but the leader hasn't committed that yet")
 }
 
@@ -47,7 +47,7 @@ func (d *Duties) ExplainCompaction() string {
 	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
 		switch {
 		case h.Job != job.Index:
-			return cmp.Or(h.Unhealthy, "hasn't finished the current job")
+			return cmp.Or(h.Fault, "hasn't finished the current job")
 		case own.Job == job.Index && h.JobContent != own.Content():
 			return "has another result of the current job than the leader"
 		case own.Job == job.Index && h.CountJob(job.Index, own.Sum(), own.Content()) <= 0:

@@ -50,7 +50,7 @@ type repair struct {
 
 	// The report method uses these fields. The times are zero while no file is missing.
 	started, reported time.Time
-	atStart, atReport Counts
+	atStart           Counts
 }
 
 type result struct {
@@ -254,8 +254,8 @@ func (r *repair) wait() time.Duration {
 	return wait
 }
 
-// report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also updates
-// the values that FetchStatus and Progressing use.
+// report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also takes
+// the samples that FetchStatus uses.
 func (r *repair) report() {
 	rp := r.rp
 	now := time.Now()
@@ -279,19 +279,12 @@ func (r *repair) report() {
 		return
 	}
 
+	status := rp.FetchStatus()
 	rp.mu.Lock()
-	switch {
-	case last:
-		rp.progress = time.Time{}
-		rp.fetchRate = 0
-	case first:
-		rp.progress = now
-	default:
-		received := counts.Received - r.atReport.Received
-		rp.fetchRate = float64(received) / now.Sub(r.reported).Seconds()
-		if received > 0 {
-			rp.progress = now
-		}
+	if last {
+		rp.samples = nil
+	} else {
+		rp.samples = rp.samples.with(now, status)
 	}
 	rp.mu.Unlock()
 
@@ -307,5 +300,5 @@ func (r *repair) report() {
 	default:
 		rp.o.Log.Info("still fetching missing files", "progress", rp.FetchStatus().String())
 	}
-	r.reported, r.atReport = now, counts
+	r.reported = now
 }

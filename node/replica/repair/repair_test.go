@@ -182,31 +182,48 @@ func TestDamagedEverywhere(t *testing.T) {
 	})
 }
 
-// TestProgressing: a node waits for missing files while they arrive, and not forever.
-func TestProgressing(t *testing.T) {
+// TestNotGaining: a copy promises an end only while the missing bytes shrink.
+func TestNotGaining(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		w.empty()
 		w.rate = total(w.log.Files()) / 240 // four minutes for all files
 		rp := w.repairer(0, 0)
 		defer run(rp)()
-		check := func(want bool, when string) {
-			t.Helper()
-			if got := rp.Progressing(); got != want {
-				t.Errorf("%s: Progressing returns %v: %v", when, got, rp.FetchStatus())
-			}
-		}
-		check(true, "at the start")
+
 		time.Sleep(2 * time.Minute)
-		check(true, "after half the time")
+		if s := rp.FetchStatus(); s.NotGaining || s.Left == 0 {
+			t.Errorf("after half the time: %v", s)
+		}
+
 		w.refuse(errors.New("unreachable"))
-		time.Sleep(progressTimeout + 2*reportEvery)
-		check(false, "without another node")
+		time.Sleep(2 * gainWindow)
+		if s := rp.FetchStatus(); !s.NotGaining || s.Left != 0 {
+			t.Errorf("without another node: %v", s)
+		}
+
 		w.refuse(nil)
-		time.Sleep(100 * time.Second)
-		check(true, "when the other node is back")
 		time.Sleep(10 * time.Minute)
-		check(false, "with all files")
+		if s := rp.FetchStatus(); s.NotGaining || s.Missing != 0 {
+			t.Errorf("at the end: %v", s)
+		}
 	})
+}
+
+// TestEstimate: 10 bytes arrive per second, while others go missing.
+func TestEstimate(t *testing.T) {
+	for goMissing, want := range map[int64]time.Duration{0: 100 * time.Second, 5: 300 * time.Second, 10: 0, 20: 0} {
+		var recent samples
+		var s FetchStatus
+		for second := int64(0); second <= 100; second += 10 {
+			s = FetchStatus{Counts: Counts{Received: 10 * second}, Missing: 1, MissingBytes: 2000 + (goMissing-10)*second}
+			recent = recent.with(time.Unix(second, 0), s)
+		}
+
+		recent.estimate(&s)
+		if s.Left != want || s.NotGaining != (want == 0) || s.Rate != 10 {
+			t.Errorf("if %d bytes go missing per second: got %+v, want %v left", goMissing, s, want)
+		}
+	}
 }
 
 // manyMissing describes n files that don't exist.

@@ -21,10 +21,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even
-// though files are missing.
-const progressTimeout = 2 * time.Minute
-
 // Options configure a Repairer.
 type Options struct {
 	History *segments.History
@@ -49,7 +45,7 @@ type Options struct {
 	// and at least minScrubRate.
 	ScrubRate int64
 
-	// CaughtUp is closed when the node is ready. Scrub begins then.
+	// CaughtUp is closed when the node has caught up with the log. Scrub begins then.
 	CaughtUp <-chan struct{}
 	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
 	MayFree <-chan struct{}
@@ -74,13 +70,11 @@ type Repairer struct {
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
 	// leader and offered are the last arguments of Offer.
-	leader  raft.ServerID
-	offered []segments.FileMeta
-	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
-	progress  time.Time
-	fetchRate float64                 // bytes per second, between the last two reports
-	scrub     ScrubStatus             // the fields Every and Due are not set here
-	problems  map[string]cold.Failure // of the tasks that use the object store
+	leader   raft.ServerID
+	offered  []segments.FileMeta
+	samples  samples                 // empty while no file is missing
+	scrub    ScrubStatus             // the fields Every and Due are not set here
+	problems map[string]cold.Failure // of the tasks that use the object store
 }
 
 // missingFile is the state of the attempts to get one file. Repairer.mu guards the first group of fields.
@@ -166,66 +160,4 @@ func (rp *Repairer) ReportMissing(err error) error {
 		rp.requests.Notify()
 	}
 	return fmt.Errorf("%w; missing %v", err, m)
-}
-
-// FetchStatus is the progress of fetching missing files.
-type FetchStatus struct {
-	Counts
-	Missing      int   // files in the manifest that this node lacks
-	MissingBytes int64 // their size
-	PartialBytes int64 // the part of MissingBytes that is already downloaded
-	AllBytes     int64 // size of all files that this node needs
-	Limit        int64 // bytes per second, 0 for no limit
-	Rate         float64
-	Left         time.Duration // estimated time to finish, 0 if unknown
-}
-
-func (s FetchStatus) String() string {
-	left := s.MissingBytes - s.PartialBytes
-	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing",
-		100*(1-float64(left)/float64(max(s.AllBytes, 1))), s.Missing, mib(left))
-	if s.Left > 0 {
-		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), mib(int64(s.Rate)))
-	}
-	return text
-}
-
-func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20)) }
-
-// FetchStatus returns the progress of fetching missing files. Files that this node is building, or reads from a twin,
-// don't count as missing.
-func (rp *Repairer) FetchStatus() FetchStatus {
-	s := FetchStatus{Counts: rp.fetcher.Counts(), Limit: rp.o.FetchRate}
-	for _, f := range rp.o.History.Files() {
-		if f.Cold {
-			continue
-		}
-		s.AllBytes += f.Bytes
-		if f.Here || rp.o.Builds.IsBuilding(f.FileMeta) || rp.o.History.ReadsTwin(f.FileMeta) {
-			continue
-		}
-		s.Missing++
-		s.MissingBytes += f.Bytes
-		begun, _ := rp.fetcher.downloads.Begun(f.FileMeta)
-		s.PartialBytes += begun
-	}
-
-	rp.mu.Lock()
-	defer rp.mu.Unlock()
-	s.Rate = rp.fetchRate
-	if s.Rate >= 1 && s.Missing > 0 {
-		s.Left = time.Duration(float64(s.MissingBytes-s.PartialBytes) / s.Rate * float64(time.Second))
-	}
-	return s
-}
-
-// Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be
-// read from the object store. A starting node doesn't become ready while the result is true.
-func (rp *Repairer) Progressing() bool {
-	missing := slices.ContainsFunc(rp.o.History.Files(), func(f segments.FileState) bool {
-		return !f.Here && !f.Stored && !rp.o.Builds.IsBuilding(f.FileMeta) && !rp.o.History.ReadsTwin(f.FileMeta)
-	})
-	rp.mu.Lock()
-	defer rp.mu.Unlock()
-	return missing && (rp.progress.IsZero() || time.Since(rp.progress) < progressTimeout)
 }

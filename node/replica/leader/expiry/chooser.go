@@ -104,14 +104,11 @@ func (c *Chooser) empty(ranges []segments.Range, active ...segments.Seqs) (out [
 //
 // If a job is active, the next one must be able to overtake it. idle says that there is time for an optional merge.
 func (c *Chooser) Next(
-	ctx context.Context, s compactor.Settings, active raftfsm.ActiveJob, idle bool,
+	ctx context.Context, ranges []compactor.Range, s compactor.Settings, active raftfsm.ActiveJob, idle bool,
 ) (job segments.Job, due bool, err error) {
-	m := c.history.Manifest()
-	ranges := compactor.Ranges(m, c.history.Unusable()...)
-
 	var task compactor.Task
 	if active.Index != 0 {
-		task, due = compactor.ChooseOvertaking(ranges, m.SeqsOf(active.Job), s)
+		task, due = compactor.ChooseOvertaking(ranges, c.history.Manifest().SeqsOf(active.Job), s)
 	} else if task, due = c.choose(ranges, s); !due && idle {
 		task, due = compactor.ChooseOptional(ranges, s)
 	}

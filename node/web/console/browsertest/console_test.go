@@ -493,11 +493,11 @@ func (v visit) members(t *testing.T) {
 	v.cutLogs(t)
 	n4, err := v.NewNode("n4")
 	must.OK(t, err)
-	n4.Flags = append(n4.Flags, "--fetch-rate", "4KiB")
+	n4.Flags = append(n4.Flags, "--fetch-rate", "4KiB", "--non-voter")
 	must.OK(t, n4.Start())
 	defer n4.Stop()
 	v.open("cluster")
-	v.see(".problems", "n4 is not ready Fetching files")
+	v.see(".problems", "n4 is not ready...missing")
 	v.audit("cluster-lagging")
 
 	v.click("Operate")

@@ -67,13 +67,15 @@ function totals(cluster) {
     return slowest > 0 ? `median wait ${duration(slowest)}` : null;
   };
   const quorum = (running.find((node) => node.member.leader)?.status ?? status).quorum;
+  const copying =
+    quorum?.copying_voters ? `, ${quorum.copying_voters} copying; some files on ${plural(quorum.copies, "node")}` : "";
   const recovering = sum(running, (node) => node.status.recovering);
   const waiting = sum(running, (node) => node.status.recoveries_waiting);
   const crowd = recovering > 0 ? `: ${count(recovering)} recovering, ${count(waiting)} waiting` : "";
   return tiles(
     [
       "Can lose", plural(quorum?.spare_voters ?? 0, "voter"),
-      quorum ? `${quorum.healthy_voters} of ${quorum.voters} healthy` : "no word from a leader"
+      quorum ? `${quorum.healthy_voters} of ${quorum.voters} healthy${copying}` : "no word from a leader"
     ],
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     [

@@ -50,6 +50,7 @@ export function stateBadge(cluster, node) {
   const {member, status} = node;
   if (member.refused) return badge("bad", "Refused");
   if (!status) return badge("bad", {drained: "Drained", left: "Stopped", dead: "Down"}[member.gossip] ?? "No answer");
+  if (member.copying) return badge("warn", "Copying");
   if (status.not_ready) return badge("bad", "Not ready");
   if (status.disk.low) return badge("bad", "Disk full");
   if (member.unhealthy) return badge("bad", "Unhealthy");

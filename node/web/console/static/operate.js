@@ -184,6 +184,8 @@ function tolerance(list, stopping) {
       staying.filter((member) => member.unhealthy).map((member) => ` ${member.node_id} ${member.unhealthy}.`);
     return notice("warn", h("strong", `This isn't safe now: ${state}.`), reasons.join(""));
   }
-  if (healthy === needed) return h("strong", `${state}. One more failure would stop it.`);
-  return `${state}. It would survive ${plural(healthy - needed, "more failure")}.`;
+
+  const spare = healthy + staying.filter((member) => member.copying).length - needed;
+  if (spare === 0) return h("strong", `${state}. One more failure would stop it.`);
+  return `${state}. It would survive ${plural(spare, "more failure")}.`;
 }
