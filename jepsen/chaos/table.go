@@ -66,7 +66,7 @@ var rowEvents = map[string]string{
 }
 
 // combined lists the built-in scenarios that are rows of the table.
-var combined = []string{"blackout", "churn", "failed-sync", "part-kill", "pause-kill"}
+var combined = []string{"blackout", "churn", "failed-sync", "part-kill", "pause-kill", "slow-copy"}
 
 // Variant is one of the scenarios of a row in the table of faults and invariants.
 type Variant struct {

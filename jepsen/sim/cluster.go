@@ -66,8 +66,8 @@ type world struct {
 }
 
 // cluster holds the simulated machines and records everything that happens to them. A run has a main cluster. The
-// target of its mirror, and what is restored from its backups, are further clusters with one machine each. A
-// loadDrill and a silenceDrill have their own, too.
+// target of its mirror, and what is restored from its backups, are further clusters with one machine each. Each
+// drill has its own, too.
 type cluster struct {
 	*world
 	site   string // where the machines are
@@ -90,9 +90,10 @@ type cluster struct {
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
 	operating sync.WaitGroup // goroutines that replace machines or change the retention
 
-	deadline atomic.Int64 // when clients give up, in Unix ns; 0 for never
-	damaged  sync.Map     // names of the data files that were damaged on one machine
-	boots    atomic.Int64 // counts the starts of processes
+	deadline   atomic.Int64 // when clients give up, in Unix ns; 0 for never
+	fetchDelay atomic.Int64 // the extra time that a node needs to fetch a file, in ns
+	damaged    sync.Map     // names of the data files that were damaged on one machine
+	boots      atomic.Int64 // counts the starts of processes
 
 	// mu guards these.
 	reached uint64            // the highest seq that any node has ever reached

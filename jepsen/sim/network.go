@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 	"chorale/node/rpc"
 	"chorale/node/service"
 	"chorale/node/service/peers"
@@ -102,6 +103,10 @@ type fetcher struct {
 func (f fetcher) Fetch(
 	ctx context.Context, from raft.ServerID, h segments.Hash, offset, length int64, w io.Writer,
 ) error {
+	if delay := time.Duration(f.c.fetchDelay.Load()); delay > 0 && !wait.Sleep(ctx, delay) {
+		return ctx.Err()
+	}
+
 	err := f.Peers.Fetch(ctx, from, h, offset, length, w)
 	f.c.sawIf(err == nil, "a data file was fetched")
 	return err

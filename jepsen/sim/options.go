@@ -58,10 +58,13 @@ type plan struct {
 
 	replaced bool // machines are removed, wiped, and join again
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
-	leaderLeaves bool
-	copied       bool // at the end, a process starts on a copy of a data directory
-	loadDrill    bool // at the end, another cluster runs a loadDrill
-	silenceDrill bool // likewise for a silenceDrill
+	leaderLeaves     bool
+	copied           bool // at the end, a process starts on a copy of a data directory
+	loadDrill        bool // at the end, another cluster runs a loadDrill
+	silenceDrill     bool // likewise for a silenceDrill
+	replacementDrill bool // and for a replacementDrill
+
+	fetchDelay time.Duration // see cluster.fetchDelay; it applies during the storm
 
 	retainEvery    time.Duration // the longest time between two changes of the retention
 	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
@@ -158,6 +161,8 @@ func newPlan(rng *rand.Rand) plan {
 	p.topicsPerEntry = pick(rng, 2, 4, 16, raftfsm.DefaultTopicsPerEntry)
 	p.loadDrill = rng.IntN(3) == 0
 	p.silenceDrill = rng.IntN(4) == 0
+	p.replacementDrill = rng.IntN(8) == 0
+	p.fetchDelay = pick(rng, 0, 0, 0, 0, 500*time.Millisecond, 3*time.Second)
 	return p
 }
 

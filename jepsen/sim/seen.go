@@ -56,6 +56,7 @@ var events = []string{
 	"a will and a retained message were erased",
 	"erasures had a short deadline for groups", "a replaced leader got loads",
 	"clients lost a silent leader", "clients lost a silent follower",
+	"a fault hit while a voter was copying", "a second disk was lost during a copy",
 }
 
 // saw records an event.

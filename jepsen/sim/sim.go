@@ -100,6 +100,9 @@ func Run(o Options) Report {
 	if c.plan.silenceDrill {
 		c.drillSilence()
 	}
+	if c.plan.replacementDrill {
+		c.drillReplacements()
+	}
 
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// After this sleep, synctest reports any remaining goroutine as a leak.
@@ -192,6 +195,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
 
 	// The faults and the operators' changes overlap with each other and with the traffic.
+	c.fetchDelay.Store(int64(c.plan.fetchDelay))
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
 	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
@@ -215,6 +219,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 
 	// The random faults are over. From here on, a cluster that makes no progress is a finding.
 	c.calm()
+	c.fetchDelay.Store(0)
 	c.setDeadline(time.Now().Add(settleWithin))
 	c.operating.Wait()
 	if c.plan.leaderLeaves {

@@ -157,7 +157,7 @@ func (n *Node) Join(ctx context.Context, promote bool) error {
 }
 
 // ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function
-// midwayHook, removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
+// midwayHook, removes the old ID from the cluster, and waits until the node is ready. The node may exit until then.
 func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
 	c := n.cluster
 	old := n.ID()
@@ -179,7 +179,7 @@ func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
 	if err != nil {
 		return err
 	}
-	return admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
+	return n.AwaitReady(ctx)
 }
 
 // Drain asks the node to drain until the cluster agrees, and waits until it exits. It returns whether the
