@@ -135,6 +135,9 @@ type Config struct {
 	lookup func(ctx context.Context, host string) ([]string, error)
 	// hush, if not nil, reports whether the logger should drop warnings and errors.
 	hush func() bool
+	// fullyReady, if not nil, is called once, when the node first passes /readyz. That can be later than Ready: a new
+	// node serves clients before it votes.
+	fullyReady func(Addresses)
 }
 
 // TLSFiles are the paths from which a node loads its credentials. GossipKeys names a file with one key per line, and

@@ -34,7 +34,7 @@ type Dev struct {
 	HTTPOrigins, HTTPHosts []string
 	// LogOutput must not block. Nil means standard error.
 	LogOutput io.Writer
-	// Ready is called once, when all nodes that haven't left the cluster are ready.
+	// Ready is called once, when all nodes that haven't left the cluster are ready, and new ones vote.
 	Ready func([]Addresses)
 	// Left is called when one node stops while the others keep running. If the node was drained, err is nil. If it was
 	// removed or not admitted, err gives the reason.
@@ -85,7 +85,7 @@ func RunDev(ctx context.Context, d Dev) error {
 	for _, c := range d.Configs() {
 		// The nodes stop together. Drop their warnings during the shutdown, or each node would report the others as lost.
 		c.hush = func() bool { return ctx.Err() != nil }
-		c.Ready = func(a Addresses) { change(func() { serving[a.ID] = a }) }
+		c.fullyReady = func(a Addresses) { change(func() { serving[a.ID] = a }) }
 		nodes.Go(func() error {
 			err := Run(ctx, c)
 			if err != nil && !NotMember(err) {

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -76,6 +77,7 @@ func TestDevMembersChange(t *testing.T) {
 			Ready: func(a []Addresses) {
 				go func() { // Left is called meanwhile
 					defer cancel()
+					checkVoters(t, a)
 					f(a, left)
 					seq++
 					publish(t, dial(t, a[0].API), "a", "x")
@@ -121,6 +123,17 @@ func TestDevMembersChange(t *testing.T) {
 			t.Errorf("nodes %v, and %d have left", a, len(left))
 		}
 	})
+}
+
+// checkVoters checks that each of the nodes votes.
+func checkVoters(t *testing.T, nodes []Addresses) {
+	for _, a := range nodes {
+		list, err := api.NewAdminClient(conn(t, a.API)).ListMembers(t.Context(), &api.ListMembersRequest{})
+		votes := func(m *api.Member) bool { return m.NodeId == a.ID && m.Role == api.Member_VOTER }
+		if !slices.ContainsFunc(list.GetMembers(), votes) {
+			t.Errorf("the cluster is ready, but %s doesn't vote (error: %v)", a.ID, err)
+		}
+	}
 }
 
 // TestDevEndsDuringRemoval stops the cluster as soon as a node learns of its removal. That is no error.

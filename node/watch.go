@@ -42,6 +42,7 @@ const (
 func (p *process) watch(ctx context.Context) error {
 	tick := time.Tick(watchEvery)
 	var ready, wasReady, complete bool
+	awaitsFullyReady := p.config.fullyReady != nil
 	foreign := map[string]bool{} // the nodes of other clusters that were logged
 	started := time.Now()
 
@@ -75,6 +76,11 @@ func (p *process) watch(ctx context.Context) error {
 				p.config.Ready(p.addresses)
 			}
 			p.warnOfUnusedFlags()
+		}
+
+		if awaitsFullyReady && ready && p.replica.Status().Readiness.Ready() {
+			awaitsFullyReady = false
+			p.config.fullyReady(p.addresses)
 		}
 
 		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
