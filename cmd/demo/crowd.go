@@ -41,7 +41,7 @@ func showCrowd(ctx context.Context, c *procs.Cluster, binary string, stream []ts
 		return fmt.Errorf("the sample has no small subtree at level %d", crowdLevels)
 	}
 
-	conn, err := procs.Dial(c.Nodes...)
+	conn, err := dial(c.Nodes...)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func showCrowd(ctx context.Context, c *procs.Cluster, binary string, stream []ts
 	addresses := conn.Addresses()
 
 	// The addresses are known to be right, and a slow machine must not fail the demo.
-	cluster := crowd.GRPC{Addresses: addresses, Options: client.Options{ConnectTimeout: -1}}
+	cluster := crowd.GRPC{Addresses: addresses, Options: client.Options{ConnectTimeout: -1, OnWait: ignoreWait}}
 
 	// The drill's second process must not use the settings for the user's own cluster.
 	for _, variable := range os.Environ() {

@@ -21,7 +21,7 @@ var smallFiles = []string{
 
 // awaitCompaction waits until a node has merged all segments that are due, and returns the layout of its files.
 func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err error) {
-	c, err := procs.Dial(n)
+	c, err := dial(n)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,8 @@ func showCompaction(ctx context.Context, c *procs.Cluster) (err error) {
 	step(begun, "compaction has merged %s messages into %d sorted runs with %d stores",
 		count(int(top.Size.Messages)), top.Runs, top.Size.Files)
 
-	fmt.Printf("\nEach store has a part of the topic tree. These are the stores of the newest run:\n\n")
+	fmt.Printf("\nThe sample is small, so the demo uses stores of 2 MiB instead of the default 32 MiB.\n" +
+		"Each store has a part of the topic tree. These are the stores of the newest run:\n\n")
 	for _, f := range l.Stores {
 		s := f.Store
 		fmt.Printf("%6.1f MiB %7s topics  %-36s to  %s\n",

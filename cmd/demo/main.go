@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/client"
 	"chorale/internal/tsv"
 	"chorale/jepsen/procs"
 )
@@ -114,6 +115,25 @@ func run(ctx context.Context, binary, data string) (err error) {
 		time.Since(begun).Seconds())
 	return nil
 }
+
+// dial returns a client that uses only the given nodes. Unlike with procs.Dial, its calls outlast elections.
+// Every step needs that, because a busy machine can cause an election at any time.
+func dial(nodes ...*procs.Node) (*client.Client, error) {
+	var addresses []string
+	for _, n := range nodes {
+		addresses = append(addresses, n.API)
+	}
+
+	return client.Dial(addresses, client.Options{
+		Nodes:          client.GivenOnly,
+		ConnectTimeout: -1,
+		GiveUpAfter:    time.Hour, // the demo has its own limit
+		OnWait:         ignoreWait,
+	})
+}
+
+// ignoreWait keeps a thousand clients from each logging an election. The demo prints the longest waits itself.
+func ignoreWait(client.Wait) {}
 
 // step prints what has happened, and how long it took.
 func step(begun time.Time, format string, args ...any) {

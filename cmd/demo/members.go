@@ -15,6 +15,7 @@ import (
 	"chorale/internal/tsv"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
+	"chorale/membership/voters"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -70,18 +71,7 @@ func showMembers(ctx context.Context, c *procs.Cluster, old *procs.Node, stream 
 	return nil
 }
 
-// dial returns a client that uses only the given nodes. Unlike with procs.Dial, its calls outlast an election.
-func dial(nodes ...*procs.Node) (*client.Client, error) {
-	var addresses []string
-	for _, n := range nodes {
-		addresses = append(addresses, n.API)
-	}
-
-	quiet := func(client.Wait) {} // the demo prints the longest wait itself
-	return client.Dial(addresses, client.Options{Nodes: client.GivenOnly, OnWait: quiet})
-}
-
-// join starts an empty node, and waits until it is ready. It can vote earlier, but no node may leave until then.
+// join starts an empty node, and waits until it is ready. It can vote earlier, but counts as a copy only then.
 func join(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 	begun := time.Now()
 	if err := n.Start(); err != nil {
@@ -101,7 +91,7 @@ func join(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 // remove does what "chorale members delete" does, and then stops the node.
 func remove(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 	begun := time.Now()
-	if err := cluster.ChangeMember(ctx, n.Name, admin.RemoveMember); err != nil {
+	if err := requestRemoval(ctx, cluster, n.Name); err != nil {
 		return fmt.Errorf("remove %s: %w", n.Name, err)
 	}
 
@@ -112,6 +102,22 @@ func remove(ctx context.Context, cluster *admin.Admin, n *procs.Node) error {
 	n.Stop()
 	step(begun, "%s is removed and stopped; the voters are %s", n.Name, strings.Join(voters, ", "))
 	return nil
+}
+
+// requestRemoval repeats a removal until the cluster confirms it, which the client never does by itself. An election
+// can leave its outcome unknown, and a new leader refuses it until it knows that the other nodes are healthy.
+func requestRemoval(ctx context.Context, cluster *admin.Admin, id string) error {
+	for {
+		err := cluster.ChangeMember(ctx, id, admin.RemoveMember)
+		if api.Reason(err) == voters.ReasonRemoved { // an earlier attempt has succeeded
+			return nil
+		}
+
+		temporary := errors.Is(err, client.ErrUncertain) || errors.Is(err, client.ErrRefused)
+		if !temporary || !wait.Sleep(ctx, 50*time.Millisecond) {
+			return err
+		}
+	}
 }
 
 // awaitVoters waits until the cluster has that many voters, and all of them are healthy. It returns their IDs.

@@ -48,7 +48,7 @@ func (a *acks) await(ctx context.Context, n int) error {
 // publishAll publishes the stream. It kills the leader when half of the messages are acknowledged, and restarts that
 // node when three quarters are acknowledged. It returns the node that it killed.
 func publishAll(ctx context.Context, c *procs.Cluster, stream []tsv.Line) (killed *procs.Node, err error) {
-	all, err := procs.Dial(c.Nodes...)
+	all, err := dial(c.Nodes...)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ func recoverFrom(ctx context.Context, n *procs.Node, stream []tsv.Line, filter s
 	}
 	want := slices.DeleteFunc(slices.Clone(stream), func(l tsv.Line) bool { return !filters.Match(l.Topic) })
 
-	c, err := procs.Dial(n)
+	c, err := dial(n)
 	if err != nil {
 		return err
 	}
