@@ -159,7 +159,7 @@ func (p *project) contents(b *binary) ([]file, error) {
 	if err != nil {
 		return nil, err
 	}
-	documents, err := p.tracked("", documentPatterns...)
+	documents, err := p.documents(documentPatterns...)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"path/filepath"
 )
 
 const (
@@ -32,7 +31,7 @@ func npmArchive(p *project) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
-	readme, err := os.ReadFile(filepath.Join(dir, "README.md"))
+	readme, err := p.readme(typescriptDir + "/README.md")
 	if err != nil {
 		return file{}, err
 	}

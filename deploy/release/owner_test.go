@@ -40,6 +40,8 @@ func TestOwnersDecisions(t *testing.T) {
 	repo.run(t, `sed -i 's/^  "version": .*/  "version": "0.1.0",/' `+packageFile)
 	repo.run(t, `sed -i 's|^  <version>.*|  <version>0.1.0</version>|' `+pomFile)
 	repo.run(t, "sed -i 's/TO BE FILLED IN.*/security@example.com**/' SECURITY.md")
+	repo.run(t, `sed -i "s/isn't released yet/is released/" README.md; sed -i 's/ (unreleased)//' CHANGELOG.md`)
+	repo.run(t, "sed -i 's/no public download yet/a download/' docs/how-to/install.md")
 	repo.run(t, "git add -A; git commit -q -m Release; git tag v0.1.0")
 
 	t.Run("install", func(t *testing.T) { install(t, repo) })
@@ -61,6 +63,7 @@ func TestOwnersDecisions(t *testing.T) {
 			"Terms for a test.", `"license": "LicenseRef-Test"`, "https://"+testModule)
 		out.run(t, "jar xf *.jar; cat META-INF/LICENSE *.pom; test $(grep -c '<licenses>' *.pom) = 1",
 			"Terms for a test.", "<name>LicenseRef-Test<", "https://"+testModule)
+		checkLinks(t, out.dir)
 	})
 	t.Run("release", func(t *testing.T) {
 		repo.run(t, "make release FINAL=1 ARTIFACTS=archive,sbom,wheel TARGETS="+hostTarget)
@@ -71,6 +74,7 @@ func TestOwnersDecisions(t *testing.T) {
 		need(t, "python3 --version")
 		out.run(t, "python3 -m zipfile -e *.whl wheel; cat wheel/*/METADATA; ! grep 'Do Not Upload' wheel/*/METADATA",
 			"License-Expression: LicenseRef-Test\n", "Homepage, https://"+testModule)
+		checkLinks(t, out.dir)
 	})
 }
 

@@ -66,6 +66,29 @@ func TestInvalidArguments(t *testing.T) {
 	}
 }
 
+// TestUnfinishedPages uses its own repository, so that it also passes on the commit of a release.
+func TestUnfinishedPages(t *testing.T) {
+	pages := map[string]string{
+		"SECURITY.md":            "Contact: TO BE FILLED IN",
+		"README.md":              "Version 0.1 isn't released yet.",
+		"docs/how-to/install.md": "There is no public download yet.",
+		"CHANGELOG.md":           "## 0.1.0 (unreleased)",
+	}
+	repo := shell{dir: t.TempDir(), env: []string{"GIT_CONFIG_GLOBAL=/dev/null"}}
+	repo.run(t, "git init -q; git -c user.name=Test -c user.email=test@example.com commit -q --allow-empty -m Test")
+	for _, name := range []string{"go.mod", "deploy/release/project.json", pyprojectFile, packageFile, pomFile} {
+		must.OK(t, file{name: name, data: []byte("{}")}.writeTo(repo.dir))
+	}
+	for name, text := range pages {
+		must.OK(t, file{name: name, data: []byte(text)}.writeTo(repo.dir))
+	}
+
+	err := run(repo.dir, t.TempDir(), "0.1.0", "", "wheel", true)
+	for name := range pages {
+		wantError(t, err, name+" still says")
+	}
+}
+
 func TestMissingTools(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	err := build(nil, t.TempDir(), allTargets, allArtifacts)

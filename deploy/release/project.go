@@ -107,13 +107,11 @@ func (p *project) blockers() ([]string, error) {
 		list = append(list, "The module has no public path. Its owner runs: make set-module MODULE=...")
 	}
 
-	policy, err := p.read("SECURITY.md")
+	unfinished, err := p.unfinishedPages()
 	if err != nil {
 		return nil, err
 	}
-	if bytes.Contains(policy, []byte("TO BE FILLED IN")) {
-		list = append(list, "SECURITY.md has no contact. The project's owner fills it in.")
-	}
+	list = append(list, unfinished...)
 
 	changes, err := p.git("status", "--porcelain")
 	if err != nil {
@@ -133,6 +131,26 @@ func (p *project) blockers() ([]string, error) {
 
 	outdated, err := p.outdatedClients()
 	return append(list, outdated...), err
+}
+
+// unfinishedPages describes each page that still has a text which is true only before a release.
+func (p *project) unfinishedPages() ([]string, error) {
+	var list []string
+	for _, page := range []struct{ file, placeholder, remedy string }{
+		{"SECURITY.md", "TO BE FILLED IN", "The project's owner fills in the contact."},
+		{"README.md", "isn't released yet", "Say where the downloads are."},
+		{"docs/how-to/install.md", "no public download yet", "Say where the downloads are."},
+		{"CHANGELOG.md", "(unreleased)", "Replace that with the date."},
+	} {
+		text, err := p.read(page.file)
+		if err != nil {
+			return nil, err
+		}
+		if bytes.Contains(text, []byte(page.placeholder)) {
+			list = append(list, fmt.Sprintf("%s still says %q. %s", page.file, page.placeholder, page.remedy))
+		}
+	}
+	return list, nil
 }
 
 // outdatedClients describes each client whose sources name another version than the release. Its artifact has the right

@@ -116,6 +116,6 @@ func (p *project) wheelMetadata(py pyproject) ([]byte, error) {
 		text = fmt.Appendf(text, "Project-URL: Homepage, %s\n", p.homepage())
 	}
 
-	readme, err := p.read(pythonDir + "/" + py.Readme)
+	readme, err := p.readme(pythonDir + "/" + py.Readme)
 	return fmt.Appendf(text, "Description-Content-Type: text/markdown\n\n%s", readme), err
 }
