@@ -236,11 +236,17 @@ func (t *trie) match(name string, visit func(*watchedFilter)) {
 }
 
 // filterNode is a node of the trie.
+//
+// Watchers share nodes, so a node can outlive the request that has added it. It must keep nothing of that request,
+// because no budget counts it any longer. A level that is a substring would keep a URL of 60 KB, and a map that once
+// had 1,000 children would keep 50 KB for the last one.
 type filterNode struct {
 	parent      *filterNode
 	level       string                 // the key in parent.children
 	children    map[string]*filterNode // "*" is a key like any other
 	here, below layouts                // the filter that ends here, without and with "**"
+
+	mostChildren int // the largest size that the current map has had
 }
 
 // add returns the node and the layouts of a filter, and creates the node if necessary.
@@ -254,7 +260,9 @@ func (n *filterNode) add(filter string) (*filterNode, *layouts) {
 			n.children = map[string]*filterNode{}
 		}
 		if n.children[level] == nil {
+			level = strings.Clone(level)
 			n.children[level] = &filterNode{parent: n, level: level}
+			n.mostChildren = max(n.mostChildren, len(n.children))
 		}
 		n = n.children[level]
 	}
@@ -270,7 +278,17 @@ func (n *filterNode) prune() {
 	n.below = slices.DeleteFunc(n.below, isEmpty)
 
 	for ; n.parent != nil && n.unused(); n = n.parent {
-		delete(n.parent.children, n.level)
+		n.parent.removeChild(n.level)
+	}
+}
+
+// removeChild removes a child. Go's maps never shrink, so it replaces a map that has become mostly empty.
+func (n *filterNode) removeChild(level string) {
+	delete(n.children, level)
+
+	if len(n.children) < n.mostChildren/4 {
+		n.children = maps.Collect(maps.All(n.children)) // maps.Clone would keep the capacity
+		n.mostChildren = len(n.children)
 	}
 }
 

@@ -99,6 +99,8 @@ func (q *refusalQueue) push(r refusal) {
 	if q.byTenant == nil {
 		q.byTenant = map[string][]*refusal{}
 	}
+
+	r.Error = Excerpt(r.Error) // it can quote the request, and the record can wait for hours
 	q.waiting = append(q.waiting, &r)
 	q.byTenant[r.tenant] = append(q.byTenant[r.tenant], &r)
 }
@@ -247,7 +249,6 @@ func (s *core) writeRefusal(ctx context.Context, r *refusal) error {
 		r.Node = string(s.replica.ID())
 		r.Refused = true
 		r.Time = r.Time.UTC()
-		r.Error = Excerpt(r.Error)
 		if r.token != nil && r.caller == "" {
 			r.token = s.policy().Tenant(r.token)
 		}

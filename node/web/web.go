@@ -146,6 +146,7 @@ type exchange struct {
 	// connected ends as soon as the client closes its side of the connection. The context of r can last longer.
 	connected context.Context
 
+	// The name and the values of the query are copies. A cache that kept a substring would keep the whole URL.
 	name      string // the part of the path that matches the route's {name}
 	operation operation
 	query     url.Values
@@ -287,7 +288,7 @@ func (x *exchange) hasBody() bool {
 // that for the names . and .., which they remove from a path even if they are escaped: /v1/load/?topic=.. is unchanged.
 func (x *exchange) parseTarget(placeholder, name string) error {
 	if placeholder == "" || name != "" {
-		x.name = name
+		x.name = strings.Clone(name)
 		return x.parseQuery(x.operation.parameters)
 	}
 
@@ -333,7 +334,7 @@ func (x *exchange) parseQuery(known []string) error {
 		case x.query.Has(key) && !x.repeatable(key):
 			return invalid("parameter %s is repeated: give it once", key)
 		}
-		x.query.Add(key, value)
+		x.query.Add(key, strings.Clone(value))
 	}
 	return checkPluses(query)
 }
