@@ -21,7 +21,7 @@ const (
 	Stalled     Reason = "stalled"     // the caller didn't read its responses, or didn't finish a request
 	Revoked     Reason = "revoked"     // a call outlived its credentials
 	Busy        Reason = "busy"        // an unauthenticated caller waited too long for processor time
-	Oversized   Reason = "oversized"   // a public call had a large request
+	Oversized   Reason = "oversized"   // a public call had a large request, or an HTTP request announced trailers
 )
 
 // Reasons lists all reasons.

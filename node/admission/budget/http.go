@@ -65,6 +65,13 @@ func (k *Call) endHandler() {
 }
 
 func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	// No route uses trailers. The server keeps their names in a map of 30 times their size, and adds their values later,
+	// where no handler can count them. An error response wouldn't free that map until the client reads it.
+	if len(r.Trailer) > 0 {
+		c.evict(Oversized)
+		panic(http.ErrAbortHandler)
+	}
+
 	k := c.beginHandler()
 	defer k.endHandler()
 
@@ -77,7 +84,7 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 			in.prepaid = min(r.ContentLength, receiveWindowBytes)
 		}
 	}
-	if k.ChargeMemory(HeaderBytes(r.Header)+int64(len(r.RequestURI))*preambleFactor+in.prepaid) != nil {
+	if k.ChargeMemory(headBytes(r)+in.prepaid) != nil {
 		panic(http.ErrAbortHandler) // returning would mean status 200
 	}
 
@@ -87,6 +94,12 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 	if r.ProtoMajor > 1 && out.buffered { // otherwise the server would wait for the caller after the call has ended
 		out.Flush()
 	}
+}
+
+// headBytes estimates the memory of a request without its body. The server keeps the method and the host apart from the
+// other headers, but a client can make them just as long.
+func headBytes(r *http.Request) int64 {
+	return HeaderBytes(r.Header) + int64(len(r.Method)+len(r.Host)+len(r.RequestURI)*preambleFactor)
 }
 
 // body counts what a handler reads, until the call ends.

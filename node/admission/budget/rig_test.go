@@ -50,9 +50,14 @@ type rig struct {
 	secret           string // of an operator, so that no quota gets in the way
 	grpc, http, mqtt port
 	tasks            sync.WaitGroup
+
+	beforeHTTPWrite func(response []byte) // if not nil, see pausedWriter
 }
 
-func run(t *testing.T, test func(*rig)) {
+// run runs a test on a node that is never short of memory.
+func run(t *testing.T, test func(*rig)) { runWithin(t, 8<<30, test) }
+
+func runWithin(t *testing.T, budgetBytes int64, test func(*rig)) {
 	if testing.Short() {
 		t.Skip("it collects garbage thousands of times")
 	}
@@ -60,7 +65,7 @@ func run(t *testing.T, test func(*rig)) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // for timers
 		log := hclog.NewNullLogger()
 		r := &rig{Node: servicetest.Solo(t, true), t: t}
-		r.budget = budget.New(budget.Limits{Bytes: 8 << 30, Connections: 100, Processors: 1000}, log)
+		r.budget = budget.New(budget.Limits{Bytes: budgetBytes, Connections: 100, Processors: 1000}, log)
 		s := service.New(service.Options{
 			Replica: r.Replica, Log: log, Budget: r.budget, ElectionTimeout: time.Second, Plaintext: true,
 			Members: func() []*api.MemberStatus { return nil },
@@ -73,10 +78,7 @@ func run(t *testing.T, test func(*rig)) {
 		r.server = rpc.New(rpc.Options{Service: s, Credentials: insecure.NewCredentials(), Self: handshake.Node{
 			ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none },
 		}})
-		site := &http.Server{
-			Handler: &web.Handler{Service: s, Next: web.Monitoring(s, false), Now: time.Now}, HTTP2: &http.HTTP2Config{},
-		}
-		budget.CountRequests(site)
+		site := r.newHTTPServer(s)
 		broker := mqtt.New(mqtt.Options{Service: s, Log: log})
 		r.tasks.Go(func() { _ = r.server.Serve(r.grpc) })
 		r.tasks.Go(func() { _ = site.Serve(r.http) })
@@ -99,6 +101,23 @@ func run(t *testing.T, test func(*rig)) {
 		synctest.Wait()
 		test(r)
 	})
+}
+
+func (r *rig) newHTTPServer(s *service.Service) *http.Server {
+	site := &http.Server{HTTP2: &http.HTTP2Config{}, Protocols: &http.Protocols{}}
+	site.Protocols.SetHTTP1(true)
+	site.Protocols.SetUnencryptedHTTP2(true)
+
+	handler := &web.Handler{Service: s, Next: web.Monitoring(s, false), Now: time.Now}
+	site.Handler = http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+		if r.beforeHTTPWrite != nil {
+			w = pausedWriter{w, r.beforeHTTPWrite}
+		}
+		handler.ServeHTTP(w, q)
+	})
+
+	budget.CountRequests(site)
+	return site
 }
 
 func do[Q, R any](r *rig, call *service.Unary[Q, R], q *Q) *R {
