@@ -24,6 +24,7 @@ import (
 	"chorale/jepsen/chaos/soak"
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 )
@@ -227,8 +228,8 @@ func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, 
 }
 
 // await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await
-// records a stall, which counts against the cluster. Any other error is trouble of the tool, and leaves the run without
-// a verdict. Both end the faults. It returns whether f succeeded.
+// records a stall, which counts against the cluster unless the machine is overloaded. Any other error is trouble of the
+// tool, and leaves the run without a verdict. Both end the faults. It returns whether f succeeded.
 func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
 	ctx, cancel := r.limit(ctx, extra)
 	defer cancel()
@@ -241,13 +242,14 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	case err == nil:
 		return true
 	case r.broken.Err() != nil && ctx.Err() != nil:
-		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{
-			At: r.rec.Now(), Text: what + ": not done, because a node can't run",
-		})
+		note := history.Note{At: r.rec.Now(), Text: what + ": not done, because a node can't run"}
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note})
 	case errors.Is(err, context.DeadlineExceeded):
+		remark := overload()
 		text := fmt.Sprintf("%s: not done within %v%s: %s",
-			what, r.Settle, overload(), strings.ReplaceAll(err.Error(), "\n", "; "))
-		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{At: r.rec.Now(), Text: text})
+			what, r.Settle, remark, strings.ReplaceAll(err.Error(), "\n", "; "))
+		note := history.Note{At: r.rec.Now(), Text: text}
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note, Overloaded: remark != ""})
 		r.progress("%s", text)
 	default:
 		r.trouble = errors.Join(r.trouble, fmt.Errorf("%s: %w", what, err))

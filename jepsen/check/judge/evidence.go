@@ -19,8 +19,8 @@ type Evidence struct {
 	Exits    []Exit         `json:"exits"`
 	Errors   []history.Note `json:"errors"` // errors that the client library returned
 	// Waits is how often the run waited for the cluster to do something. Stalls lists the waits that timed out.
-	Waits  int            `json:"waits"`
-	Stalls []history.Note `json:"stalls"`
+	Waits  int     `json:"waits"`
+	Stalls []Stall `json:"stalls"`
 	// Backups lists the verifications of the backup, oldest first. Restored has the contents of the last backup.
 	Backups  []Backup `json:"backups"`
 	Restored Restored `json:"restored"`
@@ -29,6 +29,13 @@ type Evidence struct {
 	Application *Application `json:"application,omitempty"`
 	// Soak is nil if the scenario had none.
 	Soak *Soak `json:"soak,omitempty"`
+}
+
+// Stall is a wait for the cluster that has timed out.
+type Stall struct {
+	history.Note
+	// Overloaded means that the machine's load can explain the timeout, which then says nothing about the cluster.
+	Overloaded bool `json:"overloaded,omitempty"`
 }
 
 // Breach says that an invariant was broken in a way that the history doesn't show.

@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -235,7 +236,11 @@ func members(t *trial, v *Verdict) {
 func recovery(t *trial, v *Verdict) {
 	v.Checked = t.Waits
 	for _, s := range t.Stalls {
-		v.add(s.At, "%s", s.Text)
+		if s.Overloaded {
+			v.WhyUnknown = cmp.Or(v.WhyUnknown, s.Text)
+		} else {
+			v.add(s.At, "%s", s.Text)
+		}
 	}
 }
 

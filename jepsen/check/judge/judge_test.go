@@ -96,7 +96,16 @@ var anomalies = []struct {
 		other := Sample{Node: "n2", State: "leader", Term: 2}
 		e.Samples = append(e.Samples, other, other)
 	}},
-	{"the cluster is stuck", "recovery", "", func(e *Evidence, _ *H) { e.Stalls = []history.Note{{}} }},
+	{"the cluster is stuck", "recovery", "", func(e *Evidence, _ *H) { e.Stalls = []Stall{{}} }},
+	{"the machine is overloaded", "", "recovery", overload},
+	{"the cluster is still stuck after an overload", "recovery", "", func(e *Evidence, h *H) {
+		overload(e, h)
+		e.Stalls = append(e.Stalls, Stall{})
+	}},
+	{"a read is wrong during an overload", "reads", "recovery", func(e *Evidence, h *H) {
+		overload(e, h)
+		h.Reads[2].Messages = h.Reads[2].Messages[1:]
+	}},
 	{"a node exits", "crashes", "", func(e *Evidence, _ *H) { e.Exits[0].Allowed = false }},
 	{"a client fails", "clients", "", func(e *Evidence, _ *H) { e.Errors = []history.Note{{}} }},
 
@@ -220,6 +229,11 @@ func TestJudge(t *testing.T) {
 			t.Errorf("no case breaks only %s", inv.Name)
 		}
 	}
+}
+
+// overload lets a wait time out on an overloaded machine.
+func overload(e *Evidence, _ *H) {
+	e.Stalls = []Stall{{Note: history.Note{Text: "not done"}, Overloaded: true}}
 }
 
 // extend adds a message to the final streams.
