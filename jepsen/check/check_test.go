@@ -128,6 +128,34 @@ func TestLateStart(t *testing.T) {
 	}
 }
 
+// TestLateStartAfterRemovedMessage has the usual form of a silent gap: the reader starts right after what has expired.
+func TestLateStartAfterRemovedMessage(t *testing.T) {
+	expired := history.Fate{Expired: 2}
+	for _, c := range []struct {
+		what, filter     string
+		from             int64
+		fate             history.Fate
+		unreliableClocks bool
+		fine             bool
+	}{
+		{"a topic of the subtree has expired", "runs/**", 10, expired, false, false},
+		{"the named topic has expired", "runs/7", 10, expired, false, true},
+		{"the topic was deleted", "runs/**", 10, history.Fate{Deleted: 2}, false, true},
+		{"the message is older than the start", "runs/**", 11, expired, false, true},
+		{"a wrong clock may have stamped it", "runs/**", 10, expired, true, true},
+		{"a wrong clock excuses no message that exists", "runs/**", 10, history.Fate{}, true, false},
+	} {
+		stream := []history.Message{{Seq: 1, Time: 10, Topic: "runs/7", Fate: c.fate}, {Seq: 2, Time: 12, Topic: "other"}}
+		read := history.Read{
+			Filters: []string{c.filter}, FromTime: c.from, After: 1, To: 2, UnreliableClocks: c.unreliableClocks,
+		}
+
+		if found := Reads([]history.Read{read}, stream); (len(found) == 0) != c.fine {
+			t.Errorf("%s: got the findings %v", c.what, found)
+		}
+	}
+}
+
 // TestAnomalies adds one anomaly to a good history. Exactly the listed checks must report it.
 func TestAnomalies(t *testing.T) {
 	for _, c := range []struct {

@@ -52,9 +52,8 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 				timed: r.FromTime != 0, history: r.History,
 			}
 			readers[r.Reader] = s
-			if m := model.At(stream, r.After); s.timed && m != nil && m.Time >= r.FromTime && !m.Removed() &&
-				!skipsOnlyAbsent(r, stream) {
-				f.add("reader %d on %s from time %d starts after %v", r.Reader, r.Node, r.FromTime, m)
+			if s.timed && startsLate(r, stream) && !skipsOnlyAbsent(r, stream) {
+				f.add("reader %d on %s from time %d starts after %v", r.Reader, r.Node, r.FromTime, model.At(stream, r.After))
 			}
 		case s.to != r.After:
 			f.add("reader %d on %s starts after %d, but stopped at %d", r.Reader, r.Node, r.After, s.to)
@@ -76,6 +75,20 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 		}
 	}
 	return slices.Concat(f.list, alarms.list, told.list)
+}
+
+// startsLate reports whether a session starts after a message that is at or after its start time.
+//
+// A node no longer has the timestamp of a removed message, and estimates it from the message's age. If a clock was an
+// hour ahead, that estimate is an hour before the timestamp. So a removed message counts only if all clocks were right.
+func startsLate(r history.Read, stream []history.Message) bool {
+	m := model.At(stream, r.After)
+	if m == nil {
+		return false
+	}
+
+	timeUnknown := r.UnreliableClocks && m.Removed()
+	return m.Time >= r.FromTime && !timeUnknown
 }
 
 // skipsOnlyAbsent reports whether a new reader may start later than it has asked. It may skip only removed messages of

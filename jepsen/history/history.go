@@ -115,6 +115,8 @@ type Read struct {
 	Expired  []Expired `json:"expired,omitempty"`
 	Events   []Event   `json:"events,omitempty"`
 
+	// UnreliableClocks means that the clock of a node may have been wrong at some time of the run.
+	UnreliableClocks bool `json:"unreliableClocks,omitempty"`
 	// Listens means that the reader has asked for Events.
 	Listens bool `json:"listens,omitempty"`
 	// Stopped is the gap that ended the session, if the reader accepts none.

@@ -223,6 +223,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 
 	r := history.Read{
 		Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time, Search: s.search, Listens: s.rng.IntN(4) > 0,
+		UnreliableClocks: s.c.plan.clocks != noClock,
 	}
 	// The session must see what was acknowledged before it. It must not get what was deleted up to shared, a seq that all
 	// nodes have reached. boots counts the starts of nodes.

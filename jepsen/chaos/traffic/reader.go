@@ -71,6 +71,8 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 		Final:        s.Final,
 		Acknowledged: r.Acknowledged(),
 		RoundedTimes: l.roundsTimes(),
+
+		UnreliableClocks: true, // faults set them, and those of an attached cluster are unknown
 	}
 	// The checkers need a lower bound for the end of the stream: a read must see what was acknowledged before it.
 	out.Now = out.Acknowledged
