@@ -28,10 +28,12 @@ const backupLong = `Copy the whole cluster into a directory or an object store: 
 numbers and times, topics, producers, retention policies, tokens and quotas. This works from any
 node, while messages are being published.
 
-If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
-already in DIR are read and checked. Files that the new backup doesn't need are removed at the
-end. If the command fails, the earlier backup is still there, and the next run continues where
-this one stopped.
+If DIR has an earlier backup of the same cluster, only new files are copied. Files that the new
+backup doesn't need are removed at the end. If the command fails, the earlier backup is still
+there, and the next run continues where this one stopped.
+
+The command doesn't read the files that are already in DIR, so schedule "chorale backup verify"
+too. If that finds damage, add --repair: it reads all files, and copies the damaged ones again.
 
 Each run replaces the backup in DIR. So a scheduled job should keep several generations, such as
 one directory per day of the week. Each is a complete backup.
@@ -56,8 +58,8 @@ const verifyBackupLong = `Read all files of a backup and compare them with their
 Files that the backup has left in an object store are read from that store.
 An encrypted backup needs --identity.
 
-The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy that file
-from the cluster.`
+The exit code is 1 if a file is missing or damaged. Run chorale backup with --repair to copy that
+file from the cluster.`
 
 const jumpLong = `The seqs of new messages and the leases of groups jump far ahead, so that no number of the old
 cluster is used again. They follow from this machine's clock, which must be right. Or choose
@@ -89,6 +91,7 @@ is interrupted, run the command again to continue.`
 type backupCmd struct {
 	cli.Connection
 	json        bool
+	repair      bool   // for backup
 	objectStore string // its URL
 	id, data    string // for restore
 	firstSeq    uint64 // for restore
@@ -118,6 +121,7 @@ func newBackupCmd() *cobra.Command {
 	v.addFlags(verify)
 	b.keys.addRecipientFlags(cmd)
 	v.keys.addIdentityFlag(verify)
+	cmd.Flags().BoolVar(&b.repair, "repair", false, "read the earlier backup, and replace its damaged files")
 
 	// If this flag were called object-store, a node's config file or environment could set it by accident.
 	cmd.Flags().StringVar(&b.objectStore, "leave-in", "", "skip files that are in the object store at this `URL`")
@@ -194,7 +198,7 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	taken, err := backup.Take{
-		To: to.files, Source: admin.New(c), ObjectStore: store, Space: to.space,
+		To: to.files, Source: admin.New(c), ObjectStore: store, Space: to.space, Repair: b.repair,
 		Version: versionString(), Progress: bar.SetOf, Outage: client.ErrUnavailable, Recipients: recipients, Place: to.name,
 	}.Run(cmd.Context())
 	bar.Close()
@@ -238,7 +242,7 @@ func printTaken(w io.Writer, taken backup.Taken) error {
 	if taken.Bad > 0 {
 		fmt.Fprintf(t, "; %d replaced a damaged one", taken.Bad)
 	}
-	fmt.Fprintf(t, "\nchecked\t%s from before\n", cli.Plural(taken.Kept, "file"))
+	fmt.Fprintf(t, "\nkept\t%s from before\n", cli.Plural(taken.Kept, "file"))
 	if taken.Removed > 0 {
 		fmt.Fprintf(t, "removed\t%s, no longer needed\n", cli.Plural(taken.Removed, "file"))
 	}
@@ -293,7 +297,7 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if len(bad) > 0 {
-		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup again to copy them from the cluster",
+		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup with --repair to copy them from the cluster",
 			args[0], cli.Plural(len(bad), "file"))
 	}
 	return nil

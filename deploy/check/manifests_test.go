@@ -205,7 +205,7 @@ func TestBackupGenerations(t *testing.T) {
 
 		for day := 1; day <= 7; day++ {
 			want := fmt.Sprintf(place, day)
-			for _, action := range []string{"backup", "verify", "restore"} {
+			for _, action := range []string{"backup", "verify", "repair", "restore"} {
 				name := fmt.Sprintf("events-%s-%d", action, day)
 				containers := jobs[name].JobTemplate.Spec.Template.Spec.Containers
 				if len(containers) != 1 || !slices.Contains(containers[0].Args, want) {
@@ -217,6 +217,25 @@ func TestBackupGenerations(t *testing.T) {
 			if backup.Schedule != fmt.Sprint("0 3 * * ", day%7) || backup.StartingDeadlineSeconds == nil {
 				t.Errorf("%s: generation %d can be replaced on another day", values, day)
 			}
+		}
+	}
+}
+
+// TestBackupsAreChecked checks that a scheduled Job reads each generation, with or without a secret key.
+func TestBackupsAreChecked(t *testing.T) {
+	for values, argument := range map[string]string{
+		"backup.to=s3://b":                                                     "verify",
+		"backup.to=s3://b,backup.recipients={age1x}":                           "--repair",
+		"backup.to=s3://b,backup.identitySecret=key,backup.recipients={age1x}": "verify",
+	} {
+		checks := 0
+		for _, c := range decode(mustRunHelm(t, "template", "events", chart, leastValues, "--set="+values)).cronJobs {
+			if !*c.Spec.Suspend && slices.Contains(c.Spec.JobTemplate.Spec.Template.Spec.Containers[0].Args, argument) {
+				checks++
+			}
+		}
+		if checks != 7 {
+			t.Errorf("%s: %d scheduled Jobs have %s, want 7", values, checks, argument)
 		}
 	}
 }

@@ -237,7 +237,7 @@ func list(fsys disk.FS, dir string) ([]fs.FileInfo, error) {
 func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	d, err = readDescription(fsys)
 	if errors.Is(err, ErrDamaged) {
-		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup again, "+
+		err = fmt.Errorf("%w: if the cluster still runs, rename the file to %q and run chorale backup --repair, "+
 			"which reuses every intact data file", err, unfinishedFile)
 	}
 	if d != nil || err != nil {

@@ -17,6 +17,8 @@ import (
 	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/segments"
+
+	"filippo.io/age"
 )
 
 // golden is a description whose file is in testdata.
@@ -65,7 +67,7 @@ func TestDescription(t *testing.T) {
 	}
 }
 
-// TestIncremental: a second backup copies new files, checks old ones, and removes those that it doesn't need.
+// TestIncremental: a second backup copies new files, keeps old ones, and removes those that it doesn't need.
 func TestIncremental(t *testing.T) {
 	c, to := newCluster(t, 1), disk.NewMem(1)
 	c.publish(25)
@@ -96,6 +98,35 @@ func TestIncremental(t *testing.T) {
 	}
 	if names := namesIn(t, to, "."); len(names) != 3 {
 		t.Errorf("in the folder: %v", names)
+	}
+}
+
+// unreadData fails the test if a data file is opened.
+type unreadData struct {
+	disk.FS
+	t *testing.T
+}
+
+func (u unreadData) Open(name string) (disk.File, error) {
+	f, err := u.FS.Open(name)
+	if err == nil && path.Dir(name) == dataDir {
+		u.t.Errorf("%s was read", name)
+	}
+	return f, err
+}
+
+func TestEarlierFilesAreNotRead(t *testing.T) {
+	for _, recipients := range [][]age.Recipient{nil, {newKey(t).Recipient()}} {
+		for _, to := range []disk.FS{disk.NewMem(1), locked(t, newBucket())} {
+			c := newCluster(t, 1)
+			c.publish(25)
+			first := c.mustTakeFor(to, recipients...)
+
+			c.publish(25)
+			if second := c.mustTakeFor(unreadData{to, t}, recipients...); second.Kept != first.Files || second.Kept == 0 {
+				t.Errorf("kept %d of %d files", second.Kept, first.Files)
+			}
+		}
 	}
 }
 
@@ -257,7 +288,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// TestDamage: damage to any file is found, isn't restored, and is repaired by the next backup.
+// TestDamage: damage to any file is found, isn't restored, and is repaired.
 func TestDamage(t *testing.T) {
 	c, to := newCluster(t, 1), disk.NewMem(1)
 	c.publish(25)
@@ -287,9 +318,15 @@ func TestDamage(t *testing.T) {
 			if err := restore(to, x); err == nil || x.bootstrapped != nil {
 				t.Errorf("%s %s: restored, %v", how, name, err)
 			}
+			repair := func() Taken {
+				if sameSize := how == "flipped"; sameSize {
+					return c.mustRepair(to)
+				}
+				return c.mustTake(to)
+			}
 			if name != descriptionFile {
-				if again, err := c.take(to); err != nil || again.Copied+again.Kept != again.Files {
-					t.Errorf("%s %s: %+v %v", how, name, again, err)
+				if again := repair(); again.Copied+again.Kept != again.Files {
+					t.Errorf("%s %s: %+v", how, name, again)
 				}
 				checkIntact(t, to)
 			}

@@ -196,7 +196,7 @@ func checkEncrypted(fsys disk.FS, name string, identities []age.Identity, f segm
 }
 
 // receiveEncrypted encrypts the data file that read supplies, and checks it against f on the way. It also stores the
-// checksum of the result, with which later backups check the file without a secret key.
+// checksum of the result, with which Take.Repair checks the file without a secret key.
 func receiveEncrypted(
 	fsys disk.FS, name string, recipients []age.Recipient, f segments.FileMeta, p *progress, read func(io.Writer) error,
 ) error {

@@ -186,7 +186,7 @@ func TestEncryptedDamage(t *testing.T) {
 				to.bootstrapped != nil {
 				t.Errorf("%s, %s: verify: %v; restore: %v", kind, name, err, failure)
 			}
-			if took := c.mustTakeFor(m, key.Recipient()); !state && (took.Bad != 1 || took.Copied != 1) {
+			if took := c.mustRepair(m, key.Recipient()); !state && (took.Bad != 1 || took.Copied != 1) {
 				t.Errorf("%s: the next backup: %+v", kind, took)
 			}
 			checkIntactWith(t, m, key)

@@ -17,6 +17,7 @@ import (
 	"chorale/segments"
 	"chorale/tip"
 
+	"filippo.io/age"
 	"github.com/hashicorp/raft"
 )
 
@@ -151,6 +152,15 @@ func (c *cluster) take(to disk.FS) (Taken, error) {
 func (c *cluster) mustTake(to disk.FS) Taken {
 	c.t.Helper()
 	took, err := c.take(to)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return took
+}
+
+func (c *cluster) mustRepair(to disk.FS, recipients ...age.Recipient) Taken {
+	c.t.Helper()
+	took, err := Take{To: to, Source: c, Version: "test", Recipients: recipients, Repair: true}.Run(c.t.Context())
 	if err != nil {
 		c.t.Fatal(err)
 	}

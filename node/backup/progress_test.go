@@ -25,7 +25,8 @@ func TestProgressWithinAFile(t *testing.T) {
 			return Restore{From: from, Progress: report}.copyFiles(ctx, &target{fs: disk.NewMem(1)}, m, nil)
 		},
 		"check": func(ctx context.Context, report func(done, total int64)) error {
-			return (&takeRun{Take: Take{To: from, Progress: report}, done: map[string]bool{}}).copyFiles(ctx, m)
+			take := Take{To: from, Progress: report, Repair: true}
+			return (&takeRun{Take: take, done: map[string]bool{}}).copyFiles(ctx, m)
 		},
 	} {
 		var got []int64

@@ -130,6 +130,9 @@ func (s *Remote) Rename(oldName, newName string) error {
 	if err == nil {
 		err = objectStoreError(s.client.Put(s.ctx, newName, f, size))
 	}
+	if errors.Is(err, cold.ErrDamaged) && path.Dir(newName) == dataDir { // the next run would keep it without reading it
+		err = errors.Join(err, s.Remove(newName))
+	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}

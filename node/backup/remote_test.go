@@ -2,9 +2,11 @@ package backup
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"math/rand/v2"
+	"path"
 	"testing"
 	"testing/synctest"
 
@@ -75,6 +77,28 @@ func TestRemoteFaults(t *testing.T) {
 			}
 		})
 	}
+}
+
+// zeroingStore stores zeros in place of data files.
+type zeroingStore struct{ objects.Store }
+
+func (s zeroingStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
+	if path.Dir(key) == dataDir {
+		body = bytes.NewReader(make([]byte, size))
+	}
+	return s.Store.Put(ctx, key, body, size)
+}
+
+// TestDamagedUpload checks that the next run doesn't keep such a file, although it has the right name and size.
+func TestDamagedUpload(t *testing.T) {
+	c, store := newCluster(t, 1), newBucket()
+	c.publish(20)
+	if _, err := c.take(locked(t, zeroingStore{store})); err == nil {
+		t.Fatal("the backup has succeeded")
+	}
+
+	c.mustTake(locked(t, store))
+	checkIntact(t, reading(t, store))
 }
 
 // TestOutageIsNoDamage checks that Verify doesn't blame the backup if the store fails.

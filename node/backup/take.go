@@ -62,12 +62,15 @@ type Take struct {
 	// Recipients, if there are any, are the keys from ParseRecipient that the backup is encrypted to. Nothing is then
 	// written in clear text except the description. Files that the backup leaves in the ObjectStore stay as they are.
 	Recipients []age.Recipient
+	// Repair makes Run read the data files that the backup already has, and replace the damaged ones. Otherwise it only
+	// looks at their sizes, so that a run costs what is new rather than the whole history.
+	Repair bool
 	// Pause is how long Run waits before it reads the state again. The first retry doesn't wait. 0 means one second.
 	Pause time.Duration
 	// Outage, if not nil, is the error that Source wraps while a node can't serve it, for example during a restart.
 	// Run then continues with a newer state, unless it hasn't got any state yet.
 	Outage error
-	// Progress, if not nil, is called every few MiB with the number of bytes copied or checked so far.
+	// Progress, if not nil, is called every few MiB with the number of bytes copied or kept so far.
 	Progress func(done, total int64)
 }
 
@@ -97,7 +100,7 @@ type takeRun struct {
 	out        Taken
 	pinName    string          // "" without an ObjectStore
 	fenced     bool            // the cluster doesn't own its objects; see narrowPin
-	done       map[string]bool // data files that this run has checked or copied
+	done       map[string]bool // data files that this run has kept or copied
 }
 
 // Run brings the backup in a directory up to date. If it fails, the last complete backup stays usable. The next run
@@ -200,7 +203,11 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 }
 
 func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
-	if err := x.checkSpace(m); err != nil {
+	sizes, err := x.listSizes()
+	if err != nil {
+		return err
+	}
+	if err := x.checkSpace(m, sizes); err != nil {
 		return err
 	}
 
@@ -210,6 +217,12 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 		if x.done[f.Name()] {
 			continue
 		}
+		if !x.Repair && x.looksComplete(f, sizes) {
+			x.out.Kept++
+			x.done[f.Name()] = true
+			continue
+		}
+
 		err := x.checkOrCopy(ctx, f, p)
 		if errors.Is(err, fs.ErrNotExist) {
 			missing = fmt.Errorf("messages %d to %d: %s: %w: run chorale backup again, and name all nodes with --addr",
@@ -223,19 +236,30 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 	return missing
 }
 
-func (x *takeRun) checkSpace(m segments.Manifest) error {
+// listSizes returns the sizes of the backup's data files and their checksums, by name.
+func (x *takeRun) listSizes() (map[string]int64, error) {
 	entries, err := list(x.To, dataDir)
-	if err != nil {
-		return err
-	}
-	here := make(map[string]bool)
+	sizes := make(map[string]int64, len(entries))
 	for _, e := range entries {
-		here[e.Name()] = true
+		sizes[e.Name()] = e.Size()
 	}
+	return sizes, err
+}
 
+// looksComplete reports whether the backup has a data file, without reading it. A file gets its name only after it was
+// checked and synced, so an interrupted run leaves none that looks complete and isn't.
+func (x *takeRun) looksComplete(f segments.FileMeta, sizes map[string]int64) bool {
+	name := x.encryption.fileName(f.Name())
+	if x.encryption == nil {
+		return sizes[name] == f.Bytes
+	}
+	return sizes[name] > f.Bytes && sizes[name+sumSuffix] > 0 // the size of age's header depends on the recipients
+}
+
+func (x *takeRun) checkSpace(m segments.Manifest, sizes map[string]int64) error {
 	var want int64
 	for _, f := range m.Files {
-		if !here[x.encryption.fileName(f.Name())] {
+		if _, here := sizes[x.encryption.fileName(f.Name())]; !here {
 			want += f.Bytes
 		}
 	}

@@ -13,6 +13,7 @@ backup:
   to: my-backup
   claim: my-backup-claim
   schedules: [my-schedule, my-other-schedule]
+  verifySchedules: [my-verify-schedule]
   credentialsSecret: my-backup-credentials
   recipients: [my-recipient]
   identitySecret: my-identity

@@ -56,11 +56,14 @@ backup:
   # One schedule per generation, as for cron. The first writes to TO/1, the second to TO/2, and so on. Each generation
   # needs the space of a complete backup. One with the schedule "" runs only when you start it.
   schedules: ["0 3 * * 1", "0 3 * * 2", "0 3 * * 3", "0 3 * * 4", "0 3 * * 5", "0 3 * * 6", "0 3 * * 0"]
+  # When each generation is read and checked. A shorter list repeats. Choose times at which no backup runs.
+  verifySchedules: ["0 15 1 * *", "0 15 2 * *", "0 15 3 * *", "0 15 4 * *", "0 15 5 * *", "0 15 6 * *", "0 15 7 * *"]
   # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
   credentialsSecret: ""
   # Public keys of age, to which the backup is encrypted.
   recipients: []
-  # A secret whose key "identity" holds the secret key of age. Only a restore needs it.
+  # A secret whose key "identity" holds the secret key of age. Verifying and restoring need it. Without it, each
+  # encrypted backup runs with --repair, which reads all files.
   identitySecret: ""
 
 # A config map with PEM files of CAs to trust in calls to other services, such as the object store.
@@ -79,7 +82,7 @@ disruptionBudget:
 networkPolicy:
   enabled: true
   # Who may reach the API, HTTP and MQTT, as in the field "from" of a network policy. Remember Prometheus.
-  # If the list is empty, everybody may.
+  # If the list is empty, everybody may. Untrusted networks must reach only the proxy, and none of these ports.
   clients: []
 
 # For the Prometheus Operator.

@@ -11,11 +11,13 @@
 {{- $generation := add1 $index }}
 {{- $place := printf "%s/%d%s" $root $generation $parameters }}
 
-{{- if $.Values.stopped }}
 {{- $from := list $place }}
 {{- if $backup.identitySecret }}{{ $from = append $from "--identity=/identity/identity" }}{{ end }}
-{{- include "chorale.cronJob" (list $ (dict "name" (print $.Release.Name "-verify-" $generation)
-  "args" (concat (list "backup" "verify") $from) "backup" true "identity" $backup.identitySecret)) }}
+{{- $verify := dict "name" (print $.Release.Name "-verify-" $generation)
+  "args" (concat (list "backup" "verify") $from) "backup" true "identity" $backup.identitySecret }}
+
+{{- if $.Values.stopped }}
+{{- include "chorale.cronJob" (list $ $verify) }}
 
 {{- $node := print $.Release.Name "-0" }}
 {{- include "chorale.cronJob" (list $ (dict "name" (print $.Release.Name "-restore-" $generation)
@@ -24,6 +26,18 @@
 {{- else }}
 {{- $args := list "backup" $place }}
 {{- range $backup.recipients }}{{ $args = append $args (print "--recipient=" .) }}{{ end }}
+{{- $repair := append $args "--repair" }}
+
+{{- if and $backup.recipients (not $backup.identitySecret) }}
+{{- /* Without the secret key, only a repair can check the files. */}}
+{{- $args = $repair }}
+{{- else }}
+{{- $_ := set $verify "schedule" (index $backup.verifySchedules (mod $index (len $backup.verifySchedules))) }}
+{{- include "chorale.cronJob" (list $ $verify) }}
+{{- include "chorale.cronJob" (list $ (dict "name" (print $.Release.Name "-repair-" $generation)
+  "args" $repair "backup" true)) }}
+{{- end }}
+
 {{- include "chorale.cronJob" (list $ (dict "name" (print $.Release.Name "-backup-" $generation)
   "args" $args "backup" true "schedule" $schedule "retries" 3)) }}
 {{- end }}
