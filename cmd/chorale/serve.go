@@ -45,6 +45,9 @@ A node listens on four addresses: API (for clients), HTTP (the console, /v1, /he
 --advertise is the host name or IP address by which others reach this node. It is required if
 the node listens on all interfaces.
 
+Even with TLS, untrusted networks must reach only the proxy, and no port of a node. A caller
+without a token could overload it. See deploy/proxy/README.md.
+
 To listen on a network, a node needs TLS or --insecure. "chorale certs" creates the files for
 --tls-ca, --tls-cert, --tls-key and --gossip-key-file, and for the optional --tls-client-ca. The
 node reloads them when they change. See docs/how-to/tls.md for --tls-mode, and
@@ -93,12 +96,12 @@ func newServeCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&c.ID, "id", c.ID, "`name` of the node; it can't change later")
 	f.StringVar(&c.Dir, "data", "chorale-data", "data `directory`")
-	f.StringVar(&c.API, "api-addr", c.API, "`host:port` for clients")
-	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "`host:port` for HTTP and metrics")
+	f.StringVar(&c.API, "api-addr", c.API, "private `host:port` for clients")
+	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "private `host:port` for HTTP, metrics")
 	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
 	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP port, such as a proxy's")
 	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
-	f.StringVar(&c.MQTT, "mqtt-addr", "", "`host:port` for MQTT over TCP, TLS and WebSocket; off if empty")
+	f.StringVar(&c.MQTT, "mqtt-addr", "", "private `host:port` for MQTT (TCP, TLS, WebSocket); off if empty")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
