@@ -17,9 +17,10 @@ const (
 	inputWeight = 32
 	// A call of the handler is reported to operators after one to two times slowCall.
 	slowCall = 5 * time.Second
-	// commitLinger is how long a position without outputs waits for later ones. Nobody is waiting for it.
-	// It waits at least slotLinger for each slot of the group, so that more slots don't make more commits.
-	commitLinger, slotLinger = 50 * time.Millisecond, 3 * time.Millisecond
+	// positionInterval is how long after a commit a position without outputs waits for later ones. Each commit is a
+	// write to the log, so 1,000 slots that committed each of their 10 messages per second would delay all publishers.
+	// The price is that a crash repeats the messages of this interval.
+	positionInterval = time.Second
 	// lastCommitWait is how long Consume tries to commit after its context has ended.
 	lastCommitWait = 5 * time.Second
 )
@@ -29,13 +30,16 @@ const (
 // one commit is in flight, the steps for the next one accumulate. If that one is full, add waits, which is backpressure
 // on the handler.
 //
+// Outputs, a failure and the end of the work start a commit at once. A mere position waits for positionInterval, but
+// never holds up the handler.
+//
 // The committer also tells the cluster what blocks the slot, after it has committed all steps that came before.
 type committer struct {
 	lease *Lease
 	store func(context.Context, []step) error
 
 	added  wait.Signal // there is a step to commit, or a failure to report
-	urgent wait.Signal // outputs were added, so the commit must not linger
+	urgent wait.Signal // there are outputs or a failure, so the commit must not wait
 	taken  wait.Signal // the next commit may have capacity again
 
 	closing chan struct{}
@@ -97,8 +101,8 @@ func startCommitter(
 
 // run makes one commit after the other, until one fails or the committer is closed.
 func (c *committer) run(ctx context.Context) error {
-	linger := time.NewTimer(commitLinger)
-	defer linger.Stop()
+	positionDue := time.NewTimer(0)
+	defer positionDue.Stop()
 	var steps []step
 	for {
 		select {
@@ -106,12 +110,12 @@ func (c *committer) run(ctx context.Context) error {
 		case <-c.closing:
 		}
 
-		linger.Reset(max(commitLinger, time.Duration(c.lease.topics.GetCount())*slotLinger))
 		select {
-		case <-linger.C:
+		case <-positionDue.C:
 		case <-c.urgent:
 		case <-c.closing:
 		}
+		positionDue.Reset(positionInterval)
 
 		last := wait.Closed(c.closing) // checked before taking the steps, so that the last commit misses none
 		c.mu.Lock()
@@ -207,6 +211,7 @@ func (c *committer) report(f Failure) {
 	c.running = call{}
 	c.failure = f
 	c.added.Notify()
+	c.urgent.Notify()
 }
 
 // begin notes the start of a call, which lasts until the next add or report.

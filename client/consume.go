@@ -54,6 +54,7 @@ type Input struct {
 //
 // Other effects of handle happen at least once: after a failure, the next owner of a slot repeats what wasn't
 // committed. To make them exactly once, store Input.Seq in the same transaction; see docs/reference/groups.md.
+// Without outputs, a slot commits once per second, and before it moves to another member.
 //
 // A message fails if handle returns an error or an invalid output, or panics. It then holds up its slot, and nothing
 // else. Consume tells the operators, and tries again after a pause that grows from 100 ms to 10 s. That ends when the

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/client"
 	"chorale/node/choraletest"
@@ -27,6 +28,7 @@ type member interface {
 
 // consuming configures a member. A library makes two attempts per message. Its handler fails if the payload names one
 // of its faults, except in a retried letter. It copies the payload "foreign" to that topic, which the token can't use.
+// The payload "none" has no output.
 type consuming struct{ Group, Filter, Output, DeadLetter string }
 
 // groups breaks the connections of a member. It stores each output once, and doesn't bring a deleted group back.
@@ -139,6 +141,32 @@ func refusedOutputs(s *scene) {
 	s.receive(calls, s.put(s.message("in", "next")))
 }
 
+// rareCommits handles messages without outputs. The member commits each position, but only one per second.
+func rareCommits(s *scene) {
+	inputs, calls := s.joinWithDeadLetters(s.library(), "first")
+	s.receive(calls, inputs...)
+
+	const commits = 4
+	began := time.Now()
+	s.admin(func(c *client.Client) error {
+		p := goDriver{s.settings, c}.publisher(publishing{})
+		for range commits {
+			in := s.publish(p, s.message("in", "none"))
+			s.receive(calls, in)
+			s.await("the commit", func() bool {
+				g, err := c.Group(s.ctx, s.root+"/group", client.DescribeOptions{})
+				return err == nil && g.Slots[0].Position.Seq() >= in.Seq
+			})
+		}
+		return nil
+	})
+
+	// The commit after that of the first output may come early. A slow machine only takes longer.
+	if took := time.Since(began); took < (commits-2)*time.Second {
+		s.t.Errorf("the member has made %d commits in %v", commits, took)
+	}
+}
+
 var goFaults = map[string]func() error{
 	"error":          func() error { return errors.New("no") },
 	"empty error":    func() error { return errors.New("") },
@@ -165,6 +193,9 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 
 		if fault := goFaults[string(in.Payload)]; fault != nil && in.Letter == 0 {
 			return nil, fault()
+		}
+		if string(in.Payload) == "none" {
+			return nil, nil
 		}
 		if string(in.Payload) == "foreign" {
 			output.Topic = "foreign"

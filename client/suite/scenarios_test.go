@@ -38,6 +38,7 @@ var scenarios = []struct {
 	{name: "closing", run: closing, libraries: true, calm: true, slow: true},
 	{name: "logging", run: logging, libraries: true, calm: true, slow: true},
 	{name: "lag", run: lag, libraries: true, calm: true, slow: true},
+	{name: "commits", run: rareCommits, libraries: true, calm: true, slow: true},
 	{name: "deadlines", run: deadlines, libraries: true, slow: true},
 	{name: "silence", run: silence, libraries: true, slow: true},
 	{name: "appends", run: appends, libraries: true, calm: true},

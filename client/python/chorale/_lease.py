@@ -7,6 +7,7 @@ import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -25,7 +26,7 @@ OnFailure: TypeAlias = Callable[[Input, BaseException], object]
 TakeTurn: TypeAlias = Callable[["Lease"], Awaitable[None]]
 
 _TURN_SECONDS = 0.1  # after this long, the handler of a blocking consumer gets another slot
-_LINGER_SECONDS = 0.02  # a position without outputs waits this long for later ones
+_POSITION_SECONDS = 1.0  # for this long after a commit, a position without outputs waits for later ones
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0  # seconds between two attempts
 # The handler waits while it is this far ahead of the commit in flight.
 _AHEAD_MESSAGES, _AHEAD_BYTES = 10_000, 1 << 20
@@ -132,6 +133,8 @@ class Lease:
         self._uncommitted: deque[_Handled] = deque()
         self._bytes_added = self._bytes_taken = 0  # each thread writes only one of them
         self._committed: int = leased["seq"]
+        self._position_due_at = -math.inf
+        self._urgent = False  # the next commit must not wait for that time
         self._added, self._taken, self.renew = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._former = [former.task] if former else []
         self.worker = asyncio.create_task(self._work(leased, turn))
@@ -206,7 +209,15 @@ class Lease:
         self._bytes_added += size
         self._uncommitted.append(_Handled(event.seq, event.position, outputs, size, m))
         self._handled = event
+        if m or len(self._uncommitted) >= _AHEAD_MESSAGES:
+            self._commit_soon()
         if len(self._uncommitted) == 1:  # otherwise the commits are still under way
+            _loop.call_soon(self._loop, self._added.set)
+
+    def _commit_soon(self) -> None:
+        """End the wait of a position, because outputs, a dead letter, a report or the handler need the commit."""
+        if not self._urgent:
+            self._urgent = True
             _loop.call_soon(self._loop, self._added.set)
 
     def failed(self, call: Call, error: BaseException) -> None:
@@ -234,6 +245,7 @@ class Lease:
 
     def _report(self, failure: Query) -> None:
         self._failure.append(failure)
+        self._urgent = True
         _loop.call_soon(self._loop, self._added.set)
 
     def offer(self, retry: dict[str, Any]) -> None:
@@ -407,9 +419,19 @@ class Lease:
             self.renew.clear()
             await self._send({}, [])  # after an error, the next commit gets the same one
 
+    async def _await_due(self) -> None:
+        """Wait until the next commit is due."""
+        while not (self._urgent or self.worker.done()) and self._loop.time() < self._position_due_at:
+            self._added.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(self._position_due_at):
+                    await self._added.wait()
+
     async def _commit(self) -> None:
-        if self._bytes_added == self._bytes_taken:
-            await asyncio.wait([self.worker], timeout=_LINGER_SECONDS)
+        await self._await_due()
+        self._urgent = False  # before the batch is taken, or later outputs could wait
+        self._position_due_at = self._loop.time() + _POSITION_SECONDS
+
         batch = [self._uncommitted.popleft() for _ in range(len(self._uncommitted))]
         self._bytes_taken += sum(h.size for h in batch)
         self._taken.set()

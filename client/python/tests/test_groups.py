@@ -104,6 +104,25 @@ class Scenarios:
         rest = [str(i) for i in range(701, 2000) for _ in range(i % 3)]
         self.assertEqual(self.outputs(), [str(i) for i in range(701)] + rest)
 
+    def test_nothing_waits_for_the_interval_of_positions(self):
+        def handle(m):
+            if m.payload == b"bad":
+                raise KeyError("no")
+            return self.echo(m) if m.payload == b"output" else None
+
+        self.enterContext(mock.patch("chorale._lease._POSITION_SECONDS", 3600))
+        self.enterContext(mock.patch("chorale._lease._AHEAD_MESSAGES", 10))
+        seqs = self.publish(*range(35))
+        self.drain(b"34", handle)
+        self.assertEqual(self.client.group(self.name).slots[0].position.seq, seqs[-1])
+
+        self.start(self.consumer(on_failure=lambda *_: None), handle)
+        for count in 1, 2:
+            self.publish("none")
+            self.publish("output")
+            until(lambda: len(self.outputs()) == count)
+        self.blocked(self.publish("none", "bad")[1])
+
     def test_attempts_and_dead_letter(self):
         def handle(m):
             calls.append((m.payload, m.attempt))

@@ -227,6 +227,9 @@ final class Driver {
             if (FAULTS.containsKey(payload) && input.letter() == 0) {
                 return FAULTS.get(payload).handle(input);
             }
+            if (payload.equals("none")) {
+                return List.of();
+            }
             return List.of(Message.of(payload.equals("foreign") ? "foreign" : o.text("Output"), payload));
         });
         return Map.of("Kind", "end");

@@ -116,6 +116,7 @@ function consume({Consuming}, report) {
 
     const payload = Buffer.from(input.payload).toString();
     if (failures[payload] && !input.letter) return failures[payload]();
+    if (payload === "none") return undefined;
     return {topic: payload === "foreign" ? "foreign" : Consuming.Output, payload};
   }
 

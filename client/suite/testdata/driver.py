@@ -150,6 +150,8 @@ async def consume(call):
         payload = m.payload.decode()
         if payload in FAULTS and not m.letter:
             return FAULTS[payload]()
+        if payload == "none":
+            return None
         return chorale.Message("foreign" if payload == "foreign" else o["Output"], payload)
 
     async def handle_async(m):

@@ -24,7 +24,7 @@ const maxUncommittedTasks = 10_000;
 const maxUncommittedBytes = 4 << 20;
 
 const defaultAttempts = 3;
-const lingerMs = 20; // a position without outputs waits this long for later ones
+const positionIntervalMs = 1000; // for this long after a commit, a position without outputs waits for later ones
 const slowHandlerMs = 5000; // a call is reported to operators after once to twice this time
 
 export class Lease {
@@ -46,6 +46,10 @@ export class Lease {
   #committedSeq: bigint;
   #uncommitted: Task[] = [];
   #uncommittedBytes = 0;
+
+  #positionDueAt = -Infinity;
+  #isUrgent = false; // the next commit must not wait for that time
+  #endWait?: () => void;
 
   /** Starts the work, given the event "leased". */
   constructor(private readonly cluster: Cluster, private readonly group: Group, leased: Json) {
@@ -69,6 +73,7 @@ export class Lease {
   /** Ends the work at once, and drops what isn't committed. */
   cancel(reason: unknown = new LeaseEnded()): void {
     this.#canceled.abort(reason);
+    this.#endWait?.(); // its timer would keep the process alive
     this.finish();
   }
 
@@ -100,7 +105,7 @@ export class Lease {
   async #work(leased: Json): Promise<void> {
     await this.#guard(this.#read(leased));
     await this.#handling;
-    await this.#committing;
+    await this.#flush();
     if (this.#mustRelease) await this.#send({release: true});
   }
 
@@ -197,7 +202,7 @@ export class Lease {
 
       // A message that will soon be a dead letter needs no operator. An error for a deletion may name what was erased.
       if (!this.#givesUp(task, defaultAttempts)) {
-        await this.#committing;
+        await this.#flush();
         await this.#report(task, task.message ? error : "the member can't handle a gap or a deletion: see its log");
       }
       await this.#pause(attempt);
@@ -250,7 +255,7 @@ export class Lease {
   /** Commits the position before a gap, and reports the gap. A skip then ends the lease. */
   async #waitAtGap(seq: bigint, position: string, error: ExpiredError): Promise<void> {
     await this.#inTurn(() => this.#commitLater({seq, position, outputs: ""}));
-    await this.#committing;
+    await this.#flush();
 
     const topic = error.gap.certain ? error.gap.filter : undefined;
     const reason = "retention has deleted messages before the group handled them";
@@ -267,19 +272,52 @@ export class Lease {
     const payload: string = task.message?.payload ?? task.message?.payload_base64 ?? "";
 
     // A dead letter has no position, so it needs a commit of its own.
-    if (task.letter) await this.#committing;
+    if (task.letter) await this.#flush();
+
+    // A position replaces the one before it, so positions never fill the queue while they wait.
+    const previous = this.#uncommitted.at(-1);
+    if (previous && isOnlyPosition(previous) && isOnlyPosition(task)) this.#uncommitted.pop();
+
     this.#uncommitted.push(task);
     this.#uncommittedBytes += task.outputs.length + payload.length;
+    if (!isOnlyPosition(task)) this.#commitSoon();
     this.#committing ??= this.#guard(this.#commitAll());
 
     const isFull = this.#uncommitted.length >= maxUncommittedTasks || this.#uncommittedBytes >= maxUncommittedBytes;
-    if (isFull || task.letter) await this.#committing;
+    if (isFull || task.letter) await this.#flush();
+  }
+
+  /** Commits all queued tasks without delay, and waits for that. */
+  async #flush(): Promise<void> {
+    if (this.#uncommitted.length > 0) this.#commitSoon();
+    await this.#committing;
+  }
+
+  #commitSoon(): void {
+    this.#isUrgent = true;
+    this.#endWait?.();
+  }
+
+  /** Waits until a position without outputs is due, or #endWait is called. */
+  async #awaitPositionDue(): Promise<void> {
+    this.#canceled.signal.throwIfAborted();
+
+    let timer: number | undefined;
+    await new Promise<void>((resolve) => {
+      this.#endWait = resolve;
+      timer = setTimeout(resolve, Math.max(this.#positionDueAt - performance.now(), 0));
+    });
+    clearTimeout(timer);
+    this.#endWait = undefined;
   }
 
   /** Empties the queue. If it throws, #committing stays set, so that no later commit passes the failed task. */
   async #commitAll(): Promise<void> {
     while (this.#uncommitted.length > 0) {
-      if (this.#uncommittedBytes === 0) await sleep(lingerMs);
+      if (!this.#isUrgent) await this.#awaitPositionDue();
+      this.#isUrgent = false;
+      this.#positionDueAt = performance.now() + positionIntervalMs;
+
       this.#uncommittedBytes = 0;
       await this.#commit(this.#uncommitted.splice(0));
     }
@@ -332,6 +370,10 @@ export class Lease {
 class LeaseEnded extends Error {
   override name = "AbortError";
   override message = "the lease has ended";
+}
+
+function isOnlyPosition({outputs, letter}: Task): boolean {
+  return !outputs && !letter;
 }
 
 function logFailure(group: string, {attempt, seq, error}: Failure): void {

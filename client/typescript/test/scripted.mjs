@@ -523,6 +523,54 @@ test("handlers that block let the event loop run, however many slots they have",
   assert.ok(Math.max(...callsInARow) <= 3, String(callsInARow)); // a slow machine only yields sooner
 });
 
+test("a backlog, outputs, a failure and a release don't wait for the interval of positions", async (t) => {
+  const streams = {};
+  const node = await startNode(t, (response, {path}) => {
+    if (path === "/v1/commit/") return response.end("{}");
+    streams[path] = response;
+    response.write(path === "/v1/join/" ? event("leased", 0, {slot: 0, lease: 1, filters: ["t"]}) : opened(0));
+  });
+  const commit = (key, value) => until(() => node.requests.some(({query}) => query[key] === value));
+  const deliver = (...lines) => streams["/v1/messages"].write(lines.join(""));
+
+  let handled;
+  function handler(input) {
+    if (input.text() === "bad" && input.attempt === 1) throw new Error("no");
+    handled = input.seq;
+    return input.text() === "output" ? {topic: "out"} : undefined;
+  }
+  const stop = new AbortController();
+  t.after(() => stop.abort());
+  const client = chorale.dial(node.address, {stallTimeoutMs: Infinity});
+  const running = client.consume("g", "t", handler, {signal: stop.signal, timeoutMs: 120000, onFailure: () => {}});
+  await until(() => streams["/v1/messages"]);
+
+  // The clock goes back by an hour before each step, so no position becomes due.
+  let now = global.performance.now();
+  Object.defineProperty(global.performance, "now", {value: () => now, configurable: true});
+  t.after(() => delete global.performance.now);
+  deliver(message(1));
+  await commit("position", "p1");
+
+  now -= 3600e3;
+  deliver(...range(11000).map((i) => message(i + 2)), message(20000, "output"));
+  await commit("position", "p20000");
+
+  now -= 3600e3;
+  deliver(message(20001), message(20002, "bad"));
+  await commit("failed", "20002");
+
+  now -= 3600e3;
+  await until(() => handled === 20002n);
+  streams["/v1/join/"].write(line({event: "release", slot: 0, lease: 1}));
+  await commit("release", "true");
+
+  const positions = node.requests.filter(({query}) => query.after).map(({query}) => query.position);
+  assert.deepEqual(positions, ["p1", "p20000", "p20001", "p20002"]);
+  stop.abort();
+  await running;
+});
+
 test("credentials of the wrong kind fail at once, and stay out of the error", async (t) => {
   const node = await startNode(t, (response) => response.end("{}"));
   const isDiscreet = (type) => (error) => error instanceof type && !inspect(error).includes("SECRET");

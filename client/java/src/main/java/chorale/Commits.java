@@ -10,6 +10,8 @@ import java.util.concurrent.TimeUnit;
 final class Commits {
     private static final int BATCH_BYTES = 1 << 20;
     private static final long BATCH_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
+    /** For this long after a commit, a position without outputs waits for later ones. */
+    private static final long POSITION_NANOS = TimeUnit.SECONDS.toNanos(1);
 
     /** A position and its seq. */
     record Mark(String position, long seq) {}
@@ -25,6 +27,10 @@ final class Commits {
         static Step upTo(Mark after) {
             return new Step(null, after, new byte[0], false);
         }
+
+        boolean isOnlyPosition() {
+            return outputs.length == 0 && after != null;
+        }
     }
 
     /** Says that the cluster has refused the outputs of the oldest step. */
@@ -38,7 +44,7 @@ final class Commits {
     private final List<Step> steps = new ArrayList<>();
     private long outputBytes;
     private long committedSeq;
-    private long committedAt = System.nanoTime();
+    private long committedAt = System.nanoTime() - POSITION_NANOS; // the first commit is due at once
 
     Commits(GroupMember consumer, Json leased, Scope scope) {
         this.consumer = consumer;
@@ -49,13 +55,23 @@ final class Commits {
 
     /** Adds a step. That of a retried dead letter must be committed alone. */
     synchronized void add(Step step) {
+        // A position replaces the one before it, so the inputs don't stay in memory while it waits.
+        int last = steps.size() - 1;
+        if (last >= 0 && steps.get(last).isOnlyPosition() && step.isOnlyPosition()) {
+            steps.remove(last);
+        }
+
         steps.add(step);
         outputBytes += step.outputs().length;
     }
 
-    /** Reports whether the outputs are large, or the last commit is old. */
-    synchronized boolean isDue() {
-        return outputBytes >= BATCH_BYTES || System.nanoTime() - committedAt >= BATCH_NANOS;
+    /** Reports whether it is time to commit. Outputs wait only while the lease has more messages to handle. */
+    synchronized boolean isDue(boolean idle) {
+        long age = System.nanoTime() - committedAt;
+        if (outputBytes == 0) {
+            return age >= POSITION_NANOS;
+        }
+        return idle || outputBytes >= BATCH_BYTES || age >= BATCH_NANOS;
     }
 
     /**

@@ -161,7 +161,7 @@ final class Lease {
         return subscription.resume(leased.text("position"), leased.number("seq"));
     }
 
-    /** Handles events until the lease stops. It commits whenever it would have to wait for the next one. */
+    /** Handles events until the lease stops. It commits whenever that is due, and at the end. */
     private void consume(Subscription subscription) throws Stopped {
         boolean idle = true;
         while (!isStopping()) {
@@ -181,9 +181,12 @@ final class Lease {
                 handle(event, mark(subscription), 0);
             } else if (!idle) {
                 commits.add(Commits.Step.upTo(mark(subscription))); // the position passes a gap only after its event
+            }
+
+            idle = event == null;
+            if (commits.isDue(idle)) {
                 commit();
             }
-            idle = event == null;
         }
         commit();
     }
@@ -228,7 +231,7 @@ final class Lease {
             boolean first = attempt == 1 && letter == 0;
             Throwable failure = attempt(event, input, after, first);
             if (failure == null) {
-                if (!first || commits.isDue()) {
+                if (!first) { // the commit closes a dead letter, or clears a reported failure
                     commit();
                 }
                 return;

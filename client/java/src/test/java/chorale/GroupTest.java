@@ -16,6 +16,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.AfterEach;
@@ -95,6 +96,20 @@ class GroupTest extends RealCluster {
 
         var byTopic = Collectors.groupingBy((String text) -> text.split(":")[0]);
         assertEquals(sent.stream().collect(byTopic), awaitOutputs(sent.size()).stream().collect(byTopic));
+    }
+
+    @Test
+    void aStopCommitsThePositionThatWaits() throws Exception {
+        var handled = new LinkedBlockingQueue<String>();
+        for (String round : List.of("a", "b")) {
+            send(round + 1, round + 2);
+            GroupConsumer member = join(options, input -> {
+                handled.add(input.message().text());
+                return List.of();
+            });
+            assertEquals(List.of(round + 1, round + 2), List.of(handled.take(), handled.take()));
+            member.close();
+        }
     }
 
     @Test
