@@ -14,7 +14,8 @@ import (
 // A position is more than a seq. It names its cluster and epoch, so that a node can refuse it if that seq now belongs
 // to another history. It also remembers the skipped ranges whose gaps may still have to be reported.
 //
-// To save a position, use its text form.
+// To save a position, use its text form. The zero value is before the first message of any cluster, and has no
+// filters. Only the Go client can read its text.
 type Position struct{ inner verify.Position }
 
 // Seq returns the seq up to which the matching messages have been delivered.
@@ -49,8 +50,13 @@ func (p Position) MarshalText() ([]byte, error) { return []byte(p.String()), nil
 func (p Position) String() string { return p.inner.String() }
 
 // UnmarshalText reads what MarshalText wrote, or a position from the HTTP API. If the text was modified or truncated,
-// it returns ErrInvalid.
+// it returns ErrInvalid. That includes empty text, so a file that a crash has emptied causes no silent replay.
 func (p *Position) UnmarshalText(b []byte) error {
+	if zero := (Position{}); string(b) == zero.String() {
+		*p = zero
+		return nil
+	}
+
 	out, err := verify.ParsePosition(string(b))
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)

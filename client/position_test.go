@@ -1,12 +1,14 @@
 package client
 
 import (
+	"encoding/json"
 	"errors"
 	"reflect"
 	"strings"
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/internal/verify"
 )
 
@@ -39,6 +41,17 @@ func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
 		if err := back.UnmarshalText(changed); !errors.Is(err, ErrInvalid) {
 			t.Fatalf("changed to %q: %v", changed, err)
 		}
+	}
+}
+
+// TestZeroPosition saves a state before its first message, and resumes from it.
+func TestZeroPosition(t *testing.T) {
+	back := positionAt("c", 7, "a")
+	must.OK(t, json.Unmarshal(must.Get(json.Marshal(Position{})), &back))
+
+	o := SubscribeOptions{Filters: []string{"**"}, From: Resume(back), Until: AtTip()}
+	if got := rest(t, subscribe(t, filled(t, 1, 10).dial(t, Options{}), o)); len(got) != 10 {
+		t.Errorf("got %q, want all 10 messages", got)
 	}
 }
 

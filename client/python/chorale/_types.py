@@ -199,6 +199,8 @@ class Position:
         fields = _fields(text)
         if not text.startswith(_VERSION) or checksum != _crc32c(checked):
             raise InvalidError("the resume position is incomplete or was changed")
+        if "cluster" not in fields:  # the zero value of the Go client
+            raise InvalidError("the resume position is empty: start with after_seq(0) instead")
         filters = tuple(fields.get("filter", ()))
         return Position(fields["cluster"][0], int(fields["seq"][0]), filters, text)
 

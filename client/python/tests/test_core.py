@@ -369,6 +369,11 @@ class SubscriptionTest(unittest.TestCase):
         script.client.subscribe(start=chorale.resume(saved))
         self.assertEqual(script.requests[0].count("filter"), 1)
 
+    def test_empty_positions(self):
+        zero = "chorale1:cluster=&seq=0"
+        for text in "", f"{zero}&sum={chorale._types._crc32c(zero)}":
+            self.assertRaises(chorale.InvalidError, chorale.resume, text)
+
     @unittest.skipUnless("TEST_POSITION" in os.environ, "needs go test ./client/interop")
     def test_position_of_the_go_client(self):
         text = os.environ["TEST_POSITION"]
