@@ -95,7 +95,8 @@ type SubscribeOptions struct {
 	// message, the subscription ends before that message with ErrInvalid. Experimental.
 	Where string
 	// OnWarning is called if Where has failed for every message, as it does with a misspelled field. The call comes from
-	// the goroutine that reads, once the subscription has caught up. By default, package slog warns. Experimental.
+	// the goroutine that reads, once the subscription has caught up. By default, package slog warns. There is no warning
+	// after Resume or a failover. Experimental.
 	OnWarning func(text string)
 	// AddFilters are more filters, which the position of Resume may lack. They begin at that position, like the others:
 	// their earlier messages aren't delivered. You can pass the same filters at every start. With any other Start, they

@@ -5,7 +5,6 @@ import "strings"
 // search subscribes with a condition. It continues after a broken connection and from a position, and stops before a
 // message that takes too much work.
 func search(s *scene) {
-	s.NoCallbacks = true // after the cut, a node may see only messages without the field, and warn
 	d := s.dial()
 	read := func(where, position string, want ...event) string {
 		s.t.Helper()
@@ -20,6 +19,7 @@ func search(s *scene) {
 	events := follow(s.dial(), reading{Filter: s.all(), Where: large})
 	s.receive(events, a)
 	s.put(s.message("t", `{}`))
+	read(large, position, event{Kind: end}) // the condition fails for all remaining messages, but that is no typo
 	s.relay.cut()
 	b := s.put(message{Topic: a.Topic, Payload: []byte{0xff}, Header: []byte("é&+")})
 	s.receive(events, b)

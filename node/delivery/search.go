@@ -58,7 +58,11 @@ func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 	}
 
 	a.Charge(predicate.Bytes())
-	predicate.ReportTo(&a.searched)
+	// A read that names its cluster continues an earlier one. It never warns, because the predicate may have worked for
+	// the earlier messages.
+	if resumes := q.StartPosition().ClusterId != ""; !resumes {
+		predicate.ReportTo(&a.searched)
+	}
 	predicate.OnStep(func() error { return task.Yield(ctx) })
 	return &search{predicate: predicate, task: task}, budget.From(ctx).ChargeMemory(predicate.Bytes())
 }

@@ -297,6 +297,31 @@ func TestSearchWarning(t *testing.T) {
 	}
 }
 
+// TestResumedSearchDoesNotWarn continues after the only message that has the field, in both directions.
+func TestResumedSearchDoesNotWarn(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for _, payload := range []string{`{}`, `{"n": 1}`, `{}`} {
+		r.Publish(payload, "a")
+	}
+
+	read := func(q *api.SubscribeRequest) (position string) {
+		q.Filters, q.Where = []string{"a"}, "json.n > 0"
+		must.OK(t, Read.Do(t.Context(), r.root, q, func(response *api.ReadResponse) error {
+			if response.Warning != "" {
+				t.Errorf("%v: got the warning %q", q, response.Warning)
+			}
+			position = response.Position
+			return nil
+		}))
+		return position
+	}
+
+	position := read(&api.SubscribeRequest{Until: api.AtSeq(2)})
+	read(&api.SubscribeRequest{Start: &api.SubscribeRequest_Position{Position: position}, UntilTip: true})
+	read(&api.SubscribeRequest{Backward: true, Until: api.AtSeq(1), ClusterId: r.root.cluster()})
+}
+
 func TestSearchRefusals(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

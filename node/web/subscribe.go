@@ -78,6 +78,7 @@ func (x *exchange) subscribe() error {
 	}
 	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil && q.Backward {
 		q.Until = api.AtSeq(seq)
+		f.resumesBackward = true
 	} else if err == nil { // a program may choose its start this way
 		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq}
 		q.Epoch = 0
@@ -217,6 +218,8 @@ type feed struct {
 	padded   bool          // the events begin with a long comment
 	limit    uint64        // end after this many messages, if not 0
 	wait     time.Duration // end after this long without a message, if not 0
+	// resumesBackward drops the warning of a search. The request looks new, but covers only the remaining messages.
+	resumesBackward bool
 	// gzip is nil unless the response is compressed.
 	gzip *compression.Stream
 
@@ -293,6 +296,10 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		}
 	}
 	f.addReports(&pending, math.MaxUint64)
+
+	if f.resumesBackward {
+		r.Warning = ""
+	}
 
 	// A response without any event still becomes one, which shows the client that the stream is alive.
 	scannedFurther := r.ScannedSeq > f.seq || (f.backward && r.ScannedSeq < f.seq)
