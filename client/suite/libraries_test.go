@@ -208,6 +208,25 @@ func logging(s *scene) {
 	s.await("a warning about the node", func() bool { return namesNode() > before })
 }
 
+// shortDelays has a quota delay each message of a subscription briefly. The client takes that for one wait, and warns.
+// It needs its own cluster, because the messages of other topics would cause progress events, which name the quota.
+func shortDelays(s *scene) {
+	const perSecond, size = 20, 5000
+	s.NoCallbacks = true
+	events := follow(s.dial(), reading{Filter: s.all()})
+
+	s.admin(func(c *client.Client) error {
+		_, err := admin.New(c).SetQuota(s.ctx, admin.Quota{Subtree: s.all(), ReadBytesPerSecond: perSecond * size})
+		return err
+	})
+
+	p := dialGo(s.settings).publisher(publishing{})
+	for began := time.Now(); logs.count(s.all()) == 0; {
+		growth := 1 + int(time.Since(began)/(15*time.Second)) // so that a slow machine also reaches the quota
+		s.receive(events, s.publish(p, s.message("t", strings.Repeat("x", growth*growth*size))))
+	}
+}
+
 // warnings misspells a field in a search. The node's warning goes to the callback, or else to the log.
 func warnings(s *scene) {
 	s.put(s.message("t", `{"total": 1}`))

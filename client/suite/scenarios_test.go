@@ -37,6 +37,7 @@ var scenarios = []struct {
 	{name: "groups", run: groups},
 	{name: "closing", run: closing, libraries: true, calm: true, slow: true},
 	{name: "logging", run: logging, libraries: true, calm: true, slow: true},
+	{name: "delays", run: shortDelays, libraries: true, alone: true, slow: true},
 	{name: "lag", run: lag, libraries: true, calm: true, slow: true},
 	{name: "commits", run: rareCommits, libraries: true, calm: true, slow: true},
 	{name: "deadlines", run: deadlines, libraries: true, slow: true},

@@ -369,7 +369,7 @@ func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
 	}
 	addEvents(math.MaxUint64)
 
-	if len(r.Messages) == 0 || r.ScannedSeq > seq {
+	if len(r.Messages) == 0 || r.ScannedSeq > seq || r.Throttled != "" {
 		f.add("progress", struct {
 			progress
 			ofLease

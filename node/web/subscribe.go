@@ -303,7 +303,8 @@ func (f *feed) take(r *api.ReadResponse) bool {
 
 	// A response without any event still becomes one, which shows the client that the stream is alive.
 	scannedFurther := r.ScannedSeq > f.seq || (f.backward && r.ScannedSeq < f.seq)
-	if len(f.buffer) == 0 || scannedFurther || r.Warning != "" {
+	hasNotice := r.Warning != "" || r.Throttled != "" // only this event has fields for them
+	if len(f.buffer) == 0 || scannedFurther || hasNotice {
 		f.moveTo(r.ScannedSeq, r.Position)
 		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled, r.Warning})
 	}

@@ -41,6 +41,7 @@ _WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
 _NO_WAIT = Wait(0)  # lets other tasks run
 _SEARCH_SECONDS = 60, 180  # the range of the pauses between two searches for a better node
 _STALE_SEARCH_SECONDS = 2  # the pause while the subscription is stale
+_THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 
 class DiffOptions(TypedDict, total=False):
@@ -213,7 +214,8 @@ class Source:
 
         self._stale_end = False  # a node without a leader has chosen the end
         self._key = cluster.nodes.key if self._ends else new_key()
-        self._waiting_since: float | None = None  # None unless it has failed or was throttled, without progress since
+        self._waiting_since: float | None = None  # None unless it waits for a node or a quota
+        self._throttled_until = -math.inf
 
     @property
     def closed(self) -> bool:
@@ -311,9 +313,10 @@ class Source:
                             tail, gaps = tail.next, []
                         same_seq.clear()
                         if quota := e.get("throttled"):
+                            self._throttled_until = time.monotonic() + _THROTTLED_SECONDS
                             self.cluster.waits(errors.QuotaError(quota), self._wait_began())
-                        elif e["event"] != "opened":
-                            self._waiting_since = None
+                        elif self._waiting_since and e["event"] != "opened":
+                            self._end_wait()
                 yield _NO_WAIT
                 if self._ends:
                     continue
@@ -342,6 +345,11 @@ class Source:
         """Return when the current wait began. If there is none, it begins now."""
         self._waiting_since = self._waiting_since or time.monotonic()
         return self._waiting_since
+
+    def _end_wait(self) -> None:
+        """End the current wait, unless a quota still sets the pace."""
+        if time.monotonic() >= self._throttled_until:
+            self._waiting_since = None
 
     def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
         backoff = Backoff(0.2)

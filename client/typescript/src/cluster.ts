@@ -54,6 +54,9 @@ const lastAttemptMs = 1000; // a shorter attempt would fail even on a working no
 const probeTimeoutMs = 3000;
 const probe = {path: "status", query: {members_only: true}, isProbe: true};
 const stableStreamMs = 5000; // a stream that breaks sooner doesn't reset the backoff
+// Messages pass between a quota's delays, so its wait ends only this long after the last one. That is longer than the
+// pause between a node's reports, but too short for a single delay to be logged.
+const throttledMs = 1500;
 const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKED"];
 const connectionsHint = "With HTTP/1.1, all tabs share six connections per host, and each subscription takes one. " +
   "Browsers need HTTP/2: use TLS, and turn on HTTP/2 in your proxy";
@@ -235,10 +238,16 @@ export class Cluster {
     request.onConnected?.(answer.node);
 
     let events = answer.lines.splice(0);
+    let throttledUntil = -Infinity;
     try {
       while (events.at(-1)?.event !== "error") {
-        const quota = events.at(-1)?.throttled;
-        this.notices.setWait(request, quota ? {reason: "quota", error: new QuotaError(quota)} : undefined);
+        const quota = events.find(({throttled}) => throttled)?.throttled;
+        if (quota) {
+          throttledUntil = performance.now() + throttledMs;
+          this.notices.setWait(request, {reason: "quota", error: new QuotaError(quota)});
+        } else if (performance.now() >= throttledUntil) {
+          this.notices.setWait(request, undefined);
+        }
         yield events;
 
         // The old stream stays open until the new one is, because the better node may refuse, for example for a quota.

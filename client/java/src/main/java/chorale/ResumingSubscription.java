@@ -21,6 +21,9 @@ import java.util.function.Consumer;
 
 /** A subscription that reads one stream at a time, and resumes at its position if that fails. */
 final class ResumingSubscription implements Subscription {
+    /** Messages pass between a quota's delays, so its wait ends only this long after the last one. */
+    private static final long THROTTLED_NANOS = TimeUnit.SECONDS.toNanos(5);
+
     /** An event, a new position, or both. The missing part is null. */
     private record Step(Event event, String position, long seq) {}
 
@@ -51,7 +54,8 @@ final class ResumingSubscription implements Subscription {
     private Response stream;
     private CompletableFuture<Response> connecting;
     private Backoff backoff; // null unless a stream has failed, and none has made progress since
-    private Long waitingSince; // null unless it has failed or was throttled, and has made no progress since
+    private Long waitingSince; // null unless it waits for a node or a quota
+    private long throttledUntil = System.nanoTime();
     private Reporter reporter; // of the newest stream, or null
 
     /** The caller continues with {@link #open} or {@link #resume}. */
@@ -297,7 +301,9 @@ final class ResumingSubscription implements Subscription {
         ready.add(new Step(event, line.text("position"), next));
 
         backoff = null;
-        if (!line.has("throttled")) {
+        if (line.has("throttled")) {
+            throttledUntil = System.nanoTime() + THROTTLED_NANOS;
+        } else if (waitingSince != null && System.nanoTime() - throttledUntil >= 0) {
             waitingSince = null;
         }
     }
