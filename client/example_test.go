@@ -161,15 +161,20 @@ func ExamplePublisher_Open() {
 	}
 }
 
-// A resume token in a file: after a crash or a move to another machine, the next run
-// continues after the last message that was handled.
+// A position in a file: after a crash or a move to another machine, the next run continues after the last message that
+// was handled. The program also saves while it is idle, because an old position can cause a false gap.
 func ExampleResume() {
-	var c *client.Client // from Dial
 	ctx := context.Background()
-	o := client.SubscribeOptions{Filters: []string{"app/orders/**"}, From: client.First()}
-	if token, err := os.ReadFile("position"); err == nil {
+	c, err := client.Dial([]string{"localhost:7070"}, client.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	o := client.SubscribeOptions{Filters: []string{"app/**"}, From: client.First()}
+	if text, err := os.ReadFile("position"); err == nil {
 		var at client.Position
-		if err := at.UnmarshalText(token); err != nil {
+		if err := at.UnmarshalText(text); err != nil {
 			log.Fatal(err)
 		}
 		o.From = client.Resume(at)
@@ -179,12 +184,21 @@ func ExampleResume() {
 		log.Fatal(err)
 	}
 	defer s.Close()
-	for m, err := range s.Messages(ctx) {
-		if err != nil {
+
+	for ctx.Err() == nil {
+		brief, cancel := context.WithTimeout(ctx, 5*time.Second)
+		m, err := s.Next(brief)
+		cancel()
+		if err == nil {
+			fmt.Println(m.Seq) // handle the message
+		} else if !errors.Is(err, context.DeadlineExceeded) {
 			log.Fatal(err)
 		}
-		fmt.Println(m.Seq) // handle the message, then remember it
-		if err := os.WriteFile("position", []byte(s.Position().String()), 0o644); err != nil {
+
+		if err := os.WriteFile("position.new", []byte(s.Position().String()), 0o644); err != nil {
+			log.Fatal(err)
+		}
+		if err := os.Rename("position.new", "position"); err != nil { // atomic
 			log.Fatal(err)
 		}
 	}

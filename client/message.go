@@ -74,6 +74,7 @@ type Delivery struct {
 // Position returns where a new subscription continues after this message. Unlike Subscription.Position, it doesn't
 // depend on how far the subscription has read since. So save this one if another goroutine handles the messages, or if
 // you stop in the middle of a batch. For a message without a subscription, it returns the zero Position.
+// While you are idle and have handled all messages, save Subscription.Position instead, which keeps moving.
 func (d Delivery) Position() Position {
 	if d.frame == nil {
 		return Position{}

@@ -9,7 +9,7 @@ import (
 )
 
 // Position is where a subscription can continue. The matching messages up to Seq have been delivered, and no others. A
-// position works on any node and doesn't expire, because nodes store no positions.
+// position works on any node, because nodes store no positions.
 //
 // A position is more than a seq. It names its cluster and epoch, so that a node can refuse it if that seq now belongs
 // to another history. It also remembers the skipped ranges whose gaps may still have to be reported.

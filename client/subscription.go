@@ -577,6 +577,9 @@ func (s *Subscription) verify(in feedResult) *Batch {
 
 // Position returns where a new subscription can continue without a gap or a repeat: after the last message that Next or
 // NextBatch returned. The position also moves past any following messages that don't match the filters.
+//
+// So save it also while no message arrives. Once retention has passed a saved position, the cluster may be unable to
+// tell that none of the expired messages matched, and then reports a gap. See the example of Resume.
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,7 +7,7 @@
                 print(message.seq, message.topic, message.payload)
             saved = str(subscription.position)
 
-Store the position. After a restart, continue from it on any node:
+Store the position, also while no message arrives. After a restart, continue from it on any node:
 
         for message in client.subscribe(start=chorale.resume(saved)):
             ...

@@ -447,7 +447,11 @@ class Subscription:
 
     @property
     def position(self) -> Position:
-        """Where a new subscription continues after the last message that this one returned."""
+        """Where a new subscription continues after the last message that this one returned.
+
+        It also moves past the messages of other topics. So call `next` with a timeout, and save it
+        while you are idle, too. A position that retention has passed can cause a false gap.
+        """
         source, event = self._source, self._current
         if not event.position:
             raise errors.InvalidError("a backward read has no position: continue with until=seq")

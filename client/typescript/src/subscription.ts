@@ -90,6 +90,9 @@ export class Subscription implements AsyncIterable<Delivery> {
   /**
    * Where a new subscription continues after all that this one has handed to you. Inside the loop, that includes the
    * current message, so save the position after you have handled it. It stays valid after an error.
+   *
+   * It also moves past the messages of other topics. So save it from a timer while the loop waits, too. A position that
+   * retention has passed can cause a false gap.
    */
   get position(): string {
     return this.#current.position;

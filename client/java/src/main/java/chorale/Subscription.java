@@ -14,6 +14,9 @@ public interface Subscription extends Iterable<Event>, AutoCloseable {
     /**
      * Returns where to continue after the events that you have got, and no others. Save it once you have handled them,
      * and pass it to {@link Start#resume}. A gap or deletion that came last can then come again.
+     *
+     * <p>It also moves past the messages of other topics. So use {@link #poll}, and save it while you are idle, too. A
+     * position that retention has passed can cause a false gap.
      */
     String position();
 

@@ -1,0 +1,137 @@
+package suite
+
+import (
+	"context"
+	"fmt"
+	"go/doc"
+	"go/format"
+	"go/parser"
+	"go/token"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"chorale/client"
+	"chorale/client/java/javatest"
+	"chorale/client/typescript"
+	"chorale/internal/installed"
+	"chorale/internal/must"
+	"chorale/internal/wait"
+	"chorale/jepsen/procs/procstest"
+	"chorale/node/choraletest"
+)
+
+// TestIdlePositions runs the documented way to continue after a restart, for each client. The saved position must
+// follow the messages of other topics. Otherwise retention would pass it, and a restart could report a false gap.
+func TestIdlePositions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	t.Parallel()
+	cluster := choraletest.Start(t)
+
+	var all sync.WaitGroup
+	defer all.Wait()
+	for name, build := range map[string]func(guide) *exec.Cmd{
+		"go": guide.golang, "python": guide.python, "typescript": guide.typescript, "java": guide.java, "cli": guide.cli,
+	} {
+		all.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				g := guide{&settings{t: t, ctx: t.Context(), api: cluster.Addresses(), http: cluster.HTTPAddresses()}}
+				checkIdlePosition(t, cluster.Client(), build(g))
+			})
+		})
+	}
+}
+
+// checkIdlePosition starts a program that gets no message, and watches its file "position".
+func checkIdlePosition(t *testing.T, c *client.Client, program *exec.Cmd) {
+	program.Dir = t.TempDir()
+	program.Stderr = t.Output()
+	must.OK(t, program.Start())
+	t.Cleanup(func() { program.Wait() })
+
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	var seq uint64
+	for range 2 { // the first message may come before the program has subscribed
+		seq = must.Get(c.Append(ctx, "other/"+t.Name(), seq, client.Message{}))
+		must.OK(t, wait.Retry(ctx, pollEvery, func() error {
+			var saved client.Position
+			text, _ := os.ReadFile(filepath.Join(program.Dir, "position"))
+			if err := saved.UnmarshalText([]byte(strings.TrimSpace(string(text)))); err != nil || saved.Seq() < seq {
+				return fmt.Errorf("the saved position is %q, want seq %d", text, seq)
+			}
+			return nil
+		}))
+	}
+}
+
+// guide builds the programs of the documentation.
+type guide struct{ *settings }
+
+// readme returns the code under the heading "Continue after a restart".
+func (g guide) readme(language string) string {
+	text := must.Get(os.ReadFile(filepath.Join("..", language, "README.md")))
+	return string(regexp.MustCompile("(?s)## Continue after a restart.*?```\\w+\n(.*?)```").FindSubmatch(text)[1])
+}
+
+// write stores code with the addresses of the test's node, and returns the path.
+func (g guide) write(name, code string) string {
+	path := filepath.Join(g.t.TempDir(), name)
+	code = strings.NewReplacer("localhost:7070", g.api[0], "localhost:7071", g.http[0]).Replace(code)
+	must.OK(g.t, os.WriteFile(path, []byte(code), 0o600))
+	return path
+}
+
+func (g guide) golang() *exec.Cmd {
+	files := token.NewFileSet()
+	examples := doc.Examples(must.Get(parser.ParseFile(files, "../example_test.go", nil, parser.ParseComments)))
+	resume := examples[slices.IndexFunc(examples, func(e *doc.Example) bool { return e.Name == "Resume" })]
+	var code strings.Builder
+	must.OK(g.t, format.Node(&code, files, resume.Play))
+
+	binary := filepath.Join(g.t.TempDir(), "resume")
+	if out, err := g.command("go", "build", "-o", binary, g.write("main.go", code.String())).CombinedOutput(); err != nil {
+		g.t.Fatalf("%v\n%s", err, out)
+	}
+	return g.command(binary)
+}
+
+func (g guide) python() *exec.Cmd {
+	installed.Python(g.t)
+	cmd := g.command("python3", "-B", g.write("resume.py", g.readme("python")))
+	cmd.Env = append(cmd.Env, "PYTHONPATH="+must.Get(filepath.Abs("../python")))
+	return cmd
+}
+
+func (g guide) typescript() *exec.Cmd {
+	project := typescript.NewProject(g.t, g.write("resume.mjs", g.readme("typescript")))
+	return g.command("node", filepath.Join(project, "resume.mjs"))
+}
+
+func (g guide) java() *exec.Cmd {
+	const program = `import chorale.*;
+		import java.nio.file.*;
+		import java.time.*;
+		class Resume {
+			public static void main(String[] args) throws Exception {
+				Client client = Client.dial("localhost:7071");
+				%s
+			}
+		}`
+	javatest.Require(g.t)
+	live := strings.Replace(g.readme("java"), ".untilTip()", "", 1)
+	args, err := javatest.Compile("../java", g.write("Resume.java", fmt.Sprintf(program, live)), g.t.TempDir())
+	must.OK(g.t, err)
+	return g.command("java", append(args, "Resume")...)
+}
+
+func (g guide) cli() *exec.Cmd {
+	return g.command(procstest.Build(g.t), "subscribe", "app/**", "--resume", "position", "--addr", g.api[0])
+}
