@@ -189,6 +189,12 @@ func TestRead(t *testing.T) {
 	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
 	s.want(get, "204", sse, "Last-Event-ID: end")
 
+	const backwardSearch = "backward=true&where=json.missing"
+	s.want(get+backwardSearch, `200..."warning"`, sse)
+	if body := s.want(get+backwardSearch, `200..."end"`, sse, "Last-Event-ID: 4"); strings.Contains(body, "warning") {
+		t.Errorf("a resumed search warns: %s", body)
+	}
+
 	s.want("GET /v1/topics?limit=2", `200..."next":"a-b"..."a"..."a-b"`)
 	s.want("GET /v1/topics?limit=2&after=a-b", `200...{"topics":[{..."name":"a/b"..."last_seq":5...}]}`)
 	s.want("GET /v1/topics?limit=1&depth=1", `200..."next":"a"..."messages":3,"name":"a","topics":2`)
