@@ -2,7 +2,6 @@ package tip
 
 import (
 	"math"
-	"slices"
 	"sync/atomic"
 	"unsafe"
 
@@ -80,16 +79,15 @@ func (x *chains) newest(topic uint32) int64 {
 }
 
 // follow makes all selected records up to the head one window, by following the chains of the selected topics. It gives
-// up, and returns false, if the indexes are cheaper or if a record was evicted meanwhile.
+// up, and returns false, if another method is cheaper or if a record was evicted meanwhile.
 //
 // Chains lead backwards from the head. So after it has given up, follow doesn't try again until the reader has passed
 // that head. Otherwise each window would follow the same links.
 //
-// head is the newest seq, and end is the position after it. The budget is the number of index entries that the reader
-// would otherwise test. It is converted into the numbers of lookups and links that take as long.
-func (r *Reader) follow(head, end uint64) bool {
-	entries := r.chainBudget(head)
-	if entries == 0 || r.at < r.unchained || end-r.at > maxWindow {
+// head is the newest seq, and end is the position after it. entries is the number of index entries or records that the
+// reader would otherwise test. It is converted into the numbers of lookups and links that take as long.
+func (r *Reader) follow(head, end uint64, entries int) bool {
+	if entries < minChained || r.at < r.unchained || end-r.at > maxWindow {
 		return false
 	}
 
@@ -113,9 +111,6 @@ func (r *Reader) follow(head, end uint64) bool {
 // followTopics adds the records of all selected topics to the window, unless that takes more than the given numbers of
 // name lookups and links.
 func (r *Reader) followTopics(lookups, links int) bool {
-	if !slices.ContainsFunc(r.cursors, func(c cursor) bool { return !c.covered }) {
-		return false // the indexes have only selected messages
-	}
 	topics, ok := r.sel.Topics(lookups)
 	if !ok || len(topics) > links {
 		return false

@@ -83,3 +83,33 @@ func TestTooManyTopicsToFollow(t *testing.T) {
 		t.Errorf("read %d messages, want %d", got, want)
 	}
 }
+
+// TestEqualStarsShareTheirWork lets readers with the same "*" over IDs catch up one after the other, while new topics
+// appear. Only the first few may examine messages of other topics, and none may open an index for each ID.
+func TestEqualStarsShareTheirWork(t *testing.T) {
+	const readers, mayScan, selectedEvery = 20, 5, 1000
+	for _, root := range []string{"orders", "shop/orders"} {
+		s := watched{New(16 << 20), topic.NewTable()}
+		addOrders := func(n int) {
+			for range n {
+				id := s.topics.Len()
+				name := fmt.Sprintf("%s/%d/%d", root, id, id%selectedEvery)
+				s.publish(name, name)
+			}
+		}
+		addOrders(20_000)
+		s.topics.Sort(t.Context())
+
+		for i := range readers {
+			addOrders(selectedEvery)
+			r := s.NewReader(selection(t, s.topics, root+"/*/7"), 0)
+			got, want := readAll(t, r), int(s.Head())/selectedEvery
+			if repeatsWork := i >= mayScan && r.examined > want; got != want || repeatsWork {
+				t.Fatalf("%s: reader %d has examined %d entries for %d of %d messages", root, i, r.examined, got, want)
+			}
+			if bytes := r.sel.Bytes(); bytes > int64(s.topics.Len()) {
+				t.Fatalf("%s: the selection of reader %d keeps %d bytes", root, i, bytes)
+			}
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package tip
 
 import (
+	"slices"
 	"unsafe"
 
 	"chorale/internal/memory"
@@ -35,6 +36,8 @@ const (
 const (
 	// Following a link of a chain, and looking up a name, take about as long as testing this many index entries.
 	entriesPerLink, entriesPerLookup = 32, 8
+	// Listing a partition and opening its index takes about as long as scanning this many records.
+	recordsPerPartition = 32
 	// minChained is the number of index entries below which a reader doesn't try the chains.
 	minChained = 2048
 	// maxLinks limits the memory of a window that comes from chains, and the work before its first message.
@@ -101,13 +104,17 @@ func (p *plan) resize(units float64) {
 	}
 }
 
+// tooManyPartitions reports whether listing the selected partitions would take longer than a scan up to the seq head.
+//
+// For example, orders/*/failed reaches a partition for each of 100,000 orders. A reader that has missed 200,000
+// messages must not visit them all. It follows the chains of the few failed orders if it can find those, or else scans.
+func (r *Reader) tooManyPartitions(head uint64) bool {
+	return r.method == Planned && !r.sel.CanListPartitions(int(head-r.scanned)/recordsPerPartition)
+}
+
 // indexed decides whether to use the indexes for the next window. head is the newest seq, and end is
 // the position after it.
 func (r *Reader) indexed(head, end uint64) bool {
-	if r.method == Planned && head-r.scanned < uint64(r.sel.Unchecked()) {
-		return false // finding the partitions would take longer than a scan
-	}
-
 	p := &r.plan
 	ids := r.sel.Partitions()
 	messages, partitions := float64(head-r.scanned), float64(len(ids))
@@ -133,16 +140,17 @@ func (r *Reader) indexed(head, end uint64) bool {
 	return forced || (r.method == Planned && index)
 }
 
-// chainBudget returns about how many index entries the chains would save, or 0 if the reader shouldn't try them.
+// chainBudget returns about how many entries of the cursors' indexes the chains would save, or 0 if the reader
+// shouldn't try them.
 func (r *Reader) chainBudget(head uint64) int {
-	entries := int(r.plan.looked * float64(head-r.scanned))
+	hasOtherTopics := slices.ContainsFunc(r.cursors, func(c cursor) bool { return !c.covered })
 	switch {
+	case r.method == Indexed || !hasOtherTopics:
+		return 0
 	case r.method == Chained:
 		return maxLinks * entriesPerLink
-	case r.method == Indexed || entries < minChained:
-		return 0
 	}
-	return entries
+	return int(r.plan.looked * float64(head-r.scanned))
 }
 
 // cheaper reports whether the indexes cost less than a scan. stride is the average size of a record.

@@ -52,7 +52,7 @@ func testPlan(t *testing.T, payload int, ring int64) {
 		if err := reader.place(head, end); err != nil {
 			t.Fatal(err)
 		}
-		if got := reader.indexed(head, end); got != c.indexed {
+		if got := !reader.tooManyPartitions(head) && reader.indexed(head, end); got != c.indexed {
 			t.Errorf("%v after %d: indexed %v, want %v (%+v)", c.filters, c.after, got, c.indexed, reader.plan)
 		}
 	}

@@ -126,10 +126,15 @@ func (r *Reader) step(out *output) (more bool, err error) {
 
 	// If gathering meets an eviction, the next step reports it, or uses another method.
 	all := r.sel.Filters().AllOrdinary()
-	if !all && r.matched(head) {
+	switch {
+	case all: // needs no index
+	case r.matched(head):
 		return !r.gatherMatches(head, end) || r.deliver(out), nil
-	}
-	if !all && r.indexed(head, end) {
+	case r.tooManyPartitions(head):
+		if r.follow(head, end, int(head-r.scanned)) {
+			return r.deliver(out), nil
+		}
+	case r.indexed(head, end):
 		return !r.gatherPartitions(head, end) || r.deliver(out), nil
 	}
 

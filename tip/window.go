@@ -135,7 +135,7 @@ func (r *Reader) updateCursors() {
 func (r *Reader) gatherPartitions(head, end uint64) bool {
 	r.useIndex(&r.gen.index)
 	r.updateCursors()
-	return r.follow(head, end) || r.gather(head, end, &r.gen.firstPosition)
+	return r.follow(head, end, r.chainBudget(head)) || r.gather(head, end, &r.gen.firstPosition)
 }
 
 // gather fills the next window from the cursors, and sorts it. Their indexes are complete from the position first on.

@@ -136,7 +136,8 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 	}
 
 	// Stop narrowing if it can't exclude much, or costs more than checking each id. The caller checks all candidates.
-	allChildren := n.star != nil && n.star.literal == "" && n.star.below
+	lastLevel := levels == 1
+	allChildren := n.star != nil && (lastLevel || (n.star.literal == "" && n.star.below))
 	if levels == 0 || n.below || allChildren || len(ids) <= probesPerSearch*n.words.len() {
 		s.add(ids)
 		return

@@ -154,8 +154,8 @@ func TestFindCostsTheSubtree(t *testing.T) {
 				t.Errorf("%s: Find ignored its limit", filter)
 			}
 		}
-		if n := NewSelection(table, mustParse(t, "other/**")).Unchecked(); n > 0 {
-			t.Errorf("a selection must check %d partitions to find one", n)
+		if !NewSelection(table, mustParse(t, "other/**")).CanListPartitions(0) {
+			t.Error("a selection must check all partitions")
 		}
 		s := NewSelection(table, mustParse(t, "app/77/**"))
 		for _, name := range []string{"app/77/orders/0", "app/77/new", "app/78/new"} {

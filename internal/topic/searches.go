@@ -13,7 +13,12 @@ import (
 // catches up, which is too few to pay for a search of its own. Together they check 20 million.
 //
 // So equal selections pool the lookups that they are willing to spend. The one with which the pool gets large enough
-// searches, and the others take its result. The zero value is ready, and is safe for concurrent use.
+// searches, and the others take its result.
+//
+// No search can narrow down orders/*/failed, because it must visit each order. With 100,000 topics, the selections
+// therefore pool 100,000 lookups, and then one of them checks all names. Later ones check only the names that are new.
+//
+// The zero value is ready, and is safe for concurrent use.
 type searches struct {
 	mu    sync.Mutex
 	byKey map[searchKey]sharedSearch
@@ -22,6 +27,9 @@ type searches struct {
 
 // If there are more searches, or more ids in their results, all are dropped. The busy ones soon come back.
 const maxSearches, maxSharedIDs = 4096, 1 << 20
+
+// maxPooledIDs limits how many ids a selection collects for the others.
+const maxPooledIDs = maxSharedIDs / 4
 
 // idsPerLookup is about how many ids a selection takes from a result in the time of looking up one name.
 const idsPerLookup = 32
@@ -42,6 +50,7 @@ type sharedSearch struct {
 	result  matches // never modified
 	offered int     // lookups that selections have offered since the last search
 	failed  int     // the limit of the last search that gave up
+	saved   int     // lookups that selections have offered for checking all names that the result doesn't cover
 }
 
 func (s *searches) load(key searchKey) sharedSearch {
@@ -69,21 +78,31 @@ func (s *Selection) search(limit int) (found matches) {
 	d, key := &s.view.topics, s.filters.searchKey()
 	shared := s.view.searches.load(key)
 
-	if from, to, _ := shared.result.unchecked(d); shared.result.begun && int(to-from) <= limit {
-		if len(shared.result.ids) <= limit*idsPerLookup {
-			found = shared.result.clone()
-			found.update(d, s.matchesName)
-		}
+	if len(shared.result.ids) > limit*idsPerLookup {
 		return found
 	}
 
-	// A search can spend all that was offered. Doubling its limit after each failure keeps the attempts few.
-	shared.offered += limit
-	most := max(limit, min(d.searchLimit(), maxSharedIDs/4))
-	if pooled := min(shared.offered, most); pooled >= min(2*shared.failed, most) {
-		found.begin(d, s.filters, MaxLevels, pooled, s.matchesName)
-		shared.offered = 0
-		shared.failed = pooled
+	from, to, _ := shared.result.unchecked(d)
+	unchecked := int(to - from)
+	nearlyCurrent := shared.result.begun && unchecked <= limit
+	if !nearlyCurrent {
+		// A search can spend all that was offered. Doubling its limit after each failure keeps the attempts few.
+		shared.offered += limit
+		most := max(limit, min(d.searchLimit(), maxPooledIDs))
+		if pooled := min(shared.offered, most); pooled >= min(2*shared.failed, most) {
+			found.begin(d, s.filters, MaxLevels, pooled, s.matchesName)
+			shared.offered = 0
+			shared.failed = pooled
+		}
+	}
+
+	// A single selection checks names as it meets them, which takes less memory than knowing all its topics.
+	shared.saved += limit
+	s.offered += limit
+	paidBySeveral := shared.saved >= unchecked && shared.saved > s.offered
+	if !found.begun && (nearlyCurrent || paidBySeveral) {
+		found = s.extend(shared.result, max(limit, maxPooledIDs))
+		shared.saved = 0
 	}
 
 	if found.begun {
@@ -91,6 +110,24 @@ func (s *Selection) search(limit int) (found matches) {
 	}
 	s.view.searches.store(key, shared)
 	return found
+}
+
+// extend checks all names that m doesn't cover, and returns a copy of m that includes the matching ones. If those are
+// more than room, the result hasn't begun.
+func (s *Selection) extend(m matches, room int) matches {
+	m = m.clone()
+	m.update(&s.view.topics, func(id uint32) bool {
+		if room < 0 || !s.matchesName(id) {
+			return false
+		}
+		room--
+		return true
+	})
+
+	if room < 0 {
+		return matches{}
+	}
+	return m
 }
 
 func (m matches) clone() matches {

@@ -37,3 +37,19 @@ func TestEqualSelectionsShareASearch(t *testing.T) {
 		}
 	}
 }
+
+// A list that was cut short must not count as a result, or its readers would miss topics.
+func TestExtendGivesUpWithoutRoom(t *testing.T) {
+	const topics = 10
+	table := NewTable()
+	for i := range topics {
+		table.Intern(fmt.Appendf(nil, "orders/%d/paid", i))
+	}
+
+	s := NewSelection(table, mustParse(t, "orders/*/paid"))
+	for room, want := range map[int]int{topics / 2: 0, topics - 1: 0, topics: topics} {
+		if m := s.extend(matches{}, room); len(m.ids) != want || m.begun != (want > 0) {
+			t.Errorf("with room for %d: got %+v", room, m)
+		}
+	}
+}

@@ -24,10 +24,12 @@ type Selection struct {
 
 	partitions matches  // those that may have matching topics
 	missing    []string // partitions that appear in the filters but don't exist yet
-	searched   bool     // Unchecked has tried to find the partitions
+	searched   int      // the limit with which CanListPartitions has last searched for them
 
 	topics matches // the last result of Topics, which the next call extends
 	failed int     // the limit of the last search for the topics that gave up
+
+	offered int // lookups that this selection has added to the pool; see searches
 }
 
 // results is a page of cached match results, two bits per topic. 0 means that the topic wasn't checked yet.
@@ -217,24 +219,24 @@ func (s *Selection) reachesPartition(p uint32) bool {
 	return s.filters.extent(s.view.partitions.name(p)) != nothing
 }
 
-// quickSearch is how many names Unchecked may look up.
+// quickSearch is a number of lookups that is too small to matter.
 const quickSearch = 1024
 
-// Unchecked returns at most how many names the next call of Partitions must check.
-// It may first try a short search, which spares Partitions a scan of all names.
-func (s *Selection) Unchecked() int {
+// CanListPartitions reports whether the next call of Partitions checks at most limit names. It may first spend about
+// as many lookups on a search, which spares Partitions a scan of all names.
+func (s *Selection) CanListPartitions(limit int) bool {
 	if !s.filters.anywhere {
-		return 0
+		return true
 	}
 
 	d := &s.view.partitions
-	if !s.searched {
-		s.searched = true
-		s.partitions.begin(d, s.filters, partitionLevels, min(quickSearch, d.searchLimit()), s.reachesPartition)
+	if lookups := max(limit, quickSearch); lookups >= 2*s.searched { // doubling keeps the failed attempts few
+		s.searched = lookups
+		s.partitions.begin(d, s.filters, partitionLevels, min(lookups, d.searchLimit()), s.reachesPartition)
 	}
 
 	from, to, _ := s.partitions.unchecked(d)
-	return int(to - from)
+	return int(to-from) <= limit
 }
 
 // findMissing looks for partitions that didn't exist at the last call.
