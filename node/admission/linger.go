@@ -29,6 +29,8 @@ const (
 
 	// slowStartTime is about how long the clients of a large crowd take to recover; see Task.SlowStart.
 	slowStartTime = 15 * time.Second
+	// slowStartCrowd is the number of other busy tasks from which the pauses of that time are longest.
+	slowStartCrowd = 100
 
 	// lingerFrames is about how many frames the average covers. Without it, one slow moment would pause all subscribers.
 	lingerFrames = 8
@@ -54,7 +56,7 @@ func (l *linger) update(messages, others int) {
 	l.average += (min(pause, 2*maxLinger) - l.average) / lingerFrames
 	l.waited = 0
 	if messages >= busyMessages && time.Now().Before(l.slowStart) {
-		l.average = maxLinger
+		l.average = max(l.average, slowStartPause(others))
 	}
 
 	l.next = 0
@@ -63,10 +65,20 @@ func (l *linger) update(messages, others int) {
 	}
 }
 
-// SlowStart makes a live task take the longest pauses for a while, if it is busy and part of a crowd. Call it when a
+// SlowStart makes a busy live task in a crowd pause for a while, even if it hasn't had to wait. Call it when a
 // subscription has recovered. The node has then only written the old messages to the network's buffers, and can't see
 // how long the client needs for them. The pauses also leave more time for the rest of the crowd.
 func (t *Task) SlowStart() { t.linger.slowStart = time.Now().Add(slowStartTime) }
+
+// slowStartPause returns the shortest pause during a slow start, if so many other live tasks wait or linger.
+//
+// A small crowd has few frames to save, and a pause would only delay it. But the first clients of a large crowd must
+// soon leave time for the rest. So the pause grows with the square of the tasks beyond liveBurst: it is under a
+// millisecond with 20 tasks, 20 ms with 40, and 250 ms with 100.
+func slowStartPause(others int) time.Duration {
+	share := min(float64(max(others-liveBurst, 0))/(slowStartCrowd-liveBurst), 1)
+	return time.Duration(share * share * float64(maxLinger))
+}
 
 // Linger pauses a live task after Sent, for up to a quarter of a second, so that its next frame has more messages.
 // It returns early if ctx ends.

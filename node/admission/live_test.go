@@ -113,6 +113,17 @@ func TestLinger(t *testing.T) {
 	}
 }
 
+func TestSlowStartGrowsWithTheCrowd(t *testing.T) {
+	const ms = time.Millisecond
+	for others, want := range map[int]time.Duration{0: 0, 20: 0, 40: 20 * ms, 100: maxLinger, 5000: maxLinger} {
+		l := linger{slowStart: time.Now().Add(time.Hour)}
+		l.update(busyMessages, others)
+		if got := l.next.Round(ms); got != want {
+			t.Errorf("with %d others: a pause of %v, want %v", others, got, want)
+		}
+	}
+}
+
 func TestSlowStartEnds(t *testing.T) {
 	onMachine(t, 1, func(m *machine) {
 		task := m.NewLiveTask(1)
