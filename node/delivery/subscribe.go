@@ -121,6 +121,7 @@ func (d *stream) run(ctx context.Context) error {
 
 		// Only the wait reveals whether the next matching message is still in the tip.
 		d.setRecovering(d.behind || d.sub.InHistory())
+		d.progress.SetLive(!d.recovering)
 		examined := d.sub.BytesExamined()
 		if err := d.acquire(ctx); err != nil {
 			return err

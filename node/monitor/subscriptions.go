@@ -22,7 +22,13 @@ import (
 const (
 	// A subscription is behind if it lags by more than behindLag messages, or hasn't moved between two calls of Measure.
 	// An idle subscription is behind only if the client's program is slow to confirm what was sent.
-	behindLag     = 4096
+	behindLag = 4096
+
+	// A live subscription is behind only if the node has also spent more than slowFrame on its current frame. The lag
+	// alone proves nothing, because it counts all topics. At 50,000 messages per second, a subscription that has waited
+	// a second for its next message has a lag of 50,000, and has missed nothing.
+	slowFrame = time.Second
+
 	listedFilters = 10
 )
 
@@ -46,6 +52,8 @@ type Subscription struct {
 	handling           handling // compares the client's reports with what was sent
 	id                 uint64
 	activity           atomic.Int32
+	activeSince        atomic.Int64 // when the activity last stopped being IDLE, as the time since Opened
+	live               atomic.Bool
 	position, messages atomic.Uint64
 	trend              trend // guarded by Subscriptions.mu
 }
@@ -60,8 +68,16 @@ type trend struct {
 
 // Begin records what the node does next for the subscription, and returns the previous activity.
 func (s *Subscription) Begin(a api.SubscriptionStatus_Activity) api.SubscriptionStatus_Activity {
-	return api.SubscriptionStatus_Activity(s.activity.Swap(int32(a)))
+	before := api.SubscriptionStatus_Activity(s.activity.Load())
+	if before == api.SubscriptionStatus_IDLE && a != before {
+		s.activeSince.Store(int64(time.Since(s.Opened))) // first, so that status never sees the time of an earlier frame
+	}
+	s.activity.Store(int32(a))
+	return before
 }
+
+// SetLive records whether the subscription is live, or is catching up.
+func (s *Subscription) SetLive(live bool) { s.live.Store(live) }
 
 // Sent records that messages were sent, and the new position.
 func (s *Subscription) Sent(messages int, position uint64) {
@@ -114,7 +130,9 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 	if out.Position == s.trend.position {
 		stuck = s.trend.stuck
 	}
-	behind := out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || stuck > 0)
+	activeFor := time.Since(s.Opened) - time.Duration(s.activeSince.Load())
+	keepsUp := out.Activity == api.SubscriptionStatus_IDLE || (s.live.Load() && activeFor <= slowFrame)
+	behind := !keepsUp && (lag > behindLag || stuck > 0)
 
 	// What was sent, but not yet handled, is lag too.
 	if s.Reports {
