@@ -72,6 +72,7 @@ func (c Class) String() string {
 type Queue struct {
 	processors Processors
 	lingering  atomic.Int64 // tasks in Linger
+	recovered  atomic.Int64 // busy live tasks that have recently begun a slow start
 
 	mu          sync.Mutex
 	order       order

@@ -29,8 +29,8 @@ const (
 
 	// slowStartTime is about how long the clients of a large crowd take to recover; see Task.SlowStart.
 	slowStartTime = 15 * time.Second
-	// slowStartCrowd is the number of other busy tasks from which the pauses of that time are longest.
-	slowStartCrowd = 100
+	// slowStartCrowd is the size of a crowd from which the pauses of that time are longest.
+	slowStartCrowd = 64
 
 	// lingerFrames is about how many frames the average covers. Without it, one slow moment would pause all subscribers.
 	lingerFrames = 8
@@ -47,17 +47,17 @@ type linger struct {
 	next     time.Duration
 
 	slowStart time.Time // its end; see Task.SlowStart
+	inCrowd   bool      // the task was added to Queue.recovered
 }
 
-// update sets the pause after a frame. The argument "others" is the number of live tasks that wait or linger.
-func (l *linger) update(messages, others int) {
+// update sets the pause after a frame. The argument "others" is the number of live tasks that wait or linger, and
+// shortest is the result of Task.slowStartPause.
+func (l *linger) update(messages, others int, shortest time.Duration) {
 	pause := l.waited * time.Duration(min(baseFactor+messages/messagesPerFactor, messages, maxFactor))
 	l.messages = messages
 	l.average += (min(pause, 2*maxLinger) - l.average) / lingerFrames
 	l.waited = 0
-	if messages >= busyMessages && time.Now().Before(l.slowStart) {
-		l.average = max(l.average, slowStartPause(others))
-	}
+	l.average = max(l.average, shortest)
 
 	l.next = 0
 	if worthIt := messages > 1 && others > liveBurst && l.average > timerResolution; worthIt {
@@ -70,13 +70,29 @@ func (l *linger) update(messages, others int) {
 // how long the client needs for them. The pauses also leave more time for the rest of the crowd.
 func (t *Task) SlowStart() { t.linger.slowStart = time.Now().Add(slowStartTime) }
 
-// slowStartPause returns the shortest pause during a slow start, if so many other live tasks wait or linger.
+// slowStartPause returns the pause that a slow start asks for after a frame, or 0. The caller holds the queue's mutex.
 //
 // A small crowd has few frames to save, and a pause would only delay it. But the first clients of a large crowd must
-// soon leave time for the rest. So the pause grows with the square of the tasks beyond liveBurst: it is under a
-// millisecond with 20 tasks, 20 ms with 40, and 250 ms with 100.
-func slowStartPause(others int) time.Duration {
-	share := min(float64(max(others-liveBurst, 0))/(slowStartCrowd-liveBurst), 1)
+// soon leave time for the rest. So the pause grows with the square of the tasks beyond liveBurst: it is 2 ms for a
+// crowd of 20, about 60 ms for 40, and 250 ms for 64.
+//
+// The crowd is the busy tasks that have just recovered, and all tasks that wait for a permit. Counting those that
+// linger wouldn't do: while the pauses are short, few tasks linger, so the pauses would stay short.
+func (t *Task) slowStartPause(messages int, now time.Time) time.Duration {
+	q, l := t.queue, &t.linger
+	if messages < busyMessages || !now.Before(l.slowStart) {
+		return 0
+	}
+
+	if !l.inCrowd {
+		l.inCrowd = true
+		q.recovered.Add(1)
+		time.AfterFunc(slowStartTime, func() { q.recovered.Add(-1) })
+	}
+
+	live := q.order.classes[Live].waiting // most of these are among the recovered ones
+	crowd := max(int(q.recovered.Load()), live) + q.order.ready() - live
+	share := min(float64(max(crowd-liveBurst, 0))/(slowStartCrowd-liveBurst), 1)
 	return time.Duration(share * share * float64(maxLinger))
 }
 

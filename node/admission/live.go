@@ -74,7 +74,7 @@ func (t *Task) Sent(messages int) {
 	t.passes = false
 	t.CaughtUp()
 
-	t.linger.update(messages, q.order.classes[Live].waiting+int(q.lingering.Load()))
+	t.linger.update(messages, q.order.classes[Live].waiting+int(q.lingering.Load()), t.slowStartPause(messages, now))
 }
 
 // moveBack sets the place of a live task after a frame: the value of o.frames at which it is due again.

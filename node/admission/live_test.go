@@ -105,7 +105,7 @@ func TestLinger(t *testing.T) {
 		l := linger{average: maxLinger} // the node was busy before
 		for range 100 {
 			l.waited = c.wait
-			l.update(c.messages, c.others)
+			l.update(c.messages, c.others, 0)
 		}
 		if got := l.next.Round(ms); got != c.want {
 			t.Errorf("%s: a pause of %v, want %v", c.what, got, c.want)
@@ -113,28 +113,41 @@ func TestLinger(t *testing.T) {
 	}
 }
 
+// addRecovered lets some tasks begin a slow start, and send two frames each. It returns the last one.
+func (m *machine) addRecovered(tasks, messages int) (task *Task) {
+	for range tasks {
+		task = m.NewLiveTask(1)
+		task.SlowStart()
+		task.Sent(messages)
+		task.Sent(messages)
+	}
+	return task
+}
+
 func TestSlowStartGrowsWithTheCrowd(t *testing.T) {
 	const ms = time.Millisecond
-	for others, want := range map[int]time.Duration{0: 0, 20: 0, 40: 20 * ms, 100: maxLinger, 5000: maxLinger} {
-		l := linger{slowStart: time.Now().Add(time.Hour)}
-		l.update(busyMessages, others)
-		if got := l.next.Round(ms); got != want {
-			t.Errorf("with %d others: a pause of %v, want %v", others, got, want)
+	onMachine(t, 1, func(m *machine) {
+		for crowd, want := range map[int]time.Duration{1: 0, 20: 2 * ms, 40: 63 * ms, 64: maxLinger, 500: maxLinger} {
+			m.addRecovered(100, 1) // quiet subscriptions don't count
+			if got := m.addRecovered(crowd, busyMessages).linger.average.Round(ms); got != want {
+				m.t.Errorf("a crowd of %d pauses for %v, want %v", crowd, got, want)
+			}
+			time.Sleep(slowStartTime + ms) // nor does an earlier crowd
 		}
-	}
+	})
 }
 
 func TestSlowStartEnds(t *testing.T) {
 	onMachine(t, 1, func(m *machine) {
-		task := m.NewLiveTask(1)
+		task := m.addRecovered(slowStartCrowd, busyMessages)
+		m.lingering.Store(1000)
 		pauseInACrowd := func() time.Duration {
 			for range 100 {
-				task.linger.update(busyMessages, 1000)
+				task.Sent(busyMessages)
 			}
 			return task.linger.next
 		}
 
-		task.SlowStart()
 		first := pauseInACrowd()
 		time.Sleep(slowStartTime)
 		if later := pauseInACrowd(); first != maxLinger || later != 0 {
