@@ -27,8 +27,9 @@ const (
 	baseFactor, maxFactor, messagesPerFactor = 5, 64, 4
 	maxLinger                                = 250 * time.Millisecond
 
-	// slowStartTime is about how long the clients of a large crowd take to recover; see Task.SlowStart.
-	slowStartTime = 15 * time.Second
+	// slowStartTime must be longer than a large crowd takes to recover, or its first clients take the processors from
+	// the last ones; see Task.SlowStart.
+	slowStartTime = 30 * time.Second
 	// slowStartCrowd is the size of a crowd from which the pauses of that time are longest.
 	slowStartCrowd = 64
 
