@@ -96,7 +96,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	}
 	if n := len(differences); n > 0 {
 		return fmt.Errorf("%s. Nodes copy missing files from each other, and some can be a step ahead with compaction: "+
-			"run chorale verify again in a minute. If a file stays missing, see chorale status", cli.Plural(n, "difference"))
+			"see chorale status, and run chorale verify again when no node is copying", cli.Plural(n, "difference"))
 	}
 	for _, n := range nodes {
 		if errors.Is(n.Err, client.ErrNotReady) || errors.Is(n.Err, client.ErrTLS) {
