@@ -47,8 +47,8 @@ type linger struct {
 	average  time.Duration // of the pauses that the recent waits call for
 	next     time.Duration
 
-	slowStart time.Time // its end; see Task.SlowStart
-	inCrowd   bool      // the task was added to Queue.recovered
+	slowStart  time.Time   // its end; see Task.SlowStart
+	leaveCrowd *time.Timer // takes the task out of Queue.recovered; nil until it was added
 }
 
 // update sets the pause after a frame. The argument "others" is the number of live tasks that wait or linger, and
@@ -71,6 +71,14 @@ func (l *linger) update(messages, others int, shortest time.Duration) {
 // how long the client needs for them. The pauses also leave more time for the rest of the crowd.
 func (t *Task) SlowStart() { t.linger.slowStart = time.Now().Add(slowStartTime) }
 
+// EndSlowStart takes the task out of the crowd. Call it when the subscription ends, so that a few clients that keep
+// reconnecting don't count as many.
+func (t *Task) EndSlowStart() {
+	if timer := t.linger.leaveCrowd; timer != nil && timer.Stop() {
+		t.queue.recovered.Add(-1)
+	}
+}
+
 // slowStartPause returns the pause that a slow start asks for after a frame, or 0. The caller holds the queue's mutex.
 //
 // A small crowd has few frames to save, and a pause would only delay it. But the first clients of a large crowd must
@@ -85,10 +93,9 @@ func (t *Task) slowStartPause(messages int, now time.Time) time.Duration {
 		return 0
 	}
 
-	if !l.inCrowd {
-		l.inCrowd = true
+	if l.leaveCrowd == nil {
 		q.recovered.Add(1)
-		time.AfterFunc(slowStartTime, func() { q.recovered.Add(-1) })
+		l.leaveCrowd = time.AfterFunc(slowStartTime, func() { q.recovered.Add(-1) })
 	}
 
 	live := q.order.classes[Live].waiting // most of these are among the recovered ones

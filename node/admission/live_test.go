@@ -137,6 +137,17 @@ func TestSlowStartGrowsWithTheCrowd(t *testing.T) {
 	})
 }
 
+func TestEndedSubscriptionsAreNoCrowd(t *testing.T) {
+	onMachine(t, 1, func(m *machine) {
+		for range slowStartCrowd {
+			m.addRecovered(1, busyMessages).EndSlowStart()
+		}
+		if pause := m.addRecovered(1, busyMessages).linger.average; pause != 0 {
+			m.t.Errorf("the only subscription pauses for %v", pause)
+		}
+	})
+}
+
 func TestSlowStartEnds(t *testing.T) {
 	onMachine(t, 1, func(m *machine) {
 		task := m.addRecovered(slowStartCrowd, busyMessages)

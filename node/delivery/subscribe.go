@@ -110,6 +110,7 @@ type stream struct {
 func (d *stream) run(ctx context.Context) error {
 	defer d.allowed.reader.End()
 	defer d.timer.stop()
+	defer d.live.EndSlowStart()
 	for {
 		d.call.Unreserve() // the last read may have found nothing to send
 		d.setRecovering(d.behind)
