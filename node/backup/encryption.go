@@ -195,6 +195,17 @@ func checkEncrypted(fsys disk.FS, name string, identities []age.Identity, f segm
 	return cmp.Or(p.ctx.Err(), asDamage(err))
 }
 
+// encryptedSize returns the size of a file that isn't empty, after its encryption. In the format of age, that is a
+// header which depends on the recipients, and the payload with a tag for each chunk.
+func encryptedSize(plainBytes int64, recipients []age.Recipient) (int64, error) {
+	const chunkBytes, tagBytes = 64 << 10, 16
+
+	var header strings.Builder
+	_, err := age.Encrypt(&header, recipients...)
+	chunks := (plainBytes + chunkBytes - 1) / chunkBytes
+	return int64(header.Len()) + plainBytes + chunks*tagBytes, err
+}
+
 // receiveEncrypted encrypts the data file that read supplies, and checks it against f on the way. It also stores the
 // checksum of the result, with which Take.Repair checks the file without a secret key.
 func receiveEncrypted(

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/segments/objects"
 
 	"filippo.io/age"
@@ -265,5 +266,19 @@ func TestUnfinishedStaysEncrypted(t *testing.T) {
 	}
 	if took := c.mustTakeFor(m, key.Recipient()); took.Copied > 0 || checkIntactWith(t, m, key) != 30 {
 		t.Errorf("%+v", took)
+	}
+}
+
+func TestEncryptedSize(t *testing.T) {
+	recipients := []age.Recipient{newKey(t).Recipient(), newKey(t).Recipient()}
+	for _, size := range []int64{1, 64 << 10, 64<<10 + 1, 1 << 20} {
+		var file bytes.Buffer
+		w := must.Get(age.Encrypt(&file, recipients...))
+		must.Get(w.Write(make([]byte, size)))
+		must.OK(t, w.Close())
+
+		if got := must.Get(encryptedSize(size, recipients)); got != int64(file.Len()) {
+			t.Errorf("%d bytes: got %d, want %d", size, got, file.Len())
+		}
 	}
 }

@@ -246,14 +246,16 @@ func (x *takeRun) listSizes() (map[string]int64, error) {
 	return sizes, err
 }
 
-// looksComplete reports whether the backup has a data file, without reading it. A file gets its name only after it was
-// checked and synced, so an interrupted run leaves none that looks complete and isn't.
+// looksComplete reports whether the backup has a data file, without reading it. A file gets its name only when it is
+// complete, so an interrupted run leaves none that looks complete and isn't.
 func (x *takeRun) looksComplete(f segments.FileMeta, sizes map[string]int64) bool {
 	name := x.encryption.fileName(f.Name())
 	if x.encryption == nil {
 		return sizes[name] == f.Bytes
 	}
-	return sizes[name] > f.Bytes && sizes[name+sumSuffix] > 0 // the size of age's header depends on the recipients
+
+	size, err := encryptedSize(f.Bytes, x.Recipients)
+	return err == nil && sizes[name] == size && sizes[name+sumSuffix] > 0
 }
 
 func (x *takeRun) checkSpace(m segments.Manifest, sizes map[string]int64) error {
