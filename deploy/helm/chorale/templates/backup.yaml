@@ -32,7 +32,9 @@
 {{- /* Without the secret key, only a repair can check the files. */}}
 {{- $args = $repair }}
 {{- else }}
+{{- if $schedule }}
 {{- $_ := set $verify "schedule" (index $backup.verifySchedules (mod $index (len $backup.verifySchedules))) }}
+{{- end }}
 {{- include "chorale.cronJob" (list $ $verify) }}
 {{- include "chorale.cronJob" (list $ (dict "name" (print $.Release.Name "-repair-" $generation)
   "args" $repair "backup" true)) }}
