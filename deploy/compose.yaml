@@ -2,7 +2,7 @@
 #
 # On the host, the APIs have the ports 7070, 7080 and 7090, and HTTP has 7071, 7081 and 7091.
 # Variables like PORT_A and HTTP_PORT_A change them.
-# Untrusted networks must reach only the proxy, and none of these ports: see proxy/README.md.
+# Untrusted networks must reach only the proxy, and none of these ports: see proxy/public.conf.
 
 x-node: &node
   image: ${CHORALE_IMAGE:-chorale:dev}

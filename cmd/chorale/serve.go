@@ -46,7 +46,7 @@ A node listens on four addresses: API (for clients), HTTP (the console, /v1, /he
 the node listens on all interfaces.
 
 Even with TLS, untrusted networks must reach only the proxy, and no port of a node. A caller
-without a token could overload it. See deploy/proxy/README.md.
+without a token could overload it. See "A public site" in deploy/proxy/README.md.
 
 To listen on a network, a node needs TLS or --insecure. "chorale certs" creates the files for
 --tls-ca, --tls-cert, --tls-key and --gossip-key-file, and for the optional --tls-client-ca. The
