@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 	"chorale/node/admission/budget"
 
 	"github.com/hashicorp/go-hclog"
@@ -49,13 +50,19 @@ func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
 	for ctx.Err() == nil {
 		state := r.groups.State()
 		var again <-chan time.Time
-		if l, err := state.Letters(r.group); err == nil && l.Retrying() {
+		l, err := state.Letters(r.group)
+		if err == nil && l.Retrying() {
 			if err := r.step(ctx, state); err != nil && ctx.Err() == nil {
 				log.Debug("can't retry a dead letter yet", "group", r.group, "error", err)
 			}
 			again = time.After(retryCheck)
 		}
 
+		// Until the register exists, a write to any other one can close its channel. Without this pause, each commit of
+		// each group would wake all members.
+		if l.version == 0 {
+			wait.Sleep(ctx, retryCheck)
+		}
 		select {
 		case <-state.lettersChanged(r.group):
 		case <-again:
