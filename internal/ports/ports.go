@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 )
 
-// Operating systems don't assign ephemeral ports from this range.
+// Operating systems don't assign ephemeral ports from this range. It begins after 10080, which browsers refuse.
 const (
-	firstPort = 10000
+	firstPort = 10100
 	lastPort  = 19999
 )
 
