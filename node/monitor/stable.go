@@ -15,7 +15,7 @@ const Experimental = "(experimental) "
 // Operators build alerts and dashboards on them. A new metric is experimental until it is added here.
 var stable = []string{
 	// The cluster.
-	"build_info", "ready", "problem", "voters_spare", "upgrade_pending", "raft_leader", "raft_term",
+	"build_info", "ready", "problem", "voters_spare", "data_copies", "upgrade_pending", "raft_leader", "raft_term",
 	"raft_last_index", "raft_commit_index", "raft_applied_index",
 
 	// Publishing.
@@ -31,7 +31,7 @@ var stable = []string{
 	// Storage.
 	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "disk_sync_seconds", "data_files",
 	"data_bytes", "data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
-	"data_copies", "scrub_damaged_files_total", "compaction_backlog",
+	"scrub_damaged_files_total", "compaction_backlog",
 
 	// Clients.
 	"connections", "access_refusals_total",
