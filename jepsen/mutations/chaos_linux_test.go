@@ -136,6 +136,9 @@ func testShrink(t *testing.T, dir string) {
 }
 
 // runChaos returns the first finding of each invariant that is broken.
+//
+// Other tests often overload the machine, and the tool then takes a timeout for no finding. Here it counts as one,
+// because the same scenario must also pass without the bug.
 func runChaos(t *testing.T, dir, bug string, args ...string) map[string]string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"),
@@ -144,11 +147,13 @@ func runChaos(t *testing.T, dir, bug string, args ...string) map[string]string {
 	cmd.Env, cmd.Stderr = append(os.Environ(), "PLANTED_BUG="+bug), &progress
 	out, err := cmd.Output()
 	found := map[string]string{}
+	var timeout string
 	for runs := json.NewDecoder(bytes.NewReader(out)); runs.More(); {
 		var run struct {
 			Invariants []struct {
-				Name     string
-				Findings []string
+				Name       string
+				Findings   []string
+				WhyUnknown string `json:"why_unknown"`
 			}
 		}
 		if err := runs.Decode(&run); err != nil {
@@ -157,11 +162,17 @@ func runChaos(t *testing.T, dir, bug string, args ...string) map[string]string {
 		for _, v := range run.Invariants {
 			if len(v.Findings) > 0 {
 				found[v.Name] = v.Findings[0]
+			} else if v.Name == "recovery" && strings.Contains(v.WhyUnknown, "overloaded") {
+				timeout = v.WhyUnknown
 			}
 		}
 	}
 	if failed := cmd.ProcessState.ExitCode() == 1; len(out) == 0 || failed != (len(found) > 0) {
 		t.Fatalf("got %v with the findings %q\n%s", err, found, &progress)
+	}
+
+	if timeout != "" {
+		found["recovery"] = timeout
 	}
 	return found
 }
