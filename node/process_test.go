@@ -33,7 +33,9 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "4"); err != nil { // the tests mostly wait for elections
 		panic(err)
 	}
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"),
+		// Raft never answers the entries that a killed node was about to apply; see 27 in node/consensus/DESIGN.md.
+		goleak.IgnoreAnyFunction("chorale/node/consensus.(*committer).await.func1"))
 }
 
 // patience is long enough for a busy machine.

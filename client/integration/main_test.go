@@ -12,7 +12,9 @@ import (
 func TestMain(m *testing.M) {
 	api.Buffers = spoiled{api.Buffers}
 	// The gossip of a stopped node can still be waiting for the answer to a probe.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"),
+		// Raft never answers the entries that a killed node was about to apply; see 27 in node/consensus/DESIGN.md.
+		goleak.IgnoreAnyFunction("chorale/node/consensus.(*committer).await.func1"))
 }
 
 // spoiled is a pool that overwrites each returned buffer, to expose any use after release.

@@ -16,7 +16,9 @@ import (
 
 // TestMain looks for goroutine leaks. memberlist doesn't wait for its last probe, which ends by itself.
 func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"),
+		// Raft never answers the entries that a killed node was about to apply; see 27 in node/consensus/DESIGN.md.
+		goleak.IgnoreAnyFunction("chorale/node/consensus.(*committer).await.func1"))
 }
 
 func publish(t *testing.T, c *client.Client, payload string) error {
