@@ -26,6 +26,7 @@ func TestIdleHTTPConnection(t *testing.T) {
 			for range requests {
 				must.Get(io.WriteString(conn, "GET / HTTP/1.1\r\nHost: node\r\n\r\n"))
 				must.Get(io.ReadAll(must.Get(http.ReadResponse(responses, nil)).Body))
+				synctest.Wait() // or bufconn can apply the deadline that ends this request to the next one
 			}
 			since := time.Now()
 			must.Get(io.ReadAll(responses))
