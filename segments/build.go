@@ -195,7 +195,12 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	if err != nil {
 		return nil, err
 	}
-	return f, h.o.FS.SyncDir(h.o.Dir)
+
+	if err := h.o.FS.SyncDir(h.o.Dir); err != nil {
+		h.abandon(f.Meta)
+		return nil, err
+	}
+	return f, nil
 }
 
 // yielder returns the function that the writer of a memtable calls between its steps. All nodes write the same memtable

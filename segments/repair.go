@@ -92,10 +92,23 @@ func (h *History) Import(d *files.Download) error {
 
 	name := h.path(d.Meta.Name())
 	h.dir.Disown(name)
-	if err := d.MoveTo(name); err != nil {
-		return err
+	err := d.MoveTo(name)
+	if err == nil {
+		err = h.addImported(d.Meta)
 	}
-	return h.addImported(d.Meta)
+	if err != nil {
+		h.abandon(d.Meta)
+	}
+	return err
+}
+
+// abandon records a file as an orphan, after an error that may have left it under its final name. If no retry needed
+// the file, it would otherwise stay until the next start, and erasures would wait for it.
+func (h *History) abandon(meta FileMeta) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.orphans[meta.Name()] = true
+	delete(h.copies, meta.Name()) // it may not be durable
 }
 
 // addImported adds a verified file to the history. The file must already have its final path.
