@@ -60,8 +60,8 @@ func (p *Publisher) isOpen() bool {
 }
 
 // takeOver opens a new instance of the producer, and numbers the accepted atomic batches. It chooses the instance only
-// once. So it's safe to repeat after a failure, and an attempt that arrives late can't fence this publisher or a
-// successor.
+// once. So it's safe to repeat after a failure, and an attempt that arrives late can't fence this publisher. Once
+// any attempt has arrived, the others can't fence a successor either.
 func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	id := p.options.Producer[:]
 	if p.requested == 0 {

@@ -13,7 +13,7 @@ var ErrFenced = errors.New("a newer instance of the producer has taken over")
 var errNoProducer = errors.New("the command names no producer")
 
 // OpenProducer is the command that makes an instance the only one that can publish as a producer. It creates the
-// producer if necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
+// producer if necessary. The instance of a producer never decreases, so a repeated command does no harm.
 //
 // This is fencing. If a standby opens instance 8 while the old process still runs as instance 5, all later batches of
 // the old process are refused. So the standby can continue after the producer's last number without a collision.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/client"
@@ -29,6 +30,10 @@ type program struct {
 	number   uint64
 	token    string // a secret, or ""
 	producer int    // the number from which its producer ID is made
+
+	// unsureOpens counts the runs that have crashed before any final answer. Their request to open the producer may still
+	// be on its way, so each can fence one later run. See docs/decisions/producers.md.
+	unsureOpens int
 }
 
 func (c *cluster) program(id int) *program {
@@ -63,6 +68,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 
 	var answered sync.WaitGroup
 	var answers []*history.Attempt
+	var fenced atomic.Bool
 	publish := func(o outgoing) {
 		attempt := p.c.rec.Invoke(o.index, "any")
 		result := publisher.PublishAtomic(context.Background(), o.messages()...)
@@ -70,7 +76,10 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 		answers = append(answers, a)
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
-			if errors.Is(err, client.ErrProducer) {
+			switch {
+			case errors.Is(err, client.ErrFenced) && p.unsureOpens > 0:
+				fenced.Store(true)
+			case errors.Is(err, client.ErrProducer):
 				p.c.found("bad-answer", "program %d, number %d: %v", p.id, o.atomicBatch.Number, err)
 			}
 			*a = answer(ack, err)
@@ -108,6 +117,13 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 			p.c.found("bad-answer", "program %d: atomic batch %d has a final answer, but the earlier atomic batch %d has none",
 				p.id, atomicBatches[i].atomicBatch.Number, left[0].atomicBatch.Number)
 		}
+	}
+
+	switch {
+	case fenced.Load():
+		p.unsureOpens--
+	case len(left) > 0 && len(left) == len(answers):
+		p.unsureOpens++
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")
 	return left

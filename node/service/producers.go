@@ -46,7 +46,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 			access.ErrDenied, s.token.Name)
 	}
 
-	if q.Instance == 0 { // choose before forwarding, so that a request that reaches the leader late fences no successor
+	if q.Instance == 0 { // choose before forwarding, so that each attempt to reach the leader names the same instance
 		now, err := GetProducer.Do(ctx, s, &api.GetProducerRequest{ProducerId: q.ProducerId, Producer: q.Producer})
 		if err != nil {
 			return nil, err
