@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -115,6 +116,44 @@ func TestStatusShowsMQTTDrops(t *testing.T) {
 	if !wait.Until(ctx, 10*time.Millisecond, shown) {
 		t.Error("the status doesn't show the drop")
 	}
+}
+
+// A device can't be sent to another node once it is connected. So a node refuses it until its copy is complete.
+func TestCopyingNodeRefusesMQTT(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
+	t.Parallel()
+
+	w := newTestCluster(t, func(c *Config) {
+		c.MQTT = "127.0.0.1:0"
+		c.SegmentBytes, c.SnapshotBytes = minSegmentBytes, 4<<20
+	})
+	n := w.nodes["n3"]
+	connect := func() *packet.Connack { return dialDevice(t, n.at.MQTT, nil, packet.V5).connect("", "") }
+
+	// Without a snapshot, the node would rebuild its files from its log.
+	payload, random := make([]byte, 256<<10), rand.NewChaCha8([32]byte{})
+	w.until("n3 has a snapshot", func() bool {
+		must.Get(random.Read(payload))
+		publish(t, n.client, "a", string(payload))
+		return len(must.Get(filepath.Glob(filepath.Join(n.config.Dir, "raft/snapshots/*/meta.json")))) > 0
+	})
+	restartWithoutFiles := func(fetchRate int64) {
+		must.OK(t, w.stop("n3"))
+		must.OK(t, os.RemoveAll(filepath.Join(n.config.Dir, "segments")))
+		n.config.FetchRate = fetchRate
+		w.start("n3")
+		w.awaitReady("n3")
+	}
+
+	restartWithoutFiles(1)
+	w.until("the node refuses a device", func() bool {
+		return strings.Contains(fmt.Sprint(connect().Properties.ReasonString), "still copying")
+	})
+
+	restartWithoutFiles(0)
+	w.until("the node accepts a device", func() bool { return connect().Reason == packet.Success })
 }
 
 // TestMQTTRights checks who gets in, and who sees whom.
