@@ -143,6 +143,20 @@ func TestProxies(t *testing.T) {
 			b.failOver(cluster, file)
 		})
 	}
+
+	// nginx has no health checks, so it doesn't notice that a node is back.
+	t.Run("nginx.conf during a rolling restart", func(t *testing.T) {
+		b := visit(t, procstest.StartProxy(t, cluster, "nginx.conf")+"/chorale")
+		b.eventually("GET /console/app.js", 200, "text/javascript")
+		for _, node := range cluster.Nodes {
+			must.OK(t, node.Kill())
+			for range 2 * len(cluster.Nodes) { // so that nginx tries the stopped node
+				b.want("GET /console/app.js", 200, "text/javascript")
+			}
+			must.OK(t, node.Start())
+			must.OK(t, node.AwaitReady(ctx, 0))
+		}
+	})
 }
 
 // issue returns a user token for public/**. It is longer than the 8 KiB that nginx allows by default.
