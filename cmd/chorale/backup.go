@@ -59,7 +59,8 @@ Files that the backup has left in an object store are read from that store.
 An encrypted backup needs --identity.
 
 The exit code is 1 if a file is missing or damaged. Run chorale backup with --repair to copy that
-file from the cluster.`
+file from the cluster. That also updates the backup, so don't do it after an accident: copy the file
+from another generation instead, or restore that one.`
 
 const jumpLong = `The seqs of new messages and the leases of groups jump far ahead, so that no number of the old
 cluster is used again. They follow from this machine's clock, which must be right. Or choose
@@ -297,7 +298,8 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if len(bad) > 0 {
-		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup with --repair to copy them from the cluster",
+		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup with --repair, which also updates it. "+
+			"If you need its old state, copy the files from another generation instead",
 			args[0], cli.Plural(len(bad), "file"))
 	}
 	return nil

@@ -137,7 +137,8 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, 
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errUndecryptable) || errors.Is(err, errBadCopy) {
 			return fmt.Errorf("%w, and no cluster was created: messages %d to %d: %w: "+
 				"chorale backup verify lists all bad files; "+
-				"if the cluster still runs, chorale backup replaces them; then restore again", ErrDamaged, f.First, f.Last, err)
+				"copy them from another generation and restore again, or restore that generation",
+				ErrDamaged, f.First, f.Last, err)
 		} else if err != nil {
 			return err
 		}
