@@ -32,6 +32,24 @@ const (
 	maxLayouts = 8
 )
 
+// innerNodeBytes is about the memory of a filterNode with children, most of which is its map.
+const innerNodeBytes = 320
+
+// InnerNodesBytes estimates the memory of the trie's inner nodes for a watcher that shares none with others. It depends
+// on where the filters branch: a/b/c/1 and a/b/c/2 need three, but 1/a/b/c and 2/a/b/c need six.
+func InnerNodesBytes(filters []string) int {
+	prefixes := map[string]bool{}
+	for _, f := range filters {
+		f = strings.TrimSuffix(f, "/**") // that level has no node
+		for i := range f {
+			if f[i] == '/' && len(prefixes) < watchedNodes {
+				prefixes[f[:i]] = true
+			}
+		}
+	}
+	return len(prefixes) * innerNodeBytes
+}
+
 // widen returns distinct, sorted filters that match at least the same topics, and that are within watchedNodes.
 func widen(filters []string) []string {
 	for depth := topic.MaxLevels; topic.CountLevels(filters...) > watchedNodes; depth-- {

@@ -4,6 +4,7 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/node/admission/budget"
+	"chorale/tip"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -22,7 +23,7 @@ const (
 
 // FiltersBytes estimates the memory of a set of filters.
 func FiltersBytes(filters []string) int64 {
-	return int64(len(filters)*filterBytes + topic.CountLevels(filters...)*levelBytes)
+	return int64(len(filters)*filterBytes + topic.CountLevels(filters...)*levelBytes + tip.InnerNodesBytes(filters))
 }
 
 // sizeOfWatermarks returns the memory of a group's watermarks, including their parsed filters.

@@ -36,6 +36,7 @@ func CountRequests(s *http.Server) {
 		return context.WithValue(ctx, connKey{}, Of(conn.RemoteAddr()))
 	}
 
+	s.DisableGeneralOptionsHandler = true // or "OPTIONS *" would bypass the handler below
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := r.Context().Value(connKey{}).(*Conn); c != nil {

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/topic"
 	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 
@@ -83,6 +84,29 @@ func TestEndedSubscriptionsLeaveNothing(t *testing.T) {
 	}
 }
 
+// TestFiltersChargeTheirTrie opens live subscriptions whose filters share only their first level. That is the costliest
+// shape for the tip's trie.
+func TestFiltersChargeTheirTrie(t *testing.T) {
+	const subscriptions, levelsEach = 10, 4000
+
+	for _, levels := range []int{2, 3, 4, 8, topic.MaxLevels} {
+		run(t, func(r *rig) {
+			before := r.usage()
+			for s := range subscriptions {
+				filters := numbered(levelsEach/levels, func(i int) string {
+					return fmt.Sprintf("&filter=a/%d-%d%s", s, i, strings.Repeat("/x", levels-2))
+				})
+				r.open(r.http, r.get("/v1/messages?from=tip"+strings.Join(filters, "")), io.Discard)
+			}
+
+			if calls := r.budget.Status().Calls; calls != subscriptions {
+				r.t.Fatalf("%d levels: %d subscriptions are open, want %d", levels, calls, subscriptions)
+			}
+			r.compare(fmt.Sprint(levels, " levels"), r.usage(), before)
+		})
+	}
+}
+
 // TestWillDoesNotKeepItsPacket compares connections whose CONNECTs differ only in a part that the node doesn't need.
 func TestWillDoesNotKeepItsPacket(t *testing.T) {
 	const clients = 30
@@ -138,6 +162,17 @@ func TestHeadsChargeWhatTheyHold(t *testing.T) {
 			}
 		})
 	}
+}
+
+// By default, net/http answers "OPTIONS *" itself, where nothing counts or refuses it.
+func TestGeneralOptionsPassTheBudget(t *testing.T) {
+	run(t, func(r *rig) {
+		request := "OPTIONS * HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\nTrailer: a\r\n\r\n"
+		r.open(r.http, []byte(request), io.Discard)
+		if s := r.budget.Status(); s.Closed[budget.Oversized] != 1 {
+			r.t.Errorf("the trailer wasn't refused: %+v", s)
+		}
+	})
 }
 
 // unreadRequests returns the bytes of an HTTP/2 connection with equal requests. One field is replaced or added.
