@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"chorale/node/replica/registers"
 	"chorale/raftfsm"
@@ -39,7 +39,7 @@ func TestCommitsDontWakeRetrier(t *testing.T) {
 		for seq := range uint64(commits) {
 			_, err := a.commit(c.leader, 0, seq, seq+1, false)
 			c.must(err)
-			time.Sleep(retryCheck / commits)
+			synctest.Wait()
 		}
 		if reads := source.reads.Load(); reads > 2 {
 			c.t.Errorf("the retrier has read the registers %d times during %d commits, want at most twice", reads, commits)
