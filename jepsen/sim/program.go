@@ -31,8 +31,8 @@ type program struct {
 	token    string // a secret, or ""
 	producer int    // the number from which its producer ID is made
 
-	// unsureOpens counts the runs that have crashed before any final answer. Their request to open the producer may still
-	// be on its way, so each can fence one later run. See docs/decisions/producers.md.
+	// unsureOpens counts the runs that have crashed while they opened the producer. Their request may still be on its
+	// way, so each can fence one later run. See docs/decisions/producers.md.
 	unsureOpens int
 }
 
@@ -122,11 +122,17 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 	switch {
 	case fenced.Load():
 		p.unsureOpens--
-	case len(left) > 0 && len(left) == len(answers):
+	case len(left) > 0 && !hasOpened(publisher):
 		p.unsureOpens++
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")
 	return left
+}
+
+// hasOpened reports whether a publisher that has ended had taken over its producer.
+func hasOpened(ended *client.Publisher) bool {
+	_, err := ended.Open(context.Background())
+	return err == nil
 }
 
 // messages returns the atomic batch in the form that the client takes.
