@@ -149,7 +149,7 @@ func TestCopyingNodeRefusesMQTT(t *testing.T) {
 
 	restartWithoutFiles(1)
 	w.until("the node refuses a device", func() bool {
-		return strings.Contains(fmt.Sprint(connect().Properties.ReasonString), "still copying")
+		return strings.Contains(connect().Properties.ReasonString, "still copying")
 	})
 
 	restartWithoutFiles(0)

@@ -24,7 +24,7 @@ func (s *countedSource) Registers() raftfsm.Registers {
 }
 
 // Each member has a retrier. If each commit woke them all, a node's work would grow with the square of its members.
-func TestCommitsDontWakeRetrier(t *testing.T) {
+func TestRetrierDoesNotWakeAtEachCommit(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
 		a.expect(moment, "0:Leased@0")
