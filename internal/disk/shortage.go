@@ -34,6 +34,14 @@ func IsShortage(err error) bool {
 	return full && (errors.As(err, &rename) || (errors.As(err, &failed) && failed.Op != "sync" && failed.Op != "syncdir"))
 }
 
+// IsFailedSync reports whether an error comes from a sync that the disk has failed. The caller must not try again:
+// later syncs of that file or directory can succeed without making anything durable.
+func IsFailedSync(err error) bool {
+	failed, ok := errors.AsType[*fs.PathError](err)
+	neverBegan := TooManyOpen(err) || errors.Is(err, fs.ErrNotExist)
+	return ok && (failed.Op == "sync" || failed.Op == "syncdir") && !neverBegan
+}
+
 // Patient returns a file system whose calls wait until a file descriptor is free, instead of failing. The
 // callback is called once at the start of each shortage, from any goroutine.
 // A node wraps its data directory in it, so that a shortage of descriptors doesn't look like a failing disk.

@@ -245,6 +245,26 @@ func TestFailedSnapshotIsFinal(t *testing.T) {
 	}
 }
 
+// failingPruner is a snapshot store that can't delete old snapshots.
+type failingPruner struct {
+	raft.SnapshotStore
+	err error
+}
+
+func (p failingPruner) DeleteBefore(uint64) error { return p.err }
+
+// A purge syncs the directory of the snapshots too, and retries after any error.
+func TestFailedSyncOfPurgeIsFinal(t *testing.T) {
+	for op, final := range map[string]bool{"sync": true, "remove": false} {
+		s := wrap(t, newFaulty())
+		inner := failingPruner{err: &fs.PathError{Op: op, Path: snapshotsDir, Err: syscall.EIO}}
+		err := s.Snapshots(inner).(Pruner).DeleteBefore(10)
+		if hasFailed := s.Err() != nil; !errors.Is(err, syscall.EIO) || hasFailed != final {
+			t.Errorf("%s: DeleteBefore returned %v, and the store's error is %v", op, err, s.Err())
+		}
+	}
+}
+
 var errFull = &fs.PathError{Op: "write", Path: "00000001.wal", Err: syscall.ENOSPC}
 
 // filling is an inner store on a disk that can be full.

@@ -162,7 +162,7 @@ func (s summedStore) DeleteBefore(index uint64) error {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, e.Name())))
 		}
 	}
-	return errors.Join(err, syncDir(s.dir))
+	return errors.Join(syncDir(s.dir), err) // disk.IsFailedSync looks at the first error
 }
 
 // summedSink appends the checksum and deletes old snapshots when it is closed.

@@ -3,6 +3,8 @@ package raftlog
 import (
 	"errors"
 	"fmt"
+
+	"chorale/internal/disk"
 )
 
 // This file has what an erasure needs to remove old entries and snapshots from the disk. consensus.Purge calls it.
@@ -31,11 +33,16 @@ func (s *Store) Rotate() (last uint64, err error) {
 	return get(s, "rotate", func() (uint64, error) { return inner.Rotate(), nil })
 }
 
-// DeleteBefore implements Pruner.
+// DeleteBefore implements Pruner. A failed sync marks the Store as failed, for the same reason as in sink.Close.
 func (s *snapshots) DeleteBefore(index uint64) error {
 	inner, ok := s.SnapshotStore.(Pruner)
 	if !ok {
 		return fmt.Errorf("delete snapshots of a store of type %T: %w", s.SnapshotStore, errors.ErrUnsupported)
 	}
-	return inner.DeleteBefore(index)
+
+	err := inner.DeleteBefore(index)
+	if disk.IsFailedSync(err) {
+		return s.log.fail("delete old snapshots", err)
+	}
+	return err
 }

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -16,10 +17,11 @@ const Deadline = 10 * time.Second
 const checkEvery = Deadline / 10
 
 // Watchdog notices operations that hang. A leader with a hanging disk would otherwise send heartbeats forever, and no
-// other node would take over. Safe for concurrent use.
+// other node would take over. It also notices a directory that can't be synced. Safe for concurrent use.
 type Watchdog struct {
 	mu         sync.Mutex
 	operations map[*operation]struct{} // in progress
+	failedSync error                   // the first one of a directory
 }
 
 type operation struct {
@@ -70,21 +72,26 @@ func (w *Watchdog) Slow() string {
 	return fmt.Sprintf("%s has taken %v", slowest.what, slowest.taken)
 }
 
-// Run returns an error when an operation takes longer than Deadline, or nil when ctx ends.
+// Run returns an error when an operation takes longer than Deadline, or the sync of a directory has failed. It returns
+// nil when ctx ends.
 func (w *Watchdog) Run(ctx context.Context) error {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
-		if err := w.overdue(); err != nil {
+		if err := w.check(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// overdue counts one check for each operation, and returns an error if one has exceeded Deadline.
-func (w *Watchdog) overdue() error {
+// check counts one check for each operation, and returns the error for Run, or nil.
+func (w *Watchdog) check() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.failedSync != nil {
+		return fmt.Errorf("the disk has failed: %w", w.failedSync)
+	}
+
 	for o := range w.operations {
 		o.taken += checkEvery
 		if o.taken > Deadline {
@@ -92,6 +99,20 @@ func (w *Watchdog) overdue() error {
 		}
 	}
 	return nil
+}
+
+// noteSync takes the result of a directory's sync, and returns the one for the caller. The first failure is final.
+//
+// A file whose sync fails is written again, but all tasks share the directories. For example, a purge fails to sync the
+// one with the segments, and retries. The sync for the next segment could then succeed without making it durable, and
+// the log would drop its messages.
+func (w *Watchdog) noteSync(err error) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failedSync == nil && disk.IsFailedSync(err) {
+		w.failedSync = err
+	}
+	return cmp.Or(w.failedSync, err)
 }
 
 // Files wraps f and watches each call that changes a file. It ignores reads, because a hanging read
@@ -132,7 +153,7 @@ func (f watchedFS) Remove(name string) error {
 // SyncDir implements disk.FS.
 func (f watchedFS) SyncDir(dir string) error {
 	defer f.watchdog.Begin("syncing directory " + dir)()
-	return f.FS.SyncDir(dir)
+	return f.watchdog.noteSync(f.FS.SyncDir(dir))
 }
 
 type watchedFile struct {
