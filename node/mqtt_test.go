@@ -137,7 +137,8 @@ func TestCopyingNodeRefusesMQTT(t *testing.T) {
 	w.until("n3 has a snapshot", func() bool {
 		must.Get(random.Read(payload))
 		publish(t, n.client, "a", string(payload))
-		return len(must.Get(filepath.Glob(filepath.Join(n.config.Dir, "raft/snapshots/*/meta.json")))) > 0
+		finished := filepath.Join(n.config.Dir, "raft/snapshots/*[0-9]") // an unfinished one ends with .tmp
+		return len(must.Get(filepath.Glob(finished))) > 0
 	})
 	restartWithoutFiles := func(fetchRate int64) {
 		must.OK(t, w.stop("n3"))
