@@ -29,10 +29,32 @@ func (c *Scan) prefetch(p *part, parts []format.Part) {
 	}
 
 	for len(parts) > 0 && c.openHandle(p) == nil {
-		n, bytes := format.Neighbours(parts)
+		n, bytes := closeTogether(parts)
 		disk.ReadAhead(p.handle, parts[0].Off, bytes)
 		parts = parts[n:]
 	}
+}
+
+// maxGap is how many unwanted bytes a scan requests from the disk to save a read.
+//
+// A reader of every twentieth account wants a block of 1 KiB, and then skips 8 KiB. With a read for each block, it
+// would take far longer than a reader of everything, which needs a read per MiB. If it reads through the gaps, it costs
+// the disk the same as that reader. With larger gaps, it needs at most one read per maxGap, which is cheaper still.
+const maxGap = readCostBytes
+
+// closeTogether returns how many of the parts, at least one, are best requested with one read, and the size of that
+// read. The parts are sorted by offset.
+func closeTogether(parts []format.Part) (n int, bytes int64) {
+	begin := parts[0].Off
+	end := begin + parts[0].Bytes
+	for n = 1; n < len(parts); n++ {
+		next := parts[n]
+		if next.Off-end > maxGap || next.Off+next.Bytes-begin > format.MaxRead {
+			break
+		}
+		end = next.Off + next.Bytes
+	}
+	return n, end - begin
 }
 
 // prefetchIndex is like prefetch, for pages. It leaves out those whose table is in memory: they were requested before.
@@ -97,7 +119,43 @@ func (c *Scan) request(blocks []extent) {
 			e.requested = true
 		}
 	}
-	c.eachFile(fresh, c.prefetch)
+	c.eachFile(c.appendBetween(fresh), c.prefetch)
+}
+
+// appendBetween appends the blocks of later windows that lie between the given blocks, and marks them as requested.
+//
+// A merge puts the eight blocks that a topic had in eight segments side by side. So one window needs every eighth block
+// of that part of the file, and the next windows need the others. Requesting them all now takes a few large reads,
+// instead of one for each block.
+func (c *Scan) appendBetween(blocks []extent) []extent {
+	if len(blocks) == 0 {
+		return blocks
+	}
+
+	type interval struct{ from, to int64 }
+	offsets := make([]interval, len(c.parts)) // of the first and the last block in each file
+	var newest uint32                         // the highest seq at which a block begins
+	for _, e := range blocks {
+		in := &offsets[e.part.number]
+		in.from = min(cmp.Or(in.from, e.Off), e.Off)
+		in.to = max(in.to, e.Off)
+		newest = max(newest, e.First)
+	}
+	if c.loading != nil {
+		newest = c.loading.end // Load requests the other blocks of its window itself
+	}
+
+	lastNeeded := min(c.likelyLast(), c.q.Until)
+	for i := range c.blocks {
+		e := &c.blocks[i]
+		in := offsets[e.part.number]
+		neededLater := e.First > newest && c.first+uint64(e.First) <= lastNeeded
+		if neededLater && !e.requested && in.from < e.Off && e.Off < in.to {
+			blocks = append(blocks, *e)
+			e.requested = true
+		}
+	}
+	return blocks
 }
 
 // eachFile passes the blocks of each file to the callback, sorted by offset. It leaves out the blocks that are in

@@ -128,6 +128,9 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 	return nil
 }
 
+// leastCachedBytes is the size below which caching a block takes about as long as decoding it.
+const leastCachedBytes = 8 << 10
+
 // cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less
 // than allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of
 // it.
@@ -135,7 +138,7 @@ func (c *Scan) cacheable(e extent) bool {
 	switch {
 	case e.Stored > e.Bytes/4*3 || c.q.Only != nil:
 		return false
-	case e.Bytes < format.SeparateBytes: // caching a small block takes about as long as decoding it
+	case e.Bytes < leastCachedBytes:
 		return false
 	case c.loading == nil || c.loading.decoded <= smallWindow:
 		return true

@@ -152,7 +152,7 @@ func blockReads(blocks []extent) (n uint64) {
 		if e.part.file.Remote != nil {
 			continue
 		}
-		if continues := e.part == file && e.Off == next; !continues {
+		if continues := e.part == file && e.Off-next <= maxGap; !continues {
 			file, limit = e.part, e.Off
 		}
 		for next = e.Off + int64(e.Stored); limit < next; limit += largestDiskRead {

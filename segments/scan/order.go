@@ -32,6 +32,9 @@ const (
 )
 
 const (
+	// readCostBytes is how many bytes of records cost about as much as one more read. A common cloud volume allows 3,000
+	// reads and 125 MiB per second. This is only an estimate of the reader: tuning it changes no file.
+	readCostBytes = 64 << 10
 	// The messages that a scan reads with the projection must fit into 1/projectionShare of the Budget.
 	projectionShare = 2
 	// These serve to estimate that size where the topic index doesn't tell it. A block that quiet topics share decodes to
@@ -103,7 +106,7 @@ func (c *Scan) chooseOrders() {
 
 func (c *Scan) prefersProjection(p *part) bool {
 	savedReads := c.reads(p, p.wanted) - c.reads(p, p.projected.blocks)
-	return c.Order == Projection || int64(savedReads)*format.ReadBytes > p.projected.bytes
+	return c.Order == Projection || int64(savedReads)*readCostBytes > p.projected.bytes
 }
 
 // reads estimates how many reads some blocks take, for the seqs that the reader needs.

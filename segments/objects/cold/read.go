@@ -25,7 +25,7 @@ const (
 	// maxRun limits the bytes of neighbouring parts that one request reads.
 	maxRun = 1 << 20
 	// maxGap is how many unwanted bytes between two parts are fetched to save a request.
-	maxGap = 8 << 10
+	maxGap = 64 << 10
 	// Read-ahead pauses while maxLoading or more parts are being fetched.
 	maxLoading = 64 << 10
 )
