@@ -12,13 +12,14 @@ import (
 // copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time. It decodes
 // a block only if its topics are sorted again, if it also has other topics, or if it may have expired messages.
 //
-// It passes over the inputs twice. For the row groups, it sorts the quiet topics of inputs that are joined, and copies
-// all other blocks as they are. For the projection, it sorts the scattered topics of all inputs.
+// It passes over the inputs twice. For the row groups, it gives each topic its treatment (regroup.go). For the
+// projection, it sorts the scattered topics of all inputs.
 type copier struct {
 	*merge
-	to      *format.Writer
-	sorter  *format.RowGroup // gets the messages that are sorted again
-	hashing bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
+	to       *format.Writer
+	sorter   *format.RowGroup // gets the messages that are sorted again
+	gatherer gatherer         // gets the blocks that are put side by side
+	hashing  bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
 	// Exactly one of these is set.
 	group     *inputGroup     // the inputs of the row group that is being written
@@ -39,10 +40,10 @@ type copier struct {
 
 // keptTopic is a topic of which the store gets at least one message from the input.
 type keptTopic struct {
-	id    uint32
-	sorts bool   // its messages are sorted again instead of being copied in blocks
-	trim  uint64 // the trim point, or 0 if no message has expired
-	name  string // only set if trim is
+	id        uint32
+	treatment treatment
+	trim      uint64 // the trim point, or 0 if no message has expired
+	name      string // only set if trim is, or if the topic's blocks are gathered
 }
 
 // keptPage has the kept topics of each block in a page of the block index, as indexes in copier.topics.
@@ -58,8 +59,9 @@ func (c *copier) copySpan(inputs []*file, s topic.Span) error {
 			return err
 		}
 	}
+	c.gatherer.flush(c.to, c.o.Yield)
 	c.to.Flush(c.sorter)
-	return nil
+	return c.to.Err()
 }
 
 // copy copies the topics of a span from c.in, whose bytes r reads.
@@ -110,7 +112,14 @@ func (c *copier) addTopic(t *format.Topic) {
 		return
 	}
 
-	kept := keptTopic{id: t.ID, sorts: projecting || c.group.sorts(t.Name)}
+	kept := keptTopic{id: t.ID, treatment: sortMessages}
+	if !projecting {
+		kept.treatment = c.group.treatmentOf(t.Name)
+	}
+	if kept.treatment == gatherBlocks {
+		kept.name = t.Name
+	}
+
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {
 	case t.First >= trim: // nothing has expired, so the input's totals stay true
 		c.to.Count(t.TopicVolume)
@@ -202,24 +211,21 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block, kept *keptPage
 
 // copyBlock copies a block, or the part of it that the store gets. kept is the block's element of its keptPage.
 func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
-	whole := len(kept) == int(x.Topics) // the store gets every record
-	sorted := 0
+	first := &c.topics[kept[0]]
+	staysWhole := len(kept) == int(x.Topics) // all records go to the same place
 	c.ids = c.ids[:0]
 	for _, i := range kept {
 		t := &c.topics[i]
-		whole = whole && t.trim == 0
+		staysWhole = staysWhole && t.trim == 0 && t.treatment == first.treatment
 		c.ids = append(c.ids, t.id)
-		if t.sorts {
-			sorted++
-		}
 	}
 
-	partlySorted := 0 < sorted && sorted < len(kept)
-	if !whole || partlySorted {
+	gathersSeveral := first.treatment == gatherBlocks && len(kept) > 1
+	if !staysWhole || gathersSeveral {
 		return c.copyRecords(x, stored, kept)
 	}
 
-	if sorted > 0 {
+	if first.treatment == sortMessages {
 		var err error
 		c.records, err = c.in.Decompress(c.records, x, stored)
 		if err == nil {
@@ -232,11 +238,16 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	shift := uint32(c.in.Header.First - c.header.First)
 	x.First += shift
 	x.Last += shift
-	c.to.Copy(x, stored, c.ids)
+	if first.treatment == gatherBlocks {
+		c.gatherer.addBlock(first, x, stored)
+	} else {
+		c.to.Copy(x, stored, c.ids)
+	}
 	return nil
 }
 
-// copyRecords copies the records that the store gets from a block. Those that aren't sorted again make up a new block.
+// copyRecords decodes a block, and passes on the records that the store gets. Those of the topics whose blocks are
+// copied make up a new block.
 func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error {
 	byID := make(map[uint32]*keptTopic, len(kept))
 	for _, i := range kept {
@@ -263,14 +274,18 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 			c.to.Count(v)
 		}
 
-		if t.sorts {
+		switch t.treatment {
+		case sortMessages:
 			c.sorter.Add(padded)
-		} else {
+		case gatherBlocks:
+			c.gatherer.addRecord(t, padded)
+		case copyBlocks:
 			c.records = append(c.records, padded...) // in place
 		}
 		records = rest
 	}
 
+	c.gatherer.endBlock()
 	if len(c.records) > 0 {
 		c.to.Add(c.records)
 	}

@@ -118,9 +118,19 @@ func (s *stream) upToDate() {
 
 // publish appends one message.
 func (s *stream) publish(name string, payload int) {
+	s.publishPayload(name, bytes.Repeat([]byte{s.fill}, payload))
+}
+
+func randomBytes(n int) []byte {
+	b := make([]byte, n)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(b)
+	return b
+}
+
+func (s *stream) publishPayload(name string, payload []byte) {
 	id, _ := s.table.Intern([]byte(name))
 	seq := uint64(len(s.all) + 1)
-	r := message.NewRecord(message.Draft{Payload: bytes.Repeat([]byte{s.fill}, payload)}, id, seq, s.last[id], s.time)
+	r := message.NewRecord(message.Draft{Payload: payload}, id, seq, s.last[id], s.time)
 	s.last[id] = seq
 	s.all = append(s.all, r)
 	s.log.Append(r)

@@ -98,11 +98,15 @@ func TestRequestsOfAnAccount(t *testing.T) {
 func testRequestsOfAnAccount(t *testing.T, order scan.Order, want int) {
 	inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
 		s.log.scanner.Order = order
+		s.groupBytes = 1 // each segment stays a row group
 		const groups, topics = 4, 3 * format.PageBlocks
 		for range groups {
 			for i := range topics {
 				s.publish(fmt.Sprint("t/", i), format.SeparateBytes)
 			}
+
+			// The reader would fetch a small gap between two row groups, so this message doesn't compress.
+			s.publishPayload("z", randomBytes(100<<10))
 			s.log.Publish()
 			must.OK(t, s.log.Cut())
 		}

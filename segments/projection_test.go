@@ -149,8 +149,8 @@ func TestChoiceOfOrder(t *testing.T) {
 		if got, want := plan(scan.Cheaper), plan(c.want); got != want {
 			t.Errorf("%s: got %+v, want %+v", c.reader, got, want)
 		}
-		if got := plan(c.want).Reads; c.want == scan.Projection && (got < 4 || got > 5) {
-			t.Errorf("%s: %d reads, want one per account, and one or two for the indexes", c.reader, got)
+		if got := plan(c.want).Reads; c.want == scan.Projection && (got < 2 || got > 5) {
+			t.Errorf("%s: %d reads, want at most one per account, and one or two for the indexes", c.reader, got)
 		}
 	}
 }

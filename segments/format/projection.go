@@ -1,6 +1,10 @@
 package format
 
-import "slices"
+import (
+	"slices"
+
+	"chorale/internal/topic"
+)
 
 // A projection is a second copy of some messages, in another order. The term is C-Store's (Stonebraker and others,
 // "C-Store: a column-oriented DBMS", 2005). A covering index in PostgreSQL is the same idea.
@@ -20,58 +24,109 @@ import "slices"
 // groups, one at a time. X is stored only once, because each of its pieces is large enough to be worth a read. The
 // reader of a and X uses both orders.
 //
+// Clients also read subtrees, so the quiet topics of a subtree are judged together, as if they were one topic. For
+// example, each order in customers/7/orders/ID lives for a minute, and has one piece. But customers/7 has a small piece
+// in every row group, so all its orders are projected. With names like orders/ID, nothing is: the subtree orders has
+// large pieces, and each single order has too few.
+//
 // The blocks of the projection are ordinary blocks with the highest numbers, and both indexes list them as usual. The
 // directory says where they begin. A projection has either all of a topic's messages in the file, or none.
 // segments/scan/order.go chooses the order for each reader, and docs/decisions/row-groups.md has the costs.
 
+// These constants decide what a store contains, and all nodes must build the same content. So changing one needs a
+// feature level (docs/decisions/upgrade.md). Readers have their own constants for their estimates.
 const (
-	// ReadBytes is how many bytes of records cost about as much as one more read. A common cloud volume allows 3,000 reads
-	// and 125 MiB per second, which is 43 KiB of compressed records per read.
-	ReadBytes = 64 << 10
+	// PieceBytes is the size of records from which a piece is worth a read of its own. A common cloud volume allows 3,000
+	// reads and 125 MiB per second, which is 43 KiB of compressed records per read.
+	PieceBytes = 64 << 10
 
-	// leastPieces is the number of pieces from which a topic is scattered. Even a short-lived topic has two if a row
+	// leastPieces is the number of pieces from which topics are scattered. Even a short-lived topic has two if a row
 	// group ends during its life.
 	leastPieces = 3
-
-	// neighbourhood is how many topics in tree order are judged together; see appendProjected.
-	neighbourhood = 64
 )
 
 // BeginProjection ends the row groups, and returns the topics that belong in the projection, in tree order. The caller
 // must then write all their records a second time. Count has no effect from now on.
-func (w *Writer) BeginProjection() (topics []TopicVolume) {
+func (w *Writer) BeginProjection() []TopicVolume {
 	w.projecting = true
-	for neighbours := range slices.Chunk(w.sortedTopics(), neighbourhood) {
-		topics = appendProjected(topics, neighbours)
+	quiet := slices.DeleteFunc(w.sortedTopics(), func(t *topicEntry) bool { return !t.isQuiet() })
+
+	s := selection{blocks: make([]uint32, w.dir.Blocks+2)}
+	s.addScattered(quiet, 0)
+
+	w.quietBytes = bytesOf(quiet)
+	for _, t := range s.topics {
+		w.quietBytes -= t.Bytes
 	}
-	return topics
+	return s.topics
 }
 
-// appendProjected appends those of some neighbouring topics that belong in the projection.
-//
-// These are the scattered ones. If they have at least as many bytes as the other quiet topics, those come along,
-// because clients read subtrees. Say accounts/7/trade has 40 pieces, and accounts/7/alert has two. Without the alerts
-// in the projection, the reader of accounts/7/** would need three reads instead of one.
-func appendProjected(topics []TopicVolume, neighbours []*topicEntry) []TopicVolume {
-	var scatteredBytes, otherBytes uint64
-	for _, t := range neighbours {
-		if t.scattered() {
-			scatteredBytes += t.volume.Bytes
-		} else if t.quiet() {
-			otherBytes += t.volume.Bytes
-		}
-	}
+// isQuiet reports whether the topic's average piece costs less to transfer than to reach.
+func (t *topicEntry) isQuiet() bool { return t.volume.Bytes < uint64(t.blocks.pieces())*PieceBytes }
 
-	mostlyScattered := scatteredBytes >= otherBytes
-	for _, t := range neighbours {
-		if t.scattered() || (mostlyScattered && t.quiet()) {
-			topics = append(topics, t.volume)
-		}
+func bytesOf(topics []*topicEntry) (sum uint64) {
+	for _, t := range topics {
+		sum += t.volume.Bytes
 	}
-	return topics
+	return sum
 }
 
-// quiet reports whether the topic's average piece costs less to transfer than to reach.
-func (t *topicEntry) quiet() bool { return t.volume.Bytes < uint64(t.blocks.pieces())*ReadBytes }
+// selection collects the topics of a projection.
+type selection struct {
+	topics []TopicVolume
 
-func (t *topicEntry) scattered() bool { return t.quiet() && t.blocks.pieces() >= leastPieces }
+	// selection.pieces marks block n by setting blocks[n+1] to the number of its call, so it never has to clear the list.
+	// The first and the last element stay 0.
+	blocks []uint32
+	calls  uint32
+	runs   []byte // a buffer
+}
+
+// addScattered adds the largest subtrees that are scattered. The topics are quiet, in tree order, and have the given
+// number of levels in common.
+func (s *selection) addScattered(topics []*topicEntry, levels int) {
+	for len(topics) > 0 {
+		n := 1
+		for n < len(topics) && topic.CommonLevels(topics[0].volume.Name, topics[n].volume.Name) > levels {
+			n++
+		}
+		subtree := topics[:n]
+		topics = topics[n:]
+
+		pieces := s.pieces(subtree)
+		scattered := pieces >= leastPieces && bytesOf(subtree) < uint64(pieces)*PieceBytes
+		if scattered {
+			for _, t := range subtree {
+				s.topics = append(s.topics, t.volume)
+			}
+		} else if n > 1 {
+			// Go straight to the level at which the subtree branches.
+			s.addScattered(subtree, topic.CommonLevels(subtree[0].volume.Name, subtree[n-1].volume.Name))
+		}
+	}
+}
+
+// pieces returns how many runs of neighbouring blocks some topics have together.
+func (s *selection) pieces(topics []*topicEntry) (n int) {
+	s.calls++
+	for _, t := range topics {
+		s.runs = t.blocks.appendRuns(s.runs[:0])
+		for block := range eachBlock(s.runs) {
+			before, self, after := s.blocks[block], &s.blocks[block+1], s.blocks[block+2]
+			if *self == s.calls {
+				continue
+			}
+
+			// A new block is a new piece, which joins the pieces on both sides.
+			*self = s.calls
+			n++
+			if before == s.calls {
+				n--
+			}
+			if after == s.calls {
+				n--
+			}
+		}
+	}
+	return n
+}

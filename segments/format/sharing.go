@@ -3,7 +3,8 @@ package format
 import "chorale/internal/topic"
 
 // A reader must decompress a whole block for one message, but small blocks compress badly and cost more time per byte.
-// This file decides which topics of a row group share a block.
+// This file decides which topics of a row group share a block. Like those of projection.go, its constants decide the
+// content of files, so changing one needs a feature level.
 
 const (
 	// SeparateBytes is how many bytes a topic must have in a row group to get blocks of its own.

@@ -63,10 +63,21 @@ func (t *Topic) GatheredBlocks() iter.Seq[uint32] {
 // blocksIn returns those of the topic's blocks whose numbers are in [from, to).
 func (t *Topic) blocksIn(from, to uint32) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
-		for b, at := t.runs, uint32(0); len(b) > 0; at++ {
+		for block := range eachBlock(t.runs) {
+			if block >= to || (block >= from && !yield(block)) {
+				return
+			}
+		}
+	}
+}
+
+// eachBlock returns the numbers of the blocks in valid encoded runs.
+func eachBlock(runs []byte) iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		for b, at := runs, uint32(0); len(b) > 0; at++ {
 			var first uint32
 			first, at, b, _ = takeRun(b, at)
-			for block := max(first, from); block < min(at, to); block++ {
+			for block := first; block < at; block++ {
 				if !yield(block) {
 					return
 				}

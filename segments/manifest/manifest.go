@@ -49,6 +49,8 @@ type FileMeta struct {
 
 	// Tier counts how many times the messages were merged: 0 for a file that was written from a memtable.
 	Tier uint8 `json:"tier,omitzero"`
+	// QuietBytes is by how much a merge can make the file's messages larger; see format.Summary.
+	QuietBytes uint64 `json:"quiet_bytes,omitzero"`
 	// Topics is the number of topics.
 	Topics uint32 `json:"topics,omitzero"`
 	// FirstTopic and LastTopic are the file's first and last topic in tree order. No other file of the range has a topic
@@ -82,7 +84,7 @@ func Describe(s format.Summary, tier uint8) FileMeta {
 	return FileMeta{
 		First: h.First, Last: h.Last, FirstTime: h.FirstTime, LastTime: h.LastTime, Messages: s.Messages, Bytes: s.File.Size,
 		Hash: s.Hash, Sum: s.File.Footer.Sum, Content: s.Content, Tier: tier, Topics: s.File.Footer.Topics,
-		FirstTopic: s.FirstTopic, LastTopic: s.LastTopic,
+		QuietBytes: s.QuietBytes, FirstTopic: s.FirstTopic, LastTopic: s.LastTopic,
 	}
 }
 

@@ -1,0 +1,162 @@
+package segments
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"chorale/internal/disk"
+	"chorale/internal/must"
+	"chorale/internal/topic"
+	"chorale/segments/format"
+	"chorale/segments/scan"
+
+	"github.com/cockroachdb/datadriven"
+)
+
+// layoutShapes has streams whose topics lie close to the thresholds of a merge. Each function gets the number of a
+// message, and returns its topic. A segment has 512 records of 512 bytes, and a row group has two segments.
+var layoutShapes = map[string]func(n int) string{
+	"64-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%4) },
+	"51-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%5) },
+	"32-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%8) },
+	"28-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%9) },
+	"8-KiB-per-segment":  func(n int) string { return fmt.Sprint("prices/", n%32) },
+	"accounts":           interleaved,
+	"two-bursts":         func(n int) string { return fmt.Sprint("builds/", n/16%128) },
+	"three-bursts":       func(n int) string { return fmt.Sprint("builds/", n/16%86) },
+	"flat-orders":        func(n int) string { return fmt.Sprint("orders/", n/4) },
+	"orders-of-customers": func(n int) string {
+		return fmt.Sprintf("customers/%d/orders/%d", n/4%50, n/4)
+	},
+	"busy-beside-quiet": func(n int) string {
+		if n%2 == 0 {
+			return "symbols/0/trades"
+		}
+		return fmt.Sprintf("symbols/%d/status", n/2%20)
+	},
+}
+
+// TestLayout pins what a merge writes. All nodes must build the same content, so a change of testdata/layout needs a
+// feature level; see docs/decisions/upgrade.md.
+//
+//	merge shape=NAME    merges eight segments of layoutShapes[NAME] into one store
+func TestLayout(t *testing.T) {
+	datadriven.RunTest(t, "testdata/layout", func(t *testing.T, d *datadriven.TestData) string {
+		var shape string
+		d.ScanArgs(t, "shape", &shape)
+
+		s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 512, layoutShapes[shape])
+		s.groupBytes = 2 * 512 * 512
+		s.compact(t, 0, 8, nil)
+		s.expect(t, 0, 1<<20, "**")
+		return s.describeStore(t)
+	})
+}
+
+// segmentsOf returns a stream of segments, each with so many records of 512 bytes.
+func segmentsOf(t *testing.T, fsys disk.FS, segments, records int, name func(n int) string) *stream {
+	s := newStream(t, fsys)
+	for range segments {
+		s.entry(records, func() (string, int) { return name(len(s.all)), layoutPayload })
+		must.OK(t, s.log.Cut())
+	}
+	s.build(t)
+	return s
+}
+
+// layoutPayload is the size of the payload in a record of 512 bytes.
+const layoutPayload = 464
+
+// describeStore says where the first file of the manifest has its topics.
+func (s *stream) describeStore(t *testing.T) string {
+	f := s.log.view.Load().files[0]
+	r := bytes.NewReader(s.contents(t, f.Meta))
+	dir := must.Get(f.Directory(r))
+	topics := must.Get(f.Topics(nil, r, dir, 0, len(dir.TopicPages)))
+
+	var out strings.Builder
+	projected := slices.DeleteFunc(slices.Clone(topics), func(t format.Topic) bool { return !t.Projected() })
+	fmt.Fprintf(&out, "content %08x, %d quiet bytes\n", f.Meta.Content, f.Meta.QuietBytes)
+	fmt.Fprintf(&out, "%d blocks in row groups, %d in the projection\n", dir.RowGroupBlocks, dir.Blocks-dir.RowGroupBlocks)
+	fmt.Fprintf(&out, "%d of %d topics are projected\n", len(projected), len(topics))
+	for _, x := range topics[:2] {
+		fmt.Fprintln(&out, x.Name, "is in the blocks", slices.Collect(x.Blocks()), "and is projected:", x.Projected())
+	}
+	return out.String()
+}
+
+// TestGatheredBlocksNeedNoLargeWindow reads a row group of 32 topics that have one block in each of its segments. The
+// reader of everything must hold only one segment at a time. The reader of one topic needs a single read.
+func TestGatheredBlocksNeedNoLargeWindow(t *testing.T) {
+	const segmentBytes = 1024 * 512
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 1024, func(n int) string { return fmt.Sprint("prices/", n%32) })
+	s.compact(t, 0, 8, nil)
+	s.log.scanner.Window = 16 << 10
+
+	r := s.slowReader(t, "**")
+	for r.at < s.log.End() {
+		r.step(t)
+		if used := s.log.Stats().WindowBytes; used > 2*segmentBytes {
+			t.Fatalf("the window has %d bytes", used)
+		}
+	}
+	r.finish(t, "**", 0)
+
+	const indexReads = 1
+	must.Equal(t, s.diskReads(t, "prices/7"), indexReads+1)
+}
+
+// diskReads returns what a reader with cold caches would need.
+func (s *stream) diskReads(t *testing.T, list ...string) (n uint64) {
+	s.log.ClearCache()
+	sel := topic.NewSelection(s.table, filters(t, list...))
+	must.OK(t, s.log.Explain(sel, TrimPoints{}, 0, s.log.End(), func(p Plan) error { n += p.Reads; return nil }))
+	return n
+}
+
+// TestPartCostsNoMoreThanAll reads every n-th account from the row groups. That must not take more reads than all.
+func TestPartCostsNoMoreThanAll(t *testing.T) {
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 4, 2000, func(n int) string { return fmt.Sprint("bank/", n%500) })
+	s.groupBytes = 1
+	s.compact(t, 0, 4, nil)
+	s.log.scanner.Order = scan.RowGroups
+
+	every := func(n int) (list []string) {
+		for account := 0; account < 500; account += n {
+			list = append(list, fmt.Sprint("bank/", account))
+		}
+		return list
+	}
+
+	all := s.diskReads(t, every(1)...)
+	for _, n := range []int{2, 10, 20, 50} {
+		if reads := s.diskReads(t, every(n)...); reads > all {
+			t.Errorf("one account in %d takes %d reads, and all take %d", n, reads, all)
+		}
+	}
+}
+
+// TestMergeStopsWithoutSpace refuses the writes of a merge after some bytes. It must fail, and leave no file behind.
+func TestMergeStopsWithoutSpace(t *testing.T) {
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 4, 512, interleaved)
+	before := must.Get(s.log.o.FS.List(s.log.o.Dir))
+
+	errFull, free := errors.New("no space"), int64(2000)
+	_, err := s.log.Merge(MergeOptions{
+		Inputs: s.log.Manifest().Files, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: anyPace,
+		Allocate: func(bytes int64) error {
+			if free -= bytes; free < 0 {
+				return errFull
+			}
+			return nil
+		},
+	})
+
+	if after := must.Get(s.log.o.FS.List(s.log.o.Dir)); !errors.Is(err, errFull) || len(after) != len(before) {
+		t.Errorf("got %v, and %d files instead of %d", err, len(after), len(before))
+	}
+}
