@@ -725,9 +725,11 @@ type HistoryStatus struct {
 	// The log index of the compaction job that is being built. 0 for none.
 	Job uint64 `protobuf:"varint,6,opt,name=job,proto3" json:"job,omitempty"`
 	// How many segments and runs are due for a merge.
-	Backlog       uint64 `protobuf:"varint,7,opt,name=backlog,proto3" json:"backlog,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Backlog uint64 `protobuf:"varint,7,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	// Why a merge can't start, such as a lack of disk space. It is empty if no merge waits for anything but its turn.
+	MergeWaitReason string `protobuf:"bytes,8,opt,name=merge_wait_reason,json=mergeWaitReason,proto3" json:"merge_wait_reason,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *HistoryStatus) Reset() {
@@ -807,6 +809,13 @@ func (x *HistoryStatus) GetBacklog() uint64 {
 		return x.Backlog
 	}
 	return 0
+}
+
+func (x *HistoryStatus) GetMergeWaitReason() string {
+	if x != nil {
+		return x.MergeWaitReason
+	}
+	return ""
 }
 
 type MemberStatus struct {
@@ -1623,7 +1632,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"poolBlocks\x12(\n" +
 	"\x10pool_free_blocks\x18\x06 \x01(\x04R\x0epoolFreeBlocks\x12\"\n" +
 	"\rfill_from_seq\x18\a \x01(\x04R\vfillFromSeq\x12\x1e\n" +
-	"\vfill_at_seq\x18\b \x01(\x04R\tfillAtSeq\"\xcb\x01\n" +
+	"\vfill_at_seq\x18\b \x01(\x04R\tfillAtSeq\"\xf7\x01\n" +
 	"\rHistoryStatus\x12\x1a\n" +
 	"\bsegments\x18\x01 \x01(\x04R\bsegments\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12#\n" +
@@ -1632,7 +1641,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"durableSeq\x12\x16\n" +
 	"\x06stores\x18\x05 \x01(\x04R\x06stores\x12\x10\n" +
 	"\x03job\x18\x06 \x01(\x04R\x03job\x12\x18\n" +
-	"\abacklog\x18\a \x01(\x04R\abacklog\"\x88\x02\n" +
+	"\abacklog\x18\a \x01(\x04R\abacklog\x12*\n" +
+	"\x11merge_wait_reason\x18\b \x01(\tR\x0fmergeWaitReason\"\x88\x02\n" +
 	"\fMemberStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x12!\n" +

@@ -11,7 +11,7 @@ import (
 	"chorale/segments"
 )
 
-// This file turns a choice of ranges into files. The leader calls Plan, which makes a job: the input files, and the
+// This file turns a choice of ranges into files. The leader calls NewJob, which lists the input files, and the
 // cuts, which are the topics at which the new stores begin. The job goes through the Raft log, and each node then calls
 // Build on its own copies of the inputs.
 
@@ -22,42 +22,13 @@ var ErrImpossible = errors.New("the compaction job cannot be built")
 // build.
 type Pace func(ctx context.Context, bytes int64) error
 
-// Ranges returns the ranges of a manifest for Choose. The missing files are those that this node doesn't have.
-func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
-	incomplete := map[uint64]bool{}
-	for _, f := range missing {
-		incomplete[f.First] = true
-	}
-
-	var out []Range
-	for _, r := range m.Ranges() {
-		f := r.Files[0]
-		x := Range{
-			Tier:      int(f.Tier),
-			Messages:  r.Last - r.First + 1,
-			FirstTime: f.FirstTime,
-			LastTime:  f.LastTime,
-			Missing:   incomplete[r.First],
-			Jump:      f.Jump(),
-			Files:     r.Files,
-		}
-		for _, f := range r.Files {
-			_, uploaded := m.Bucket.Objects[f.Hash]
-			x.Bytes += f.Bytes
-			x.Uploaded = x.Uploaded || uploaded
-		}
-		out = append(out, x)
-	}
-	return out
-}
-
-// Plan returns the job for a task. It reads the topic indexes of the inputs, and splits the topics that have unexpired
+// NewJob returns the job for a task. It reads the topic indexes of the inputs, and splits the topics with unexpired
 // messages. It keeps the subtrees of retention rules apart, so that their stores can be dropped when they have expired.
 //
 // The rewrite of a sorted run keeps the split, so that the stores without expired messages stay as they are.
 //
 // The error is that of ctx or of History.Volumes.
-func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task, r Retention) (segments.Job, error) {
+func NewJob(ctx context.Context, history *segments.History, ranges []Range, t Task, r Retention) (segments.Job, error) {
 	var job segments.Job
 	var inputs []segments.FileMeta
 	for _, x := range ranges[t.From:t.To] {
@@ -99,7 +70,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 	return job, nil
 }
 
-// Retention is what Plan needs to know about the retention of subtrees. The zero value means that there is none.
+// Retention is what NewJob needs to know about the retention of subtrees. The zero value means that there is none.
 type Retention struct {
 	Rules      []retention.Rule
 	TrimPoints *retention.TrimPoints
@@ -109,8 +80,9 @@ type Retention struct {
 // Work says how fast a node builds a job.
 type Work struct {
 	Pace     Pace
-	Yield    func() // see segments.MergeOptions
-	Parallel int    // see segments.MergeOptions
+	Allocate func(bytes int64) error // see segments.MergeOptions
+	Yield    func()                  // see segments.MergeOptions
+	Parallel int                     // see segments.MergeOptions
 }
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. Their content
@@ -131,7 +103,7 @@ func Build(
 
 	return history.Merge(segments.MergeOptions{
 		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, GroupBytes: job.GroupBytes,
-		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield,
+		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield, Allocate: w.Allocate,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})
 }

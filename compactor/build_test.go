@@ -159,7 +159,7 @@ func (h *history) same() {
 // plan returns a job for the ranges [from, from+n) of the manifest.
 func (h *history) plan(from, n, stores int) segments.Job {
 	h.t.Helper()
-	job, err := Plan(context.Background(), h.log, Ranges(h.log.Manifest()), Task{from, from + n, stores}, Retention{})
+	job, err := NewJob(context.Background(), h.log, Ranges(h.log.Manifest()), Task{from, from + n, stores}, Retention{})
 	h.check(err)
 	return job
 }
@@ -265,7 +265,7 @@ func TestExpiredSubtree(t *testing.T) {
 		h.segment(rng, 200)
 	}
 	r := Retention{Rules: []retention.Rule{{Filter: "p1/**", Age: 1}}}
-	job, err := Plan(t.Context(), h.log, Ranges(h.log.Manifest()), Task{0, 3, 1}, r)
+	job, err := NewJob(t.Context(), h.log, Ranges(h.log.Manifest()), Task{0, 3, 1}, r)
 	h.check(err)
 	h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})
 	before := h.log.Manifest().Files
@@ -309,7 +309,7 @@ func TestBuildImpossible(t *testing.T) {
 	}
 }
 
-// TestTiers checks that merging 16 files in pairs gives one range of tier 4.
+// TestTiers checks that merging 16 files with a fan-out of 2 leaves at most two runs, of which one has a high tier.
 func TestTiers(t *testing.T) {
 	h := newHistory(t, 1)
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -317,7 +317,7 @@ func TestTiers(t *testing.T) {
 	for range 16 {
 		h.segment(rng, 30)
 		for {
-			task, due := Choose(Ranges(h.log.Manifest()), s)
+			task, due := nextDue(h.log.Manifest(), s)
 			if !due {
 				break
 			}
@@ -325,18 +325,16 @@ func TestTiers(t *testing.T) {
 			h.install(segments.Edit{Remove: p.Inputs, Add: h.build(p)})
 		}
 	}
-	for i, r := range Ranges(h.log.Manifest()) {
-		if r.Tier != 4 || r.Messages != 480 {
-			t.Errorf("range %d: tier %d, %d messages", i, r.Tier, r.Messages)
-		}
+	if ranges := Ranges(h.log.Manifest()); len(ranges) > 2 || ranges[0].Tier < 4 {
+		t.Errorf("got %d ranges, and the first has tier %d", len(ranges), ranges[0].Tier)
 	}
 	h.same()
 }
 
 func keepAll(uint32, string) uint64 { return 0 }
 
-// TestPlanIsCanceled checks that Plan looks at its context while it goes through many topics.
-func TestPlanIsCanceled(t *testing.T) {
+// TestNewJobIsCanceled checks that NewJob looks at its context while it goes through many topics.
+func TestNewJobIsCanceled(t *testing.T) {
 	h := newHistory(t, 1)
 	for i := range 5000 {
 		h.append(fmt.Sprintf("p/t%d", i), nil, 1)
@@ -345,7 +343,7 @@ func TestPlanIsCanceled(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := Plan(ctx, h.log, Ranges(h.log.Manifest()), Task{From: 0, To: 1, Stores: 2}, Retention{})
+	_, err := NewJob(ctx, h.log, Ranges(h.log.Manifest()), Task{From: 0, To: 1, Stores: 2}, Retention{})
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want %v", err, context.Canceled)
 	}

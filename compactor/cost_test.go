@@ -40,7 +40,7 @@ func TestRecoveryCost(t *testing.T) {
 		}
 		h.cut()
 	}
-	task, due := Choose(Ranges(h.log.Manifest()), settings)
+	task, due := nextDue(h.log.Manifest(), settings)
 	if !due {
 		t.Fatal("nothing to compact")
 	}
@@ -79,7 +79,7 @@ func TestQuietTopic(t *testing.T) {
 				h.append(name, nil, 0)
 			}
 			h.cut()
-			for task, due := Choose(Ranges(h.log.Manifest()), settings); due; task, due = Choose(Ranges(h.log.Manifest()),
+			for task, due := nextDue(h.log.Manifest(), settings); due; task, due = nextDue(h.log.Manifest(),
 				settings) {
 				job := h.plan(task.From, task.To-task.From, task.Stores)
 				h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})

@@ -25,7 +25,7 @@ func inTreeOrder(volumes []volume) []volume {
 	return volumes
 }
 
-func sizeOf(volumes []volume) (bytes uint64) {
+func bytesOf(volumes []volume) (bytes uint64) {
 	for _, v := range volumes {
 		bytes += v.Bytes
 	}
@@ -80,7 +80,7 @@ func parseVolumes(t *testing.T, input string) []volume {
 func show(stores [][]volume) string {
 	var b strings.Builder
 	for i, store := range stores {
-		fmt.Fprintf(&b, "store %d: %.4g MB\n", i+1, float64(sizeOf(store))/1e6)
+		fmt.Fprintf(&b, "store %d: %.4g MB\n", i+1, float64(bytesOf(store))/1e6)
 		for _, v := range store {
 			fmt.Fprintf(&b, "  %s\n", v.Topic)
 		}
@@ -115,12 +115,12 @@ func TestSplitProperties(t *testing.T) {
 		var shared uint64
 		for i, store := range stores {
 			if len(store) > 1 {
-				shared = max(shared, sizeOf(store))
+				shared = max(shared, bytesOf(store))
 			} else if len(store) == 0 {
 				t.Fatalf("store %d is empty", i)
 			}
 		}
-		if shared <= sizeOf(topics)/uint64(min(budget, len(topics))*precision) {
+		if shared <= bytesOf(topics)/uint64(min(budget, len(topics))*precision) {
 			return // the topics were joined because they are too quiet to matter
 		}
 		for i, store := range stores[1:] {

@@ -12,9 +12,9 @@ import (
 // 1/publishWeight of that rate, or faster.
 const publishWeight = 4
 
-// Throttle paces one job. The job shares a rate with publishers, who go first. So a burst of messages doesn't compete
-// with merges, and these catch up afterwards. If the backlog has grown large, there is no limit. A Throttle is safe for
-// concurrent use.
+// Throttle paces all jobs of a node. They share a rate with publishers, who go first. So a burst of messages doesn't
+// compete with merges, and these catch up afterwards. If the backlog has grown large, there is no limit. A Throttle is
+// safe for concurrent use.
 type Throttle struct {
 	limiter  disk.Limiter
 	urgent   func() bool
@@ -22,15 +22,16 @@ type Throttle struct {
 	charged  atomic.Uint64 // end of the newest segment that has used the rate
 }
 
-// NewThrottle returns a throttle for a job that starts now. The rate is in bytes per second, and 0 means no limit.
-// The callbacks report whether the backlog is large, and return the current manifest.
+// NewThrottle returns a throttle for a rate in bytes per second, where 0 means no limit. The callbacks return
+// Pressure.Urgent and the current manifest.
 func NewThrottle(rate int64, urgent func() bool, manifest func() segments.Manifest) *Throttle {
-	t := &Throttle{limiter: disk.NewLimiter(rate), urgent: urgent, manifest: manifest}
-	t.charged.Store(manifest().End())
-	return t
+	return &Throttle{limiter: disk.NewLimiter(rate), urgent: urgent, manifest: manifest}
 }
 
-// Wait blocks until the job may read or write this many bytes. It implements Pace, and fails only if ctx ends.
+// BeginJob must be called when a job starts. The job doesn't wait for the segments that were written before.
+func (t *Throttle) BeginJob() { t.charged.Store(t.manifest().End()) }
+
+// Wait blocks until a job may read or write this many bytes. It implements Pace, and fails only if ctx ends.
 func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 	for !t.urgent() {
 		m := t.manifest()

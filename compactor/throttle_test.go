@@ -1,6 +1,7 @@
 package compactor
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,7 +11,6 @@ import (
 
 // TestThrottle copies 64 MiB at a rate of 64 MiB/s, while segments of 1 MiB arrive. The clock is simulated.
 func TestThrottle(t *testing.T) {
-	const mib = 1 << 20
 	for _, c := range []struct {
 		name              string
 		backlog, segments int
@@ -34,6 +34,7 @@ func TestThrottle(t *testing.T) {
 				}
 				urgent := func() bool { return c.backlog+len(manifest().Files) > 128 }
 				throttle := NewThrottle(64*mib, urgent, manifest)
+				throttle.BeginJob()
 				for range 64 {
 					if err := throttle.Wait(t.Context(), mib); err != nil {
 						t.Fatal(err)
@@ -45,4 +46,27 @@ func TestThrottle(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestJobsShareTheRate lets two jobs copy 64 MiB each, at a rate of 64 MiB/s.
+func TestJobsShareTheRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		throttle := NewThrottle(64*mib, func() bool { return false }, func() (m segments.Manifest) { return m })
+		begin := time.Now()
+
+		var jobs sync.WaitGroup
+		for range 2 {
+			jobs.Go(func() {
+				throttle.BeginJob()
+				for range 64 {
+					_ = throttle.Wait(t.Context(), mib)
+				}
+			})
+		}
+
+		jobs.Wait()
+		if took := time.Since(begin).Round(time.Millisecond); took != 2*time.Second {
+			t.Errorf("took %v", took)
+		}
+	})
 }

@@ -39,6 +39,9 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 
 	t := cli.Table(w)
 	fmt.Fprintf(t, "The files of node %s. Backlog: %s.\n", l.NodeId, backlog(l.History.Backlog))
+	if reason := l.History.MergeWaitReason; reason != "" {
+		fmt.Fprintf(t, "Compaction: %s.\n", reason)
+	}
 	fmt.Fprintln(t, "\nTIER\tRUNS\tMESSAGES\t"+sizeColumns)
 	for _, tier := range l.Tiers {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n",

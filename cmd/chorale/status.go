@@ -436,6 +436,9 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	if n := s.History.GetBacklog(); n > 0 {
 		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))
 	}
+	if reason := s.History.GetMergeWaitReason(); reason != "" {
+		fmt.Fprintf(t, "compaction\t%s\n", reason)
+	}
 	if c := s.Settings; c != nil {
 		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n",
 			cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentSize), cli.Count(c.TopicLimit))

@@ -121,17 +121,17 @@ func (b *Builder) Volumes(inputs []segments.FileMeta) ([]Volume, error) {
 func (b *Builder) AdaptiveCuts(
 	ctx context.Context, inputs []segments.FileMeta, settings compactor.Settings,
 ) ([]string, error) {
-	// With these settings, Choose makes one task of all inputs.
+	// With these settings, the next job has all inputs.
 	settings.FanOut = len(inputs)
 	settings.RangeBytes = math.MaxInt64
 
 	ranges := compactor.Ranges(segments.Manifest{Files: inputs})
-	task, due := compactor.Choose(ranges, settings)
-	if !due || task.To-task.From != len(inputs) {
+	task := compactor.Plan(compactor.State{Settings: settings, Ranges: ranges, FreeBytes: math.MaxInt64}).Next
+	if task.Len() != len(inputs) {
 		return nil, fmt.Errorf("%d segments have too many messages for one sorted run: use fewer", len(inputs))
 	}
 
-	job, err := compactor.Plan(ctx, b.history, ranges, task, compactor.Retention{})
+	job, err := compactor.NewJob(ctx, b.history, ranges, task, compactor.Retention{})
 	return job.Cuts, err
 }
 

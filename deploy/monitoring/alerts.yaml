@@ -83,11 +83,11 @@ groups:
           description: Look for stalled disks, overloaded machines and packet loss. If they are normal, raise --election-timeout.
 
       - alert: ChoraleCompactionBehind
-        expr: max by (job) (chorale_compaction_backlog) >= 56
+        expr: max by (job) (chorale_problem{kind="compaction_behind"}) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} slows down publishers, because the backlog of compaction is 56 or more."
+          summary: "{{ $labels.job }} slows down publishers, because 56 or more segments are waiting for a merge."
           description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024, the leader refuses messages.
 
       - alert: ChoraleTopicLimitNear

@@ -75,14 +75,14 @@ tests:
       - {series: 'chorale_publish_ack_seconds_bucket{job="ok",le="0.512"}', values: 0+1000x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="ok",le="4.096"}', values: 0+1001x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="ok",le="+Inf"}', values: 0+1001x20}
-      - {series: 'chorale_compaction_backlog{job="ok"}', values: 0x15 600x5}
+      - {series: 'chorale_problem{job="ok",kind="compaction_behind"}', values: _x15 1x5}
       - {series: 'chorale_publish_batches_total{job="idle",outcome="unavailable"}', values: 7x20}
       - {series: 'chorale_publish_batches_total{job="bad",outcome="ok"}', values: 0+100x20}
       - {series: 'chorale_publish_batches_total{job="bad",outcome="unavailable"}', values: 0+10x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="bad",le="0.512"}', values: 0+90x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="bad",le="4.096"}', values: 0+100x20}
       - {series: 'chorale_publish_ack_seconds_bucket{job="bad",le="+Inf"}', values: 0+100x20}
-      - {series: 'chorale_compaction_backlog{job="bad"}', values: 600x20}
+      - {series: 'chorale_problem{job="bad",kind="compaction_behind"}', values: 1x20}
       - {series: 'chorale_problem{job="bad",kind="topic_limit",severity="warning"}', values: 1x20}
     promql_expr_test:
       - expr: *firing

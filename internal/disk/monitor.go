@@ -3,6 +3,7 @@ package disk
 import (
 	"context"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -37,6 +38,18 @@ type SpaceStatus struct {
 
 // reservedFiles returns the number of reserved inodes.
 func (s SpaceStatus) reservedFiles() int64 { return min(s.Files/defaultShare, maxFiles) }
+
+// AboveReserve returns how many bytes can be written before the reserve is close. It keeps a distance of two margins,
+// because the disk is only checked after each margin of bytes. It is math.MaxInt64 if the disk isn't watched.
+func (s SpaceStatus) AboveReserve() int64 {
+	switch {
+	case s.Total == 0:
+		return math.MaxInt64
+	case s.Low:
+		return 0
+	}
+	return max(s.Free-s.Reserve-2*s.Reserve/margin, 0)
+}
 
 // String says how much is free.
 func (s SpaceStatus) String() string {
@@ -103,8 +116,17 @@ func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
 	return s
 }
 
-// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that can be postponed, such
-// as compaction, calls Spare so that it leaves the last half of the reserve untouched.
+// Allocate is like Admit, for work that must not stop publishing, such as a merge. It returns an error that wraps
+// ENOSPC if the bytes would come close to the reserve.
+func (m *SpaceMonitor) Allocate(bytes int64) error {
+	if s := m.Admit(bytes); s.AboveReserve() < bytes {
+		return fmt.Errorf("%w above the reserve: %v", syscall.ENOSPC, s)
+	}
+	return nil
+}
+
+// Spare returns an error that wraps ENOSPC if less than half of the reserve is free. Work that frees space or repairs
+// files, but can be postponed, calls Spare so that it leaves the last half of the reserve untouched.
 func (m *SpaceMonitor) Spare() error {
 	if s := m.Status(); s.Free < s.Reserve/2 || s.FreeFiles < s.reservedFiles()/2 {
 		return fmt.Errorf("%w: %v", syscall.ENOSPC, s)

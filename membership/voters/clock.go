@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/compactor"
 	"chorale/raftfsm"
 	"chorale/segments"
 
@@ -73,9 +74,9 @@ type HealthRequest struct {
 	// Stored is the uptime in the sender's replicated state.
 	Stored int64
 
-	// Backlog is how many ranges wait for compaction. Followers slow down their publishers as much as the leader does.
-	Backlog int64
-	Offer   Offer `json:",omitzero"`
+	// Compaction lets followers slow down their publishers as much as the leader does.
+	Compaction compactor.Pressure `json:",omitzero"`
+	Offer      Offer              `json:",omitzero"`
 	// ListFiles asks the node to look for deleted data files before it answers.
 	ListFiles bool `json:",omitzero"`
 	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.

@@ -1,6 +1,7 @@
 package voters
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -120,24 +121,45 @@ func (h Health) lacks(seqs segments.Seqs) bool {
 // copyMemory is how long the copy of a silent member counts as going on. It resumes after a restart.
 const copyMemory = time.Minute
 
-// MissingFiles tells compaction which parts of the stream the members lacked at one moment. Only the leader knows that.
-// The zero value means that nothing is missing. It is immutable.
-type MissingFiles struct{ v view }
+// Storage tells compaction which parts of the stream the members lacked at one moment, and how much space they had.
+// Only the leader knows that. The zero value means that nothing is missing, and that there is space. It is immutable.
+type Storage struct{ v view }
 
-// MissingFiles returns what the members lack, according to their latest reports.
-func (vs *Voters) MissingFiles() MissingFiles { return MissingFiles{vs.view()} }
+// Storage returns the state of the members' disks, according to their latest reports.
+func (vs *Voters) Storage() Storage { return Storage{vs.view()} }
 
 // BeingCopied reports whether a member with an incomplete history has yet to fetch a file with some of the seqs.
-func (f MissingFiles) BeingCopied(seqs segments.Seqs) bool {
+//
+// A member with a fault doesn't count, because it may never finish. For example, one that can't keep up with the log
+// gets one snapshot after the other, and each gives it more files to copy. Merges would wait for it for ever.
+func (f Storage) BeingCopied(seqs segments.Seqs) bool {
 	return slices.ContainsFunc(f.v.servers, func(s raft.Server) bool {
 		r := f.v.reports[s.ID]
-		goesOn := r.Incomplete && !r.Disk.Low && f.v.now.Sub(r.Heard) < copyMemory
+		goesOn := r.Incomplete && r.Fault == "" && f.v.now.Sub(r.Heard) < copyMemory
 		return goesOn && r.lacks(seqs)
 	})
 }
 
+// FreeOnMajority returns how many bytes a majority of the voters can write above their reserves. It returns
+// math.MaxInt64 if too few of them have reported that.
+func (f Storage) FreeOnMajority() int64 {
+	var free []int64
+	for _, s := range f.v.servers {
+		if s.Suffrage == raft.Voter && f.v.excluded(s) == "" {
+			free = append(free, f.v.reports[s.ID].Disk.AboveReserve())
+		}
+	}
+
+	majority := len(f.v.voters)/2 + 1
+	if len(free) < majority {
+		return math.MaxInt64
+	}
+	slices.Sort(free)
+	return free[len(free)-majority]
+}
+
 // PreventMajority reports whether a majority would need a voter that lacks a file with some of the seqs.
-func (f MissingFiles) PreventMajority(seqs segments.Seqs) bool {
+func (f Storage) PreventMajority(seqs segments.Seqs) bool {
 	having, lacking := 0, 0
 	for _, s := range f.v.servers {
 		switch {

@@ -143,7 +143,7 @@ var statusMetrics = []statusMetric{
 		return s.BacklogBytes
 	}),
 	number("compaction_backlog",
-		"Segments and runs that are due for a merge. From 32 on, the cluster slows down bulk loads, "+
+		"Segments and runs that are due for a merge. If 32 of them are segments, the cluster slows down bulk loads, "+
 			"and it refuses messages at 1,024.", func(s stats) int { return s.Backlog }),
 
 	number("fetch_received_bytes_total", "Bytes of data files received from other nodes.", func(s stats) int64 {

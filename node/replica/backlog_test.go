@@ -5,17 +5,18 @@ import (
 	"testing"
 	"time"
 
+	"chorale/compactor"
 	"chorale/internal/message"
 )
 
 // TestBackPressureIsEven checks that a batch waits equally long at each node, and that the leader doesn't delay
 // forwarded batches. These share one stream, so their delays would add up.
 func TestBackPressureIsEven(t *testing.T) {
-	const backlog, payload, pause = 1000, 512 << 10, time.Second / 8 // at 4 MiB/s
+	const rate, payload, pause = 4 << 20, 512 << 10, time.Second / 8
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
 		pass(time.Second)
-		leader.replica.pressure.Backlog.Store(backlog) // compaction is off, so the value stays
+		leader.replica.pressure.Set(compactor.Pressure{PublishRate: rate}) // compaction is off, so the value stays
 		pass(time.Second)
 		took := func(publish func([]byte) error) time.Duration {
 			start := time.Now()

@@ -14,7 +14,6 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/must"
 	"chorale/node/replica/compaction"
-	"chorale/node/replica/leader/expiry"
 	"chorale/node/status"
 	"chorale/raftfsm"
 )
@@ -68,7 +67,8 @@ func (c *cluster) unsettled() string {
 			continue
 		}
 		m := n.replica.history.Manifest()
-		_, due := compactor.Choose(compactor.Ranges(m), n.replica.limits.Current())
+		pending, _ := n.replica.planner.Pending()
+		due := pending > 0
 		job, _ := n.replica.fsm.Job()
 		if missing := len(n.replica.history.Missing()); due || job.Index != 0 || missing > 0 {
 			return fmt.Sprintf("%s: due %v, job %d, %d missing", n.id, due, job.Index, missing)
@@ -245,8 +245,9 @@ func TestCompactionOff(t *testing.T) {
 		if got := n.tiers(); got[0] < 4 {
 			t.Errorf("got %v ranges by tier", got)
 		}
-		chooser := expiry.NewChooser(n.replica.fsm.FSM, n.replica.history)
-		p, _, err := chooser.Next(t.Context(), n.replica.limits.Ranges(), n.settings.Compaction, raftfsm.ActiveJob{}, false)
+		ranges := compactor.Ranges(n.replica.history.Manifest())
+		task := n.replica.planner.Decide().Next
+		p, err := compactor.NewJob(t.Context(), n.replica.history, ranges, task, compactor.Retention{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -290,8 +291,8 @@ func TestBacklog(t *testing.T) {
 	inBubble(t, 1, behind, func(c *cluster) {
 		n := c.leader()
 		c.traffic(n, 2)
-		// no job for compaction.FailurePause
-		n.replica.builds.SetResult(compaction.Result{Job: c.activeJob(), Failed: errors.New("this is a test")})
+		const storeBeingWritten = "*.[0-9].tmp"
+		must.OK(t, n.files.Fault(fmt.Sprintf("on write %q fail ENOSPC", storeBeingWritten)))
 		var err error
 		for i := 0; err == nil && i < 1000; i++ {
 			err = n.fill(1000)
@@ -300,12 +301,14 @@ func TestBacklog(t *testing.T) {
 		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "compaction has fallen behind") {
 			t.Fatalf("got %v with %d ranges waiting", err, n.replica.Status().Backlog)
 		}
-		n.reports(status.KindWriteStallCompaction, "no job is running")
+		n.reports(status.KindWriteStallCompaction, "a merge has failed.*no space left")
 		if st := n.replica.Status(); st.Backlog < 8 {
 			t.Errorf("the status says that %d ranges wait, want 8", st.Backlog)
 		}
 		c.sameEverywhere()
-		pass(2 * compaction.FailurePause)
+
+		n.files.ClearFaults()
+		pass(3 * compaction.FailurePause)
 		n.mustPublish("a", "again")
 	})
 }
@@ -383,13 +386,13 @@ func TestIdleClusterMergesFurther(t *testing.T) {
 	}
 	inBubble(t, 3, wider, func(c *cluster) {
 		leader := c.leader()
-		for leader.tiers()[1] < 3 {
-			c.traffic(leader, 1)
-			c.settled()
+		for range 15 {
+			if leader.tiers()[2] == 0 {
+				c.traffic(leader, 1)
+				c.settled()
+			}
 		}
-		must.Equal(t, leader.replica.Status().Backlog, 3)
 
-		pass(10 * time.Second)
 		if got := leader.tiers(); got[1] != 0 || got[2] != 1 || leader.replica.Status().Backlog != 0 {
 			t.Errorf("got %v ranges by tier", got)
 		}

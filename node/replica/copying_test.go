@@ -147,7 +147,7 @@ func TestFirstInputIsNotEnough(t *testing.T) {
 		c.settled()
 		lead, away := c.leader(), c.follower()
 		away.isolate()
-		c.addSegments(12, time.Second)
+		c.addSegments(8, time.Second)
 		c.until("one run is left", func() bool { return len(lead.replica.history.Manifest().Ranges()) == 1 })
 		for range 20 { // so that a snapshot has that manifest
 			lead.mustPublish("app/0", "")

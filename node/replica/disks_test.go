@@ -95,17 +95,16 @@ func TestFollowerWithoutSpace(t *testing.T) {
 			t.Run(fmt.Sprint(name, ",restart=", restart), func(t *testing.T) {
 				inBubble(t, 3, test.tune, func(c *cluster) {
 					leader, n := c.leader(), c.follower()
-					fill := func(segments int) {
-						for range 4 * segments {
-							leader.mustPublish("big/a", strings.Repeat(rand.Text(), 21))
-						}
-						pass(20 * time.Second)
-					}
 					leader.mustPublish("kept", "this stays under a policy for a subtree")
-					fill(32)
+					for range 128 {
+						leader.mustPublish("big/a", strings.Repeat(rand.Text(), 21))
+					}
+					pass(20 * time.Second)
+
 					before := n.folder()
 					n.capacity.Store(n.used() * 3 / 4)
-					fill(1)
+					leader.mustPublish("big/a", "this is too small to cause a merge")
+					pass(20 * time.Second)
 					if n.replica.State().End() == leader.replica.State().End() || !slices.Equal(n.folder(), before) {
 						t.Fatalf("the follower isn't stuck with its files: it has %q, and had %q", n.folder(), before)
 					}
@@ -219,7 +218,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
-			return job.Index == 0 && len(m.Bucket.Objects) == len(c.leader().replica.limits.Settled(m)) &&
+			return job.Index == 0 && len(m.Bucket.Objects) == len(c.leader().replica.planner.Settled(m)) &&
 				len(n.folder()) == len(m.Files)
 		})
 		m := n.replica.history.Manifest()

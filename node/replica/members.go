@@ -52,7 +52,7 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 
 	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
 		r.clock.Follow(sent.Clock, sent.Stored)
-		r.pressure.Backlog.Store(sent.Backlog)
+		r.pressure.Set(sent.Compaction)
 		r.progress.lastRequest.Store(&lastHealthRequest{sent, time.Now()})
 		r.progress.unasked.Store(0)
 		r.shed(sent.Listing, sent.ListingIndex)
@@ -76,7 +76,7 @@ func (r *Replica) Health() voters.Health {
 	applied, fault := r.raft.Progress().Applied, r.fault()
 
 	job, _ := r.fsm.Job()
-	built := r.builds.Result(job.Index)
+	built := r.builds.Reported(job.Index)
 	h := voters.Health{
 		Applied: applied, Fault: fault,
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run,

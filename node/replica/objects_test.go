@@ -65,7 +65,7 @@ func (c *cluster) evicted(nodes ...*testNode) {
 			m := n.replica.history.Manifest()
 			job, _ := n.replica.fsm.Job()
 			stored := len(m.Bucket.Objects)
-			return job.Index == 0 && stored > 0 && stored == len(n.replica.limits.Settled(m)) &&
+			return job.Index == 0 && stored > 0 && stored == len(n.replica.planner.Settled(m)) &&
 				len(n.folder()) == len(m.Files)-stored
 		})
 	}

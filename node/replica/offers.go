@@ -29,7 +29,7 @@ func (r *Replica) offerFor(id raft.ServerID) (o voters.Offer) {
 
 	job, _ := r.fsm.Job()
 	built := r.builds.Result(job.Index)
-	if job.Index == 0 || built.Job != job.Index {
+	if built.Job == 0 {
 		return o
 	}
 

@@ -64,7 +64,6 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		watchdog: raftlog.NewWatchdog(),
 		queued:   semaphore.NewWeighted(s.QueueBytes),
 		share:    quota.NewShare(),
-		pressure: compaction.Pressure{Settings: s.Compaction},
 		builds:   compaction.NewBuilds(),
 	}
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
@@ -222,14 +221,14 @@ func (r *Replica) createDuties() {
 		Log:         r.log.Named("members"),
 	})
 
-	r.limits = &compaction.Limits{
+	r.planner = &compaction.Planner{
 		Enabled:      s.Compact,
 		Settings:     s.Compaction,
 		LocalHistory: s.LocalHistory,
-		State:        r.fsm.FSM,
+		FSM:          r.fsm.FSM,
 		History:      r.history,
 		Space:        r.space,
-		MissingFiles: r.voters.MissingFiles,
+		Members:      r.voters.Storage,
 		Now:          r.clock.Time,
 	}
 
@@ -260,7 +259,7 @@ func (r *Replica) createDuties() {
 		Space:       r.space,
 		Repairer:    r.files,
 		Builds:      r.builds,
-		Limits:      r.limits,
+		Planner:     r.planner,
 		Pressure:    &r.pressure,
 		Log:         r.log,
 
@@ -290,7 +289,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers, decodeWill erasure.
 		State:      r.fsm.FSM,
 		History:    r.history,
 		Voters:     r.voters,
-		Limits:     r.limits,
+		Planner:    r.planner,
 		Space:      r.space,
 		Propose:    r.raft.Propose,
 		Now:        r.clock.Time,

@@ -189,7 +189,7 @@ func (r *Replica) leaderHealthRequest() voters.HealthRequest {
 // ownHealthRequest returns what this node tells the others if it leads, except for the clock.
 func (r *Replica) ownHealthRequest() voters.HealthRequest {
 	w := voters.HealthRequest{
-		Sender: r.settings.ID, Backlog: r.pressure.Backlog.Load(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
+		Sender: r.settings.ID, Compaction: r.pressure.Get(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
 	}
 	kind, text := r.writeStall(w.Quorum)
 	w.WriteStallKind, w.WriteStallText = string(kind), text

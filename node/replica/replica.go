@@ -127,7 +127,7 @@ type Replica struct {
 	space      *disk.SpaceMonitor
 	builds     *compaction.Builds
 	builder    *compaction.Builder
-	limits     *compaction.Limits
+	planner    *compaction.Planner
 	purger     *erasure.Purger
 	stores     storeCount
 	mismatches atomic.Int64 // files built here that differed from the cluster's

@@ -45,7 +45,8 @@ func (r *Replica) Status() status.Status {
 		FeaturesWaitReason: r.voters.FeaturesWaitReason(),
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
-	s.Backlog, s.BacklogBytes = r.limits.Pending()
+	s.Backlog, s.BacklogBytes = r.planner.Pending()
+	s.MergeWaitReason = r.leaderHealthRequest().Compaction.WaitReason
 
 	if r.raft.Started() {
 		p := r.raft.Progress()

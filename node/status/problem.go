@@ -76,6 +76,7 @@ const (
 	KindMemberDown       Kind = "member_down"
 	KindEmptyVoter       Kind = "empty_voter"
 	KindCompactionBehind Kind = "compaction_behind"
+	KindMergesWait       Kind = "merges_wait"
 	KindTopicLimit       Kind = "topic_limit"
 	KindStateLimit       Kind = "state_limit"
 

@@ -36,17 +36,18 @@ type Status struct {
 	Tip        tip.Stats
 	WarmUp     WarmUp
 
-	History      segments.Stats
-	Job          uint64 // index of the newest active compaction job, or 0
-	Backlog      int    // ranges that wait for compaction; see compaction.Limits.Pending
-	BacklogBytes int64  // their size
-	Mismatches   int64  // files built here that differed from the cluster's
-	Scrub        repair.ScrubStatus
-	Fetch        repair.FetchStatus
-	Objects      repair.ObjectStatus
-	Disk         disk.SpaceStatus
-	Syncs        raftlog.SyncStats
-	Erasures     raftfsm.Erasures
+	History         segments.Stats
+	Job             uint64 // index of the newest active compaction job, or 0
+	Backlog         int    // ranges that wait for compaction; see compaction.Planner.Pending
+	BacklogBytes    int64  // their size
+	MergeWaitReason string // see compactor.Pressure.WaitReason
+	Mismatches      int64  // files built here that differed from the cluster's
+	Scrub           repair.ScrubStatus
+	Fetch           repair.FetchStatus
+	Objects         repair.ObjectStatus
+	Disk            disk.SpaceStatus
+	Syncs           raftlog.SyncStats
+	Erasures        raftfsm.Erasures
 
 	// NewestFeatures is the highest feature level that this version knows. FeaturesWaitReason says why it isn't in use.
 	NewestFeatures     raftfsm.FeatureLevel

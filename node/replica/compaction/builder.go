@@ -1,6 +1,6 @@
 // Package compaction is the part of compaction that runs on every node. A Builder writes the stores of each job that
-// the log announces, Limits decide how large jobs may be, and Pressure slows down publishers if jobs fall behind.
-// Package compactor has the algorithms, and package leader proposes the jobs.
+// the log announces, a Planner asks compactor.Plan what to do, and Pressure slows down publishers if jobs fall behind.
+// Package compactor has the rules and the algorithms, and package leader proposes the jobs.
 package compaction
 
 import (
@@ -23,8 +23,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// FailurePause is how long a leader waits after canceling a job. Without a pause, it would propose the same job at
-// once. A node waits as long before it repeats a job that has failed.
+// FailurePause is how long a leader leaves the ranges of a failed job alone. Without a pause, it would propose the same
+// job at once. A node waits as long before it repeats a job that has failed.
 const FailurePause = 10 * time.Second
 
 // repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can
@@ -50,13 +50,15 @@ type Builder struct {
 	Pressure *Pressure
 	// Builds records the running jobs and the results.
 	Builds *Builds
-	// Rate limits the bytes per second that a job copies, unless compaction has fallen behind.
+	// Rate limits the bytes per second that all jobs together read, unless compaction has fallen behind.
 	Rate int64
 	// Admission lets other work go first, such as a crowd that recovers.
 	Admission *admission.Queue
 	// MayFree is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
 	MayFree, CaughtUp <-chan struct{}
 	Log               hclog.Logger
+
+	throttle *compactor.Throttle
 }
 
 // Run builds each compaction job that becomes active, and deletes leftover files of earlier jobs. It records each
@@ -74,6 +76,7 @@ func (b *Builder) Run(ctx context.Context) error {
 	}
 	wait.For(ctx, b.CaughtUp)
 
+	b.throttle = compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return b.followJobs(ctx, group) })
 	return group.Wait()
@@ -92,12 +95,12 @@ func (b *Builder) followJobs(ctx context.Context, group *errgroup.Group) error {
 		b.Builds.forgetResults(jobs)
 
 		for _, job := range jobs {
-			x := &build{job, b.History.Manifest().SeqsOf(job.Job)}
+			x := newBuild(job, b.History.Manifest())
 			if !b.mayBegin(x) {
 				continue
 			}
 			switch done := b.Builds.Result(job.Index); {
-			case done.Job != job.Index, done.Failed != nil && retryDue:
+			case done.Job == 0, done.Failed != nil && retryDue:
 				b.Builds.begin(x)
 				group.Go(func() error { return b.build(ctx, x) })
 			case done.Failed != nil && retry == nil:
@@ -156,7 +159,7 @@ func (b *Builder) build(ctx context.Context, x *build) error {
 	// others finished the job meanwhile, it would have to fetch their stores.
 	var late <-chan time.Time
 	for {
-		missing, err := b.tryBuild(ctx, x.job)
+		missing, err := b.tryBuild(ctx, x)
 		if err != nil {
 			return fmt.Errorf("compaction job %d: %w", x.job.Index, err)
 		}
@@ -209,9 +212,9 @@ func (b *Builder) newYield(ctx context.Context) func() {
 
 // tryBuild makes one attempt at a job and records the result, unless an input is missing or damaged. err means that the
 // disk failed.
-func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (missing, err error) {
-	begin := time.Now()
-	throttle := compactor.NewThrottle(b.Rate, b.Pressure.Urgent, b.History.Manifest)
+func (b *Builder) tryBuild(ctx context.Context, x *build) (missing, err error) {
+	job, begin := x.job, time.Now()
+	b.throttle.BeginJob()
 	work := compactor.Work{
 		Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1),
 		Yield:    b.newYield(ctx),
@@ -219,8 +222,13 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob) (missing,
 			if err := b.Space.Spare(); err != nil {
 				return err
 			}
-			return throttle.Wait(ctx, bytes)
+			return b.throttle.Wait(ctx, bytes)
 		},
+	}
+
+	// The plan only estimates the size of a merge. A rewrite may use a part of the reserve, because it frees space.
+	if x.isMerge {
+		work.Allocate = b.Space.Allocate
 	}
 
 	stores, err := compactor.Build(ctx, b.History, job.Index, job.Job, job.TrimPoint(), work)

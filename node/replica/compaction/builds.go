@@ -22,8 +22,14 @@ type Builds struct {
 
 // build is a job that this node is working on. Faster nodes may have completed it already.
 type build struct {
-	job  raftfsm.ActiveJob
-	seqs segments.Seqs
+	job     raftfsm.ActiveJob
+	seqs    segments.Seqs
+	isMerge bool // and not a rewrite
+}
+
+func newBuild(job raftfsm.ActiveJob, m segments.Manifest) *build {
+	seqs := m.SeqsOf(job.Job)
+	return &build{job: job, seqs: seqs, isMerge: isMerge(m, seqs)}
 }
 
 // isOutput reports whether the job writes a file. The seqs alone don't tell, because a rewrite's inputs have the same.
@@ -106,14 +112,25 @@ func (b *Builds) forgetResults(active raftfsm.Jobs) {
 	b.results = slices.DeleteFunc(b.results, func(r Result) bool { return r.Job != newest.Job && !active.Has(r.Job) })
 }
 
-// Result returns the result of the job with a log index. If there is none, it returns the newest result of any job, so
-// that the nodes can still compare their files after a job has ended.
+// Result returns the result of the job with a log index, or the zero value if there is none.
 func (b *Builds) Result(job uint64) Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if i := slices.IndexFunc(b.results, func(r Result) bool { return r.Job == job }); i >= 0 {
 		return b.results[i]
 	}
+	return Result{}
+}
+
+// Reported returns the result that the node reports to the leader: that of the given job, or else the newest one. So
+// the nodes can still compare their files after a job has ended.
+func (b *Builds) Reported(job uint64) Result {
+	if r := b.Result(job); r.Job != 0 {
+		return r
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	return b.newest()
 }
 

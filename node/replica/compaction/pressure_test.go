@@ -12,21 +12,21 @@ import (
 )
 
 // TestPressure lets bulk publishers send batches of 1 MiB for a minute of virtual time. Together they must get the rate
-// of the backlog, however many they are, while a single small message passes.
+// of the limit, however many they are, while a single small message passes.
 func TestPressure(t *testing.T) {
 	for _, c := range []struct {
-		backlog, publishers, mibPerSecond int64
-		warns                             bool
+		publishers, mibPerSecond int64
+		warns                    bool
 	}{
-		{32, 1, 32, false},
-		{32, 8, 32, false},
-		{48, 1, 8, false},
-		{56, 8, 4, true},
-		{1000, 1, 4, true},
+		{1, 32, false},
+		{8, 32, false},
+		{1, 8, false},
+		{8, 4, true},
+		{1, 4, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p := Pressure{Settings: compactor.DefaultSettings()}
-			p.Backlog.Store(c.backlog)
+			var p Pressure
+			p.Set(compactor.Pressure{PublishRate: c.mibPerSecond << 20})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 
@@ -58,8 +58,8 @@ func TestPressure(t *testing.T) {
 
 func TestSmallBatchesHaveTheSameLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := Pressure{Settings: compactor.DefaultSettings()}
-		p.Backlog.Store(56)
+		var p Pressure
+		p.Set(compactor.Pressure{PublishRate: 4 << 20})
 
 		began := time.Now()
 		for range (4 << 20) / 256 {

@@ -44,7 +44,7 @@ type Director struct {
 	State     *raftfsm.FSM
 	History   *segments.History
 	Voters    *voters.Voters
-	Limits    *compaction.Limits
+	Planner   *compaction.Planner
 	Space     *disk.SpaceMonitor
 	Consumers Consumers
 	// DecodeWill is called only if there are MQTT sessions.
@@ -161,7 +161,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	if !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files
 	}
-	if err := cmp.Or(d.Space.Spare(), d.Limits.CheckInputs(job)); err != nil {
+	if err := cmp.Or(d.Space.Spare(), d.Planner.CheckInputs(job)); err != nil {
 		return err
 	}
 	if err := d.Propose(ctx, job); err != nil {
@@ -196,7 +196,8 @@ func (d *Director) awaitNoJob(ctx context.Context) {
 // yield lets a merge that is due begin. Otherwise a long erasure would make the backlog grow and slow publishers.
 func (d *Director) yield(ctx context.Context) {
 	job, changed := d.State.Job()
-	if backlog, _ := d.Limits.Backlog(); job.Index == 0 && d.Limits.Enabled && backlog > 0 {
+	plan := d.Planner.Decide()
+	if mergeDue := plan.Backlog > 0 && plan.Next.Len() > 0; job.Index == 0 && d.Planner.Enabled && mergeDue {
 		ctx, cancel := context.WithTimeout(ctx, mergeWait)
 		defer cancel()
 		wait.For(ctx, changed)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"chorale/compactor"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/replica/compaction"
@@ -19,31 +20,36 @@ import (
 // manifest that replaces the inputs. While a long job is active, one short merge at a time can overtake it.
 
 const (
-	// idleAfter is how long no job must have been active before the leader proposes an optional merge. A bulk load never
-	// leaves such a pause, so its messages are merged once when it ends, instead of again and again.
-	idleAfter = 5 * time.Second
 	// majorityWait is how long the leader waits for a majority to build a job, before it looks for other work.
 	majorityWait = time.Second
+	// retryWaitingMerge is how often the leader looks whether a merge that has to wait can start.
+	retryWaitingMerge = time.Second
 )
+
+// compactionTerm is what directCompaction remembers during one term.
+type compactionTerm struct {
+	expired     *expiry.Estimator
+	rewroteLast bool // see compactor.State
+	mergeWaits  bool // the last decision had a reason why a merge can't start
+}
 
 // directCompaction drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
 // when a majority has built them. It also takes over a job that an earlier leader started.
 func (d *Duties) directCompaction(ctx context.Context) {
-	chooser := expiry.NewChooser(d.State, d.History)
-	lastBusy := time.Now()
+	term := &compactionTerm{expired: expiry.NewEstimator(d.State, d.History)}
 	for ctx.Err() == nil {
 		jobs, jobsChanged := d.State.Jobs()
 		buildsChanged, filesChanged := d.Builds.Changed(), d.History.Changed()
-		if empty := chooser.Empty(jobs); len(empty) > 0 && d.dropFiles(ctx, empty) {
+		if empty := term.expired.Empty(jobs); len(empty) > 0 && d.dropFiles(ctx, empty) {
 			continue
 		}
 
-		untilIdle := idleAfter - time.Since(lastBusy)
-		err := d.advanceJobs(ctx, chooser, jobs, untilIdle <= 0)
+		err := d.advanceJobs(ctx, term, jobs)
 		if errors.Is(err, errNothingToDo) {
-			pause := expiry.ChooseEvery
-			if untilIdle > 0 {
-				pause = untilIdle
+			// Free space, the members' copies and the pause after a failure change without a notice.
+			pause := expiry.PollEvery
+			if term.mergeWaits {
+				pause = retryWaitingMerge
 			}
 			select {
 			case <-jobsChanged:
@@ -55,18 +61,14 @@ func (d *Duties) directCompaction(ctx context.Context) {
 		} else if err != nil {
 			wait.Sleep(ctx, retryWait)
 		}
-
-		if len(jobs) > 0 {
-			lastBusy = time.Now()
-		}
 	}
 }
 
 // advanceJobs cancels a job whose inputs must be copied first, or finishes the newest job, or else proposes another.
 // errNothingToDo means that it waits for a change on this node.
-func (d *Duties) advanceJobs(ctx context.Context, chooser *expiry.Chooser, jobs raftfsm.Jobs, idle bool) error {
+func (d *Duties) advanceJobs(ctx context.Context, term *compactionTerm, jobs raftfsm.Jobs) error {
 	for _, job := range jobs {
-		if cause := d.Limits.CheckInputs(job.Job); cause != nil {
+		if cause := d.Planner.CheckInputs(job.Job); cause != nil {
 			d.Log.Info("postponing a compaction job", "job", job.Index, "cause", cause)
 			return d.Propose(ctx, raftfsm.CancelJob{Index: job.Index})
 		}
@@ -74,8 +76,8 @@ func (d *Duties) advanceJobs(ctx context.Context, chooser *expiry.Chooser, jobs 
 
 	job := jobs.Newest()
 	result := d.Builds.Result(job.Index)
-	if isBuiltHere := job.Index != 0 && result.Job == job.Index; !isBuiltHere {
-		return d.proposeJob(ctx, chooser, jobs, idle)
+	if isBuiltHere := result.Job != 0; !isBuiltHere {
+		return d.proposeJob(ctx, term, jobs)
 	}
 
 	if err := d.finishJob(ctx, job, result); !errors.Is(err, context.DeadlineExceeded) {
@@ -83,7 +85,7 @@ func (d *Duties) advanceJobs(ctx context.Context, chooser *expiry.Chooser, jobs 
 	}
 
 	// The followers are slower, and may need minutes more.
-	if err := d.proposeJob(ctx, chooser, jobs, idle); !errors.Is(err, errNothingToDo) {
+	if err := d.proposeJob(ctx, term, jobs); !errors.Is(err, errNothingToDo) {
 		return err
 	}
 	return nil
@@ -104,25 +106,39 @@ func (d *Duties) dropFiles(ctx context.Context, files []segments.Hash) bool {
 	return true
 }
 
-// proposeJob commits the next job. It returns errNothingToDo if none is due, or the disk has no space to spare.
-func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser, active raftfsm.Jobs, idle bool) error {
-	if !d.Limits.Enabled || len(active) > 1 || d.Space.Spare() != nil {
+// proposeJob commits the job that compactor.Plan chooses. It returns errNothingToDo if there is none.
+func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active raftfsm.Jobs) error {
+	if !d.Planner.Enabled {
 		return errNothingToDo
 	}
 
-	job, due, err := chooser.Next(ctx, d.Limits.Ranges(), d.Limits.ForNextJob(), active.Newest(), idle)
-	if err != nil {
-		d.Log.Debug("a compaction job can't be planned yet", "error", err)
-	}
-	if !due || d.Limits.CheckInputs(job) != nil { // different voters may lack different inputs
+	s := d.Planner.State(d.History.Manifest(), active)
+	s.RewroteLast = term.rewroteLast
+	term.expired.Estimate(s.Ranges)
+	decision := compactor.Plan(s)
+	term.mergeWaits = decision.Pressure.WaitReason != ""
+	if decision.Next.Len() == 0 {
 		return errNothingToDo
 	}
 
-	err = d.Propose(ctx, job)
+	subtrees := d.State.Subtrees()
+	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: d.State.Topics()}
+	job, err := compactor.NewJob(ctx, d.History, s.Ranges, decision.Next, r)
 	if err != nil {
+		d.Log.Debug("a compaction job can't be prepared yet", "error", err)
+		return errNothingToDo
+	}
+	if d.Planner.CheckInputs(job) != nil { // different voters may lack different inputs
+		return errNothingToDo
+	}
+
+	job.GroupBytes, job.Overtakes = s.GroupBytes, active.Newest().Index
+	if err := d.Propose(ctx, job); err != nil {
 		d.Log.Debug("a compaction job was not accepted", "error", err)
+		return err
 	}
-	return err
+	term.rewroteLast = decision.Next.Len() == 1
+	return nil
 }
 
 // finishJob puts the stores of a job into the manifest when a majority has built them. If that isn't possible,
@@ -155,24 +171,22 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		}
 	}
 
-	d.Limits.NoteFailed(job.Job)
+	d.Planner.NoteFailed(job.Job, cause)
 	d.Log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
 	if err := d.Propose(ctx, raftfsm.CancelJob{Index: job.Index}); err != nil && !failure.IsRejection(err) {
 		return err
 	}
-	wait.Sleep(ctx, compaction.FailurePause)
 	return nil
 }
 
 // backlogCheck is how often the leader counts the ranges that wait for compaction.
 const backlogCheck = 500 * time.Millisecond
 
-// watchBacklog keeps the backlog in d.Pressure up to date. The backpressure on publishers depends on it.
+// watchBacklog keeps d.Pressure up to date. It has its own goroutine, because directCompaction can be busy for seconds.
 func (d *Duties) watchBacklog(ctx context.Context) {
-	d.Pressure.Backlog.Store(0) // the previous leader's value
-	defer d.Pressure.Backlog.Store(0)
-	for d.Limits.Enabled && wait.Sleep(ctx, backlogCheck) {
-		ranges, _ := d.Limits.Backlog()
-		d.Pressure.Backlog.Store(int64(ranges))
+	d.Pressure.Set(compactor.Pressure{}) // drop the previous leader's decision
+	defer d.Pressure.Set(compactor.Pressure{})
+	for d.Planner.Enabled && wait.Sleep(ctx, backlogCheck) {
+		d.Pressure.Set(d.Planner.Decide().Pressure)
 	}
 }

@@ -56,9 +56,9 @@ func newCluster(t *testing.T) *cluster {
 	clock := voters.NewClock(time.Now, log)
 	space := disk.NewSpaceMonitor(nil, nil, 0, log)
 
-	limits := &compaction.Limits{Enabled: true, State: state, History: history, Space: space, Now: time.Now}
-	limits.Settings = compactor.DefaultSettings()
-	limits.Settings.FanOut = 2
+	planner := &compaction.Planner{Enabled: true, FSM: state, History: history, Space: space, Now: time.Now}
+	planner.Settings = compactor.DefaultSettings()
+	planner.Settings.FanOut = 2
 
 	c := &cluster{t: t, health: map[raft.ServerID]voters.Health{}}
 	c.Duties = &Duties{
@@ -71,14 +71,14 @@ func newCluster(t *testing.T) *cluster {
 		Clock:    clock,
 		Space:    space,
 		Builds:   compaction.NewBuilds(),
-		Limits:   limits,
+		Planner:  planner,
 		Pressure: new(compaction.Pressure),
 		Source:   recovery.Source{History: history, Tip: recent, Topics: topics},
 		Log:      log,
 
 		TopicsPerEntry: 100,
 	}
-	limits.MissingFiles = c.Voters.MissingFiles
+	planner.Members = c.Voters.Storage
 	return c
 }
 
@@ -169,6 +169,7 @@ func (c *cluster) term(duty func(context.Context)) {
 func (c *cluster) setFree(bytes int64) {
 	measure := func() (disk.Space, error) { return disk.Space{Free: bytes, Total: 1000 << 20}, nil }
 	c.Space = disk.NewSpaceMonitor(measure, c.History.Unwritten, 0, c.Log)
+	c.Planner.Space = c.Space
 }
 
 // buildSegments bootstraps the cluster, and writes n segments of one message on the leader.

@@ -57,7 +57,7 @@ type Duties struct {
 	Space    *disk.SpaceMonitor
 	Repairer *repair.Repairer
 	Builds   *compaction.Builds
-	Limits   *compaction.Limits
+	Planner  *compaction.Planner
 	Pressure *compaction.Pressure
 	Erasures *erasure.Director
 	Log      hclog.Logger
@@ -146,5 +146,5 @@ func (d *Duties) Publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, 
 
 // uploadFiles copies the files that compaction has finished with to the object store, if there is one.
 func (d *Duties) uploadFiles(ctx context.Context) {
-	d.Repairer.Upload(ctx, d.Limits.Settled, d.Propose)
+	d.Repairer.Upload(ctx, d.Planner.Settled, d.Propose)
 }

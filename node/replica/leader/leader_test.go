@@ -3,6 +3,7 @@ package leader
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -127,10 +128,12 @@ func TestFailedJobIsCanceled(t *testing.T) {
 				c.term(c.directCompaction)
 
 				must.Equal(t, c.committed, []string{"raftfsm.CancelJob"})
-				must.Equal(t, c.ExplainCompaction(), "no job is running")
-				if c.Limits.ForNextJob().RangeBytes >= c.Limits.Current().RangeBytes {
-					t.Error("the failure doesn't limit the size of the next job")
+				if d := c.Planner.Decide(); d.Backlog != 2 || !strings.Contains(d.Pressure.WaitReason, "a merge has failed") {
+					t.Errorf("the failure isn't reported, or hides the backlog: %+v", d)
 				}
+
+				c.pass(int(compaction.FailurePause.Seconds()))
+				must.Equal(t, c.Planner.Decide().Next.Len(), 2)
 			})
 		})
 	}
@@ -140,11 +143,11 @@ func TestNoJobIfDisabledOrFull(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.makeJobDue()
 
-		c.Limits.Enabled = false
+		c.Planner.Enabled = false
 		c.term(c.directCompaction)
 		must.Equal(t, c.committed, nil)
 
-		c.Limits.Enabled = true
+		c.Planner.Enabled = true
 		c.setFree(1 << 20)
 		c.term(c.directCompaction)
 		must.Equal(t, c.committed, nil)
@@ -157,10 +160,10 @@ func TestBacklogEndsWithTerm(t *testing.T) {
 
 		stop := c.start(c.watchBacklog)
 		c.pass(1)
-		must.Equal(t, c.Pressure.Backlog.Load(), 2)
+		must.Equal(t, c.Pressure.Get().Segments, 2)
 
 		stop()
-		must.Equal(t, c.Pressure.Backlog.Load(), 0)
+		must.Equal(t, c.Pressure.Get().Segments, 0)
 	})
 }
 

@@ -40,7 +40,7 @@ func (d *Duties) ExplainSegments() string {
 func (d *Duties) ExplainCompaction() string {
 	job, _ := d.State.Job()
 	if job.Index == 0 {
-		return "no job is running"
+		return cmp.Or(d.Pressure.Get().WaitReason, "no job is running")
 	}
 
 	own := d.Builds.Result(job.Index)

@@ -13,9 +13,9 @@ import (
 	"chorale/segments/format"
 )
 
-// TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has
+// TestEstimatorTakesTurns has more ranges than one call counts, and points that change before each call. Each range has
 // lost all but the last message of its only topic, so it must be found worth rewriting.
-func TestChooserTakesTurns(t *testing.T) {
+func TestEstimatorTakesTurns(t *testing.T) {
 	const ranges, size = 2*maxLists + 1, 10
 	w := &world{tables: map[segments.Hash][]format.TopicVolume{}, looked: map[segments.Hash]int{}}
 	var risen []retention.TopicPoint
@@ -27,7 +27,7 @@ func TestChooserTakesTurns(t *testing.T) {
 		w.m.Files[id] = w.describe(w.m.Files[id])
 		risen = append(risen, retention.TopicPoint{ID: id, Seq: last})
 	}
-	c := Chooser{topics: w.volumes}
+	c := Estimator{topics: w.volumes}
 	var p *retention.TrimPoints
 	for _, points := range [][]retention.TopicPoint{risen[ranges-1:], risen} { // the first round fills the cache
 		for range 4 {

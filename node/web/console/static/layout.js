@@ -55,7 +55,9 @@ function summary({node_id, tiers, history}) {
     ["Size", bytes(total("bytes")), `${bytes(total("local_bytes"))} on the disk of ${node_id}`],
     ["In subtree stores", percent(total("messages", merged) / (total("messages") || 1)), "of the messages in files"],
     [
-      "Compaction backlog", plural(history.backlog, "range"), history.job ? "A merge is running" : "No merge is running"
+      "Compaction backlog",
+      plural(history.backlog, "range"),
+      history.merge_wait_reason || (history.job ? "A merge is running" : "No merge is running"),
     ],
   );
 }

@@ -1,7 +1,6 @@
 package expiry
 
 import (
-	"context"
 	"crypto/sha256"
 	"iter"
 	"math"
@@ -17,16 +16,16 @@ import (
 )
 
 // Retention first only hides messages, by raising a trim point: the first seq that a subtree or a topic keeps. This
-// file decides when to free their space. It estimates from the files' topic indexes how much has expired. Reading
-// those is slow, so it caches the result for each range.
+// file estimates from the files' topic indexes how much has expired, so that compactor.Plan can decide when to free the
+// space. Reading those indexes is slow, so it caches the result for each range.
 
 const (
-	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
-	ChooseEvery = 10 * time.Second
-	// maxLists limits how many topic indexes Chooser.update reads per call. update checks the limit only between ranges,
+	// PollEvery is how often a leader must poll its Estimator. Trim points can advance even if no file changes.
+	PollEvery = 10 * time.Second
+	// maxLists limits how many topic indexes Estimator.update reads per call. update checks the limit only between ranges,
 	// so it can read a few more.
 	maxLists = 256
-	// maxListTime limits how long Chooser.update reads topic indexes, so that a slow object store
+	// maxListTime limits how long Estimator.update reads topic indexes, so that a slow object store
 	// doesn't hold up compaction.
 	maxListTime = time.Second
 	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter
@@ -34,21 +33,19 @@ const (
 	longRange = 24 * time.Hour
 )
 
-// Chooser picks the next compaction task: delete fully expired stores (compacted files), merge ranges, or rewrite a
-// half-expired range. A range is the set of files that cover the same seqs. Only one goroutine may use a Chooser.
-type Chooser struct {
+// Estimator finds the stores (compacted files) whose messages have all expired, and estimates the expired part of the
+// others. A range is the set of files that cover the same seqs. Only one goroutine may use an Estimator.
+type Estimator struct {
 	state   *raftfsm.FSM
 	history *segments.History
 	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
 	names   *topic.View                                                    // see TrimPoints.InFile
 	ranges  map[uint64]remains                                             // by first seq
 
-	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The
-	// next recount is due at turnDue, and begins with the range whose first seq is c.turn.
+	// The trim points of single topics can change every second, so the estimator recounts only a few ranges at a time. The
+	// next recount is due at turnDue, and begins with the range whose first seq is e.turn.
 	turn    uint64
 	turnDue time.Time
-
-	rewroteLast bool // the last task was a rewrite
 }
 
 // remains describes the unexpired part of a range of stores.
@@ -76,95 +73,54 @@ func filesOf(files []segments.FileMeta) segments.Hash {
 	return sha256.Sum256(all)
 }
 
-// NewChooser returns a Chooser for one term of a leader.
-func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
-	return &Chooser{state: state, history: h, topics: h.Volumes}
+// NewEstimator returns an Estimator for one term of a leader.
+func NewEstimator(state *raftfsm.FSM, h *segments.History) *Estimator {
+	return &Estimator{state: state, history: h, topics: h.Volumes}
 }
 
 // Empty returns the stores whose messages have all expired. It omits the inputs of the active jobs.
-func (c *Chooser) Empty(jobs raftfsm.Jobs) []segments.Hash {
-	m := c.history.Manifest()
-	points := c.state.TrimPoints()
-	c.names = c.state.Topics() // after the points, which a topic loses when it is forgotten
-	c.update(m.Ranges(), points)
-	return c.empty(m.Ranges(), jobs.Seqs(m)...)
+func (e *Estimator) Empty(jobs raftfsm.Jobs) []segments.Hash {
+	m := e.history.Manifest()
+	points := e.state.TrimPoints()
+	e.names = e.state.Topics() // after the points, which a topic loses when it is forgotten
+	e.update(m.Ranges(), points)
+	return e.empty(m.Ranges(), jobs.Seqs(m)...)
 }
 
-func (c *Chooser) empty(ranges []segments.Range, active ...segments.Seqs) (out []segments.Hash) {
+func (e *Estimator) empty(ranges []segments.Range, active ...segments.Seqs) (out []segments.Hash) {
 	for _, r := range ranges {
 		if !slices.ContainsFunc(active, segments.Seqs{First: r.First, Last: r.Last}.Overlaps) {
-			out = append(out, c.ranges[r.First].empty...)
+			out = append(out, e.ranges[r.First].empty...)
 		}
 	}
 	return out
 }
 
-// Next returns the next job. The job either merges ranges, or rewrites the oldest range whose stores are at least half
-// expired. Call Empty first, because it refreshes the counts that Next uses. The errors are those of compactor.Plan.
-//
-// If a job is active, the next one must be able to overtake it. idle says that there is time for an optional merge.
-func (c *Chooser) Next(
-	ctx context.Context, ranges []compactor.Range, s compactor.Settings, active raftfsm.ActiveJob, idle bool,
-) (job segments.Job, due bool, err error) {
-	var task compactor.Task
-	if active.Index != 0 {
-		task, due = compactor.ChooseOvertaking(ranges, c.history.Manifest().SeqsOf(active.Job), s)
-	} else if task, due = c.choose(ranges, s); !due && idle {
-		task, due = compactor.ChooseOptional(ranges, s)
-	}
-	if !due {
-		return job, false, nil
-	}
-
-	subtrees := c.state.Subtrees()
-	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: c.state.Topics()}
-	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
-	job.GroupBytes, job.Overtakes = s.GroupBytes, active.Index
-	return job, err == nil, err
-}
-
-// choose decides between the oldest merge and the oldest rewrite that are due.
-func (c *Chooser) choose(ranges []compactor.Range, s compactor.Settings) (task compactor.Task, due bool) {
-	merge, mergeDue := compactor.Choose(ranges, s)
-
-	// The two kinds take turns. One deletion can make hundreds of rewrites due, during which the backlog would slow down
-	// publishers. And under a lasting load, a merge is always due, so the rewrites would wait until the disk is full.
-	if mergeDue && c.rewroteLast {
-		c.rewroteLast = false
-		return merge, true
-	}
-
+// Estimate sets the fields of the ranges that say what a rewrite would free. Call Empty first, because it refreshes the
+// counts.
+func (e *Estimator) Estimate(ranges []compactor.Range) {
 	for i, r := range ranges {
-		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds
-		// the limit on the size of a job: it might fail again and again.
-		yields := mergeDue && (!s.Top(r) || r.Bytes > s.RangeBytes)
-		x, known := c.ranges[r.Files[0].First]
-		if !known || yields || x.files != filesOf(r.Files) {
-			continue
-		}
-		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
-			c.rewroteLast = true
-			return rewrite, true
+		if x, known := e.ranges[r.Files[0].First]; known && x.files == filesOf(r.Files) {
+			ranges[i].AffectedBytes, ranges[i].LeftBytes = x.affected, x.left
 		}
 	}
-	return merge, mergeDue
 }
 
 // update recounts the ranges whose files or trim points have changed since the last call.
-func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
-	before := c.ranges
+func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
+	before := e.ranges
 	read := 0 // topic indexes
 	begin := time.Now()
 
 	// Changes of single topics cause a recount only in the ranges from this seq on.
 	turn := uint64(math.MaxUint64)
-	if now := time.Now(); !now.Before(c.turnDue) {
-		turn = c.turn
-		c.turn = 0
-		c.turnDue = now.Add(ChooseEvery)
+	if now := time.Now(); !now.Before(e.turnDue) {
+		turn = e.turn
+		e.turn = 0
+		e.turnDue = now.Add(PollEvery)
 	}
 
-	c.ranges = make(map[uint64]remains, len(before))
+	e.ranges = make(map[uint64]remains, len(before))
 	for _, r := range ranges {
 		if r.First >= p.Highest() {
 			break
@@ -178,7 +134,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		topicPoints := topicPointsIn(r, p, retention.WholeStream) + lastDeletionIn(r, p)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
 		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
-			c.turn = r.First
+			e.turn = r.First
 			turn = math.MaxUint64
 			itsTurn = false
 		}
@@ -189,12 +145,12 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 			}
 			read += len(r.Files)
 			var err error
-			if x, err = c.count(r, p); err != nil {
+			if x, err = e.count(r, p); err != nil {
 				continue // a file is missing and will be fetched
 			}
 			x.version, x.topicPoints = now, topicPoints
 		}
-		c.ranges[r.First] = x
+		e.ranges[r.First] = x
 	}
 }
 
@@ -217,8 +173,8 @@ func newestOf(tombstones []*retention.Tombstone, wanted func(*retention.Tombston
 
 // count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:
 // a range needs a file, so only a rewrite can replace that one by a placeholder.
-func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
-	trimPoint := p.InFile(c.names)
+func (e *Estimator) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
+	trimPoint := p.InFile(e.names)
 	for _, f := range r.Files {
 		if !trimsSome(f, p) {
 			continue
@@ -226,7 +182,7 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 
 		var all, left uint64
 		empty, affected := true, false
-		for t, err := range c.topics([]segments.FileMeta{f}) {
+		for t, err := range e.topics([]segments.FileMeta{f}) {
 			if err != nil {
 				return x, err
 			}

@@ -56,10 +56,12 @@ func (w *world) describe(f segments.FileMeta) segments.FileMeta {
 	return f
 }
 
-// due reports whether compactor.Rewrite would rewrite a range, however small it is.
+// due reports whether compactor.Plan would rewrite a range, however small it is.
 func due(x remains) bool {
-	_, ok := compactor.Rewrite(make([]compactor.Range, 1), 0, x.affected, x.left, compactor.Settings{StoreBytes: 1})
-	return ok
+	s := compactor.State{Settings: compactor.DefaultSettings()}
+	s.StoreBytes = 1
+	s.Ranges = []compactor.Range{{AffectedBytes: x.affected, LeftBytes: x.left}}
+	return compactor.Plan(s).Next.Len() == 1
 }
 
 // drawWorld spreads messages over ranges of stores.
@@ -150,9 +152,9 @@ func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written, 
 
 var filters = []string{"a", "a/**", "a/b", "a/b/**", "e/**", "e/f", "q"}
 
-// TestChooser checks that exactly the files without messages are found, and the ranges whose rewrite frees at least as
-// much as it writes. However trim points rise, rewriting these ranges then writes each byte at most once on average.
-func TestChooser(t *testing.T) {
+// TestEstimator checks that exactly the files without messages are found, and the ranges whose rewrite frees at least
+// as much as it writes. However trim points rise, rewriting these ranges then writes each byte at most once on average.
+func TestEstimator(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		for _, table := range w.tables {
@@ -164,7 +166,7 @@ func TestChooser(t *testing.T) {
 		for i, f := range w.m.Files {
 			w.m.Files[i] = w.describe(f)
 		}
-		c := Chooser{topics: w.volumes}
+		c := Estimator{topics: w.volumes}
 		var p *retention.TrimPoints
 		for step := range rapid.IntRange(1, 12).Draw(t, "steps") {
 			p = p.With(retention.TrimPoint{
@@ -220,7 +222,7 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 		})
 		w.tables[h] = []format.TopicVolume{{ID: 0, Name: "a", First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 400}}
 	}
-	c := Chooser{topics: w.volumes}
+	c := Estimator{topics: w.volumes}
 	p := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: w.m.End() + 1}})
 	for _, want := range []int{maxLists, 2 * maxLists, 2*maxLists + 1, 2*maxLists + 1} {
 		c.update(w.m.Ranges(), p)
@@ -252,7 +254,7 @@ func TestRewriteKeepsAStore(t *testing.T) {
 	}}
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "e/f", Seq: 11}})
 	for i := range 2 {
-		c := &Chooser{topics: w.volumes}
+		c := &Estimator{topics: w.volumes}
 		for _, other := range []segments.Hash{expired, rewritten} {
 			files := []segments.FileMeta{{Hash: other}, {Hash: other}}
 			files[i].Hash = kept
@@ -272,30 +274,12 @@ func TestPartlyExpired(t *testing.T) {
 		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
 	}}
 	for span, want := range map[time.Duration]bool{time.Hour: false, 7 * 24 * time.Hour: true} {
-		c := &Chooser{topics: w.volumes}
+		c := &Estimator{topics: w.volumes}
 		f := w.describe(segments.FileMeta{First: 1, Last: 100, LastTime: int64(span)})
 		c.update(segments.Manifest{Files: []segments.FileMeta{f}}.Ranges(),
 			retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
 		if got := due(c.ranges[1]); got != want {
 			t.Errorf("a range of %v: due is %v", span, got)
-		}
-	}
-}
-
-// TestRewritesAndMergesTakeTurns has a rewrite and a merge that are always due. Neither may starve.
-func TestRewritesAndMergesTakeTurns(t *testing.T) {
-	s := compactor.Settings{FanOut: 2, StoreBytes: 1, MaxStores: 1, RangeBytes: 1000}
-	ranges := []compactor.Range{
-		{Bytes: 1000, Files: []segments.FileMeta{{First: 1}}},
-		{Bytes: 1, Files: []segments.FileMeta{{First: 2}}},
-		{Bytes: 1, Files: []segments.FileMeta{{First: 3}}},
-	}
-	expired := remains{version: version{files: filesOf(ranges[0].Files)}, affected: ranges[0].Bytes}
-	c := Chooser{ranges: map[uint64]remains{1: expired}}
-
-	for turn := range 4 {
-		if task, due := c.choose(ranges, s); !due || task.From != turn%2 {
-			t.Fatalf("turn %d: got %+v, due: %t", turn, task, due)
 		}
 	}
 }

@@ -1,0 +1,435 @@
+package compactor
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+)
+
+// This file tests Plan against a model of a cluster that knows only sizes and times. A stream runs for weeks, jobs take
+// time and space, retention deletes old ranges, and faults happen.
+
+const (
+	mib, gib  = 1 << 20, 1 << 30
+	day, week = 24 * time.Hour, 7 * 24 * time.Hour
+
+	// The messages are those of 100,000 accounts. A segment has this many.
+	segmentMessages = 123_000
+	// These are the bytes of a message: uncompressed, in a segment, in a row group, and also in a projection.
+	recordBytes, segmentedBytes, groupedBytes, projectedBytes = 136, 60, 45, 80
+	// A run has a projection from three row groups on.
+	projectedMessages = 17 * segmentMessages
+)
+
+// model is a stream and its compaction.
+type model struct {
+	State
+	t   *testing.T
+	rng *rand.Rand
+	now time.Duration
+
+	// perWeek is the number of messages. With officeHours, they all arrive from 8:00 to 18:00 on Monday to Friday.
+	perWeek     float64
+	officeHours bool
+	// mergeRate is the bytes of inputs per second that each job manages.
+	mergeRate float64
+	// diskBytes is the space above the reserve.
+	diskBytes int64
+	// projectedBytes is the size of a message in both orders.
+	projectedBytes int64
+	// fails, if not nil, says whether a job that ends now has failed.
+	fails func(inputs size) bool
+
+	nextSegment time.Duration
+	jobs        []modelJob
+	retryAt     time.Duration // when Range.Failure is cleared
+
+	decision          Decision
+	messages, written float64 // the messages published, and how often one was written to a data file
+}
+
+type modelJob struct {
+	firstTime int64 // of its first range; unlike an index, that stays valid
+	inputs    size
+	end       time.Duration
+}
+
+func newModel(t *testing.T, perWeek float64) *model {
+	return &model{
+		State: State{Settings: DefaultSettings(), SegmentBytes: 16 * mib},
+		t:     t, rng: rand.New(rand.NewPCG(1, 1)),
+		perWeek: perWeek, mergeRate: 32 * mib, diskBytes: math.MaxInt64, projectedBytes: projectedBytes,
+	}
+}
+
+// run lets time pass, and calls check after each event.
+func (m *model) run(d time.Duration, check func()) {
+	for end := m.now + d; m.now < end; {
+		m.now = m.nextSegment
+		for _, j := range m.jobs {
+			m.now = min(m.now, j.end)
+		}
+		if m.retryAt > 0 {
+			m.now = min(m.now, m.retryAt)
+		}
+
+		m.clearFailures()
+		m.endJobs()
+		if m.now == m.nextSegment {
+			m.addSegment()
+		}
+		m.expire()
+		m.plan()
+
+		if check != nil {
+			check()
+		}
+	}
+}
+
+func (m *model) addSegment() {
+	messages := segmentMessages + m.rng.Uint64N(1000)
+	r := Range{
+		Messages: messages, Bytes: int64(messages) * segmentedBytes, QuietBytes: int64(messages) * recordBytes,
+		LastTime: int64(m.now),
+	}
+	if len(m.Ranges) > 0 {
+		r.FirstTime = m.Ranges[len(m.Ranges)-1].LastTime + 1
+	}
+	r.LastTime = max(r.LastTime, r.FirstTime)
+	m.Ranges = append(m.Ranges, r)
+	m.messages += float64(messages)
+	m.written += float64(messages)
+
+	takes := time.Duration(float64(week) * segmentMessages / m.perWeek)
+	if rate := m.decision.Pressure.PublishRate; rate > 0 {
+		takes = max(takes, time.Duration(m.SegmentBytes)*time.Second/time.Duration(rate))
+	}
+	if m.officeHours {
+		m.nextSegment = afterOfficeHours(m.now, takes/168*50)
+	} else {
+		m.nextSegment = m.now + takes
+	}
+}
+
+// afterOfficeHours returns the time at which so many office hours have passed since now. A week has 50.
+func afterOfficeHours(now, hours time.Duration) time.Duration {
+	for {
+		morning := now/day*day + 8*time.Hour
+		evening := morning + 10*time.Hour
+		if isWorkday := now%week < 5*day; isWorkday && now < evening {
+			now = max(now, morning)
+			if now+hours <= evening {
+				return now + hours
+			}
+			hours -= evening - now
+		}
+		now = now/day*day + day
+	}
+}
+
+func (m *model) plan() {
+	m.FreeBytes = max(m.diskBytes-m.storedBytes(), 0)
+	m.ActiveJobs = len(m.jobs)
+	m.decision = Plan(m.State)
+
+	task := m.decision.Next
+	if task.Len() == 0 {
+		return
+	}
+	for i := task.From; i < task.To; i++ {
+		if r := m.Ranges[i]; !isAvailable(r) || r.Failure != nil || r.Uploaded {
+			m.t.Fatalf("%v: a job uses %+v", m.now, r)
+		}
+		m.Ranges[i].Active = true
+	}
+
+	inputs := sizeOf(m.Ranges[task.From:task.To])
+	takes := time.Duration(float64(inputs.bytes) / m.mergeRate * float64(time.Second))
+	m.jobs = append(m.jobs, modelJob{inputs.firstTime, inputs, m.now + takes})
+	m.plan() // another job may overtake it
+}
+
+// storedBytes returns the size of all files, as if the active jobs had already written theirs.
+func (m *model) storedBytes() int64 {
+	bytes := sizeOf(m.Ranges).bytes
+	for _, j := range m.jobs {
+		bytes += m.merged(j.inputs).Bytes
+	}
+	return bytes
+}
+
+// merged returns the result of a merge.
+func (m *model) merged(inputs size) Range {
+	r := Range{Tier: 1, Messages: inputs.messages, FirstTime: inputs.firstTime, LastTime: inputs.lastTime}
+	if inputs.messages < projectedMessages {
+		r.Bytes, r.QuietBytes = int64(r.Messages)*groupedBytes, int64(r.Messages)*recordBytes
+	} else {
+		r.Tier, r.Bytes = 2, int64(r.Messages)*m.projectedBytes
+	}
+	return r
+}
+
+func (m *model) endJobs() {
+	m.jobs = slices.DeleteFunc(m.jobs, func(j modelJob) bool {
+		if j.end > m.now {
+			return false
+		}
+
+		from := slices.IndexFunc(m.Ranges, func(r Range) bool { return r.FirstTime == j.firstTime })
+		to := from + j.inputs.ranges
+		if m.fails != nil && m.fails(j.inputs) {
+			for i := from; i < to; i++ {
+				m.Ranges[i].Active, m.Ranges[i].Failure = false, errors.New("the model lets it fail")
+			}
+			m.retryAt = m.now + 10*time.Second
+			return true
+		}
+
+		m.Ranges = slices.Replace(m.Ranges, from, to, m.merged(j.inputs))
+		m.written += float64(j.inputs.messages)
+		return true
+	})
+}
+
+func (m *model) clearFailures() {
+	if m.now == m.retryAt {
+		m.retryAt = 0
+		for i := range m.Ranges {
+			m.Ranges[i].Failure = nil
+		}
+	}
+}
+
+// expire deletes the oldest ranges if retention keeps none of their messages.
+func (m *model) expire() {
+	for len(m.Ranges) > 1 && !m.Ranges[0].Active {
+		tooOld := m.KeepAge > 0 && m.Ranges[0].LastTime < int64(m.now)-m.KeepAge
+		tooMany := m.KeepBytes > 0 && sizeOf(m.Ranges[1:]).bytes >= m.KeepBytes
+		if !tooOld && !tooMany {
+			return
+		}
+		m.Ranges = m.Ranges[1:]
+	}
+}
+
+func (m *model) runs() (n int) {
+	for _, r := range m.Ranges {
+		if r.Tier > 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// excess returns by which fraction the files are larger than retention asks for. For an age, it compares the expired
+// bytes with those of a full week.
+func (m *model) excess() float64 {
+	if m.KeepBytes > 0 {
+		return float64(sizeOf(m.Ranges).bytes)/float64(m.KeepBytes) - 1
+	}
+	return float64(sizeOf(m.Ranges).messages)/m.perWeek - 1
+}
+
+// TestWeeksWithRetention checks the runs and the disk space at every moment. The runs of the first week can be larger,
+// because the planner has no history from which to estimate what retention will keep.
+func TestWeeksWithRetention(t *testing.T) {
+	for _, millions := range []float64{3, 10, 40, 160, 430} { // the last one is 32 GiB
+		for _, limit := range []string{"age", "bytes"} {
+			for _, officeHours := range []bool{false, true} {
+				m := newModel(t, millions*1e6)
+				m.officeHours = officeHours
+				if limit == "age" {
+					m.KeepAge = int64(week)
+				} else {
+					m.KeepBytes = int64(m.perWeek * projectedBytes)
+				}
+
+				mostRuns, firstExcess, mostExcess := 0, 0.0, 0.0
+				m.run(2*week, func() { mostRuns, firstExcess = max(mostRuns, m.runs()), max(firstExcess, m.excess()) })
+				m.run(2*week, func() { mostRuns, mostExcess = max(mostRuns, m.runs()), max(mostExcess, m.excess()) })
+
+				writes := m.written / m.messages
+				result := fmt.Sprintf("%3.0f million by %-5s office hours %-5t: up to %2d runs, "+
+					"%2.0f %% more space (at first %2.0f %%), %.1f writes",
+					millions, limit, officeHours, mostRuns, 100*mostExcess, 100*firstExcess, writes)
+				if mostRuns > 12 || mostExcess > 1.0/3 || firstExcess > 0.5 || writes > 6.5 {
+					t.Error(result)
+				} else {
+					t.Log(result)
+				}
+			}
+		}
+	}
+}
+
+// TestProjectionGrowsFivefold has runs that are much larger than their inputs. The disk must not suffer from that.
+func TestProjectionGrowsFivefold(t *testing.T) {
+	m := newModel(t, 40e6)
+	m.projectedBytes = 5 * groupedBytes
+	m.KeepBytes = 20e6 * m.projectedBytes
+
+	m.run(2*week, nil)
+	m.run(2*week, func() {
+		if m.excess() > 1.0/3 || m.runs() > 12 {
+			t.Fatalf("%v: %d runs take %.0f %% more space", m.now, m.runs(), 100*m.excess())
+		}
+	})
+}
+
+// TestLongHistories checks that runs reach their full size, whether or not compaction is ever idle.
+func TestLongHistories(t *testing.T) {
+	for name, set := range map[string]func(*model){
+		"retention by age":   func(m *model) { m.KeepAge = int64(2 * day) },
+		"retention by bytes": func(m *model) { m.KeepBytes = 70 * gib },
+		"no retention":       func(*model) {},
+		"never idle":         func(m *model) { m.mergeRate = 0.6 * mib },
+	} {
+		m := newModel(t, 3e9)
+		set(m)
+		m.run(3*day, nil)
+
+		var finished []Range
+		for i, settled := range m.decision.Settled {
+			if settled {
+				finished = append(finished, m.Ranges[i])
+			}
+		}
+		average := sizeOf(finished).bytes / int64(len(finished))
+		result := fmt.Sprintf("%s: %d runs, of which %d are finished with %.1f GiB on average; %.1f writes",
+			name, m.runs(), len(finished), float64(average)/gib, m.written/m.messages)
+		if average < m.RangeBytes*3/4 || m.runs() > len(finished)+50 {
+			t.Error(result)
+		} else {
+			t.Log(result)
+		}
+	}
+}
+
+// TestBulkLoad publishes much faster than merges can follow. Backpressure must bound the ranges, and once the load has
+// ended, few runs must remain.
+func TestBulkLoad(t *testing.T) {
+	m := newModel(t, 1e6*week.Seconds())
+	mostRanges := 0
+	m.run(30*time.Minute, func() { mostRanges = max(mostRanges, len(m.Ranges)) })
+	writes := m.written / m.messages
+	t.Logf("%.0f million messages, up to %d ranges, %.1f writes", m.messages/1e6, mostRanges, writes)
+	if mostRanges > 150 || writes > 4 {
+		t.Fail()
+	}
+
+	m.perWeek = 1e6
+	m.run(day, nil)
+	if full := int(sizeOf(m.Ranges).bytes / m.RangeBytes); m.runs() > full+8 || m.decision.Backlog > 0 {
+		t.Errorf("%d runs and a backlog of %d remain", m.runs(), m.decision.Backlog)
+	}
+}
+
+// busyModel returns a stream that has run for a while. It has a segment every four seconds.
+func busyModel(t *testing.T) *model {
+	m := newModel(t, segmentMessages/4*week.Seconds())
+	m.run(20*time.Minute, nil)
+	return m
+}
+
+// expectNoThrottling is a check for model.run.
+func (m *model) expectNoThrottling() {
+	if p := m.decision.Pressure; p.PublishRate > 0 {
+		m.t.Fatalf("%v: publishers are slowed down: %+v", m.now, p)
+	}
+}
+
+// TestFailedJobs lets one job in five fail. That must leave no trace after the retries.
+func TestFailedJobs(t *testing.T) {
+	m := busyModel(t)
+	m.fails = func(size) bool { return m.rng.IntN(5) == 0 }
+	m.run(time.Hour, func() {
+		m.expectNoThrottling()
+		if len(m.Ranges) > 40 {
+			t.Fatalf("%v: %d ranges, and a backlog of %d", m.now, len(m.Ranges), m.decision.Backlog)
+		}
+	})
+}
+
+// TestMergesThatWait blocks the merges of runs for an hour. New segments must still be merged, and the backlog and the
+// reason must tell the truth. When the wait ends, the old runs must not slow down the publishers.
+func TestMergesThatWait(t *testing.T) {
+	for name, block := range map[string]func(m *model, blocked bool){
+		"large jobs fail": func(m *model, blocked bool) {
+			m.fails = func(inputs size) bool { return blocked && inputs.messages >= projectedMessages }
+		},
+		"the disk is tight": func(m *model, blocked bool) {
+			m.diskBytes = math.MaxInt64
+			if blocked {
+				m.diskBytes = m.storedBytes() + 400*mib
+			}
+		},
+		"a member copies too slowly": func(m *model, blocked bool) {
+			for i, r := range m.Ranges {
+				m.Ranges[i].BeingCopied = blocked && r.Tier > 0
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := busyModel(t)
+			runsBefore := m.runs()
+
+			gaveReason := false
+			m.run(time.Hour, func() {
+				block(m, true)
+				m.expectNoThrottling()
+				gaveReason = gaveReason || m.decision.Pressure.WaitReason != ""
+			})
+			if piledUp := m.runs() - runsBefore; piledUp < 50 || m.decision.Backlog < piledUp-m.FanOut || !gaveReason {
+				t.Errorf("%d runs have piled up, the backlog is %d, and a reason was given: %t",
+					piledUp, m.decision.Backlog, gaveReason)
+			}
+
+			block(m, false)
+			m.run(30*time.Minute, m.expectNoThrottling)
+			if m.runs() > 12 {
+				t.Errorf("%d runs remain", m.runs())
+			}
+		})
+	}
+}
+
+// TestTightDisk gives retention a disk on which full runs don't fit. Merges must still happen, but never use the
+// reserve.
+func TestTightDisk(t *testing.T) {
+	m := newModel(t, 400e6)
+	m.KeepBytes, m.diskBytes = 20*gib, 26*gib
+	m.run(3*week, func() {
+		m.expectNoThrottling()
+		if m.storedBytes() > m.diskBytes || m.runs() > 30 {
+			t.Fatalf("%v: %d runs take %d MiB", m.now, m.runs(), m.storedBytes()/mib)
+		}
+	})
+}
+
+// TestUploads moves settled ranges to the object store. The rest must fit into the local history.
+func TestUploads(t *testing.T) {
+	m := newModel(t, 400e6)
+	m.LocalBytes = 4 * gib
+	m.run(week, func() {
+		var waiting int64
+		for i, settled := range m.decision.Settled {
+			r := &m.Ranges[i]
+			if settled && r.Bytes < m.LocalBytes/4 {
+				t.Fatalf("%v: a range of only %d MiB is settled", m.now, r.Bytes/mib)
+			}
+			r.Uploaded = r.Uploaded || settled
+			if !r.Uploaded {
+				waiting += r.Bytes
+			}
+		}
+
+		if waiting > m.LocalBytes {
+			t.Fatalf("%v: %d MiB aren't uploaded", m.now, waiting/mib)
+		}
+	})
+}
