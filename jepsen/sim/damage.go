@@ -47,6 +47,19 @@ func (n *nemesis) fillDisks() {
 	}
 }
 
+// failJobs lets the compaction jobs of some machines run out of space, while all other writes succeed.
+func (n *nemesis) failJobs() {
+	const storeBeingWritten = "*.[0-9].tmp"
+	fault := fmt.Sprintf("on write %q after %d fail ENOSPC", storeBeingWritten, n.rng.IntN(3))
+	for _, i := range pick(n.rng, []int{n.c.leader(n.rng)}, []int{0, 1}, []int{0, 1, 2}) {
+		m := n.c.machines[i]
+		n.c.fault("%s: %s", m.name, fault)
+		if err := m.disk.Fault(fault); err != nil {
+			panic(err)
+		}
+	}
+}
+
 // hangDisk makes a disk hang for longer than the watchdog of the Raft log allows.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]

@@ -70,6 +70,7 @@ func (n *nemesis) strike() {
 		{1, n.failDisk},
 		{1, n.hangDisk},
 		{2, n.fillDisks},
+		{2, n.failJobs},
 		{2, n.damageFile},
 		{1, n.garbleEntries},
 		{5, n.setClock},

@@ -66,12 +66,13 @@ type plan struct {
 
 	fetchDelay time.Duration // see cluster.fetchDelay; it applies during the storm
 
-	retainEvery    time.Duration // the longest time between two changes of the retention
-	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
-	keepLast       int64         // if not 0, all rules of the operator keep this many messages
-	mirror         history.Mirror
-	forgetEvery    time.Duration // see replica.Settings
-	topicsPerEntry int           // see replica.Settings
+	retainEvery     time.Duration // the longest time between two changes of the retention
+	deleteEvery     time.Duration // the longest time between two steps of cluster.deleteTopics
+	steadyRetention bool          // the whole stream has a limit from the start, which lets it keep several runs
+	keepLast        int64         // if not 0, all rules of the operator keep this many messages
+	mirror          history.Mirror
+	forgetEvery     time.Duration // see replica.Settings
+	topicsPerEntry  int           // see replica.Settings
 
 	earliest    raftfsm.FeatureLevel // feature level of the version that the machines start with
 	latest      raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
@@ -163,6 +164,7 @@ func newPlan(rng *rand.Rand) plan {
 	p.silenceDrill = rng.IntN(4) == 0
 	p.replacementDrill = rng.IntN(8) == 0
 	p.fetchDelay = pick(rng, 0, 0, 0, 0, 500*time.Millisecond, 3*time.Second)
+	p.steadyRetention = rng.IntN(4) == 0
 	return p
 }
 

@@ -22,6 +22,12 @@ import (
 // messages expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
+	if c.plan.steadyRetention {
+		steady := pick(rng,
+			raftfsm.Retention{Age: int64(c.plan.storm / 2)}, raftfsm.Retention{Bytes: 16 * c.plan.segmentBytes})
+		wait.Until(ctx, 500*time.Millisecond, func() bool { return c.lead(setRetention(steady)) == nil })
+	}
+
 	for pause := 2 * time.Second; wait.Sleep(ctx, upTo(rng, pause)); pause = c.plan.retainEvery {
 		rules := randomRules(rng, ruleFilters)
 		if c.plan.keepLast > 0 { // limits on age would usually come first
@@ -31,7 +37,7 @@ func (c *cluster) retain(ctx context.Context) {
 		}
 
 		change := setRules(access.Root.Credential(), ruleFilters, rules)
-		if rng.IntN(5) == 0 {
+		if rng.IntN(5) == 0 && !c.plan.steadyRetention {
 			change = setRetention(raftfsm.Retention{
 				Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10),
 			})

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"math"
 	"slices"
 	"strings"
 
@@ -30,7 +31,8 @@ var events = []string{
 	"a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
 	"an initial member restarted before it had data", "a node restarted while it was joining",
 	"a node learned of its removal by asking", "a member that had lost its disk was taken back",
-	"sorted runs were merged", "a sorted run reached the top tier",
+	"sorted runs were merged", "a sorted run was finished", "retention reached merged runs",
+	"a compaction job was canceled",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
 	"a deleted topic was used again", "a reader was told of a deletion", "an erasure was done during faults",
@@ -114,6 +116,8 @@ func (c *cluster) lookAtLog(t *ledger.Truth) {
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
 	c.sawIf(t.Surveys.Published, "a client published during a survey")
 	c.sawIf(t.Surveys.LeaderChanged, "the leader changed during a survey")
+	c.sawIf(t.ExpiredRuns > 0, "retention reached merged runs")
+	c.sawIf(t.CanceledJobs > 0, "a compaction job was canceled")
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
 	c.sawIf(t.Reliefs > 0, "a full quota was counted again")
 	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")
@@ -132,9 +136,12 @@ func (c *cluster) lookAtFiles(m segments.Manifest) {
 	for _, r := range m.Ranges() {
 		c.sawIf(!r.Full(), "a merge left out deleted messages")
 	}
-	for _, r := range compactor.Ranges(m) {
+	ranges := compactor.Ranges(m)
+	state := compactor.State{Settings: c.plan.compaction, Ranges: ranges, FreeBytes: math.MaxInt64}
+	settled := compactor.Plan(state).Settled
+	for i, r := range ranges {
 		c.sawIf(r.Tier > 1, "sorted runs were merged")
-		c.sawIf(r.Tier > 0 && c.plan.compaction.Top(r), "a sorted run reached the top tier")
+		c.sawIf(r.Tier > 0 && settled[i], "a sorted run was finished")
 	}
 }
 

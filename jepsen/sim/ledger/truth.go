@@ -40,12 +40,17 @@ type Truth struct {
 	Surveys Surveys
 	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
+	// ExpiredRuns counts how often the stream's trim point has moved into or past a run that was merged from other runs.
+	ExpiredRuns int
+	// CanceledJobs counts the compaction jobs that have failed or were postponed.
+	CanceledJobs int
 	// Reliefs counts the recounts of quotas that had refused an atomic batch.
 	Reliefs int
 
 	applied   uint64                     // the last Raft index
 	topics    map[uint64]int             // number of topics after each command, by Raft index
 	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
+	mergedEnd uint64                     // last seq of the newest run that was merged from other runs
 	rules     map[string]retention.Rule  // by filter
 	tenants   map[access.ID]string       // the subtree of each token
 	quotas    map[string]*quota          // by tenant
@@ -107,8 +112,13 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
 		if !refused(entry.Index, retention.WholeStream) {
+			if t.Oldest <= t.mergedEnd && c.Oldest > t.Oldest {
+				t.ExpiredRuns++
+			}
 			t.expire(c)
 		}
+	case raftfsm.CancelJob:
+		t.CanceledJobs++
 	case raftfsm.OpenProducer:
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
@@ -152,6 +162,9 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 				t.Rewrites++
 			}
 			t.ranges[r] = true
+			if c.Add[0].Tier > 1 {
+				t.mergedEnd = max(t.mergedEnd, c.Add[0].Last)
+			}
 		}
 	}
 
