@@ -305,6 +305,8 @@ const (
 	overtakingShare = 4
 	// A rewrite must free at least 1/leastFreed of the size of a store.
 	leastFreed = 32
+	// Rewrites keep the expired bytes below 1/retainedPerExpired of the retained ones.
+	retainedPerExpired = 3
 )
 
 // next chooses the next job, given the due merges that are possible.
@@ -358,11 +360,23 @@ func (p *planner) active() (sum size, end int) {
 	return sum, end
 }
 
-// rewrite returns the rewrite of the oldest range in which it frees at least half of the affected stores. All rewrites
-// together then write each byte only once more, on average.
+// rewrite returns the rewrite of the oldest range that is worth it. Retention for a subtree and deletions need
+// rewrites, because they leave other messages in the same files.
+//
+// Normally a rewrite must free half of the stores that it writes. All rewrites together then write each byte only once
+// more, on average. But while the expired bytes exceed a third of the others, freeing a quarter is enough.
 //
 // A merge leaves out expired messages too. So while merges are due, only the runs that they will never reach count.
 func (p *planner) rewrite(mergeDue bool) Task {
+	var expired int64
+	for _, r := range p.Ranges {
+		expired += r.AffectedBytes - r.LeftBytes
+	}
+	mostLeftPerFreed := int64(1)
+	if retained := sizeOf(p.Ranges).bytes - expired; expired > retained/retainedPerExpired {
+		mostLeftPerFreed = retainedPerExpired
+	}
+
 	for _, w := range p.windows {
 		if staysAsItIs := w.closed && w.to-w.from == 1; mergeDue && !staysAsItIs {
 			continue
@@ -371,7 +385,7 @@ func (p *planner) rewrite(mergeDue bool) Task {
 		for i := w.from; i < w.to; i++ {
 			r := p.Ranges[i]
 			freed := r.AffectedBytes - r.LeftBytes
-			worthIt := freed >= r.LeftBytes && freed >= max(p.StoreBytes/leastFreed, 1)
+			worthIt := r.LeftBytes <= mostLeftPerFreed*freed && freed >= max(p.StoreBytes/leastFreed, 1)
 			if worthIt && !r.Missing && r.Failure == nil {
 				return Task{From: i, To: i + 1, Stores: p.stores(r.LeftBytes)}
 			}

@@ -28,7 +28,7 @@ import (
 //	<  the clock went back before it     *  it is an input of the active job
 //	?  a file is missing                 ~  a member is copying it
 //	^  it is uploaded                    !  a job on it has just failed
-//	x  all its messages have expired
+//	x  all its messages have expired     %  30 % of them have
 func TestPlan(t *testing.T) {
 	datadriven.RunTest(t, "testdata/plan", func(t *testing.T, d *datadriven.TestData) string {
 		s := stateOf(parseRanges(t, d.Input), DefaultSettings())
@@ -87,7 +87,7 @@ func parseRanges(t *testing.T, input string) (ranges []Range) {
 	now := int64(1000)
 	for _, word := range strings.Fields(input) {
 		numbers := []int64{0, 10, 0, 0, 0}
-		for j, f := range strings.Split(strings.TrimLeft(word, "<*?~^!x"), ":") {
+		for j, f := range strings.Split(strings.TrimLeft(word, "<*?~^!x%"), ":") {
 			n, err := strconv.ParseInt(f, 10, 64)
 			if err != nil {
 				t.Fatalf("%q: %v", word, err)
@@ -109,6 +109,9 @@ func parseRanges(t *testing.T, input string) (ranges []Range) {
 		}
 		if has("x") {
 			r.AffectedBytes = r.Bytes
+		}
+		if has("%") {
+			r.AffectedBytes, r.LeftBytes = r.Bytes, r.Bytes*7/10
 		}
 
 		ranges = append(ranges, r)

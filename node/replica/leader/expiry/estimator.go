@@ -28,9 +28,10 @@ const (
 	// maxListTime limits how long Estimator.update reads topic indexes, so that a slow object store
 	// doesn't hold up compaction.
 	maxListTime = time.Second
-	// A range that covers more than longRange is rewritten before a rule has deleted all messages of a topic. In a shorter
-	// one, the rule soon will, and the store can then be dropped without a rewrite.
-	longRange = 24 * time.Hour
+	// A range is short if it has less than 1/shortRangeShare of the seqs that a rule keeps. Its expired messages don't
+	// count until the rule has deleted all messages of their topic. That happens soon, and the store can then be dropped
+	// without a rewrite.
+	shortRangeShare = 4
 )
 
 // Estimator finds the stores (compacted files) whose messages have all expired, and estimates the expired part of the
@@ -145,7 +146,7 @@ func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
 			}
 			read += len(r.Files)
 			var err error
-			if x, err = e.count(r, p); err != nil {
+			if x, err = e.count(r, p, ranges[len(ranges)-1].Last); err != nil {
 				continue // a file is missing and will be fetched
 			}
 			x.version, x.topicPoints = now, topicPoints
@@ -172,8 +173,8 @@ func newestOf(tombstones []*retention.Tombstone, wanted func(*retention.Tombston
 }
 
 // count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:
-// a range needs a file, so only a rewrite can replace that one by a placeholder.
-func (e *Estimator) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
+// a range needs a file, so only a rewrite can replace that one by a placeholder. end is the last seq of all files.
+func (e *Estimator) count(r segments.Range, p *retention.TrimPoints, end uint64) (x remains, err error) {
 	trimPoint := p.InFile(e.names)
 	for _, f := range r.Files {
 		if !trimsSome(f, p) {
@@ -188,7 +189,7 @@ func (e *Estimator) count(r segments.Range, p *retention.TrimPoints) (x remains,
 			}
 			trim := trimPoint(t.ID, t.Name)
 			from := max(p.PerTopic().Of(t.ID), p.Deletions().Of(t.ID))
-			if f.LastTime-f.FirstTime > int64(longRange) {
+			if keptSeqs := end - min(trim, end); r.Last-r.First >= keptSeqs/shortRangeShare {
 				from = trim
 			}
 			all += t.Bytes
@@ -232,7 +233,7 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 
 // unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast
 // rules always need this estimate, because they never let a topic expire completely. The file with the topic's newest
-// messages would otherwise never be rewritten. For other rules, see longRange.
+// messages would otherwise never be rewritten. For other rules, see shortRangeShare.
 func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
 	if from > t.First {
 		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)

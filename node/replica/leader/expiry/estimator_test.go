@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"testing"
-	"time"
 
 	"chorale/compactor"
 	"chorale/internal/retention"
@@ -56,11 +55,11 @@ func (w *world) describe(f segments.FileMeta) segments.FileMeta {
 	return f
 }
 
-// due reports whether compactor.Plan would rewrite a range, however small it is.
+// due reports whether compactor.Plan would rewrite a range of a large history, however small the range is.
 func due(x remains) bool {
 	s := compactor.State{Settings: compactor.DefaultSettings()}
 	s.StoreBytes = 1
-	s.Ranges = []compactor.Range{{AffectedBytes: x.affected, LeftBytes: x.left}}
+	s.Ranges = []compactor.Range{{AffectedBytes: x.affected, LeftBytes: x.left}, {Bytes: 1 << 30}}
 	return compactor.Plan(s).Next.Len() == 1
 }
 
@@ -112,6 +111,11 @@ func (w *world) emptied(p *retention.TrimPoints) (out []segments.Hash) {
 		out = append(out, empty[:min(len(empty), len(r.Files)-1)]...)
 	}
 	return out
+}
+
+// shortRanges returns the ranges, and a much later one, so that all are short compared with what a rule keeps.
+func (w *world) shortRanges() []segments.Range {
+	return append(w.m.Ranges(), segments.Range{First: 1 << 40, Last: 1 << 40})
 }
 
 // drop removes files from the manifest.
@@ -174,10 +178,10 @@ func TestEstimator(t *testing.T) {
 			})
 			if rapid.Bool().Draw(t, "broken") {
 				w.broken = true
-				c.update(w.m.Ranges(), p)
+				c.update(w.shortRanges(), p)
 				w.broken = false
 			}
-			c.update(w.m.Ranges(), p)
+			c.update(w.shortRanges(), p)
 			if got, want := c.empty(w.m.Ranges()), w.emptied(p); !slices.Equal(got, want) {
 				t.Fatalf("files without messages: got %v, want %v with %v", got, want, p.List())
 			}
@@ -189,7 +193,7 @@ func TestEstimator(t *testing.T) {
 				}
 			}
 			w.drop(c.empty(ranges))
-			c.update(w.m.Ranges(), p)
+			c.update(w.shortRanges(), p)
 			for i, r := range w.m.Ranges() {
 				before := w.m
 				written, freed := w.rewrite(r.First, p, step)
@@ -202,9 +206,9 @@ func TestEstimator(t *testing.T) {
 					w.m = before
 				}
 			}
-			c.update(w.m.Ranges(), p)
+			c.update(w.shortRanges(), p)
 			clear(w.looked)
-			c.update(w.m.Ranges(), p)
+			c.update(w.shortRanges(), p)
 			if len(w.looked) > 0 {
 				t.Fatalf("%d topic lists were read again without a change", len(w.looked))
 			}
@@ -273,13 +277,13 @@ func TestPartlyExpired(t *testing.T) {
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
 		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
 	}}
-	for span, want := range map[time.Duration]bool{time.Hour: false, 7 * 24 * time.Hour: true} {
+	for end, want := range map[uint64]bool{1000: false, 200: true} {
 		c := &Estimator{topics: w.volumes}
-		f := w.describe(segments.FileMeta{First: 1, Last: 100, LastTime: int64(span)})
-		c.update(segments.Manifest{Files: []segments.FileMeta{f}}.Ranges(),
+		f := w.describe(segments.FileMeta{First: 1, Last: 100})
+		c.update(segments.Manifest{Files: []segments.FileMeta{f, {First: 101, Last: end}}}.Ranges(),
 			retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
 		if got := due(c.ranges[1]); got != want {
-			t.Errorf("a range of %v: due is %v", span, got)
+			t.Errorf("100 of %d seqs: due is %v", end, got)
 		}
 	}
 }
