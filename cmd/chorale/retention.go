@@ -49,9 +49,10 @@ Retention never waits for a group; "chorale groups list" shows those that it is 
 For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
 topic, it limits the size of the messages (see chorale topics).
 
---bytes isn't exact, because it takes effect between files. By default, ** can keep an eighth more,
-or 16 MiB if that is larger, and the messages that aren't in a file yet. A subtree, a topic or a
-newly lowered limit can keep its messages in up to 16 GiB of further files.
+The disk holds more than the limits keep, because space is freed in whole files: up to a third more,
+or 16 MiB if that is larger. Until the first files have expired, it can be half as much again.
+A merge briefly needs another half of the limit, and at most about 40 GiB. --bytes for a subtree or
+a topic, or a newly lowered limit, can keep its messages in up to 16 GiB of further files.
 
 --keep-last N deletes all but the newest N messages of each topic. It needs a subtree or a topic.`
 

@@ -14,7 +14,7 @@ import (
 )
 
 // smallFiles are flags for the nodes. With the defaults, the whole sample would stay in memory and in a few segments.
-// The fan-out makes one run of it at once, so that the demo needn't wait for an optional merge.
+// The fan-out makes one run of it at once, so that the demo needn't wait for further merges.
 var smallFiles = []string{
 	"--tip-size", "8MiB", "--segment-size", "2MiB", "--store-size", "2MiB", "--compact-fan-out", "32",
 }

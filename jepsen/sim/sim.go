@@ -301,8 +301,7 @@ func (c *cluster) compareFiles() {
 // checkCompaction checks that compaction isn't stuck: if a job is active or due, a file must be replaced or the backlog
 // must disappear. It doesn't wait for all jobs, because that would take too long.
 //
-// Only the leader's backlog counts. Each node applies its own limits to the size of a merge, and the leader lowers its
-// limit for an hour after a job has failed.
+// Only the leader's backlog counts. Each node plans with its own settings.
 func (c *cluster) checkCompaction() {
 	p := c.machines[0].process()
 	if p == nil || !c.plan.compact {
