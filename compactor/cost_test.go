@@ -90,7 +90,8 @@ func TestQuietTopic(t *testing.T) {
 		return h.filesOpened("p5/quiet"), read, h.log.Stats().Bytes
 	}
 	for _, length := range []int{4, 64} {
-		if opened, read, history := measure(length); opened != 1 || read > 16<<10 {
+		opened, read, history := measure(length)
+		if runs := len(h.log.Manifest().Ranges()); opened > runs || runs > 4 || read > 16<<10 {
 			t.Errorf("%d segments: %d files were opened, and %d of %d bytes were read", length, opened, read, history)
 		}
 	}

@@ -1,7 +1,6 @@
 package compactor
 
 import (
-	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -46,16 +45,21 @@ type model struct {
 
 	nextSegment time.Duration
 	jobs        []modelJob
-	retryAt     time.Duration // when Range.Failure is cleared
+	failures    []modelFailure
 
 	decision          Decision
 	messages, written float64 // the messages published, and how often one was written to a data file
 }
 
+// modelFailure is the pause after a failed job.
+type modelFailure struct{ until time.Duration }
+
+func (modelFailure) Error() string { return "the model lets it fail" }
+
 type modelJob struct {
 	firstTime int64 // of its first range; unlike an index, that stays valid
 	inputs    size
-	end       time.Duration
+	took, end time.Duration
 }
 
 func newModel(t *testing.T, perWeek float64) *model {
@@ -73,8 +77,8 @@ func (m *model) run(d time.Duration, check func()) {
 		for _, j := range m.jobs {
 			m.now = min(m.now, j.end)
 		}
-		if m.retryAt > 0 {
-			m.now = min(m.now, m.retryAt)
+		for _, f := range m.failures {
+			m.now = min(m.now, f.until)
 		}
 
 		m.clearFailures()
@@ -150,7 +154,7 @@ func (m *model) plan() {
 
 	inputs := sizeOf(m.Ranges[task.From:task.To])
 	takes := time.Duration(float64(inputs.bytes) / m.mergeRate * float64(time.Second))
-	m.jobs = append(m.jobs, modelJob{inputs.firstTime, inputs, m.now + takes})
+	m.jobs = append(m.jobs, modelJob{inputs.firstTime, inputs, takes, m.now + takes})
 	m.plan() // another job may overtake it
 }
 
@@ -183,10 +187,11 @@ func (m *model) endJobs() {
 		from := slices.IndexFunc(m.Ranges, func(r Range) bool { return r.FirstTime == j.firstTime })
 		to := from + j.inputs.ranges
 		if m.fails != nil && m.fails(j.inputs) {
+			failure := modelFailure{until: m.now + PauseAfterFailure(j.took)}
 			for i := from; i < to; i++ {
-				m.Ranges[i].Active, m.Ranges[i].Failure = false, errors.New("the model lets it fail")
+				m.Ranges[i].Active, m.Ranges[i].Failure = false, failure
 			}
-			m.retryAt = m.now + 10*time.Second
+			m.failures = append(m.failures, failure)
 			return true
 		}
 
@@ -197,9 +202,14 @@ func (m *model) endJobs() {
 }
 
 func (m *model) clearFailures() {
-	if m.now == m.retryAt {
-		m.retryAt = 0
-		for i := range m.Ranges {
+	over := modelFailure{until: m.now}
+	if !slices.Contains(m.failures, over) {
+		return
+	}
+
+	m.failures = slices.DeleteFunc(m.failures, func(f modelFailure) bool { return f == over })
+	for i, r := range m.Ranges {
+		if r.Failure == over {
 			m.Ranges[i].Failure = nil
 		}
 	}
@@ -353,6 +363,25 @@ func TestFailedJobs(t *testing.T) {
 			t.Fatalf("%v: %d ranges, and a backlog of %d", m.now, len(m.Ranges), m.decision.Backlog)
 		}
 	})
+}
+
+// TestTwoWindowsKeepFailing has two long jobs that always fail. They must not keep the later windows from closing.
+func TestTwoWindowsKeepFailing(t *testing.T) {
+	m := newModel(t, segmentMessages/4*week.Seconds())
+	m.RangeBytes = gib
+	var broken []int64
+	m.fails = func(inputs size) bool {
+		closesWindow := inputs.bytes > gib*9/10
+		if closesWindow && len(broken) < 2 && !slices.Contains(broken, inputs.firstTime) {
+			broken = append(broken, inputs.firstTime)
+		}
+		return slices.Contains(broken, inputs.firstTime)
+	}
+
+	m.run(2*time.Hour, m.expectNoThrottling)
+	if m.runs() > 50 || len(broken) != 2 {
+		t.Errorf("%d runs, and %d windows have failed", m.runs(), len(broken))
+	}
 }
 
 // TestMergesThatWait blocks the merges of runs for an hour. New segments must still be merged, and the backlog and the

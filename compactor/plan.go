@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
+	"chorale/segments"
 	"chorale/segments/format"
 )
 
@@ -24,9 +26,10 @@ import (
 //     if together they are much larger than the largest of them (mergeAt). That merge is due at a ratio of more than 7,
 //     and optional at a ratio of more than 1.75. This is the size ratio of RocksDB's universal compaction.
 //  4. The oldest due merge goes first, and takes turns with the rewrites that free expired messages. An optional merge
-//     starts only if compaction is idle, which means that no other job is active or could start (next).
-//  5. A merge waits if an input is unavailable, or if the disks lack the space (waitReason). Smaller merges beside it
-//     go on, and the backlog still counts it.
+//     starts only if compaction is idle, which means that no other job is active or could start (next). While a job is
+//     active, a due merge of later ranges with at most a quarter of its bytes may run beside it (overtaker).
+//  5. A merge waits if an input is unavailable, if it has just failed, or if it might touch the reserve of the disks
+//     (waitReason). Smaller merges beside it go on, and the backlog still counts it.
 //  6. If segments pile up, merges get more urgent, and then publishers are slowed down (pressure).
 //
 // For example, retention keeps a week of 40 million messages, so the full size is 10 million. Eight segments make a run
@@ -50,12 +53,10 @@ func Plan(s State) Decision {
 	p := planner{State: s, full: s.fullSize()}
 	p.windows = p.divide()
 
-	// The first list ignores everything that can make a merge wait.
-	due := p.merges(p.dueRule(), anyRange, math.MaxInt64)
-	possible := p.merges(p.dueRule(), isAvailable, s.FreeBytes)
+	d := Decision{Next: p.next(), Pressure: p.pressure(), Settled: p.settled()}
 
-	d := Decision{Next: p.next(possible), Pressure: p.pressure(possible), Settled: p.settled()}
-	for _, t := range due {
+	// The backlog ignores everything that can make a merge wait.
+	for _, t := range p.merges(p.dueRule(), anyRange, math.MaxInt64) {
 		d.Backlog += t.Len()
 		d.BacklogBytes += t.Bytes(s.Ranges)
 		if reason := p.waitReason(t); reason != "" {
@@ -128,7 +129,11 @@ func (s State) retainedPerStored(history size) float64 {
 	}
 
 	// The history spans at most the age and one run. If it seems to span more, the cluster was down or a clock was wrong.
-	if span := float64(history.span()); s.KeepAge > 0 && span > 0 {
+	//
+	// This estimate is far too low while a stream is ramping up. Small runs are normally merged again when it rises, but
+	// uploaded ones never are. So a cluster that uploads does without it.
+	uploads := slices.ContainsFunc(s.Ranges, func(r Range) bool { return r.Uploaded })
+	if span := float64(history.span()); s.KeepAge > 0 && span > 0 && !uploads {
 		age := float64(s.KeepAge)
 		times = min(times, age/min(span, age+age/runsPerRetention))
 	}
@@ -154,6 +159,9 @@ func sizeOf(ranges []Range) (sum size) {
 
 func (s size) span() int64 { return s.lastTime - s.firstTime }
 
+// unprojectedBytes is the most records that a run has if it is too short for a projection.
+const unprojectedBytes = 2 * segments.MaxGroupBytes
+
 // plus adds the next range.
 func (s size) plus(r Range) size {
 	if s.ranges == 0 {
@@ -166,14 +174,11 @@ func (s size) plus(r Range) size {
 		s.messages += r.Messages
 	}
 
-	// The first two merges put quiet topics into a new order, and into the projection, which usually doubles their size.
-	// At worst, they stop compressing: a notification that went to 5,000 inboxes in a row takes nearly no space, until
-	// each inbox is in one place. Later merges rarely grow, but they too leave space for the publishers.
-	var quietBytes int64
-	if r.Tier <= 1 {
-		quietBytes = r.QuietBytes
-	}
-	s.neededBytes += r.Bytes + max(r.Bytes, quietBytes)
+	// Merges put quiet topics into a new order, and into the projection, which usually doubles their size. At worst, they
+	// stop compressing: a notification that went to 5,000 inboxes in a row takes nearly no space, until each inbox is in
+	// one place. A run of many row groups has been through that already, but its merge too leaves space for the
+	// publishers.
+	s.neededBytes += r.Bytes + max(r.Bytes, min(r.QuietBytes, unprojectedBytes))
 	return s
 }
 
@@ -247,6 +252,8 @@ func anyRange(Range) bool { return true }
 
 func isAvailable(r Range) bool { return !r.Active && !r.Missing && !r.BeingCopied }
 
+func mayStart(r Range) bool { return isAvailable(r) && r.Failure == nil }
+
 // merges returns the merges of usable ranges that need no more than the free bytes, oldest first.
 func (p *planner) merges(rule ratioRule, usable func(Range) bool, freeBytes int64) (tasks []Task) {
 	for _, w := range p.windows {
@@ -309,12 +316,12 @@ const (
 	retainedPerExpired = 3
 )
 
-// next chooses the next job, given the due merges that are possible.
-func (p *planner) next(possible []Task) Task {
-	possible = slices.DeleteFunc(slices.Clone(possible), p.hasFailed)
-	if p.DiskFull || p.ActiveJobs > 1 {
+func (p *planner) next() Task {
+	if p.ActiveJobs > 1 {
 		return Task{}
 	}
+
+	possible := p.merges(p.dueRule(), mayStart, p.FreeBytes)
 	if p.ActiveJobs == 1 {
 		return p.overtaker(possible)
 	}
@@ -326,7 +333,7 @@ func (p *planner) next(possible []Task) Task {
 		return merge
 	}
 
-	optional := slices.DeleteFunc(p.merges(p.optionalRule(), isAvailable, p.FreeBytes), p.hasFailed)
+	optional := p.merges(p.optionalRule(), mayStart, p.FreeBytes)
 	return cmp.Or(p.rewrite(merge.Len() > 0), merge, first(optional))
 }
 
@@ -335,10 +342,6 @@ func first(tasks []Task) Task {
 		return Task{}
 	}
 	return tasks[0]
-}
-
-func (p *planner) hasFailed(t Task) bool {
-	return slices.ContainsFunc(p.inputs(t), func(r Range) bool { return r.Failure != nil })
 }
 
 // overtaker returns a merge that may run beside the active job. That job can take minutes, in which hundreds of
@@ -386,7 +389,7 @@ func (p *planner) rewrite(mergeDue bool) Task {
 			r := p.Ranges[i]
 			freed := r.AffectedBytes - r.LeftBytes
 			worthIt := r.LeftBytes <= mostLeftPerFreed*freed && freed >= max(p.StoreBytes/leastFreed, 1)
-			if worthIt && !r.Missing && r.Failure == nil {
+			if worthIt && r.LeftBytes < p.RewriteBytes && !r.Missing && r.Failure == nil {
 				return Task{From: i, To: i + 1, Stores: p.stores(r.LeftBytes)}
 			}
 		}
@@ -395,6 +398,14 @@ func (p *planner) rewrite(mergeDue bool) Task {
 }
 
 // Rule 5: merges that wait.
+
+// PauseAfterFailure returns for how long the ranges of a failed job have Range.Failure set, given how long the job ran.
+// The oldest merge goes first, so without a pause, a job that always fails would keep all others from running. With it,
+// that job gets at most a tenth of the time.
+func PauseAfterFailure(took time.Duration) time.Duration { return max(9*took, LeastPauseAfterFailure) }
+
+// LeastPauseAfterFailure is the pause after a job that has failed at once.
+const LeastPauseAfterFailure = 10 * time.Second
 
 // waitReason says why a merge can't start when it is its turn, or returns "".
 func (p *planner) waitReason(t Task) string {
@@ -411,7 +422,7 @@ func (p *planner) waitReason(t Task) string {
 		case r.BeingCopied:
 			return "a merge waits until a new member has copied its data files"
 		case r.Failure != nil:
-			return fmt.Sprintf("a merge has failed, and will be retried in a few seconds: %v", r.Failure)
+			return fmt.Sprintf("a merge has failed, and will be retried: %v", r.Failure)
 		}
 	}
 
@@ -468,20 +479,24 @@ const (
 )
 
 // pressure returns the limits that follow from the due merges that are possible, including those that have just failed.
-func (p *planner) pressure(possible []Task) Pressure {
+func (p *planner) pressure() Pressure {
 	ranges := p.ActiveJobs * p.FanOut
-	segments := ranges
-	for _, t := range possible {
+	waitingSegments := ranges
+	for _, t := range p.merges(p.dueRule(), isAvailable, p.FreeBytes) {
 		ranges += t.Len()
 		if hasRun := slices.ContainsFunc(p.inputs(t), func(r Range) bool { return r.Tier > 0 }); !hasRun {
-			segments += t.Len()
+			waitingSegments += t.Len()
 		}
 	}
 
 	// A small fan-out makes more jobs of the same backlog, but doesn't make it worse for readers.
 	perJob := max(p.FanOut, DefaultSettings().FanOut)
-	out := Pressure{Urgent: ranges/perJob >= urgentJobs, Segments: segments, Stalled: segments >= p.MaxBacklog}
-	if halvings := segments/perJob - limitingJobs; halvings >= 0 {
+	out := Pressure{
+		Urgent:   ranges/perJob >= urgentJobs,
+		Segments: waitingSegments,
+		Stalled:  waitingSegments >= p.MaxBacklog,
+	}
+	if halvings := waitingSegments/perJob - limitingJobs; halvings >= 0 {
 		out.PublishRate = max(int64(firstPublishRate)>>halvings, LeastPublishRate)
 	}
 	return out

@@ -20,7 +20,7 @@ import (
 // TestPlan runs testdata/plan:
 //
 //	plan fan-out=N [range-bytes=N store-bytes=N max-stores=N keep-bytes=N keep-age=N local-bytes=N segment-bytes=N]
-//	     [free-bytes=N disk-full rewrote-last]
+//	     [free-bytes=N rewrite-bytes=N rewrote-last]
 //
 // The input lists ranges, oldest first, as tier:bytes:messages:span:quiet. The bytes are 10 by default, the messages
 // equal the bytes, and the rest is 0. A range can have marks before it:
@@ -37,11 +37,11 @@ func TestPlan(t *testing.T) {
 		for name, value := range map[string]*int64{
 			"range-bytes": &s.RangeBytes, "store-bytes": &s.StoreBytes, "keep-bytes": &s.KeepBytes, "keep-age": &s.KeepAge,
 			"local-bytes": &s.LocalBytes, "segment-bytes": &s.SegmentBytes, "free-bytes": &s.FreeBytes,
+			"rewrite-bytes": &s.RewriteBytes,
 		} {
 			d.MaybeScanArgs(t, name, value)
 		}
 		d.MaybeScanArgs(t, "max-stores", &s.MaxStores)
-		s.DiskFull = d.HasArg("disk-full")
 		s.RewroteLast = d.HasArg("rewrote-last")
 		if slices.ContainsFunc(s.Ranges, func(r Range) bool { return r.Active }) {
 			s.ActiveJobs = 1
@@ -52,7 +52,7 @@ func TestPlan(t *testing.T) {
 
 // stateOf returns a state without retention and with plenty of space.
 func stateOf(ranges []Range, s Settings) State {
-	return State{Settings: s, Ranges: ranges, FreeBytes: math.MaxInt64}
+	return State{Settings: s, Ranges: ranges, FreeBytes: math.MaxInt64, RewriteBytes: math.MaxInt64}
 }
 
 // nextDue returns the next job if a merge is due.

@@ -11,7 +11,7 @@ type State struct {
 	Ranges []Range
 	// ActiveJobs is 0, 1 or 2. The inputs of these jobs have Range.Active set.
 	ActiveJobs int
-	// RewroteLast is true if the previous job was a rewrite, and not a merge.
+	// RewroteLast is true if the last job that didn't overtake another was a rewrite, and not a merge.
 	RewroteLast bool
 
 	// KeepBytes and KeepAge (in ns) are the retention limits of the whole stream. 0 means no limit.
@@ -26,8 +26,8 @@ type State struct {
 	// FreeBytes is how much a merge may write without touching the reserve of a disk. It holds for the leader, and for a
 	// majority of the voters.
 	FreeBytes int64
-	// DiskFull is true if the leader has no space even for a rewrite, which may use half of the reserve.
-	DiskFull bool
+	// RewriteBytes is how much a rewrite may write on the leader. It may use half of the reserve, because it frees space.
+	RewriteBytes int64
 }
 
 // Range is a set of files that cover the same seqs: either one segment, or the stores of a sorted run.
@@ -53,7 +53,7 @@ type Range struct {
 	Missing bool
 	// BeingCopied is true if a new member has yet to copy one of the files. The range may be rewritten, but not merged.
 	BeingCopied bool
-	// Failure says why a job on the range has failed a moment ago, or is nil.
+	// Failure says why a job on the range has failed recently, or is nil.
 	Failure error
 
 	// AffectedBytes is the size of the stores that have expired or deleted messages. LeftBytes estimates how much of that

@@ -78,7 +78,7 @@ type Config struct {
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per
 	// StoreBytes of input.
 	StoreBytes int64
-	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
+	// RunBytes limits the size of a sorted run. FanOut is how many segments or similar runs make a merge due.
 	RunBytes int64
 	FanOut   int
 	// ConnectionBytes limits the memory that the connections of clients, authenticated or not, hold together. 0 means a

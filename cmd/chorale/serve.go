@@ -124,7 +124,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "target size of compacted files")
 	f.Var((*cli.Size)(&c.RunBytes), "run-size", "most data that compaction merges into one run")
-	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "how many segments or runs are merged at a time")
+	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "how many segments or similar runs make a merge due")
 
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")

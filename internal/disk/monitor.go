@@ -51,6 +51,17 @@ func (s SpaceStatus) AboveReserve() int64 {
 	return max(s.Free-s.Reserve-2*s.Reserve/margin, 0)
 }
 
+// AboveHalfReserve returns how many bytes can be written before SpaceMonitor.Spare fails.
+func (s SpaceStatus) AboveHalfReserve() int64 {
+	switch {
+	case s.Total == 0:
+		return math.MaxInt64
+	case s.FreeFiles < s.reservedFiles()/2:
+		return 0
+	}
+	return max(s.Free-s.Reserve/2, 0)
+}
+
 // String says how much is free.
 func (s SpaceStatus) String() string {
 	if files := s.reservedFiles(); s.FreeFiles < files+files/margin {

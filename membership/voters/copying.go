@@ -121,6 +121,10 @@ func (h Health) lacks(seqs segments.Seqs) bool {
 // copyMemory is how long the copy of a silent member counts as going on. It resumes after a restart.
 const copyMemory = time.Minute
 
+// relapseMemory is how long merges don't wait for a copy after its member has got a fault. Otherwise a fault that comes
+// and goes would let a long merge start, and then cancel it, again and again. The largest merge takes about this long.
+const relapseMemory = 10 * time.Minute
+
 // Storage tells compaction which parts of the stream the members lacked at one moment, and how much space they had.
 // Only the leader knows that. The zero value means that nothing is missing, and that there is space. It is immutable.
 type Storage struct{ v view }
@@ -135,7 +139,8 @@ func (vs *Voters) Storage() Storage { return Storage{vs.view()} }
 func (f Storage) BeingCopied(seqs segments.Seqs) bool {
 	return slices.ContainsFunc(f.v.servers, func(s raft.Server) bool {
 		r := f.v.reports[s.ID]
-		goesOn := r.Incomplete && r.Fault == "" && f.v.now.Sub(r.Heard) < copyMemory
+		isSound := r.Fault == "" && f.v.now.Sub(r.Relapsed) >= relapseMemory
+		goesOn := r.Incomplete && isSound && f.v.now.Sub(r.Heard) < copyMemory
 		return goesOn && r.lacks(seqs)
 	})
 }

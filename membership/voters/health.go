@@ -106,6 +106,8 @@ type Report struct {
 	ReplaceRequested time.Time
 	// CaughtUpSince is zero if the node hasn't caught up with the log.
 	CaughtUpSince time.Time
+	// Relapsed is when the node last got a fault during a copy that had been going well; see Storage.BeingCopied.
+	Relapsed time.Time
 	// Former is the highest applied index that the node reported before its latest restart.
 	// If the node's log now ends before that, the node has started from an old copy of its data directory.
 	Former uint64
@@ -227,6 +229,11 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 	}
 	if old.Run != h.Run {
 		n.Former = max(old.Former, old.Applied)
+	}
+
+	n.Relapsed = old.Relapsed
+	if old.Incomplete && old.Fault == "" && h.Fault != "" && old.Run == h.Run {
+		n.Relapsed = now
 	}
 	vs.reports[id] = n
 }

@@ -399,3 +399,31 @@ func TestIdleClusterMergesFurther(t *testing.T) {
 		c.sameEverywhere()
 	})
 }
+
+// TestMergeWaitsForSpace leaves too little space above the reserve on a majority. Publishing must go on, and every node
+// must say why the merges don't.
+func TestMergeWaitsForSpace(t *testing.T) {
+	inBubble(t, 3, compacting, func(c *cluster) {
+		const reserve = 10 << 20 // a tenth of the disks
+		leader := c.leader()
+		one, other := c.followers()
+		one.free.Store(reserve + reserve/4 + 100)
+		other.free.Store(reserve + reserve/4 + 100)
+		pass(3 * time.Second)
+
+		c.traffic(leader, 30)
+		for _, n := range c.nodes {
+			n.reports(status.KindMergesWait, "a merge needs 1 MiB of disk space, but only 0 MiB are free")
+		}
+		s, pressure := leader.replica.Status(), leader.replica.pressure.Get()
+		if s.Backlog < 24 || leader.tiers()[1] > 0 || pressure.PublishRate > 0 {
+			t.Errorf("got a backlog of %d, the tiers %v, and %+v", s.Backlog, leader.tiers(), pressure)
+		}
+
+		one.full(false)
+		c.until("the merges are done", func() bool {
+			s := leader.replica.Status()
+			return s.Backlog == 0 && s.MergeWaitReason == ""
+		})
+	})
+}

@@ -40,7 +40,7 @@ func (c *Scan) prefetch(p *part, parts []format.Part) {
 // A reader of every twentieth account wants a block of 1 KiB, and then skips 8 KiB. With a read for each block, it
 // would take far longer than a reader of everything, which needs a read per MiB. If it reads through the gaps, it costs
 // the disk the same as that reader. With larger gaps, it needs at most one read per maxGap, which is cheaper still.
-const maxGap = readCostBytes
+const maxGap = 64 << 10
 
 // closeTogether returns how many of the parts, at least one, are best requested with one read, and the size of that
 // read. The parts are sorted by offset.
@@ -100,10 +100,28 @@ func (c *Scan) prefetchTopics(p *part, pages []int) {
 // idleBlocks is how many extents a scan may keep without a reservation.
 func (c *Scan) prefetchBlocks(bytes int) error {
 	n, size, err := c.next(bytes, idleBlocks)
-	if err == nil && size <= 2*AheadBytes { // Load requests a larger row group step by step
-		c.request(c.blocks[:n])
+	if err != nil || size > 2*AheadBytes { // Load requests a larger row group step by step
+		return err
 	}
-	return err
+
+	// Small blocks can take far more of the page cache than their size, because the gaps between them are read too.
+	for n*maxGap > 2*AheadBytes && gapBytes(c.blocks[:n]) > 2*AheadBytes {
+		n /= 2
+	}
+	c.request(c.blocks[:n])
+	return nil
+}
+
+// gapBytes returns how many unwanted bytes a request of some blocks reads.
+func gapBytes(blocks []extent) (sum int64) {
+	blocks = slices.SortedFunc(slices.Values(blocks), inFileOrder)
+	for i := 1; i < len(blocks); i++ {
+		before, e := blocks[i-1], blocks[i]
+		if gap := e.Off - before.Off - int64(before.Stored); e.part == before.part && gap <= maxGap {
+			sum += gap
+		}
+	}
+	return sum
 }
 
 // request prefetches those of the blocks that haven't been requested yet.

@@ -23,9 +23,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// FailurePause is how long a leader leaves the ranges of a failed job alone. Without a pause, it would propose the same
-// job at once. A node waits as long before it repeats a job that has failed.
-const FailurePause = 10 * time.Second
+// FailurePause is how long a node waits before it repeats a job that has failed, but is still active.
+const FailurePause = compactor.LeastPauseAfterFailure
 
 // repairWait is how long a job waits for a missing input file. After that, the job fails, so that compaction can
 // continue with other ranges.
@@ -238,11 +237,11 @@ func (b *Builder) tryBuild(ctx context.Context, x *build) (missing, err error) {
 	case err == nil:
 		b.Log.Info("compaction job done", "job", job.Index, "inputs", len(job.Inputs), "stores", len(stores),
 			"took", time.Since(begin).Round(time.Millisecond))
-		b.Builds.SetResult(Result{Job: job.Index, Files: stores})
+		b.Builds.SetResult(Result{Job: job.Index, Files: stores, Took: time.Since(begin)})
 	case errors.Is(err, compactor.ErrImpossible) && !active.Has(job.Index): // other nodes were faster
 	case errors.Is(err, compactor.ErrImpossible), errors.Is(err, syscall.ENOSPC), disk.IsShortage(err):
 		b.Log.Error("compaction job failed", "job", job.Index, "error", err)
-		b.Builds.SetResult(Result{Job: job.Index, Failed: err})
+		b.Builds.SetResult(Result{Job: job.Index, Failed: err, Took: time.Since(begin)})
 	case errors.Is(err, segments.ErrNotHere), errors.Is(err, segments.ErrCorrupt):
 		return err, nil
 	default:

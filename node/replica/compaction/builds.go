@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 	"sync"
+	"time"
 
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -41,7 +42,8 @@ func (x *build) isOutput(m segments.FileMeta) bool {
 type Result struct {
 	Job    uint64 // log index of the job, or 0
 	Files  []segments.FileMeta
-	Failed error // why the job failed on this node
+	Failed error         // why the job failed on this node
+	Took   time.Duration // how long the node has worked on it
 }
 
 // Sum returns a hash over all output files, or zero if the job failed.

@@ -36,19 +36,19 @@ type Planner struct {
 	Now func() time.Time
 
 	mu       sync.Mutex
-	failures []failedJob // those of the last FailurePause
+	failures []failedJob // those whose pause hasn't ended
 }
 
 type failedJob struct {
 	seqs  segments.Seqs
 	cause error
-	at    time.Time
+	until time.Time
 }
 
-// State returns the input of compactor.Plan for a manifest and its active jobs. It leaves out what only the choice of a
-// rewrite needs, because estimating the expired bytes is slow.
+// State returns the input of compactor.Plan for a manifest and its active jobs. It leaves out RewroteLast and the
+// estimates of expired bytes, which are slow to compute. Only the leader's choice of a rewrite needs them.
 func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State {
-	members := p.Members()
+	members, space := p.Members(), p.Space.Status()
 	retention := p.FSM.View().Retention
 	s := compactor.State{
 		Settings:     p.Settings,
@@ -59,8 +59,8 @@ func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State 
 		LocalBytes:   p.LocalHistory.Size(m, p.Now().UnixNano()),
 		LocalByAge:   p.LocalHistory.Age > 0,
 		SegmentBytes: p.FSM.Settings().SegmentBytes,
-		FreeBytes:    min(p.Space.Status().AboveReserve(), members.FreeOnMajority()),
-		DiskFull:     p.Space.Spare() != nil,
+		FreeBytes:    min(space.AboveReserve(), members.FreeOnMajority()),
+		RewriteBytes: space.AboveHalfReserve(),
 	}
 	s.GroupBytes = min(s.GroupBytes, segmentsPerGroup*s.SegmentBytes)
 
@@ -116,9 +116,9 @@ func (p *Planner) Settled(m segments.Manifest) (out []segments.FileMeta) {
 	return out
 }
 
-// NoteFailed records that the leader has to cancel a job. No other job uses its ranges for FailurePause.
-func (p *Planner) NoteFailed(job segments.Job, cause error) {
-	failed := failedJob{p.History.Manifest().SeqsOf(job), cause, time.Now()}
+// NoteFailed records that the leader has to cancel a job. No job uses its ranges for a while.
+func (p *Planner) NoteFailed(job segments.Job, cause error, took time.Duration) {
+	failed := failedJob{p.History.Manifest().SeqsOf(job), cause, time.Now().Add(compactor.PauseAfterFailure(took))}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -128,7 +128,7 @@ func (p *Planner) NoteFailed(job segments.Job, cause error) {
 func (p *Planner) recentFailures() []failedJob {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.failures = slices.DeleteFunc(p.failures, func(f failedJob) bool { return time.Since(f.at) >= FailurePause })
+	p.failures = slices.DeleteFunc(p.failures, func(f failedJob) bool { return !time.Now().Before(f.until) })
 	return slices.Clone(p.failures)
 }
 

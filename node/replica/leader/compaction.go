@@ -137,7 +137,9 @@ func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active ra
 		d.Log.Debug("a compaction job was not accepted", "error", err)
 		return err
 	}
-	term.rewroteLast = decision.Next.Len() == 1
+	if overtakes := len(active) > 0; !overtakes { // a small merge must not use up the turn of the large ones
+		term.rewroteLast = decision.Next.Len() == 1
+	}
 	return nil
 }
 
@@ -171,7 +173,7 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		}
 	}
 
-	d.Planner.NoteFailed(job.Job, cause)
+	d.Planner.NoteFailed(job.Job, cause, built.Took)
 	d.Log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
 	if err := d.Propose(ctx, raftfsm.CancelJob{Index: job.Index}); err != nil && !failure.IsRejection(err) {
 		return err

@@ -57,7 +57,7 @@ func (w *world) describe(f segments.FileMeta) segments.FileMeta {
 
 // due reports whether compactor.Plan would rewrite a range of a large history, however small the range is.
 func due(x remains) bool {
-	s := compactor.State{Settings: compactor.DefaultSettings()}
+	s := compactor.State{Settings: compactor.DefaultSettings(), RewriteBytes: math.MaxInt64}
 	s.StoreBytes = 1
 	s.Ranges = []compactor.Range{{AffectedBytes: x.affected, LeftBytes: x.left}, {Bytes: 1 << 30}}
 	return compactor.Plan(s).Next.Len() == 1
