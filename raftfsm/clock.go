@@ -47,62 +47,73 @@ func readClock(b []byte) (Clock, error) {
 	return c, nil
 }
 
-// If the leader's clock is behind the newest message by at most maxLag, the stream's time stands still until the
-// clock catches up. Only a larger lag can set the stream's time back. The tolerance hides small differences between
-// the clocks of leaders.
+// If the leader's clock is behind the stream's time by at most maxLag, that time stands still until the clock catches
+// up. Only a larger lag can set the stream's time back. The tolerance hides small differences between the clocks of
+// leaders.
 const maxLag = int64(time.Minute)
 
 // streamClock assigns the timestamps of messages. It follows the leader's clock, even backwards. Otherwise, one leader
 // whose clock is far ahead would spoil the timestamps of all later messages.
 //
+// Each publish entry moves the closed time, even if it stores no message: later messages get no earlier timestamp,
+// unless the time is set back. Reads that end at a time rely on that; see leader.Calls.closeTime.
+//
 // A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't
 // set the stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in
 // 1970 after a reboot would stamp messages with that date.
 //
-// For example, the newest message has the confirmed time 12:00:00. After a reading of 11:59:30, the next message gets
-// 12:00:00 again. After a confirmed reading of 11:00:00, it gets 11:00:00. After an unconfirmed one, it gets 12:00:00
+// For example, the last entry had the confirmed time 12:00:00. After a reading of 11:59:30, the next message gets
+// 12:00:00, too. After a confirmed reading of 11:00:00, it gets 11:00:00. After an unconfirmed one, it gets 12:00:00
 // plus the uptime that has passed.
 type streamClock struct {
 	time   int64 // timestamp of the newest message
+	closed int64 // the timestamp that the last entry had for its messages, if it had any or not
 	uptime int64
 	sure   int64 // the newest time that a majority confirmed
 }
 
-// advance applies a reading of the leader's clock, and reports whether the stream's time was set back.
+// advance applies a reading of the leader's clock, and reports whether the next message is older than the newest one.
+// If the entry then stores no message, the caller must restore c.time.
 func (c *streamClock) advance(now Clock) (wentBack bool) {
 	passed := max(now.Uptime-c.uptime, 0)
 	c.uptime += passed
 
-	lag := c.time - now.Time
-	switch {
-	case lag <= 0:
-		c.time = now.Time
+	switch lag := c.closed - now.Time; {
+	case lag <= 0 || c.isSetBackBy(now):
+		c.closed = now.Time
 	case lag <= maxLag: // the time stands still
-	case now.Sure || now.Time >= c.sure:
-		c.time = now.Time
-		wentBack = true
 	default: // the reading can't be trusted, so only the uptime moves the time
-		c.time += min(passed, math.MaxInt64-c.time)
+		c.closed += min(passed, math.MaxInt64-c.closed)
 	}
 
+	// An entry without messages may have set the time back. For example, the newest message has 12:00:00, and such an
+	// entry had 11:00:00. A reading of 11:59:30 then looks like a step forward, but the message must get 12:00:00.
+	if lag := c.time - c.closed; 0 < lag && lag <= maxLag {
+		c.closed = c.time
+	}
+
+	wentBack = c.closed < c.time
+	c.time = c.closed
 	if now.Sure {
-		c.sure = c.time
+		c.sure = c.closed
 	}
 	return wentBack
 }
 
-// revert restores the stream's time if it came from an entry that stored no message. Otherwise a wrong clock could set
-// the time back without stamping a message, and the next message could be slightly older than its predecessor.
-//
-// For example, the newest message has 12:00:00, and an entry with 11:00:00 stores nothing. Without revert, a reading of
-// 11:59:30 would then look like a step forward, and the next message would get that time instead of 12:00:00.
-//
-// before is c as it was before the entry, and unused is the entry's reading. The uptime never goes back.
-// If the stream didn't adopt the reading, its time stood still or followed the uptime, and nothing needs undoing.
-func (c *streamClock) revert(before streamClock, unused Clock) {
-	if c.time == unused.Time {
-		c.time, c.sure = before.time, before.sure
-	}
+// isSetBackBy reports whether a reading shows that the closed time came from a wrong clock.
+func (c *streamClock) isSetBackBy(now Clock) bool {
+	trusted := now.Sure || now.Time >= c.sure
+	return trusted && c.closed-now.Time > maxLag
+}
+
+// IsClosed reports whether this node has applied all messages that will ever have a time before t. It needs the
+// cluster's time, because a closed time far in the future promises nothing: the next entry sets it back.
+func (f *FSM) IsClosed(t int64, now Clock) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	restoring := f.visible < f.state.index
+	return !restoring && t <= f.state.clock.closed && !f.state.clock.isSetBackBy(now)
 }
 
 // advance applies a reading of the leader's clock. If this sets the stream's time back, advance starts a new

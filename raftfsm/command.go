@@ -104,6 +104,7 @@ func Encode(c any) []byte {
 }
 
 // EncodePublish copies up to MaxBatches batches into a new Raft entry. Each batch must have passed message.ParseBatch.
+// An entry without batches only closes the time; see streamClock.
 func EncodePublish(now Clock, batches [][]byte) []byte {
 	if len(batches) > MaxBatches {
 		panic(fmt.Sprintf("raftfsm: an entry of %d batches, at most %d are allowed", len(batches), MaxBatches))

@@ -74,7 +74,6 @@ func (b modelBatch) encode() []byte {
 
 // publish returns one outcome per atomic batch in each batch.
 func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
-	before := *m
 	m.tick(now)
 	m.producers = slices.DeleteFunc(m.producers, func(p *modelProducer) bool {
 		return p.seen < m.clock.Uptime-m.retention
@@ -83,10 +82,15 @@ func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
 	for _, b := range batches {
 		out = append(out, m.batch(b))
 	}
-	if len(m.messages) == len(before.messages) && m.clock.Time == now.Time {
-		m.clock.Time, m.sure = before.clock.Time, before.sure
-	}
 	return out
+}
+
+// lastTime returns the time of the newest message.
+func (m *model) lastTime() int64 {
+	if len(m.messages) == 0 {
+		return 0
+	}
+	return m.messages[len(m.messages)-1].time
 }
 
 // tick takes a leader's clock.
@@ -100,6 +104,9 @@ func (m *model) tick(now Clock) {
 		m.clock.Time += m.clock.Uptime - before.Uptime
 	case late || now.Time > before.Time:
 		m.clock.Time = now.Time
+	}
+	if newest := m.lastTime(); m.clock.Time >= newest-int64(time.Minute) {
+		m.clock.Time = max(m.clock.Time, newest)
 	}
 	if now.Sure {
 		m.sure = m.clock.Time
@@ -337,7 +344,7 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 
 	// The view and the producers.
 	v := f.fsm.View()
-	if v.LastSeq != uint64(len(m.messages)) || v.LastTime != m.clock.Time || v.Uptime != m.clock.Uptime ||
+	if v.LastSeq != uint64(len(m.messages)) || v.LastTime != m.lastTime() || v.Uptime != m.clock.Uptime ||
 		v.Producers != len(m.producers) || f.tip.Head() != v.LastSeq {
 		t.Fatalf("view is %+v, tip ends at %d", v, f.tip.Head())
 	}

@@ -45,7 +45,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		return Result{}, err
 	}
 
-	clock, seq := f.state.clock, f.state.seq
+	lastTime, seq := f.state.clock.time, f.state.seq
 	if err := f.advance(e.Clock); err != nil { // e.Clock is the leader's, so all nodes stamp the same time
 		return Result{}, err
 	}
@@ -72,9 +72,9 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		}
 	}
 
-	// An entry that has stored no message must not move the stream's time, because the leader's clock may be wrong.
+	// An entry that has stored no message moves only the closed time.
 	if f.state.seq == seq {
-		f.state.clock.revert(clock, e.Clock)
+		f.state.clock.time = lastTime
 	}
 	f.state.ages.Add(f.state.seq, f.state.clock.uptime) // for expiry by age
 	f.end.Store(f.state.seq)

@@ -110,7 +110,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.index = v.Index
 	t.seq = v.Seq
 	t.registers.floor = v.Floor
-	t.clock = streamClock{v.Time, v.Uptime, v.SureTime}
+	t.clock = streamClock{time: v.Time, closed: cmp.Or(v.Closed, v.Time), uptime: v.Uptime, sure: v.SureTime}
 	t.ages = retention.AgesOf(v.Ages)
 	t.retention = v.Retention
 	t.subtrees = v.Subtrees

@@ -101,6 +101,7 @@ type savedState struct {
 	Index     uint64           `json:"index,omitzero"`
 	Seq       uint64           `json:"seq,omitzero"`
 	Time      int64            `json:"time,omitzero"`
+	Closed    int64            `json:"closed_time,omitzero"` // 0 means the same as Time
 	Uptime    int64            `json:"uptime,omitzero"`
 	SureTime  int64            `json:"sure_time,omitzero"` // the newest time that a majority has confirmed
 	Ages      []retention.Mark `json:"ages,omitempty"`     // the uptimes at which seqs were stored
@@ -125,6 +126,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Seq:       t.seq,
 		Floor:     t.registers.floor,
 		Time:      t.clock.time,
+		Closed:    t.clock.closed,
 		Uptime:    t.clock.uptime,
 		SureTime:  t.clock.sure,
 		Ages:      t.ages.Marks(),

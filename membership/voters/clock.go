@@ -206,7 +206,7 @@ func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (s
 
 	stamped := now.Time
 	if !now.Sure && stamped < stream.SureTime {
-		stamped = max(stamped, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
+		stamped = max(stream.SureTime, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
 	}
 	c.set(now, stamped)
 	return c.shift + ahead, majority

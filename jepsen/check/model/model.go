@@ -202,7 +202,7 @@ func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[count(s
 
 // tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a
 // minute behind. Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it
-// and adds the elapsed uptime.
+// and adds the elapsed uptime. The time is never up to a minute before that of the newest message.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)
@@ -213,11 +213,17 @@ func (s *State) tick(now Clock) {
 	case late || now.Time > before.Time:
 		s.clock.Time = now.Time
 	}
+	if n := len(s.Stream); n > 0 && s.clock.Time >= s.Stream[n-1].Time-60e9 {
+		s.clock.Time = max(s.clock.Time, s.Stream[n-1].Time)
+	}
 
 	if now.Sure {
 		s.sure = s.clock.Time
 	}
 }
+
+// CloseTime applies a publish entry without batches.
+func (s *State) CloseTime(now Clock) { s.tick(now) }
 
 // Open lets an instance take over a producer, unless a higher instance has done so.
 func (s *State) Open(client int, instance uint64) {
@@ -259,14 +265,10 @@ func (s *State) Batch(now Clock, instance uint64, atomicBatches []history.Atomic
 
 	refusal := p.refusal(instance, atomicBatches, oldest)
 	for _, ab := range atomicBatches {
-		time, sure, length := s.clock.Time, s.sure, len(s.Stream)
 		s.tick(now)
 		o := refusal
 		if o.Result == "" {
 			o = s.decide(p, ab, oldest)
-		}
-		if len(s.Stream) == length && s.clock.Time == now.Time { // only a stored message adopts the leader's time
-			s.clock.Time, s.sure = time, sure
 		}
 		out = append(out, o)
 	}

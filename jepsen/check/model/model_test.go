@@ -58,7 +58,7 @@ func TestStep(t *testing.T) {
 			t.Errorf("step %d: got %+v, want %+v", i, got, c.want)
 		}
 	}
-	if len(s.Stream) != 4 || s.Stream[3].Prev != 3 || s.Stream[3].Time != 9 {
+	if len(s.Stream) != 4 || s.Stream[3].Prev != 3 || s.Stream[3].Time != 10 { // the refused step has closed 10
 		t.Errorf("got stream %v", s.Stream)
 	}
 	if got := Select(s.Stream, []string{"a"}, 1, 3); len(got) != 1 || got[0].Seq != 3 {

@@ -106,6 +106,9 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 	switch c := e.Command.(type) {
 	case nil:
 		t.Clocks.note(entry, e.Clock.Uptime)
+		if len(e.Batches) == 0 {
+			t.CloseTime(model.Clock(e.Clock))
+		}
 	case raftfsm.SetRetention:
 		t.retention = c.Retention
 	case raftfsm.Expire:
