@@ -230,7 +230,9 @@ type GetEndRequest struct {
 	// The random ID of this start of the calling node.
 	WitnessRun uint64 `protobuf:"varint,4,opt,name=witness_run,json=witnessRun,proto3" json:"witness_run,omitempty"`
 	// The leader commits an empty entry first. Reads don't need that.
-	Barrier       bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
+	Barrier bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
+	// If not 0, the leader first makes sure that no further message gets a time before this one, in ns since 1970 UTC.
+	CloseTime     int64 `protobuf:"varint,5,opt,name=close_time,json=closeTime,proto3" json:"close_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -291,6 +293,13 @@ func (x *GetEndRequest) GetBarrier() bool {
 		return x.Barrier
 	}
 	return false
+}
+
+func (x *GetEndRequest) GetCloseTime() int64 {
+	if x != nil {
+		return x.CloseTime
+	}
+	return 0
 }
 
 type GetEndResponse struct {
@@ -494,14 +503,16 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"\x8c\x01\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"\xab\x01\n" +
 	"\rGetEndRequest\x12\x1d\n" +
 	"\n" +
 	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
 	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x1f\n" +
 	"\vwitness_run\x18\x04 \x01(\x04R\n" +
 	"witnessRun\x12\x18\n" +
-	"\abarrier\x18\x03 \x01(\bR\abarrier\"\xab\x01\n" +
+	"\abarrier\x18\x03 \x01(\bR\abarrier\x12\x1d\n" +
+	"\n" +
+	"close_time\x18\x05 \x01(\x03R\tcloseTime\"\xab\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12+\n" +
 	"\x11registers_version\x18\x02 \x01(\x04R\x10registersVersion\x12#\n" +

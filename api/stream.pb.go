@@ -888,7 +888,7 @@ type SubscribeRequest_AfterSeq struct {
 type SubscribeRequest_FromTime struct {
 	// At the first message with this time or a later one. If all stored messages are older, delivery starts with the
 	// next new message. If from_time is in the future, even new messages can have an earlier time. Read leaves those
-	// out. A caller of Subscribe uses them only to check that none is missing.
+	// out. A caller of Subscribe uses them only to check that none is missing. The node compares whole microseconds.
 	FromTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from_time,json=fromTime,proto3,oneof"`
 }
 
@@ -1126,7 +1126,8 @@ type Moment_Seq struct {
 
 type Moment_Time struct {
 	// After the last message with this time or an earlier one. The node compares whole microseconds. It refuses a time
-	// that is more than 5 s in the future.
+	// that is more than 5 s in the future, and waits for a nearer one. The answer is final unless it is stale: no
+	// message that is stored later gets this time or an earlier one, unless the cluster's clock is set back by over 30 s.
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3,oneof"`
 }
 

@@ -21,6 +21,12 @@ func Timestamp(ns int64) *timestamppb.Timestamp {
 // Nanos is the inverse of Timestamp. For a time that doesn't fit, it returns the nearest one that does.
 func Nanos(t *timestamppb.Timestamp) int64 { return int64(t.AsTime().Sub(time.Unix(0, 0))) }
 
+// StartNanos is Nanos for the start of a read. It rounds down to whole microseconds, as nodes do with the end of a
+// read. Otherwise a read until t and a read from t plus 1 µs could both miss a message.
+func StartNanos(t *timestamppb.Timestamp) int64 {
+	return int64(t.AsTime().Truncate(time.Microsecond).Sub(time.Unix(0, 0)))
+}
+
 // Time returns a timestamp in the local time zone. It returns the zero time for nil.
 func Time(t *timestamppb.Timestamp) time.Time {
 	if t == nil {

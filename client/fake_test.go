@@ -440,7 +440,7 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 	case *api.SubscribeRequest_FromTip:
 		after = tip
 	case *api.SubscribeRequest_FromTime:
-		for after < tip && records[after].Time() < api.Nanos(start.FromTime) {
+		for after < tip && records[after].Time() < api.StartNanos(start.FromTime) {
 			after++
 		}
 	}

@@ -23,7 +23,11 @@ type Moment struct{ at *api.Moment }
 func AtSeq(seq uint64) Moment { return Moment{api.AtSeq(seq)} }
 
 // AtTime is the moment after the last message with the time t or an earlier one. Nodes compare whole microseconds. They
-// refuse a time that is more than 5 s in the future with ErrInvalid.
+// refuse a time that is more than 5 s in the future with ErrInvalid, and wait for a nearer one.
+//
+// The answer is final unless it is stale: messages that are stored later get a later time. So a read until AtTime(t)
+// and a read from FromTime(t.Add(time.Microsecond)) together have each message exactly once. The exception is a cluster
+// whose clock is set back by more than 30 s.
 func AtTime(t time.Time) Moment { return Moment{api.AtTime(t)} }
 
 // AtTip is the moment after the last message that was acknowledged before the call that gets the moment.

@@ -56,6 +56,7 @@ func AfterSeq(seq uint64) Start {
 
 // FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription
 // waits for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
+// Times are compared in whole microseconds. AtTime says how to continue a read that has ended at a time.
 //
 // If messages since t have expired, that is a gap. The exact times of expired messages are lost once their space is
 // freed. So one from shortly before t can count, too: by about 3% of its age, plus the time that the cluster was down.

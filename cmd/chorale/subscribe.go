@@ -47,7 +47,9 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
   -AGE    this long ago: -90s, -2h, -3d
 
 --until stops after a SEQ, or after the last message at or before a TIME or -AGE. With
---from latest, the command prints the state at that moment, like chorale get --at.
+--from latest, the command prints the state at that moment, like chorale get --at. Messages that
+are stored later get a later time, unless the read is stale. To continue after a TIME, pass that
+time plus one microsecond to --from.
 
 --backward prints the same messages newest first. Without --until, it begins at the newest one.
 

@@ -95,7 +95,7 @@ func Open(
 	o := firstFrame.Opened
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
-		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(api.Nanos(q.GetFromTime()), resumeAt.NotBefore),
+		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(api.StartNanos(q.GetFromTime()), resumeAt.NotBefore),
 		Spans: resumeAt.Spans, History: resumeAt.History, LastDeletion: firstFrame.LastDeletion,
 		WhereSum: whereSum(q),
 	}

@@ -121,7 +121,7 @@ func TestNextEntry(t *testing.T) {
 				t.Errorf("%s: waits for the pending entry: %v, want %v", c.what, waits, c.waits)
 			}
 
-			k.finish(nil)
+			k.finish(1, nil)
 			if got := <-taken; got != c.want {
 				t.Errorf("%s: the entry has %d proposals, want %d", c.what, got, c.want)
 			}

@@ -3,6 +3,7 @@ package consensus
 import (
 	"context"
 
+	"chorale/internal/wait"
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
@@ -41,16 +42,26 @@ func (n *Node) Propose(ctx context.Context, command any) error {
 // An error that wraps failure.ErrUnavailable means that nothing was stored. After failure.ErrUnknown or the error of
 // ctx, the command may still be applied.
 func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, error) {
+	return n.commit(ctx, proposal{command: command})
+}
+
+// CloseTime commits an entry that has the leader's time from after the call began. It shares the entry with concurrent
+// calls and with batches. If there are no batches, it is a publish entry without any. The errors are those of Commit.
+func (n *Node) CloseTime(ctx context.Context) error {
+	_, err := n.commit(ctx, proposal{closesTime: true})
+	return err
+}
+
+// commit queues a proposal without a batch, and waits for its result.
+func (n *Node) commit(ctx context.Context, p proposal) (raftfsm.Result, error) {
 	type answer struct {
 		result raftfsm.Result
 		err    error
 	}
 
 	answered := make(chan answer, 1)
-	ok := n.committer.put(proposal{command: command, done: func(_ []raftfsm.Outcome, result raftfsm.Result, err error) {
-		answered <- answer{result, err}
-	}})
-	if !ok {
+	p.done = func(_ []raftfsm.Outcome, result raftfsm.Result, err error) { answered <- answer{result, err} }
+	if !n.committer.put(p) {
 		return raftfsm.Result{}, errShuttingDown
 	}
 
@@ -59,5 +70,28 @@ func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, erro
 		return a.result, a.err
 	case <-ctx.Done():
 		return raftfsm.Result{}, ctx.Err()
+	}
+}
+
+// AwaitProposals waits until all earlier proposals have their results. Unlike a barrier, it writes nothing. A result
+// can be unknown, but ConfirmRead then fails until that entry is either applied or lost. The error is that of ctx.
+func (n *Node) AwaitProposals(ctx context.Context) error {
+	c := n.committer
+	c.mu.Lock()
+	earlier := c.queued
+	c.mu.Unlock()
+
+	for {
+		c.mu.Lock()
+		answered := c.answered
+		finished := c.finished
+		c.mu.Unlock()
+
+		if answered >= earlier {
+			return nil
+		}
+		if !wait.For(ctx, finished) {
+			return ctx.Err()
+		}
 	}
 }

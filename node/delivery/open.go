@@ -173,7 +173,7 @@ func (a *ReadQuota) Open(
 		r.After = at.Seq
 	case *api.SubscribeRequest_FromTime:
 		// A FromTime of 0 would mean that there is no start time.
-		r.FromTime = max(api.Nanos(start.FromTime), 1)
+		r.FromTime = max(api.StartNanos(start.FromTime), 1)
 	case *api.SubscribeRequest_FromTip:
 		r.FromTip = start.FromTip
 	case *api.SubscribeRequest_FromLatest:

@@ -70,11 +70,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
 	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
-	r.readIndexRequests = &readIndexRequests{
-		life:    r.life,
-		peers:   env.Peers,
-		witness: func() consensus.Witness { return r.raft.Witness() },
-	}
+	witness := func() consensus.Witness { return r.raft.Witness() }
+	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
+	r.closeRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
 
 	if err := r.openFiles(); err != nil {
 		return nil, err

@@ -40,16 +40,19 @@ type readIndexRequests struct {
 // readIndexRequest is one call of Peers.LeaderEnd.
 type readIndexRequest struct {
 	leader raft.ServerID
-	sent   bool // guarded by readIndexRequests.mu
+
+	// readIndexRequests.mu guards these fields.
+	sent      bool
+	closeTime int64 // the latest of those that its reads need
 
 	done   chan struct{} // closed when answer and err are set
 	answer leaderEnd
 	err    error
 }
 
-// ask returns the leader's answer to a request that was sent after the call began.
-func (rs *readIndexRequests) ask(ctx context.Context, leader raft.ServerID) (leaderEnd, error) {
-	q := rs.join(leader)
+// ask returns the leader's answer to a request that was sent after the call began. For closeTime, see EndRequest.
+func (rs *readIndexRequests) ask(ctx context.Context, leader raft.ServerID, closeTime int64) (leaderEnd, error) {
+	q := rs.join(leader, closeTime)
 	if !wait.For(ctx, q.done) {
 		return leaderEnd{}, ctx.Err()
 	}
@@ -57,16 +60,17 @@ func (rs *readIndexRequests) ask(ctx context.Context, leader raft.ServerID) (lea
 }
 
 // join returns a request to the leader that hasn't been sent yet.
-func (rs *readIndexRequests) join(leader raft.ServerID) *readIndexRequest {
+func (rs *readIndexRequests) join(leader raft.ServerID, closeTime int64) *readIndexRequest {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 
 	previous := rs.newest
 	if previous != nil && previous.leader == leader && !previous.sent {
+		previous.closeTime = max(previous.closeTime, closeTime)
 		return previous
 	}
 
-	rs.newest = &readIndexRequest{leader: leader, done: make(chan struct{})}
+	rs.newest = &readIndexRequest{leader: leader, closeTime: closeTime, done: make(chan struct{})}
 	go rs.send(rs.newest, previous)
 	return rs.newest
 }
@@ -87,7 +91,7 @@ func (rs *readIndexRequests) send(q, previous *readIndexRequest) {
 	rs.mu.Unlock()
 
 	// No more reads can join, so the witness is valid for all of them.
-	request := EndRequest{Witness: rs.witness()}
+	request := EndRequest{Witness: rs.witness(), CloseTime: q.closeTime}
 	ctx, cancel := context.WithTimeout(rs.life, endWait)
 	defer cancel()
 	q.answer.end, q.answer.lastDeletion, q.answer.index, q.err = rs.peers.LeaderEnd(ctx, q.leader, request)

@@ -47,11 +47,11 @@ func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 		var reads sync.WaitGroup
 		for range 100 {
 			reads.Go(func() {
-				if _, err := rs.ask(canceled, "a"); !errors.Is(err, context.Canceled) {
+				if _, err := rs.ask(canceled, "a", 0); !errors.Is(err, context.Canceled) {
 					t.Errorf("a canceled read got %v", err)
 				}
 				before := leader.asked.Load()
-				if answer, err := rs.ask(t.Context(), "a"); err != nil || answer.end <= before {
+				if answer, err := rs.ask(t.Context(), "a", 0); err != nil || answer.end <= before {
 					t.Errorf("a read that began after request %d got answer %d, %v", before, answer.end, err)
 				}
 			})
@@ -70,13 +70,13 @@ func TestReadIndexRequestToNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader), witness: noWitness}
 		for range 2 {
-			rs.join("silent")
+			rs.join("silent", 0)
 			synctest.Wait()
 		}
 
 		ctx, cancel := context.WithTimeout(t.Context(), 2*readIndexDelay)
 		defer cancel()
-		if _, err := rs.ask(ctx, "a"); err != nil {
+		if _, err := rs.ask(ctx, "a", 0); err != nil {
 			t.Error(err)
 		}
 	})

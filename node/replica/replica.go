@@ -138,6 +138,8 @@ type Replica struct {
 	duties            *leader.Duties
 	calls             *leader.Calls
 	readIndexRequests *readIndexRequests
+	// closeRequests are those that also close a time. They can wait for a commit, which other reads must not.
+	closeRequests *readIndexRequests
 
 	// Readiness and problems.
 	blockers Blockers

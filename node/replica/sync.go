@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/node/recovery/subscription"
 
 	"github.com/hashicorp/raft"
@@ -20,17 +21,21 @@ const (
 	arrivalWait = 2 * time.Second
 	// endWait limits how long a reader waits for the leader to say where the stream ends.
 	endWait = 2 * time.Second
+	// closeEarly is how long before a time a node may ask the leader to close it. A follower's copy of the cluster's clock
+	// is late by the delay of a health request. If it waited for that copy, every read until now would be as late.
+	closeEarly = 10 * time.Millisecond
 )
 
 // ClusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
 // Deletions hide earlier messages, so ClusterEnd waits until this node has applied them. Errors wrap ErrUnavailable.
 func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
-	end, _, err = r.askLeader(ctx)
+	end, _, err = r.askLeader(ctx, 0)
 	return end, err
 }
 
-// askLeader is ClusterEnd. On a follower, it also returns the index of the leader's last command.
-func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) {
+// askLeader is ClusterEnd. On a follower, it also returns the index of the leader's last command. For closeTime,
+// see EndRequest.
+func (r *Replica) askLeader(ctx context.Context, closeTime int64) (end, index uint64, err error) {
 	leader, local := r.raft.AwaitLeader(ctx)
 	if leader == "" {
 		return 0, 0, errNoLeader
@@ -39,11 +44,15 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
 	if local {
-		end, err = r.calls.End(ctx, EndRequest{})
+		end, err = r.calls.End(ctx, EndRequest{CloseTime: closeTime})
 		return end, 0, err
 	}
 
-	answer, err := r.readIndexRequests.ask(ctx, leader)
+	requests := r.readIndexRequests
+	if closeTime != 0 {
+		requests = r.closeRequests
+	}
+	answer, err := requests.ask(ctx, leader, closeTime)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}
@@ -72,8 +81,20 @@ func (r *Replica) CommitBarrier(ctx context.Context) error {
 
 // Sync waits until this node has applied every entry that any node had applied before the call. Waiting for the last
 // message wouldn't be enough: retention removes messages with a command that has no seq. Errors wrap ErrUnavailable.
-func (r *Replica) Sync(ctx context.Context) error {
-	_, index, err := r.askLeader(ctx)
+func (r *Replica) Sync(ctx context.Context) error { return r.sync(ctx, 0) }
+
+// CloseTime is like Sync, but this node then also has all messages that will ever have a time before t, in ns. It waits
+// for a time in the future. leader/closedtime.go has the rule.
+func (r *Replica) CloseTime(ctx context.Context, t int64) error {
+	// Wait here, because the request to the leader has a short timeout, and other reads share it.
+	if early := time.Duration(t-r.clock.Now().Time) - closeEarly; early > 0 && !wait.Sleep(ctx, early) {
+		return fmt.Errorf("%w: the time of the read has not come yet: %w", ErrUnavailable, ctx.Err())
+	}
+	return r.sync(ctx, t)
+}
+
+func (r *Replica) sync(ctx context.Context, closeTime int64) error {
+	_, index, err := r.askLeader(ctx, closeTime)
 	if err != nil {
 		return err
 	}

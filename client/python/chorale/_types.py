@@ -265,7 +265,11 @@ def after_seq(seq: int) -> Start:
 
 
 def from_time(time: datetime) -> Start:
-    """Begin with the first message at or after a time. A time without a zone is local time."""
+    """Begin with the first message at or after a time. A time without a zone is local time.
+
+    To continue a read that had `until=t`, pass `t + timedelta(microseconds=1)`. The two reads then
+    have each message exactly once.
+    """
     return Start(("from", time.astimezone(UTC).isoformat()))
 
 

@@ -14,7 +14,7 @@ export type Start =
   | "latest" // the last message of each topic, and then new ones
   | {last: number} // this many of the newest messages, and then new ones
   | {afterSeq: bigint}
-  | {time: Date}
+  | {time: Date | string} // a string in RFC 3339 can have microseconds, which a Date lacks
   | {position: string}; // from Subscription.position, with the same filters and the same `where`
 
 export function encodeStart(start: Start | undefined): Query {

@@ -55,6 +55,15 @@ func (f *follower) Sync(context.Context) error {
 	return f.isolated
 }
 
+// CloseTime lets the clock reach t, and commits an entry.
+func (f *follower) CloseTime(ctx context.Context, t int64) error {
+	if f.isolated == nil {
+		f.clock.Time = max(f.clock.Time, t)
+		f.commit(raftfsm.EncodePublish(f.clock, nil))
+	}
+	return f.Sync(ctx)
+}
+
 func (f *follower) ClusterReadiness() status.Readiness { return status.Readiness{} }
 
 func (f *follower) ClusterEnd(ctx context.Context) (uint64, error) {

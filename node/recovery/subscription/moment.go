@@ -43,6 +43,32 @@ func (e *ExpiredError) Error() string {
 		e.moment, e.Oldest)
 }
 
+// timeAfter returns the first time that is later than t, in ns. It compares whole microseconds, because Python and the
+// command line show no more than that, and a moment that is copied from a message must include the message.
+func timeAfter(t time.Time) int64 {
+	return int64(t.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0))) // UnixNano could overflow
+}
+
+// timeToClose returns the time before which the request must know all messages, or 0 if it has no time. It refuses a
+// moment that is too far in the future.
+//
+// A start may be any time in the future, and the subscription opens without waiting for it. Its reader then skips the
+// messages that are too early; see verify.Verifier.StartAt.
+func (q Request) timeToClose(now int64) (int64, error) {
+	t := min(q.FromTime, now)
+	for _, m := range []*Moment{q.End, q.Since} {
+		if m == nil || m.Time == nil {
+			continue
+		}
+		if m.Time.After(q.Now.Add(futureMargin)) {
+			return 0, fmt.Errorf("%w: the time %s is in the future: the cluster's time is %s, so choose an earlier one",
+				failure.ErrInvalid, formatTime(*m.Time), formatTime(q.Now))
+		}
+		t = max(t, timeAfter(*m.Time))
+	}
+	return t, nil
+}
+
 // seqsOf returns the lowest and the highest seq that a moment can stand for. They differ only if the messages around a
 // time are deleted, so that their times are unknown. The argument end is the result of Stream.endOf.
 func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) (low, high uint64, err error) {
@@ -51,9 +77,6 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 		return *m.Seq, *m.Seq, nil
 	case m.Time == nil:
 		return end, end, nil
-	case m.Time.After(q.Now.Add(futureMargin)):
-		return 0, 0, fmt.Errorf("%w: the time %s is in the future: the cluster's time is %s, so choose an earlier one",
-			failure.ErrInvalid, formatTime(*m.Time), formatTime(q.Now))
 	}
 
 	if err := st.node.AwaitSeq(ctx, end); err != nil {
@@ -64,9 +87,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 		return 0, 0, err
 	}
 
-	// Compare whole microseconds. Python and the command line show no more than that, and a moment that is copied from a
-	// message must include the message. Unlike UnixNano, Sub doesn't overflow.
-	later := int64(m.Time.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0)))
+	later := timeAfter(*m.Time)
 	low, high, examined, err := st.seekTime(later)
 	done(examined)
 	if errors.Is(err, segments.ErrNotHere) {
@@ -128,6 +149,9 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 		if since, _, err = st.seqsOf(ctx, q, q.Since, end); err != nil {
 			return q, 0, err
 		}
+		if err := st.refuseUnixTime(ctx, since); err != nil {
+			return q, 0, err
+		}
 		if since > q.Until {
 			return q, 0, fmt.Errorf("%w: the first moment (seq %d) is after the second (seq %d): swap them",
 				failure.ErrInvalid, since, q.Until)
@@ -144,6 +168,32 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 		q.Latest = q.Until
 	}
 	return q, since, nil
+}
+
+// farAhead is how many seqs an end must be ahead of the stream before refuseUnixTime takes it for a mistake.
+const farAhead = 100_000_000
+
+// refuseUnixTime returns a *BeyondEndError for a seq that was meant as a time. A subscription waits for a seq that is
+// beyond the end of the stream, and would wait for this one for ever. The number alone proves nothing, because a stream
+// can have that many messages.
+func (st *Stream) refuseUnixTime(ctx context.Context, seq uint64) error {
+	if !looksLikeUnixTime(seq) || seq < st.state.End()+farAhead {
+		return nil
+	}
+
+	end, err := st.node.ClusterEnd(ctx)
+	if err == nil && seq >= end+farAhead {
+		return &BeyondEndError{After: seq, End: end, moment: true}
+	}
+	return err
+}
+
+// looksLikeUnixTime reports whether n is a time between 2017 and 2096, in s, ms, µs or ns since 1970.
+func looksLikeUnixTime(n uint64) bool {
+	for n >= 4e9 {
+		n /= 1000
+	}
+	return n >= 1.5e9
 }
 
 // checkKept returns an *ExpiredError if a request for whatever the cluster keeps ends before the oldest message.

@@ -24,6 +24,8 @@ type Node interface {
 	AwaitSeq(ctx context.Context, seq uint64) error
 	// Sync waits until the node has applied all messages and commands that any node had applied before the call.
 	Sync(ctx context.Context) error
+	// CloseTime is like Sync, but the node then also has all messages that will ever have a time before t, in ns.
+	CloseTime(ctx context.Context, t int64) error
 	// ClusterReadiness says whether the node is an up-to-date member of its cluster.
 	ClusterReadiness() status.Readiness
 }
@@ -90,20 +92,18 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
 	}
 
-	// Only the leader knows where the stream ends, so ask only if the request depends on that.
-	var end uint64
-	var stale bool
-	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 || q.FindLive ||
-		q.End.needsEnd() || q.Since.needsEnd() {
-		if end, stale, err = st.endOf(ctx, q); err != nil {
-			return nil, err
-		}
+	end, stale, err := st.endOf(ctx, q)
+	if err != nil {
+		return nil, err
 	}
 	q, since, err := st.resolveMoments(ctx, q, end)
 	if err != nil {
 		return nil, err
 	}
 	if err := st.CheckSeqs(q.After, q.Latest, q.Until, since); err != nil {
+		return nil, err
+	}
+	if err := st.refuseUnixTime(ctx, q.Until); err != nil {
 		return nil, err
 	}
 
@@ -219,17 +219,34 @@ func (st *Stream) checkCluster(wanted raftfsm.ClusterID) error {
 	return nil
 }
 
-// endOf returns the end of the stream for a request.
+// endOf returns the end of the stream for a request, or 0 if the request doesn't depend on it. Only the leader knows
+// the end. Afterwards, all times in the request are closed, so the seqs that they stand for are final.
 //
 // A read of the newest messages first catches up with the leader, so that it gets none that retention has removed.
 // Other reads only ask for the end: a node that lags can deliver their older messages in the meantime.
 func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool, err error) {
-	if readsNewest := q.FromLatest || q.Last > 0; readsNewest || q.AllowStale {
-		stale, err = st.Sync(ctx, q.AllowStale)
-		return st.state.End(), stale, err
+	now := st.now()
+	t, err := q.timeToClose(now.Time)
+	if err != nil {
+		return 0, false, err
 	}
-	end, err = st.node.ClusterEnd(ctx)
-	return end, false, err
+
+	readsNewest := q.FromLatest || q.Last > 0
+	needsEnd := readsNewest || q.FromTip || q.UntilTip || q.FindLive || q.End.needsEnd() || q.Since.needsEnd()
+	switch isOpen := t > 0 && !st.state.IsClosed(t, now); {
+	case isOpen && q.AllowStale:
+		stale = !st.node.ClusterReadiness().Ready() || st.node.CloseTime(ctx, t) != nil
+	case isOpen:
+		err = st.node.CloseTime(ctx, t)
+	case !needsEnd:
+		return 0, false, nil
+	case readsNewest || q.AllowStale:
+		stale, err = st.Sync(ctx, q.AllowStale)
+	default:
+		end, err = st.node.ClusterEnd(ctx)
+		return end, false, err
+	}
+	return st.state.End(), stale, err
 }
 
 // startOf returns the seq after which the subscription starts.

@@ -3,6 +3,7 @@ package subscription
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -254,4 +255,51 @@ func TestLostValueIsReported(t *testing.T) {
 	must.Equal(t, f.read(s), []uint64{1})
 	lost, _ := s.Deleted()
 	must.Equal(t, lost, []Deleted{{Topic: id, Last: 2, Value: true, Replaced: true}})
+}
+
+// TestTimesAreClosed makes each kind of request for a time on a node that lacks the messages up to that time.
+func TestTimesAreClosed(t *testing.T) {
+	for name, q := range map[string]Request{
+		"end":        {End: atSecond(2)},
+		"values":     {FromLatest: true, End: atSecond(2)},
+		"last":       {Last: 1, End: atSecond(2)},
+		"first":      {FromLatest: true, Since: atSecond(2), End: atSeq(2)},
+		"start":      {FromTime: int64(2 * time.Second)},
+		"late start": {FromTime: int64(time.Hour)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFollower(t)
+			f.lagging = true
+			f.publish(1, "a/x", "a/y")
+
+			f.isolated = failure.ErrUnavailable
+			if _, err := f.try(q); !errors.Is(err, failure.ErrUnavailable) {
+				t.Errorf("without a leader: got %v", err)
+			}
+
+			f.isolated = nil
+			f.open(q)
+			q.Now = time.Unix(0, f.clock.Time)
+			must.Equal(t, f.state.IsClosed(must.Get(q.timeToClose(f.clock.Time)), f.clock), true)
+		})
+	}
+}
+
+func TestUnixTimeIsNoSeq(t *testing.T) {
+	f := newFollower(t)
+	f.publish(1, "a/x")
+
+	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	for _, unix := range []int64{at.Unix(), at.UnixMilli(), at.UnixMicro(), at.UnixNano()} {
+		n := uint64(unix)
+		for _, q := range []Request{
+			{End: atSeq(n)}, {Until: n}, {After: n},
+			{FromLatest: true, End: atSeq(n)}, {FromLatest: true, Since: atSeq(n), End: &Moment{}},
+		} {
+			if _, err := f.try(q); err == nil || !strings.Contains(err.Error(), "not a Unix time") {
+				t.Errorf("%+v with %d: got %v", q, n, err)
+			}
+		}
+	}
+	f.open(Request{End: atSeq(1000)}) // it waits for an ordinary seq
 }

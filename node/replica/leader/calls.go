@@ -220,6 +220,8 @@ type EndRequest struct {
 	Witness consensus.Witness
 	// Barrier makes the leader commit an entry first. Reads don't need that.
 	Barrier bool
+	// CloseTime, if not 0, asks for an end that has all messages that will ever have an earlier time, in ns.
+	CloseTime int64
 }
 
 // End returns the end of the stream, which covers everything that was acknowledged before the request was made.
@@ -230,9 +232,12 @@ func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
 		q.Witness = consensus.Witness{}
 	}
 
-	if q.Barrier {
+	switch {
+	case q.Barrier:
 		err = c.raft.CommitBarrier(ctx)
-	} else {
+	case q.CloseTime != 0:
+		err = c.closeTime(ctx, q.CloseTime, q.Witness)
+	default:
 		err = c.raft.ConfirmReadOf(ctx, q.Witness)
 	}
 	if err != nil {

@@ -39,7 +39,7 @@ public final class SubscribeOptions {
         return this;
     }
 
-    /** Ends at this time. */
+    /** Ends at this time, inclusive. To get the remaining messages exactly once, start one microsecond later. */
     public SubscribeOptions until(Instant time) {
         until = time;
         return this;
