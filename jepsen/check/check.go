@@ -59,7 +59,8 @@ func Subtree(h *history.History, stream []history.Message) []Finding {
 // Readers runs the checkers for subscriptions, reads of the past and consumers. They needn't know who has published the
 // messages.
 func Readers(h *history.History, stream []history.Message) []Finding {
-	return slices.Concat(Reads(h.Reads, stream), Fresh(h.Reads), Looks(h.Looks, stream), Work(h, stream))
+	return slices.Concat(
+		Reads(h.Reads, stream), Fresh(h.Reads), Looks(h.Looks, stream), Boundaries(h, stream), Work(h, stream))
 }
 
 // farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A

@@ -199,6 +199,10 @@ type History struct {
 	Pauses        []Pause       `json:"pauses,omitempty"`
 	Faults        []Fault       `json:"faults"`
 
+	Boundaries []Boundary `json:"boundaries,omitempty"`
+	// WrongClock is the highest seq that was acknowledged before Recorder.WrongClock was called, or nil if it never was.
+	WrongClock *uint64 `json:"wrong_clock,omitempty"`
+
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
 	Leases []Lease `json:"leases,omitempty"`
 	Skips  []Skip  `json:"skips,omitempty"`

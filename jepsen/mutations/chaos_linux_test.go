@@ -41,6 +41,7 @@ var chaosBugs = []struct{ bug, scenario, invariant string }{
 	{"refusal-not-saved", "rate 20\nat 1s snapshots follower for=500ms", "recovery"},
 	{"ack-before-commit", "rate 50\nat 3s partition leader for=5s shape=apart", "durable"},
 	{"damage-taken-for-torn-write", "rate 50\nat 3s helix-log for=100ms", "durable"},
+	{"time-not-closed", "rate 500\nduration 15s", "moments"},
 	{"tip-hand-off", noFaults, "clients"},
 	{"segment-hand-off", noFaults, "clients"},
 	{"one-node-differs", noFaults, "files"},

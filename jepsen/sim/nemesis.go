@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/membership/voters"
 )
 
 // nemesis injects random faults. Use it from one goroutine.
@@ -160,6 +161,9 @@ func (n *nemesis) setClock() {
 	switch n.c.plan.clocks {
 	case noClock:
 		return
+	case skewedClocks:
+		n.skewClocks()
+		return
 	case oneClock:
 		machines[0] = int(n.c.seed % nodes)
 	case anyClock:
@@ -174,11 +178,24 @@ func (n *nemesis) setClock() {
 		}
 	}
 
+	if ahead.Abs() > voters.Tolerance {
+		n.c.rec.WrongClock()
+	}
 	for _, i := range machines {
 		m := n.c.machines[i]
 		n.c.fault("set the clock of %s %v ahead", m.name, ahead)
 		m.ahead.Store(int64(ahead))
 		n.c.sawIf(i == leader && ahead.Abs() > time.Minute, "the clock of a leader became wrong")
+	}
+}
+
+// skewClocks sets each clock up to five seconds ahead. The cluster's time then steps back and forth, now and at each
+// change of the leader, but every answer about a time must stay true.
+func (n *nemesis) skewClocks() {
+	for _, m := range n.c.machines {
+		ahead := upTo(n.rng, 5*time.Second)
+		n.c.fault("set the clock of %s %v ahead", m.name, ahead)
+		m.ahead.Store(int64(ahead))
 	}
 }
 

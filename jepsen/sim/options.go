@@ -92,6 +92,7 @@ const (
 	noClock clocks = iota
 	oneClock
 	anyClock
+	skewedClocks // all differ by a few seconds, which the cluster tolerates
 )
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
@@ -134,7 +135,7 @@ func newPlan(rng *rand.Rand) plan {
 		retainEvery:  pick(rng, 2*time.Second, 4*time.Second, 12*time.Second),
 		keepLast:     pick[int64](rng, 0, 0, 0, 0, 1, 3),
 		deleteEvery:  pick(rng, time.Second, 2*time.Second, 4*time.Second),
-		clocks:       pick(rng, noClock, oneClock, anyClock),
+		clocks:       pick(rng, noClock, oneClock, anyClock, skewedClocks),
 		earliest:     raftfsm.NewestFeatures(),
 		latest:       pick(rng, nextVersion, raftfsm.NewestFeatures(), raftfsm.NewestFeatures(), raftfsm.NewestFeatures()),
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),

@@ -47,6 +47,7 @@ var events = []string{
 	"a tenant reached its quota", "a full quota was counted again",
 	"a publisher lost its token", "a reader lost its token",
 	"the clock of a leader became wrong", "timestamps went backwards",
+	"a read waited for its end in the future",
 	"a member took over a slot", "a slot was leased while a member was paused", "a seek ended the leases of a group",
 	"a commit was fenced", "a commit was a duplicate",
 	"an MQTT session moved to another node", "a QoS 2 message was sent again", "a QoS 1 message was delivered again",

@@ -191,6 +191,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	}
 	clients.Go(func() { c.traveller().run(ctx) })
 	clients.Go(func() { c.loadEverywhere(ctx) })
+	clients.Go(func() { c.readWindows(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
 	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
 

@@ -11,7 +11,11 @@ import (
 	"chorale/jepsen/chaos/testbed"
 )
 
-const strobeEvery = 200 * time.Millisecond
+const (
+	strobeEvery = 200 * time.Millisecond
+	// toleratedSkew is how far apart two clocks may be and still count as the same for the nodes.
+	toleratedSkew = 10 * time.Second
+)
 
 func init() {
 	const year = 365 * 24 * time.Hour
@@ -34,6 +38,10 @@ func init() {
 			runs := func(n *testbed.Node) bool { return n.PID() != 0 }
 			if e.duration("by").Abs() < time.Second || !slices.ContainsFunc(e.Nodes, runs) {
 				return ErrNoEffect
+			}
+
+			if e.duration("by").Abs() > toleratedSkew {
+				e.Traffic.WrongClock()
 			}
 
 			shift := func(by time.Duration) error {

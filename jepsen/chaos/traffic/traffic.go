@@ -66,6 +66,7 @@ type Options struct {
 //   - Followers are readers that stay live. They have nothing to do with Raft's followers.
 //   - Recoverers read from a random position towards the end of the stream, again and again.
 //   - Loaders make calls with deadlines.
+//   - One client reads adjoining windows of time.
 //
 // A probe is one message from a new client. It shows that the cluster can store messages.
 type Traffic struct {
@@ -148,6 +149,9 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 	}
 
 	t.startLoaders(sending)
+
+	rng := t.rand(t.newID())
+	t.run(&t.sending, func() error { return t.readWindows(sending, rng) })
 	return nil
 }
 

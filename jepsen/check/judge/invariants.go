@@ -55,6 +55,10 @@ var Invariants = []Invariant{
 	},
 	{"fresh", "A read to the end includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
 	{
+		"moments", "No message is stored later with a time at which a read has ended.", "starts and ends at a time",
+		[]string{"moment-not-final"}, moments,
+	},
+	{
 		"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention,
 	},
 	{
@@ -130,6 +134,8 @@ func reads(t *trial, v *Verdict) {
 func fresh(t *trial, v *Verdict) {
 	v.Checked = count(t.History.Reads, func(r history.Read) bool { return r.Ended || r.FromNow })
 }
+
+func moments(t *trial, v *Verdict) { v.Checked = len(t.History.Boundaries) }
 
 func retention(t *trial, v *Verdict) { v.Checked = t.expiry.Deleted }
 

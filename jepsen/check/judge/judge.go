@@ -146,7 +146,8 @@ func Judge(e Evidence) Judgment {
 		// An attached cluster existed before the run, so the tool doesn't control its processes, retention or backups.
 		needsOwnCluster := e.Attached && slices.Contains(ownOnly, inv.Name)
 		lacksConsumers := e.History.Work == nil && slices.Contains(ofConsumers, inv.Name)
-		if needsOwnCluster || lacksConsumers {
+		wrongClockAtOnce := inv.Name == "moments" && e.History.WrongClock != nil && len(e.History.Boundaries) == 0
+		if needsOwnCluster || lacksConsumers || wrongClockAtOnce {
 			continue
 		}
 

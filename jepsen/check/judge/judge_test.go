@@ -44,6 +44,8 @@ func validEvidence() Evidence {
 			Gets:     []history.Get{{Topic: "c", Invoke: 6, Return: 7, Seq: 3}},
 			Reads:    []history.Read{read(1, "n1", true), read(2, "n2", true), read(3, "n1", false)},
 			Policies: []history.Policy{{Filter: "old/**", Age: 2 * time.Second, Until: 3 * time.Second}},
+
+			Boundaries: []history.Boundary{{Time: 0, Seq: 0}},
 		},
 		Nodes: []Node{
 			{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1},
@@ -82,6 +84,12 @@ var anomalies = []struct {
 	{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) {
 		h.Reads[2].Messages = h.Reads[2].Messages[1:]
 	}},
+	{"a message follows the end of its time", "moments", "", func(_ *Evidence, h *H) { h.Boundaries[0].Time = 1 }},
+	{"a read ends after its time", "moments", "", func(_ *Evidence, h *H) { h.Boundaries[0].Seq = 2 }},
+	{"a wrong clock has stamped that message", "", "", func(_ *Evidence, h *H) {
+		h.Boundaries[0] = history.Boundary{Time: 1, Seq: 2}
+		h.WrongClock = new(uint64(2))
+	}},
 	{"a read ends early", "fresh", "", func(_ *Evidence, h *H) {
 		h.Reads[2].Messages, h.Reads[2].To, h.Reads[2].Acknowledged = h.Reads[2].Messages[:2], 2, 3
 		h.Reads[2].Expired = nil
@@ -112,7 +120,8 @@ var anomalies = []struct {
 	{"a final read is incomplete", "", "replicas", func(_ *Evidence, h *H) { h.Reads[1].Ended = false }},
 	{
 		"all final reads are incomplete", "",
-		"durable genuine order atomic producers conditions reads fresh retention backups replicas", func(_ *Evidence, h *H) {
+		"durable genuine order atomic producers conditions reads fresh moments retention backups replicas",
+		func(_ *Evidence, h *H) {
 			h.Reads[0].Ended, h.Reads[1].Ended = false, false
 		},
 	},
@@ -181,7 +190,7 @@ var anomalies = []struct {
 	}},
 	{
 		"no client knows the seq of a deleted message", "",
-		"durable genuine order atomic producers conditions reads fresh retention", func(_ *Evidence, h *H) {
+		"durable genuine order atomic producers conditions reads fresh moments retention", func(_ *Evidence, h *H) {
 			h.Attempts[3].Result, h.Attempts[3].Seq = history.Forgotten, 0
 		},
 	},
