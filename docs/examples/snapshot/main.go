@@ -1,138 +1,200 @@
-// Command snapshot keeps the balances of bank accounts in memory. At each start, it loads its own snapshot, replays the
-// messages after the saved position, and goes live. docs/tutorials/snapshot.md explains it.
-//
-// Each account is a topic, such as bank/alice. Each message is an amount, such as 100 or -30.
+// Command snapshot keeps each account's balance, and its turnover since Monday. It is safe to kill it at any moment.
+// docs/tutorials/snapshot.md explains it.
 package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"log"
 	"maps"
+	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"chorale/client"
 )
 
-const saveInterval = time.Second
+const path, trades, balances = "bank.json", "bank/trades/*", "bank/balances/*"
 
-// errUnknownDeletion means that the state may contain deleted accounts, and the cluster no longer knows which ones.
 var errUnknownDeletion = errors.New("unknown accounts were deleted")
 
+// state is the result of all messages up to Position. Both are in one file, so they can never disagree.
+type state struct {
+	Week     string          `json:"week"`     // the Monday of the newest trade
+	Turnover map[string]int  `json:"turnover"` // of that week, by topic
+	Balances map[string]int  `json:"balances"` // by topic
+	Position client.Position `json:"position"`
+}
+
 func main() {
-	c, err := client.DialEnv(client.Options{})
+	c, err := client.DialEnv(client.Options{ConnectTimeout: -1}) // wait if the cluster is down
 	if err != nil {
 		log.Fatal(err)
 	}
-
-	// There is no shutdown code, because it is safe to kill the program at any moment.
-	b := bank{client: c, path: "bank.json", onSaved: func(s snapshot) { fmt.Println(s.Balances) }}
-	log.Fatal(b.run(context.Background()))
+	log.Fatal(service{client: c, saveEvery: time.Second, handle: (*state).apply}.run(context.Background()))
 }
 
-// bank follows the accounts, and keeps a snapshot of them in a file.
-type bank struct {
-	client  *client.Client
-	path    string
-	onSaved func(snapshot)
+type service struct {
+	client    *client.Client
+	saveEvery time.Duration
+	handle    func(*state, client.Delivery)
 }
 
-// run continues from the snapshot until ctx ends, or until the balances can't be kept correct.
-func (b bank) run(ctx context.Context) error {
-	state, err := load(b.path)
-	if err != nil {
-		return err
+// run continues from the snapshot. If there is none, or if it can't be continued, run rebuilds the state.
+func (v service) run(ctx context.Context) error {
+	s, err := load()
+	if err == nil {
+		err = v.follow(ctx, s, client.Resume(s.Position), 0)
 	}
-
-	for {
-		err := b.follow(ctx, state)
-		if !errors.Is(err, errUnknownDeletion) {
-			return err
-		}
-
-		log.Printf("%v: replaying from the beginning", err)
-		state = emptySnapshot()
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, client.ErrExpired) {
+		log.Printf("rebuilding the state: %v", err)
+		err = v.rebuild(ctx) // a gap in this week's trades is final
 	}
+	for errors.Is(err, errUnknownDeletion) {
+		log.Printf("rebuilding the state: %v", err)
+		err = v.rebuild(ctx)
+	}
+	return err
 }
 
-// follow applies all messages after the position of state: first the old ones, and then the new ones as they arrive.
-func (b bank) follow(ctx context.Context, state snapshot) error {
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-
-	fullReplay := state.Position == nil
-	from := client.AfterSeq(0) // unlike First, it fails if the oldest messages have expired
-	if !fullReplay {
-		from = client.Resume(*state.Position)
-	}
-
-	// The callbacks run in this goroutine, between two messages, so they need no lock.
-	live := false
-	sub, err := b.client.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{"bank/*"},
-		From:    from,
-		OnLive:  func() { live = true },
-
-		OnDeleted: func(d client.Deletion) {
-			switch {
-			case d.Exact:
-				maps.DeleteFunc(state.Balances, func(account string, _ int) bool { return d.Matches(account) })
-			case fullReplay && !live:
-				// The deletion is older than this replay, so the state never had its messages.
-			default:
-				stop(errUnknownDeletion)
-			}
-		},
-
-		// A sum needs every message. Expired ones end a subscription by default, but those that --keep-last has
-		// replaced don't.
-		OnReplaced: func(gap client.Gap) { stop(&client.GapError{Gap: gap}) },
+// rebuild reads the current balances, and then follows the stream from Monday.
+func (v service) rebuild(ctx context.Context) error {
+	from := client.FromTime(monday(time.Now()).Add(-time.Minute)) // this machine's clock may be ahead
+	sub, err := v.client.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{balances}, From: client.Latest(), Until: client.AtTip(),
 	})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
 
+	s := &state{Turnover: map[string]int{}, Balances: map[string]int{}}
 	for {
-		if err := applyFor(ctx, saveInterval, sub, state.Balances); err != nil {
+		m, err := sub.Next(ctx)
+		if err == io.EOF {
+			return v.follow(ctx, s, from, sub.Position().Seq())
+		} else if err != nil {
 			return err
 		}
-		if !live {
-			continue // keep the old snapshot, in case the replay fails
-		}
-
-		state.Position = new(sub.Position())
-		if err := save(b.path, state); err != nil {
-			return err
-		}
-		b.onSaved(state)
+		v.handle(s, m)
 	}
 }
 
-// applyFor adds messages to the balances for a period of time. After an error, the balances must not be saved.
-func applyFor(ctx context.Context, period time.Duration, sub *client.Subscription, balances map[string]int) error {
-	periodCtx, cancel := context.WithTimeout(ctx, period)
-	defer cancel()
+// follow applies the old messages, and then the new ones as they arrive. A state that was just rebuilt has nothing that
+// was deleted up to the seq rebuiltAt.
+func (v service) follow(ctx context.Context, s *state, from client.Start, rebuiltAt uint64) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
 
-	for {
-		m, err := sub.Next(periodCtx)
+	// The callbacks run in this goroutine, between two messages, so they need no lock.
+	live := false
+	sub, err := v.client.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{trades, balances},
+		From:    from,
+		Name:    "turnover",
+		OnLive:  func() { live = true },
+		OnDeleted: func(d client.Deletion) {
+			if d.Exact {
+				deleted := func(topic string, _ int) bool { return d.Matches(topic) }
+				maps.DeleteFunc(s.Turnover, deleted)
+				maps.DeleteFunc(s.Balances, deleted)
+			} else if d.Seq > rebuiltAt {
+				stop(errUnknownDeletion)
+			}
+		},
+	})
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+
+	for saveAt := time.Now(); ; {
+		brief, cancel := context.WithTimeout(ctx, v.saveEvery)
+		m, err := sub.Next(brief)
+		cancel()
+
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
+		case err == nil:
+			v.handle(s, m)
+			s.Position = m.Position()
 		case errors.Is(err, context.DeadlineExceeded):
-			return nil
-		case err != nil:
+			s.Position = sub.Position() // it has moved past the messages of other topics
+		default:
 			return err
 		}
 
-		amount, err := strconv.Atoi(string(m.Payload))
-		if err != nil {
-			// Stopping wouldn't help: the next start would get the same message.
-			log.Printf("skipping message %d: it is not an amount", m.Seq)
-			continue
+		if live && time.Now().After(saveAt) {
+			if err := s.save(); err != nil {
+				return err
+			}
+			s.report()
+			saveAt = time.Now().Add(v.saveEvery)
 		}
-		balances[m.Topic] += amount
 	}
+}
+
+// apply depends only on the message, and not on the clock, so a replay gives the same state.
+func (s *state) apply(m client.Delivery) {
+	amount, err := strconv.Atoi(string(m.Payload))
+	if err != nil { // stopping wouldn't help, because the next start would get the same message
+		log.Printf("skipping message %d: it is not an amount", m.Seq)
+		return
+	}
+	if strings.HasPrefix(m.Topic, "bank/balances/") {
+		s.Balances[m.Topic] = amount
+		return
+	}
+
+	if week := monday(m.Time).Format(time.DateOnly); week != s.Week {
+		s.Week, s.Turnover = week, map[string]int{}
+	}
+	s.Turnover[m.Topic] += amount
+}
+
+// report stands for whatever your service does with its state.
+func (s *state) report() {
+	turnover := s.Turnover
+	if s.Week != monday(time.Now()).Format(time.DateOnly) { // this week has had no trade yet
+		turnover = map[string]int{}
+	}
+	line, _ := json.Marshal(map[string]any{"balances": s.Balances, "turnover": turnover})
+	fmt.Println(string(line))
+}
+
+// monday returns the beginning of the week of t, in UTC.
+func monday(t time.Time) time.Time {
+	t = t.UTC()
+	return time.Date(t.Year(), t.Month(), t.Day()-(int(t.Weekday())+6)%7, 0, 0, 0, 0, time.UTC)
+}
+
+func load() (s *state, _ error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(data, &s); err != nil {
+		return nil, fmt.Errorf("can't load %s: %w; delete it to rebuild the state", path, err)
+	}
+	return s, nil
+}
+
+// save replaces the file atomically. A crash leaves either the old snapshot or the new one, and both are correct.
+func (s *state) save() error {
+	file, err := os.Create(path + ".new")
+	if err != nil {
+		return err
+	}
+
+	err = json.NewEncoder(file).Encode(s)
+	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	return os.Rename(file.Name(), path)
 }
