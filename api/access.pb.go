@@ -673,7 +673,7 @@ type Quota struct {
 	Subscriptions      uint64 `protobuf:"varint,6,opt,name=subscriptions,proto3" json:"subscriptions,omitempty"`
 	// For subtrees only.
 	Topics uint64 `protobuf:"varint,7,opt,name=topics,proto3" json:"topics,omitempty"`
-	// The size of the records that retention hasn't deleted, as in TopicStats. For a token, it counts all topics that the
+	// The size of the encoded records that retention hasn't deleted. For a token, it counts all topics that the
 	// token may publish to. Only a token that an operator has created can have this limit.
 	StoredBytes uint64 `protobuf:"varint,8,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
 	// The quota that a token begins with if an operator creates it, unless it administers **.

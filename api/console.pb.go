@@ -1216,10 +1216,11 @@ type Branch struct {
 	// There are topics below the name.
 	Subtree bool   `protobuf:"varint,2,opt,name=subtree,proto3" json:"subtree,omitempty"`
 	Topics  uint64 `protobuf:"varint,3,opt,name=topics,proto3" json:"topics,omitempty"`
-	// As in TopicStats.
+	// How many messages were published. Retention doesn't lower this count, so fewer may be kept.
 	Messages uint64 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
-	Bytes    uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	LastSeq  uint64 `protobuf:"varint,6,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	// The size of those messages, as encoded records.
+	Bytes   uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	LastSeq uint64 `protobuf:"varint,6,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// Per second.
 	MessageRate   float64 `protobuf:"fixed64,7,opt,name=message_rate,json=messageRate,proto3" json:"message_rate,omitempty"`
 	ByteRate      float64 `protobuf:"fixed64,8,opt,name=byte_rate,json=byteRate,proto3" json:"byte_rate,omitempty"`

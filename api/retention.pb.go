@@ -42,8 +42,12 @@ type RetentionPolicy struct {
 	DeletedBefore uint64 `protobuf:"varint,5,opt,name=deleted_before,json=deletedBefore,proto3" json:"deleted_before,omitempty"`
 	// A policy with keep_last has deleted some of the matching messages before this seq.
 	ReplacedBefore uint64 `protobuf:"varint,6,opt,name=replaced_before,json=replacedBefore,proto3" json:"replaced_before,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The filters of the wider policies that can delete messages which this one would keep.
+	LimitedBy []string `protobuf:"bytes,7,rep,name=limited_by,json=limitedBy,proto3" json:"limited_by,omitempty"`
+	// The lowest max_age of this policy and the wider ones. 0 for no limit.
+	EffectiveMaxAge *durationpb.Duration `protobuf:"bytes,8,opt,name=effective_max_age,json=effectiveMaxAge,proto3" json:"effective_max_age,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *RetentionPolicy) Reset() {
@@ -116,6 +120,20 @@ func (x *RetentionPolicy) GetReplacedBefore() uint64 {
 		return x.ReplacedBefore
 	}
 	return 0
+}
+
+func (x *RetentionPolicy) GetLimitedBy() []string {
+	if x != nil {
+		return x.LimitedBy
+	}
+	return nil
+}
+
+func (x *RetentionPolicy) GetEffectiveMaxAge() *durationpb.Duration {
+	if x != nil {
+		return x.EffectiveMaxAge
+	}
+	return nil
 }
 
 type GetRetentionRequest struct {
@@ -436,6 +454,7 @@ func (x *SetRetentionRequest) GetVersion() uint64 {
 type SetRetentionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set if the request has probably missed its target: no topic matches the filter, or there was no policy to remove.
+	// Also set if a wider policy deletes what a narrower one is meant to keep.
 	Warning       *string `protobuf:"bytes,1,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -483,14 +502,17 @@ var File_chorale_v1_retention_proto protoreflect.FileDescriptor
 const file_chorale_v1_retention_proto_rawDesc = "" +
 	"\n" +
 	"\x1achorale/v1/retention.proto\x12\n" +
-	"chorale.v1\x1a\x18chorale/v1/impacts.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe7\x01\n" +
+	"chorale.v1\x1a\x18chorale/v1/impacts.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcd\x02\n" +
 	"\x0fRetentionPolicy\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x122\n" +
 	"\amax_age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06maxAge\x12\x1b\n" +
 	"\tmax_bytes\x18\x03 \x01(\x04R\bmaxBytes\x12\x1b\n" +
 	"\tkeep_last\x18\x04 \x01(\x04R\bkeepLast\x12%\n" +
 	"\x0edeleted_before\x18\x05 \x01(\x04R\rdeletedBefore\x12'\n" +
-	"\x0freplaced_before\x18\x06 \x01(\x04R\x0ereplacedBefore\"\x15\n" +
+	"\x0freplaced_before\x18\x06 \x01(\x04R\x0ereplacedBefore\x12\x1d\n" +
+	"\n" +
+	"limited_by\x18\a \x03(\tR\tlimitedBy\x12E\n" +
+	"\x11effective_max_age\x18\b \x01(\v2\x19.google.protobuf.DurationR\x0feffectiveMaxAge\"\x15\n" +
 	"\x13GetRetentionRequest\"\x93\x02\n" +
 	"\x14GetRetentionResponse\x127\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\bpolicies\x12\x1d\n" +
@@ -554,19 +576,20 @@ var file_chorale_v1_retention_proto_goTypes = []any{
 }
 var file_chorale_v1_retention_proto_depIdxs = []int32{
 	7,  // 0: chorale.v1.RetentionPolicy.max_age:type_name -> google.protobuf.Duration
-	0,  // 1: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
-	8,  // 2: chorale.v1.GetRetentionResponse.oldest_time:type_name -> google.protobuf.Timestamp
-	9,  // 3: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	0,  // 4: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	10, // 5: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
-	10, // 6: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	11, // 7: chorale.v1.PreviewRetentionResponse.impacts:type_name -> chorale.v1.Impact
-	0,  // 8: chorale.v1.SetRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	7,  // 1: chorale.v1.RetentionPolicy.effective_max_age:type_name -> google.protobuf.Duration
+	0,  // 2: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
+	8,  // 3: chorale.v1.GetRetentionResponse.oldest_time:type_name -> google.protobuf.Timestamp
+	9,  // 4: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	0,  // 5: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	10, // 6: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
+	10, // 7: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
+	11, // 8: chorale.v1.PreviewRetentionResponse.impacts:type_name -> chorale.v1.Impact
+	0,  // 9: chorale.v1.SetRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_retention_proto_init() }

@@ -2875,12 +2875,13 @@ func (x *ListTopicsResponse) GetNext() string {
 }
 
 type TopicStats struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Messages uint64                 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
-	// The size of the encoded records. Both `messages` and `bytes` include deleted messages.
-	Bytes   uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	LastSeq uint64 `protobuf:"varint,4,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// How many messages were published to the topic. Retention doesn't lower this count, so fewer may be kept.
+	PublishedMessages uint64 `protobuf:"varint,2,opt,name=published_messages,json=publishedMessages,proto3" json:"published_messages,omitempty"`
+	// The size of those messages, as encoded records.
+	PublishedBytes uint64 `protobuf:"varint,3,opt,name=published_bytes,json=publishedBytes,proto3" json:"published_bytes,omitempty"`
+	LastSeq        uint64 `protobuf:"varint,4,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// The topic's trim point: a subtree policy has deleted all earlier messages. 0 if it has deleted none.
 	TrimSeq uint64 `protobuf:"varint,5,opt,name=trim_seq,json=trimSeq,proto3" json:"trim_seq,omitempty"`
 	// Only in a list with a depth: the entry is the sum of this many topics, whose names begin with `name`.
@@ -2926,16 +2927,16 @@ func (x *TopicStats) GetName() string {
 	return ""
 }
 
-func (x *TopicStats) GetMessages() uint64 {
+func (x *TopicStats) GetPublishedMessages() uint64 {
 	if x != nil {
-		return x.Messages
+		return x.PublishedMessages
 	}
 	return 0
 }
 
-func (x *TopicStats) GetBytes() uint64 {
+func (x *TopicStats) GetPublishedBytes() uint64 {
 	if x != nil {
-		return x.Bytes
+		return x.PublishedBytes
 	}
 	return 0
 }
@@ -3418,12 +3419,12 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x12ListTopicsResponse\x12.\n" +
 	"\x06topics\x18\x01 \x03(\v2\x16.chorale.v1.TopicStatsR\x06topics\x12\x17\n" +
 	"\x04next\x18\x02 \x01(\tH\x00R\x04next\x88\x01\x01B\a\n" +
-	"\x05_next\"\xb0\x01\n" +
+	"\x05_next\"\xd6\x01\n" +
 	"\n" +
 	"TopicStats\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
-	"\bmessages\x18\x02 \x01(\x04R\bmessages\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
+	"\x12published_messages\x18\x02 \x01(\x04R\x11publishedMessages\x12'\n" +
+	"\x0fpublished_bytes\x18\x03 \x01(\x04R\x0epublishedBytes\x12\x19\n" +
 	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\x12\x19\n" +
 	"\btrim_seq\x18\x05 \x01(\x04R\atrimSeq\x12\x1b\n" +
 	"\x06topics\x18\x06 \x01(\x04H\x00R\x06topics\x88\x01\x01B\t\n" +

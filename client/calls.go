@@ -187,10 +187,10 @@ func (c *Client) Addresses() (out []string) {
 // TopicStats describes a topic.
 type TopicStats struct {
 	Name string
-	// Messages and Bytes include the messages that retention has deleted. Bytes counts encoded records.
-	Messages uint64
-	Bytes    uint64
-	LastSeq  uint64
+	// Retention doesn't lower these totals, so fewer messages may be kept. PublishedBytes counts encoded records.
+	PublishedMessages uint64
+	PublishedBytes    uint64
+	LastSeq           uint64
 	// TrimSeq is the seq before which retention has deleted all messages, or 0. It leaves out a size limit for **.
 	TrimSeq uint64
 }
@@ -206,7 +206,10 @@ func (c *Client) Topics(ctx context.Context, filters ...string) iter.Seq2[TopicS
 				return
 			}
 			for _, t := range page.Topics {
-				stats := TopicStats{Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimSeq}
+				stats := TopicStats{
+					Name: t.Name, PublishedMessages: t.PublishedMessages, PublishedBytes: t.PublishedBytes,
+					LastSeq: t.LastSeq, TrimSeq: t.TrimSeq,
+				}
 				if !yield(stats, nil) {
 					return
 				}

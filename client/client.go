@@ -174,8 +174,13 @@ func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	if e.kind == ErrTLS || e.noToken {
 		return e.full()
 	}
-	return fmt.Errorf("%w: no node was reached at %s for %v: %s. Check that a node runs there. %s",
-		ErrUnavailable, strings.Join(c.Addresses(), ", "), waited.Round(time.Second), e.text, api.PortsHint)
+
+	advice := "Check that a node runs there"
+	if usesDefaults := c.connect != c.silence; usesDefaults { // otherwise the program knows the option
+		advice += ", or set Options.ConnectTimeout to -1 to wait for a cluster that is down"
+	}
+	return fmt.Errorf("%w: no node was reached at %s for %v: %s. %s. %s",
+		ErrUnavailable, strings.Join(c.Addresses(), ", "), waited.Round(time.Second), e.text, advice, api.PortsHint)
 }
 
 // connectTimedOut reports whether ConnectTimeout has passed without a sign of a node.

@@ -82,8 +82,9 @@
 // gzip compressor. The registration is global, so the gRPC servers in your program then accept gzip, too.
 //
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
-// position works on any node, since nodes keep no subscriber state. Save it after each message, and every few seconds
-// while none arrives, as the example of Resume does. Otherwise a quiet subscriber can get a false gap.
+// position works on any node, since nodes keep no subscriber state. It covers only the messages that you have handled,
+// so a timer can save it every few seconds, as the example of Resume does. To save a state together with its position,
+// use Delivery.Position.
 //
 // If retention deletes messages before they are delivered, the subscription ends with a GapError. To continue instead,
 // set SubscribeOptions.OnExpired. It reports each gap once, even if the program stops and resumes. There is one

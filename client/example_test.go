@@ -161,8 +161,8 @@ func ExamplePublisher_Open() {
 	}
 }
 
-// A position in a file: after a crash or a move to another machine, the next run continues after the last message that
-// was handled. The program also saves while it is idle, because an old position can cause a false gap.
+// A position in a file: after a crash or a move to another machine, the next run skips no message. It gets those again
+// that were handled since the last save. The timer also saves while no message arrives, which prevents a false gap.
 func ExampleResume() {
 	ctx := context.Background()
 	c, err := client.Dial([]string{"localhost:7070"}, client.Options{})
@@ -185,22 +185,22 @@ func ExampleResume() {
 	}
 	defer s.Close()
 
-	for ctx.Err() == nil {
-		brief, cancel := context.WithTimeout(ctx, 5*time.Second)
-		m, err := s.Next(brief)
-		cancel()
-		if err == nil {
-			fmt.Println(m.Seq) // handle the message
-		} else if !errors.Is(err, context.DeadlineExceeded) {
-			log.Fatal(err)
+	go func() {
+		for range time.Tick(time.Second) { // the position never includes the message that is being handled
+			if err := os.WriteFile("position.new", []byte(s.Position().String()), 0o644); err != nil {
+				log.Fatal(err)
+			}
+			if err := os.Rename("position.new", "position"); err != nil { // atomic
+				log.Fatal(err)
+			}
 		}
+	}()
 
-		if err := os.WriteFile("position.new", []byte(s.Position().String()), 0o644); err != nil {
+	for m, err := range s.Messages(ctx) {
+		if err != nil {
 			log.Fatal(err)
 		}
-		if err := os.Rename("position.new", "position"); err != nil { // atomic
-			log.Fatal(err)
-		}
+		fmt.Println(m.Seq) // handle the message
 	}
 }
 

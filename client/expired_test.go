@@ -150,9 +150,12 @@ func TestGapsAreToldOnce(t *testing.T) {
 			if round == 11 {
 				stop = 1 << 30
 			}
+			after := s.Position()
 			for range stop {
 				d, err := s.Next(ctx)
+				after = d.Position()
 				if err == io.EOF {
+					after = s.Position()
 					break
 				} else if err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
@@ -160,7 +163,7 @@ func TestGapsAreToldOnce(t *testing.T) {
 				got[d.Seq] = true
 			}
 			var p Position
-			if err := p.UnmarshalText([]byte(s.Position().String())); err != nil {
+			if err := p.UnmarshalText([]byte(after.String())); err != nil {
 				t.Fatal(err)
 			}
 			o.From = Resume(p)
@@ -245,20 +248,25 @@ func readStrictly(t *testing.T, cl *Client, o SubscribeOptions, style string) (s
 	var got []string
 	for s := subscribe(t, cl, o); ; {
 		var err error
+		var after Position
 		if style == "NextBatch" {
 			var b *Batch
 			if b, err = s.NextBatch(ctx); err == nil {
+				after = b.Position()
 				for d := range b.All() {
 					got = append(got, fmt.Sprint(d.Seq))
 				}
 			}
 		} else if d, bad := s.Next(ctx); bad == nil {
-			got = append(got, fmt.Sprint(d.Seq))
+			got, after = append(got, fmt.Sprint(d.Seq)), d.Position()
 		} else {
 			err = bad
 		}
+		if err != nil {
+			after = s.Position()
+		}
 		var at Position
-		if err := at.UnmarshalText([]byte(s.Position().String())); err != nil {
+		if err := at.UnmarshalText([]byte(after.String())); err != nil {
 			t.Fatal(err)
 		}
 		switch {
@@ -298,14 +306,15 @@ func TestFirstUnderRetention(t *testing.T) {
 		c.nodes[0].expires("logs/**", 5)
 		cl := c.dial(t, Options{})
 		s := subscribe(t, cl, SubscribeOptions{Filters: []string{"**"}})
-		if d, err := s.Next(ctx); err != nil || d.Seq != 3 {
+		d, err := s.Next(ctx)
+		if err != nil || d.Seq != 3 {
 			t.Fatal(d, err)
 		}
 		s.Close()
 		c.store("logs/4", "x")
 		c.store("orders/5", "x")
 		c.nodes[0].expires(x.filter, x.before)
-		if got, _ := readStrictly(t, cl, SubscribeOptions{From: Resume(s.Position()), Until: AtTip()},
+		if got, _ := readStrictly(t, cl, SubscribeOptions{From: Resume(d.Position()), Until: AtTip()},
 			"Resume"); got != x.want {
 			t.Errorf("%s deleted before %d: got %q, want %q", x.filter, x.before, got, x.want)
 		}

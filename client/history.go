@@ -82,6 +82,10 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 			Filters: o.Filters, Until: o.Until.at, Backward: true, AllowGaps: o.OnExpired != nil,
 			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		}
+		if err := topic.CheckSubscriptionSize(o.Filters); err != nil {
+			yield(Delivery{}, invalid{err})
+			return
+		}
 		if err := setBackwardStart(q, o.From); err != nil {
 			yield(Delivery{}, err)
 			return

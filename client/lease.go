@@ -67,6 +67,9 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 // position can come from any subscription with the group's filters. If there are outputs, it must be after the last
 // commit. Commit must not be called concurrently.
 //
+// Pass the Position of the last Delivery or Batch that you have handled. Subscription.Position is still before that
+// message until you read again, so the slot's next owner would handle it a second time.
+//
 // It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrLeaseLost,
 // ErrNoGroup, ErrInvalid, ErrDenied, ErrRefused, *ConditionError, *ChangedError and ErrClosed. After the context's
 // error, the outcome is unknown: repeat the same commit before you make another one. ErrLeaseLost can also hide an

@@ -71,15 +71,20 @@ type Delivery struct {
 	frame *verify.Position // the subscription's position in the message's frame; read-only
 }
 
-// Position returns where a new subscription continues after this message. Unlike Subscription.Position, it doesn't
-// depend on how far the subscription has read since. So save this one if another goroutine handles the messages, or if
-// you stop in the middle of a batch. For a message without a subscription, it returns the zero Position.
-// While you are idle and have handled all messages, save Subscription.Position instead, which keeps moving.
+// Position returns where a new subscription continues after this message. Save it together with the message's effect,
+// to apply each message exactly once. Also use it if another goroutine handles the messages, because
+// Subscription.Position counts them as handled when you read on. For a message without a subscription, it returns the
+// zero Position.
 func (d Delivery) Position() Position {
 	if d.frame == nil {
 		return Position{}
 	}
-	p := d.frame.At(d.Seq)
+	return afterMessages(d.frame, d.Seq)
+}
+
+// afterMessages returns the position at a seq of a frame, once a message up to that seq was delivered.
+func afterMessages(frame *verify.Position, seq uint64) Position {
+	p := frame.At(seq)
 	p.NotBefore = 0 // the start time only selects the first message
 	return Position{p}
 }
@@ -140,8 +145,12 @@ type Batch struct {
 // Len returns the number of messages, at least 1.
 func (b *Batch) Len() int { return b.count }
 
-// ScannedSeq returns the subscription's Position.Seq at the end of the batch.
+// ScannedSeq returns the seq of the batch's Position.
 func (b *Batch) ScannedSeq() uint64 { return b.scanned }
+
+// Position returns where a new subscription continues after this batch. It can be after the last message, because it
+// also passes the following messages of other topics. See Delivery.Position for its use.
+func (b *Batch) Position() Position { return afterMessages(b.position, b.scanned) }
 
 // All ranges over the messages. Their bytes are valid until Release. To keep one, use Clone.
 func (b *Batch) All() iter.Seq[Delivery] {

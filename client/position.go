@@ -15,7 +15,7 @@ import (
 // to another history. It also remembers the skipped ranges whose gaps may still have to be reported.
 //
 // To save a position, use its text form. The zero value is before the first message of any cluster, and has no
-// filters. Only the Go client can read its text.
+// filters. The clients for other languages and the chorale command can resume from the same text.
 type Position struct{ inner verify.Position }
 
 // Seq returns the seq up to which the matching messages have been delivered.

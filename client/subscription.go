@@ -80,7 +80,8 @@ func Resume(p Position) Start { return Start{resumes: true, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
 type SubscribeOptions struct {
-	// Filters is one or more of a/b, a/b/**, a/*/c, **.
+	// Filters is one or more of a/b, a/b/**, a/*/c, **. Together they can have 58 KiB, which is about 950 filters
+	// with a UUID each. The limit is the same in all clients; see docs/how-to/clients.md.
 	Filters []string
 	From    Start
 	// Where, if set, selects the messages for which this condition is true. It is an expression in CEL, which the node
@@ -197,12 +198,13 @@ type Subscription struct {
 	gaps    []verify.Gap    // not reported to the program yet
 	events  []*api.Deletion // not reported yet; empty without OnDeleted
 	err     error           // why the subscription ended
+	// returned is the seq up to which the program has got messages. The position moves there at the next read.
+	returned uint64
 
 	onWarning func(string)
 
 	mu       sync.Mutex
-	position verify.Position // only the reading goroutine writes it
-	handled  uint64          // the program has come back for more after this seq
+	position verify.Position // covers only handled messages; only the reading goroutine writes it
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -251,7 +253,6 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
-	s.handled = s.position.Seq
 	f.resume.HistorySeq = s.position.History.End // tells the next node up to which seq deletions are no gap
 	f.reports = &reporter{client: c, ctx: whole, handled: s.handledSeq}
 	if o.OnExpired == nil {
@@ -283,6 +284,9 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 
 	position, list, err := position.AddFilters(list, o.AddFilters)
 	if err = cmp.Or(err, api.CheckSubscriptionName(o.Name)); err != nil {
+		return nil, nil, invalid{err}
+	}
+	if err := topic.CheckSubscriptionSize(list); err != nil {
 		return nil, nil, invalid{err}
 	}
 	filters, err := topic.ParseFilters(list...)
@@ -336,6 +340,8 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 // Next returns the next message. If ctx ends first, Next returns the context's error, and you may call it again. If
 // Until is set, Next returns io.EOF after the last message. Any other error ends the subscription:
 // *ViolationError, ErrOutOfRange, ErrExpired, ErrOtherCluster, ErrInvalid, ErrDenied, ErrClosed.
+//
+// Each call says that you have handled all earlier messages, and so moves Position past them.
 func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	b, err := s.batch(ctx)
 	if err != nil {
@@ -347,18 +353,23 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 		panic(fmt.Sprintf("client: a verified batch can't be read, with %d messages left: %v", b.count, err))
 	}
 
-	// With the last message of a batch, the position also passes the seqs that the node has scanned without a match.
-	position := r.Seq()
-	if b.count == 1 {
-		position = s.beforeEvent(b.scanned)
-	}
-	s.pass(position, true)
+	s.deliver(r.Seq())
 	b.records, b.count = rest, b.count-1
 	return delivery(r, b.topics.Name(r.Topic()), b.position), nil
 }
 
 // buffered reports whether Next can return a message without waiting.
 func (s *Subscription) buffered() bool { return s.current != nil && s.current.count > 0 }
+
+// afterBuffered returns the position after the last buffered message, which Next must have returned. Unlike that
+// message's own position, it passes the seqs that the node has scanned without a match, up to the next callback.
+func (s *Subscription) afterBuffered() Position {
+	seq := s.beforeEvent(s.current.scanned)
+	if len(s.gaps) > 0 {
+		seq = min(seq, s.gaps[0].At-1)
+	}
+	return afterMessages(s.current.position, seq)
+}
 
 // Messages ranges over the messages as Next returns them. The loop ends at io.EOF without yielding it. Any other
 // error is yielded, and then the loop ends.
@@ -373,8 +384,8 @@ func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] 
 	}
 }
 
-// NextBatch returns the messages of one response, without copying them. It advances Position past all of
-// them. See Next for waiting and errors.
+// NextBatch returns the messages of one response, without copying them. They count as handled when you
+// read again. See Next for waiting and errors.
 func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	b, err := s.batch(ctx)
 	if err != nil {
@@ -388,12 +399,12 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	}
 	if end < b.scanned {
 		old := b.upTo(end)
-		s.pass(end, true)
+		s.deliver(end)
 		b.records, b.count = b.records[len(old.records):], b.count-old.count
 		return old, nil
 	}
 
-	s.pass(b.scanned, true)
+	s.deliver(b.scanned)
 	s.current = nil
 	return b, nil
 }
@@ -425,16 +436,15 @@ func (s *Subscription) reportEvent() {
 		after = d.Seq - 1
 	}
 
-	s.pass(d.Seq-1, false)
+	s.pass(d.Seq - 1)
 	d.position = &Position{s.position.At(after)}
 	s.deleted(d)
 	s.events = s.events[1:]
-	s.pass(after, false)
+	s.pass(after)
 }
 
-// pass reports the gaps up to seq, and then moves the position there. A gap counts as reported when OnExpired
-// has returned. Set "delivers" if the program is about to get messages.
-func (s *Subscription) pass(seq uint64, delivers bool) {
+// reportGaps reports the gaps up to seq. A gap counts as reported when OnExpired has returned.
+func (s *Subscription) reportGaps(seq uint64) {
 	for len(s.gaps) > 0 && s.gaps[0].At <= seq {
 		switch e := newGap(s.gaps[0].Expired); {
 		case e.Cause == CauseReplaced && s.replaced != nil:
@@ -444,21 +454,40 @@ func (s *Subscription) pass(seq uint64, delivers bool) {
 		}
 		s.gaps = s.gaps[1:]
 	}
+}
+
+// pass moves the position to seq. There must be no unhandled message up to there.
+func (s *Subscription) pass(seq uint64) {
+	s.reportGaps(seq)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.handled = seq
-	if delivers {
-		s.handled = s.position.Seq // the new messages count as handled only when the program comes back
-		s.position.NotBefore = 0   // FromTime has nothing more to skip
-	}
 	s.position.Seq = seq
+}
+
+// deliver prepares to return the messages up to seq. The position stays before them, because a timer may save it while
+// the program is still handling them. If it had moved, a crash at that moment would lose those messages.
+func (s *Subscription) deliver(seq uint64) {
+	s.reportGaps(seq)
+	s.returned = seq
+}
+
+// markHandled moves the position past the messages that were returned, because the program has asked for more.
+func (s *Subscription) markHandled() {
+	if s.returned <= s.position.Seq {
+		return
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.position.Seq = s.returned
+	s.position.NotBefore = 0 // FromTime has nothing more to skip
 }
 
 func (s *Subscription) handledSeq() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.handled
+	return s.position.Seq
 }
 
 var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
@@ -466,6 +495,8 @@ var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
 // batch waits for a verified batch that has messages, and stores it in s.current.
 // On the way, it calls the callbacks that are due before the next message.
 func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
+	s.markHandled()
+
 	for s.err == nil {
 		if s.feed.ctx.Err() != nil {
 			s.err = errSubscriptionClosed
@@ -481,13 +512,13 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			if s.onLive == nil || b.firstSeq() <= s.verifier.Live() {
 				return b, nil
 			}
-			s.pass(s.verifier.Live(), false)
+			s.pass(s.verifier.Live())
 			s.goLive()
 			continue
 		}
 
 		// All verified messages are delivered. The subscription may have caught up or ended, without another frame.
-		s.pass(s.beforeEvent(s.verifier.Scanned()), false)
+		s.pass(s.beforeEvent(s.verifier.Scanned()))
 		if s.onLive != nil && s.verifier.Scanned() >= s.verifier.Live() {
 			s.goLive()
 			continue
@@ -576,11 +607,16 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	}
 }
 
-// Position returns where a new subscription can continue without a gap or a repeat: after the last message that Next or
-// NextBatch returned. The position also moves past any following messages that don't match the filters.
+// Position returns where a new subscription continues after the messages that you have handled. A message or a batch
+// counts as handled once you call Next or NextBatch again, even if that call times out or fails. So a timer can save
+// the position at any moment, and a restart never skips a message. See the example of Resume.
 //
-// So save it also while no message arrives. Once retention has passed a saved position, the cluster may be unable to
-// tell that none of the expired messages matched, and then reports a gap. See the example of Resume.
+// The position also moves past the messages of other topics, so save it while no message arrives, too. Once retention
+// has passed a saved position, the cluster may be unable to tell that none of the expired messages matched, and then
+// reports a gap.
+//
+// To save a state together with the message that you have just applied, or to stop after a message, use
+// Delivery.Position, Batch.Position or Deletion.Position. With this position, you would get that message again.
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -108,7 +108,7 @@ func TestDeliveryCarriesTheMessage(t *testing.T) {
 	}
 	s := subscribe(t, cl, SubscribeOptions{Filters: []string{"x/**"}})
 	first, err := s.Next(ctx)
-	if err != nil || s.Position().Seq() != 1 {
+	if err != nil || s.Position().Seq() != 0 || first.Position().Seq() != 1 {
 		t.Fatal(err, s.Position())
 	}
 	m, err := s.Next(ctx)
@@ -124,9 +124,15 @@ func TestDeliveryCarriesTheMessage(t *testing.T) {
 	if string(first.Payload) != "first" {
 		t.Fatal("a delivered message changed")
 	}
-	// Behind the last message of a response nothing more of it can match.
-	if s.Position().Seq() != 3 {
+	if s.Position().Seq() != 1 {
 		t.Fatal(s.Position())
+	}
+
+	// A read that times out passes the last message, and the rest of its response.
+	ended, cancel := context.WithCancel(ctx)
+	cancel()
+	if _, err := s.Next(ended); err == nil || s.Position().Seq() != 3 {
+		t.Fatal(err, s.Position())
 	}
 }
 
@@ -184,8 +190,15 @@ func deliverAnyway(t *testing.T, seed uint64) {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		got = append(got, readSome(t, s, 1+rng.IntN(100))...)
+		// The program crashes before it has handled the last read, unless that has timed out.
+		seqs, lastRead := readSome(t, s, 1+rng.IntN(100))
 		token := s.Position()
+		if lastRead != nil && rng.IntN(2) == 0 {
+			token = lastRead.after
+		} else if lastRead != nil {
+			seqs = seqs[:len(seqs)-lastRead.count]
+		}
+		got = append(got, seqs...)
 		position = token.Seq()
 		from = Resume(token)
 		s.Close()
@@ -196,36 +209,41 @@ func deliverAnyway(t *testing.T, seed uint64) {
 	}
 }
 
-// readSome reads count messages, or until none has arrived for a second.
-func readSome(t *testing.T, s *Subscription, count int) (seqs []uint64) {
+// oneRead describes what a call of Next or NextBatch has returned.
+type oneRead struct {
+	count int
+	after Position
+}
+
+// readSome reads count messages, or until none has arrived for a second. In that case, last is nil.
+func readSome(t *testing.T, s *Subscription, count int) (seqs []uint64, last *oneRead) {
 	for len(seqs) < count {
 		short, cancel := context.WithTimeout(ctx, time.Second)
+		var err error
 		if len(seqs)%3 == 0 {
-			b, err := s.NextBatch(short)
-			if err == nil {
+			var b *Batch
+			if b, err = s.NextBatch(short); err == nil {
 				for m := range b.All() {
 					seqs = append(seqs, m.Seq)
 				}
+				last = &oneRead{b.Len(), b.Position()}
 				b.Release()
 			}
-			cancel()
-			if errors.Is(err, context.DeadlineExceeded) {
-				return seqs
-			} else if err != nil {
-				t.Fatal(err)
+		} else {
+			var m Delivery
+			if m, err = s.Next(short); err == nil {
+				seqs, last = append(seqs, m.Seq), &oneRead{1, m.Position()}
 			}
-			continue
 		}
-		m, err := s.Next(short)
 		cancel()
+
 		if errors.Is(err, context.DeadlineExceeded) {
-			return seqs
+			return seqs, nil
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		seqs = append(seqs, m.Seq)
 	}
-	return seqs
+	return seqs, last
 }
 
 // matching is the model: filter(stream).

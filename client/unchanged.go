@@ -8,7 +8,8 @@ import (
 )
 
 // Unchanged is the condition that no message after seq Since matches any of the Filters. Set Since to the
-// Position.Seq of the subscription that has read these filters. 0 means that the cluster must keep no matching message.
+// Position.Seq of the subscription that has read these filters to its end. While you handle a message, use that
+// message's Seq. 0 means that the cluster must keep no matching message.
 // A deletion or an erasure after Since that overlaps a filter is a change too, unless Since is 0.
 //
 // The client needs the right to subscribe to the filters. The conditions of an atomic batch can have 1,024 filters in

@@ -127,7 +127,7 @@ func (w *worker) read() error {
 		case readErr == nil:
 			batch = append(batch, step{Input: w.input(d)})
 			if !s.buffered() { // the subscription may have passed other topics' messages too
-				batch[len(batch)-1].position = new(s.Position())
+				batch[len(batch)-1].position = new(s.afterBuffered())
 			}
 			if len(batch) == w.MaxBatch || !s.buffered() || suspects > 0 {
 				suspects = max(suspects-1, 0)

@@ -38,7 +38,7 @@ func (a *Admin) Retention(ctx context.Context) (*api.GetRetentionResponse, error
 // can still take effect, but never after a newer change of the same filter.
 //
 // A warning says that the call has probably missed its target: no topic matches, or there was no policy to remove.
-// It is also set if a wider policy has a lower limit than a narrower one.
+// It is also set if a wider policy has a lower limit than a narrower one, or can delete what KeepLast keeps.
 func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) (warning string, err error) {
 	// A timed-out attempt can still arrive, and must not undo a newer change. With the ID, the cluster makes the
 	// change only once. With the version, it refuses the request if the filter's policy has changed since.

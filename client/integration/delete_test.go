@@ -116,9 +116,10 @@ func (r *returningReader) visit(t *testing.T, c *client.Client, stream []publish
 	s = must.Get(c.Subscribe(t.Context(), o))
 	defer s.Close()
 	var err error
+	after := s.Position()
 	for i := 0; i < n && err == nil; i++ {
 		var messages []client.Delivery
-		messages, err = nextMessages(t.Context(), s, n%2 == 1)
+		messages, after, err = nextMessages(t.Context(), s, n%2 == 1)
 		for _, m := range messages {
 			take(published{seq: m.Seq, topic: m.Topic})
 		}
@@ -127,23 +128,24 @@ func (r *returningReader) visit(t *testing.T, c *client.Client, stream []publish
 	if err != nil && err != io.EOF && (!stop || gap == nil || gap.Cause != client.CauseDeleted) {
 		t.Fatal(err)
 	}
-	pass(s.Position().Seq())
-	r.from = client.Resume(s.Position())
+	pass(after.Seq())
+	r.from = client.Resume(after)
 }
 
-func nextMessages(ctx context.Context, s *client.Subscription, batch bool) ([]client.Delivery, error) {
+// nextMessages returns the result of one read, and the position after it.
+func nextMessages(ctx context.Context, s *client.Subscription, batch bool) ([]client.Delivery, client.Position, error) {
 	if batch {
 		b, err := s.NextBatch(ctx)
 		if err != nil {
-			return nil, err
+			return nil, s.Position(), err
 		}
-		return slices.Collect(b.All()), nil
+		return slices.Collect(b.All()), b.Position(), nil
 	}
 	d, err := s.Next(ctx)
 	if err != nil {
-		return nil, err
+		return nil, s.Position(), err
 	}
-	return []client.Delivery{d}, nil
+	return []client.Delivery{d}, d.Position(), nil
 }
 
 // TestDeletionSparesQuietSubscriber deletes many topics at once. The subscriber of one of them is waiting for

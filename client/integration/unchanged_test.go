@@ -65,12 +65,13 @@ func TestUnchanged(t *testing.T) {
 			return err
 		}
 		defer s.Close()
-		if _, err := s.Next(ctx); err != nil {
+		d, err := s.Next(ctx)
+		if err != nil {
 			return err
 		}
-		want(lease.Commit(ctx, s.Position(), guarded("t", 1, "seats/**")), client.ChangedError{Seq: last.Seq})
-		want(lease.Commit(ctx, s.Position(), guarded("t", 0, "many/*/none")), client.ChangedError{TooOld: true})
-		return lease.Commit(ctx, s.Position(), guarded("t", last.Seq, "seats/**"))
+		want(lease.Commit(ctx, d.Position(), guarded("t", 1, "seats/**")), client.ChangedError{Seq: last.Seq})
+		want(lease.Commit(ctx, d.Position(), guarded("t", 0, "many/*/none")), client.ChangedError{TooOld: true})
+		return lease.Commit(ctx, d.Position(), guarded("t", last.Seq, "seats/**"))
 	})
 	if _, missing := c.Get(ctx, "t", client.GetOptions{}); err != nil || missing != nil {
 		t.Error(err, missing)

@@ -89,13 +89,14 @@ func (r *reader) run(ctx context.Context, out chan<- chunk) error {
 		if readErr == io.EOF {
 			return r.flush(ctx, r.sub.Position())
 		}
+		position := r.sub.Position()
 		if readErr == nil {
+			position = batch.Position()
 			if err := r.addBatch(ctx, batch); err != nil {
 				return err
 			}
 		}
 
-		position := r.sub.Position()
 		if betweenAtomicBatches := len(r.pending.copies) == 0 || position.Seq() >= r.completeAt; betweenAtomicBatches {
 			if err := r.flush(ctx, position); err != nil {
 				return err

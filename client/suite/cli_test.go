@@ -151,9 +151,12 @@ func (d *cliDriver) subscribe(o reading, report func(event)) event {
 	if err := os.WriteFile(file, []byte(o.Position), 0o600); err != nil {
 		return event{Kind: unexpected, Text: err.Error()}
 	}
-	last := d.run(nil, func(o object) { report(o.delivery()) }, report, "subscribe", "--resume", file,
+	args := []string{
+		"--resume", file,
 		fmt.Sprint("--until-tip=", o.UntilTip), fmt.Sprint("--allow-gaps=", o.AllowGaps), "--where", o.Where,
-		fmt.Sprint("--stop-at-deleted=", o.StopAtDeleted), "--", o.Filter)
+		fmt.Sprint("--stop-at-deleted=", o.StopAtDeleted), "--",
+	}
+	last := d.run(nil, func(o object) { report(o.delivery()) }, report, "subscribe", append(args, o.filters()...)...)
 	position, _ := os.ReadFile(file)
 	last.Position = strings.TrimSpace(string(position))
 	return last

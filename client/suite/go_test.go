@@ -146,10 +146,17 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 			report(event{Kind: kind, message: message{Topic: e.Filter}, Seq: e.Last})
 		}
 	}
+	var s *client.Subscription
+	handle := func(e event, own client.Position) {
+		e.Position, e.Own = s.Position().String(), own.String()
+		report(e)
+	}
 	options := client.SubscribeOptions{
-		Filters: []string{o.Filter}, OnReplaced: onGap(replaced),
+		Filters: o.filters(), OnReplaced: onGap(replaced),
 		Where: o.Where, StopAtDeleted: o.StopAtDeleted,
-		OnDeleted: func(d client.Deletion) { report(event{Kind: deleted, message: message{Topic: d.Filter}, Seq: d.Seq}) },
+		OnDeleted: func(d client.Deletion) {
+			handle(event{Kind: deleted, message: message{Topic: d.Filter}, Seq: d.Seq}, d.Position())
+		},
 	}
 	if !d.NoCallbacks {
 		options.OnWarning = func(text string) { report(event{Kind: warning, Text: text}) }
@@ -179,7 +186,7 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 			last.Position = s.Position().String()
 			return last
 		}
-		report(goDelivery(m))
+		handle(goDelivery(m), m.Position())
 		if string(m.Payload) == "hang" {
 			<-d.ctx.Done()
 		}

@@ -201,7 +201,7 @@ func (d *httpDriver) latest(topic string) event {
 }
 
 func (o reading) target() string {
-	q := url.Values{"filter": {o.Filter}, "allow_gaps": {fmt.Sprint(o.AllowGaps)}}
+	q := url.Values{"filter": o.filters(), "allow_gaps": {fmt.Sprint(o.AllowGaps)}}
 	if o.Position != "" {
 		q.Set("position", o.Position)
 	}
@@ -214,7 +214,7 @@ func (o reading) target() string {
 	if o.UntilTip {
 		q.Set("until", "tip")
 	}
-	return "messages?" + q.Encode()
+	return "messages?" + strings.NewReplacer("%2F", "/", "%2A", "*", "+", "%20").Replace(q.Encode())
 }
 
 // handle reports an event of a subscription.

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/client/java/javatest"
 	"chorale/client/typescript"
 	"chorale/internal/installed"
@@ -25,6 +26,65 @@ import (
 	"chorale/jepsen/procs/procstest"
 	"chorale/node/choraletest"
 )
+
+// handledPositions resumes from the positions that a program can save while it handles a message or a deletion. That of
+// the subscription must repeat the event, because the program may crash before it has finished. The event's own
+// position must not.
+func handledPositions(s *scene) {
+	d := s.dial()
+	s.put(s.message("gone", "unread"))
+	all := []event{s.put(s.message("t", "a")), {Kind: deleted, message: message{Topic: s.root + "/gone"}}}
+	s.admin(func(c *client.Client) error {
+		done, err := admin.New(c).Delete(s.ctx, all[1].Topic)
+		all[1].Seq = done.GetSeq()
+		return err
+	})
+	all = append(all, s.put(s.message("t", "b")), s.put(s.message("u", "c")), event{Kind: end})
+
+	events := follow(d, reading{Filter: s.all(), UntilTip: true})
+	for i, want := range all {
+		got := <-events
+		s.expect(got, want)
+		if want.Kind == end {
+			s.read(d, got.Position, want)
+			continue
+		}
+
+		s.read(d, got.Own, all[i+1:]...)
+		s.read(d, got.Position, all[i:]...)
+	}
+}
+
+// manyFilters opens the largest subscription that the limit allows. It must resume, also from the position of the Go
+// client, which lists all filters. One more byte must give an error that names the limit.
+func manyFilters(s *scene) {
+	const limit, perFilter, count = 58 << 10, len("&filter="), 900
+	filters := []string{s.root + "/ü ~"} // 4 bytes that a URL escapes
+	size := perFilter + len(filters[0]) + 2*4
+	for i := range count {
+		filters = append(filters, fmt.Sprintf("%s/%027d/**", s.root, i))
+		size += perFilter + len(filters[i+1])
+	}
+	filters[0] += strings.Repeat("x", limit-size)
+	o := reading{Filter: strings.Join(filters, " OR "), UntilTip: true}
+
+	d := s.dial()
+	readers := []driver{d, d, dialGo(s.settings), d}
+	switch d.(type) {
+	case *httpDriver, sseDriver: // only a client can take the filters out of a position
+		readers = readers[:2]
+	}
+	for _, reader := range readers {
+		m := s.put(message{Topic: filters[0]})
+		o.Position = s.receive(follow(reader, o), m, event{Kind: end})
+	}
+
+	got := <-follow(d, reading{Filter: strings.Replace(o.Filter, "ü", "üx", 1), UntilTip: true})
+	s.expect(got, event{Kind: invalid})
+	if !strings.Contains(got.Text, "58 KiB") {
+		s.t.Errorf("the error doesn't name the limit: %.300s", got.Text)
+	}
+}
 
 // TestIdlePositions runs the documented way to continue after a restart, for each client. The saved position must
 // follow the messages of other topics. Otherwise retention would pass it, and a restart could report a false gap.

@@ -33,6 +33,8 @@ var scenarios = []struct {
 	{name: "numbers", run: numbers},
 	{name: "conditions", run: conditions},
 	{name: "positions", run: positions},
+	{name: "handled", run: handledPositions, libraries: true, calm: true},
+	{name: "filters", run: manyFilters},
 	{name: "search", run: search},
 	{name: "groups", run: groups},
 	{name: "closing", run: closing, libraries: true, calm: true, slow: true},

@@ -79,10 +79,13 @@ type publishing struct {
 }
 
 type reading struct {
+	// Filter can have several filters, separated by " OR ".
 	Filter, Where, Position string
 	UntilTip, AllowGaps     bool
 	StopAtDeleted           bool
 }
+
+func (o reading) filters() []string { return strings.Split(o.Filter, " OR ") }
 
 type message struct {
 	Topic   string
@@ -99,6 +102,9 @@ type event struct {
 	Seq uint64 // in a gap, that of the last deleted message
 	// Scenarios don't compare these.
 	Position, Text string
+	// Own is the position of a message or a deletion itself. Position is then that of the subscription, while the
+	// program handles the event. Only libraries set them.
+	Own string
 }
 
 // The kinds of events.

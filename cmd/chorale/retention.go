@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/api"
@@ -32,7 +33,8 @@ of a week, debug messages are kept for a week. A subtree can't keep messages lon
 
 Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
 messages. When a newer message replaces an older one, the older one stays for a few more seconds,
-so that live subscribers still get it.
+so that live subscribers still get it. An age or size limit of a wider policy also deletes the
+newest messages, so keep such topics outside of that policy's subtree.
 
 A size limit can keep more than you asked for. That for ** deletes whole files, never the newest.
 With other policies, a message can outlive --age by 1/32 of that time, and its disk space may be
@@ -47,7 +49,7 @@ Retention never waits for a group; "chorale groups list" shows those that it is 
 
 --age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB.
 For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
-topic, it limits the size of the messages (see chorale topics).
+topic, it limits the size of the messages that are kept (see chorale explain).
 
 The disk holds more than the limits keep, because space is freed in whole files: up to a third more,
 or 16 MiB if that is larger. Until the first files have expired, it can be half as much again.
@@ -237,12 +239,15 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 
 	rows := policyRows(kept)
 	if len(rows) > 0 {
-		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tKEPT")
+		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tKEPT\tALSO LIMITED BY")
 	}
 	for _, p := range rows {
 		age, bytes, keep, remaining := "-", "-", "-", "all"
-		if p.MaxAge != nil {
-			age = cli.DurationString(p.MaxAge.AsDuration())
+		if effective := p.EffectiveMaxAge.AsDuration(); effective > 0 {
+			age = cli.DurationString(effective)
+			if effective != p.MaxAge.AsDuration() {
+				age += " (inherited)"
+			}
 		}
 		if p.MaxBytes > 0 {
 			bytes = cli.Bytes(p.MaxBytes)
@@ -250,12 +255,21 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		if p.KeepLast > 0 {
 			keep = cli.Count(p.KeepLast)
 		}
-		if p.ReplacedBefore > p.DeletedBefore {
-			remaining = "the last, and all from seq " + cli.Count(p.ReplacedBefore)
-		} else if p.DeletedBefore > 1 {
-			remaining = "from seq " + cli.Count(p.DeletedBefore)
+
+		// The wider policies delete this policy's messages, too.
+		deletedBefore, wider := p.DeletedBefore, "-"
+		for _, other := range kept.Policies {
+			if slices.Contains(p.LimitedBy, other.Filter) {
+				deletedBefore = max(deletedBefore, other.DeletedBefore)
+				remaining, wider = "nothing deleted yet", strings.Join(p.LimitedBy, ", ")
+			}
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining)
+		if p.ReplacedBefore > deletedBefore {
+			remaining = "the last, and all from seq " + cli.Count(p.ReplacedBefore)
+		} else if deletedBefore > 1 {
+			remaining = "from seq " + cli.Count(deletedBefore)
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining, wider)
 	}
 
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))

@@ -245,7 +245,7 @@ func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, er
 		if err != nil {
 			return comparison, err
 		}
-		h.Volumes = append(h.Volumes, layout.Volume{Topic: t.Name, Bytes: t.Bytes})
+		h.Volumes = append(h.Volumes, layout.Volume{Topic: t.Name, Bytes: t.PublishedBytes})
 	}
 
 	ranges, err := partsInFiles(ctx, c, client.SubscribeOptions{Filters: []string{"**"}})

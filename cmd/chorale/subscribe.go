@@ -119,6 +119,8 @@ type subscribeCmd struct {
 	output     cli.Choice
 	json       bool
 	reportLive bool
+
+	position client.Position // after the messages that were passed to the output
 }
 
 func newSubscribeCmd() *cobra.Command {
@@ -186,6 +188,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if cmd.Flags().Changed("last") {
 		s.from.Start = client.Last(s.last)
 	}
+	if err := topic.CheckSubscriptionSize(filters); err != nil {
+		return cli.Usagef("%w", err)
+	}
 	if s.backward {
 		return s.runBackward(cmd, c, filters)
 	}
@@ -243,10 +248,10 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	interrupted := errors.Is(err, context.Canceled) && cmd.Context().Err() != nil
 	if interrupted && !ends && s.limit == 0 {
 		// Ctrl-C is the normal end of a live subscription.
-		position, _ := verify.ParsePosition(sub.Position().String()) // always valid
+		position, _ := verify.ParsePosition(s.position.String()) // always valid
 		// Latest is set while the first values of --from latest are due. A seq alone can't continue among them.
 		if cli.IsTerminal(errs) && s.resume.path == "" && position.Latest == 0 {
-			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq()+1)
+			fmt.Fprintf(errs, "\nto continue: --from %d\n", s.position.Seq()+1)
 		}
 		return nil
 	}
@@ -325,9 +330,10 @@ func (s *subscribeCmd) print(
 ) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write := messagePrinter(s.output.Value)
-	start := sub.Position().Seq()
+	s.position = sub.Position()
+	start := s.position.Seq()
 	showProgress := func() {
-		bar.SetOf(int64(sub.Distance(start, sub.Position().Seq())), int64(sub.Distance(start, sub.TipSeq())))
+		bar.SetOf(int64(sub.Distance(start, s.position.Seq())), int64(sub.Distance(start, sub.TipSeq())))
 	}
 
 	printBatch := func(messages iter.Seq[client.Delivery]) error {
@@ -352,7 +358,7 @@ func (s *subscribeCmd) print(
 		if err := out.Flush(); err != nil {
 			return n, err
 		}
-		if bad := s.resume.save(sub.Position(), cmd.OutOrStdout()); bad != nil || err == io.EOF {
+		if bad := s.resume.save(s.position, cmd.OutOrStdout()); bad != nil || err == io.EOF {
 			return n, bad
 		}
 		if err = cmp.Or(err, cmd.Context().Err()); err != nil {
@@ -360,13 +366,13 @@ func (s *subscribeCmd) print(
 		}
 
 		err = s.readFor(cmd.Context(), saveEvery, sub, printBatch)
-		if sub.Position().Seq() > start { // a search moves on without messages
+		if s.position.Seq() > start { // a search moves on without messages
 			showProgress()
 		}
 	}
 }
 
-// readFor passes messages to handle until the period is over or an error occurs.
+// readFor passes messages to handle until the period is over or an error occurs. It keeps s.position up to date.
 func (s *subscribeCmd) readFor(
 	ctx context.Context, period time.Duration, sub *client.Subscription, handle func(iter.Seq[client.Delivery]) error,
 ) (err error) {
@@ -377,15 +383,21 @@ func (s *subscribeCmd) readFor(
 		if s.limit > 0 && s.resume.path != "" { // NextBatch could move the position past the limit
 			var d client.Delivery
 			if d, err = sub.Next(ctx); err == nil {
+				s.position = d.Position()
 				err = handle(slices.Values([]client.Delivery{d}))
+			} else {
+				s.position = sub.Position()
 			}
 			continue
 		}
 
 		var b *client.Batch
 		if b, err = sub.NextBatch(ctx); err == nil {
+			s.position = b.Position()
 			err = handle(b.All())
 			b.Release()
+		} else {
+			s.position = sub.Position()
 		}
 	}
 

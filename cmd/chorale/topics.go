@@ -18,11 +18,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const topicsLong = `Show topics as a tree, with the messages and bytes of each subtree. Without a filter, show
-all topics. A name stands for its subtree. The numbers include messages that retention has since
-deleted. A topic disappears when all its messages have expired.
+const topicsLong = `Show topics as a tree, with the messages and bytes that were published to each subtree.
+Without a filter, show all topics. A name stands for its subtree.
 
---json prints one object per topic: name, messages, bytes, last_seq and trim_seq.
+Retention doesn't lower these totals. To see what is kept, run "chorale explain FILTER". A topic
+disappears when all its messages have expired.
+
+--json prints one object per topic: name, published_messages, published_bytes, last_seq and trim_seq.
 trim_seq is a sequence number: retention has deleted the topic's earlier messages.`
 
 type topicsCmd struct {
@@ -37,7 +39,7 @@ func newTopicsCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "topics [FILTER...]",
 		Aliases: []string{"topic", "ls"},
-		Short:   "Show the tree of topics and their sizes",
+		Short:   "Show the tree of topics, and how much was published to them",
 		Long:    topicsLong,
 		Example: "  chorale topics --depth 1 --sort bytes\n  chorale topics moby/docs --depth 0",
 		Args:    checkTopicsArgs,
@@ -128,7 +130,7 @@ func (t *topicsCmd) list(cmd *cobra.Command, c *client.Client, filters, args []s
 			return err
 		}
 		for _, s := range page.Topics {
-			root.add(s.Name, s.Messages, s.Bytes)
+			root.add(s.Name, s.PublishedMessages, s.PublishedBytes)
 			if !t.json {
 				continue
 			}
@@ -145,7 +147,7 @@ func (t *topicsCmd) list(cmd *cobra.Command, c *client.Client, filters, args []s
 		fmt.Fprintln(cmd.ErrOrStderr(), "chorale: there are no topics yet, or none that your token may read")
 		fallthrough
 	case !t.json:
-		fmt.Fprintf(out, "%13s  %11s  %9s  %s\n", "messages", "bytes", "topics", "topic")
+		fmt.Fprintf(out, "%18s  %15s  %9s  %s\n", "messages published", "bytes published", "topics", "topic")
 		root.print(out, "", "", cmp.Or(t.depth, -1), t.sort.Value)
 	}
 	return out.Flush()
@@ -182,7 +184,7 @@ func (s *subtree) count(messages, bytes uint64) {
 // print writes the subtree down to the given depth; -1 means no limit. It prefixes the subtree's own line with
 // ownPrefix, and the lines below it with childPrefix.
 func (s *subtree) print(out io.Writer, ownPrefix, childPrefix string, depth int, sort string) {
-	fmt.Fprintf(out, "%13s  %11s  %9s  %s%s\n",
+	fmt.Fprintf(out, "%18s  %15s  %9s  %s%s\n",
 		cli.Count(s.messages), cli.Bytes(s.bytes), cli.Count(s.topics), ownPrefix, s.level)
 	if depth == 0 {
 		return

@@ -17,17 +17,17 @@ func TestTree(t *testing.T) {
 		want  string
 	}{
 		{-1, "name", `
-       12,356     30.7 MiB          4  **
-       12,353     30.7 MiB          3  ├── app
-       12,353     30.7 MiB          3  │   └── orders
-       12,345       30 MiB          1  │       ├── cancelled
-            7      700 KiB          1  │       └── created
-            3          0 B          1  └── metrics
+            12,356         30.7 MiB          4  **
+            12,353         30.7 MiB          3  ├── app
+            12,353         30.7 MiB          3  │   └── orders
+            12,345           30 MiB          1  │       ├── cancelled
+                 7          700 KiB          1  │       └── created
+                 3              0 B          1  └── metrics
 `},
 		{1, "messages", `
-       12,356     30.7 MiB          4  **
-       12,353     30.7 MiB          3  ├── app
-            3          0 B          1  └── metrics
+            12,356         30.7 MiB          4  **
+            12,353         30.7 MiB          3  ├── app
+                 3              0 B          1  └── metrics
 `},
 	} {
 		var out strings.Builder

@@ -241,7 +241,7 @@ func (b browser) publish() {
 	b.want("POST /v1/messages/large "+strings.Repeat("x", 1<<20), 201, "seq")
 	b.want("POST /v1/messages/a%2F..%2Fb%20%3F x", 201, "seq")
 	b.want("GET /v1/messages/a%2F..%2Fb%20%3F", 200, `"topic":"a/../b ?"`)
-	filters := strings.Repeat("&filter=large"+strings.Repeat("/0123456789", 10), 250)
+	filters := strings.Repeat("&filter=large"+strings.Repeat("/0123456789", 10), 482) // as much as a subscription can have
 	b.want("GET /v1/messages?until=tip"+filters, 200, `"event":"end"`)
 }
 

@@ -64,7 +64,9 @@ func CheckFilter(filter string) error {
 
 	name, _ := cutSubtree(filter)
 	if strings.Contains(name, "*") || strings.Contains("/"+name+"/", "/+/") { // Validate would advise * for MQTT's +
-		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic", ErrBad, filter)
+		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic. A policy can't have a wildcard in the "+
+			"middle, and topics can't be renamed. To keep one kind of message for its own time, put the kind before "+
+			"the ID, as in bank/trades/ID", ErrBad, filter)
 	}
 	if err := topic.Validate(name); err != nil {
 		return fmt.Errorf("%w: %w", ErrBad, err)

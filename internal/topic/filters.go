@@ -73,6 +73,32 @@ func CheckFilters(list ...string) error {
 	return err
 }
 
+// maxSubscriptionBytes limits the filters of a subscription. The clients that use HTTP put them into a URL, and a
+// request can have 64 KiB. The remaining 6 KiB are for the token, the options, and the position with which the
+// subscription resumes. The clients for Python, TypeScript and Java have copies of CheckSubscriptionSize.
+const maxSubscriptionBytes = 58 << 10
+
+// CheckSubscriptionSize returns an error if the filters are too large for a subscription. It measures them as they
+// appear in a URL, whatever the protocol, so that all clients have the same limit.
+func CheckSubscriptionSize(list []string) error {
+	size := 0
+	for _, text := range list {
+		size += len("&filter=") + len(text)
+		for _, c := range []byte(text) {
+			isAlphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
+			if !isAlphanumeric && strings.IndexByte("-._/*", c) < 0 {
+				size += 2 // it becomes %XX
+			}
+		}
+	}
+
+	if size > maxSubscriptionBytes {
+		return fmt.Errorf("%w set: the %d filters take %d bytes in a URL, but a subscription can have at most %d (58 KiB); "+
+			"use wildcards, or several subscriptions", ErrFilter, len(list), size, maxSubscriptionBytes)
+	}
+	return nil
+}
+
 // eachFilter parses the filters of a set, and applies the limits.
 func eachFilter(list []string, take func(filter)) (levels int, err error) {
 	if len(list) == 0 {

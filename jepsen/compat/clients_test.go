@@ -56,9 +56,9 @@ func goClient(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	defer sub.Close()
 	if args[0] != "resume" {
-		_, err := sub.Next(ctx)
+		d, err := sub.Next(ctx)
 		ts.Check(err)
-		ts.Check(os.WriteFile(ts.MkAbs(args[1]), []byte(sub.Position().String()), 0o644))
+		ts.Check(os.WriteFile(ts.MkAbs(args[1]), []byte(d.Position().String()), 0o644))
 		return
 	}
 	for d, err := range sub.Messages(ctx) {

@@ -216,7 +216,7 @@ func (m Member) gather(ctx context.Context, sub *client.Subscription, lease *cli
 			return b, nil
 		}
 		b.copies = append(b.copies, copies...)
-		b.position = sub.Position()
+		b.position = d.Position()
 	}
 
 	b.position = sub.Position()

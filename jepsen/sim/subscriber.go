@@ -93,6 +93,7 @@ type subscriber struct {
 
 	sessions int
 	kept     []client.Delivery // what the session has got
+	position client.Position   // after the messages in kept
 	ended    bool              // the last session came to the end of the stream
 	broken   bool              // this reader has reported a finding
 }
@@ -288,7 +289,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.found("bad-read", "after %d: %v", sub.Position().Seq(), err)
 	}
 
-	r.To = sub.Position().Seq()
+	r.To = s.position.Seq()
 	r.Ended = s.ended
 	r.Horizon = s.c.horizon()
 	if boots == s.c.boots.Load() { // a node that has restarted meanwhile may be further back
@@ -307,7 +308,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 
 	// Resume from the text of the position, as an application does that has saved it.
 	var resume client.Position
-	if err := resume.UnmarshalText([]byte(sub.Position().String())); err != nil {
+	if err := resume.UnmarshalText([]byte(s.position.String())); err != nil {
 		s.found("bad-position", "%v", err)
 	}
 	s.from, s.fromNow = client.Resume(resume), false
@@ -319,6 +320,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 
 // read calls Next and NextBatch in a random mix and adds the messages to s.kept. It may stop early.
 func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err error) {
+	s.position = sub.Position()
 	var unreleased []*client.Batch
 	batches := s.rng.IntN(4) // how many of every four reads use NextBatch
 	for left := pick(s.rng, 1, 10, 100, math.MaxInt); left > 0 && ctx.Err() == nil; left-- {
@@ -326,6 +328,7 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err er
 			var d client.Delivery
 			if d, err = sub.Next(ctx); err == nil {
 				s.kept = append(s.kept, d)
+				s.position = d.Position()
 			}
 		} else {
 			var b *client.Batch
@@ -334,16 +337,18 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err er
 					s.kept = append(s.kept, d.Clone())
 				}
 				unreleased = append(unreleased, b)
+				s.position = b.Position()
 			}
 		}
 		if err != nil {
+			s.position = sub.Position()
 			return err
 		}
 
 		if i := s.rng.IntN(len(unreleased) + 1); i < len(unreleased) {
 			unreleased[i].Release() // some batches are released twice, and some are never released
 		}
-		s.c.lagging(sub.Position().Seq())
+		s.c.lagging(s.position.Seq())
 		if s.slow > 0 {
 			time.Sleep(time.Duration(s.rng.Int64N(int64(s.slow))))
 		}

@@ -47,7 +47,7 @@ func (n *Node) ListTopics(
 		page := &api.ListTopicsResponse{}
 		for _, t := range topics[:min(topicsPerPage, len(topics))] {
 			page.Topics = append(page.Topics, &api.TopicStats{
-				Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint,
+				Name: t.Name, PublishedMessages: t.Messages, PublishedBytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint,
 			})
 		}
 		topics = topics[len(page.Topics):]

@@ -58,9 +58,8 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	}
 	s := must.Get(c.Subscribe(ctx, o))
 	must.Get(s.Next(ctx))
-	must.Get(s.Next(ctx))
+	o.From = client.Resume(must.Get(s.Next(ctx)).Position())
 	s.Close()
-	o.From = client.Resume(s.Position())
 	for m, err := range must.Get(c.Subscribe(ctx, o)).Messages(ctx) {
 		must.Get(m, err)
 	}

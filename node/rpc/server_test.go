@@ -406,8 +406,8 @@ func TestStatus(t *testing.T) {
 		got = append(got, m.Topics...)
 	}
 	sorted := slices.IsSortedFunc(got, func(a, b *api.TopicStats) int { return strings.Compare(a.Name, b.Name) })
-	if pages != 2 || len(got) != len(topics) || !sorted || got[0].Name != "t/0000" || got[0].Messages != 1 ||
-		got[0].LastSeq != 1 || got[0].Bytes == 0 {
+	if pages != 2 || len(got) != len(topics) || !sorted || got[0].Name != "t/0000" || got[0].PublishedMessages != 1 ||
+		got[0].LastSeq != 1 || got[0].PublishedBytes == 0 {
 		t.Errorf("%d topics in %d pages, sorted %v, first %v", len(got), pages, sorted, got[0])
 	}
 	st, err := r.client.GetStatus(t.Context(), &api.GetStatusRequest{})

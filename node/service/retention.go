@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"math"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
@@ -51,10 +52,37 @@ func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (
 		}
 	}
 
+	for _, p := range out.Policies {
+		setInheritedLimits(p, out.Policies)
+	}
+
 	out.TrimPoints = append(delivery.TrimPoints(by, points.List(), 0),
 		delivery.TrimPoints(by, perTopic.Bounds().List(), perTopic.Version())...)
 	return out, nil
 }
+
+// setInheritedLimits says which of all policies can delete messages that p would keep.
+func setInheritedLimits(p *api.RetentionPolicy, all []*api.RetentionPolicy) {
+	p.EffectiveMaxAge = p.MaxAge
+	for _, wide := range all {
+		if wide == p || !topic.Covers(wide.Filter, p.Filter) {
+			continue
+		}
+
+		age := wide.MaxAge.AsDuration()
+		if stricter(age, p.EffectiveMaxAge.AsDuration()) {
+			p.EffectiveMaxAge = wide.MaxAge
+		}
+
+		// Other topics share a wider size limit, so it can delete messages however high it is.
+		if stricter(age, p.MaxAge.AsDuration()) || wide.MaxBytes > 0 || stricter(wide.KeepLast, p.KeepLast) {
+			p.LimitedBy = append(p.LimitedBy, wide.Filter)
+		}
+	}
+}
+
+// stricter reports whether limit a keeps less than limit b. 0 means no limit.
+func stricter[T time.Duration | uint64](a, b T) bool { return a > 0 && (b == 0 || a < b) }
 
 func (s *Caller) previewRetention(
 	ctx context.Context, q *api.PreviewRetentionRequest,

@@ -71,14 +71,17 @@ func (s *Caller) overridden(rule retention.Rule) *string {
 		return nil
 	}
 	state := s.replica.State()
-	others := []retention.Rule{{Filter: retention.WholeStream, Age: state.View().Retention.Age}}
+	whole := state.View().Retention
+	others := []retention.Rule{{Filter: retention.WholeStream, Age: whole.Age, Bytes: whole.Bytes}}
 	for _, r := range state.Subtrees().Rules {
 		others = append(others, r.Rule)
 	}
 
-	for _, other := range others {
-		if warning := cmp.Or(overrideWarning(other, rule), overrideWarning(rule, other)); warning != nil {
-			return warning
+	for _, judge := range []func(wide, narrow retention.Rule) *string{overrideWarning, lastValueWarning} {
+		for _, other := range others {
+			if warning := cmp.Or(judge(other, rule), judge(rule, other)); warning != nil {
+				return warning
+			}
 		}
 	}
 	return nil
@@ -105,6 +108,25 @@ func overrideWarning(wide, narrow retention.Rule) *string {
 	}
 	return new(fmt.Sprintf("the limit on %s for %q has no effect, because the lower one for %q also applies: "+
 		"raise that one, or replace it with policies for narrower filters", limit, narrow.Filter, wide.Filter))
+}
+
+// lastValueWarning warns if the policy narrow keeps the last messages of its topics, and wide can delete those.
+func lastValueWarning(wide, narrow retention.Rule) *string {
+	if narrow.KeepLast == 0 || wide.Filter == narrow.Filter || !topic.Covers(wide.Filter, narrow.Filter) {
+		return nil
+	}
+
+	var limit string
+	switch {
+	case wide.Age > 0 && narrow.Age == 0:
+		limit = "age"
+	case wide.Bytes > 0 && narrow.Bytes == 0:
+		limit = "size"
+	default:
+		return nil
+	}
+	return new(fmt.Sprintf("even the last messages of %q will expire, because the limit on %s for %q also applies: "+
+		"to keep them, replace that policy with policies for narrower filters", narrow.Filter, limit, wide.Filter))
 }
 
 // quotaWarning judges a change of a quota. Call it before the change.

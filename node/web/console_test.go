@@ -59,7 +59,7 @@ func TestConsole(t *testing.T) {
 	}
 	s.want("DELETE /v1/retention?version=1&filter=unchanged", "200")
 	s.want("POST /v1/retention?version=1&age=1ns&filter=unchanged", "409...POLICY_CHANGED")
-	s.want("GET /v1/retention", `200..."policies":[{"deleted_before":0,"filter":"a/**"`)
+	s.want("GET /v1/retention", `200..."policies":[{"deleted_before":0..."filter":"a/**"`)
 
 	for _, request := range []string{
 		"GET /v1/tree?order=size", "GET /v1/tree?prefix=a/**", "GET /v1/tree?limit=1001", "GET /v1/cluster?seconds=3601",

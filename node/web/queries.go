@@ -162,7 +162,7 @@ func (x *exchange) topics() error {
 // addTopic adds a topic to a sum.
 func addTopic(sum, t *api.TopicStats) {
 	*sum.Topics++
-	sum.Messages += t.Messages
-	sum.Bytes += t.Bytes
+	sum.PublishedMessages += t.PublishedMessages
+	sum.PublishedBytes += t.PublishedBytes
 	sum.LastSeq = max(sum.LastSeq, t.LastSeq)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/service"
 	"chorale/node/transport/compression"
@@ -50,6 +51,11 @@ func (x *exchange) subscribe() error {
 		return err
 	}
 	q.Text = true
+
+	// Larger filters might fit into this request, but not into the one that resumes with a position.
+	if err := topic.CheckSubscriptionSize(slices.Concat(q.Filters, q.AddFilters)); err != nil {
+		return invalid("%v", err)
+	}
 
 	f := &feed{x: x, sse: x.wantsEvents(), backward: q.Backward}
 	f.id = x.lastEventID()

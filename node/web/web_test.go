@@ -197,7 +197,7 @@ func TestRead(t *testing.T) {
 
 	s.want("GET /v1/topics?limit=2", `200..."next":"a-b"..."a"..."a-b"`)
 	s.want("GET /v1/topics?limit=2&after=a-b", `200...{"topics":[{..."name":"a/b"..."last_seq":5...}]}`)
-	s.want("GET /v1/topics?limit=1&depth=1", `200..."next":"a"..."messages":3,"name":"a","topics":2`)
+	s.want("GET /v1/topics?limit=1&depth=1", `200..."next":"a"..."name":"a"..."published_messages":3,"topics":2`)
 	s.want("GET /v1/topics?filter=none", `200...{"topics":[]}`)
 	s.want("GET /v1/explain?filter=a/**", `200..."source":"tip"..."total"`)
 	s.want("GET /v1/status", `200..."last_seq":5,"last_time":"2`)

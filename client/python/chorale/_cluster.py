@@ -34,8 +34,9 @@ _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise 
 _REFRESH_SECONDS = 10, 15  # the range of the pauses between asking for the members, and between probes of failed nodes
 _FIRST_DIAL_SECONDS = 0.25  # how long a call tries to connect to a member that may be out of the client's reach
 _MEMBERS = "status?members_only=true"
-_PORTS = ". The client needs a node's HTTP port: 7071 by default, not the gRPC port 7070"
-_GUESSED = ". The client has tried the port after each in CHORALE_ADDR: pass HTTP addresses to dial"
+_DOWN = ". If the cluster is down, raise connect_timeout to wait for it"
+_PORTS = _DOWN + ". Otherwise check that you use a node's HTTP port: 7071 by default, not the gRPC port 7070"
+_GUESSED = _DOWN + ". The client has tried the port after each in CHORALE_ADDR: pass HTTP addresses to dial"
 
 _log = logging.getLogger("chorale")
 _logging = threading.local()
@@ -424,7 +425,7 @@ class Cluster:
         while True:
             page = yield from self.ask("topics?" + urlencode(query, True, errors="surrogatepass"))
             for t in page["topics"]:
-                out.append(TopicStats(t["name"], t["messages"], t["bytes"], t["last_seq"]))
+                out.append(TopicStats(t["name"], t["published_messages"], t["published_bytes"], t["last_seq"]))
             if "next" not in page:
                 return out
             query["after"] = page["next"]

@@ -3,13 +3,14 @@
 import inspect
 import json
 import math
+import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, TypedDict
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from . import _errors as errors
 from ._cluster import Backoff, Cluster, Request, check_filters
@@ -41,6 +42,8 @@ _WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
 _NO_WAIT = Wait(0)  # lets other tasks run
 _SEARCH_SECONDS = 60, 180  # the range of the pauses between two searches for a better node
 _STALE_SEARCH_SECONDS = 2  # the pause while the subscription is stale
+_MAX_FILTER_BYTES = 58 << 10  # leaves room for a position in a request of 64 KiB; all clients have this limit
+_ESCAPED = re.compile(rb"[^\w./*-]")  # such a byte becomes %XX in a URL
 _THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 
@@ -128,6 +131,16 @@ def _parameters(options: Mapping[str, Any]) -> dict[str, str]:
     return out
 
 
+def _check_size(filters: tuple[str, ...]) -> None:
+    text = "".join(filters).encode(errors="surrogatepass")
+    size = len("&filter=") * len(filters) + len(text) + 2 * len(_ESCAPED.findall(text))
+    if size > _MAX_FILTER_BYTES:
+        raise errors.InvalidError(
+            f"the {len(filters)} filters take {size} bytes in a URL, but a subscription can have at most "
+            f"{_MAX_FILTER_BYTES} (58 KiB): use wildcards, or several subscriptions"
+        )
+
+
 @dataclass(slots=True)
 class Event:
     """All that a subscription knows at one position. The events form a linked list."""
@@ -208,7 +221,9 @@ class Source:
         self._until = "tip" if until is None else encode_moment("until", until)
         self._since = "" if since is None else encode_moment("since", since)
 
-        self._added = tuple(options.get("add_filters", ()))
+        known = set(filters)  # a saved position already has the filters that an earlier run has added
+        self._added = tuple(f for f in options.get("add_filters", ()) if f not in known)
+        _check_size((*filters, *self._added))
         self._parameters = dict(slot) | _parameters(options)
         self._parameters["backward" if self._backward else "report_handled"] = "true"
 
@@ -261,7 +276,8 @@ class Source:
             query.append(("extend", "true"))
         if self._since:
             query.append(("diff", self._since))
-        request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope, ends=self._ends)
+        target = "messages?" + urlencode(query, safe="/*", quote_via=quote, errors="surrogatepass")
+        request = Request(target, stream=self.scope, ends=self._ends)
         request.key = self._key
         if "compress" in self._parameters:
             request.headers["Accept-Encoding"] = "gzip"
@@ -369,10 +385,11 @@ class Source:
             raise errors.ViolationError(f"the node ended the subscription early, at seq {seq}")
         event = Event(seq, e.get("position", ""), until, old.stale, gaps, last=kind == "end")
         event.live = old.live or kind == "live"
+        after = (self.cluster_id, seq, self.filters, event.position) if event.position else None
         if kind == "message":
-            event.message = decode_delivery(e)
+            event.message = decode_delivery(e, after)
         elif kind == "deleted":
-            event.deletion = decode_deletion(e)
+            event.deletion = decode_deletion(e, after)
         elif kind != "end":
             event.warning = e.get("warning", "")
             event.stale = self._stale_end or e.get("stale", False)
@@ -435,7 +452,8 @@ class Subscription:
     """What the blocking and the asyncio subscription have in common.
 
     `_current` is the event that the program has seen last. Assigning it is the only change that
-    matters, so an exception at any other point can at most cost the connection.
+    matters, so an exception at any other point can at most cost the connection. `_handled` follows
+    it when the program asks for the next message.
     """
 
     def __init__(self, source: Source, first: Event, steps: Steps[None], options: Mapping[str, Any]) -> None:
@@ -444,15 +462,21 @@ class Subscription:
         self._on_replaced = options.get("on_replaced") or options.get("on_expired")
         self._on_warning = options.get("on_warning") or source.cluster.warn_of_search
         self._steps: Steps[None] | None = steps
+        self._handled = first
 
     @property
     def position(self) -> Position:
-        """Where a new subscription continues after the last message that this one returned.
+        """Where a new subscription continues after the messages that you have handled.
 
-        It also moves past the messages of other topics. So call `next` with a timeout, and save it
-        while you are idle, too. A position that retention has passed can cause a false gap.
+        A message counts as handled once you ask for the next one, even if that times out or ends the
+        iteration. So any thread or task can save the position at any moment, and a restart never skips
+        a message. To save a state together with the message that you have just applied, or to stop
+        after a message, use that message's `position`.
+
+        It also moves past the messages of other topics. So save it while you are idle, too. A position
+        that retention has passed can cause a false gap.
         """
-        source, event = self._source, self._current
+        source, event = self._source, self._handled
         if not event.position:
             raise errors.InvalidError("a backward read has no position: continue with until=seq")
         return Position(source.cluster_id, event.seq, source.filters, event.position)
@@ -472,6 +496,7 @@ class Subscription:
 
         Raise TimeoutError instead of waiting after the time `until`.
         """
+        self._handled = self._current
         while not self._source.closed:
             if self._current.live and self._on_live:
                 self._go_live()
@@ -491,7 +516,7 @@ class Subscription:
                     self._on_deleted(event.deletion)
                 if event.warning:
                     self._on_warning(event.warning)
-                self._current = event
+                self._current = self._handled = event
                 continue
             steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
             steps = steps or self._source.follow(self._current)

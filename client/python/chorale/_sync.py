@@ -108,8 +108,8 @@ class Publisher:
 class Subscription(_subscribe.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
-    Only one thread may iterate. Another one may call `close`. After an exception, also one from a
-    signal handler, the iteration continues at `position`.
+    Only one thread may iterate. Another one may read `position`, or call `close`. After an exception,
+    also one from a signal handler, the iteration continues with the next message.
     """
 
     def next(self, timeout: float | None = None) -> Delivery | None:

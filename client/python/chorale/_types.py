@@ -41,8 +41,9 @@ HeadersLike = Mapping[str, bytes | str] | Sequence[tuple[str, bytes | str]]
 class Unchanged:
     """The condition that no message after the seq `since` matches any of the filters.
 
-    Use the `position.seq` of the subscription that has read these filters. 0 means that no message
-    at all must match. The client needs the right to subscribe to the filters.
+    Use the `position.seq` of the subscription that has read these filters to its end. While you
+    handle a message, use that message's `seq`. 0 means that no message at all must match. The client
+    needs the right to subscribe to the filters.
 
     A later deletion or erasure that overlaps a filter is a change too, unless `since` is 0.
     """
@@ -79,6 +80,16 @@ class Ack:
     duplicate: bool = False
 
 
+# The arguments of a Position. Few programs ask each message for its position, so it is built on demand.
+_After = tuple[str, int, tuple[str, ...], str]
+
+
+def _position(after: _After | None) -> "Position":
+    if after is None:
+        raise InvalidError("only the messages and deletions of a forward subscription have a position")
+    return Position(*after)
+
+
 @dataclass(frozen=True, slots=True)
 class Delivery:
     """A stored message. `prev` is the seq of the topic's previous message, or 0.
@@ -93,6 +104,16 @@ class Delivery:
     headers: Headers
     payload: bytes
     appeared: bool = field(default=False, kw_only=True, compare=False)
+    _after: _After | None = field(default=None, kw_only=True, compare=False, repr=False)
+
+    @property
+    def position(self) -> "Position":
+        """Where a new subscription continues after this message.
+
+        Save it together with the message's effect, to apply each message exactly once. Also use it if
+        other threads or tasks handle the messages.
+        """
+        return _position(self._after)
 
     @property
     def publisher(self) -> str | None:
@@ -137,6 +158,12 @@ class Deletion:
     filter: str
     erased: bool = False
     exact: bool = True
+    _after: _After | None = field(default=None, kw_only=True, compare=False, repr=False)
+
+    @property
+    def position(self) -> "Position":
+        """Where a new subscription continues after this event. It is before `seq` if more follows with that seq."""
+        return _position(self._after)
 
     def matches(self, topic: str) -> bool:
         """Whether `filter` matches a topic, or the topic whose retained message it has."""
@@ -157,11 +184,11 @@ def matches(filter: str, topic: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class TopicStats:
-    """The size of a topic or subtree. The counts include expired messages."""
+    """What was published to a topic or subtree. Retention doesn't lower the totals, so less may be kept."""
 
     name: str
-    messages: int
-    bytes: int
+    published_messages: int
+    published_bytes: int
     last_seq: int
 
 
@@ -181,9 +208,14 @@ class Position:
     def __str__(self) -> str:
         if not self.filters:
             return self._text
-        fields = _fields(self._text) | {"filter": list(self.filters), "filters": []}
-        text = _VERSION + urlencode(sorted(fields.items()), doseq=True)
-        return f"{text}&sum={_crc32c(text)}"
+        return _text(_fields(self._text) | {"filter": list(self.filters), "filters": []})
+
+    def _short(self) -> str:
+        """Return the text with a checksum in place of the filters. A URL would encode those a second time."""
+        fields = _fields(self._text)
+        if "filter" not in fields:
+            return self._text
+        return _text(fields | {"filter": [], "filters": [_crc32c("\n".join(self.filters))]})
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Position) and str(self) == str(other)
@@ -210,6 +242,11 @@ _VERSION = "chorale1:"
 
 def _fields(position: str) -> dict[str, list[str]]:
     return parse_qs(position.removeprefix(_VERSION).partition("&sum=")[0])
+
+
+def _text(fields: dict[str, list[str]]) -> str:
+    text = _VERSION + urlencode(sorted(fields.items()), doseq=True)
+    return f"{text}&sum={_crc32c(text)}"
 
 
 def _crc_of_byte(crc: int) -> int:
@@ -270,6 +307,11 @@ def from_time(time: datetime) -> Start:
     To continue a read that had `until=t`, pass `t + timedelta(microseconds=1)`. The two reads then
     have each message exactly once.
     """
+    if not isinstance(time, datetime):
+        raise InvalidError(
+            f"the time has type {type(time).__name__}: pass a datetime, such as "
+            "datetime.fromtimestamp(seconds) or datetime(day.year, day.month, day.day)"
+        )
     return Start(("from", time.astimezone(UTC).isoformat()))
 
 
@@ -279,8 +321,7 @@ def resume(position: Position | str) -> Start:
         position = Position.parse(position)
     if not isinstance(position, Position):
         raise InvalidError(f"the position has type {type(position).__name__}: pass a Position or a str")
-    has_filters = "filter" in _fields(position._text)  # sending them again would double the URL
-    return Start(("position", position._text), () if has_filters else position.filters)
+    return Start(("position", position._short()), position.filters)
 
 
 Moment = int | datetime
@@ -345,13 +386,13 @@ def _conditions(m: Message) -> dict[str, Any]:
     raise InvalidError('a condition is invalid: pass unchanged=Unchanged(["a/**"], since=seq)')
 
 
-def decode_delivery(m: dict[str, Any]) -> Delivery:
+def decode_delivery(m: dict[str, Any], after: _After | None = None) -> Delivery:
     headers = Headers(
         Header(_bytes(h, "key").decode(errors="surrogateescape"), _bytes(h, "value")) for h in m.get("headers", ())
     )
     time = datetime.fromisoformat(m["time"])
     payload, appeared = _bytes(m, "payload"), "appeared" in m
-    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, payload, appeared=appeared)
+    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, payload, appeared=appeared, _after=after)
 
 
 def decode_gap(e: dict[str, Any]) -> Gap:
@@ -359,9 +400,9 @@ def decode_gap(e: dict[str, Any]) -> Gap:
     return Gap(e["topic"], e["after"], e["last"], cause, certain)
 
 
-def decode_deletion(e: dict[str, Any]) -> Deletion:
+def decode_deletion(e: dict[str, Any], after: _After | None = None) -> Deletion:
     time = datetime.fromisoformat(e["time"])
-    return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"])
+    return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"], _after=after)
 
 
 def _base64(data: bytes | str) -> str:

@@ -125,7 +125,7 @@ class Publisher:
 class Subscription(_subscribe.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
-    Only one task may iterate. Another one may call `close`.
+    Only one task may iterate. Another one may read `position`, or call `close`.
     """
 
     async def next(self, timeout: float | None = None) -> Delivery | None:

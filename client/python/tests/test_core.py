@@ -12,6 +12,7 @@ import re
 import socket
 import threading
 import unittest
+from datetime import date
 from contextlib import suppress
 from unittest import mock
 
@@ -179,6 +180,10 @@ class SubscriptionTest(unittest.TestCase):
         self.assertRaisesRegex(TypeError, "on_live", client.backward, "a", on_live=print)
         self.assertRaisesRegex(TypeError, "'compress': use since, ", client.diff, "a", since=1, compress=True)
         self.assertRaisesRegex(TypeError, "'resume': use start, ", client.subscribe, "a", resume="")
+
+    def test_time_of_wrong_type(self):
+        for wrong in 1.5, 7, date(2026, 1, 1), "2026-01-01", None:
+            self.assertRaisesRegex(chorale.InvalidError, "pass a datetime", chorale.from_time, wrong)
 
     def test_start_of_wrong_type(self):
         client = Script(self, []).client
@@ -367,7 +372,7 @@ class SubscriptionTest(unittest.TestCase):
         script = Script(self, [rest])
         saved = str(chorale.Position("c", 0, ("a/**",), "chorale1:cluster=c&seq=0"))
         script.client.subscribe(start=chorale.resume(saved))
-        self.assertEqual(script.requests[0].count("filter"), 1)
+        self.assertEqual(re.findall(r"filter(?:=|%3D)[^&]*", script.requests[0]), ["filter=a/**"])
 
     def test_empty_positions(self):
         zero = "chorale1:cluster=&seq=0"

@@ -170,7 +170,7 @@ final class Driver {
 
     private Map<String, Object> subscribe(Json call) {
         Json o = call.object("Reading");
-        var options = new SubscribeOptions(topic(call));
+        var options = new SubscribeOptions(topic(call).split(" OR "));
         if (!settings.object("Tuning").flag("NoCallbacks")) {
             options.onWarning(text -> emit(call.text("ID"), true, Map.of("Kind", "warning", "Text", text)));
         }
@@ -196,7 +196,14 @@ final class Driver {
             for (Event event : subscription) {
                 boolean reported = event instanceof Gap && o.flag("AllowGaps");
                 if (!reported) {
-                    emit(call.text("ID"), true, describe(event));
+                    var fields = new HashMap<>(describe(event));
+                    fields.put("Position", subscription.position());
+                    if (event instanceof Delivery m) {
+                        fields.put("Own", m.position());
+                    } else if (event instanceof Deletion deletion) {
+                        fields.put("Own", deletion.position());
+                    }
+                    emit(call.text("ID"), true, fields);
                 }
                 if (event instanceof Delivery m && new String(m.payload(), UTF_8).equals("hang")) {
                     new CompletableFuture<>().join();

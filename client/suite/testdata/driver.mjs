@@ -70,20 +70,21 @@ async function publish(call) {
 
 async function subscribe({Topic, Reading}, report) {
   const reportGap = (Kind) => (gap) => report({Kind, Topic: gap.filter, Seq: gap.last});
-  const subscription = await client.subscribe(text(Topic), {
+  const handle = ({position}, event) => report({...event, Position: subscription.position, Own: position});
+  const subscription = await client.subscribe(text(Topic).split(" OR "), {
     start: Reading.Position ? {position: Reading.Position} : "first",
     until: Reading.UntilTip ? "tip" : undefined,
     where: Reading.Where,
     onWarning: tuning.NoCallbacks ? undefined : (Text) => report({Kind: "warning", Text}),
     onExpired: Reading.AllowGaps ? reportGap("gap") : undefined,
     onReplaced: reportGap("replaced"),
-    onDeleted: (deletion) => report({Kind: "deleted", Topic: deletion.filter, Seq: deletion.seq}),
+    onDeleted: (deletion) => handle(deletion, {Kind: "deleted", Topic: deletion.filter, Seq: deletion.seq}),
     stopAtDeleted: Reading.StopAtDeleted,
   });
 
   try {
     for await (const message of subscription) {
-      report(delivery(message));
+      handle(message, delivery(message));
       if (Buffer.from(message.payload).toString() === "hang") await new Promise(() => {});
     }
     return {Kind: "end", Position: subscription.position};

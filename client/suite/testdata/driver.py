@@ -86,8 +86,11 @@ async def subscribe(call):
         kind = "replaced" if gap.cause == "replaced" else "gap"
         emit(ID=call["ID"], More=True, Kind=kind, Topic=gap.filter, Seq=gap.last)
 
+    def handle(event, **fields):
+        emit(ID=call["ID"], More=True, Position=str(subscription.position), Own=str(event.position), **fields)
+
     def on_deleted(deletion):
-        emit(ID=call["ID"], More=True, Kind="deleted", Topic=deletion.filter, Seq=deletion.seq)
+        handle(deletion, Kind="deleted", Topic=deletion.filter, Seq=deletion.seq)
 
     def on_warning(warning):
         emit(ID=call["ID"], More=True, Kind="warning", Text=warning)
@@ -95,7 +98,7 @@ async def subscribe(call):
     o = call["Reading"]
     subscription = await done(
         client.subscribe(
-            text(call["Topic"]),
+            *text(call["Topic"]).split(" OR "),
             start=chorale.resume(o["Position"]) if o["Position"] else chorale.first(),
             where=o["Where"],
             on_warning=None if tuning["NoCallbacks"] else on_warning,
@@ -109,7 +112,7 @@ async def subscribe(call):
     last = {"Kind": "end"}
     try:
         while m := await done(subscription.next()):
-            emit(ID=call["ID"], More=True, **delivery(m))
+            handle(m, **delivery(m))
             if m.payload == b"hang":
                 await asyncio.sleep(3600)
     except chorale.Error as e:

@@ -47,10 +47,11 @@ export interface TopicsOptions extends Abortable {
   depth?: number;
 }
 
+/** What was published to a topic or subtree. Retention doesn't lower the totals, so less may be kept. */
 export interface TopicStats {
   name: string;
-  messages: number;
-  bytes: number;
+  publishedMessages: number;
+  publishedBytes: number;
   lastSeq: bigint;
 }
 
@@ -185,8 +186,13 @@ export class Client {
     let after: string | undefined;
     do {
       const page = await this.#cluster.ask({path: "topics", query: {filter: filters, depth, after}, signal});
-      for (const {name, messages, bytes, last_seq} of page.topics) {
-        yield {name, messages: Number(messages), bytes: Number(bytes), lastSeq: BigInt(last_seq)};
+      for (const {name, published_messages, published_bytes, last_seq} of page.topics) {
+        yield {
+          name,
+          publishedMessages: Number(published_messages),
+          publishedBytes: Number(published_bytes),
+          lastSeq: BigInt(last_seq),
+        };
       }
       after = page.next;
     } while (after !== undefined);

@@ -406,7 +406,8 @@ export class Cluster {
     if (!overdue) return;
 
     const reasons = [...new Set(failures.map(({reason}) => reason))].join("; ");
-    const hint = `. Check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
+    const hint = ". If the cluster is down, raise connectTimeoutMs to wait for it. " +
+      `Otherwise check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
     throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
   }
 }

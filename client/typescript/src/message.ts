@@ -47,6 +47,8 @@ export interface Deletion {
   erased: boolean;
   /** If false, only some of the filter's topics may be deleted. Read them again to find out which. */
   exact: boolean;
+  /** Where a new subscription continues after this event. It is before `seq` if more follows with that seq. */
+  position: string;
 }
 
 /** A stored message. All its content is in plain fields, so you can log it, clone it, or keep it in reactive state. */
@@ -63,6 +65,11 @@ export class Delivery {
   /** All headers, in order. A key is a string unless it is binary. */
   readonly headers: [key: Data, value: Uint8Array][];
   readonly payload: Uint8Array;
+  /**
+   * Where a new subscription continues after this message. Save it together with the message's effect, to apply each
+   * message exactly once. The messages of `get` and `load` have none.
+   */
+  readonly position?: string;
 
   /** @internal */
   constructor(json: Json) {
@@ -73,6 +80,7 @@ export class Delivery {
     this.publisher = json.publisher;
     this.headers = json.headers?.map(decodeHeader) ?? [];
     this.payload = decodeBytes(json.payload, json.payload_base64);
+    this.position = json.position;
   }
 
   /** Returns the first header with this key as text. It throws InvalidError if the value isn't UTF-8. */

@@ -5,6 +5,7 @@ import {checkFields} from "./check.js";
 import type {Cluster, Request} from "./cluster.js";
 import {InvalidError, ViolationError} from "./errors.js";
 import type {Deletion, Gap} from "./message.js";
+import {shorten} from "./position.js";
 import {decodeGap, type Json, type Query} from "./wire.js";
 
 /** Where a subscription or a new group starts. */
@@ -25,7 +26,7 @@ export function encodeStart(start: Start | undefined): Query {
   if ((last ?? afterSeq ?? time ?? position) === undefined) {
     throw new InvalidError("start has no value: set last, afterSeq, time or position");
   }
-  return {last, after: afterSeq, from: time, position};
+  return {last, after: afterSeq, from: time, position: position && shorten(position)};
 }
 
 /** All that lies between two positions: first the gaps, then the deletions, and then the message. */
@@ -137,6 +138,6 @@ export class Reader {
   }
 }
 
-function decodeDeletion({seq, time, filter, erased = false, exact = false}: Json): Deletion {
-  return {seq: BigInt(seq), time: new Date(time), filter, erased, exact};
+function decodeDeletion({seq, time, filter, erased = false, exact = false, position}: Json): Deletion {
+  return {seq: BigInt(seq), time: new Date(time), filter, erased, exact, position};
 }

@@ -1,5 +1,5 @@
 import {type Abortable, onAbort} from "./async.js";
-import {checkFields} from "./check.js";
+import {checkFields, checkFiltersSize} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {ClosedError} from "./errors.js";
 import {type Deletion, Delivery, type Filters, type Gap} from "./message.js";
@@ -47,13 +47,14 @@ export class Subscription implements AsyncIterable<Delivery> {
 
   // `open` sets these.
   #messages!: AsyncGenerator<Delivery, void>;
-  #current!: Step; // the last one that the application has seen
+  #current!: Step; // the last one that the application has handled
   #node!: URL; // of the current connection
   #reporter?: Reporter;
 
   /** @internal */
   constructor(private readonly cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
     checkFields(options, optionNames);
+    checkFiltersSize([filters].flat());
     const query = {
       filter: filters,
       until: options.until,
@@ -88,17 +89,18 @@ export class Subscription implements AsyncIterable<Delivery> {
   }
 
   /**
-   * Where a new subscription continues after all that this one has handed to you. Inside the loop, that includes the
-   * current message, so save the position after you have handled it. It stays valid after an error.
+   * Where a new subscription continues after the messages that you have handled. A message counts as handled once the
+   * loop asks for the next one. So a timer can save the position at any moment, and a restart never skips a message. To
+   * save a state together with the message that you have just applied, or before `break`, use the message's own.
    *
-   * It also moves past the messages of other topics. So save it from a timer while the loop waits, too. A position that
-   * retention has passed can cause a false gap.
+   * It also moves past the messages of other topics, so save it while the loop waits, too. A position that retention
+   * has passed can cause a false gap. It stays valid after an error.
    */
   get position(): string {
     return this.#current.position;
   }
 
-  /** The seq of `position`. Use it as `since` in the condition `unchanged`. */
+  /** The seq of `position`. Use it as `since` in the condition `unchanged`, or inside the loop the message's seq. */
   get seq(): bigint {
     return this.#current.seq;
   }
@@ -141,11 +143,11 @@ export class Subscription implements AsyncIterable<Delivery> {
           for (const gap of step.gaps) await (gap.cause === "replaced" ? onReplaced : onExpired)?.(gap);
           for (const deletion of step.deletions) await onDeleted?.(deletion);
 
-          this.#current = step;
           if (step.message) {
             yield new Delivery(step.message);
             this.#reporter?.handled(step.seq);
           }
+          this.#current = step; // only now, because a timer may save the position while the loop's body awaits
           if (step.live) {
             await onLive?.();
             onLive = undefined;

@@ -21,7 +21,7 @@ export function encodeQuery(query: Query): string {
 
       try {
         // URLSearchParams would replace a lone surrogate, and so name another topic.
-        pairs.push(`${key}=${encodeURIComponent(value.toISOString?.() ?? value)}`);
+        pairs.push(`${key}=${encodeURIComponent(value.toISOString?.() ?? value).replaceAll("%2F", "/")}`);
       } catch {
         throw new errors.InvalidError(`${key} is invalid: pass a valid date, or text without a lone surrogate`);
       }

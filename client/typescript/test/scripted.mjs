@@ -277,7 +277,7 @@ testBoth("each way to end a subscription closes its connection, and keeps its po
       }
     };
     assert.equal(await read().catch((error) => error), stop.signal.reason);
-    assert.equal(subscription.position, "p1");
+    assert.equal(subscription.position, way === "break" ? "p0" : "p1"); // only break doesn't ask for the next message
     assert.deepEqual(getEventListeners(stop.signal, "abort"), []);
     await until(() => node.requests[0].closed);
   }
@@ -588,7 +588,7 @@ test("a message is plain data", async (t) => {
   const node = await startNode(t, send(event("message", 2, fields)));
   const got = await chorale.dial(node.address).get("t");
 
-  const decoded = {seq: 2n, prev: 1n, time: new Date(time), payload: Uint8Array.of(55)};
+  const decoded = {seq: 2n, prev: 1n, time: new Date(time), payload: Uint8Array.of(55), position: "p2"};
   for (const copy of [got, new Proxy(got, {}), global.structuredClone(got)]) {
     assert.deepEqual({...copy}, {...fields, ...decoded, headers: [["k", Uint8Array.of(118)]]});
   }

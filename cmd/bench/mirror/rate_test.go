@@ -113,7 +113,7 @@ func checkCount(b *testing.B, c *client.Client, filter string) {
 		count := 0
 		for t, err := range c.Topics(b.Context(), filter) {
 			must.OK(b, err)
-			count += int(t.Messages)
+			count += int(t.PublishedMessages)
 		}
 		if count == *messages {
 			return

@@ -103,10 +103,11 @@ func writeFuture(ctx context.Context, addresses []string) (client.Position, erro
 		return client.Position{}, err
 	}
 	defer sub.Close()
+	var last client.Delivery
 	for i := 0; i < futureMessages && err == nil; i++ {
-		_, err = sub.Next(ctx)
+		last, err = sub.Next(ctx)
 	}
-	return sub.Position(), err
+	return last.Position(), err
 }
 
 // checkPast checks that a subscriber can't resume at a lost position. Call it before the stream grows again.

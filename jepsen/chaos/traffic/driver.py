@@ -69,7 +69,7 @@ class Driver:
         return {
             "Expired": [asdict(gap) for gap in self.gaps],
             "Delivery": message and encode_delivery(message),
-            "Position": str(self.subscription.position),
+            "Position": str((message or self.subscription).position),
         }
 
 

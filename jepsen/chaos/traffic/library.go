@@ -66,6 +66,7 @@ type start struct {
 // subscription has the methods of client.Subscription that a reader needs. Close also closes its client.
 type subscription interface {
 	Next(ctx context.Context) (client.Delivery, error)
+	// Position is after the last message that Next has returned, because a session can end with any message.
 	Position() client.Position
 	Close()
 }
@@ -157,7 +158,7 @@ func (l goLibrary) subscribe(ctx context.Context, nodes []*procs.Node, o subscri
 		c.Close()
 		return nil, err
 	}
-	return goSubscription{sub, c}, nil
+	return &goSubscription{Subscription: sub, client: c, position: sub.Position()}, nil
 }
 
 func (s start) inGo() client.Start {
@@ -180,10 +181,22 @@ func (s start) inGo() client.Start {
 
 type goSubscription struct {
 	*client.Subscription
-	client *client.Client
+	client   *client.Client
+	position client.Position
 }
 
-func (s goSubscription) Close() {
+func (s *goSubscription) Next(ctx context.Context) (client.Delivery, error) {
+	d, err := s.Subscription.Next(ctx)
+	s.position = d.Position()
+	if err != nil {
+		s.position = s.Subscription.Position()
+	}
+	return d, err
+}
+
+func (s *goSubscription) Position() client.Position { return s.position }
+
+func (s *goSubscription) Close() {
 	s.Subscription.Close()
 	s.client.Close()
 }

@@ -108,10 +108,18 @@ class Reader:
 
     def __init__(self, name, filters, after, subscription):
         self.name, self.filters, self.after, self.subscription = name, filters, after, subscription
-        self.got = []
+        self.got, self.last = [], None  # the last message of those that were recorded
+
+    @property
+    def position(self):
+        """After all that was delivered. The subscription's own position can still be before the last message."""
+        last = self.got[-1] if self.got else self.last
+        own = self.subscription.position
+        return last.position if last and last.seq > own.seq else own
 
     def record(self, log):
-        to = self.subscription.position.seq
+        to = self.position.seq
+        self.last = self.got[-1] if self.got else self.last
         got = [(m.seq, m.topic, m.payload) for m in self.got]
         log.reads.append(Read(self.name, self.filters, self.after, to, got))
         self.after, self.got = to, []
@@ -266,7 +274,7 @@ class Actor(random.Random):
         return Reader(name, filters, after, self.soak.client.subscribe(*filters, **options))
 
     def resume(self, reader, **options):
-        saved = str(reader.subscription.position)
+        saved = str(reader.position)
         if self.random() < 0.5:
             reader.subscription.close()
         reader.subscription = self.soak.client.subscribe(start=chorale.resume(saved), **options)
@@ -473,11 +481,11 @@ class Actor(random.Random):
             acks.append(self.send(soak.publishers["shared"], call))
 
         async def follow(reader):
-            while reader.subscription.position.seq < call.seqs[0]:
+            while reader.position.seq < call.seqs[0]:
                 reader.got.append(await anext(reader.subscription))
 
         self.run_loop(follow(soak.aio_follower))
-        while soak.follower.subscription.position.seq < call.seqs[0]:
+        while soak.follower.position.seq < call.seqs[0]:
             soak.follower.got.append(next(soak.follower.subscription))
         soak.follower.record(soak.log)
         soak.aio_follower.record(soak.log)

@@ -83,7 +83,7 @@ func (v visit) topics(t *testing.T) {
 	v.open("topics") // the ranking no longer has topics of the sample, so only one link begins with npm-cli/
 	v.tabTo("npm-cli/")
 	v.press(input.Enter)
-	v.see(".tiles", "Messages "+grouped(v.npm))
+	v.see(".tiles", "Messages published "+grouped(v.npm))
 	v.click("Name")
 	v.see("th[aria-sort=ascending]", "Name")
 	v.click("All topics")
@@ -453,7 +453,8 @@ func (v visit) absence(t *testing.T) {
 	defer v.Nodes[i].Signal(syscall.SIGCONT)
 	v.publish(t, "filler", "x")
 	v.open("cluster")
-	v.see("main", id+" ...paused...It was last seen ... ago, at message #...demote it...up to ...message")
+	v.see("main", id+" ...paused...It was last seen ... ago, at message #..."+
+		"Start it, or if it won't come back, remove it...up to ...message")
 	if v.has(".problems", "at message #0") {
 		t.Errorf("the position is missing: %s", v.text(".problems"))
 	}

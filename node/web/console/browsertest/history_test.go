@@ -79,7 +79,7 @@ func (v visit) past(t *testing.T) {
 	v.publish(t, "past/b", "b2")
 	between := v.latest(t, "past/b").Time.Add(time.Millisecond)
 	v.open("topics", "prefix", "past")
-	v.see(".tiles", "Messages 3")
+	v.see(".tiles", "Messages published 3")
 	v.publish(t, "past/b", "b3")
 	v.publish(t, "past/c", "c1")
 

@@ -123,9 +123,8 @@ function* nodeProblems(cluster, node) {
 }
 
 function absence(node) {
-  const {node_id: id, gossip, desired_role} = node.member;
-  const unsure = desired_role === "voter" ? " If you aren't sure, demote it: you can undo that." : "";
-  const next = `${sighting(node)} If it is lost for good, remove it.${unsure}`;
+  const {node_id: id, gossip} = node.member;
+  const next = `${sighting(node)} Start it, or if it won't come back, remove it.`;
   const [title, cause] = {
     drained: ["was drained", "An operator stopped it for maintenance."],
     left: ["was stopped", "Its process was told to end."],

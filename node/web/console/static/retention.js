@@ -10,6 +10,9 @@ export function retentionCard({caller, signal}) {
   const render = async () => {
     const {policies} = await get("retention", {}, signal);
     const limit = (value, format) => (value ? format(value) : soft("no limit"));
+    const age = ({max_age_seconds: own,
+      effective_max_age_seconds:
+        effective}) => [limit(effective, duration), (effective || 0) !== (own || 0) && soft(" (inherited)")];
     const removal = ({filter}) => h("button",
       {"aria-label": `Remove the policy for ${filter}`, disabled: !isAdmin, onclick: () => askToRemove(filter)},
       "Remove");
@@ -18,9 +21,10 @@ export function retentionCard({caller, signal}) {
       : table(
           [
             {title: "Filter", cell: (p) => h("span.topic", p.filter)},
-            {title: "Age", kind: "number", cell: (p) => limit(p.max_age_seconds, duration)},
+            {title: "Age", kind: "number", cell: age},
             {title: "Size", kind: "number", cell: (p) => limit(p.max_bytes, bytes)},
             {title: "Messages per topic", kind: "number", cell: (p) => limit(p.keep_last, count)},
+            {title: "Also limited by", cell: (p) => (p.limited_by?.length ? p.limited_by.join(", ") : soft("nothing"))},
             {title: "Changes", kind: "actions", cell: removal},
           ],
           policies);

@@ -13,8 +13,8 @@ const pixelsPerArea = 3200; // about what a short name needs
 
 // measures has what the area can stand for. The keys are orders of /v1/tree, and fields of its entries.
 export const measures = {
-  bytes: {label: "Size", format: bytes},
-  messages: {label: "Messages", format: compact},
+  bytes: {label: "Bytes published", format: bytes},
+  messages: {label: "Messages published", format: compact},
   topics: {label: "Topics", format: compact},
 };
 
@@ -28,7 +28,7 @@ export function topicMap(tree, measure, target, parameters) {
   const heat = (entry) => entry.byte_rate / entry[measure], hottest = Math.max(...leaves(tree.map).map(heat)) || 1;
   const amount = (entry) => measures[measure].format(entry[measure]);
   const describe = (name, entry) =>
-    `${name}\n${bytes(entry.bytes)}, ${plural(entry.messages, "message")}, ${plural(entry.topics, "topic")}`;
+    `${name}\n${bytes(entry.bytes)}, ${plural(entry.messages, "message")} published, ${plural(entry.topics, "topic")}`;
   const label = (name, entry) => [h("span.name", name), h("span.size", amount(entry))];
   // The table has the same entries, so keyboard navigation skips the links in the map.
   const anchor = (kind, href, title, style, ...children) =>

@@ -58,9 +58,9 @@ function totals({total, window_seconds}, partial, caller) {
       !partial && total.name && caller.admin.length > 0 &&
         h("a", {href: link("operate", {part: "deletion", filter})}, "Delete them")
     ],
-    ["Messages", count(total.messages), !partial && h("a", {href: link("messages", {filter})}, "Read them")],
+    ["Messages published", count(total.messages), !partial && h("a", {href: link("messages", {filter})}, "Read them")],
     [
-      "Size before compression", bytes(total.bytes),
+      "Bytes published", bytes(total.bytes),
       !partial && h("a", {href: link("recovery", {filter})}, "Cost of a recovery")
     ],
     [
@@ -108,8 +108,8 @@ function entries(tree, {prefix, search, order, here}) {
       sortable(
         "Name", "name", "", (e) => h("a.topic", {href: target(e)}, shortName(e.name, prefix), e.subtree && soft("/"))),
       sortable("Topics", "topics", "number.minor", (e) => count(e.topics)),
-      sortable("Messages", "messages", "number.minor", (e) => count(e.messages)),
-      sortable("Size", "bytes", "number", (e) => bytes(e.bytes)),
+      sortable("Messages published", "messages", "number.minor", (e) => count(e.messages)),
+      sortable("Bytes published", "bytes", "number", (e) => bytes(e.bytes)),
       {title: "Share", kind: "minor.share", cell: share},
       sortable("Growth", "rate", "number", (e) => (e.byte_rate ? `${bytes(e.byte_rate)}/s` : soft("–"))),
       sortable("Last message", "last_seq", "number.minor",
@@ -120,7 +120,7 @@ function entries(tree, {prefix, search, order, here}) {
   const more = shown < mostEntries ? h("a", {href: here({limit: Math.min(4 * shown, mostEntries)})}, "Show more")
                                    : "Search to find the others.";
   return card(search ? `Topics with “${search}”` : "This level",
-    "Sizes and counts include messages that retention has deleted. Growth is the average of the last " +
+    "Retention doesn't lower these totals, so less may be kept. Growth is the average of the last " +
       `${duration(tree.window_seconds)}.`,
     list, shown < tree.entry_count && h("p.about", `${count(shown)} of ${count(tree.entry_count)}. `, more));
 }

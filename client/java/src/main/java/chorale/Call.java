@@ -240,7 +240,10 @@ final class Call {
             }
             String all = failures.entrySet().stream().map(f -> Cluster.describe(f.getKey(), f.getValue()))
                     .collect(Collectors.joining("; "));
-            String hint = cluster.reached ? "" : ". Check the TLS options, and use HTTP ports (7071, not 7070)";
+            String hint = cluster.reached
+                    ? ""
+                    : ". If the cluster is down, raise connectTimeout to wait for it. "
+                            + "Otherwise check the TLS options, and use HTTP ports (7071, not 7070)";
             throw new UnavailableException(all + hint).causedBy(why);
         }
 

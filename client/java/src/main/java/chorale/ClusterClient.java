@@ -156,7 +156,8 @@ final class ClusterClient implements Client {
         do {
             Json page = cluster.ask(new Request("GET", "topics").with("filter", List.of(filters)).with("after", after));
             for (Json t : page.list("topics", Json.class)) {
-                all.add(new TopicStats(t.text("name"), t.number("messages"), t.number("bytes"), t.number("last_seq")));
+                all.add(new TopicStats(t.text("name"), t.number("published_messages"), t.number("published_bytes"),
+                        t.number("last_seq")));
             }
             after = page.text("next");
         } while (!after.isEmpty());

@@ -12,9 +12,11 @@ import java.util.Optional;
  * @param seq its place in the stream of all topics
  * @param prev the seq of the topic's previous message, or 0
  * @param time when the cluster stored it
+ * @param position where a new subscription continues after it. Save it together with the message's effect, to apply
+ *     each message exactly once. It is empty unless the message comes from a subscription.
  */
-public record Delivery(long seq, long prev, Instant time, String topic, List<Header> headers, byte[] payload)
-        implements Event {
+public record Delivery(long seq, long prev, Instant time, String topic, List<Header> headers, byte[] payload,
+        String position) implements Event {
     private record ParsedTime(String text, Instant time) {}
 
     // Parsing a time costs as much as the rest of a message, and the messages of a batch share theirs.
@@ -44,7 +46,7 @@ public record Delivery(long seq, long prev, Instant time, String topic, List<Hea
             headers.add(new Header(header.bytes("key", "key_base64"), header.bytes("value", "value_base64")));
         }
         return new Delivery(m.number("seq"), m.number("prev"), parsed.time(), m.text("topic"), List.copyOf(headers),
-                m.bytes("payload", "payload_base64"));
+                m.bytes("payload", "payload_base64"), m.text("position"));
     }
 
     @Override

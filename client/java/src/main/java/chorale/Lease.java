@@ -141,7 +141,7 @@ final class Lease {
             });
         }
 
-        try (Subscription subscription = subscribe()) {
+        try (ResumingSubscription subscription = subscribe()) {
             consume(subscription);
         } catch (Stopped e) {
             // Everything before the failing message is committed, and the next owner continues there.
@@ -151,7 +151,7 @@ final class Lease {
         }
     }
 
-    private Subscription subscribe() {
+    private ResumingSubscription subscribe() {
         var selection = new SubscribeOptions().name(options.group).set("group", options.group)
                 .set("filter", leased.list("filters", String.class)).set("allow_gaps", options.onExpired != null);
         for (String name : List.of("slot", "slots", "key_levels", "lease")) {
@@ -162,7 +162,7 @@ final class Lease {
     }
 
     /** Handles events until the lease stops. It commits whenever that is due, and at the end. */
-    private void consume(Subscription subscription) throws Stopped {
+    private void consume(ResumingSubscription subscription) throws Stopped {
         boolean idle = true;
         while (!isStopping()) {
             if (retryLetter()) {
@@ -173,14 +173,15 @@ final class Lease {
             try {
                 event = subscription.poll(idle ? IDLE_POLL : Duration.ZERO);
             } catch (ExpiredException e) {
-                stayAtGap(mark(subscription), e);
+                stayAtGap(subscription.returned(), e);
                 return;
             }
 
             if (event != null) {
-                handle(event, mark(subscription), 0);
+                handle(event, subscription.returned(), 0);
             } else if (!idle) {
-                commits.add(Commits.Step.upTo(mark(subscription))); // the position passes a gap only after its event
+                // The position passes a gap only after its event.
+                commits.add(Commits.Step.upTo(subscription.returned()));
             }
 
             idle = event == null;
@@ -189,10 +190,6 @@ final class Lease {
             }
         }
         commit();
-    }
-
-    private static Commits.Mark mark(Subscription subscription) {
-        return new Commits.Mark(subscription.position(), subscription.seq());
     }
 
     /** Handles a dead letter, and reports whether there was one. */

@@ -45,7 +45,8 @@ final class Request {
         if (value instanceof List<?> values) {
             values.forEach(one -> with(name, one));
         } else if (value != null) {
-            target.append(separator).append(name).append('=').append(escape(value.toString()));
+            String escaped = escape(value.toString()).replace("%2F", "/"); // so that more filters fit into a URL
+            target.append(separator).append(name).append('=').append(escaped);
             separator = '&';
         }
         return this;

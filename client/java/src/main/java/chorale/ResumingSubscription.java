@@ -41,6 +41,8 @@ final class ResumingSubscription implements Subscription {
     private String position;
     private long seq;
     private long lastMessageSeq;
+    /** It follows the position when the program asks for the next event, so another thread can save it at any time. */
+    private volatile Commits.Mark handled;
     private final Deque<Step> ready = new ArrayDeque<>();
     /** Events without a position. They wait for the next position, because a failover would repeat them. */
     private final List<Step> held = new ArrayList<>();
@@ -76,7 +78,7 @@ final class ResumingSubscription implements Subscription {
     /** Connects now, so that a start such as the tip means the moment of this call. */
     Subscription open(Start start, Object until) {
         try {
-            stream = cluster.call(request(start).with("until", until), scope);
+            stream = cluster.call(request(withShortPosition(start)).with("until", until), scope);
             Json opened = stream.result();
             reporter = new Reporter(cluster, stream);
             untilSeq = opened.number("until_seq");
@@ -88,21 +90,41 @@ final class ResumingSubscription implements Subscription {
         }
     }
 
+    /** Moves the filters of a position into parameters, and checks the size of the filters. */
+    private Start withShortPosition(Start start) {
+        List<?> filters = (List<?>) parameters.get("filter");
+        if (start.parameter.equals("position")) {
+            var position = Positions.split((String) start.value);
+            start = Start.resume(position.text());
+            filters = filters.isEmpty() ? position.filters() : filters;
+        }
+
+        Positions.checkSize(filters);
+        parameters.put("filter", filters);
+        return start;
+    }
+
     /** Sets the position. The first read connects if necessary. */
-    Subscription resume(String position, long seq) {
+    ResumingSubscription resume(String position, long seq) {
         this.position = position;
         this.seq = seq;
+        handled = returned();
         return this;
+    }
+
+    /** Returns the position after all events that the program has got, whether or not it has handled them. */
+    Commits.Mark returned() {
+        return new Commits.Mark(position, seq);
     }
 
     @Override
     public String position() {
-        return position;
+        return handled.position();
     }
 
     @Override
     public long seq() {
-        return seq;
+        return handled.seq();
     }
 
     @Override
@@ -170,7 +192,8 @@ final class ResumingSubscription implements Subscription {
 
         ready.remove();
         if (step.position() != null) {
-            resume(step.position(), step.seq());
+            position = step.position();
+            seq = step.seq();
         }
         return step.event();
     }
@@ -180,12 +203,14 @@ final class ResumingSubscription implements Subscription {
         if (reporter != null) {
             reporter.handled(lastMessageSeq); // the program has come back for more
         }
+        handled = returned();
 
         while (!scope.isClosed()) {
             if (!ready.isEmpty() && ready.peek().event() != null) {
                 return ready.peek().event();
             } else if (!ready.isEmpty()) {
                 take();
+                handled = returned(); // the step had no event
             } else if (ended) {
                 close();
             } else if (!read(deadline)) {

@@ -12,15 +12,18 @@ import java.util.Iterator;
  */
 public interface Subscription extends Iterable<Event>, AutoCloseable {
     /**
-     * Returns where to continue after the events that you have got, and no others. Save it once you have handled them,
-     * and pass it to {@link Start#resume}. A gap or deletion that came last can then come again.
+     * Returns where to continue after the events that you have handled, for {@link Start#resume}. An event counts as
+     * handled once you ask for the next one, with {@link #next}, {@link #poll} or an iterator's {@code hasNext}. So any
+     * thread can save the position at any moment, and a restart never skips a message. A gap or deletion that came last
+     * can come again. To save a state together with the event that you have just applied, or to stop after an event,
+     * use {@link Delivery#position} or {@link Deletion#position}.
      *
-     * <p>It also moves past the messages of other topics. So use {@link #poll}, and save it while you are idle, too. A
-     * position that retention has passed can cause a false gap.
+     * <p>It also moves past the messages of other topics, so save it while you are idle, too. A position that retention
+     * has passed can cause a false gap.
      */
     String position();
 
-    /** Returns the seq of the position. You have got all matching messages up to it. */
+    /** Returns the seq of the position. You have handled all matching messages up to it. */
     long seq();
 
     /**

@@ -1,4 +1,4 @@
 package chorale;
 
-/** The size of a topic. The counts include expired messages. */
-public record TopicStats(String name, long messages, long bytes, long lastSeq) {}
+/** What was published to a topic. Retention doesn't lower the totals, so less may be kept. */
+public record TopicStats(String name, long publishedMessages, long publishedBytes, long lastSeq) {}

@@ -30,7 +30,8 @@ class ClientTest extends RealCluster {
 
         client.publish(message("a", "5"));
         assertEquals(List.of("1", "5"), stored("a"));
-        assertEquals(List.of(2L, 1L), client.topics(root + "**").stream().map(TopicStats::messages).toList());
+        assertEquals(List.of(2L, 1L),
+                client.topics(root + "**").stream().map(TopicStats::publishedMessages).toList());
     }
 
     @Test

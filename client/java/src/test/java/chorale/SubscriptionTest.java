@@ -95,13 +95,14 @@ class SubscriptionTest {
     }
 
     @Test
-    void thePositionCoversOnlyWhatWasReturned() throws Exception {
+    void thePositionCoversOnlyWhatWasHandled() throws Exception {
         long large = (1L << 53) + 1;
         Subscription subscription = open(new SubscribeOptions("t"));
         stream.stream(event("message", large), "{'event':'unknown'}", event("message", large + 1));
 
         Iterator<Delivery> messages = subscription.messages().iterator();
         assertEquals(large, messages.next().seq());
+        assertEquals(0, subscription.seq());
         assertTrue(messages.hasNext());
         assertEquals("p" + large, subscription.position());
     }

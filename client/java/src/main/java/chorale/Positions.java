@@ -1,0 +1,55 @@
+package chorale;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.net.URLDecoder;
+import java.util.Arrays;
+import java.util.List;
+import java.util.zip.CRC32C;
+
+/** Makes sure that the filters of a subscription and its position fit into one request of 64 KiB. */
+final class Positions {
+    /** All clients have this limit. */
+    private static final int MAX_FILTER_BYTES = 58 << 10;
+
+    /** A position that has only a checksum of its filters, and the filters that were taken out of it. */
+    record Split(String text, List<String> filters) {}
+
+    private Positions() {}
+
+    /**
+     * Takes the filters out of a position. The clients for Go and Python and the command save positions with all their
+     * filters, which a URL would encode a second time. A damaged position stays as it is, so that the node refuses it.
+     */
+    static Split split(String position) {
+        String text = position.split("&sum=", 2)[0];
+        if (!text.contains("&filter=") || !position.equals(withChecksum(text))) {
+            return new Split(position, List.of());
+        }
+
+        List<String> filters = Arrays.stream(text.split("&")).filter(field -> field.startsWith("filter="))
+                .map(field -> URLDecoder.decode(field.substring("filter=".length()), UTF_8)).toList();
+        String rest = text.replaceAll("&filter=[^&]*", "");
+        return new Split(withChecksum(rest + "&filters=" + crc32c(String.join("\n", filters))), filters);
+    }
+
+    /** Refuses filters that are too large for a subscription. */
+    static void checkSize(List<?> filters) {
+        int size = new Request("GET", "").with("filter", filters).target().length();
+        if (size > MAX_FILTER_BYTES) {
+            throw new InvalidException(("the %d filters take %d bytes in a URL, but a subscription can have "
+                    + "at most %d (58 KiB): use wildcards, or several subscriptions")
+                    .formatted(filters.size(), size, MAX_FILTER_BYTES));
+        }
+    }
+
+    private static String withChecksum(String text) {
+        return text + "&sum=" + crc32c(text);
+    }
+
+    private static String crc32c(String text) {
+        var crc = new CRC32C();
+        crc.update(text.getBytes(UTF_8));
+        return "%08x".formatted(crc.getValue());
+    }
+}
