@@ -124,6 +124,11 @@ func EncodePublish(now Clock, batches [][]byte) []byte {
 	return b
 }
 
+// OnlyClosesTime reports whether an entry is a publish without batches.
+func OnlyClosesTime(entry []byte) bool {
+	return len(entry) == publishHeadBytes && entry[0] == kindPublish
+}
+
 func appendEntryHead(b []byte, kind byte) []byte {
 	return append(b, kind, entryVersion, 0, 0, 0, 0, 0, 0)
 }

@@ -34,6 +34,8 @@ type stateMachine struct {
 
 	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
+	// writes counts those of the entries that aren't from reads, which only close the time.
+	writes atomic.Int64
 }
 
 // Apply implements raft.FSM. It has no deadline: a node that stopped at a slow entry would stop there again at each
@@ -46,6 +48,9 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 
 	m.bytes.Add(int64(len(l.Data)))
 	m.entries.Add(1)
+	if !raftfsm.OnlyClosesTime(l.Data) {
+		m.writes.Add(1)
+	}
 	m.newest.Store(l.Index)
 	if m.committed != nil {
 		m.committed(l.Index)
@@ -92,6 +97,7 @@ func (m *stateMachine) Snapshot() (raft.FSMSnapshot, error) {
 	if err == nil {
 		m.bytes.Store(0)
 		m.entries.Store(0)
+		m.writes.Store(0)
 	}
 	return s, err
 }

@@ -19,7 +19,7 @@ import (
 const (
 	snapshotCheck = time.Second
 	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks
-	// without new entries, the threshold is divided by quietShare.
+	// without new writes, the threshold is divided by quietShare.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
 	diskShare = 8
@@ -40,8 +40,8 @@ const (
 // counts entries, and their size ranges from about 100 bytes to many megabytes.
 func (n *Node) takeSnapshots(ctx context.Context) {
 	raftNode := n.running()
-	last := int64(0)                   // the count of entries at the previous check
-	quiet := 0                         // checks in a row without a new entry
+	last := int64(0)                   // the count of writes at the previous check
+	quiet := 0                         // checks in a row without a new write
 	covered := raftNode.AppliedIndex() // the applied index at the last attempt
 
 	for wait.Sleep(ctx, snapshotCheck) {
@@ -51,9 +51,10 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 
 		bytes := n.fsm.bytes.Load()
 		entries := n.fsm.entries.Load()
+		writes := n.fsm.writes.Load()
 		quiet++
-		if entries != last {
-			last = entries
+		if writes != last {
+			last = writes
 			quiet = 0
 		}
 
@@ -66,10 +67,10 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 		}
 
 		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log
-		// would still hold the messages that retention deletes. Clients can also keep adding barriers, which the
-		// state machine doesn't count.
+		// would still hold the messages that retention deletes. Clients can also keep adding barriers and entries
+		// that close the time, which don't count as writes.
 		applied := raftNode.AppliedIndex()
-		publishingStopped := entries > 0 && quiet > 0
+		publishingStopped := writes > 0 && quiet > 0
 		paddingFillsDisk := int64(applied-covered)*EntryPadding > space.Free/2
 		reclaim := space.Low && (publishingStopped || paddingFillsDisk)
 
@@ -92,6 +93,7 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 			n.log.Warn("a snapshot failed and will be retried", "error", err)
 			n.fsm.bytes.Store(max(n.fsm.bytes.Load(), bytes)) // the attempt may have reset the counters
 			n.fsm.entries.Store(max(n.fsm.entries.Load(), entries))
+			n.fsm.writes.Store(max(n.fsm.writes.Load(), writes))
 			wait.Sleep(ctx, snapshotRetry)
 		}
 	}

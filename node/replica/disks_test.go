@@ -12,6 +12,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/consensus"
 	"chorale/node/replica/repair"
@@ -204,6 +205,32 @@ func TestBarriersOnFullDisk(t *testing.T) {
 			t.Errorf("the log has the entries %d to %d", first, last)
 		}
 	})
+}
+
+// TestReadsUntilNowOnFullDisk checks that reads which close the time aren't taken for publishes. Frequent ones must not
+// delay the snapshot that frees the log, and rare ones must not each cause another snapshot.
+func TestReadsUntilNowOnFullDisk(t *testing.T) {
+	for _, pause := range []time.Duration{200 * time.Millisecond, 3 * time.Second} {
+		inBubble(t, 1, nil, func(c *cluster) {
+			n := c.leader()
+			n.mustPublish("a", "1")
+			n.full(true)
+			snapshotAfterReads := func() (index uint64) {
+				for range 6 * time.Second / pause {
+					pass(pause)
+					must.Equal(t, n.seqAt(time.Now()), 1)
+				}
+				if list, _ := n.snaps.List(); len(list) > 0 {
+					return list[0].Index
+				}
+				return 0
+			}
+
+			if first, second := snapshotAfterReads(), snapshotAfterReads(); first == 0 || second != first {
+				t.Errorf("with a read every %v, the newest snapshot was at entry %d, and then at %d", pause, first, second)
+			}
+		})
+	}
 }
 
 // TestRestartOnFullDisk checks that a node which can't catch up deletes its leftover and uploaded files,
