@@ -123,6 +123,21 @@ func TestWrongClosedTimeIsSetBack(t *testing.T) {
 	})
 }
 
+// TestStartsWriteNothing opens subscriptions on an idle cluster, at a time long before or after the present.
+func TestStartsWriteNothing(t *testing.T) {
+	onLeaderAndFollower(t, func(c *cluster, reader *testNode) {
+		pass(2 * time.Minute)
+		before := c.leader().replica.raft.Progress().Last
+		for _, offset := range []time.Duration{-time.Minute, time.Minute} {
+			q := subscription.Request{Filters: []string{"**"}, FromTime: time.Now().Add(offset).UnixNano()}
+			sub := must.Get(reader.replica.Stream().Subscribe(context.Background(), q))
+			must.Equal(c.t, sub.After, 1)
+			sub.Close()
+		}
+		must.Equal(c.t, c.leader().replica.raft.Progress().Last, before)
+	})
+}
+
 func TestEntriesOfReadsUntilTime(t *testing.T) {
 	onLeaderAndFollower(t, func(c *cluster, reader *testNode) {
 		entriesOf := func(reads int, age time.Duration) uint64 {

@@ -52,10 +52,13 @@ func timeAfter(t time.Time) int64 {
 // timeToClose returns the time before which the request must know all messages, or 0 if it has no time. It refuses a
 // moment that is too far in the future.
 //
-// A start may be any time in the future, and the subscription opens without waiting for it. Its reader then skips the
+// A start may be any time in the future, and the subscription opens without closing it. Its reader then skips the
 // messages that are too early; see verify.Verifier.StartAt.
-func (q Request) timeToClose(now int64) (int64, error) {
-	t := min(q.FromTime, now)
+func (q Request) timeToClose(now int64) (t int64, err error) {
+	if q.FromTime <= now {
+		t = q.FromTime
+	}
+
 	for _, m := range []*Moment{q.End, q.Since} {
 		if m == nil || m.Time == nil {
 			continue

@@ -220,7 +220,8 @@ func (st *Stream) checkCluster(wanted raftfsm.ClusterID) error {
 }
 
 // endOf returns the end of the stream for a request, or 0 if the request doesn't depend on it. Only the leader knows
-// the end. Afterwards, all times in the request are closed, so the seqs that they stand for are final.
+// the end. Afterwards, all times in the request are closed, except for a start in the future. So the seqs that they
+// stand for are final.
 //
 // A read of the newest messages first catches up with the leader, so that it gets none that retention has removed.
 // Other reads only ask for the end: a node that lags can deliver their older messages in the meantime.
@@ -231,7 +232,7 @@ func (st *Stream) endOf(ctx context.Context, q Request) (end uint64, stale bool,
 		return 0, false, err
 	}
 
-	readsNewest := q.FromLatest || q.Last > 0
+	readsNewest := q.FromLatest || q.Last > 0 || q.FromTime > now.Time
 	needsEnd := readsNewest || q.FromTip || q.UntilTip || q.FindLive || q.End.needsEnd() || q.Since.needsEnd()
 	switch isOpen := t > 0 && !st.state.IsClosed(t, now); {
 	case isOpen && q.AllowStale:
