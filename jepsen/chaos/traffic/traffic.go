@@ -298,9 +298,7 @@ func (t *Traffic) recover(ctx context.Context, l library, limit int, rng *rand.R
 			s.from.Latest = true
 		case 2:
 			at := t.rec.start.Add(time.Duration(rng.Int64N(int64(t.rec.Now()))))
-			if l.roundsTimes() {
-				at = at.Truncate(time.Microsecond)
-			}
+			at = at.Truncate(time.Microsecond) // as the nodes do
 			s.from.Time = at
 			s.fromTime = at.UnixNano()
 		case 3:
