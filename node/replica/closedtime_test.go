@@ -123,6 +123,25 @@ func TestWrongClosedTimeIsSetBack(t *testing.T) {
 	})
 }
 
+// TestCloseTimeAfterClockWasSet reads on a node that hasn't learned the cluster's time, and whose wall clock was
+// corrected after it started. It must not wait for the time by which that clock was behind.
+func TestCloseTimeAfterClockWasSet(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		n := c.follower()
+		for _, each := range c.nodes {
+			c.succeeds(each.stop())
+		}
+		n.ahead.Store(int64(-time.Hour))
+		n.start()
+		n.ahead.Store(0)
+
+		now := time.Now()
+		if err := n.replica.CloseTime(context.Background(), now.UnixNano()); err == nil || time.Since(now) > time.Minute {
+			t.Errorf("without a leader: got %v after %v", err, time.Since(now))
+		}
+	})
+}
+
 // TestStartsWriteNothing opens subscriptions on an idle cluster, at a time long before or after the present.
 func TestStartsWriteNothing(t *testing.T) {
 	onLeaderAndFollower(t, func(c *cluster, reader *testNode) {

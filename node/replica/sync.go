@@ -87,7 +87,7 @@ func (r *Replica) Sync(ctx context.Context) error { return r.sync(ctx, 0) }
 // for a time in the future. leader/closedtime.go has the rule.
 func (r *Replica) CloseTime(ctx context.Context, t int64) error {
 	// Wait here, because the request to the leader has a short timeout, and other reads share it.
-	if early := time.Duration(t-r.clock.Now().Time) - closeEarly; early > 0 && !wait.Sleep(ctx, early) {
+	if early := time.Unix(0, t).Sub(r.clock.Time()) - closeEarly; early > 0 && !wait.Sleep(ctx, early) {
 		return fmt.Errorf("%w: the time of the read has not come yet: %w", ErrUnavailable, ctx.Err())
 	}
 	return r.sync(ctx, t)
