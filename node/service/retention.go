@@ -65,7 +65,7 @@ func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (
 func setInheritedLimits(p *api.RetentionPolicy, all []*api.RetentionPolicy) {
 	p.EffectiveMaxAge = p.MaxAge
 	for _, wide := range all {
-		if wide == p || !topic.Covers(wide.Filter, p.Filter) {
+		if !isWider(wide.Filter, p.Filter) {
 			continue
 		}
 
@@ -79,6 +79,14 @@ func setInheritedLimits(p *api.RetentionPolicy, all []*api.RetentionPolicy) {
 			p.LimitedBy = append(p.LimitedBy, wide.Filter)
 		}
 	}
+}
+
+// isWider reports whether the policy for the filter wide also applies to all topics of another policy's filter.
+// Unlike the filter **, its policy includes the cluster's own records, such as _audit. Retained MQTT messages outlive
+// it, because the leader publishes them again.
+func isWider(wide, narrow string) bool {
+	isClusterRecord := topic.Reserved(topic.Subject(narrow))
+	return wide != narrow && (topic.Covers(wide, narrow) || (wide == retention.WholeStream && isClusterRecord))
 }
 
 // stricter reports whether limit a keeps less than limit b. 0 means no limit.

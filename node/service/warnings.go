@@ -58,15 +58,27 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 		found := slices.ContainsFunc(state.Subtrees().Rules, same) ||
 			(whole && state.View().Retention != raftfsm.Retention{})
 		return warnUnless(found || repeated, "there is no policy for %q: see chorale retention list", rule.Filter)
-	case whole:
-		return s.overridden(rule)
 	}
-	return cmp.Or(s.overridden(rule), s.unmatched(rule.Filter))
+
+	// No warning may hide another, because each needs its own remedy.
+	warning := also(s.overridden(rule, overrideWarning), s.overridden(rule, lastValueWarning))
+	if whole {
+		return warning
+	}
+	return also(warning, s.unmatched(rule.Filter))
+}
+
+// also joins two warnings. Each can be nil.
+func also(first, second *string) *string {
+	if first == nil || second == nil {
+		return cmp.Or(first, second)
+	}
+	return new(*first + ". Also, " + *second)
 }
 
 // overridden warns if a policy looks like an exception to a wider one, whichever of the two is new. All matching
 // policies apply, so a year for a/vip/** keeps nothing longer than a day for a/**.
-func (s *Caller) overridden(rule retention.Rule) *string {
+func (s *Caller) overridden(rule retention.Rule, judge func(wide, narrow retention.Rule) *string) *string {
 	if topic.CheckFilters(rule.Filter) != nil || s.token.CheckAdmin(rule.Filter) != nil { // the call fails
 		return nil
 	}
@@ -77,11 +89,9 @@ func (s *Caller) overridden(rule retention.Rule) *string {
 		others = append(others, r.Rule)
 	}
 
-	for _, judge := range []func(wide, narrow retention.Rule) *string{overrideWarning, lastValueWarning} {
-		for _, other := range others {
-			if warning := cmp.Or(judge(other, rule), judge(rule, other)); warning != nil {
-				return warning
-			}
+	for _, other := range others {
+		if warning := cmp.Or(judge(other, rule), judge(rule, other)); warning != nil {
+			return warning
 		}
 	}
 	return nil
@@ -89,7 +99,7 @@ func (s *Caller) overridden(rule retention.Rule) *string {
 
 // overrideWarning warns if the policy wide covers narrow, and has a lower limit of the same kind.
 func overrideWarning(wide, narrow retention.Rule) *string {
-	if wide.Filter == narrow.Filter || !topic.Covers(wide.Filter, narrow.Filter) {
+	if !isWider(wide.Filter, narrow.Filter) {
 		return nil
 	}
 
@@ -112,7 +122,7 @@ func overrideWarning(wide, narrow retention.Rule) *string {
 
 // lastValueWarning warns if the policy narrow keeps the last messages of its topics, and wide can delete those.
 func lastValueWarning(wide, narrow retention.Rule) *string {
-	if narrow.KeepLast == 0 || wide.Filter == narrow.Filter || !topic.Covers(wide.Filter, narrow.Filter) {
+	if narrow.KeepLast == 0 || !isWider(wide.Filter, narrow.Filter) {
 		return nil
 	}
 
