@@ -264,9 +264,12 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 				remaining, wider = "nothing deleted yet", strings.Join(p.LimitedBy, ", ")
 			}
 		}
-		if p.ReplacedBefore > deletedBefore {
+		switch hasReplaced, hasExpired := p.ReplacedBefore > deletedBefore, deletedBefore > 1; {
+		case hasReplaced && hasExpired:
+			remaining = "the last from seq " + cli.Count(deletedBefore) + ", and all from seq " + cli.Count(p.ReplacedBefore)
+		case hasReplaced:
 			remaining = "the last, and all from seq " + cli.Count(p.ReplacedBefore)
-		} else if deletedBefore > 1 {
+		case hasExpired:
 			remaining = "from seq " + cli.Count(deletedBefore)
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining, wider)

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/must"
+)
+
+// TestListOfLastValues checks that the list doesn't promise each topic's last message once older ones have expired.
+func TestListOfLastValues(t *testing.T) {
+	for expiredBefore, want := range map[uint64]string{
+		1:  "the last, and all from seq 50",
+		20: "the last from seq 20, and all from seq 50",
+		70: "from seq 70",
+	} {
+		var out strings.Builder
+		must.OK(t, printRetention(&out, &api.GetRetentionResponse{Policies: []*api.RetentionPolicy{
+			{Filter: "**", MaxBytes: 1, DeletedBefore: expiredBefore},
+			{Filter: "a/**", KeepLast: 1, ReplacedBefore: 50, LimitedBy: []string{"**"}},
+		}}))
+
+		_, row, _ := strings.Cut(out.String(), "a/**")
+		if !strings.Contains(row, "  "+want+"  ") {
+			t.Errorf("want %q in:\n%s", want, &out)
+		}
+	}
+}
