@@ -24,8 +24,8 @@ Without a filter, show all topics. A name stands for its subtree.
 Retention doesn't lower these totals. To see what is kept, run "chorale explain FILTER". A topic
 disappears when all its messages have expired.
 
---json prints one object per topic: name, published_messages, published_bytes, last_seq and trim_seq.
-trim_seq is a sequence number: retention has deleted the topic's earlier messages.`
+--json prints one object per topic: name, published_messages, published_bytes, last_seq and
+trim_seq. trim_seq is a sequence number: retention has deleted the topic's earlier messages.`
 
 type topicsCmd struct {
 	cli.Connection
