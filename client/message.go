@@ -72,9 +72,9 @@ type Delivery struct {
 }
 
 // Position returns where a new subscription continues after this message. Save it together with the message's effect,
-// to apply each message exactly once. Also use it if another goroutine handles the messages, because
-// Subscription.Position counts them as handled when you read on. For a message without a subscription, it returns the
-// zero Position.
+// to apply each message exactly once. Also use it if other goroutines handle the messages, because
+// Subscription.Position counts them as handled when you read on. It covers all earlier messages and deletions, so save
+// it only when those are done too. For a message without a subscription, it returns the zero Position.
 func (d Delivery) Position() Position {
 	if d.frame == nil {
 		return Position{}

@@ -265,7 +265,7 @@ func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) e
 
 		if full {
 			s.stop()
-			break // the subscription's position is after messages that weren't written
+			break // another read would move the subscription's position past messages that weren't written
 		}
 	}
 	return nil

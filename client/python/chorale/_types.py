@@ -111,7 +111,8 @@ class Delivery:
         """Where a new subscription continues after this message.
 
         Save it together with the message's effect, to apply each message exactly once. Also use it if
-        other threads or tasks handle the messages.
+        other threads or tasks handle the messages. It covers all earlier messages and deletions, so save
+        it only when those are done too.
         """
         return _position(self._after)
 
