@@ -2,6 +2,7 @@ package segments
 
 import (
 	"slices"
+	"sync"
 
 	"chorale/internal/topic"
 	"chorale/segments/format"
@@ -16,9 +17,12 @@ import (
 // Each block has one topic. The zero value is empty.
 type gatherer struct {
 	blocks []gatheredBlock
-	stored []byte         // has the bytes of the blocks that are copied as they are
+	stored *[]byte        // has the bytes of the blocks that are copied as they are; from gatherBuffers, or nil
 	open   map[uint32]int // for each topic ID, the index of the block to which addRecord appends
 }
+
+// gatherBuffers holds buffers for gatherer.stored. Growing a new one for each store doubled a node's page faults.
+var gatherBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // gatheredBlock is either copied as it is, or new.
 type gatheredBlock struct {
@@ -31,8 +35,11 @@ type gatheredBlock struct {
 
 // addBlock adds a copy of an encoded block.
 func (g *gatherer) addBlock(t *keptTopic, x format.Block, stored []byte) {
-	x.Off = int64(len(g.stored))
-	g.stored = append(g.stored, stored...)
+	if g.stored == nil {
+		g.stored = gatherBuffers.Get().(*[]byte)
+	}
+	x.Off = int64(len(*g.stored))
+	*g.stored = append(*g.stored, stored...)
 	g.blocks = append(g.blocks, gatheredBlock{id: t.id, name: t.name, copied: x})
 }
 
@@ -60,11 +67,15 @@ func (g *gatherer) flush(to *format.Writer, yield func()) {
 		if b.records != nil {
 			to.Add(b.records)
 		} else {
-			to.Copy(b.copied, g.stored[b.copied.Off:][:b.copied.Stored], []uint32{b.id})
+			to.Copy(b.copied, (*g.stored)[b.copied.Off:][:b.copied.Stored], []uint32{b.id})
 		}
 		yield()
 	}
 
 	g.blocks = nil
-	g.stored = g.stored[:0]
+	if g.stored != nil {
+		*g.stored = (*g.stored)[:0]
+		gatherBuffers.Put(g.stored)
+		g.stored = nil
+	}
 }
