@@ -80,8 +80,7 @@ func Resume(p Position) Start { return Start{resumes: true, position: p} }
 
 // SubscribeOptions say what a subscription delivers.
 type SubscribeOptions struct {
-	// Filters is one or more of a/b, a/b/**, a/*/c, **. Together they can have 58 KiB, which is about 950 filters
-	// with a UUID each. The limit is the same in all clients; see docs/how-to/clients.md.
+	// Filters is one or more of a/b, a/b/**, a/*/c, **. There can be 10,000, with 1 MiB in total.
 	Filters []string
 	From    Start
 	// Where, if set, selects the messages for which this condition is true. It is an expression in CEL, which the node

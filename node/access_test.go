@@ -49,6 +49,7 @@ var httpRights = map[string]string{
 	"POST /v1/messages/a/x":                  "noap",
 	`POST /v1/messages {"topic":"a/x"}`:      "noap",
 	"GET /v1/messages?filter=a/**&until=tip": "noasc",
+	"POST /v1/read filter=a/**&until=tip":    "noasc",
 	"GET /v1/messages/a/x":                   "noasc",
 	"GET /v1/load/a/x":                       "noasc",
 	"GET /v1/topics?filter=a/**":             "noasc",

@@ -254,6 +254,7 @@ func costlyBodies() map[string]string {
 		"long topic":        `{"topic":"` + fill("\x7f", bulkBytes) + `"}`,
 		"long number":       `{"expect":` + fill("1", bulkBytes) + "}",
 		"nesting":           fill("[", 10_000),
+		"form":              "until=tip" + fill("&filter=a/#", 130_000),
 	}
 }
 

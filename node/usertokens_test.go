@@ -13,7 +13,7 @@ import (
 )
 
 // openToUsers matches the only calls and routes that a user token may use.
-var openToUsers = regexp.MustCompile(`^(Subscribe|Read|Get|Load)$|^GET /v1/(messages|load)\b`)
+var openToUsers = regexp.MustCompile(`^(Subscribe|Read|Get|Load)$|^GET /v1/(messages|load)\b|^POST /v1/read\b`)
 
 // TestUserTokenMakesEveryCall uses both adapters of the leader and of the followers. The issuer has all rights, and the
 // user has those to the topics of all requests.
@@ -58,6 +58,13 @@ func TestUserTokenMakesEveryCall(t *testing.T) {
 		}
 		for _, request := range requests {
 			check(request, func() (codes.Code, string) { return user.callHTTP(t, request) })
+		}
+
+		for count, limit := range map[int]string{8000: "64 KiB", 16_000: "128 KiB"} {
+			request := "POST /v1/read until=tip" + strings.Repeat("&filter=a/x", count)
+			if _, text := user.callHTTP(t, request); !strings.Contains(text, limit) {
+				t.Errorf("%d filters of a user at %s: want the limit of %s, got %.300s", count, id, limit, text)
+			}
 		}
 
 		if w.log(id).says(user.token) {

@@ -89,6 +89,10 @@ func (o object) delivery() event {
 
 // send makes one request. It returns either a successful response or an error object.
 func (d *httpDriver) send(method, target string, header http.Header, body []byte) (*http.Response, object) {
+	if query, isRead := strings.CutPrefix(target, "messages?"); isRead && len(query) > 40<<10 {
+		method, target, body = "POST", "read", []byte(query)
+	}
+
 	address := d.http[int(d.node.Load())%len(d.http)]
 	q, err := http.NewRequestWithContext(d.ctx, method, "https://"+address+"/v1/"+target, bytes.NewReader(body))
 	if err != nil {

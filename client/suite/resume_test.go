@@ -55,17 +55,16 @@ func handledPositions(s *scene) {
 	}
 }
 
-// manyFilters opens the largest subscription that the limit allows. It must resume, also from the position of the Go
-// client, which lists all filters. One more byte must give an error that names the limit.
+// manyFilters opens the largest subscription that the limits allow. It must resume, also from the position of the Go
+// client, which lists all filters. One more filter or byte must give an error that names the limit.
 func manyFilters(s *scene) {
-	const limit, perFilter, count = 58 << 10, len("&filter="), 900
-	filters := []string{s.root + "/ü ~"} // 4 bytes that a URL escapes
-	size := perFilter + len(filters[0]) + 2*4
+	const count, size = 10_000, 1 << 20
+	var filters []string
 	for i := range count {
-		filters = append(filters, fmt.Sprintf("%s/%027d/**", s.root, i))
-		size += perFilter + len(filters[i+1])
+		account := fmt.Sprintf("%s/%08x-58cc-4372-a567-0e02b2c3d479/ü ~", s.root, i)
+		length := (size + i) / count // these add up to size
+		filters = append(filters, account+strings.Repeat("x", length-len(account)))
 	}
-	filters[0] += strings.Repeat("x", limit-size)
 	o := reading{Filter: strings.Join(filters, " OR "), UntilTip: true}
 
 	d := s.dial()
@@ -79,10 +78,15 @@ func manyFilters(s *scene) {
 		o.Position = s.receive(follow(reader, o), m, event{Kind: end})
 	}
 
-	got := <-follow(d, reading{Filter: strings.Replace(o.Filter, "ü", "üx", 1), UntilTip: true})
-	s.expect(got, event{Kind: invalid})
-	if !strings.Contains(got.Text, "58 KiB") {
-		s.t.Errorf("the error doesn't name the limit: %.300s", got.Text)
+	for limit, tooMuch := range map[string]string{
+		"at most 10,?000": strings.Repeat(s.root+"/a OR ", count) + s.root + "/b",
+		"1 MiB":           o.Filter + "x",
+	} {
+		got := <-follow(d, reading{Filter: tooMuch, UntilTip: true})
+		s.expect(got, event{Kind: invalid})
+		if !regexp.MustCompile(limit).MatchString(got.Text) {
+			s.t.Errorf("the error doesn't name the limit (%s): %.300s", limit, got.Text)
+		}
 	}
 }
 

@@ -174,6 +174,9 @@ func newSubscribeCmd() *cobra.Command {
 }
 
 func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	if err := topic.CheckSubscriptionSize(slices.Concat(filters, s.added)); err != nil {
+		return cli.Usagef("%w", err)
+	}
 	if _, err := topic.ParseFilters(slices.Concat(filters, s.added)...); err != nil {
 		return cli.Usagef("--add-filter: %w", err)
 	}
@@ -187,9 +190,6 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	if cmd.Flags().Changed("last") {
 		s.from.Start = client.Last(s.last)
-	}
-	if err := topic.CheckSubscriptionSize(filters); err != nil {
-		return cli.Usagef("%w", err)
 	}
 	if s.backward {
 		return s.runBackward(cmd, c, filters)

@@ -187,6 +187,8 @@ func (b browser) read(authorization string) {
 	} {
 		b.eventually(request, 200, "hello", authorization)
 	}
+	longest := "GET /v1/messages?until=tip" + strings.Repeat("&filter=public/a", 46<<10/16) // that a client sends
+	b.want(longest, 200, `"event":"end"`, authorization)
 	b.want("OPTIONS /v1/messages?filter=public/**", 204, page, "Authorization: ", "Origin: "+page)
 }
 
@@ -210,6 +212,8 @@ func (b browser) tryOtherCalls(token string) {
 		b.want(request, 403, "this site only lets you", authorization)
 	}
 
+	b.want("POST /v1/read "+strings.Repeat("&filter=a", 200_000), 413, "40 KiB of filters", authorization)
+	b.want("OPTIONS /v1/read", 204, "Authorization, *", "Authorization: ", "Origin: "+page)
 	b.eventually("GET /v1/messages/../status", 404, "NO_MESSAGE", authorization) // to the node, that is a topic
 	b.want("GET /v1/messages/a", 401, "UNAUTHENTICATED", "Cookie: chorale_token="+token, "Origin: "+b.site)
 }
@@ -241,8 +245,9 @@ func (b browser) publish() {
 	b.want("POST /v1/messages/large "+strings.Repeat("x", 1<<20), 201, "seq")
 	b.want("POST /v1/messages/a%2F..%2Fb%20%3F x", 201, "seq")
 	b.want("GET /v1/messages/a%2F..%2Fb%20%3F", 200, `"topic":"a/../b ?"`)
-	filters := strings.Repeat("&filter=large"+strings.Repeat("/0123456789", 10), 482) // as much as a subscription can have
+	filters := strings.Repeat("&filter=large"+strings.Repeat("/0123456789", 10), 482) // more than clients put into a URL
 	b.want("GET /v1/messages?until=tip"+filters, 200, `"event":"end"`)
+	b.want("POST /v1/read until=tip"+strings.Repeat(filters, 18), 200, `"event":"end"`)
 }
 
 // failOver kills each node in turn, so also the one that serves the events. A message is published only after the

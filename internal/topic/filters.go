@@ -73,28 +73,20 @@ func CheckFilters(list ...string) error {
 	return err
 }
 
-// maxSubscriptionBytes limits the filters of a subscription. The clients that use HTTP put them into a URL, and a
-// request can have 64 KiB. The remaining 6 KiB are for the token, the options, and the position with which the
-// subscription resumes. The clients for Python, TypeScript and Java have copies of CheckSubscriptionSize.
-const maxSubscriptionBytes = 58 << 10
+// maxSubscriptionBytes limits the total length of a subscription's filters.
+const maxSubscriptionBytes = 1 << 20
 
-// CheckSubscriptionSize returns an error if the filters are too large for a subscription. It measures them as they
-// appear in a URL, whatever the protocol, so that all clients have the same limit.
+// CheckSubscriptionSize returns an error if a subscription has too many filters, or if they are too long in total. The
+// clients for Python, TypeScript and Java have copies of it.
 func CheckSubscriptionSize(list []string) error {
 	size := 0
 	for _, text := range list {
-		size += len("&filter=") + len(text)
-		for _, c := range []byte(text) {
-			isAlphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
-			if !isAlphanumeric && strings.IndexByte("-._/*", c) < 0 {
-				size += 2 // it becomes %XX
-			}
-		}
+		size += len(text)
 	}
 
-	if size > maxSubscriptionBytes {
-		return fmt.Errorf("%w set: the %d filters take %d bytes in a URL, but a subscription can have at most %d (58 KiB); "+
-			"use wildcards, or several subscriptions", ErrFilter, len(list), size, maxSubscriptionBytes)
+	if len(list) > MaxFilters || size > maxSubscriptionBytes {
+		return fmt.Errorf("%w set: it has %d filters with %d bytes, but a subscription can have at most 10,000 filters "+
+			"with 1 MiB in total; use wildcards, or several subscriptions", ErrFilter, len(list), size)
 	}
 	return nil
 }

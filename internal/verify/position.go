@@ -111,7 +111,10 @@ func (p Position) AddFilters(filters, added []string) (Position, []string, error
 		return p, filters, nil
 	}
 
-	both, err := topic.ParseFilters(slices.Concat(filters, added)...)
+	// A saved position already has the filters that an earlier run has added. They must not count twice toward the limit.
+	list := slices.Concat(filters, added)
+	slices.Sort(list)
+	both, err := topic.ParseFilters(slices.Compact(list)...)
 	if err != nil {
 		return p, nil, err
 	}
@@ -280,7 +283,7 @@ func ParsePosition(whole string) (Position, error) {
 		return Position{}, errors.New("the resume position is incomplete or was changed")
 	}
 
-	fields, err := url.ParseQuery(query) // it refuses more than 10,000 fields
+	fields, err := parseFields(query)
 	if err == nil {
 		err = checkSubtrees(fields)
 	}
@@ -335,6 +338,20 @@ func ParsePosition(whole string) (Position, error) {
 		return Position{}, fmt.Errorf("resume position: %w", err)
 	}
 	return p, nil
+}
+
+// parseFields is like url.ParseQuery, which refuses more than 10,000 fields. A position can have that many filters.
+func parseFields(query string) (url.Values, error) {
+	fields := url.Values{}
+	for pair := range strings.SplitSeq(query, "&") {
+		key, escaped, ok := strings.Cut(pair, "=")
+		value, err := url.QueryUnescape(escaped)
+		if !ok || err != nil {
+			return nil, fmt.Errorf("the field %.40q is malformed", pair)
+		}
+		fields.Add(key, value)
+	}
+	return fields, nil
 }
 
 // checkSubtrees checks the filters in a position's history and spans. A set of trim points looks up each prefix of a

@@ -6,7 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 // A short position fits into a header however many policies there are, and still covers each deleted range.
@@ -75,4 +77,18 @@ func TestErrorAboutOtherFiltersIsShort(t *testing.T) {
 			t.Errorf("the error has %d bytes", len(text))
 		}
 	}
+}
+
+// TestPositionWithMostFilters restarts a program that has added filters up to the limit, and adds them at every start.
+func TestPositionWithMostFilters(t *testing.T) {
+	var filters []string
+	for i := range topic.MaxFilters {
+		filters = append(filters, fmt.Sprintf("a/%05d", i))
+	}
+
+	p, err := ParsePosition(Position{Cluster: "c", Seq: 7, Filters: filters}.String())
+	must.OK(t, err)
+	_, all, err := p.AddFilters(p.Filters, filters[:100])
+	must.OK(t, err)
+	must.Equal(t, all, filters)
 }

@@ -18,7 +18,7 @@ const (
 	maxMetadataBytes = 16 << 10
 
 	// maxUserRequestBytes limits the request of an end user, who sends only filters and a position. A read copies its
-	// request and its filters, and closing the connection doesn't stop that. Over HTTP, the URL has such a limit.
+	// request and its filters, and closing the connection doesn't stop that. HTTP has the same limit.
 	maxUserRequestBytes = 128 << 10
 
 	// These limit the entries in the lists and maps of a whole request. An entry of five bytes can need over 100 bytes

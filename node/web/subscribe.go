@@ -19,9 +19,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// This file serves GET /v1/messages. It turns the responses of service.Read into events, and writes them as lines of
-// JSON (NDJSON) or as server-sent events. The ID of a server-sent event is the position after it. A browser sends the
-// last ID back when it reconnects, so the subscription resumes without any code in the page.
+// This file serves GET /v1/messages and POST /v1/read. It turns the responses of service.Read into events, and writes
+// them as lines of JSON (NDJSON) or as server-sent events. The ID of a server-sent event is the position after it. A
+// browser sends the last ID back when it reconnects, so the subscription resumes without any code in the page.
 
 // endID is the ID of the last server-sent event. A browser's EventSource reconnects even after a subscription has ended
 // normally. If it reconnects with this ID, the node replies with status 204, which stops further attempts.
@@ -52,7 +52,6 @@ func (x *exchange) subscribe() error {
 	}
 	q.Text = true
 
-	// Larger filters might fit into this request, but not into the one that resumes with a position.
 	if err := topic.CheckSubscriptionSize(slices.Concat(q.Filters, q.AddFilters)); err != nil {
 		return invalid("%v", err)
 	}

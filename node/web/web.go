@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
@@ -74,6 +75,7 @@ var routes = []route{
 	{"GET", "/v1/messages/{topic}", service.Get, (*exchange).get},
 	{"POST", "/v1/messages", service.Send, (*exchange).publishBatch},
 	{"GET", "/v1/messages", service.Read, (*exchange).subscribe},
+	{"POST", formPath, service.Read, (*exchange).subscribe},
 	{"GET", "/v1/load/{topic}", service.Load, (*exchange).load},
 	{"POST", "/v1/handled/{id}", service.ReportHandled, (*exchange).reportHandled},
 	{"GET", "/v1/producers/{name}", service.GetProducer, (*exchange).producer},
@@ -134,7 +136,9 @@ var routes = []route{
 }
 
 // withBody lists the paths whose POST has a body.
-var withBody = []string{"/v1/messages/{topic}", "/v1/messages", "/v1/commit/{group}", "/v1/session", "/v1/login"}
+var withBody = []string{
+	"/v1/messages/{topic}", "/v1/messages", formPath, "/v1/commit/{group}", "/v1/session", "/v1/login",
+}
 
 func (r route) readsBody() bool { return r.method == "POST" && slices.Contains(withBody, r.path) }
 
@@ -256,6 +260,11 @@ func (x *exchange) serve(r route, placeholder, name string) error {
 	if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
 		return invalid("this request must have no body: put the parameters into the URL")
 	}
+	if r.path == formPath {
+		if err := x.parseForm(); err != nil {
+			return err
+		}
+	}
 
 	if x.endless(r) {
 		x.r = x.r.WithContext(x.connected)
@@ -287,32 +296,34 @@ func (x *exchange) hasBody() bool {
 // parseTarget sets x.name and x.query. If the path leaves its placeholder empty, a parameter can fill it. Browsers need
 // that for the names . and .., which they remove from a path even if they are escaped: /v1/load/?topic=.. is unchanged.
 func (x *exchange) parseTarget(placeholder, name string) error {
+	if x.r.URL.ForceQuery {
+		return errMalformedQuery
+	}
 	if placeholder == "" || name != "" {
 		x.name = strings.Clone(name)
-		return x.parseQuery(x.operation.parameters)
+		return x.parseQuery(x.r.URL.RawQuery, x.operation.parameters)
 	}
 
-	err := x.parseQuery(slices.Concat(x.operation.parameters, []string{placeholder}))
+	err := x.parseQuery(x.r.URL.RawQuery, slices.Concat(x.operation.parameters, []string{placeholder}))
 	x.name = x.query.Get(placeholder)
 	x.query.Del(placeholder)
 	return err
 }
 
-// maxParameters limits a query, including the repetitions of a parameter.
-const maxParameters = 10_000
+// maxParameters limits a query, including the repetitions of a parameter. It leaves room for a read's options.
+const maxParameters = topic.MaxFilters + 100
 
 var errMalformedQuery = invalid(
 	"the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
 
 // parseQuery sets x.query. Unlike url.ParseQuery, it stops at the first parameter that the route doesn't accept.
-func (x *exchange) parseQuery(known []string) error {
-	query := x.r.URL.RawQuery
-	onlySeparators := x.r.URL.ForceQuery || (query != "" && strings.Trim(query, "&") == "")
+func (x *exchange) parseQuery(query string, known []string) error {
+	onlySeparators := query != "" && strings.Trim(query, "&") == ""
 	if onlySeparators || strings.Contains(query, ";") {
 		return errMalformedQuery
 	}
 	if strings.Count(query, "&") >= maxParameters {
-		return invalid("the query has more than %d parameters: send fewer", maxParameters)
+		return invalid("the query has more than %d parameters: send fewer, and at most 10,000 filters", maxParameters)
 	}
 
 	x.query = url.Values{}

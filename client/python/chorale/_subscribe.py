@@ -3,7 +3,6 @@
 import inspect
 import json
 import math
-import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -42,8 +41,9 @@ _WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
 _NO_WAIT = Wait(0)  # lets other tasks run
 _SEARCH_SECONDS = 60, 180  # the range of the pauses between two searches for a better node
 _STALE_SEARCH_SECONDS = 2  # the pause while the subscription is stale
-_MAX_FILTER_BYTES = 58 << 10  # leaves room for a position in a request of 64 KiB; all clients have this limit
-_ESCAPED = re.compile(rb"[^\w./*-]")  # such a byte becomes %XX in a URL
+_MAX_FILTERS, _MAX_FILTER_BYTES = 10_000, 1 << 20  # all clients have these limits
+_SELECTION = "filter", "add_filter", "where"  # the long parameters, which don't grow when a read resumes
+_MAX_URL_SELECTION, _MAX_URL_QUERY = 40 << 10, 46 << 10  # see "One limit on filters" in docs/decisions/clients.md
 _THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 
@@ -132,13 +132,21 @@ def _parameters(options: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _check_size(filters: tuple[str, ...]) -> None:
-    text = "".join(filters).encode(errors="surrogatepass")
-    size = len("&filter=") * len(filters) + len(text) + 2 * len(_ESCAPED.findall(text))
-    if size > _MAX_FILTER_BYTES:
+    size = len("".join(filters).encode(errors="surrogatepass"))
+    if len(filters) > _MAX_FILTERS or size > _MAX_FILTER_BYTES:
         raise errors.InvalidError(
-            f"the {len(filters)} filters take {size} bytes in a URL, but a subscription can have at most "
-            f"{_MAX_FILTER_BYTES} (58 KiB): use wildcards, or several subscriptions"
+            f"there are {len(filters)} filters with {size} bytes, but a subscription can have at most "
+            "10,000 filters with 1 MiB in total: use wildcards, or several subscriptions"
         )
+
+
+def _read_request(query: Query) -> Request:
+    """Return a GET, or a POST if the URL might get too long. A read that opens with a GET also resumes with one."""
+    text = urlencode(query, safe="/*", quote_via=quote, errors="surrogatepass")
+    selection = sum(len(pair) for pair in text.split("&") if pair.partition("=")[0] in _SELECTION)
+    if selection <= _MAX_URL_SELECTION and len(text) <= _MAX_URL_QUERY:
+        return Request("messages?" + text)
+    return Request("read", text.encode(), {"Content-Type": "application/x-www-form-urlencoded"})
 
 
 @dataclass(slots=True)
@@ -276,9 +284,8 @@ class Source:
             query.append(("extend", "true"))
         if self._since:
             query.append(("diff", self._since))
-        target = "messages?" + urlencode(query, safe="/*", quote_via=quote, errors="surrogatepass")
-        request = Request(target, stream=self.scope, ends=self._ends)
-        request.key = self._key
+        request = _read_request(query)
+        request.stream, request.ends, request.key = self.scope, self._ends, self._key
         if "compress" in self._parameters:
             request.headers["Accept-Encoding"] = "gzip"
         return request

@@ -40,16 +40,11 @@ export function checkedInteger(name: string, value: bigint, min = 0n): bigint {
   return BigInt(value);
 }
 
-/** It leaves room for a position in a request of 64 KiB. All clients have this limit. */
-const maxFilterBytes = 58 << 10;
-
-/** Refuses filters that are too large for a subscription. */
+/** Refuses filters that are too large for a subscription. All clients have these limits. */
 export function checkFiltersSize(filters: readonly string[]): void {
-  const text = filters.join("");
-  const escapedBytes = new TextEncoder().encode(text.replace(/[\w./*-]/g, "")).length; // each becomes %XX in a URL
-  const size = "&filter=".length * filters.length + new TextEncoder().encode(text).length + 2 * escapedBytes;
-  if (size > maxFilterBytes) {
-    throw new InvalidError(`the ${filters.length} filters take ${size} bytes in a URL, but a subscription can have ` +
-      `at most ${maxFilterBytes} (58 KiB): use wildcards, or several subscriptions`);
+  const size = new TextEncoder().encode(filters.join("")).length;
+  if (filters.length > 10_000 || size > 1 << 20) {
+    throw new InvalidError(`there are ${filters.length} filters with ${size} bytes, but a subscription can have ` +
+      "at most 10,000 filters with 1 MiB in total: use wildcards, or several subscriptions");
   }
 }

@@ -12,7 +12,7 @@ import {page} from "./page.js";
 import {Silence} from "./silence.js";
 import {Tokens} from "./tokens.js";
 import {mayLackConnections, type Transport} from "./transport.js";
-import {decodeError, describe, encodeQuery, type Json, type Query} from "./wire.js";
+import {decodeError, describe, encodeQuery, fitsIntoUrl, type Json, type Query} from "./wire.js";
 
 export interface Request {
   /** The part after /v1/. Names belong in the query, because fetch would remove the levels . and .. from a path. */
@@ -367,7 +367,15 @@ export class Cluster {
     if (token) headers["Authorization"] = "Bearer " + token;
     if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
 
-    const target = node.pathname + path + encodeQuery(typeof query === "function" ? query() : query);
+    const encoded = encodeQuery(typeof query === "function" ? query() : query);
+    let target = node.pathname + path + encoded;
+    const isRead = path === "messages" && body === undefined;
+    if (isRead && !fitsIntoUrl(encoded)) {
+      target = node.pathname + "read";
+      body = encoded.slice(1);
+      headers["Content-Type"] = "application/x-www-form-urlencoded";
+    }
+
     const watch: Watch = async (part) => {
       const value = await (isProbe ? part : this.#silence.expect(node, part));
       this.#silence.hear(node);

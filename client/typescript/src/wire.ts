@@ -31,6 +31,15 @@ export function encodeQuery(query: Query): string {
 }
 
 /**
+ * Reports whether the encoded query of a read belongs into a URL. Its long parameters don't grow, so a read that opens
+ * with a GET also resumes with one. See "One limit on filters" in docs/decisions/clients.md.
+ */
+export function fitsIntoUrl(query: string): boolean {
+  const selection = query.slice(1).split("&").filter((pair) => /^(filter|where)=/.test(pair));
+  return selection.join("").length <= 40 << 10 && query.length <= 46 << 10;
+}
+
+/**
  * Parses lines of JSON.
  *
  * JSON.parse rounds integers above 2^53, so those with 16 digits or more become strings first. That can't change a

@@ -319,6 +319,7 @@ func TestHTTPChargesWhatItHolds(t *testing.T) {
 			"POST /v1/messages?atomic=true": strings.Repeat(
 				`{"topic":"a","headers":[`+strings.Repeat(`{"key":"k"},`, 20_000)+`{"key":"k"}]}`, 12),
 			"POST /v1/messages/a?" + strings.Repeat("header=k=&", 9000): "",
+			"POST /v1/read": strings.Repeat("&filter=a/"+strings.Repeat("%78", 100), topic.MaxFilters),
 		}
 		for _, path := range []string{
 			"groups", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0", "load/a/headers/0",

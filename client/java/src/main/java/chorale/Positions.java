@@ -7,10 +7,11 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.zip.CRC32C;
 
-/** Makes sure that the filters of a subscription and its position fit into one request of 64 KiB. */
+/** Makes sure that a subscription that opens can also resume. */
 final class Positions {
-    /** All clients have this limit. */
-    private static final int MAX_FILTER_BYTES = 58 << 10;
+    // All clients have these limits.
+    private static final int MAX_FILTERS = 10_000;
+    private static final int MAX_FILTER_BYTES = 1 << 20;
 
     /** A position that has only a checksum of its filters, and the filters that were taken out of it. */
     record Split(String text, List<String> filters) {}
@@ -35,11 +36,11 @@ final class Positions {
 
     /** Refuses filters that are too large for a subscription. */
     static void checkSize(List<?> filters) {
-        int size = new Request("GET", "").with("filter", filters).target().length();
-        if (size > MAX_FILTER_BYTES) {
-            throw new InvalidException(("the %d filters take %d bytes in a URL, but a subscription can have "
-                    + "at most %d (58 KiB): use wildcards, or several subscriptions")
-                    .formatted(filters.size(), size, MAX_FILTER_BYTES));
+        long size = filters.stream().mapToLong(filter -> filter.toString().getBytes(UTF_8).length).sum();
+        if (filters.size() > MAX_FILTERS || size > MAX_FILTER_BYTES) {
+            throw new InvalidException(("there are %d filters with %d bytes, but a subscription can have at most "
+                    + "10,000 filters with 1 MiB in total: use wildcards, or several subscriptions")
+                    .formatted(filters.size(), size));
         }
     }
 

@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -14,6 +15,9 @@ import java.util.function.Supplier;
 final class Request {
     /** A node stops reading a larger body, and the JDK would report only a broken connection. */
     static final int MAX_BODY_BYTES = 32 << 20;
+    // See "One limit on filters" in docs/decisions/clients.md.
+    private static final int MAX_URL_SELECTION = 40 << 10;
+    private static final int MAX_URL_QUERY = 46 << 10;
 
     final String method;
     final Map<String, Object> headers = new HashMap<>();
@@ -38,6 +42,25 @@ final class Request {
     Request(String method, String path) {
         this.method = method;
         target = new StringBuilder(path);
+    }
+
+    /**
+     * Returns a GET for a read, or a POST if the URL might get too long. The long parameters don't grow, so a read that
+     * opens with a GET also resumes with one.
+     */
+    static Request read(Map<String, Object> parameters) {
+        var get = new Request("GET", "messages").with(parameters);
+        String query = get.target.substring("messages?".length());
+        int selection = Arrays.stream(query.split("&"))
+                .filter(pair -> pair.startsWith("filter=") || pair.startsWith("where=")).mapToInt(String::length).sum();
+        if (selection <= MAX_URL_SELECTION && query.length() <= MAX_URL_QUERY) {
+            return get;
+        }
+
+        var post = new Request("POST", "read");
+        post.body = query.getBytes(UTF_8);
+        post.headers.put("Content-Type", "application/x-www-form-urlencoded");
+        return post;
     }
 
     /** Adds a parameter. A list repeats it, and null leaves it out. */

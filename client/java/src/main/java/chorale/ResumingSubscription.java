@@ -78,7 +78,7 @@ final class ResumingSubscription implements Subscription {
     /** Connects now, so that a start such as the tip means the moment of this call. */
     Subscription open(Start start, Object until) {
         try {
-            stream = cluster.call(request(withShortPosition(start)).with("until", until), scope);
+            stream = cluster.call(request(withShortPosition(start), until, false), scope);
             Json opened = stream.result();
             reporter = new Reporter(cluster, stream);
             untilSeq = opened.number("until_seq");
@@ -261,7 +261,7 @@ final class ResumingSubscription implements Subscription {
 
         URI better = search.poll();
         if (better != null) {
-            var call = new Call(cluster, request(Start.resume(position)), scope);
+            var call = new Call(cluster, request(Start.resume(position), null, false), scope);
             connecting = CompletableFuture.supplyAsync(() -> {
                 Response response = call.tryOnce(better);
                 return response != null && response.status == 200 ? response : null;
@@ -407,10 +407,8 @@ final class ResumingSubscription implements Subscription {
 
     /** Uses another thread, so that the attempts continue across polls with short timeouts. */
     private CompletableFuture<Response> startConnecting() {
-        Request request = request(Start.resume(position));
-        if (hasEnd) {
-            request.with("until", untilSeq).with("extend", untilTip ? true : null);
-        } else {
+        Request request = request(Start.resume(position), hasEnd ? untilSeq : null, untilTip);
+        if (!hasEnd) {
             request.giveUpAfter = () -> Cluster.FOREVER;
         }
 
@@ -421,10 +419,16 @@ final class ResumingSubscription implements Subscription {
         }, task -> Scope.daemon("reconnect", task).start());
     }
 
-    private Request request(Start start) {
-        var request = new Request("GET", "messages").with(parameters).with(start.parameter, start.value);
+    private Request request(Start start, Object until, boolean extend) {
+        var all = new LinkedHashMap<>(parameters);
+        all.put(start.parameter, start.value);
+        all.put("report_live", wantsLive ? true : null);
+        all.put("until", until);
+        all.put("extend", extend ? true : null);
+
+        var request = Request.read(all);
         request.stream = true;
         request.ranking = ranking;
-        return request.with("report_live", wantsLive ? true : null);
+        return request;
     }
 }
