@@ -20,6 +20,7 @@ import chorale
 import chorale.aio
 from chorale import Gap, Message, _http
 from chorale._io import Broken
+from chorale._subscribe import _read_request
 
 from .interrupt import Alarm, Interruption
 
@@ -373,6 +374,13 @@ class SubscriptionTest(unittest.TestCase):
         saved = str(chorale.Position("c", 0, ("a/**",), "chorale1:cluster=c&seq=0"))
         script.client.subscribe(start=chorale.resume(saved))
         self.assertEqual(re.findall(r"filter(?:=|%3D)[^&]*", script.requests[0]), ["filter=a/**"])
+
+    def test_position_does_not_turn_a_get_into_a_post(self):
+        most = [("filter", "a" * (1024 - len("filter=")))] * 40
+        longest = ("position", "&" * 1024)  # that a node sends
+        self.assertIsNone(_read_request([*most, longest, ("name", "?" * 255)]).body)
+        self.assertEqual(_read_request([*most, ("add_filter", "a")]).target, "read")
+        self.assertEqual(_read_request([("position", "a" * 60_000)]).target, "read")
 
     def test_empty_positions(self):
         zero = "chorale1:cluster=&seq=0"
