@@ -191,7 +191,7 @@ func costlyTexts(cluster string) map[string]map[string]string {
 		return fmt.Sprintf("%s&sum=%08x", text, crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 	}
 	positions := map[string]string{
-		"unknown fields": position(fill("&#", textBytes/2)),
+		"unknown fields": position(fill("&#=", textBytes/2)),
 		"deep pin":       position("&pinned=1+" + fill("/", textBytes)),
 		"pins":           position("&unread=**" + fill("&pinned=1+a/#", textBytes)),
 		"starts":         position(fill("&unread=a/#", textBytes)),
@@ -254,7 +254,7 @@ func costlyBodies() map[string]string {
 		"long topic":        `{"topic":"` + fill("\x7f", bulkBytes) + `"}`,
 		"long number":       `{"expect":` + fill("1", bulkBytes) + "}",
 		"nesting":           fill("[", 10_000),
-		"form":              "until=tip" + fill("&filter=a/#", 130_000),
+		"many names":        "until=tip" + fill("&filter=a/#", 130_000),
 	}
 }
 
