@@ -17,30 +17,38 @@ import (
 // Each block has one topic. The zero value is empty.
 type gatherer struct {
 	blocks []gatheredBlock
-	stored *[]byte        // has the bytes of the blocks that are copied as they are; from gatherBuffers, or nil
 	open   map[uint32]int // for each topic ID, the index of the block to which addRecord appends
+
+	chunks []*gatherChunk // have the bytes of the blocks that are copied as they are
+	free   []byte         // the unused end of the last chunk
 }
 
-// gatherBuffers holds buffers for gatherer.stored. Growing a new one for each store doubled a node's page faults.
-var gatherBuffers = sync.Pool{New: func() any { return new([]byte) }}
+// gatherChunk is a buffer of a fixed size. Growing one large buffer took a sixth of the time of all merges.
+type gatherChunk [512 << 10]byte
+
+var gatherChunks = sync.Pool{New: func() any { return new(gatherChunk) }}
 
 // gatheredBlock is either copied as it is, or new.
 type gatheredBlock struct {
 	id   uint32
 	name string
 
-	copied  format.Block // its Off is in gatherer.stored
-	records []byte       // of a new block
+	copied  format.Block
+	stored  []byte // of a copied block
+	records []byte // of a new block
 }
 
 // addBlock adds a copy of an encoded block.
 func (g *gatherer) addBlock(t *keptTopic, x format.Block, stored []byte) {
-	if g.stored == nil {
-		g.stored = gatherBuffers.Get().(*[]byte)
+	if len(g.free) < len(stored) {
+		chunk := gatherChunks.Get().(*gatherChunk)
+		g.chunks = append(g.chunks, chunk)
+		g.free = chunk[:]
 	}
-	x.Off = int64(len(*g.stored))
-	*g.stored = append(*g.stored, stored...)
-	g.blocks = append(g.blocks, gatheredBlock{id: t.id, name: t.name, copied: x})
+
+	stored = append(g.free[:0], stored...) // a huge block doesn't fit, and gets a buffer of its own
+	g.free = g.free[min(len(stored), len(g.free)):]
+	g.blocks = append(g.blocks, gatheredBlock{id: t.id, name: t.name, copied: x, stored: stored})
 }
 
 // addRecord adds a padded record from a block that has to be divided. Call endBlock after that block's last record.
@@ -67,15 +75,13 @@ func (g *gatherer) flush(to *format.Writer, yield func()) {
 		if b.records != nil {
 			to.Add(b.records)
 		} else {
-			to.Copy(b.copied, (*g.stored)[b.copied.Off:][:b.copied.Stored], []uint32{b.id})
+			to.Copy(b.copied, b.stored, []uint32{b.id})
 		}
 		yield()
 	}
 
-	g.blocks = nil
-	if g.stored != nil {
-		*g.stored = (*g.stored)[:0]
-		gatherBuffers.Put(g.stored)
-		g.stored = nil
+	for _, chunk := range g.chunks {
+		gatherChunks.Put(chunk)
 	}
+	*g = gatherer{}
 }
