@@ -14,5 +14,5 @@ with chorale.dial("127.0.0.1:" + os.environ["PORT_HTTP"], tls_ca="certs/ca.crt",
         for message in subscription:
             print("seq", message.seq, message.topic, message.payload)
             if filters:
-                file.write_text(str(subscription.position))
+                file.write_text(str(message.position))
                 break
