@@ -56,6 +56,7 @@ var (
 		Hash:       segments.Hash{7},
 		Sum:        8,
 		Tier:       9,
+		QuietBytes: 11,
 		Topics:     10,
 		Content:    77,
 		FirstTopic: "a",

@@ -19,7 +19,7 @@ import (
 // that a person can read. Run with -rewrite to refresh them, and read the diff.
 func TestTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		if strings.Contains(path, "fuzz") {
+		if strings.Contains(path, "fuzz") || strings.HasSuffix(path, "layout") { // TestLayout has that one
 			return
 		}
 		p := &play{fsys: disk.NewMem(1), copies: map[Hash][]byte{}}

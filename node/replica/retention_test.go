@@ -86,7 +86,10 @@ func TestRetentionByBytes(t *testing.T) {
 		const keep = 24 << 10
 		c.traffic(c.leader(), 17)
 		c.retain(raftfsm.Retention{Bytes: keep})
-		c.traffic(c.leader(), 40)
+		for range 60 {
+			c.traffic(c.leader(), 1)
+			pass(time.Second) // let the merges follow
+		}
 		c.until("messages expired", func() bool { return c.leader().replica.history.Oldest() > 1 })
 		oldest := c.keptEverywhere()
 		var bytes, first int64
