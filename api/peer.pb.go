@@ -11,6 +11,7 @@ package api
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -231,8 +232,8 @@ type GetEndRequest struct {
 	WitnessRun uint64 `protobuf:"varint,4,opt,name=witness_run,json=witnessRun,proto3" json:"witness_run,omitempty"`
 	// The leader commits an empty entry first. Reads don't need that.
 	Barrier bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
-	// If not 0, the leader first makes sure that no further message gets a time before this one, in ns since 1970 UTC.
-	CloseTime     int64 `protobuf:"varint,5,opt,name=close_time,json=closeTime,proto3" json:"close_time,omitempty"`
+	// If set, the leader first makes sure that no further message gets a time before this one.
+	CloseTime     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=close_time,json=closeTime,proto3" json:"close_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -295,11 +296,11 @@ func (x *GetEndRequest) GetBarrier() bool {
 	return false
 }
 
-func (x *GetEndRequest) GetCloseTime() int64 {
+func (x *GetEndRequest) GetCloseTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.CloseTime
 	}
-	return 0
+	return nil
 }
 
 type GetEndResponse struct {
@@ -489,7 +490,7 @@ var File_chorale_v1_peer_proto protoreflect.FileDescriptor
 const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\n" +
 	"\x15chorale/v1/peer.proto\x12\n" +
-	"chorale.v1\x1a\x1dchorale/v1/certificates.proto\x1a\x16chorale/v1/files.proto\"F\n" +
+	"chorale.v1\x1a\x1dchorale/v1/certificates.proto\x1a\x16chorale/v1/files.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"F\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -503,16 +504,16 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"\xab\x01\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"\xc7\x01\n" +
 	"\rGetEndRequest\x12\x1d\n" +
 	"\n" +
 	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
 	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x1f\n" +
 	"\vwitness_run\x18\x04 \x01(\x04R\n" +
 	"witnessRun\x12\x18\n" +
-	"\abarrier\x18\x03 \x01(\bR\abarrier\x12\x1d\n" +
+	"\abarrier\x18\x03 \x01(\bR\abarrier\x129\n" +
 	"\n" +
-	"close_time\x18\x05 \x01(\x03R\tcloseTime\"\xab\x01\n" +
+	"close_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcloseTime\"\xab\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12+\n" +
 	"\x11registers_version\x18\x02 \x01(\x04R\x10registersVersion\x12#\n" +
@@ -558,29 +559,31 @@ var file_chorale_v1_peer_proto_goTypes = []any{
 	(*GetEndResponse)(nil),            // 5: chorale.v1.GetEndResponse
 	(*AuditRequest)(nil),              // 6: chorale.v1.AuditRequest
 	(*AuditResponse)(nil),             // 7: chorale.v1.AuditResponse
-	(*FetchFileRequest)(nil),          // 8: chorale.v1.FetchFileRequest
-	(*RecordCertificateRequest)(nil),  // 9: chorale.v1.RecordCertificateRequest
-	(*FetchFileResponse)(nil),         // 10: chorale.v1.FetchFileResponse
-	(*RecordCertificateResponse)(nil), // 11: chorale.v1.RecordCertificateResponse
+	(*timestamppb.Timestamp)(nil),     // 8: google.protobuf.Timestamp
+	(*FetchFileRequest)(nil),          // 9: chorale.v1.FetchFileRequest
+	(*RecordCertificateRequest)(nil),  // 10: chorale.v1.RecordCertificateRequest
+	(*FetchFileResponse)(nil),         // 11: chorale.v1.FetchFileResponse
+	(*RecordCertificateResponse)(nil), // 12: chorale.v1.RecordCertificateResponse
 }
 var file_chorale_v1_peer_proto_depIdxs = []int32{
-	8,  // 0: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
-	0,  // 1: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
-	2,  // 2: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
-	4,  // 3: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	6,  // 4: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
-	9,  // 5: chorale.v1.Peer.RecordCertificate:input_type -> chorale.v1.RecordCertificateRequest
-	10, // 6: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	1,  // 7: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	3,  // 8: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	5,  // 9: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	7,  // 10: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
-	11, // 11: chorale.v1.Peer.RecordCertificate:output_type -> chorale.v1.RecordCertificateResponse
-	6,  // [6:12] is the sub-list for method output_type
-	0,  // [0:6] is the sub-list for method input_type
-	0,  // [0:0] is the sub-list for extension type_name
-	0,  // [0:0] is the sub-list for extension extendee
-	0,  // [0:0] is the sub-list for field type_name
+	8,  // 0: chorale.v1.GetEndRequest.close_time:type_name -> google.protobuf.Timestamp
+	9,  // 1: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
+	0,  // 2: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
+	2,  // 3: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
+	4,  // 4: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
+	6,  // 5: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	10, // 6: chorale.v1.Peer.RecordCertificate:input_type -> chorale.v1.RecordCertificateRequest
+	11, // 7: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	1,  // 8: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	3,  // 9: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	5,  // 10: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	7,  // 11: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	12, // 12: chorale.v1.Peer.RecordCertificate:output_type -> chorale.v1.RecordCertificateResponse
+	7,  // [7:13] is the sub-list for method output_type
+	1,  // [1:7] is the sub-list for method input_type
+	1,  // [1:1] is the sub-list for extension type_name
+	1,  // [1:1] is the sub-list for extension extendee
+	0,  // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_peer_proto_init() }

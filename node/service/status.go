@@ -26,7 +26,7 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 	state := s.replica.State()
 	arrival := state.End() // without what is committed while End confirms that this node still leads
 	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Run: members.Run(q.WitnessRun), Term: q.WitnessTerm}
-	request := replica.EndRequest{Witness: witness, Barrier: q.Barrier, CloseTime: q.CloseTime}
+	request := replica.EndRequest{Witness: witness, Barrier: q.Barrier, CloseTime: api.Nanos(q.CloseTime)}
 	end, err := s.replica.AsLeader().End(ctx, request)
 	if err != nil {
 		return nil, err
