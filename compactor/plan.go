@@ -66,7 +66,9 @@ func Plan(s State) Decision {
 	}
 
 	for _, t := range p.merges(p.optionalRule(), anyRange, math.MaxInt64) {
-		d.Pressure.WaitReason = cmp.Or(d.Pressure.WaitReason, p.waitReason(t))
+		if reason := p.waitReason(t); reason != "" && d.Pressure.WaitReason == "" {
+			d.Pressure.WaitReason = "no action is needed, but recoveries could be faster: " + reason
+		}
 	}
 	return d
 }
@@ -428,7 +430,7 @@ func (p *planner) waitReason(t Task) string {
 
 	if p.lacksSpace(inputs) {
 		const mib = 1 << 20
-		return fmt.Sprintf("a merge needs %d MiB of disk space, but only %d MiB are free above the reserve: "+
+		return fmt.Sprintf("a merge needs %d MiB of disk space, but only %d MiB are available for merges: "+
 			"enlarge the disks, or lower the retention limits",
 			(sizeOf(inputs).neededBytes+mib-1)/mib, p.FreeBytes/mib)
 	}

@@ -51,10 +51,11 @@ Retention never waits for a group; "chorale groups list" shows those that it is 
 For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
 topic, it limits the size of the messages that are kept (see chorale explain).
 
-The disk holds more than the limits keep, because space is freed in whole files: up to a third more,
-or 16 MiB if that is larger. Until the first files have expired, it can be half as much again.
-A merge briefly needs another half of the limit, and at most about 40 GiB. --bytes for a subtree or
-a topic, or a newly lowered limit, can keep its messages in up to 16 GiB of further files.
+Plan for disks of twice the size that the limits keep. Space is freed in whole files, so these can
+be a third larger, or 16 MiB, or a half until the first ones have expired. A merge briefly needs
+half of the limit for **, or without such a limit, up to twice the history. Together, that is at
+most about 56 GiB. --bytes for a subtree or a topic, or a newly lowered limit, can keep its messages
+in up to 16 GiB of further files.
 
 --keep-last N deletes all but the newest N messages of each topic. It needs a subtree or a topic.`
 

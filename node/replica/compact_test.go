@@ -413,7 +413,7 @@ func TestMergeWaitsForSpace(t *testing.T) {
 
 		c.traffic(leader, 30)
 		for _, n := range c.nodes {
-			n.reports(status.KindMergesWait, "a merge needs 1 MiB of disk space, but only 0 MiB are free")
+			n.reports(status.KindMergesWait, "a merge needs 1 MiB of disk space, but only 0 MiB are available")
 		}
 		s, pressure := leader.replica.Status(), leader.replica.pressure.Get()
 		if s.Backlog < 24 || leader.tiers()[1] > 0 || pressure.PublishRate > 0 {

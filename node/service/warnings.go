@@ -10,6 +10,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
+	"chorale/segments"
 )
 
 // This file judges whether a change has probably missed its target. That is a warning and not an error: a policy can
@@ -63,9 +64,31 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 	// No warning may hide another, because each needs its own remedy.
 	warning := also(s.overridden(rule, overrideWarning), s.overridden(rule, lastValueWarning))
 	if whole {
+		if rule.Bytes != state.View().Retention.Bytes {
+			warning = also(warning, oldestRunWarning(s.replica.Catalog().Files(), rule.Bytes))
+		}
 		return warning
 	}
 	return also(warning, s.unmatched(rule.Filter))
+}
+
+// oldestRunWarning warns if the files exceed a new limit on the whole stream, but the limit deletes none of them. The
+// oldest sorted run is deleted only when the newer files alone reach the limit, and on a full disk they never do.
+func oldestRunWarning(files []segments.FileMeta, limit int64) *string {
+	var oldest, newer int64
+	for _, f := range files {
+		if f.First == files[0].First {
+			oldest += f.Bytes
+		} else {
+			newer += f.Bytes
+		}
+	}
+
+	const mib = 1 << 20
+	freesNothing := newer < limit && limit < oldest+newer
+	return warnUnless(!freesNothing || oldest < mib || newer < mib,
+		"this limit frees no space yet, because the oldest sorted run has %d MiB, and is only deleted as a whole: "+
+			"to delete it now, set a limit of at most %dMiB", oldest/mib, newer/mib)
 }
 
 // also joins two warnings. Each can be nil.
