@@ -168,7 +168,7 @@ func (b *bench) nextTime(ctx context.Context, seq uint64) (after uint64, at time
 		if err != nil || (after > 0 && !m.Time.Before(at)) {
 			return after, at, err
 		}
-		after, at = m.Seq, m.Time.Add(time.Nanosecond)
+		after, at = m.Seq, m.Time.Truncate(time.Microsecond).Add(time.Microsecond)
 	}
 	return after, at, nil
 }
