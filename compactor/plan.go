@@ -67,7 +67,7 @@ func Plan(s State) Decision {
 
 	for _, t := range p.merges(p.optionalRule(), anyRange, math.MaxInt64) {
 		if reason := p.waitReason(t); reason != "" && d.Pressure.WaitReason == "" {
-			d.Pressure.WaitReason = "no action is needed, but recoveries could be faster: " + reason
+			d.Pressure.WaitReason = "only an optional merge is waiting, which would make recoveries faster: " + reason
 		}
 	}
 	return d

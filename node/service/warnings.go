@@ -64,7 +64,8 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 	// No warning may hide another, because each needs its own remedy.
 	warning := also(s.overridden(rule, overrideWarning), s.overridden(rule, lastValueWarning))
 	if whole {
-		if rule.Bytes != state.View().Retention.Bytes {
+		onlyNewSize := rule.Age == 0 && rule.Bytes != state.View().Retention.Bytes // an age may free the oldest run
+		if onlyNewSize && s.token.CheckAdmin(rule.Filter) == nil {
 			warning = also(warning, oldestRunWarning(s.replica.Catalog().Files(), rule.Bytes))
 		}
 		return warning
