@@ -35,9 +35,7 @@ type ChangeSettingsRequest struct {
 	// Without a value, the setting stays as it is.
 	RecordPublisher *bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
 	// Experimental.
-	EraseWait *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
-	// Experimental.
-	SessionExpiry *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
+	EraseWait     *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -114,19 +112,12 @@ func (x *ChangeSettingsRequest) GetEraseWait() *durationpb.Duration {
 	return nil
 }
 
-func (x *ChangeSettingsRequest) GetSessionExpiry() *durationpb.Duration {
-	if x != nil {
-		return x.SessionExpiry
-	}
-	return nil
-}
-
 var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/impacts.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x83\x03\n" +
+	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/impacts.proto\x1a\x18chorale/v1/members.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc1\x02\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
@@ -135,9 +126,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12.\n" +
 	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x128\n" +
 	"\n" +
-	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\x12@\n" +
-	"\x0esession_expiry\x18( \x01(\v2\x19.google.protobuf.DurationR\rsessionExpiryB\x13\n" +
-	"\x11_record_publisher2\xda\x16\n" +
+	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWaitB\x13\n" +
+	"\x11_record_publisher2\xa2\x15\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -172,9 +162,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\tReadState\x12\x1c.chorale.v1.ReadStateRequest\x1a\x1d.chorale.v1.ReadStateResponse0\x01\x12I\n" +
 	"\bReadFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x12C\n" +
 	"\vGetOverview\x12\x1e.chorale.v1.GetOverviewRequest\x1a\x14.chorale.v1.Overview\x12`\n" +
-	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Z\n" +
-	"\x0fListMQTTClients\x12\".chorale.v1.ListMQTTClientsRequest\x1a#.chorale.v1.ListMQTTClientsResponse\x12Z\n" +
-	"\x0fEndMQTTSessions\x12\".chorale.v1.EndMQTTSessionsRequest\x1a#.chorale.v1.EndMQTTSessionsResponse\x12Q\n" +
+	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Q\n" +
 	"\fBrowseTopics\x12\x1f.chorale.v1.BrowseTopicsRequest\x1a .chorale.v1.BrowseTopicsResponse\x12=\n" +
 	"\tGetLayout\x12\x1c.chorale.v1.GetLayoutRequest\x1a\x12.chorale.v1.LayoutB4\n" +
 	"\n" +
@@ -228,127 +216,118 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*FetchFileRequest)(nil),             // 29: chorale.v1.FetchFileRequest
 	(*GetOverviewRequest)(nil),           // 30: chorale.v1.GetOverviewRequest
 	(*ListSubscriptionsRequest)(nil),     // 31: chorale.v1.ListSubscriptionsRequest
-	(*ListMQTTClientsRequest)(nil),       // 32: chorale.v1.ListMQTTClientsRequest
-	(*EndMQTTSessionsRequest)(nil),       // 33: chorale.v1.EndMQTTSessionsRequest
-	(*BrowseTopicsRequest)(nil),          // 34: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 35: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 36: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 37: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 38: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 39: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 40: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 41: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 42: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 43: chorale.v1.RecordBackupResponse
-	(*PreviewRemovalResponse)(nil),       // 44: chorale.v1.PreviewRemovalResponse
-	(*Token)(nil),                        // 45: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 46: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 47: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 48: chorale.v1.ListTokensResponse
-	(*UserToken)(nil),                    // 49: chorale.v1.UserToken
-	(*SetQuotaResponse)(nil),             // 50: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 51: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 52: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 53: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 54: chorale.v1.ListCertificatesResponse
-	(*InitResponse)(nil),                 // 55: chorale.v1.InitResponse
-	(*ListMembersResponse)(nil),          // 56: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 57: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 58: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 59: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 60: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 61: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 62: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 63: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 64: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 65: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 66: chorale.v1.ListSubscriptionsResponse
-	(*ListMQTTClientsResponse)(nil),      // 67: chorale.v1.ListMQTTClientsResponse
-	(*EndMQTTSessionsResponse)(nil),      // 68: chorale.v1.EndMQTTSessionsResponse
-	(*BrowseTopicsResponse)(nil),         // 69: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 70: chorale.v1.Layout
+	(*BrowseTopicsRequest)(nil),          // 32: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 33: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 34: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 35: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 36: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 37: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 38: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 39: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 40: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 41: chorale.v1.RecordBackupResponse
+	(*PreviewRemovalResponse)(nil),       // 42: chorale.v1.PreviewRemovalResponse
+	(*Token)(nil),                        // 43: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 44: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 45: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 46: chorale.v1.ListTokensResponse
+	(*UserToken)(nil),                    // 47: chorale.v1.UserToken
+	(*SetQuotaResponse)(nil),             // 48: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 49: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 50: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 51: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 52: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 53: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 54: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 55: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 56: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 57: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 58: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 59: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 60: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 61: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 62: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 63: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 64: chorale.v1.ListSubscriptionsResponse
+	(*BrowseTopicsResponse)(nil),         // 65: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 66: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.ChangeSettingsRequest.erase_interval:type_name -> google.protobuf.Duration
 	1,  // 1: chorale.v1.ChangeSettingsRequest.erase_wait:type_name -> google.protobuf.Duration
-	1,  // 2: chorale.v1.ChangeSettingsRequest.session_expiry:type_name -> google.protobuf.Duration
-	2,  // 3: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
-	3,  // 4: chorale.v1.Admin.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
-	4,  // 5: chorale.v1.Admin.SetRetention:input_type -> chorale.v1.SetRetentionRequest
-	5,  // 6: chorale.v1.Admin.PreviewDeletion:input_type -> chorale.v1.PreviewDeletionRequest
-	6,  // 7: chorale.v1.Admin.Delete:input_type -> chorale.v1.DeleteRequest
-	7,  // 8: chorale.v1.Admin.ListErasures:input_type -> chorale.v1.ListErasuresRequest
-	8,  // 9: chorale.v1.Admin.BeginErasures:input_type -> chorale.v1.BeginErasuresRequest
-	9,  // 10: chorale.v1.Admin.RecordBackup:input_type -> chorale.v1.RecordBackupRequest
-	10, // 11: chorale.v1.Admin.PreviewRemoval:input_type -> chorale.v1.PreviewRemovalRequest
-	11, // 12: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
-	12, // 13: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
-	13, // 14: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
-	13, // 15: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
-	14, // 16: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
-	15, // 17: chorale.v1.Admin.IssueUserToken:input_type -> chorale.v1.IssueUserTokenRequest
-	16, // 18: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
-	17, // 19: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
-	18, // 20: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
-	19, // 21: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
-	20, // 22: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
-	21, // 23: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
-	22, // 24: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	23, // 25: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	24, // 26: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	25, // 27: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 28: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	26, // 29: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	27, // 30: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	28, // 31: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	29, // 32: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	30, // 33: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	31, // 34: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	32, // 35: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
-	33, // 36: chorale.v1.Admin.EndMQTTSessions:input_type -> chorale.v1.EndMQTTSessionsRequest
-	34, // 37: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	35, // 38: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	36, // 39: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	37, // 40: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	38, // 41: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	39, // 42: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	40, // 43: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	41, // 44: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	42, // 45: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	43, // 46: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	44, // 47: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
-	45, // 48: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	46, // 49: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	46, // 50: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	47, // 51: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	48, // 52: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	49, // 53: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
-	50, // 54: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	51, // 55: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	52, // 56: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	53, // 57: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	54, // 58: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	55, // 59: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
-	56, // 60: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	57, // 61: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	58, // 62: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	59, // 63: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	60, // 64: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	61, // 65: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	62, // 66: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	63, // 67: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	64, // 68: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	65, // 69: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	66, // 70: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	67, // 71: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
-	68, // 72: chorale.v1.Admin.EndMQTTSessions:output_type -> chorale.v1.EndMQTTSessionsResponse
-	69, // 73: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	70, // 74: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	39, // [39:75] is the sub-list for method output_type
-	3,  // [3:39] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	2,  // 2: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
+	3,  // 3: chorale.v1.Admin.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest
+	4,  // 4: chorale.v1.Admin.SetRetention:input_type -> chorale.v1.SetRetentionRequest
+	5,  // 5: chorale.v1.Admin.PreviewDeletion:input_type -> chorale.v1.PreviewDeletionRequest
+	6,  // 6: chorale.v1.Admin.Delete:input_type -> chorale.v1.DeleteRequest
+	7,  // 7: chorale.v1.Admin.ListErasures:input_type -> chorale.v1.ListErasuresRequest
+	8,  // 8: chorale.v1.Admin.BeginErasures:input_type -> chorale.v1.BeginErasuresRequest
+	9,  // 9: chorale.v1.Admin.RecordBackup:input_type -> chorale.v1.RecordBackupRequest
+	10, // 10: chorale.v1.Admin.PreviewRemoval:input_type -> chorale.v1.PreviewRemovalRequest
+	11, // 11: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
+	12, // 12: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
+	13, // 13: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
+	13, // 14: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
+	14, // 15: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
+	15, // 16: chorale.v1.Admin.IssueUserToken:input_type -> chorale.v1.IssueUserTokenRequest
+	16, // 17: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
+	17, // 18: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
+	18, // 19: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
+	19, // 20: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
+	20, // 21: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
+	21, // 22: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
+	22, // 23: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	23, // 24: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	24, // 25: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	25, // 26: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 27: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	26, // 28: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	27, // 29: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	28, // 30: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	29, // 31: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	30, // 32: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	31, // 33: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	32, // 34: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	33, // 35: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	34, // 36: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	35, // 37: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	36, // 38: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	37, // 39: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	38, // 40: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	39, // 41: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	40, // 42: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	41, // 43: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	42, // 44: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
+	43, // 45: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	44, // 46: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	44, // 47: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	45, // 48: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	46, // 49: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	47, // 50: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
+	48, // 51: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	49, // 52: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	50, // 53: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	51, // 54: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	52, // 55: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	53, // 56: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	54, // 57: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	55, // 58: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	56, // 59: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	57, // 60: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	58, // 61: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	59, // 62: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	60, // 63: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	61, // 64: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	62, // 65: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	63, // 66: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	64, // 67: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	65, // 68: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	66, // 69: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	36, // [36:70] is the sub-list for method output_type
+	2,  // [2:36] is the sub-list for method input_type
+	2,  // [2:2] is the sub-list for extension type_name
+	2,  // [2:2] is the sub-list for extension extendee
+	0,  // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_admin_proto_init() }
@@ -364,7 +343,6 @@ func file_chorale_v1_admin_proto_init() {
 	file_chorale_v1_files_proto_init()
 	file_chorale_v1_impacts_proto_init()
 	file_chorale_v1_members_proto_init()
-	file_chorale_v1_mqtt_proto_init()
 	file_chorale_v1_retention_proto_init()
 	file_chorale_v1_status_proto_init()
 	file_chorale_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}

@@ -53,8 +53,6 @@ const (
 	Admin_ReadFile_FullMethodName             = "/chorale.v1.Admin/ReadFile"
 	Admin_GetOverview_FullMethodName          = "/chorale.v1.Admin/GetOverview"
 	Admin_ListSubscriptions_FullMethodName    = "/chorale.v1.Admin/ListSubscriptions"
-	Admin_ListMQTTClients_FullMethodName      = "/chorale.v1.Admin/ListMQTTClients"
-	Admin_EndMQTTSessions_FullMethodName      = "/chorale.v1.Admin/EndMQTTSessions"
 	Admin_BrowseTopics_FullMethodName         = "/chorale.v1.Admin/BrowseTopics"
 	Admin_GetLayout_FullMethodName            = "/chorale.v1.Admin/GetLayout"
 )
@@ -156,12 +154,6 @@ type AdminClient interface {
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	// Experimental.
 	ListSubscriptions(ctx context.Context, in *ListSubscriptionsRequest, opts ...grpc.CallOption) (*ListSubscriptionsResponse, error)
-	// ListMQTTClients returns the open MQTT connections of all nodes, and the sessions that have none. The caller sees
-	// the same as in ListSubscriptions. Experimental.
-	ListMQTTClients(ctx context.Context, in *ListMQTTClientsRequest, opts ...grpc.CallOption) (*ListMQTTClientsResponse, error)
-	// EndMQTTSessions deletes sessions, closes their connections, and publishes their wills. An administrator can end
-	// those of its token and its descendants. The administrator of ** can end all. Experimental.
-	EndMQTTSessions(ctx context.Context, in *EndMQTTSessionsRequest, opts ...grpc.CallOption) (*EndMQTTSessionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.
 	BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error)
@@ -517,26 +509,6 @@ func (c *adminClient) ListSubscriptions(ctx context.Context, in *ListSubscriptio
 	return out, nil
 }
 
-func (c *adminClient) ListMQTTClients(ctx context.Context, in *ListMQTTClientsRequest, opts ...grpc.CallOption) (*ListMQTTClientsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListMQTTClientsResponse)
-	err := c.cc.Invoke(ctx, Admin_ListMQTTClients_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *adminClient) EndMQTTSessions(ctx context.Context, in *EndMQTTSessionsRequest, opts ...grpc.CallOption) (*EndMQTTSessionsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(EndMQTTSessionsResponse)
-	err := c.cc.Invoke(ctx, Admin_EndMQTTSessions_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *adminClient) BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BrowseTopicsResponse)
@@ -654,12 +626,6 @@ type AdminServer interface {
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	// Experimental.
 	ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error)
-	// ListMQTTClients returns the open MQTT connections of all nodes, and the sessions that have none. The caller sees
-	// the same as in ListSubscriptions. Experimental.
-	ListMQTTClients(context.Context, *ListMQTTClientsRequest) (*ListMQTTClientsResponse, error)
-	// EndMQTTSessions deletes sessions, closes their connections, and publishes their wills. An administrator can end
-	// those of its token and its descendants. The administrator of ** can end all. Experimental.
-	EndMQTTSessions(context.Context, *EndMQTTSessionsRequest) (*EndMQTTSessionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.
 	BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error)
@@ -772,12 +738,6 @@ func (UnimplementedAdminServer) GetOverview(context.Context, *GetOverviewRequest
 }
 func (UnimplementedAdminServer) ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSubscriptions not implemented")
-}
-func (UnimplementedAdminServer) ListMQTTClients(context.Context, *ListMQTTClientsRequest) (*ListMQTTClientsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListMQTTClients not implemented")
-}
-func (UnimplementedAdminServer) EndMQTTSessions(context.Context, *EndMQTTSessionsRequest) (*EndMQTTSessionsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method EndMQTTSessions not implemented")
 }
 func (UnimplementedAdminServer) BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BrowseTopics not implemented")
@@ -1368,42 +1328,6 @@ func _Admin_ListSubscriptions_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Admin_ListMQTTClients_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListMQTTClientsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AdminServer).ListMQTTClients(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Admin_ListMQTTClients_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AdminServer).ListMQTTClients(ctx, req.(*ListMQTTClientsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Admin_EndMQTTSessions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EndMQTTSessionsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AdminServer).EndMQTTSessions(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Admin_EndMQTTSessions_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AdminServer).EndMQTTSessions(ctx, req.(*EndMQTTSessionsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Admin_BrowseTopics_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BrowseTopicsRequest)
 	if err := dec(in); err != nil {
@@ -1566,14 +1490,6 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSubscriptions",
 			Handler:    _Admin_ListSubscriptions_Handler,
-		},
-		{
-			MethodName: "ListMQTTClients",
-			Handler:    _Admin_ListMQTTClients_Handler,
-		},
-		{
-			MethodName: "EndMQTTSessions",
-			Handler:    _Admin_EndMQTTSessions_Handler,
 		},
 		{
 			MethodName: "BrowseTopics",

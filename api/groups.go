@@ -13,12 +13,6 @@ const (
 	ReasonGroupsFull = "GROUPS_FULL"
 )
 
-// The kinds of groups: an application's own, or the group behind a shared subscription of MQTT.
-const (
-	KindWorkers = "workers"
-	KindMQTT    = "mqtt"
-)
-
 // PartBatch is the Failure.Part with which a member reports that its handler hangs on several messages at once. The bad
 // message is unknown, so a skip passes nothing. It makes the member repeat the messages one by one.
 const PartBatch = "batch"

@@ -456,8 +456,6 @@ type Group struct {
 	// Why there is no lag although the request asks for it: the caller may not subscribe to the filters, or has used up a
 	// quota.
 	LagError string `protobuf:"bytes,7,opt,name=lag_error,json=lagError,proto3" json:"lag_error,omitempty"`
-	// "workers", or "mqtt" for a shared subscription.
-	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The oldest comes first. A group keeps the last 100. Experimental.
 	Skips []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
 	// Set if a member has ever named a dead-letter topic. Experimental.
@@ -542,13 +540,6 @@ func (x *Group) GetLag() *Lag {
 func (x *Group) GetLagError() string {
 	if x != nil {
 		return x.LagError
-	}
-	return ""
-}
-
-func (x *Group) GetKind() string {
-	if x != nil {
-		return x.Kind
 	}
 	return ""
 }
@@ -2200,7 +2191,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vfrom_latest\x18\x05 \x01(\bH\x00R\n" +
 	"fromLatest\x12\x1c\n" +
 	"\bposition\x18\x06 \x01(\tH\x00R\bpositionB\a\n" +
-	"\x05start\"\x95\x04\n" +
+	"\x05start\"\x81\x04\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x1d\n" +
@@ -2209,8 +2200,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x05slots\x18\x04 \x03(\v2\x15.chorale.v1.GroupSlotR\x05slots\x121\n" +
 	"\amembers\x18\x05 \x03(\v2\x17.chorale.v1.GroupMemberR\amembers\x12!\n" +
 	"\x03lag\x18\x06 \x01(\v2\x0f.chorale.v1.LagR\x03lag\x12\x1b\n" +
-	"\tlag_error\x18\a \x01(\tR\blagError\x12\x12\n" +
-	"\x04kind\x18\b \x01(\tR\x04kind\x12&\n" +
+	"\tlag_error\x18\a \x01(\tR\blagError\x12&\n" +
 	"\x05skips\x18\t \x03(\v2\x10.chorale.v1.SkipR\x05skips\x12?\n" +
 	"\fdead_letters\x18\x14 \x01(\v2\x1c.chorale.v1.DeadLetterCountsR\vdeadLetters\x12-\n" +
 	"\x05state\x18\x15 \x01(\x0e2\x17.chorale.v1.Group.StateR\x05state\"s\n" +

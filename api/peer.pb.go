@@ -312,10 +312,7 @@ type GetEndResponse struct {
 	// No deletion of topics that was acknowledged before the call has a higher seq.
 	LastDeletion uint64 `protobuf:"varint,3,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
 	// No command that any node had applied before the call has a higher Raft index.
-	Index uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
-	// Like seq, but from when the call arrived, without what was committed while the leader confirmed that it leads.
-	// Unlike seq, it can be below a message that a follower has already delivered.
-	ArrivalSeq    uint64 `protobuf:"varint,60,opt,name=arrival_seq,json=arrivalSeq,proto3" json:"arrival_seq,omitempty"`
+	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -374,13 +371,6 @@ func (x *GetEndResponse) GetLastDeletion() uint64 {
 func (x *GetEndResponse) GetIndex() uint64 {
 	if x != nil {
 		return x.Index
-	}
-	return 0
-}
-
-func (x *GetEndResponse) GetArrivalSeq() uint64 {
-	if x != nil {
-		return x.ArrivalSeq
 	}
 	return 0
 }
@@ -513,14 +503,12 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"witnessRun\x12\x18\n" +
 	"\abarrier\x18\x03 \x01(\bR\abarrier\x129\n" +
 	"\n" +
-	"close_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcloseTime\"\xab\x01\n" +
+	"close_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcloseTime\"\x8a\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12+\n" +
 	"\x11registers_version\x18\x02 \x01(\x04R\x10registersVersion\x12#\n" +
 	"\rlast_deletion\x18\x03 \x01(\x04R\flastDeletion\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x1f\n" +
-	"\varrival_seq\x18< \x01(\x04R\n" +
-	"arrivalSeq\"j\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"j\n" +
 	"\fAuditRequest\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\tR\vfingerprint\x12 \n" +

@@ -1250,9 +1250,7 @@ type ClusterSettings struct {
 	// Whether each new message gets the header chorale-publisher, which names the authenticated caller.
 	RecordPublisher bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3" json:"record_publisher,omitempty"`
 	// How long an erasure waits for the groups that handle deletions. Experimental.
-	EraseWait *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
-	// The longest time that an MQTT session lasts without a connection. Experimental.
-	SessionExpiry *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
+	EraseWait     *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1325,13 +1323,6 @@ func (x *ClusterSettings) GetRecordPublisher() bool {
 func (x *ClusterSettings) GetEraseWait() *durationpb.Duration {
 	if x != nil {
 		return x.EraseWait
-	}
-	return nil
-}
-
-func (x *ClusterSettings) GetSessionExpiry() *durationpb.Duration {
-	if x != nil {
-		return x.SessionExpiry
 	}
 	return nil
 }
@@ -1683,7 +1674,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x1f\n" +
 	"\vwait_reason\x18\x03 \x01(\tR\n" +
-	"waitReason\"\xe3\x02\n" +
+	"waitReason\"\xa1\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
@@ -1692,8 +1683,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12)\n" +
 	"\x10record_publisher\x18\x1f \x01(\bR\x0frecordPublisher\x128\n" +
 	"\n" +
-	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\x12@\n" +
-	"\x0esession_expiry\x18( \x01(\v2\x19.google.protobuf.DurationR\rsessionExpiry\"\x9f\x01\n" +
+	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\"\x9f\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x1d\n" +
 	"\n" +
@@ -1775,12 +1765,11 @@ var file_chorale_v1_status_proto_depIdxs = []int32{
 	15, // 17: chorale.v1.FetchStatus.left:type_name -> google.protobuf.Duration
 	15, // 18: chorale.v1.ClusterSettings.erase_interval:type_name -> google.protobuf.Duration
 	15, // 19: chorale.v1.ClusterSettings.erase_wait:type_name -> google.protobuf.Duration
-	15, // 20: chorale.v1.ClusterSettings.session_expiry:type_name -> google.protobuf.Duration
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_status_proto_init() }

@@ -1691,8 +1691,8 @@ func (x *SubscribeResponse) GetWarning() string {
 	return ""
 }
 
-// Deletion is an event in the stream: the topics that match a filter have lost all messages before it, and their
-// retained messages. If a deletion overlaps several filters of a subscription, several events have its seq.
+// Deletion is an event in the stream: the topics that match a filter have lost all messages before it. If a
+// deletion overlaps several filters of a subscription, several events have its seq.
 type Deletion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`

@@ -18,8 +18,6 @@ func TestConstants(t *testing.T) {
 		{HeaderGroup, api.HeaderGroup},
 		{HeaderTopic, api.HeaderTopic},
 		{HeaderSeq, api.HeaderSeq},
-		{string(GroupOfWorkers), api.KindWorkers},
-		{string(GroupOfMQTT), api.KindMQTT},
 		{string(CauseExpired), api.CauseExpired},
 		{string(CauseReplaced), api.CauseReplaced},
 		{string(CauseDeleted), api.CauseDeleted},

@@ -12,15 +12,6 @@ import (
 	"chorale/internal/topic"
 )
 
-// GroupKind says which sort of program a group belongs to.
-type GroupKind string
-
-// The kinds of groups.
-const (
-	GroupOfWorkers GroupKind = "workers"
-	GroupOfMQTT    GroupKind = "mqtt" // a shared subscription, which only MQTT clients can join (experimental)
-)
-
 // GroupOptions describe a consumer group, and a member of it.
 //
 // A group has a stored position in each of its slots. Each topic belongs to one slot, and each slot to one member at a
@@ -113,7 +104,6 @@ func (s Start) forGroup() *api.GroupStart {
 // Group describes a consumer group.
 type Group struct {
 	Name      string
-	Kind      GroupKind
 	Filters   []string
 	KeyLevels int
 	Slots     []GroupSlot
@@ -158,7 +148,7 @@ type GroupMember struct {
 
 func newGroup(g *api.Group) (Group, error) {
 	out := Group{
-		Name: g.Name, Kind: GroupKind(g.Kind), Filters: g.Filters, KeyLevels: int(g.KeyLevels), Lag: newLag(g.Lag),
+		Name: g.Name, Filters: g.Filters, KeyLevels: int(g.KeyLevels), Lag: newLag(g.Lag),
 		LagError: g.LagError, State: strings.ToLower(g.State.String()),
 	}
 	for _, s := range g.Skips {

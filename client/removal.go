@@ -37,16 +37,14 @@ func newDeletion(d *api.Deletion) Deletion {
 	}
 }
 
-// Matches reports whether Filter matches a topic, or the topic whose retained message it has. Check Exact first.
+// Matches reports whether Filter matches a topic. Check Exact first.
 //
 // In a group, each slot gets its own event, which matches only the topics that are at this point in that slot.
 func (d Deletion) Matches(name string) bool {
 	if !d.slot.Has(name) || (d.watermarks != nil && d.watermarks.Has(name, d.Seq)) {
 		return false
 	}
-
-	original, _ := topic.Original(name)
-	return topic.Covers(d.Filter, name) || topic.Covers(d.Filter, original)
+	return topic.Covers(d.Filter, name)
 }
 
 // Position returns where a subscription can resume once the event is handled. That is still before Seq if another event

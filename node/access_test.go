@@ -60,7 +60,6 @@ var httpRights = map[string]string{
 	"GET /v1/session":         anyToken,
 	"GET /v1/cluster":         anyToken,
 	"GET /v1/subscriptions":   anyToken,
-	"GET /v1/mqtt/clients":    anyToken,
 	"GET /v1/members":         anyToken,
 	"GET /v1/settings":        anyToken,
 	"GET /v1/group-summaries": anyToken,
@@ -84,8 +83,6 @@ var httpRights = map[string]string{
 	"GET /v1/messages/a/x?stale=true":                          "noasc",
 	"GET /v1/messages?filter=a/**&last=1&until=tip&stale=true": "noasc",
 	"GET /v1/retention/preview?filter=a/x&keep_last=1":         "noa",
-
-	"DELETE /v1/mqtt/clients?client_id=none": "noab",
 
 	"GET /v1/tokens":                         anyToken,
 	"POST /v1/tokens/-invalid?subscribe=a/x": "noab",

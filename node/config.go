@@ -42,8 +42,6 @@ type Config struct {
 
 	// The node listens on these addresses, host:port. Port 0 means any free port.
 	API, HTTP, Raft, Gossip string
-	// MQTT is the host:port for MQTT over TCP, TLS and WebSocket. "" turns MQTT off.
-	MQTT string
 	// Advertise is the host name or IP address by which others reach the node. "" means the listen address.
 	Advertise string
 	// HTTPOrigins lists the web sites whose pages may use the HTTP API, such as https://app.example.org.
@@ -397,13 +395,9 @@ func (c Config) compaction() compactor.Settings {
 
 // listeners returns the listen addresses with the names of their flags.
 func (c Config) listeners() []struct{ key, address string } {
-	list := []struct{ key, address string }{
-		{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip}, {"mqtt-addr", c.MQTT},
+	return []struct{ key, address string }{
+		{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip},
 	}
-	if c.MQTT == "" {
-		return list[:len(list)-1]
-	}
-	return list
 }
 
 func checkHostPort(key, value string) error {
@@ -432,10 +426,10 @@ func (c Config) advertised(bound net.Addr) string {
 // FeatureLevel returns the highest feature level that this version knows.
 func FeatureLevel() int { return int(raftfsm.NewestFeatures()) }
 
-// stopWait returns the replica's share of ShutdownTimeout. Before it, MQTT clients get mqttWait to save their sessions.
-// After it, all clients get closeWait to receive their last responses.
+// stopWait returns the replica's share of ShutdownTimeout. After it, all clients get closeWait to receive their last
+// responses.
 func (c Config) stopWait() time.Duration {
-	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5) - c.mqttWait()
+	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5)
 }
 
 func (c Config) site() web.Site {

@@ -140,7 +140,6 @@ func (d Dev) Configs() []Config {
 		c.HTTP = at(i, 1)
 		c.Raft = at(i, 2)
 		c.Gossip = at(i, 3)
-		c.MQTT = at(i, 4)
 
 		c.BootstrapExpect = expect
 		c.Join = seeds

@@ -19,7 +19,6 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/node/mqtt/packet"
 	"chorale/raftfsm"
 	"chorale/segments/format"
 )
@@ -34,7 +33,7 @@ type lineage struct {
 }
 
 func newLineage(t *testing.T) *lineage {
-	l := &lineage{t: t, config: withMQTT(t)}
+	l := &lineage{t: t, config: single(t, t.TempDir())}
 	l.config.SegmentBytes, l.config.FanOut = minSegmentBytes, 2
 	l.start()
 	return l
@@ -326,78 +325,4 @@ func (m *jumpModel) eraseAndExpire() {
 	m.until("the jumps have expired", func() bool { return m.status().OldestSeq == first })
 	m.expect("an expired jump is no gap", m.read("t/**", client.AfterSeq(end), first), []uint64{first})
 	m.refusesLost()
-}
-
-// TestQoS2AfterRecovery recovers a node whose log lacks a PUBREL.
-func TestQoS2AfterRecovery(t *testing.T) {
-	t.Parallel()
-	l := newLineage(t)
-	for _, payload := range []string{"old", "new"} {
-		d := dialDevice(t, l.at.MQTT, nil, packet.V5)
-		d.connect("sender", "")
-		d.ask(&packet.Publish{QoS: 2, ID: 1, Topic: "a", Payload: []byte(payload)})
-		if got := must.Get(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != payload {
-			t.Fatalf("the last message is %q, want %q", got, payload)
-		}
-		if payload == "old" {
-			l.must(errors.Join(l.Close(), l.stop()))
-			recoverNode(t, l.config.Dir)
-			l.start()
-		}
-	}
-}
-
-// TestQoS2AfterRestore restores a session whose client has gone further in both directions.
-func TestQoS2AfterRestore(t *testing.T) {
-	t.Parallel()
-	t.Run("subscribed before the backup", func(t *testing.T) { qos2AfterRestore(t, false) })
-	t.Run("subscribed after the backup", func(t *testing.T) { qos2AfterRestore(t, true) })
-}
-
-func qos2AfterRestore(t *testing.T, late bool) {
-	t.Parallel()
-	l := newLineage(t)
-	connect := func(id string) device {
-		d := dialDevice(t, l.at.MQTT, nil, packet.V5)
-		d.connect(id, "")
-		return d
-	}
-	post := func(d device, payload string) {
-		d.ask(&packet.Publish{QoS: 2, ID: 1, Topic: "a", Payload: []byte(payload)})
-	}
-	sender, receiver := connect("sender"), connect("receiver")
-	post(sender, "old")
-	subscribe := &packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "a", QoS: 2}}}
-	if !late {
-		receiver.ask(subscribe)
-	}
-	backup := l.backUp()
-	receiver.ask(subscribe)
-	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
-	post(sender, "lost")
-	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
-	inFlight := map[uint16]bool{receiver.read().(*packet.Publish).ID: true}
-
-	l.restore(backup)
-	if late {
-		connect("receiver").ask(subscribe)
-	}
-	post(connect("sender"), "new")
-	if got := must.Get(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != "new" {
-		t.Fatalf("the last message is %q", got)
-	}
-	connect("receiver").Close() // the next connection must begin again
-	receiver = connect("receiver")
-	for {
-		switch p := receiver.read().(type) {
-		case *packet.Ack:
-			delete(inFlight, p.ID)
-			receiver.send(&packet.Ack{Kind: packet.TypePubcomp, ID: p.ID})
-		case *packet.Publish:
-			if len(inFlight) > 0 || string(p.Payload) != "new" {
-				t.Errorf("%+v arrives while the client holds the IDs %v", p, inFlight)
-			}
-			return
-		}
-	}
 }

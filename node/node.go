@@ -5,7 +5,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +19,6 @@ import (
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
 	"chorale/node/consensus/raftlog"
-	"chorale/node/mqtt"
 	"chorale/node/replica"
 	"chorale/node/replica/datadir"
 	"chorale/node/replica/joining"
@@ -40,8 +38,8 @@ import (
 // closeWait is how long clients have to receive their last responses when the node stops.
 const closeWait = 2 * time.Second
 
-// Addresses are the advertised addresses of a node. MQTT is "" if the node doesn't serve it.
-type Addresses struct{ ID, API, HTTP, Raft, Gossip, MQTT string }
+// Addresses are the advertised addresses of a node.
+type Addresses struct{ ID, API, HTTP, Raft, Gossip string }
 
 // ErrKilled makes a node stop as if it had crashed, if it is the cause with which the context of Run ends. The node
 // then closes the connections of its clients at once, and doesn't transfer leadership. Run may return ErrKilled.
@@ -136,8 +134,6 @@ type process struct {
 	budget    *budget.Budget
 	admission *admission.Queue
 	api, web  *countingListener
-	broker    *mqtt.Broker
-	mqttPort  *mqttPort      // nil if MQTT is off
 	closers   []func() error // called in reverse order
 
 	opening bool // open is running, so no server is
@@ -179,9 +175,6 @@ func (p *process) end(cause error) {
 		p.api.CloseAll()
 		p.web.CloseAll()
 		r.Fail(ErrKilled)
-		if p.mqttPort != nil { // only now, or the node would still publish the wills
-			p.mqttPort.CloseAll()
-		}
 	} else {
 		p.graceful.Store(true)
 	}
@@ -235,7 +228,7 @@ func (p *process) run() error {
 	defer stopRest()
 
 	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
-		p.addresses.Gossip, "mqtt", cmp.Or(p.addresses.MQTT, "off"), "tls", string(p.tls.Mode))
+		p.addresses.Gossip, "tls", string(p.tls.Mode))
 	if p.config.Listening != nil {
 		p.config.Listening()
 	}
@@ -253,7 +246,7 @@ func (p *process) run() error {
 		defer p.closeServers()
 		defer context.AfterFunc(p.ctx, func() { p.stopStep.Store("open publishes, the leadership transfer, and Raft") })()
 		if wait.For(p.ctx, p.joiner.Formed()) {
-			failed = p.replica.Run(p.replicaContext())
+			failed = p.replica.Run(p.ctx)
 		}
 		if errors.Is(failed, context.Canceled) {
 			failed = nil
@@ -271,13 +264,10 @@ func (p *process) run() error {
 
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
-		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData, p.checkGuess,
+		p.service.Run, p.budget.Run, p.keepBallast, p.watchOldData, p.checkGuess,
 		p.watchRevocations, p.watchOwnCertificate, p.service.RecordRefusals, p.watchFormerLeaders,
 	} {
 		add(func() error { return actor(rest) })
-	}
-	if p.mqttPort != nil {
-		add(func() error { return p.mqttPort.run(p.ctx, p.tls) })
 	}
 	if p.provider != nil {
 		add(func() error { return p.provider.Run(rest) })

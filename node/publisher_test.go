@@ -14,7 +14,6 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
-	"chorale/node/mqtt/packet"
 
 	"google.golang.org/grpc/codes"
 )
@@ -23,7 +22,7 @@ const forged = "token:1:boss"
 
 var forgedHeaders = []client.Header{{Key: client.HeaderPublisher, Value: []byte(forged)}}
 
-// publisherRig is a cluster with TLS and MQTT, in which callers try to forge the publisher.
+// publisherRig is a cluster with TLS, in which callers try to forge the publisher.
 type publisherRig struct {
 	*testing.T
 	tlsNode
@@ -36,7 +35,7 @@ func newPublisherRig(t *testing.T) *publisherRig {
 	d := certs.Dir(t.TempDir())
 	r := &publisherRig{T: t, tlsNode: tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}}
 	must.Get(0, d.Save("node", must.Get(r.ca.Node("node", testValidity)), false))
-	w := newTestCluster(t, func(c *Config) { c.TLS, c.MQTT = r.files, "127.0.0.1:0" })
+	w := newTestCluster(t, func(c *Config) { c.TLS = r.files })
 	w.until("a follower is ready", func() bool {
 		for _, id := range firstNodes {
 			v := newVisitor(t, w.nodes[id].at, must.Get(r.files.ClientConfig()))
@@ -122,37 +121,9 @@ func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string
 	}()
 	defer func() { stop(); <-stopped }()
 
-	properties := packet.Properties{User: []packet.UserProperty{{Key: client.HeaderPublisher, Value: forged}}}
-	d := dialDevice(r.T, r.follower.MQTT, config, packet.V5)
-	d.ask(&packet.Connect{Version: packet.V5, CleanStart: true, Will: &packet.Will{
-		Topic: prefix + "/will", Payload: []byte("x"), Properties: properties,
-	}})
-	d.ask(&packet.Publish{
-		Topic: prefix + "/mqtt", Payload: []byte("x"), QoS: 1, ID: 1, Retain: true, Properties: properties,
-	})
-	d.Close()
-
 	dead := "/dead/_dead/" + prefix + "/atomic1"
-	for _, name := range []string{"/in", "/atomic1", "/atomic2", "/http", "/out", dead, "/mqtt", "/will"} {
+	for _, name := range []string{"/in", "/atomic1", "/atomic2", "/http", "/out", dead} {
 		r.expect(prefix+name, publisher, forged)
-	}
-	r.expect("_retained/"+prefix+"/mqtt", publisher, forged)
-	r.forgeProperty(prefix+"/user", config, publisher)
-}
-
-// forgeProperty uses the header that carries any user property to a subscriber of MQTT.
-func (r *publisherRig) forgeProperty(topic string, config *tls.Config, publisher string) {
-	d := dialDevice(r.T, r.follower.MQTT, config, packet.V5)
-	d.connect("", "")
-	d.subscribe(topic)
-	body := `{"topic":"` + topic + `","headers":[{"key":"mqtt-user","value":"chorale-publisher\u0000` + forged + `"}]}`
-	newVisitor(r.T, r.follower, config).callHTTP(r.T, "POST /v1/messages "+body)
-	want := []packet.UserProperty{{Key: client.HeaderClaimedPublisher, Value: forged}}
-	if publisher != "" {
-		want = append(want, packet.UserProperty{Key: client.HeaderPublisher, Value: publisher})
-	}
-	if got := d.read().(*packet.Publish).Properties.User; !slices.Equal(got, want) {
-		r.Errorf("a subscriber of MQTT gets %v, want %v", got, want)
 	}
 }
 

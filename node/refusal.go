@@ -108,11 +108,11 @@ func (p *process) openRefused(r *datadir.Refusal) error {
 	p.knownPeers, _ = datadir.Peers(p.config.Dir)
 	p.savedRevocations, _ = datadir.Revocations(p.config.Dir)
 
-	// listen binds all ports, but a refused node serves neither MQTT nor Raft.
-	p.config.MQTT = ""
 	if err := p.openTLS(); err != nil {
 		return err
 	}
+
+	// listen binds all ports, but a refused node doesn't serve Raft.
 	raftLayer, err := p.listen()
 	if err != nil {
 		return err

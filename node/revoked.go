@@ -29,7 +29,7 @@ func (p *process) isRevoked(fingerprint string) bool { return p.revocations().Ha
 
 // protocolNames are those of the audit log.
 var protocolNames = map[secure.Service]string{
-	secure.API: "grpc", secure.HTTP: "http", secure.MQTT: "mqtt", secure.Raft: "raft",
+	secure.API: "grpc", secure.HTTP: "http", secure.Raft: "raft",
 }
 
 // refuseHandshake implements secure.Transport.Refused. Raft's port accepts connections before there is a service.

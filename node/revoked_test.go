@@ -25,7 +25,6 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
-	"chorale/node/mqtt/packet"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc/codes"
@@ -80,20 +79,9 @@ func openStreams(t *testing.T, at Addresses, config *tls.Config, token string) m
 	t.Cleanup(func() { feed.Body.Close() })
 	lines := bufio.NewReader(feed.Body)
 
-	d := dialDevice(t, at.MQTT, config, packet.V5)
-	if d.connect("", token).Reason != 0 || d.subscribe("a/x") > 1 {
-		t.Fatal("the MQTT client is refused")
-	}
 	return map[string]func() (string, error){
 		"gRPC": func() (string, error) { r, err := stream.Recv(); return string(r.GetRecords()), err },
 		"HTTP": func() (string, error) { return lines.ReadString('\n') },
-		"MQTT": func() (string, error) {
-			p, err := packet.Read(d.in, d.version, 1<<20)
-			if message, ok := p.(*packet.Publish); ok {
-				return string(message.Payload), nil
-			}
-			return fmt.Sprintf("%+v", p), err
-		},
 	}
 }
 
@@ -195,16 +183,6 @@ func checkRevoked(t *testing.T, n tlsNode, config *tls.Config) {
 			t.Fatal("gRPC serves the certificate")
 		}
 		return status.Code(err) == codes.Unauthenticated && api.Reason(err) == api.ReasonRevoked
-	})
-	within(t, "MQTT says why", func() bool {
-		d := dialDevice(t, n.MQTT, config, packet.V5)
-		d.Write(must.Get(packet.Append(nil, &packet.Connect{Version: packet.V5, CleanStart: true}, packet.V5)))
-		p, _ := packet.Read(d.in, d.version, 1<<20)
-		answer, ok := p.(*packet.Connack)
-		if ok && answer.Reason == 0 {
-			t.Fatal("MQTT serves the certificate")
-		}
-		return ok && strings.Contains(answer.Properties.ReasonString, "revoked")
 	})
 	wants(t, exchangeBytes(n.Raft, config, []byte(`{"From":"a","To":"b"}`)), "bad certificate")
 }
@@ -328,15 +306,15 @@ func TestRevokedNode(t *testing.T) {
 // a restart. Then the log must decide, because the file may be damaged, or left over from another cluster.
 func TestSavedRevocations(t *testing.T) {
 	t.Parallel()
-	d, w, free := certs.Dir(t.TempDir()), emptyCluster(t), freeAddresses(t, 5)
+	d, w, free := certs.Dir(t.TempDir()), emptyCluster(t), freeAddresses(t, 4)
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("n1")}
-	n.API, n.HTTP, n.MQTT, n.Raft, w.seeds = free[0], free[1], free[2], free[3], free[4:]
+	n.API, n.HTTP, n.Raft, w.seeds = free[0], free[1], free[2], free[3:]
 	must.Get(0, d.Save("n1", must.Get(n.ca.Node("n1", testValidity)), false))
 	listed, later := n.showing(n.ca.Node("old", testValidity)), n.showing(n.ca.Node("older", testValidity))
 	var file string
 	listening := make(chan struct{}, 2)
 	w.add("n1", func(c *Config) {
-		c.API, c.HTTP, c.MQTT, c.Raft, c.Gossip = n.API, n.HTTP, n.MQTT, n.Raft, w.seeds[0]
+		c.API, c.HTTP, c.Raft, c.Gossip = n.API, n.HTTP, n.Raft, w.seeds[0]
 		c.TLS, c.BootstrapExpect, c.Listening = n.files, 3, func() { listening <- struct{}{} }
 		file = filepath.Join(c.Dir, "revoked.json")
 		must.Get(0, os.WriteFile(file, fmt.Appendf(nil, `{"version":99,"list":[{"certificate":{"fingerprint":%q}}]}`,
@@ -357,42 +335,6 @@ func TestSavedRevocations(t *testing.T) {
 	within(t, "the file is replaced", func() bool {
 		return strings.Contains(string(must.Get(os.ReadFile(file))), fingerprint)
 	})
-}
-
-// TestRevocationCancelsWills revokes the key of a device that has a will. Its owner then connects with a new key.
-func TestRevocationCancelsWills(t *testing.T) {
-	t.Parallel()
-	n := bootTLS(t, "info")
-	own, ctx := must.Get(n.files.ClientConfig()), t.Context()
-	operator, root := adminAt(t, client.Options{TLS: own}, n.API), newVisitor(t, n.Addresses, own)
-	rights := admin.Rights{Publish: []string{"a/**"}}
-	must.Get(operator.CreateToken(ctx, "lock", admin.TokenOptions{Rights: rights, Certificate: true}))
-	stolen, renewed := n.asClient("lock"), n.asClient("lock")
-	connect := func(config *tls.Config, id, will string, delay uint32) device {
-		d := dialDevice(t, n.MQTT, config, packet.V5)
-		p := &packet.Connect{Version: packet.V5, ClientID: id, CleanStart: true}
-		p.Will = &packet.Will{Topic: "a/x", Payload: []byte(will), Properties: packet.Properties{WillDelay: delay}}
-		p.Properties.SessionExpiry = packet.Some(delay)
-		if answer := d.ask(p).(*packet.Connack); answer.Reason != 0 {
-			t.Fatalf("%s is refused: %+v", id, answer)
-		}
-		return d
-	}
-	connected := connect(stolen, "connected", "forbidden at once", 0)
-	connect(stolen, "away", "forbidden later", 3600).Close()
-	must.Get(operator.RevokeCertificates(ctx,
-		admin.Revocation{Certificates: []*x509.Certificate{certificateOf(stolen).Leaf}}))
-	connected.closed()
-	connect(renewed, "away", "", 3600) // a clean start publishes a will that is still waiting
-	connect(renewed, "connected", "allowed", 0).Close()
-	var all string
-	within(t, "the owner's will is published", func() bool {
-		_, all = root.callHTTP(t, "GET /v1/messages?filter=a/x&until=tip")
-		return strings.Contains(all, "allowed")
-	})
-	if strings.Contains(all, "forbidden") {
-		t.Errorf("got %s", all)
-	}
 }
 
 // TestRenewAndRevoke follows docs/how-to/tls.md under load. A follower's connection to the leader still has the old key

@@ -17,7 +17,6 @@ import (
 	"chorale/node/admission/budget"
 	"chorale/node/groups"
 	"chorale/node/monitor/traces"
-	"chorale/node/mqtt"
 	"chorale/node/replica"
 	"chorale/node/replica/datadir"
 	"chorale/node/replica/joining"
@@ -189,7 +188,6 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Snapshots:   snapshots,
 		Transport:   transport,
 		Consumers:   groups.Consumers{},
-		DecodeWill:  mqtt.DecodeWill,
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
@@ -232,7 +230,7 @@ func (p *process) openTraces() *traces.Exporter {
 	return e
 }
 
-// createServers creates the service, and its adapters for gRPC, HTTP and MQTT. They serve nothing until run.
+// createServers creates the service, and its adapters for gRPC and HTTP. They serve nothing until run.
 func (p *process) createServers() {
 	options := service.Options{
 		Replica: p.replica,
@@ -256,11 +254,6 @@ func (p *process) createServers() {
 		SavedRevocations: p.savedRevocations,
 		IsNode:           p.tls.IsNode,
 		Connected:        p.tls.Connected,
-
-		MQTTSessions: func() service.MQTTSessions { return p.broker },
-	}
-	if p.mqttPort != nil {
-		options.MQTTClients = p.mqttPort.clients
 	}
 	p.service = service.New(options)
 	p.serving.Store(p.service)
@@ -273,13 +266,6 @@ func (p *process) createServers() {
 	}
 	p.http = newHTTPServer(handler, p.log.Named("http"))
 	budget.CountRequests(p.http)
-
-	p.broker = mqtt.New(mqtt.Options{Service: p.service, Log: p.log.Named("mqtt")})
-	addMQTTMetrics(p.service.Metrics(), p.broker)
-	if p.mqttPort != nil {
-		p.mqttPort.broker = p.broker
-		p.mqttPort.checkWebSocket = handler.CheckWebSocket
-	}
 }
 
 // newHTTPServer returns a server that waits as long for the first request of a connection as for later ones. A client's
@@ -292,7 +278,7 @@ func newHTTPServer(handler http.Handler, log hclog.Logger) *http.Server {
 	}
 }
 
-// listen binds the ports of the API, HTTP, Raft and MQTT. Gossip binds its own.
+// listen binds the ports of the API, HTTP and Raft. Gossip binds its own.
 func (p *process) listen() (*handshake.Layer, error) {
 	var err error
 	p.budget, err = p.config.newBudget(p.log.Named("connections"))
@@ -333,16 +319,6 @@ func (p *process) listen() (*handshake.Layer, error) {
 		API:  cmp.Or(p.config.apiAddress, p.config.advertised(p.api.Addr())),
 		HTTP: p.config.advertised(p.web.Addr()),
 		Raft: p.config.advertised(raftListener.Addr()),
-	}
-
-	if p.config.MQTT != "" {
-		listener, err := bind("mqtt-addr", p.config.MQTT)
-		if err != nil {
-			return nil, err
-		}
-		listener.admission = p.admission
-		p.mqttPort = &mqttPort{countingListener: listener, log: p.log.Named("mqtt"), ended: make(chan struct{})}
-		p.addresses.MQTT = p.config.advertised(listener.Addr())
 	}
 
 	return &handshake.Layer{

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/tls"
@@ -25,10 +26,11 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/must"
-	"chorale/node/mqtt/packet"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 const testValidity = 24 * time.Hour
@@ -46,7 +48,7 @@ func bootTLS(t testing.TB, logLevel string) tlsNode {
 	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
 	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
 	must.Get(0, d.Save(c.ID, must.Get(n.ca.Node(c.ID, testValidity)), false))
-	c.TLS, c.LogLevel, c.MQTT = n.files, logLevel, "127.0.0.1:0"
+	c.TLS, c.LogLevel = n.files, logLevel
 	c.HTTPOrigins = []string{"https://app.example.org"}
 	n.Addresses, n.stop = boot(t, c)
 	return n
@@ -200,18 +202,24 @@ func TestClientCA(t *testing.T) {
 	_, err := api.NewAdminClient(attacker.conn).ListTokens(asNode, &api.ListTokensRequest{})
 	wants(t, fmt.Sprint(err), "has no rights")
 	wants(t, n.callHTTP(forged, "/v1/tokens"), "has no rights")
-	wants(t, dialDevice(t, n.MQTT, forged, packet.V5).connect("", "").Properties.ReasonString, "has no rights")
 
 	root := newVisitor(t, n.Addresses, must.Get(n.files.ClientConfig()))
-	must.Get(api.NewAdminClient(root.conn).CreateToken(t.Context(), &api.CreateTokenRequest{Name: "*", Certificate: true}))
-	open := dialDevice(t, n.MQTT, forged, packet.V5)
-	if open.connect("", "").Reason != packet.Success || open.subscribe("#") != packet.NotAuthorized {
-		t.Error("the certificate doesn't have the rights of its name")
-	}
+	must.Get(api.NewAdminClient(root.conn).CreateToken(t.Context(), &api.CreateTokenRequest{
+		Name: "*", Certificate: true, Rights: &api.Rights{Subscribe: []string{"a/x"}},
+	}))
+	wants(t, n.callHTTP(forged, "/v1/messages?filter=**"), "403") // it has only the rights of its name
+	streams := openStreams(t, n.Addresses, forged, "")
+
 	next := must.Get(certs.NewCA(testValidity))
 	must.Get(0, os.WriteFile(n.files.ClientCA, next.Cert, 0o600))
-	if !open.closed() {
-		t.Fatal("the connection outlives its CA")
+	for protocol, read := range streams {
+		var err error
+		for err == nil {
+			_, err = read()
+		}
+		if errors.Is(err, context.DeadlineExceeded) || status.Code(err) == codes.DeadlineExceeded {
+			t.Fatalf("the %s connection outlives its CA", protocol)
+		}
 	}
 	wants(t, n.callAPI(t, forged), "refused the client's certificate")
 	wants(t, n.callHTTP(n.showing(next.Client("app", testValidity)), "/v1/status"), "200 OK")
@@ -311,7 +319,6 @@ func FuzzListeners(f *testing.F) {
 	for _, seed := range []string{
 		"", "\x16", "\x16\x03\x01\x00\x05\x01\xff\xff\xff\x00", "\x0a\xff\xff\xff\xff\x01", "\xf4\x01a\x00",
 		"\x01" + strings.Repeat("\xff", 70),
-		"\x10\x0d\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x00" + "\x82\x07\x00\x01\x00\x00\x01#\x02" + "\x31\x05\x00\x01a\x00x",
 		"GET /%zz HTTP/1.1\r\nContent-Length: -1\r\n\r\n", `{"To":"solo","Cluster":"00"}` + "\x00\xdf\xff",
 		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x02\x01\x05\x00\x00\x00\x01\xff\xff",
 	} {
@@ -323,7 +330,7 @@ func FuzzListeners(f *testing.F) {
 	h2.NextProtos = []string{"h2"}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		sendPacket(n.Gossip, data)
-		for _, address := range []string{n.API, n.HTTP, n.Raft, n.Gossip, n.MQTT} {
+		for _, address := range []string{n.API, n.HTTP, n.Raft, n.Gossip} {
 			exchangeBytes(address, nil, data)
 			exchangeBytes(address, own, data)
 		}

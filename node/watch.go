@@ -84,7 +84,6 @@ func (p *process) watch(ctx context.Context) error {
 		}
 
 		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
-		p.replica.Blockers().SetProblems(status.KindMQTTDrops, p.mqttDrops()...)
 
 		starting := time.Since(started) < startWindow
 		nodes := p.memberStatus()

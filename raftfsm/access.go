@@ -59,16 +59,14 @@ func (f *FSM) Access() (*access.Policy, <-chan struct{}) {
 // exists, so a change of the quota drops it. Only the goroutine that applies entries uses the cache.
 type topicCounts map[string]int64
 
-// topicsIn counts the topics in a subtree that has a quota, including those of its retained messages.
+// topicsIn counts the topics in a subtree that has a quota.
 func (f *FSM) topicsIn(subtree string) int64 {
 	count, known := f.counted[subtree]
 	if known {
 		return count
 	}
 
-	for _, filter := range topic.WithRetained([]string{subtree}) {
-		count += int64(f.topics.View().CountWithin(topic.Root(filter)))
-	}
+	count = int64(f.topics.View().CountWithin(topic.Root(subtree)))
 	f.counted[subtree] = count
 	return count
 }
@@ -91,7 +89,6 @@ func (f *FSM) countAllTopics() {
 }
 
 // countTopic updates f.counted when a topic is created (1) or forgotten (-1).
-// SubtreeLimits counts _retained/a/b toward the subtrees of a/b, so the result agrees with topicsIn.
 func (f *FSM) countTopic(name string, change int64) {
 	if len(f.counted) == 0 {
 		return

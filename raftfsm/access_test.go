@@ -117,12 +117,12 @@ func TestRestoreInstallsPolicyFirst(t *testing.T) {
 func TestTopicQuotaCountsAlikeAfterRestore(t *testing.T) {
 	for name, root := range map[string]string{
 		"short": "a",
-		"deep":  "a" + strings.Repeat("/a", topic.MaxLevels-strings.Count(topic.RetainedPrefix, "/")-1),
-		"long":  strings.Repeat("a", topic.MaxBytes-len(topic.RetainedPrefix)),
+		"deep":  "a" + strings.Repeat("/a", topic.MaxLevels-2),
+		"long":  strings.Repeat("a", topic.MaxBytes-len("/below")),
 	} {
 		t.Run(name, func(t *testing.T) {
 			running, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)
-			running.publishNames(0, root, topic.Retained(root), "other")
+			running.publishNames(0, root, root+"/below", "other")
 			quota := access.Limit{Scope: access.Scope{Subtree: root + "/**"}, Quota: access.Quota{Topics: 2}}
 			running.must(Encode(access.Change{Limit: &quota}))
 			if err := restored.restore(running.snapshot()); err != nil {

@@ -21,8 +21,8 @@ const MaxAwaitedBytes = 16 << 20
 var ErrDeletionsFull = errors.New("the cluster has too many recent deletions: " +
 	"try again in a minute, and delete many topics with one filter if you can")
 
-// Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of
-// the names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
+// Delete is the command that deletes all matching topics, with their messages. If one of the names is used again, it
+// counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
 //
 // It leaves a tombstone for its filter, which tells readers why the messages are missing. Their bytes stay in the files
 // until compaction or an erasure rewrites those.
@@ -37,8 +37,6 @@ type Delete struct {
 	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
 	// With Erase, it does nothing only if the filter was also erased since AsOf.
 	AsOf uint64 `json:"as_of,omitzero"`
-	// Unchanged also makes the command do nothing if one of the topics has a message after AsOf.
-	Unchanged bool `json:"unchanged,omitzero"`
 	// Announce makes the deletion an event even if no topic matches. A group that handles deletions may still have
 	// its own copies of messages that have expired here.
 	Announce bool `json:"announce,omitzero"`
@@ -48,7 +46,7 @@ type Delete struct {
 	Clock Clock `json:"clock,omitzero"`
 }
 
-// Removed says what a Delete has deleted. Retained messages and copies count only if nothing else was left.
+// Removed says what a Delete has deleted. Copies count only if nothing else was left.
 type Removed struct {
 	Topics  uint64
 	End     uint64 // the seq of the deletion, or the last seq of the stream if the command did nothing
@@ -57,18 +55,13 @@ type Removed struct {
 
 // Targets returns the filters of all that c deletes, each as a set. The first is c.Filter. Its errors wrap
 // topic.ErrFilter.
-func (c Delete) Targets() ([]*topic.Filters, error) {
-	return targetsOf(append([]string{c.Filter}, c.Copies...)...)
-}
-
-// targetsOf returns a set for each filter, followed by those for their retained messages.
-func targetsOf(filters ...string) (all []*topic.Filters, err error) {
-	for _, filter := range topic.WithRetained(filters) {
+func (c Delete) Targets() (all []*topic.Filters, err error) {
+	for _, filter := range append([]string{c.Filter}, c.Copies...) {
 		target, err := topic.ParseFilters(filter)
 		if err != nil {
 			return nil, err
 		}
-		if topic.Within(filter, topic.Audit) || topic.Within(filter, topic.Deletions) {
+		if topic.Reserved(filter) {
 			return nil, fmt.Errorf("%w: the audit log and the records of deletions can't be deleted: "+
 				"give them a retention policy instead", topic.ErrFilter)
 		}
@@ -109,36 +102,29 @@ type removal struct {
 	filter string            // in canonical form
 	topics []retention.Block // the IDs of the living topics
 	count  int               // of the topics
-	own    int               // how many of them aren't the retained messages of the others
 	seqs   seqRange          // of their messages
 	// covered is the range for the tombstone. For an erasure, it includes topics whose messages have all expired. The
 	// erasure removes their names, so only this range can then show a reader that it has missed messages.
 	covered seqRange
 }
 
-// removalBy returns what a valid filter removes.
-func (f *FSM) removalBy(filter string, erase bool) (part removal) {
-	targets, _ := targetsOf(filter)
-	for i, target := range targets {
-		for block := range f.matchesOf(target) {
-			if n := block.living.Count(); n > 0 {
-				part.topics = append(part.topics, block.living)
-				part.count += n
-				part.seqs.include(block.livingSeqs)
-			}
-			if erase {
-				part.covered.include(block.allSeqs)
-			}
+// removalBy returns what one of a Delete's targets removes.
+func (f *FSM) removalBy(target *topic.Filters, erase bool) removal {
+	part := removal{filter: target.Canonical()[0]}
+	for block := range f.matchesOf(target) {
+		if n := block.living.Count(); n > 0 {
+			part.topics = append(part.topics, block.living)
+			part.count += n
+			part.seqs.include(block.livingSeqs)
 		}
+		if erase {
+			part.covered.include(block.allSeqs)
+		}
+	}
 
-		if i == 0 { // the filter itself, not that of its retained messages
-			part.filter = target.Canonical()[0]
-			part.own = part.count
-		}
-		if erase { // it also removes the tombstones of forgotten topics, so its own must cover their seqs
-			for n := range f.TrimPoints().Deletions().ExpiredWithin(target.Canonical()[0]) {
-				part.covered.include(seqRange{n.First, n.Last})
-			}
+	if erase { // it also removes the tombstones of forgotten topics, so its own must cover their seqs
+		for n := range f.TrimPoints().Deletions().ExpiredWithin(part.filter) {
+			part.covered.include(seqRange{n.First, n.Last})
 		}
 	}
 	part.covered.include(part.seqs)
@@ -166,8 +152,7 @@ func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 
 	// Announce alone must not remove topics that have begun after AsOf, because the command may be a retry.
 	needed := old || c.Erase || (c.Announce && !changed)
-	conditionFailed := c.Unchanged && changed
-	return Removed{End: f.state.seq}, !needed || conditionFailed
+	return Removed{End: f.state.seq}, !needed
 }
 
 // delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
@@ -190,8 +175,8 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 	var parts []removal
 	var topics int
-	for _, filter := range append([]string{c.Filter}, c.Copies...) {
-		part := f.removalBy(filter, c.Erase)
+	for _, target := range targets {
+		part := f.removalBy(target, c.Erase)
 		parts = append(parts, part)
 		topics += part.count
 	}
@@ -216,7 +201,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	}
 
 	f.scratch.removed = Removed{
-		Topics: uint64(cmp.Or(parts[0].own, topics)), End: tombstone.Seq, Erasure: tombstone.Erasure,
+		Topics: uint64(cmp.Or(parts[0].count, topics)), End: tombstone.Seq, Erasure: tombstone.Erasure,
 	}
 	if err := f.storeDeletion(c.Clock, tombstone, parts); err != nil {
 		return f.stop(err).Err
@@ -264,7 +249,7 @@ func (f *FSM) addTombstones(tombstone retention.Tombstone, parts []removal) {
 		}
 
 		// Wake the subscribers of these topics. The record won't, because their filters don't match it.
-		f.tip.Alert(topic.WithRetained([]string{part.filter}))
+		f.tip.Alert([]string{part.filter})
 	}
 
 	s.subtrees.TrimPoints = s.subtrees.TrimPoints.WithDeletions(deletions)

@@ -19,21 +19,18 @@ func (f *fixture) living(names ...string) []string {
 }
 
 func TestDeleteChoosesTopics(t *testing.T) {
-	names := []string{"a/x", "a/y", "b/x", "_retained/a/x", "_retained/x", "_audit", "a/late"}
+	names := []string{"a/x", "a/y", "b/x", "_audit/a/x", "_audit/x", "_audit", "a/late"}
 	for _, c := range []struct {
 		command Delete
 		deleted []string
 	}{
-		{Delete{Filter: "a/x", AsOf: 8}, []string{"a/x", "_retained/a/x"}},
+		{Delete{Filter: "a/x", AsOf: 8}, []string{"a/x"}},
 		{Delete{Filter: "a/y", AsOf: 8, Copies: []string{"b/*"}}, []string{"a/y", "b/x"}},
-		{Delete{Filter: "*/x", AsOf: 8}, []string{"a/x", "b/x", "_retained/a/x"}},
-		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "_retained/a/x", "_retained/x", "a/late"}},
-		{Delete{Filter: "_retained/*", AsOf: 8}, []string{"_retained/x"}},
-		{Delete{Filter: "a/**", AsOf: 6}, []string{"a/x", "a/y", "_retained/a/x", "a/late"}},
+		{Delete{Filter: "*/x", AsOf: 8}, []string{"a/x", "b/x"}},
+		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "a/late"}},
+		{Delete{Filter: "a/**", AsOf: 6}, []string{"a/x", "a/y", "a/late"}},
 		{Delete{Filter: "a/late", AsOf: 6}, nil},
 		{Delete{Filter: "a/late", AsOf: 6, Erase: true}, []string{"a/late"}},
-		{Delete{Filter: "a/y", AsOf: 6, Unchanged: true}, []string{"a/y"}},
-		{Delete{Filter: "a/**", AsOf: 6, Unchanged: true}, nil},
 		{Delete{Filter: "c/**", AsOf: 8}, nil},
 	} {
 		f := newFixture(t, 1<<20)

@@ -40,7 +40,7 @@ type Erasures struct {
 // Erasure asks to remove the bytes of the deleted messages up to Seq whose topics match a filter.
 type Erasure struct {
 	Number  uint64    `json:"number,omitzero"`
-	Filters []string  `json:"filters,omitempty"` // Delete.Filter, then those for copies and retained messages
+	Filters []string  `json:"filters,omitempty"` // Delete.Filter, then those for copies
 	Seq     uint64    `json:"seq,omitzero"`
 	Tenant  access.ID `json:"tenant,omitzero"` // 0 for an operator
 	Time    int64     `json:"time,omitzero"`   // in ns since 1970 UTC

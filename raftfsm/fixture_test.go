@@ -154,12 +154,11 @@ func (f *fixture) checkPerTopic() {
 	all, names := &f.fsm.state.perTopic, f.topics.View()
 
 	var usage topic.Usage
-	var lastSizes int64
 	partitions := map[string]bool{}
 	for id := range all.len() {
 		name := names.Name(id)
 		if name == "" {
-			if *all.stats.At(id) != (TopicStats{}) || all.recreatedAt(id) != 0 || all.lastSize(id) != 0 {
+			if *all.stats.At(id) != (TopicStats{}) || all.recreatedAt(id) != 0 {
 				f.tb.Errorf("the free ID %d has values", id)
 			}
 			continue
@@ -168,16 +167,12 @@ func (f *fixture) checkPerTopic() {
 		if all.lastSeq(id) == 0 {
 			f.tb.Errorf("topic %s has no last seq", name)
 		}
-		lastSizes += int64(all.lastSize(id))
 		usage = usage.With(name, !partitions[topic.Partition(name)])
 		partitions[topic.Partition(name)] = true
 	}
 
 	if int64(all.count) != usage.Topics || names.Usage() != usage {
 		f.tb.Errorf("the state has %d topics and the topic table %+v, want %+v", all.count, names.Usage(), usage)
-	}
-	if all.lastSizesTotal != lastSizes {
-		f.tb.Errorf("the last sizes have a total of %d, want %d", all.lastSizesTotal, lastSizes)
 	}
 }
 

@@ -49,8 +49,7 @@ type Options struct {
 	// Forgot, if not nil, is called when topics may have been forgotten, so that the node can drop what it has cached
 	// about them.
 	Forgot func()
-	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant,
-	// which marks a node's batches that no storage quota may refuse. It must not block.
+	// Published, if not nil, is called with the tenant of each batch, except for the audit log. It must not block.
 	Published func(access.ID)
 	// RefusedPoint, if not nil, is called for each proposed trim point that is refused. It is for the models of
 	// tests, which can't predict that: they know neither the files nor the rounded ages.

@@ -11,11 +11,10 @@ const blockLen = retention.BlockLen
 //
 // Only the methods in this file change the fields. Between two entries, these invariants hold:
 //
-//   - stats, recreated and lastSizes have the same length, and changedAt has one element per block of them.
+//   - stats and recreated have the same length, and changedAt has one element per block of them.
 //   - An ID is in use if and only if its LastSeq isn't 0. The topic table has names for exactly these IDs, and count is
 //     their number. So add a name together with create, and remove it together with forget, under FSM.mu.
 //   - All values of a free ID are zero, so a new topic inherits nothing from the former one with its ID.
-//   - lastSizesTotal is the sum of lastSizes.
 //   - If a topic gets a message, is deleted or is forgotten after the stream has reached a seq, its block's changedAt
 //     is higher than that seq. So a survey knows which blocks it must examine again.
 type perTopic struct {
@@ -25,11 +24,6 @@ type perTopic struct {
 	// recreated has the seq of the newest message that arrived when all earlier ones had expired, or 0.
 	// The topic counts as a new one from there on, although it has kept its ID; see FSM.ExistsSince.
 	recreated Pages[uint64]
-
-	// lastSizes has the size of each reserved topic's last message in bytes, and 0 for other topics.
-	// The limit on the total size of MQTT's retained messages needs it; see reserved.go.
-	lastSizes      Pages[uint32]
-	lastSizesTotal int64
 
 	// changedAt has the seq of each block's last change. It isn't in snapshots.
 	// It begins with zeros after a restore, which discards all surveys.
@@ -44,8 +38,6 @@ func (t *perTopic) lastSeq(id uint32) uint64 { return t.stats.At(id).LastSeq }
 
 func (t *perTopic) recreatedAt(id uint32) uint64 { return *t.recreated.At(id) }
 
-func (t *perTopic) lastSize(id uint32) uint32 { return *t.lastSizes.At(id) }
-
 // create takes a free ID into use. The caller must then add the topic's first message.
 func (t *perTopic) create(id uint32) {
 	t.count++
@@ -56,17 +48,15 @@ func (t *perTopic) create(id uint32) {
 	missing := id + 1 - t.len()
 	t.stats.Grow(missing)
 	t.recreated.Grow(missing)
-	t.lastSizes.Grow(missing)
 	for len(t.changedAt)*blockLen < int(t.len()) {
 		t.changedAt = append(t.changedAt, 0)
 	}
 }
 
 // restore creates a topic with the values from a snapshot.
-func (t *perTopic) restore(id uint32, stats TopicStats, lastSize uint32, recreatedAt uint64) {
+func (t *perTopic) restore(id uint32, stats TopicStats, recreatedAt uint64) {
 	t.create(id)
 	*t.stats.Edit(id) = stats
-	t.setLastSize(id, lastSize)
 	if recreatedAt != 0 { // don't allocate a page for a zero
 		t.setRecreatedAt(id, recreatedAt)
 	}
@@ -85,50 +75,26 @@ func (t *perTopic) addMessage(id uint32, seq, bytes, deletedBefore uint64) (prev
 
 func (t *perTopic) setRecreatedAt(id uint32, seq uint64) { *t.recreated.Edit(id) = seq }
 
-func (t *perTopic) setLastSize(id, bytes uint32) {
-	old := t.lastSize(id)
-	if bytes == old { // don't allocate a page for a zero
-		return
-	}
-
-	*t.lastSizes.Edit(id) = bytes
-	t.lastSizesTotal += int64(bytes) - int64(old)
-}
-
 // noteDeletion records that the deletion with a seq has removed some topics of one block. Their IDs stay in use until
-// they are forgotten. A deletion can have millions of topics, so this visits them only if the block has reserved ones.
+// they are forgotten.
 func (t *perTopic) noteDeletion(topics retention.Block, seq uint64) {
 	t.changedAt[topics.Number] = seq
-
-	if t.lastSizes.allocated(topics.Number) {
-		for id := range topics.All {
-			t.setLastSize(id, 0)
-		}
-	}
 }
 
 // forget frees IDs, which must be in use and ascending. end is the last seq of the stream.
 func (t *perTopic) forget(ids []uint32, end uint64) {
 	for _, id := range ids {
 		t.changedAt[id/blockLen] = end + 1 // forgetting takes no seq, but a survey that began at end must notice it
-		t.setLastSize(id, 0)
 	}
 
 	clearItems(&t.stats, ids)
 	clearItems(&t.recreated, ids)
-	clearItems(&t.lastSizes, ids)
 	t.count -= uint32(len(ids))
 }
 
 // capture returns an immutable copy for a snapshot, without changedAt.
 func (t *perTopic) capture() perTopic {
-	return perTopic{
-		count:          t.count,
-		stats:          t.stats.Capture(),
-		recreated:      t.recreated.Capture(),
-		lastSizes:      t.lastSizes.Capture(),
-		lastSizesTotal: t.lastSizesTotal,
-	}
+	return perTopic{count: t.count, stats: t.stats.Capture(), recreated: t.recreated.Capture()}
 }
 
 // captureStats returns an immutable copy of the stats, as the given deletions leave them.

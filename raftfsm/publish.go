@@ -19,7 +19,6 @@ import (
 // are then stamped with topic ID, seq and time, and appended to the memtable and the tip.
 //
 // One goroutine applies entries. It holds f.mu while it changes the state, and needs no lock to read it.
-// ExemptTenant marks a batch that no limit on topics or stored bytes may refuse, such as one that frees space.
 
 // scratch is memory that Apply reuses.
 type scratch struct {
@@ -67,7 +66,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		topics = topics[len(b.Topics):]
 
 		// Fair sharing needs to know which tenants are publishing.
-		if f.published != nil && access.ID(b.Tenant) != ExemptTenant && string(b.Topics[0]) != access.AuditTopic {
+		if f.published != nil && string(b.Topics[0]) != access.AuditTopic {
 			f.published(access.ID(b.Tenant))
 		}
 	}
@@ -243,7 +242,7 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 		rest = skip(rest, 1)
 	}
 
-	if f.tooManyTopics(records, n, names, topics) && access.ID(b.Tenant) != ExemptTenant {
+	if f.tooManyTopics(records, n, names, topics) {
 		return Outcome{Kind: TooManyTopics}
 	}
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
@@ -321,11 +320,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		f.scratch.record = stamped
 		message.Record(stamped).Stamp(p.id, s.seq, prev, s.clock.time)
 		f.history.Append(stamped)
-		reserved := f.topics.View().Reserved(p.id)
-		f.tip.Append(p.partition, stamped, reserved)
-		if reserved { // for the limit on the total size of MQTT's retained messages
-			s.perTopic.setLastSize(p.id, reservedSize(f.topics.Name(p.id), stamped))
-		}
+		f.tip.Append(p.partition, stamped, f.topics.View().Reserved(p.id))
 
 		f.changes.note(s.seq, p.id) // for the condition Unchanged
 		records = records[bytes:]

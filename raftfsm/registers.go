@@ -171,7 +171,7 @@ func (r *registers) fits(writes []message.Write) bool {
 // the topics of the messages. A write with CheckOnly is only a condition.
 // The batch has no producer, so only its conditions can keep a retry from being stored twice.
 //
-// The condition on deletions keeps a group's commit or a will from bringing deleted data back. Outcome.Index says which
+// The condition on deletions keeps a group's commit from bringing deleted data back. Outcome.Index says which
 // record has failed; the writes count as records after the messages. Nothing is stored until all checks have passed.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
 	r := &f.state.registers

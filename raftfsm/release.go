@@ -5,7 +5,6 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/retention"
-	"chorale/internal/topic"
 )
 
 // Release is the command that says that the cluster no longer waits for consumers to handle some deletions. Until then,
@@ -41,7 +40,7 @@ func (f *FSM) release(_ uint64, c Release) error {
 }
 
 // erasureOf rebuilds an erasure from the tombstones of its deletion. There is one per filter. Each has the erasure's
-// number, which is 0 for a plain deletion. An erasure also covers the retained messages of its topics.
+// number, which is 0 for a plain deletion.
 func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	var filters []string
 	for _, n := range tombstones {
@@ -49,9 +48,7 @@ func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	}
 
 	n := tombstones[0]
-	return Erasure{
-		Number: n.Erasure, Filters: topic.WithRetained(filters), Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant),
-	}
+	return Erasure{Number: n.Erasure, Filters: filters, Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant)}
 }
 
 // requeue gives released erasures a second batch if they have left the queue. The snapshots since their first batch

@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"encoding/binary"
-	"math"
 	"strings"
 	"unsafe"
 
@@ -87,7 +86,6 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		id, name := readTopic(r, next, &buf)
 		t := TopicStats{Messages: r.Uvarint(), Bytes: r.Uvarint(), LastSeq: r.UpTo(s.state.seq)}
 		first := t.LastSeq - r.UpTo(t.LastSeq)
-		lastSize := uint32(r.UpTo(math.MaxInt32))
 		recreated := r.UpTo(t.LastSeq)
 		if r.Err != nil {
 			return
@@ -113,7 +111,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 			s.topics.add(topic.Topic{ID: id, Name: name, First: first})
 		}
 
-		topics.restore(id, t, lastSize, recreated)
+		topics.restore(id, t, recreated)
 	}
 
 	s.forgetKnown(r, known, topics.len(), known.Len())

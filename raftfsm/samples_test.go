@@ -19,7 +19,6 @@ import (
 var (
 	sampleSettings = Settings{
 		SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, EraseWait: 5, RecordPublisher: On,
-		SessionExpiry: 6,
 	}
 	sampleBackup  = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
 	sampleGenesis = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings, Capacity: 5}
@@ -106,7 +105,7 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"delete": Delete{
 		By: sampleCredential, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
-		Unchanged: true, Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
+		Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},

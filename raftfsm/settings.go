@@ -33,9 +33,6 @@ type Settings struct {
 
 	// RecordPublisher makes the leader add message.PublisherHeader to each message. "" means Off.
 	RecordPublisher Switch `json:"record_publisher,omitzero"`
-	// SessionExpiry is the longest time that an MQTT session lasts without a connection, in ns. 0 means
-	// DefaultSessionExpiry.
-	SessionExpiry int64 `json:"session_expiry,omitzero"`
 }
 
 // Switch is a setting that is On or Off. Unlike a bool, it has a zero value that changes nothing in Settings.With.
@@ -61,15 +58,6 @@ const DefaultEraseWait = 24 * time.Hour
 
 // WaitForGroups returns EraseWait, or its default.
 func (s Settings) WaitForGroups() int64 { return cmp.Or(s.EraseWait, int64(DefaultEraseWait)) }
-
-// DefaultSessionExpiry is the SessionExpiry of a new cluster. The other constants are the limits of that setting.
-const (
-	DefaultSessionExpiry               = 30 * 24 * time.Hour
-	MinSessionExpiry, MaxSessionExpiry = time.Second, 10 * 365 * 24 * time.Hour
-)
-
-// SessionsLast returns SessionExpiry, or its default.
-func (s Settings) SessionsLast() int64 { return cmp.Or(s.SessionExpiry, int64(DefaultSessionExpiry)) }
 
 // DefaultTopicLimit is the TopicLimit of a new cluster whose first leader has enough memory. MaxTopicLimit is the
 // highest value allowed.
@@ -149,9 +137,6 @@ func (s Settings) Check() error {
 	case s.WaitForGroups() < int64(MinEraseInterval) || s.WaitForGroups() > int64(MaxEraseInterval):
 		return fmt.Errorf("%w: erase wait of %v: a second to a year is allowed",
 			ErrBadSettings, time.Duration(s.EraseWait))
-	case s.SessionsLast() < int64(MinSessionExpiry) || s.SessionsLast() > int64(MaxSessionExpiry):
-		return fmt.Errorf("%w: session expiry of %v: a second to ten years is allowed",
-			ErrBadSettings, time.Duration(s.SessionExpiry))
 	case s.RecordPublisher != "" && s.RecordPublisher != On && s.RecordPublisher != Off:
 		return fmt.Errorf("%w: record publisher is %.20q: want on or off", ErrBadSettings, s.RecordPublisher)
 	}
@@ -168,7 +153,6 @@ func (s Settings) With(change Settings) Settings {
 		EraseInterval:   cmp.Or(change.EraseInterval, s.EraseInterval),
 		EraseWait:       cmp.Or(change.EraseWait, s.EraseWait),
 		RecordPublisher: cmp.Or(change.RecordPublisher, s.RecordPublisher),
-		SessionExpiry:   cmp.Or(change.SessionExpiry, s.SessionExpiry),
 	}
 }
 

@@ -166,7 +166,6 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 		w.Uvarint(t.Bytes)
 		w.Uvarint(t.LastSeq)
 		w.Uvarint(t.LastSeq - s.names.First(id))
-		w.Uvarint(uint64(s.state.perTopic.lastSize(id)))
 		w.Uvarint(s.state.perTopic.recreatedAt(id))
 		next = id + 1
 	}

@@ -110,7 +110,7 @@ func (m *deletionModel) publish(count int) {
 	for i := range uint64(count) {
 		name := fmt.Sprintf("%c/%c/%d", "ab"[m.rng.IntN(2)], "xy"[m.rng.IntN(2)], m.rng.IntN(1+m.rng.IntN(400)))
 		if m.rng.IntN(10) == 0 {
-			name = topic.Retained(name)
+			name = topic.Audit + "/" + name // no deletion matches it
 		}
 		old, seq := m.topics[name], m.end()+1+i
 		m.topics[name] = modelTopic{cmp.Or(old.first, seq), seq, old.messages + 1}
@@ -161,23 +161,20 @@ func (m *deletionModel) drawDeletion() Delete {
 }
 
 func (m *deletionModel) delete(c Delete) {
-	var own, all uint64
+	var all uint64
 	var want retention.Tombstone
 	for name, t := range m.topics {
-		if topic.Covers(c.Filter, topic.Subject(name)) && !m.expired(name) {
+		if topic.Covers(c.Filter, name) && !m.expired(name) {
 			want.Include(t.first, t.last)
 			delete(m.topics, name)
 			all++
-			if !topic.Reserved(name) {
-				own++
-			}
 		}
 	}
 
 	c.AsOf = m.end()
 	got := m.apply(c).Removed
-	if got.Topics != cmp.Or(own, all) || got.End != c.AsOf+1 {
-		m.t.Fatalf("%+v: got %+v, want %d topics", c, got, cmp.Or(own, all))
+	if got.Topics != all || got.End != c.AsOf+1 {
+		m.t.Fatalf("%+v: got %+v, want %d topics", c, got, all)
 	}
 	n := m.nodes[0].fsm.TrimPoints().Deletions().At(got.End)[0]
 	if all > 0 && n.First > want.First || n.Last < want.Last || !c.Erase && n.Last != want.Last {

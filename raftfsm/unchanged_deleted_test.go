@@ -16,8 +16,8 @@ func TestDeletionIsAChange(t *testing.T) {
 	const deletion = 4
 	changed := Outcome{Kind: Changed, Seq: deletion}
 	filters := map[string]Outcome{
-		"c/7/a": changed, "c/7/unused": changed, "c/7/**": changed, "*/*/a": changed, "_retained/c/7/a": changed,
-		"c/8/b": {}, "c/70/**": {}, "_retained/c/8/b": {},
+		"c/7/a": changed, "c/7/unused": changed, "c/7/**": changed, "*/*/a": changed,
+		"c/8/b": {}, "c/70/**": {}, "_audit/c/7/a": {},
 	}
 
 	for _, erase := range []bool{false, true} {
@@ -79,15 +79,14 @@ func TestUnchangedAfterManyDeletions(t *testing.T) {
 func TestDeletionsChangeLikeModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f, want := newFixture(t, 1<<20), new(naive.State)
-		prefix := rapid.SampledFrom([]string{"", "", "_retained/"})
 		suffix := rapid.SampledFrom([]string{"", "/**"})
 		drawFilter := func(t *rapid.T) string {
-			return prefix.Draw(t, "prefix") + drawName(t, "a", "ab", "*") + suffix.Draw(t, "suffix")
+			return drawName(t, "a", "ab", "*") + suffix.Draw(t, "suffix")
 		}
 
 		t.Repeat(map[string]func(*rapid.T){
 			"publish": func(t *rapid.T) {
-				name := prefix.Draw(t, "prefix") + drawName(t, "a", "ab")
+				name := drawName(t, "a", "ab")
 				f.publishNames(0, name)
 				want.Step(naive.Clock{}, history.AtomicBatch{Messages: []history.Draft{{Topic: name}}})
 			},

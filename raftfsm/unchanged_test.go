@@ -262,10 +262,10 @@ func TestUnchangedLimits(t *testing.T) {
 // TestUnchangedIgnoresReserved forgets a reserved topic, which no leading wildcard matches.
 func TestUnchangedIgnoresReserved(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "_retained/**", Age: 1}}}))
-	f.fill("_retained/%d/log", 2)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "_audit/**", Age: 1}}}))
+	f.fill("_audit/%d/log", 2)
 	f.forgetAll(tick)
-	for filter, want := range map[string]OutcomeKind{"**": 0, "*/*/log": 0, "_retained/*/log": TooOld} {
+	for filter, want := range map[string]OutcomeKind{"**": 0, "*/*/log": 0, "_audit/*/log": TooOld} {
 		if got := f.probe(1, filter); got.Kind != want {
 			t.Errorf("%s: got %v, want %v", filter, got.Kind, want)
 		}

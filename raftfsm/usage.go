@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"chorale/internal/access"
@@ -18,11 +17,6 @@ import (
 
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
-
-// ExemptTenant takes the place of the tenant in a batch that no limit on stored bytes or on topics may refuse. Nodes
-// use it for messages that free space, or that replace a message which a quota has admitted before. Their bytes still
-// count toward the quotas of subtrees.
-const ExemptTenant access.ID = math.MaxUint64
 
 // Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
 // tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
@@ -95,7 +89,6 @@ func (f *FSM) chargeQuotas(records []byte, n int, b *message.Batch) bool {
 		u.Added += bytes
 		fits = fits && u.Bytes <= u.Limit
 	})
-	fits = fits || access.ID(b.Tenant) == ExemptTenant
 
 	if !fits {
 		f.eachCharge(records, n, b, func(u *Usage, bytes uint64) {

@@ -48,7 +48,6 @@ func TestStoredBytes(t *testing.T) {
 	publish("a retry isn't charged", tenant, 1, Duplicate, "a/b")
 	publish("others ignore the tenant's quota", 0, 0, Stored, "a/x")
 	publish("but not the subtree's", 0, 0, StorageFull, "a/b")
-	publish("an exempt batch passes", ExemptTenant, 0, Stored, "a/b")
 
 	early[0].Bytes = 0 // the first message was deleted; three more came while the leader counted
 	f.must(Encode(Recount{Usage: early[0]}))

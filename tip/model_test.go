@@ -79,7 +79,7 @@ func (m *model) append() {
 		name = fmt.Sprintf("s%d", m.rnd.IntN(3))
 	}
 	if m.rnd.IntN(40) == 0 {
-		name = topic.Retained(name)
+		name = topic.Audit + "/" + name
 	}
 	size := m.rnd.IntN(60)
 	switch m.rnd.IntN(60) {
@@ -182,8 +182,8 @@ func (m *model) replace() {
 
 var modelFilters = [][]string{
 	{"**"}, {"t/**"}, {"t/1/**"}, {"t/0/0"}, {"t/*/1"}, {"s1", "s2"}, {"t/0/**", "t/3/2", "s0"}, {"t/7/3", "t/9/**"},
-	{"none/at/all"}, {"*/t/**"}, {"**", "_retained/t/0/**"}, topic.Everything(),
-	{"t/0/*", "t/*/0"}, {"*/*/*"}, {"_retained/**"},
+	{"none/at/all"}, {"*/t/**"}, {"**", "_audit/t/0/**"}, topic.Everything(),
+	{"t/0/*", "t/*/0"}, {"*/*/*"}, {"_audit/**"},
 }
 
 func (m *model) subscribe() {

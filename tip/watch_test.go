@@ -191,7 +191,7 @@ func TestWiden(t *testing.T) {
 		"t/a/a/a/a/a/a/a/%d": "t/a/a/a/a/a/a/a/**",
 		"t/*/a/*/*/%d":       "t/*/a/*/*/**",
 		"t/%d/a/a":           "t/**",
-		"_retained/%d":       "_retained/**",
+		"_audit/%d":          "_audit/**",
 		"%d":                 "**",
 	} {
 		var filters []string

@@ -59,9 +59,6 @@ type Settings struct {
 	// RecordPublisher says whether the cluster adds the caller to each new message; see client.Delivery.Publisher.
 	// Only an administrator of ** may turn it off.
 	RecordPublisher Switch
-	// SessionExpiry is the longest time that an MQTT session lasts without a connection. It also applies to existing
-	// sessions, so only an administrator of ** may lower it.
-	SessionExpiry time.Duration
 }
 
 // Switch is a setting that is On or Off. In a change, "" leaves the setting as it is.
@@ -110,6 +107,5 @@ func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (*api.Clust
 		EraseInterval:   api.Duration(change.EraseInterval),
 		EraseWait:       api.Duration(change.EraseWait),
 		RecordPublisher: record,
-		SessionExpiry:   api.Duration(change.SessionExpiry),
 	})
 }

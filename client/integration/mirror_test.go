@@ -13,7 +13,6 @@ import (
 	"chorale/client/admin"
 	"chorale/client/mirror"
 	"chorale/internal/must"
-	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
@@ -106,14 +105,6 @@ func (s site) until(what string, reached func() bool) {
 	wait.Until(ctx, 100*time.Millisecond, reached)
 	if ctx.Err() != nil {
 		s.t.Fatalf("it never happens that %s", what)
-	}
-}
-
-func (s site) wantRetained(name, payload string) {
-	s.t.Helper()
-	d, err := s.Get(s.t.Context(), topic.Retained(name), client.GetOptions{})
-	if string(d.Payload) != payload || err != nil && !errors.Is(err, client.ErrNoMessage) {
-		s.t.Fatalf("%s retains %q, %v, want %q", name, d.Payload, err, payload)
 	}
 }
 
@@ -252,7 +243,6 @@ func TestMirrorDeletesNothing(t *testing.T) {
 	t.Parallel()
 	a, b := newMirroredSites(t, mirror.Config{Filters: []string{"c/*/x", "c/*/y"}})
 	a.add("c/1/x", "c/1/y", "c/secret/x", "other")
-	a.publish(client.Message{Topic: topic.Retained("c/1/y"), Payload: []byte("on")})
 	b.check(b.copyFrom(a, mirror.Options{}))
 
 	var texts []string
@@ -273,10 +263,7 @@ func TestMirrorDeletesNothing(t *testing.T) {
 		t.Errorf("got %q, want an erasure without its name", texts[1])
 	}
 
-	a.add(topic.Retained("c/1/y")) // as MQTT clears it
-	b.check(b.copyFrom(a, o))
 	b.want("c/1/x c/1/y c/secret/x c/1/x")
-	b.wantRetained("c/1/y", "on")
 }
 
 func TestMirrorIsFenced(t *testing.T) {

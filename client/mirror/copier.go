@@ -8,7 +8,6 @@ import (
 
 	"chorale/client"
 	"chorale/internal/message"
-	"chorale/internal/topic"
 )
 
 // copier turns the messages of a source into those of a target.
@@ -26,7 +25,7 @@ type copier struct {
 // copy returns the copy of a message, which shares no memory with it. It returns false if the mirror must skip it.
 func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 	// The target doesn't know the source's groups. So an erasure of a topic there would miss its dead letters.
-	if message.IsLetter(d.Topic, d.Headers) || clearsRetained(d) {
+	if message.IsLetter(d.Topic, d.Headers) {
 		return client.Message{}, false
 	}
 
@@ -55,7 +54,10 @@ func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 
 	// The header ends with a checksum of the topic and the payload. So a program's own message doesn't count as a copy,
 	// even if the program passes on the headers of one.
-	name := topic.Prefixed(c.prefix, d.Topic)
+	name := d.Topic
+	if c.prefix != "" {
+		name = c.prefix + "/" + name
+	}
 	header := client.Header{Key: client.HeaderOrigin, Value: message.AppendOriginSum(value, name, d.Payload)}
 	return client.Message{Topic: name, Headers: append(d.Headers, header), Payload: d.Payload}, true
 }
@@ -63,10 +65,4 @@ func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 // hasTarget reports whether a list of clusters includes the target.
 func (c *copier) hasTarget(clusters []byte) bool {
 	return slices.ContainsFunc(c.targets, func(id string) bool { return bytes.Contains(clusters, []byte(id)) })
-}
-
-// clearsRetained reports whether a message is an empty retained one. Its copy would make the target delete the topic.
-func clearsRetained(d client.Delivery) bool {
-	_, retained := topic.Original(d.Topic)
-	return retained && len(d.Payload) == 0
 }

@@ -13,7 +13,7 @@ import (
 
 // Config says what a mirror copies. It can't be changed later.
 type Config struct {
-	// Filters selects the topics of the source, with their retained messages.
+	// Filters selects the topics of the source.
 	Filters []string
 	// Prefix, if set, is one or more levels. With "eu", the topic orders/1 becomes eu/orders/1.
 	Prefix string
@@ -40,7 +40,7 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 	defer checkpoints.close(ctx)
 
 	// The subscription reads nothing. It turns the start into a position, which also has the source's ID and the filters.
-	sub, err := source.Subscribe(ctx, client.SubscribeOptions{Filters: topic.WithRetained(c.Filters), From: c.From})
+	sub, err := source.Subscribe(ctx, client.SubscribeOptions{Filters: c.Filters, From: c.From})
 	if err != nil {
 		return inSource(err)
 	}
@@ -76,10 +76,9 @@ func (c Config) check() error {
 	}
 
 	for _, filter := range c.Filters {
-		// Subject strips "_retained/", because retained messages may be copied although their names are reserved.
-		if topic.Reserved(cmp.Or(c.Prefix, topic.Subject(filter))) {
-			copies := topic.Prefixed(c.Prefix, filter)
-			return fmt.Errorf("the names %s are reserved in the target: use a prefix such as eu", copies)
+		if first := cmp.Or(c.Prefix, filter); topic.Reserved(first) {
+			return fmt.Errorf("names that begin with %s are reserved in the target: use a prefix such as eu",
+				topic.Head(first, 1))
 		}
 	}
 	return nil

@@ -51,12 +51,7 @@ func newDeleteCmd() *cobra.Command {
 }
 
 func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
-	// MQTT clients can use topics that begin with "_", which Chorale reserves. They are stored with %5F in its place.
-	filter := topic.Unreserve(args[0])
-	out := cmd.OutOrStdout()
-	if filter != args[0] {
-		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: only MQTT clients have such names; here they are spelled '%s'\n", filter)
-	}
+	filter, out := args[0], cmd.OutOrStdout()
 	if err := topic.CheckFilters(filter); err != nil {
 		return cli.Usagef("%w", err)
 	}

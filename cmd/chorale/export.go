@@ -16,15 +16,13 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/topic"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/spf13/cobra"
 )
 
 const exportLong = `Write the messages that match the filters to a file or to stdout, and stop at the newest one.
-chorale import reads the result. So do DuckDB, pandas and jq. The retained MQTT message of
-a topic comes along, as a message of _retained/TOPIC.
+chorale import reads the result. So do DuckDB, pandas and jq.
 
 The name of --file chooses the format, unless you set --format:
 
@@ -58,9 +56,6 @@ type exportCmd struct {
 	stopAtDeleted bool
 	compress      bool
 	json          bool
-
-	// clearings are empty messages that stand for deleted retained messages. They are written before the next batch.
-	clearings []client.Delivery
 }
 
 func newExportCmd() *cobra.Command {
@@ -141,16 +136,11 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	}
 
 	options := client.SubscribeOptions{
-		Filters: topic.WithRetained(filters), From: e.from.Start, Until: cmp.Or(e.until.Moment, client.AtTip()),
-		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: e.printReplaced(errs),
+		Filters: filters, From: e.from.Start, Until: cmp.Or(e.until.Moment, client.AtTip()),
+		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: printExpired(errs),
 		OnDeleted: printDeleted(errs), StopAtDeleted: e.stopAtDeleted,
 		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
 		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
-	}
-	// The import of that earlier export may have set retained messages. It learns of their deletion only from an empty
-	// message.
-	if cmd.Flags().Changed("from") && e.where == "" { // it may continue an earlier export
-		options.OnDeleted = e.noteClearings(options.OnDeleted)
 	}
 	if e.allowGaps {
 		options.OnExpired = printExpired(errs)
@@ -165,7 +155,7 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	var result exported
 	err = e.toOutput(cmd, func(out io.Writer) error {
 		w := e.newWriter(out)
-		if err := e.copyMessages(cmd.Context(), w, sub, bar, &result); err != nil {
+		if err := copyMessages(cmd.Context(), w, sub, bar, &result); err != nil {
 			return err
 		}
 		return w.Close()
@@ -193,29 +183,6 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	return err
 }
 
-// noteClearings turns the deletion of one retained message into the empty message that clears it. It
-// reports all other deletions.
-func (e *exportCmd) noteClearings(report func(client.Deletion)) func(client.Deletion) {
-	return func(d client.Deletion) {
-		_, retained := topic.Original(d.Filter)
-		if retained && d.Exact && !d.Erased && topic.Validate(d.Filter) == nil {
-			e.clearings = append(e.clearings, client.Delivery{Seq: d.Seq, Time: d.Time, Topic: d.Filter})
-		} else {
-			report(d)
-		}
-	}
-}
-
-// printReplaced warns of replaced messages. A retained message needs no warning if the export has its successor.
-func (e *exportCmd) printReplaced(w io.Writer) func(client.Gap) {
-	warn := printExpired(w)
-	return func(gone client.Gap) {
-		if _, retained := topic.Original(gone.Filter); !retained || !e.until.IsZero() {
-			warn(gone)
-		}
-	}
-}
-
 // toOutput calls write with stdout, or with a temporary file that gets the name of --file if write succeeds.
 func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) error {
 	if e.file == "" {
@@ -237,7 +204,7 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 }
 
 // copyMessages writes a subscription to its end.
-func (e *exportCmd) copyMessages(
+func copyMessages(
 	ctx context.Context, w batchWriter, sub *client.Subscription, bar *cli.Progress, sum *exported,
 ) error {
 	start := sub.Position().Seq()
@@ -247,14 +214,6 @@ func (e *exportCmd) copyMessages(
 		moment, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // the bar moves while nothing matches, too
 		batch, err := sub.NextBatch(moment)
 		cancel()
-
-		if len(e.clearings) > 0 {
-			if err := w.writeBatch(e.clearings); err != nil {
-				return err
-			}
-			sum.Messages += uint64(len(e.clearings))
-			e.clearings = nil
-		}
 
 		switch {
 		case err == io.EOF:

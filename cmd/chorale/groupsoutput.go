@@ -78,9 +78,6 @@ func printGroups(w io.Writer, groups []*api.Group) error {
 func printGroup(w io.Writer, g *api.Group) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(g.Filters, ", "))
-	if g.Kind == api.KindMQTT {
-		fmt.Fprintf(t, "kind\t%s\n", g.Kind)
-	}
 	if len(g.Slots) > 1 && g.KeyLevels > 0 {
 		fmt.Fprintf(t, "key\tthe first %s of a topic\n", cli.Plural(g.KeyLevels, "level"))
 	} else if len(g.Slots) > 1 {

@@ -34,8 +34,7 @@ import (
 const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
 Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
 order, topics, headers and payloads. They get new seqs and times, and keep their original time in
-the header chorale-original-time. Retained MQTT messages stay retained. Chorale's other own
-topics, such as the audit log, are left out.
+the header chorale-original-time. Chorale's own topics, such as the audit log, are left out.
 
 Other programs can write such a file, too. Each line or row needs a topic and a payload:
 
@@ -428,7 +427,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		if err != nil {
 			return err
 		}
-		if staysInCluster(line.Topic) {
+		if topic.Builtin(line.Topic) { // such records make sense only in the cluster that wrote them
 			r.reserved++
 			continue
 		}

@@ -134,8 +134,7 @@ func newRootCmd() *cobra.Command {
 		}},
 		{"Your shell:", false, []*cobra.Command{newContextCmd(), newCompletionCmd(), newVersionCmd()}},
 		{"More features:", true, []*cobra.Command{
-			newDiffCmd(), newErasuresCmd(), newMirrorCmd(), newMQTTCmd(), newQuotaCmd(), newLoginCmd(),
-			newLogoutCmd(),
+			newDiffCmd(), newErasuresCmd(), newMirrorCmd(), newQuotaCmd(), newLoginCmd(), newLogoutCmd(),
 		}},
 		{"Repair:", true, []*cobra.Command{newVerifyCmd(), newObjectsCmd(), newResetCmd(), newRecoverQuorumCmd()}},
 		{diagnosisTitle, true, []*cobra.Command{newExplainCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},

@@ -103,18 +103,10 @@ func (j *jsonMessage) decode() (m client.Message, err error) {
 
 	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
 	// An export can have such records. They aren't malformed: the commands leave them out later.
-	if !staysInCluster(m.Topic) {
+	if !topic.Builtin(m.Topic) {
 		err = cmp.Or(topic.CheckPublishable(m.Topic), err)
 	}
 	return m, cmp.Or(err, draft.Validate(message.MaxPayloadBytes))
-}
-
-// staysInCluster reports whether a topic has records that make sense only where they were written, such as the audit
-// log. Of Chorale's own topics, only retained messages can move.
-func staysInCluster(name string) bool {
-	_, retained := topic.Original(name)
-	// Unreserve changes a name that begins with "_" but isn't one of Chorale's. That is an error, not a record to skip.
-	return topic.Reserved(name) && !retained && topic.Unreserve(name) == name
 }
 
 // eitherForm is the inverse of jsonBytes.

@@ -14,7 +14,7 @@ import (
 )
 
 const createMirrorLong = `Create a mirror, which copies the messages that match the filters from one cluster into another.
-Retained messages follow their topics. Start it with "chorale mirrors run".
+Start it with "chorale mirrors run".
 
 NAME is a topic of the target, in which the mirror keeps its checkpoint: its settings, and how far
 it has copied. Choose one that your applications don't read. The target's token must be allowed to

@@ -21,8 +21,8 @@ var unknownNames = []string{
 	"groups dead-letters drop none --yes", "groups dead-letters list none", "groups dead-letters retry none --yes",
 	"groups delete none --yes", "groups seek none tip --yes", "groups show none", "groups skip none --yes",
 	"members delete none --yes", "members demote none", "members promote none",
-	"members transfer-leadership none", "mqtt end none --yes",
-	"mqtt end none --dry-run", "quotas delete none/**", "quotas delete none", "quotas delete --default",
+	"members transfer-leadership none",
+	"quotas delete none/**", "quotas delete none", "quotas delete --default",
 	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",
 	"tokens revoke none --yes", "tokens rotate none --yes",
 }
@@ -31,7 +31,7 @@ var unknownNames = []string{
 var unmatchedFilters = []string{
 	"delete b/** --yes", "delete b/** --dry-run", "delete b/** --erase --yes", "diff b/** 0", "explain b/**",
 	"export b/**", "groups create g b/**", "groups list b/**", "groups seek g --filter c/** --yes",
-	"mqtt end --search none --yes", "quotas set b/** --max-topics 1", "retention set b/** --age 1h",
+	"quotas set b/** --max-topics 1", "retention set b/** --age 1h",
 	"subscribe b/** --until-tip", "topics b/**",
 }
 

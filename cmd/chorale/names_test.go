@@ -34,7 +34,7 @@ func TestSuggestions(t *testing.T) {
 
 // TestSameWordsEverywhere checks the names of all commands and flags.
 func TestSameWordsEverywhere(t *testing.T) {
-	massNouns := []string{"chorale", "backup", "bench", "chart", "mqtt", "retention"}
+	massNouns := []string{"chorale", "backup", "bench", "chart", "retention"}
 	shortOf, longOf := map[string]string{}, map[string]string{}
 	eachCommand(newRootCmd(), func(cmd *cobra.Command, words, _ []string) {
 		path := strings.Join(words, " ")
@@ -72,7 +72,7 @@ func TestSameWordsEverywhere(t *testing.T) {
 }
 
 func TestDeleteIsAnAlias(t *testing.T) {
-	for _, noun := range []string{"tokens", "mqtt", "groups dead-letters"} {
+	for _, noun := range []string{"tokens", "groups dead-letters"} {
 		var out strings.Builder
 		if code := run(strings.Fields("help "+noun+" delete"), strings.NewReader(""), &out, &out); code != exitOK {
 			t.Errorf("%s: %s", noun, &out)

@@ -273,7 +273,7 @@ func (p *publishCmd) parseLine(line string) (client.Message, error) {
 	switch isObject := strings.HasPrefix(line, "{"); {
 	case isObject && (!hasTab || json.Valid([]byte(line))):
 		m, err := parseJSON([]byte(line))
-		if err == nil && staysInCluster(m.Topic) {
+		if err == nil && topic.Builtin(m.Topic) {
 			err = errNoMessage
 		} else if err != nil && err != errNoMessage {
 			err = fmt.Errorf("%w. If the whole line is the payload, give the topic as an argument", err)

@@ -136,7 +136,7 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 
 func changeQuota(cmd *cobra.Command, c *client.Client, quota admin.Quota) (warning string, err error) {
 	warning, err = admin.New(c).SetQuota(cmd.Context(), quota)
-	// These characters suggest a topic, or a wildcard of MQTT or NATS, that emptyQuota has taken for a token's name.
+	// These characters suggest a topic, or another system's wildcard, that emptyQuota has taken for a token's name.
 	if err != nil && strings.ContainsAny(quota.Token, "/#>") {
 		err = fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
 	}

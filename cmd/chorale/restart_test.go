@@ -72,7 +72,7 @@ func TestOnlyWrongSettingsAreFinal(t *testing.T) {
 		{"--advertise late..invalid", staysUp, "resolve"},
 		{"--api-addr late..invalid:0", staysUp, "resolve"},
 	}
-	for _, flag := range []string{"api-addr", "http-addr", "raft-addr", "gossip-addr", "mqtt-addr"} {
+	for _, flag := range []string{"api-addr", "http-addr", "raft-addr", "gossip-addr"} {
 		cases = append(cases,
 			testCase{"--" + flag + " BUSY", retried, "in use"},
 			testCase{"--" + flag + " 203.0.113.77:0", retried, "assign"})

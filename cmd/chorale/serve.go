@@ -101,7 +101,6 @@ func newServeCmd() *cobra.Command {
 	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
 	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP port, such as a proxy's")
 	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
-	f.StringVar(&c.MQTT, "mqtt-addr", "", "private `host:port` for MQTT (TCP, TLS, WebSocket); off if empty")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
@@ -145,7 +144,7 @@ func newServeCmd() *cobra.Command {
 	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
 
 	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
-		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime", "mqtt-addr",
+		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime",
 		"object-store", "local-history", "keep-old-objects")
 	cli.Tuning(cmd, "compact", "compact-fan-out", "compact-rate", "connection-memory", "disk-reserve",
 		"election-timeout", "fair-share", "fetch-rate", "producer-expiry", "object-cache-size",
@@ -246,8 +245,8 @@ func configError(err error) error {
 const devLong = `Run a whole cluster in one process, to try Chorale. The nodes are real: they use files,
 Raft, and the network on loopback.
 
-The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft, gossip
-and MQTT use the next four ports. Ctrl-C stops all nodes. Run the command again with the
+The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft and
+gossip use the next three ports. Ctrl-C stops all nodes. Run the command again with the
 same --dir to continue. You can then raise --nodes to add nodes. You can also lower --nodes, as
 long as a majority of the cluster's nodes still runs.`
 
@@ -330,7 +329,7 @@ func printDevAddr(out io.Writer, list []node.Addresses) {
 // printDev prints where the nodes are and what to try next.
 func printDev(out io.Writer, list []node.Addresses) {
 	for _, a := range list {
-		fmt.Fprintf(out, "%-8s  API %s  HTTP %s  MQTT %s\n", a.ID, a.API, a.HTTP, a.MQTT)
+		fmt.Fprintf(out, "%-8s  API %s  HTTP %s\n", a.ID, a.API, a.HTTP)
 	}
 
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)

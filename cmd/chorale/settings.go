@@ -21,15 +21,13 @@ effect on all nodes at once and survives restarts.
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
-  session-expiry    how long an MQTT session can last without a connection; 30d in a new cluster
   topic-limit       the maximum number of topics; at first, what fits into memory
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
 Fewer topics fit if their names average more than 64 bytes, or if few share their first two levels.
 A topic counts toward the limit until about a minute after all its messages have expired.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.
-A lower session-expiry also ends existing sessions. Only an administrator of ** can lower it,
-or turn record-publisher off.`
+Only an administrator of ** can turn record-publisher off.`
 
 type settingsCmd struct{ adminCmd }
 
@@ -43,8 +41,7 @@ func newSettingsCmd() *cobra.Command {
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
 		Args: checkSetting,
 		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{
-			"erase-interval", "erase-wait", "payload-limit", "record-publisher", "segment-size", "session-expiry",
-			"topic-limit",
+			"erase-interval", "erase-wait", "payload-limit", "record-publisher", "segment-size", "topic-limit",
 		}, cobra.ShellCompDirectiveNoFileComp)),
 	}
 	cmd.AddCommand(s.command(list, s.list), s.command(set, s.set))
@@ -73,7 +70,6 @@ func settingChange(args []string) (admin.Settings, error) {
 	var change admin.Settings
 	durations := map[string]*time.Duration{
 		"erase-interval": &change.EraseInterval, "erase-wait": &change.EraseWait,
-		"session-expiry": &change.SessionExpiry,
 	}
 	if field := durations[args[0]]; field != nil {
 		if err := cli.PositiveDuration(field).Set(args[1]); err != nil {
@@ -102,7 +98,7 @@ func settingChange(args []string) (admin.Settings, error) {
 		return admin.Settings{SegmentSize: uint64(size)}, nil
 	}
 	return admin.Settings{}, cli.Usagef("unknown setting %q: want erase-interval, erase-wait, "+
-		"payload-limit, record-publisher, segment-size, session-expiry or topic-limit", args[0])
+		"payload-limit, record-publisher, segment-size or topic-limit", args[0])
 }
 
 func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -136,9 +132,8 @@ func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) er
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(),
 		"erase-interval   %s\nerase-wait       %s\n"+
-			"payload-limit    %s\nrecord-publisher %s\nsegment-size     %s\nsession-expiry   %s\ntopic-limit      %s\n",
+			"payload-limit    %s\nrecord-publisher %s\nsegment-size     %s\ntopic-limit      %s\n",
 		cli.DurationString(current.EraseInterval.AsDuration()), cli.DurationString(current.EraseWait.AsDuration()),
-		cli.Bytes(current.PayloadLimit), record, cli.Bytes(current.SegmentSize),
-		cli.DurationString(current.SessionExpiry.AsDuration()), cli.Count(current.TopicLimit))
+		cli.Bytes(current.PayloadLimit), record, cli.Bytes(current.SegmentSize), cli.Count(current.TopicLimit))
 	return err
 }

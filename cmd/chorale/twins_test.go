@@ -41,7 +41,7 @@ var twins = []twin{
 	{command: "explain in/**", request: "GET explain?filter=in/**"},
 	{command: "explain --layout", request: "GET layout"},
 	{command: "settings list", request: "GET settings"},
-	{command: "settings set session-expiry 90s", request: "POST settings?session_expiry=90s"},
+	{command: "settings set erase-wait 90s", request: "POST settings?erase_wait=90s"},
 
 	{command: "groups create a/g in/** --slots 2", request: "GET groups/a/g"},
 	{command: "groups show a/g", request: "GET groups/a/g"},
@@ -53,9 +53,6 @@ var twins = []twin{
 	{command: "groups dead-letters retry failing --yes", request: "POST retry/failing", alike: true},
 	{command: "groups dead-letters drop failing --yes", request: "DELETE dead-letters/failing", alike: true},
 	{command: "groups delete a/g --yes", request: "DELETE groups/failing", alike: true},
-
-	{command: "mqtt list", request: "GET mqtt/clients"},
-	{command: "mqtt end --search oven --dry-run", request: "DELETE mqtt/clients?search=oven&dry_run=true"},
 
 	{command: "retention set in/** --age 1h --dry-run", request: "GET retention/preview?filter=in/**&age=1h"},
 	{command: "retention set in/** --age 1h --yes", request: "GET retention"},

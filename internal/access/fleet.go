@@ -19,14 +19,14 @@ const placeholder = "{name}"
 // escapes replaces what has a meaning in a filter. It also replaces the percent sign, so no two results are the same.
 var escapes = strings.NewReplacer("%", "%25", "/", "%2F", "*", "%2A", "{", "%7B")
 
-// levelOf returns the level that stands for a common name. It has no wildcard, and doesn't begin like a name that
-// Chorale or MQTT reserves.
+// levelOf returns the level that stands for a common name. It has no wildcard, and doesn't begin like a reserved
+// name.
 func levelOf(name string) string {
 	level := escapes.Replace(name)
 	if last := len(level) - 1; topic.ForeignWildcard(level) {
 		level = fmt.Sprintf("%s%%%X", level[:last], level[last])
 	}
-	if topic.Reserved(level) || strings.HasPrefix(level, "$") {
+	if topic.Reserved(level) {
 		return fmt.Sprintf("%%%X%s", level[0], level[1:])
 	}
 	return level

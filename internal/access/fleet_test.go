@@ -109,7 +109,7 @@ func TestHostileNames(t *testing.T) {
 		}
 		level, c := strings.TrimSuffix(token.Publish[0], "/**"), *DecodeCredential(token.Credential().Encode())
 		if topic.Validate(level) != nil || strings.Contains(level+token.Identity(), "/") ||
-			strings.Contains("_$", level[:1]) {
+			topic.Reserved(level) {
 			t.Errorf("%q becomes %q, which isn't one ordinary level", name, level)
 		}
 		if token.CheckPublish(level+"/x") != nil || token.CheckSubscribe(level+"/**") != nil ||
@@ -142,7 +142,7 @@ func TestFleetIsOneTenant(t *testing.T) {
 	if tenant := p.Tenant(a); tenant != p.Tenant(b) {
 		t.Errorf("the tenant is %+v", tenant)
 	}
-	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 2 || got[0] != "d/*/**" || got[1] != "_retained/d/*/**" {
+	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 1 || got[0] != "d/*/**" {
 		t.Errorf("the fleet's quota counts %q", got)
 	}
 }

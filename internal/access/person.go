@@ -8,8 +8,6 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
-
-	"chorale/internal/topic"
 )
 
 // A person is a user or a program for which an OpenID Connect provider vouches. The provider names the person's subject
@@ -201,7 +199,6 @@ func (t *Token) Part(hasRight func(*Token) bool) *Token {
 
 // PartToPublish returns the Part for publishing to a topic.
 func (t *Token) PartToPublish(name string) *Token {
-	name = topic.Subject(name)
 	return t.Part(func(own *Token) bool { return own.publish != nil && own.publish.Match(name) })
 }
 

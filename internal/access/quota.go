@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"chorale/internal/topic"
 )
 
 // This file defines quotas, and finds those that apply to a token or a topic. It enforces nothing itself.
@@ -93,24 +91,15 @@ func (p *Policy) TokenLimits(ids ...ID) (out []Limit) {
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
 // SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if
-// it contains every topic that the filter can match. The retained MQTT message in _retained/a/b also counts toward the
-// subtrees of a/b, which is its topic.Subject.
+// it contains every topic that the filter can match.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
-		if subject := topic.Subject(name); p.yieldLimits(name, yield) && subject != name {
-			p.yieldLimits(subject, yield)
+		for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {
+			if l, ok := p.subtrees[name[:end]]; ok && !yield(l) {
+				return
+			}
 		}
 	}
-}
-
-// yieldLimits passes the quotas of the subtrees that contain name to yield. It returns false as soon as yield does.
-func (p *Policy) yieldLimits(name string, yield func(Limit) bool) bool {
-	for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {
-		if l, ok := p.subtrees[name[:end]]; ok && !yield(l) {
-			return false
-		}
-	}
-	return true
 }
 
 // Limits returns the quotas that a token may see: those that apply to it, and those of the tokens that it manages.
@@ -138,10 +127,10 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 // StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
 func (p *Policy) StoredIn(s Scope) []string {
 	if t := p.byName[s.Token]; t != nil {
-		return topic.WithRetained(t.writable())
+		return t.writable()
 	}
 	if s.Subtree != "" {
-		return topic.WithRetained([]string{s.Subtree})
+		return []string{s.Subtree}
 	}
 	return nil
 }

@@ -36,8 +36,7 @@ const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
 //
-// The retained MQTT message in _retained/a/b needs the right to a/b, its topic.Subject. Other reserved topics, such as
-// the audit log, need a right that names them, or an Operator.
+// Reserved topics, such as the audit log, need a right that names them, or an Operator.
 type Rights struct {
 	Publish   []string `json:"publish,omitempty"`
 	Subscribe []string `json:"subscribe,omitempty"`
@@ -118,12 +117,6 @@ func (t *Token) prepare() error {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 		*list = parsed.Canonical()
-
-		for _, f := range *list {
-			if subject := topic.Subject(f); subject != f {
-				return fmt.Errorf("%w: %q follows the rights to %q: grant those instead", ErrInvalid, f, subject)
-			}
-		}
 	}
 
 	t.rightsBytes = t.measure()
@@ -143,7 +136,6 @@ func (t *Token) compile() (err error) {
 
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
-	name = topic.Subject(name)
 	if (topic.Reserved(name) && t.Operator()) || t == Root || (t.publish != nil && t.publish.Match(name)) {
 		return nil
 	}
@@ -159,21 +151,21 @@ func (t *Token) CheckSubscribe(filters ...string) error {
 			return denyReserved(f)
 		}
 		if !t.maySubscribe(f) {
-			return t.deny("subscribe to", topic.Subject(f), t.Subscribe)
+			return t.deny("subscribe to", f, t.Subscribe)
 		}
 	}
 	return nil
 }
 
 func (t *Token) maySubscribe(filter string) bool {
-	return covers(t.Subscribe, topic.Subject(filter)) || t.Authority(filter) != ""
+	return covers(t.Subscribe, filter) || t.Authority(filter) != ""
 }
 
 // CheckAdmin returns an error unless the token administers everything that the filters can match.
 func (t *Token) CheckAdmin(filters ...string) error {
 	for _, f := range filters {
 		if t.Authority(f) == "" {
-			return t.deny("administer", topic.Subject(f), nil)
+			return t.deny("administer", f, nil)
 		}
 	}
 	return nil
@@ -186,7 +178,6 @@ func (t *Token) Authority(filter string) string {
 		return everything
 	}
 
-	filter = topic.Subject(filter)
 	if i := slices.IndexFunc(t.Admin, func(own string) bool { return topic.Covers(own, filter) }); i >= 0 {
 		return t.Admin[i]
 	}
@@ -218,24 +209,17 @@ func (t *Token) Operator() bool { return covers(t.Admin, everything) }
 // Operates reports whether the token may operate the cluster. Unlike an Operator, it may have no right to any message.
 func (t *Token) Operates() bool { return t.Operate || t.Operator() }
 
-// Readable returns the filters that the token may subscribe to. They include reserved topics, unless that takes more
-// filters than a set can have.
+// Readable returns the filters that the token may subscribe to.
 func (t *Token) Readable() []string {
 	if t.Operator() {
 		return topic.Everything()
 	}
-
-	granted := slices.Concat(t.Subscribe, t.Admin)
-	if all := topic.WithRetained(granted); topic.CheckFilters(all...) == nil {
-		return all
-	}
-	return granted
+	return slices.Concat(t.Subscribe, t.Admin)
 }
 
 // Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention
 // policies and quotas that concern it. All of them concern a token that operates the cluster.
 func (t *Token) Concerns(filter string) bool {
-	filter = topic.Subject(filter)
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
 	return t.Operates() || slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
 		slices.ContainsFunc(t.Publish, overlaps)

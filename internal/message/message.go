@@ -162,12 +162,6 @@ func Records(b []byte) iter.Seq[Record] {
 	}
 }
 
-// ExpiresHeader says when a message of an MQTT client expires, in ms since 1970 UTC.
-const ExpiresHeader = "mqtt-expires"
-
-// RetainHeader marks a message that an MQTT client has published with the retain flag, and its first copy.
-const RetainHeader = "mqtt-retain"
-
 // Header is a key with a value. Like client.Header, it is an alias, so that a slice of either needs no conversion.
 type Header = struct {
 	Key   string

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"slices"
 )
 
 // A register is a small value in the replicated state, with a version. A batch can end with records that write
@@ -27,13 +26,12 @@ type Write struct {
 	CheckOnly bool
 
 	undeletedSince *uint64 // set by UnlessDeleted
-	deferred       bool    // set by AsDeferred
 }
 
 // UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the atomic
 // batch's messages. For an atomic batch without messages, there must be no such deletion at all.
 //
-// A group's commit and an MQTT will use it, so that they don't bring back data that was deleted in the meantime.
+// A group's commit uses it, so that it doesn't bring back data that was deleted in the meantime.
 func (w Write) UnlessDeleted(since uint64) Write {
 	w.undeletedSince = &since
 	return w
@@ -42,28 +40,11 @@ func (w Write) UnlessDeleted(since uint64) Write {
 // UndeletedSince returns the argument of UnlessDeleted, or nil.
 func (w Write) UndeletedSince() *uint64 { return w.undeletedSince }
 
-// AsDeferred marks a write with CheckOnly. It says that the client has handed in the atomic batch's messages earlier,
-// and that a node has checked them then. So the leader accepts them even if the token has expired, or if the payload
-// limit has fallen since.
-// An MQTT will needs that: it is published long after the CONNECT that has carried it.
-func (w Write) AsDeferred() Write {
-	w.deferred = true
-	return w
-}
-
-// Deferred reports whether one of an atomic batch's writes has the mark of AsDeferred.
-func Deferred(writes []Write) bool {
-	return slices.ContainsFunc(writes, func(w Write) bool { return w.deferred })
-}
-
 // Entry returns the write as the element of an atomic batch. It must come after the atomic batch's messages.
 func (w Write) Entry() Entry {
 	e := Entry{Topic: RegisterPrefix + w.Key, Draft: Draft{Payload: w.Value}, Expected: w.Expected}
 	if w.CheckOnly {
 		e.Draft.Headers = []Header{{Key: "check"}}
-		if w.deferred {
-			e.Draft.Headers[0].Key = "deferred"
-		}
 		if w.undeletedSince != nil {
 			e.Draft.Headers[0].Value = binary.AppendUvarint(nil, *w.undeletedSince)
 		}
@@ -123,10 +104,9 @@ func (v Batch) Writes() (writes []Write, err error) {
 			w.Expected = &version
 		}
 
-		// Only a write with CheckOnly has a header, in which Write.Entry has encoded the other options.
-		r.EachHeader(func(key string, value []byte) bool {
+		// Only a write with CheckOnly has a header, whose value has the argument of UnlessDeleted.
+		r.EachHeader(func(_ string, value []byte) bool {
 			w.CheckOnly = true
-			w.deferred = key == "deferred"
 			if seq, n := binary.Uvarint(value); n > 0 {
 				w.undeletedSince = &seq
 			}

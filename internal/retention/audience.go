@@ -21,28 +21,11 @@ type Audience struct {
 	masked []string // the result of mask for each filter; filled on demand
 }
 
-// Deleted returns the filters of the events that the tombstone of a deletion has for the subscriber, in a fixed order.
-// Each is covered by one of the subscriber's filters. The event of a topic also stands for its retained message.
-func (a *Audience) Deleted(n *Tombstone) []string {
-	// A deletion of a/b also removes _retained/a/b. That gets its own event only if the subscriber gets none for a/b.
-	events := a.narrow(n.Filter, n.Masked())
-	if topic.Reserved(n.Filter) || !a.Filters.Reaches(topic.RetainedRoot) {
-		return events
-	}
-
-	return append(events, slices.DeleteFunc(a.narrow(topic.Retained(n.Filter), n.Masked()), func(f string) bool {
-		original, _ := topic.Original(f)
-		_, implied := slices.BinarySearch(events, original)
-		return implied
-	})...)
-}
-
-// Expired is like Deleted, for the tombstone of an expiry.
-func (a *Audience) Expired(n *Tombstone) []string { return a.narrow(n.Filter, false) }
-
-// narrow returns the distinct intersections of a filter with those of the subscriber, sorted. For a masked filter, it
-// returns the subscriber's filters that overlap it.
-func (a *Audience) narrow(filter string, masked bool) (out []string) {
+// Narrow returns the filters of the events that a tombstone has for the subscriber, sorted and distinct. They are the
+// intersections of its filter with those of the subscriber. For a masked tombstone, they are the subscriber's filters
+// that overlap it.
+func (a *Audience) Narrow(n *Tombstone) (out []string) {
+	filter, masked := n.Filter, n.Masked()
 	a.Steps++
 	own := a.Filters.Canonical()
 	// The root is the part before the first wildcard. If that is the whole filter, it names a single topic.

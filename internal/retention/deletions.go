@@ -165,7 +165,8 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 		}
 	}
 
-	next.tombstones = bounded(next.tombstones, reservedRoot)
+	oneScope := func(*Tombstone) string { return "" }
+	next.tombstones = bounded(next.tombstones, oneScope)
 	return &next
 }
 

@@ -82,7 +82,7 @@ func TestExpiredStaysWithinItsTrimPoint(t *testing.T) {
 	points := NewTrimPoints([]TrimPoint{{WholeStream, 8000}, {"a/**", 1e6}, {"b/**", 1e6}})
 	var topics []Deleted
 	for seq := uint64(1); seq < 4*MaxTombstones; seq++ {
-		name := fmt.Sprint([]string{"a/", "b/", "top", "_retained/"}[seq%4], seq)
+		name := fmt.Sprint([]string{"a/", "b/", "top", "_audit/"}[seq%4], seq)
 		if seq < points.Of(name) {
 			topics = append(topics, Deleted{Name: name, First: seq, Last: seq})
 		}
@@ -113,8 +113,8 @@ func TestConcerned(t *testing.T) {
 		{"a/**", "*/x", "a/x", "*/x"},
 		{"a/**", "a/x/1 a/x/2 b", "a/x/1 a/x/2", "a/x/1 a/x/2"},
 		{"a/x/*", "a/*/1 */x/1", "a/x/1", "*/x/1 a/*/1"},
-		{"a/x", "a/* _retained/a/*", "a/x", "a/*"},
-		{"a/x", "_retained/**", "_retained/a/x", "_retained/**"},
+		{"a/x", "a/* _audit/a/*", "a/x", "a/*"},
+		{"a/x", "_audit/**", "", ""},
 		{"a/*/c", "a/b", "", ""},
 		{"_audit/x", "_audit/*", "_audit/x", "_audit/*"},
 		{"_audit/x", "**", "", ""},
@@ -122,17 +122,17 @@ func TestConcerned(t *testing.T) {
 		{"_audit/**", "_audit", "_audit", "_audit"},
 	} {
 		a := audienceOf(strings.Fields(c.filters)...)
-		if got := strings.Join(a.Deleted(&Tombstone{Filter: c.tombstone}), " "); got != c.want {
+		if got := strings.Join(a.Narrow(&Tombstone{Filter: c.tombstone}), " "); got != c.want {
 			t.Errorf("%s concerns %q of %s, want %q", c.tombstone, got, c.filters, c.want)
 		}
-		if got := strings.Join(a.Deleted(&Tombstone{Filter: mask(c.tombstone)}), " "); got != c.ifMasked {
+		if got := strings.Join(a.Narrow(&Tombstone{Filter: mask(c.tombstone)}), " "); got != c.ifMasked {
 			t.Errorf("the mask of %s concerns %q of %s, want %q", c.tombstone, got, c.filters, c.ifMasked)
 		}
 	}
 }
 
 func TestSavedDeletions(t *testing.T) {
-	d, seqs := deleteAll([]string{"customers/ada", "customers/grace", "_retained/customers/ada"})
+	d, seqs := deleteAll([]string{"customers/ada", "customers/grace", "partners/ada"})
 	d = d.With(Tombstone{Seq: 7, Filter: "*/ada", Erasure: 1, Awaited: true}, nil)
 	d = d.without([]uint32{1}).Settle(append(seqs, 7))
 	saved, err := json.Marshal(d)

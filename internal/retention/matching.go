@@ -3,24 +3,16 @@ package retention
 import (
 	"iter"
 	"strings"
-
-	"chorale/internal/topic"
 )
 
-// This file finds the tombstones of the deletions that concern a topic or a filter. Two things complicate that. After
-// an erasure, a tombstone is masked: its levels are hashes, so the other side must be hashed too. And the deletion of
-// a/b also covers its retained MQTT message in _retained/a/b.
+// This file finds the tombstones of the deletions that concern a topic or a filter. After an erasure, a tombstone is
+// masked: its levels are hashes, so the other side must be hashed too.
 
 // Matching ranges over the tombstones for which Tombstone.Overlaps is true. It is much faster for many masked ones.
 func Matching(list []*Tombstone, filter string) iter.Seq[*Tombstone] {
 	return func(yield func(*Tombstone) bool) {
-		original, _ := topic.Original(filter)
-		forReserved, forOthers := spellings{plain: filter}, spellings{plain: original}
+		s := spellings{plain: filter}
 		for _, n := range list {
-			s := &forOthers
-			if topic.Reserved(n.Filter) {
-				s = &forReserved
-			}
 			if overlap(n.Filter, s.like(n)) && !yield(n) {
 				return
 			}

@@ -63,7 +63,7 @@ func CheckFilter(filter string) error {
 	}
 
 	name, _ := cutSubtree(filter)
-	if strings.Contains(name, "*") || strings.Contains("/"+name+"/", "/+/") { // Validate would advise * for MQTT's +
+	if strings.Contains(name, "*") || strings.Contains("/"+name+"/", "/+/") { // for +, Validate would advise *
 		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic. A policy can't have a wildcard in the "+
 			"middle, and topics can't be renamed. To keep one kind of message for its own time, put the kind before "+
 			"the ID, as in bank/trades/ID", ErrBad, filter)

@@ -6,7 +6,7 @@ import (
 )
 
 func TestTombstoneIndex(t *testing.T) {
-	filters := []string{"**", "*/*", "a/**", "a/b", "*/b", "_retained/a/b", "_retained/**", "_audit/a/*"}
+	filters := []string{"**", "*/*", "a/**", "a/b", "*/b", "_deletions/a/b", "_deletions/**", "_audit/a/*"}
 	for i := range 100 {
 		filters = append(filters, fmt.Sprintf("a/*/%d/b", i))
 	}
@@ -15,7 +15,7 @@ func TestTombstoneIndex(t *testing.T) {
 		list = append(list, &Tombstone{Seq: uint64(i + 1), Filter: f}, &Tombstone{Seq: uint64(i + 1), Filter: mask(f)})
 	}
 	x := IndexTombstones(list)
-	for _, name := range []string{"a", "c", "a/b", "c/b", "a/c/7/b", "_retained/a/b", "_retained/c", "_audit/a/b"} {
+	for _, name := range []string{"a", "c", "a/b", "c/b", "a/c/7/b", "_deletions/a/b", "_deletions/c", "_audit/a/b"} {
 		for _, n := range list {
 			is := func(other *Tombstone) bool { return other == n }
 			if x.Any(name, n.Seq-1, is) != n.Overlaps(name) || x.Any(name, n.Seq, is) {

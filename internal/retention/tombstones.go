@@ -13,8 +13,8 @@ import (
 // Tombstone says that topics which match Filter were deleted or have expired. It lets a node tell subscribers so, even
 // after the cluster has forgotten the topics. It is immutable.
 //
-// The tombstone of a deletion stands for all matching topics, and for their retained messages. The tombstone of an
-// expiry stands for one forgotten topic, and has only the fields up to Merged.
+// The tombstone of a deletion stands for all matching topics. The tombstone of an expiry stands for one forgotten
+// topic, and has only the fields up to Merged.
 type Tombstone struct {
 	// Seq is the place in the stream: that of the deletion, or Last for an expiry.
 	Seq    uint64 `json:"seq,omitzero"`
@@ -54,13 +54,7 @@ func (n *Tombstone) Exact() bool { return !n.Merged && !n.Masked() }
 func (n *Tombstone) Masked() bool { return strings.Contains(n.Filter, maskMark) }
 
 // Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked tombstone, too.
-func (n *Tombstone) Overlaps(filter string) bool {
-	// The deletion of a/b also covers _retained/a/b, so compare such a name without its prefix.
-	if !topic.Reserved(n.Filter) {
-		filter, _ = topic.Original(filter)
-	}
-	return overlap(n.Filter, n.spell(filter))
-}
+func (n *Tombstone) Overlaps(filter string) bool { return overlap(n.Filter, n.spell(filter)) }
 
 // Has reports whether this is the tombstone of one deletion with exactly that filter. It works for a masked tombstone,
 // too.

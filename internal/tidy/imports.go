@@ -43,20 +43,20 @@ var layers = [][]string{
 	{"node/replica"},
 
 	// Its features and protocols.
-	{"node/backup", "node/delivery/where", "node/groups", "node/monitor/traces", "node/mqtt/packet"},
-	{"node/groups/lag", "node/mqtt/names", "node/service/openid", "node/service/usertoken"},
+	{"node/backup", "node/delivery/where", "node/groups", "node/monitor/traces"},
+	{"node/groups/lag", "node/service/openid", "node/service/usertoken"},
 	{"node/transport/compression", "node/transport/handshake", "node/transport/secure"},
-	{"node/service/openid/openidtest", "node/service/preview", "node/transport/websocket"},
+	{"node/service/openid/openidtest", "node/service/preview"},
 	{"node/replica/datadir", "node/monitor", "node/service/peers"},
 	{"node/delivery"},
 	{"node/replica/joining", "node/service", "node/service/servicetest"},
-	{"node/mqtt", "node/rpc", "node/web", "node/web/console"},
+	{"node/rpc", "node/web", "node/web/console"},
 	{"node"},
 	{"docs/examples/snapshot", "node/choraletest"},
 
 	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
 	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/procstest"},
-	{"jepsen/check", "jepsen/consumers", "jepsen/devices"},
+	{"jepsen/check", "jepsen/consumers"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},
 	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/soak", "jepsen/chaos/traffic"},
@@ -111,9 +111,8 @@ var bans = []struct {
 		reason:  "the service knows no protocol",
 	},
 	{
-		in:      []string{"node/mqtt", "node/rpc", "node/web"},
+		in:      []string{"node/rpc", "node/web"},
 		imports: []string{"node/replica", "node/consensus", "node/service/peers", "raftfsm", "segments", "tip"},
-		allowed: []string{"node/replica/registers"}, // MQTT keeps its sessions there
 		reason:  "an adapter only translates, and node/service does the rest",
 	},
 	{
@@ -131,7 +130,6 @@ var bans = []struct {
 			"jepsen/chaos", "jepsen/check", "jepsen/consumers", "jepsen/history", "jepsen/procs", "jepsen/siege",
 		},
 		imports: server,
-		allowed: []string{"node/mqtt/packet"}, // the codec also serves clients
 		reason:  "it tests a cluster from the outside",
 	},
 }

@@ -18,7 +18,7 @@ var independent = []struct {
 }{
 	{
 		packages: []string{"raftfsm", "node/consensus", "node/recovery", "node/replica"},
-		of:       []string{"node/groups", "node/mqtt"},
+		of:       []string{"node/groups"},
 		reason:   "the core doesn't know the features",
 	},
 	{

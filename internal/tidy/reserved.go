@@ -7,13 +7,13 @@ import (
 )
 
 // reservedName matches a string literal that begins with one of Chorale's own topics.
-var reservedName = regexp.MustCompile("^[\"`]_(audit|deletions|retained|shared)[\"`/]")
+var reservedName = regexp.MustCompile("^[\"`]_(audit|deletions)[\"`/]")
 
 // checkReserved keeps the rules for reserved names in one package. Tests and the models in jepsen have their own, so
 // that they can disagree.
 //
-// This lint rule exists because such names have special cases: _retained/a/b has the rights of a/b, and ** doesn't
-// match it. Code that tests for the underscore itself would easily miss one.
+// This lint rule exists because such names have special cases: ** doesn't match them, and clients can't publish to
+// them. Code that tests for the underscore itself would easily miss one.
 func (t *tree) checkReserved(f file) {
 	if f.test || f.pkg == "internal/topic" || f.pkg == "internal/tidy" || strings.HasPrefix(f.pkg, "jepsen") {
 		return

@@ -169,9 +169,8 @@ func ParseFilters(list ...string) (*Filters, error) {
 	out.spans = spansOf(out.canonical)
 	out.root.compress()
 	out.reserved.compress()
-	out.all = out.ordinary && !slices.ContainsFunc(reservedRoots, func(root string) bool {
-		return out.reserved.extent(root, false) != everything
-	})
+	covers := func(root string) bool { return out.reserved.extent(root, false) == everything }
+	out.all = out.ordinary && covers(Audit) && covers(Deletions)
 
 	slices.Sort(out.partitions)
 	out.partitions = slices.Compact(out.partitions)
@@ -197,9 +196,9 @@ func parseFilter(text string) (filter, error) {
 	if why != "" {
 		return f, invalid(ErrFilter, text, why)
 	}
-	if ordinary := Unreserve(text); ordinary != text {
-		return f, invalid(ErrFilter, text, fmt.Sprintf("names that begin with '_' are reserved, and Chorale has no "+
-			"such topics; for those of MQTT clients, write %.90q", ordinary))
+	if Reserved(text) && !Builtin(text) {
+		return f, invalid(ErrFilter, text, "names that begin with '_' are reserved for Chorale, whose only topics are "+
+			Audit+" and "+Deletions)
 	}
 
 	f.levels = strings.Split(rest, "/")

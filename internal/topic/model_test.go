@@ -221,7 +221,7 @@ func naiveCovered(list []string, partition string) bool {
 
 func TestValidateNeverDisagreesWithPartition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := rapid.SampledFrom([]string{"", "", "_", RetainedPrefix}).Draw(t, "start") + rapid.String().Draw(t, "rest")
+		s := rapid.SampledFrom([]string{"", "", "_", Audit + "/"}).Draw(t, "start") + rapid.String().Draw(t, "rest")
 		if Validate(s) != nil {
 			return
 		}
@@ -230,7 +230,7 @@ func TestValidateNeverDisagreesWithPartition(t *testing.T) {
 			t.Fatalf("partition of %q is %q", s, p)
 		}
 		f, err := ParseFilters(s, s+"/**")
-		if Unreserve(s) != s { // no such topic can exist
+		if Reserved(s) && !Builtin(s) { // no such topic can exist
 			if unpublishable := CheckPublishable(s); !errors.Is(err, ErrFilter) || !errors.Is(unpublishable, ErrTopic) {
 				t.Fatalf("the invented reserved name %q: as a filter: %v; as a topic: %v", s, err, unpublishable)
 			}

@@ -24,12 +24,12 @@ func paths(words []string, roots ...string) (all []string) {
 
 // mixedTree returns topics in tree order, and filters. Ordinary names lie on both sides of the reserved ones.
 func mixedTree() (names, filters []string) {
-	names = slices.DeleteFunc(paths([]string{"A", "a", "_x"}, "_retained/"), func(name string) bool {
-		return CheckPublishable(name) != nil
+	names = slices.DeleteFunc(paths([]string{"A", "a", "_x"}, "_audit/"), func(name string) bool {
+		return Reserved(name) && !Builtin(name)
 	})
 	names = append(names, Audit, Deletions)
 	slices.SortFunc(names, Compare)
-	filters = slices.DeleteFunc(paths([]string{"a", "_x", "*", "**"}, "_retained/"), func(f string) bool {
+	filters = slices.DeleteFunc(paths([]string{"a", "_x", "*", "**"}, "_audit/"), func(f string) bool {
 		return CheckFilters(f) != nil || f == "*/**"
 	})
 	return names, append(filters, Audit)
@@ -66,26 +66,8 @@ func TestAllWaysToMatchAgree(t *testing.T) {
 	}
 }
 
-// TestSubjects checks what rights and quotas rely on.
-func TestSubjects(t *testing.T) {
-	names, filters := mixedTree()
-	for _, filter := range filters {
-		own, _ := ParseFilters(WithRetained([]string{filter})...)
-		for _, name := range names {
-			if Covers(filter, name) && !Covers(Subject(filter), Subject(name)) {
-				t.Errorf("the right to %s lets %s read %s", Subject(filter), filter, name)
-			}
-			if !Reserved(filter) && own.Match(name) != Covers(filter, Subject(name)) {
-				t.Errorf("%q is wrong about %s", own.Canonical(), name)
-			}
-		}
-		for _, dependent := range own.Canonical() {
-			if !Reserved(filter) && Subject(dependent) != filter {
-				t.Errorf("%s needs the right to %s, want %s", dependent, Subject(dependent), filter)
-			}
-		}
-	}
-	for _, name := range strings.Fields("_ _a/b _audit _retained _retained/_audit") {
+func TestReservedNamesAreNotPublishable(t *testing.T) {
+	for _, name := range strings.Fields("_ _a/b _audit _audit/a _deletions") {
 		if CheckPublishable(name) == nil {
 			t.Errorf("a client can publish to %s", name)
 		}
@@ -94,7 +76,7 @@ func TestSubjects(t *testing.T) {
 
 func TestReusedIDChangesItsKind(t *testing.T) {
 	table := NewTable()
-	id, _ := table.Intern([]byte(Retained("a")))
+	id, _ := table.Intern([]byte(Audit))
 	old := table.View()
 	table.Forget([]uint32{id}, 1)
 	if again, _ := table.InternAt([]byte("a"), 2); again != id || table.View().Reserved(id) || !old.Reserved(id) {

@@ -130,14 +130,6 @@ func (c *Cluster) Addresses() (out []string) {
 	return out
 }
 
-// MQTTAddresses returns the MQTT address of each node, as host:port. Experimental.
-func (c *Cluster) MQTTAddresses() (out []string) {
-	for _, m := range c.nodes {
-		out = append(out, m.config.MQTT)
-	}
-	return out
-}
-
 // HTTPAddresses returns the HTTP address of each node, as host:port.
 func (c *Cluster) HTTPAddresses() (out []string) {
 	for _, m := range c.nodes {

@@ -194,7 +194,7 @@ func TestFullRead(t *testing.T) {
 	}
 }
 
-// An idle MQTT connection ends its read only when a keep-alive has reached the end of the stream.
+// A keep-alive moves an idle subscriber's position to the end of the stream, past the messages of other topics.
 func TestKeepAlivePassesOtherTopics(t *testing.T) {
 	r := newRig(t)
 	followLive(t, r, func(f *api.Frame, _ int) bool {

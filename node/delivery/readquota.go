@@ -87,10 +87,7 @@ func (a *ReadQuota) currentLimits() []access.Limit {
 		a.policy = p
 		a.limits = p.TokenLimits(a.payers()...)
 		for l := range p.SubtreeLimits(a.filters[0]) {
-			// A retained MQTT message counts toward the quota of its original topic, which Subject returns.
-			outside := func(f string) bool {
-				return !topic.Covers(l.Subtree, f) && !topic.Covers(l.Subtree, topic.Subject(f))
-			}
+			outside := func(f string) bool { return !topic.Covers(l.Subtree, f) }
 			if !slices.ContainsFunc(a.filters, outside) {
 				a.limits = append(a.limits, l)
 			}

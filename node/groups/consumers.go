@@ -112,15 +112,12 @@ func (g Group) pendingAmong(
 }
 
 func getsEvent(reader *retention.Audience, tombstones []*retention.Tombstone) bool {
-	return slices.ContainsFunc(tombstones, func(n *retention.Tombstone) bool { return len(reader.Deleted(n)) > 0 })
+	return slices.ContainsFunc(tombstones, func(n *retention.Tombstone) bool { return len(reader.Narrow(n)) > 0 })
 }
 
 // HandlersOf returns the names of the groups that would handle the deletion of a filter. They may have copies even if
 // the cluster has no matching topic any more.
 func (s State) HandlersOf(filter string) []string {
-	if topic.Reserved(filter) {
-		return nil
-	}
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
 	return s.Names(func(name string) bool {
 		g, err := s.Group(name)

@@ -149,9 +149,8 @@ func (s State) LettersOf(filter string) ([]string, error) {
 	}
 
 	const maxPerRoot = 4 // groups can read each other's letters in a circle
-	all := topic.WithRetained([]string{filter})
+	all := []string{filter}
 	found := make([]int, len(roots))
-	own := len(all)
 	for next := 0; next < len(all); next++ {
 		for i, root := range roots {
 			f := root.lettersOf(all[next])
@@ -161,7 +160,7 @@ func (s State) LettersOf(filter string) ([]string, error) {
 			}
 		}
 	}
-	return all[own:], nil
+	return all[1:], nil
 }
 
 // lettersOf returns one filter for the letters of a filter's topics, or "" if there can be none.

@@ -17,7 +17,7 @@ const PageBytes = 256 << 10
 // Describe returns a group without its lag and its states. The end is that of the stream. The failures have their
 // topics and reasons only if readable is true: the caller may subscribe to the group. A reason can quote a payload.
 func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, readable bool) (*api.Group, error) {
-	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels), Kind: g.Kind}
+	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels)}
 	for _, skip := range g.Skips {
 		out.Skips = append(out.Skips, skip.Describe())
 	}

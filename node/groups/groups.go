@@ -15,7 +15,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -103,7 +102,7 @@ func CheckName(name string) error {
 		return fmt.Errorf("%w: the group's name has %d bytes: at most %d are allowed",
 			failure.ErrInvalid, len(name), MaxNameBytes)
 	}
-	if topic.Reserved(name) && !topic.Within(name, topic.SharedRoot) {
+	if topic.Reserved(name) {
 		return fmt.Errorf("%w: names that begin with '_' are reserved: choose another one than %q", failure.ErrInvalid, name)
 	}
 	if err := topic.Validate(name); err != nil {
@@ -132,7 +131,7 @@ func Canonical(filters []string) ([]string, error) {
 
 // Config describes a group. A field of the layout that is zero agrees with any existing group.
 type Config struct {
-	Name, Kind string
+	Name string
 	Layout
 }
 
@@ -145,19 +144,7 @@ func (c Config) Check() error {
 }
 
 // Agrees returns an error that wraps ErrDiffers unless a group has this configuration.
-func (c Config) Agrees(g Group) error { return cmp.Or(g.checkKind(c.Kind), c.check(g)) }
-
-var users = map[string]string{
-	api.KindWorkers: "workers", api.KindMQTT: "a shared subscription of MQTT",
-}
-
-func (g Group) checkKind(kind string) error {
-	if kind == g.Kind {
-		return nil
-	}
-	return fmt.Errorf("%w: %s belongs to %s, so %s can't use it: choose another name, or subscribe to its filters",
-		ErrDiffers, g.Name, users[g.Kind], users[kind])
-}
+func (c Config) Agrees(g Group) error { return c.check(g) }
 
 // Allowed returns an error if the caller may not use a group.
 type Allowed func(Group) error
@@ -182,7 +169,7 @@ func (gs *Groups) Ensure(
 			return registers.Change{}, err
 		}
 		g = Group{
-			Name: c.Name, Kind: c.Kind, Filters: c.Filters, KeyLevels: c.KeyLevels,
+			Name: c.Name, Filters: c.Filters, KeyLevels: c.KeyLevels,
 			Assigned: make([]string, max(c.Slots, 1)),
 		}
 		return registers.Change{Writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, nil
@@ -205,9 +192,6 @@ func (gs *Groups) resetSlots(g Group, p verify.Position) (writes []message.Write
 
 // CheckSeek returns an error that wraps ErrFixedFilters if the group can't get these filters.
 func (g Group) CheckSeek(filters []string) error {
-	if g.Kind == api.KindMQTT && filters != nil {
-		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrFixedFilters, g.Name)
-	}
 	if filters == nil || slices.Equal(filters, g.Filters) {
 		return nil
 	}

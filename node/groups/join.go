@@ -46,7 +46,6 @@ type Join struct {
 	ID, Name string
 	Timeout  time.Duration
 	Leases   map[int]uint64 // by slot: those that a returning member still works on
-	Kind     string
 
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
@@ -105,10 +104,9 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 			return registers.Change{}, err
 		}
 		if j.Layout.Filters == nil || g.indexOfRequestedLayout(requested.Sum) < 0 {
-			err = allowed(g)
-		}
-		if err = cmp.Or(err, g.checkKind(j.Kind)); err != nil {
-			return registers.Change{}, err
+			if err := allowed(g); err != nil {
+				return registers.Change{}, err
+			}
 		}
 
 		// Each session has a register of its own, so that Sweep needn't read all groups. A write without a value deletes.

@@ -41,9 +41,6 @@ func TestRollingDeploy(t *testing.T) {
 		next = c.joinWith(c.follower, Join{ID: "next", Layout: v2})
 		next.expect(DefaultTimeout+time.Second, "0:Leased@9 1:Leased@9")
 		old.expect(0, "0:Release 0:Lost")
-
-		_, err = c.leader.Join(c.t.Context(), c.write, anybody, Join{Group: name, Kind: "service"})
-		c.wantError("another kind", err, ErrDiffers)
 	})
 }
 

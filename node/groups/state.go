@@ -32,7 +32,6 @@ type Group struct {
 	Name      string   `json:"name"`
 	Filters   []string `json:"filters"` // canonical
 	KeyLevels int      `json:"key_levels,omitzero"`
-	Kind      string   `json:"kind,omitzero"` // one of the kinds in package api
 
 	// Generation counts the seeks and the changes of the layout. A lease from an earlier generation is invalid.
 	Generation uint64   `json:"generation,omitzero"`

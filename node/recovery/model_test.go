@@ -266,13 +266,13 @@ var names = rapid.Custom(func(t *rapid.T) string {
 	a, b := rapid.IntRange(0, 3).Draw(t, "a"), rapid.IntRange(0, 5).Draw(t, "b")
 	return rapid.SampledFrom([]string{
 		"a", fmt.Sprintf("a-%d", b), fmt.Sprintf("a/%d", b), fmt.Sprintf("a/b%d/c%d", a, b), fmt.Sprintf("x%d/y/z%d", a, b),
-		fmt.Sprintf("_retained/y/z%d", b),
+		fmt.Sprintf("_audit/y/z%d", b),
 	}).Draw(t, "name")
 })
 
 var someFilters = rapid.SliceOfN(rapid.SampledFrom([]string{
 	"**", "a", "a/**", "a/1", "a/b1/**", "a/*/c2", "*", "*/y/**", "x0/y/z0", "x1/**", "*/*/z3", "nothing/here/**",
-	"_retained/*/z1",
+	"_audit/*/z1",
 }), 1, 3)
 
 // TestCursorAgainstModel checks the main guarantee: a cursor delivers exactly the matching messages up to its

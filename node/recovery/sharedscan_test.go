@@ -186,8 +186,11 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 			})
 		}
 		readers.Wait()
+
+		// maxLargeBytes allows six records. The feeds' buffers and the records of the cursors that read come on top, and
+		// how many of those coincide depends on the order of the goroutines. Without the limit, most slots would have one.
 		t.Log(slices.Max(most))
-		if n := slices.Max(most); n < 2*payload || n > 12*payload || g.charged.Load() != 0 {
+		if n := slices.Max(most); n < 2*payload || n > slots/3*payload || g.charged.Load() != 0 {
 			t.Errorf("the shared scan has counted up to %d bytes, and %d at its end", n, g.charged.Load())
 		}
 	})

@@ -21,9 +21,7 @@ var errRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replac
 
 // checkPublisher returns an error if the publisher's token was revoked or rotated, or has expired. The error wraps
 // ErrUnavailable, so that the client tries another node. That node then refuses the token and tells the client why.
-//
-// A deferred batch was accepted earlier and is only stored now, so the token's expiry doesn't apply to it.
-func (r *Replica) checkPublisher(by Publisher, found findings) error {
+func (r *Replica) checkPublisher(by Publisher) error {
 	if by == nil {
 		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
 	}
@@ -32,7 +30,7 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 	switch t := p.ByID(by.ID); {
 	case !p.Accepts(*by):
 		return errRevoked
-	case t.Expires != 0 && !found.deferred && t.Expired(r.clock.Time().UnixNano()):
+	case t.Expires != 0 && t.Expired(r.clock.Time().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil

@@ -67,9 +67,6 @@ func TestCopyingVoterIsNoCopy(t *testing.T) {
 		if s := fresh.replica.Status(); s.Readiness.Reason != status.FilesMissing || !fresh.replica.Readiness().Ready() {
 			t.Errorf("the new node must serve, and not be ready: %+v", s.Readiness)
 		}
-		if !fresh.replica.OthersHaveMore() || other.replica.OthersHaveMore() {
-			t.Error("only the new node must refer MQTT clients to others")
-		}
 		if q := vs.Quorum(); q.Spare() != 1 || q.Copies != 2 || q.Healthy() != 2 {
 			t.Errorf("got %+v, want a spare voter and two copies", q)
 		}

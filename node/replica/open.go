@@ -79,7 +79,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.createState()
 	r.createDuties()
-	r.createErasure(env.Consumers, env.DecodeWill)
+	r.createErasure(env.Consumers)
 	return r, nil
 }
 
@@ -267,7 +267,7 @@ func (r *Replica) createDuties() {
 }
 
 // createErasure creates the node's part in erasures, and the leader's.
-func (r *Replica) createErasure(consumers erasure.Consumers, decodeWill erasure.WillDecoder) {
+func (r *Replica) createErasure(consumers erasure.Consumers) {
 	r.purger = &erasure.Purger{
 		State:    r.fsm.FSM,
 		History:  r.history,
@@ -282,16 +282,15 @@ func (r *Replica) createErasure(consumers erasure.Consumers, decodeWill erasure.
 	r.purger.Load()
 
 	r.duties.Erasures = &erasure.Director{
-		Consumers:  consumers,
-		DecodeWill: decodeWill,
-		State:      r.fsm.FSM,
-		History:    r.history,
-		Voters:     r.voters,
-		Planner:    r.planner,
-		Space:      r.space,
-		Propose:    r.raft.Propose,
-		Now:        r.clock.Time,
-		Log:        r.log,
+		Consumers: consumers,
+		State:     r.fsm.FSM,
+		History:   r.history,
+		Voters:    r.voters,
+		Planner:   r.planner,
+		Space:     r.space,
+		Propose:   r.raft.Propose,
+		Now:       r.clock.Time,
+		Log:       r.log,
 
 		TopicsPerEntry: r.settings.TopicsPerEntry,
 	}

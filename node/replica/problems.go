@@ -171,9 +171,8 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 				s.Topics, s.View.TopicUsage.Counted(), settings.TopicLimit))
 	}
 	if used := r.fsm.Registers().Used(); used > 0.8 {
-		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for sessions and groups",
-			fmt.Sprintf("they take %.0f %% of their limit. Remove unused ones with chorale mqtt end and chorale groups delete",
-				100*used))
+		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for groups and sign-ins",
+			fmt.Sprintf("they take %.0f %% of their limit. Remove unused groups with chorale groups delete", 100*used))
 	}
 	return list
 }

@@ -148,7 +148,6 @@ type payload struct{ index, bytes int }
 type findings struct {
 	largest         payload // the leader compares it with the cluster's limit
 	claimsPublisher bool    // the client has set the header that only the cluster may set
-	deferred        bool    // it was accepted earlier, so the payload limit and the token's expiry don't apply
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -186,7 +185,7 @@ func check(batch []byte) (found findings, err error) {
 		}
 	}
 
-	found.claimsPublisher, found.deferred = b.ClaimsPublisher(), message.Deferred(writes)
+	found.claimsPublisher = b.ClaimsPublisher()
 	return found, nil
 }
 
@@ -194,7 +193,7 @@ func check(batch []byte) (found findings, err error) {
 func (r *Replica) propose(
 	ctx context.Context, by Publisher, batch []byte, found findings, done func([]raftfsm.Outcome, error),
 ) {
-	if limit := int(r.fsm.Settings().PayloadLimit); found.largest.bytes > limit && !found.deferred {
+	if limit := int(r.fsm.Settings().PayloadLimit); found.largest.bytes > limit {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}
@@ -213,7 +212,7 @@ func (r *Replica) propose(
 	}
 
 	// The token is checked last, because it may have been revoked during the wait.
-	if err := r.checkPublisher(by, found); err != nil {
+	if err := r.checkPublisher(by); err != nil {
 		done(nil, err)
 		return
 	}

@@ -53,8 +53,6 @@ type Environment struct {
 
 	// Consumers tells the leader which deletions must wait for groups.
 	Consumers erasure.Consumers
-	// DecodeWill tells the leader which erasures must wait for MQTT sessions. It is required if there can be any.
-	DecodeWill erasure.WillDecoder
 	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it
 	// catches up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
 	Unique <-chan struct{}

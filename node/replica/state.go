@@ -45,9 +45,6 @@ type State interface {
 	Access() (*access.Policy, <-chan struct{})
 	// Usage returns how much of each quota for stored bytes is used.
 	Usage() []raftfsm.Usage
-	// ReservedBytes and ReservedBytesOf return the size of the last messages of reserved topics.
-	ReservedBytes() int64
-	ReservedBytesOf(topic string) int64
 
 	// Members returns the list of members. The caller must not change it.
 	Members() members.List

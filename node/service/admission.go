@@ -15,7 +15,6 @@ import (
 	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 )
 
 // This file admits work. Admission is the check of what a call asks for: of its topics against the caller's rights,
@@ -23,7 +22,7 @@ import (
 // The queue for processors, package admission, is a different thing.
 
 // batchKind says where a batch comes from. That decides what it may contain, and how it is charged. For example, only
-// the node may add writes to registers, the replicated key-value entries that store groups and sessions.
+// the node may add writes to registers, the replicated key-value entries that store groups and sign-ins.
 type batchKind int
 
 const (
@@ -31,8 +30,6 @@ const (
 	unsplittable                   // the caller can't
 	withRegisters                  // this node has added writes to registers
 	fromGroups                     // like withRegisters, and this node has made all its dead letters
-	fromAdapter                    // this node has added writes to registers, and copies of retained messages
-	clearing                       // like fromAdapter, and all its messages clear retained ones
 )
 
 var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.ErrInvalid, message.RegisterPrefix)
@@ -58,7 +55,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 
 	// Root has all rights, so its batches usually needn't be decoded here.
 	p := s.policy()
-	if s.token == access.Root && !p.HasSubtreeLimits() && kind != clearing {
+	if s.token == access.Root && !p.HasSubtreeLimits() {
 		return nil
 	}
 	if r := s.replica.Readiness(); !r.Ready() { // this node may have missed a revocation
@@ -87,9 +84,6 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	for _, l := range p.TokenLimits(payers...) {
 		if message.IsRegister(b.Topics[0]) { // there are no messages
 			costs = groupCosts(costs, l, b.Count, len(batch))
-		} else if kind == fromAdapter || kind == clearing {
-			messages, bytes := withoutRegisters(b)
-			costs = publishCosts(costs, l, messages, bytes)
 		} else {
 			costs = publishCosts(costs, l, b.Count, len(batch))
 		}
@@ -102,16 +96,11 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 		}
 	}
 
-	if s.absent { // the node acts for a disconnected MQTT client, in shared work that must not wait
-		s.meter.Charge(costs)
-	} else if err := s.meter.Admit(ctx, costs); err != nil {
+	if err := s.meter.Admit(ctx, costs); err != nil {
 		return err
 	}
 
 	tenant := s.storingTenant(p, payers)
-	if kind == clearing { // that frees space, so it must work when a quota is full
-		tenant = raftfsm.ExemptTenant
-	}
 	if id := ownProducer(s.token, b.Producer); id != b.Producer || uint64(tenant) != b.Tenant {
 		message.SetProducer(batch, id, uint64(tenant))
 	}
@@ -146,23 +135,6 @@ func (s *Caller) storingTenant(p *access.Policy, payers []access.ID) access.ID {
 		}
 	}
 	return p.Tenant(cmp.Or(p.ByID(payers[0]), s.token)).ID // the token may have just been revoked
-}
-
-// freeWriteBytes is the size of the writes that an adapter adds to the messages of an ordinary client.
-const freeWriteBytes = 4 << 10
-
-// withoutRegisters returns the size of a batch's messages. A client pays for a write that its adapter adds only as far
-// as that exceeds freeWriteBytes.
-func withoutRegisters(b message.Batch) (messages, bytes int) {
-	for r := range message.Records(b.Records) {
-		if name := b.Topics[r.Topic()]; !message.IsRegister(name) {
-			messages++
-			bytes += message.Stride(len(r)) + len(name)
-		} else {
-			bytes += max(len(r)-freeWriteBytes, 0)
-		}
-	}
-	return messages, bytes
 }
 
 // borrow returns a string that shares its memory with b. The caller must not keep it.

@@ -60,10 +60,6 @@ type auditRecord struct {
 	Time       time.Time `json:"time,omitzero"`
 	Suppressed uint64    `json:"suppressed,omitempty"` // further refusals that have no record
 
-	// These are for messages that were acknowledged, but not stored; see mqttdrops.go.
-	Client  string `json:"client,omitempty"`
-	Dropped []Drop `json:"dropped,omitempty"`
-
 	erases bool // the record must not show the filter, not even in the text of an error
 }
 

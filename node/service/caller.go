@@ -28,14 +28,11 @@ const monitorWait = time.Second
 type Credentials struct {
 	// Authorization is "Bearer " and the secret of a token or a sign-in, or a JWT. It can be "".
 	Authorization string
-	// Password takes the place of Authorization in MQTT. Some firmware always sends one. So it is ignored if it doesn't
-	// resemble a token, and the caller has a certificate or may be anonymous.
-	Password string
 	// TLS is nil for a connection without TLS. Only a verified client certificate counts.
 	TLS *tls.ConnectionState
 	// Address is the caller's host:port, for the audit log and the console.
 	Address string
-	// Protocol is grpc, http or mqtt, for the audit log.
+	// Protocol is grpc or http, for the audit log.
 	Protocol string
 	// Clusters lists cluster IDs. A node refuses the caller unless each of them is its own.
 	Clusters []string
@@ -76,10 +73,6 @@ type Caller struct {
 	node      bool
 	forwarded bool // another node has forwarded the call to this one
 	sentHello bool // the call has the handshake that nodes send to each other
-
-	// These are for MQTT.
-	shares bool // the caller may use the groups of its tenant's shared subscriptions; see sharing
-	absent bool // the node acts for a client that isn't connected; see Backend.StoreFor
 }
 
 const anonymous = "anonymous"
@@ -161,10 +154,6 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 	cert := c.certificate()
 	nodeCert := s.showsNode(c)
 	admitsAnonymous := s.options.Plaintext || s.options.AllowAnonymous
-	needsToken := cert == nil && !admitsAnonymous
-	if c.Password != "" && (resemblesToken(c.Password) || needsToken) {
-		c.Authorization = "Bearer " + c.Password
-	}
 
 	switch {
 	case c.Authorization != "":

@@ -3,7 +3,6 @@ package service
 import (
 	"fmt"
 
-	"chorale/api"
 	"chorale/internal/access"
 )
 
@@ -61,8 +60,6 @@ var (
 	PreviewRemoval   = unary("PreviewRemoval", users, 0, (*Caller).previewRemoval)
 	Delete           = unary("Delete", admins, onLeader|audited, (*Caller).delete)
 
-	EndMQTTSessions = unary("EndMQTTSessions", admins, audited, (*Caller).endMQTTSessions)
-
 	ListErasures  = unary("ListErasures", overseers, onLeader, (*Caller).listErasures)
 	BeginErasures = unary("BeginErasures", operating, onLeader|audited, (*Caller).beginErasures)
 	RecordBackup  = unary("RecordBackup", operators, onLeader|audited, (*Caller).recordBackup)
@@ -95,7 +92,6 @@ var (
 
 	GetOverview       = unary("GetOverview", users, 0, (*Caller).getOverview)
 	ListSubscriptions = unary("ListSubscriptions", users, 0, (*Caller).listSubscriptions)
-	ListMQTTClients   = unary("ListMQTTClients", users, current, (*Caller).listMQTTClients)
 	BrowseTopics      = unary("BrowseTopics", users, current, (*Caller).browseTopics)
 	GetLayout         = unary("GetLayout", operating, 0, (*Caller).getLayout)
 )
@@ -127,28 +123,6 @@ var (
 	SignIn = &Unary[SignInRequest, SignedIn]{rule{"SignIn", users, 0}, (*Caller).signIn}
 	// SignOut ends the sign-in whose secret the caller has used, on all nodes. It does nothing for other callers.
 	SignOut = &Unary[struct{}, struct{}]{rule{"SignOut", users, 0}, (*Caller).signOut}
-)
-
-// Calls of an adapter that keeps sessions; see mqttbackend.go. Lookup doesn't find them.
-var (
-	// Attach surrounds a connection, and ends it when the caller's token becomes invalid.
-	Attach = &Permit{rule{"Attach", users, 0}}
-	// GetIdentity describes the caller. It fails if the node isn't ready.
-	GetIdentity = &Unary[struct{}, Identity]{rule{"GetIdentity", users, 0}, (*Caller).getIdentity}
-	// CheckIntent fails if the caller lacks a right.
-	CheckIntent = &Unary[Intent, struct{}]{rule{"CheckIntent", users, 0}, (*Caller).checkIntent}
-	// Store stores an atomic batch. After an error of the kind Unavailable, Canceled or Timeout, the atomic batch may be
-	// stored.
-	Store = &Unary[AtomicBatch, struct{}]{rule{"Store", users, 0}, (*Caller).store}
-	// RecordDrops returns nil once the audit log has a record of messages that the adapter drops.
-	RecordDrops = &Unary[Drops, struct{}]{rule{"RecordDrops", users, 0}, (*Caller).recordDrops}
-	// JoinShared and CommitShared are JoinGroup and Commit for the groups below Identity.Groups.
-	JoinShared = &Streaming[api.JoinGroupRequest, api.JoinGroupResponse]{
-		rule{"JoinShared", users, 0}, (*Caller).joinShared,
-	}
-	CommitShared = &Unary[api.CommitRequest, api.CommitResponse]{
-		rule{"CommitShared", users, 0}, (*Caller).commitShared,
-	}
 )
 
 // rule says who may make a call, and what happens around its handler.

@@ -146,14 +146,27 @@ func TestOnlyNodesActForOthers(t *testing.T) {
 	}
 }
 
-// TestPasswords checks that a built-in password is ignored, but that no damaged or revoked token is.
-func TestPasswords(t *testing.T) {
+// TestDamagedTokens checks that a caller with a damaged or revoked token is refused, even if its certificate or the
+// node's options would let it in without any token.
+func TestDamagedTokens(t *testing.T) {
 	t.Parallel()
 	r, callers := securedRig(t)
-	secret := strings.TrimPrefix(callers['p'].Authorization, "Bearer ")
-	if len(secret) != 30 {
-		t.Errorf("a secret has %d characters", len(secret))
+	r.service.options.AllowAnonymous = true
+	expect := func(c Credentials, token, want string) {
+		c.Authorization = "Bearer " + token
+		got := "refused"
+		if s, err := r.service.Authenticate(t.Context(), c, GetCaller); kindOf(err) != Unauthenticated {
+			got = must.Get(s, err).who
+		}
+		if got != want {
+			t.Errorf("%q: got %s, want %s", token, got, want)
+		}
 	}
+
+	secret := strings.TrimPrefix(callers['p'].Authorization, "Bearer ")
+	expect(callers['0'], secret, "token p")
+	expect(callers['c'], secret, "token p")
+
 	revoked, _ := newSecret()
 	wrong := []string{
 		revoked, secret[:20], secret[len(secretPrefix):], strings.ToUpper(secret), `"` + secret + `"`, secret + "\n",
@@ -162,25 +175,11 @@ func TestPasswords(t *testing.T) {
 	for i := range secret {
 		wrong = append(wrong, secret[:i]+secret[i+1:], secret[:i]+"?"+secret[i+1:])
 	}
-	expect := func(c Credentials, password, want string) {
-		c.Password = password
-		got := "refused"
-		if s, err := r.service.Authenticate(t.Context(), c, Attach); kindOf(err) != Unauthenticated {
-			got = must.Get(s, err).who
-		}
-		if got != want {
-			t.Errorf("%q: got %s, want %s", password, got, want)
-		}
-	}
-	expect(callers['0'], "DVES_PASS", "refused")
-	expect(callers['c'], "DVES_PASS", "token c")
-	r.service.options.AllowAnonymous = true
-	expect(callers['0'], "DVES_PASS", anonymous)
-	expect(callers['0'], secret, "token p")
+
 	var attempts sync.WaitGroup // each waits for the newest tokens
-	for _, password := range wrong {
-		attempts.Go(func() { expect(callers['0'], password, "refused") })
-		attempts.Go(func() { expect(callers['c'], password, "refused") })
+	for _, token := range wrong {
+		attempts.Go(func() { expect(callers['0'], token, "refused") })
+		attempts.Go(func() { expect(callers['c'], token, "refused") })
 	}
 	attempts.Wait()
 }

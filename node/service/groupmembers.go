@@ -56,7 +56,6 @@ func (s *Caller) joinGroup(
 	if err != nil {
 		return err
 	}
-	join.Kind = config.Kind
 	join.Layout = config.Layout
 	join.KeepLayout = q.KeepLayout
 	join.Deletions = q.Deletions

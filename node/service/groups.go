@@ -72,10 +72,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 		return c, err
 	}
 
-	c = groups.Config{Name: q.Name, Kind: api.KindWorkers}
-	if s.shares { // the MQTT adapter calls for a shared subscription
-		c.Kind = api.KindMQTT
-	}
+	c = groups.Config{Name: q.Name}
 	c.Slots, c.KeyLevels = int(q.Slots), int(q.KeyLevels)
 	c.Filters, err = groupFilters(ctx, s.token, q.Filters)
 	return c, cmp.Or(err, c.Check())
@@ -177,7 +174,7 @@ func (s *Caller) listGroups(
 		return fmt.Errorf("%w: %d filters for names: at most %d are allowed", replica.ErrInvalid, len(q.Names), maxNames)
 	}
 	if len(q.Names) == 0 {
-		q.Names = []string{"**", adapterGroups + "**"} // ** doesn't match the reserved names of shared subscriptions
+		q.Names = []string{"**"}
 	}
 	wanted, err := topic.ParseFilters(q.Names...)
 	if err != nil {

@@ -67,8 +67,8 @@ func TestFullRegisters(t *testing.T) {
 	if warns() {
 		t.Error("the status warns of an empty cluster")
 	}
-	must.Get(Store.Do(t.Context(), tenant,
-		&AtomicBatch{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
+	filler := message.Write{Key: "filler", Value: make([]byte, 9500)}
+	must.Get(tenant.writeAtomic(t.Context(), []message.Entry{filler.Entry()}))
 	if !warns() {
 		t.Error("the status doesn't warn")
 	}
@@ -83,33 +83,4 @@ func TestFullRegisters(t *testing.T) {
 	if got := r.verdict(r.signIn(tenant)); got != "" || r.signIns() != 0 {
 		t.Errorf("a sign-in: got %q, and %d registers", got, r.signIns())
 	}
-}
-
-func TestRetainedMessagesAreLimited(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, true)
-		r.service.options.RetainedLimit = 10_000
-
-		for _, step := range []struct {
-			what, topic string
-			bytes       int
-			retain      bool
-			want        Kind
-		}{
-			{"the first value", "a", 9000, true, ""},
-			{"another value", "b", 2000, true, Exhausted},
-			{"an ordinary message", "b", 2000, false, ""},
-			{"a replacement", "a", 9000, true, ""},
-			{"a larger replacement", "a", 11_000, true, Exhausted},
-			{"clearing", "a", 0, true, ""},
-			{"another value after that", "b", 2000, true, ""},
-		} {
-			post := Post{Topic: step.topic, Draft: message.Draft{Payload: make([]byte, step.bytes)}, Retain: step.retain}
-			atomicBatch := &AtomicBatch{Messages: []Post{post}, Writes: []message.Write{{Key: "session", CheckOnly: true}}}
-			if _, err := Store.Do(t.Context(), r.root, atomicBatch); kindOf(err) != step.want {
-				t.Errorf("%s: got %v, want %q", step.what, err, step.want)
-			}
-		}
-	})
 }

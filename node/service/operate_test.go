@@ -35,12 +35,12 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 	for range 3 {
 		r.Publish(secret+strings.Repeat("x", 40<<10), "a/x")
 	}
-	r.Publish(secret, "a/x", "_retained/a/x")
+	r.Publish(secret, "a/x")
 	r.Until("there is a file", func() bool { return len(r.Catalog().Files()) > 0 })
 	must.Get(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: "a/none", Filters: []string{"a/**"}}))
 	hash := must.Get(protojson.Marshal(&api.FetchFileRequest{Hash: r.Catalog().Files()[0].Hash[:]}))
 	requests := []string{
-		`{}`, `{"filters":["**"],"until_tip":true}`, `{"filters":["_retained/**"],"until_tip":true}`, `{"topic":"a/x"}`,
+		`{}`, `{"filters":["**"],"until_tip":true}`, `{"filters":["_audit/**"],"until_tip":true}`, `{"topic":"a/x"}`,
 		`{"filters":["a/x"],"until_tip":true,"where":"int(text) > 0"}`, `{"name":"a/none","lag":true}`, string(hash),
 	}
 	reveals := func(s *Caller, name string, requests ...string) (found bool) {

@@ -9,11 +9,9 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/internal/message"
 	"chorale/internal/must"
 	"chorale/node/delivery"
 	"chorale/node/recovery"
-	"chorale/node/replica/registers"
 )
 
 // leaving is the context of a caller that leaves when the service has looked for that a given number of times.
@@ -86,35 +84,6 @@ func TestAddedFiltersNeedRightsFirst(t *testing.T) {
 		if err := finalError(open(r, Read, tenant, q)); kindOf(err) != want {
 			t.Errorf("%s: got %v, want %s", added, err, want)
 		}
-	}
-}
-
-// describing is an adapter that only reports when it must decode a session.
-type describing struct {
-	MQTTSessions
-	called func()
-}
-
-func (d describing) Describe(Register) *MQTTSession {
-	d.called()
-	return nil
-}
-
-func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, true)
-	shop, u := r.token(r.root, "shop", adminOf("a/**")), new(AtomicBatch)
-	for i := range 3 {
-		u.Writes = append(u.Writes, message.Write{Key: fmt.Sprint(registers.MQTTSessions, i), Value: []byte("{}")})
-	}
-	must.Get(Store.Do(t.Context(), shop, u))
-	must.Get(0, r.service.registers().Sync(t.Context()))
-	ctx, leave := context.WithCancel(t.Context())
-	defer leave()
-	decoded := 0
-	r.service.options.MQTTSessions = func() MQTTSessions { return describing{called: func() { decoded++; leave() }} }
-	if _, err := ListMQTTClients.Do(ctx, shop, &api.ListMQTTClientsRequest{}); err == nil || decoded != 1 {
-		t.Errorf("got %v after %d sessions, want an error after the first", err, decoded)
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/must"
-	"chorale/internal/topic"
 	"chorale/raftfsm"
 )
 
@@ -70,8 +70,16 @@ func TestPreviewsNameWhomTheyAffect(t *testing.T) {
 func TestPreviewFindsCopiesThatOutliveTheirTopics(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.Publish("on", "both", topic.Retained("both"), topic.Retained("copy"))
-	for filter, want := range map[string]string{"both": "both", "copy": topic.Retained("copy")} {
+	r.Publish("", "in/both")
+	lease, inputs := r.leased(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+	must.Get(Commit.Do(t.Context(), r.root, &api.CommitRequest{
+		Group: "g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq, DeadLetter: "dead",
+		Messages: []*api.Message{{Topic: "in/both", InputSeq: inputs[0].Seq, Failure: "no"}},
+	}))
+	orphan := message.Letters("dead") + "/in/expired" // a dead letter whose original topic no longer exists
+	r.Publish("", orphan)
+
+	for filter, want := range map[string]string{"in/both": "in/both", "in/expired": orphan} {
 		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter}))
 		if done := r.remove(filter, false); due.Topics != 1 || due.Examples[0] != want || done.Topics != 1 {
 			t.Errorf("%s: got the preview %v, and the result %v", filter, due, done)

@@ -167,8 +167,8 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 		return throttled
 	}
 
-	// Wait for the tenant's fair share, unless the node acts for an absent MQTT client, in work that others share.
-	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare && !s.absent)
+	// Wait for the tenant's fair share.
+	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare)
 	if err != nil {
 		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for a permit: %w",
 			replica.ErrUnavailable, err))

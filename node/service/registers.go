@@ -10,13 +10,13 @@ import (
 	"chorale/raftfsm"
 )
 
-// A register is a small, versioned value under a key in the replicated state. Consumer groups, MQTT sessions and
-// sign-ins are stored in registers. A write is an entry of an ordinary batch, so it can be atomic with messages. A read
+// A register is a small, versioned value under a key in the replicated state. Consumer groups and sign-ins
+// are stored in registers. A write is an entry of an ordinary batch, so it can be atomic with messages. A read
 // is local; to be current, the node first waits until it has the leader's version of the registers.
 
 // whyRegistersFull explains the outcome raftfsm.RegistersFull.
-const whyRegistersFull = "sessions and groups have used up their part of the cluster's memory: " +
-	"remove unused ones with chorale mqtt end and chorale groups delete. " +
+const whyRegistersFull = "groups and sign-ins have used up their part of the cluster's memory: " +
+	"remove unused groups with chorale groups delete. " +
 	"After small nodes have got more memory, raise the setting topic-limit, which that part follows"
 
 // registers returns this node's access to the registers.

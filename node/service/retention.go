@@ -82,11 +82,9 @@ func setInheritedLimits(p *api.RetentionPolicy, all []*api.RetentionPolicy) {
 }
 
 // isWider reports whether the policy for the filter wide also applies to all topics of another policy's filter.
-// Unlike the filter **, its policy includes the cluster's own records, such as _audit. Retained MQTT messages outlive
-// it, because the leader publishes them again.
+// Unlike the filter **, its policy includes the cluster's own records, such as _audit.
 func isWider(wide, narrow string) bool {
-	isClusterRecord := topic.Reserved(topic.Subject(narrow))
-	return wide != narrow && (topic.Covers(wide, narrow) || (wide == retention.WholeStream && isClusterRecord))
+	return wide != narrow && (topic.Covers(wide, narrow) || (wide == retention.WholeStream && topic.Reserved(narrow)))
 }
 
 // stricter reports whether limit a keeps less than limit b. 0 means no limit.

@@ -7,6 +7,9 @@ import (
 	"errors"
 	"io"
 	"iter"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +17,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/must"
+	"chorale/node/admission/budget"
 	"chorale/node/service/servicetest"
 
 	"github.com/hashicorp/go-hclog"
@@ -169,4 +173,16 @@ func (r *rig) metrics(s *Caller, name string) map[string]float64 {
 		}
 	}
 	return values
+}
+
+// asRequest runs a handler as one HTTP request on a connection from Budget.Add, so that the budget counts it.
+func asRequest(t *testing.T, conn net.Conn, handle func(context.Context)) {
+	server := &http.Server{
+		HTTP2:   &http.HTTP2Config{},
+		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) }),
+	}
+	budget.CountRequests(server)
+
+	request := httptest.NewRequestWithContext(server.ConnContext(t.Context(), conn), "GET", "/", nil)
+	server.Handler.ServeHTTP(httptest.NewRecorder(), request)
 }

@@ -15,12 +15,11 @@ import (
 // allowed to subscribe to the group's filters.
 
 // admitGroup checks a name, and that the caller may change the group with this name.
-// An MQTT client needs no right to the name of its tenant's shared subscription, which is reserved (sharesGroup).
 func (s *Caller) admitGroup(name string) error {
 	if err := groups.CheckName(name); err != nil {
 		return err
 	}
-	if s.token.CheckPublish(name) != nil && !s.sharesGroup(name) {
+	if s.token.CheckPublish(name) != nil {
 		return fmt.Errorf("%w: token %s may not use the group %s, because it may not publish to that name: "+
 			"choose a name in a subtree that it may publish to, or use a token with --publish %[3]s",
 			access.ErrDenied, s.token.Name, name)

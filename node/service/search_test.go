@@ -236,7 +236,7 @@ func TestBackwardCountsTopics(t *testing.T) {
 	conn := b.Add(raw)
 	defer conn.Close()
 	var charged int64
-	budget.Serve(t.Context(), conn, func(ctx context.Context, _ net.Conn) {
+	asRequest(t, conn, func(ctx context.Context) {
 		q := &api.SubscribeRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
 		must.Get(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
 			if len(response.Messages) > 0 {

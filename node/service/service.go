@@ -9,7 +9,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"iter"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -30,6 +29,7 @@ import (
 	"chorale/node/service/openid"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 )
@@ -68,11 +68,6 @@ type Options struct {
 	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
 	Plaintext bool
 
-	// MQTTClients ranges over this node's MQTT clients whose identity is visible. It is nil if the node has no MQTT port.
-	MQTTClients func(visible func(identity string) bool) iter.Seq[*api.MQTTClient]
-	// MQTTSessions returns the node's adapter for MQTT, which is created after the service. It can be nil.
-	MQTTSessions func() MQTTSessions
-
 	// SavedRevocations is the list that the node had before it was restarted, or nil. See
 	// replica.Replica.Revocations.
 	SavedRevocations *access.Revocations
@@ -83,8 +78,6 @@ type Options struct {
 
 	// Traces is nil if tracing is off.
 	Traces *traces.Exporter
-	// RetainedLimit, if not 0, replaces the constant retainedLimit, for tests.
-	RetainedLimit int64
 }
 
 // Service is the part of a node that adapters use. It is safe for concurrent use.
@@ -135,8 +128,6 @@ type core struct {
 	stopping atomic.Bool
 	drained  atomic.Bool // the drain was accepted
 	draining sync.Mutex  // serializes calls of Drain
-
-	erased atomic.Pointer[erasedCache] // see Backend.Erased
 }
 
 // New returns the service of a node.
@@ -176,7 +167,7 @@ func (s *Service) Run(ctx context.Context) error {
 	watching.Go(func() { s.groupWatch.Run(ctx) })
 	watching.Go(func() { s.sweepSignIns(ctx) })
 	watching.Go(func() { s.groups.ForgetFailures(ctx, s.leads) })
-	s.groups.Sweep(ctx, s.Backend().FindDead)
+	s.groups.Sweep(ctx, s.findDead)
 	return nil
 }
 
@@ -234,6 +225,15 @@ func (s *core) isCutOff() bool {
 
 // leads reports whether this node is the leader.
 func (s *core) leads() bool { return s.replica.Raft().CheckLeader() == nil }
+
+// findDead returns a function that reports whether another node was dead at the time of this call. Only the leader
+// finds dead nodes.
+func (s *core) findDead() func(node string) bool {
+	leads := s.leads()
+	reports := s.replica.Voters().Reports()
+	now := time.Now()
+	return func(node string) bool { return leads && !reports[raft.ServerID(node)].Fresh(now) }
+}
 
 // cluster returns the ID of the cluster, or "" if there is none yet.
 func (s *core) cluster() string {

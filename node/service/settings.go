@@ -13,7 +13,7 @@ import (
 )
 
 // changeSettings changes the replicated settings of the cluster, on the leader. A field that isn't set keeps its value.
-// The operate right is enough, except for two changes whose effects can't be undone.
+// The operate right is enough, except to turn record-publisher off, whose effect can't be undone.
 func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
 	change := raftfsm.Settings{
 		SegmentBytes:  int64(min(q.SegmentSize, math.MaxInt64)),
@@ -21,12 +21,6 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 		TopicLimit:    int64(min(q.TopicLimit, math.MaxInt64)),
 		EraseInterval: int64(q.EraseInterval.AsDuration()),
 		EraseWait:     int64(q.EraseWait.AsDuration()),
-		SessionExpiry: int64(q.SessionExpiry.AsDuration()),
-	}
-
-	if n := change.SessionExpiry; n > 0 && n < s.replica.State().Settings().SessionsLast() && !s.token.Operator() {
-		return nil, fmt.Errorf("%w: token %s may not lower session-expiry, because that ends the sessions of all tenants: "+
-			"use a token with --admin '**'", access.ErrDenied, s.token.Name)
 	}
 
 	if q.GetRecordPublisher() {
@@ -59,6 +53,6 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	return &api.ClusterSettings{
 		SegmentSize: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
 		EraseInterval: api.Duration(s.EraseEvery()), EraseWait: api.Duration(s.WaitForGroups()),
-		SessionExpiry: api.Duration(s.SessionsLast()), RecordPublisher: s.RecordPublisher == raftfsm.On,
+		RecordPublisher: s.RecordPublisher == raftfsm.On,
 	}
 }

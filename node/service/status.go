@@ -23,8 +23,6 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 		return nil, err
 	}
 
-	state := s.replica.State()
-	arrival := state.End() // without what is committed while End confirms that this node still leads
 	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Run: members.Run(q.WitnessRun), Term: q.WitnessTerm}
 	request := replica.EndRequest{Witness: witness, Barrier: q.Barrier, CloseTime: api.Nanos(q.CloseTime)}
 	end, err := s.replica.AsLeader().End(ctx, request)
@@ -32,9 +30,10 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 		return nil, err
 	}
 
+	state := s.replica.State()
 	return &api.GetEndResponse{
 		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Last(),
-		ArrivalSeq: arrival, Index: state.View().Index,
+		Index: state.View().Index,
 	}, nil
 }
 

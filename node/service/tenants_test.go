@@ -15,7 +15,6 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/service/servicetest"
-	"chorale/raftfsm"
 )
 
 // auditLog returns the payloads of the audit log.
@@ -97,7 +96,7 @@ func TestStoredBytesOfTenant(t *testing.T) {
 	child := r.token(tenant, "child", &api.Rights{Publish: []string{"a/**"}})
 	payload := strings.Repeat("x", 1000)
 	forged := servicetest.Batch(payload, "a/x")
-	message.SetProducer(forged, message.ProducerID{}, uint64(raftfsm.ExemptTenant))
+	message.SetProducer(forged, message.ProducerID{}, uint64(other.tenant())) // the other tenant has room
 	got := []string{
 		r.outcomes(tenant, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged),
 		r.outcomes(other, servicetest.Batch(payload, "b/x")),

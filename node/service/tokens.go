@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"math"
 	"math/big"
-	"regexp"
 
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/replica"
-	"chorale/node/service/openid"
 	"chorale/node/service/usertoken"
 )
 
@@ -23,22 +21,12 @@ import (
 // secretPrefix lets people and secret scanners recognize a secret.
 const secretPrefix = "chorale_"
 
-// newSecret returns a secret with 128 random bits, and its hash. It has 30 characters, because some firmware takes no
-// longer password.
+// newSecret returns a secret with 128 random bits, and its hash. It has 30 characters.
 func newSecret() (secret, hash string) {
 	number := [17]byte{1} // so that it always has 22 digits
 	rand.Read(number[1:])
 	secret = secretPrefix + new(big.Int).SetBytes(number[:]).Text(62)
 	return secret, access.HashSecret(secret)
-}
-
-// secretRemains matches the beginning or the end of a secret, and the beginning of a JWT.
-var secretRemains = regexp.MustCompile(`(?i:chorale)|(^|_)[A-Za-z0-9]{22}$|eyJ`)
-
-// resemblesToken reports whether a password may be meant as a token, even if it is mistyped, cut off or in quotes.
-// Some MQTT firmware always sends a password. One that resembles no token is ignored if the caller needs none.
-func resemblesToken(password string) bool {
-	return secretRemains.MatchString(password) || openid.IsJWT(password)
 }
 
 // changeAccess commits a change of tokens, quotas or certificates in the caller's name. If its outcome is unknown,

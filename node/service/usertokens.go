@@ -57,7 +57,7 @@ func (s *Caller) issueUserToken(_ context.Context, q *api.IssueUserTokenRequest)
 // claimsUserToken reports whether the credentials have a user token, genuine or not.
 func (c Credentials) claimsUserToken() bool {
 	_, bearer, _ := strings.Cut(c.Authorization, " ")
-	_, isUserToken := usertoken.KeyID(cmp.Or(c.Password, bearer))
+	_, isUserToken := usertoken.KeyID(bearer)
 	return isUserToken
 }
 

@@ -109,7 +109,7 @@ func TestUserTokensSignedOffline(t *testing.T) {
 		"reads more":         func(c *usertoken.Claims) { c.Subscribe = []string{"a/x", "*/x"} },
 		"a star as the name": func(c *usertoken.Claims) { c.User = "*" },
 		"a name with levels": func(c *usertoken.Claims) { c.User = "bob/inbox" },
-		"a reserved topic":   func(c *usertoken.Claims) { c.Subscribe = []string{"_retained/a/x"} },
+		"a reserved topic":   func(c *usertoken.Claims) { c.Subscribe = []string{"_audit/a/x"} },
 		"a bad filter":       func(c *usertoken.Claims) { c.Subscribe = []string{"a/**/x"} },
 		"no filter":          func(c *usertoken.Claims) { c.Subscribe = nil },
 		"a bad name":         func(c *usertoken.Claims) { c.User = "a\nb" },
@@ -139,7 +139,7 @@ func TestUserStaysWithinFilters(t *testing.T) {
 	for _, c := range []struct{ call, request string }{
 		{"Read", `{"filters":["a/*"]}`},
 		{"Read", `{"filters":["a/x","a/y"],"backward":true}`},
-		{"Read", `{"filters":["_retained/a/x"]}`},
+		{"Read", `{"filters":["_audit/a/x"]}`},
 		{"Read", fmt.Sprintf(`{"position":%q}`, forged)},
 		{"Read", fmt.Sprintf(`{"filters":["a/x"],"position":%q,"add_filters":["a/y"]}`, own)},
 		{"Read", `{"filters":["a/x"],"slot":{"count":1,"group":"a/g"}}`},
@@ -167,10 +167,7 @@ func TestUserStaysWithinFilters(t *testing.T) {
 	r.refuses("Publish", Publish.Do(t.Context(), alice, &oneBatch{batch: servicetest.Batch("", "a/x")}), "DENIED")
 
 	// These calls have no method in package api.
-	for _, call := range []Call{
-		GetMetrics, Profile, Describe, SignIn, SignOut, Attach, GetIdentity, CheckIntent, Store, RecordDrops, JoinShared,
-		CommitShared,
-	} {
+	for _, call := range []Call{GetMetrics, Profile, Describe, SignIn, SignOut} {
 		r.refuses(call.rules().name, alice.toError(alice.authorize(t.Context(), call.rules())), "DENIED")
 	}
 	must.Equal(t, r.service.refusedKnown.len(), 0)
@@ -269,7 +266,7 @@ func TestUserCannotKeepOthersOut(t *testing.T) {
 	b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 100, Processors: 1}, hclog.NewNullLogger())
 	connect := func(s *Caller) (call *budget.Call) {
 		conn, _ := net.Pipe()
-		budget.Serve(t.Context(), b.Add(conn), func(ctx context.Context, _ net.Conn) {
+		asRequest(t, b.Add(conn), func(ctx context.Context) {
 			s.identify(ctx)
 			call = budget.From(ctx)
 		})

@@ -35,7 +35,6 @@ func TestWiderPolicies(t *testing.T) {
 		{&policy{Filter: "a/**", MaxBytes: 1 << 30}, &policy{Filter: "a/b", KeepLast: 1}, lastValues},
 		{&policy{Filter: "c/**", MaxAge: day}, &policy{Filter: "a/b", KeepLast: 1}, ""},
 		{&policy{Filter: "**", MaxAge: day}, &policy{Filter: "_audit", MaxAge: year}, noEffect},
-		{&policy{Filter: "**", MaxAge: day}, &policy{Filter: "_retained/**", KeepLast: 1}, ""},
 	} {
 		for _, order := range [][]*policy{{c.wide, c.narrow}, {c.narrow, c.wide}} {
 			first, second := order[0], order[1]

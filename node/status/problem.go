@@ -92,5 +92,4 @@ const (
 	KindOldData        Kind = "old_data"
 	KindClockWrong     Kind = "clock_wrong"
 	KindObjectStore    Kind = "object_store"
-	KindMQTTDrops      Kind = "mqtt_drops"
 )

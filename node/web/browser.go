@@ -57,7 +57,7 @@ func (x *exchange) guard() (answered bool, err error) {
 	h := x.w.Header()
 	preflight := x.r.Method == http.MethodOptions && origin != ""
 	h.Set("Vary", "Origin")
-	if setsCookie(x.r) && FromOtherOrigin(x.r) {
+	if setsCookie(x.r) && fromOtherOrigin(x.r) {
 		return false, refuse(http.StatusForbidden, "FOREIGN_ORIGIN",
 			"only pages of the node's own origin can sign in or out: send a token in the header Authorization instead")
 	}
@@ -80,9 +80,9 @@ func (x *exchange) guard() (answered bool, err error) {
 	return preflight, nil
 }
 
-// FromOtherOrigin reports whether a browser has sent a request for a page of another origin, even an allowed one.
+// fromOtherOrigin reports whether a browser has sent a request for a page of another origin, even an allowed one.
 // Without TLS, a plain GET can lack both headers. But it changes nothing, and the page can't read its response.
-func FromOtherOrigin(r *http.Request) bool {
+func fromOtherOrigin(r *http.Request) bool {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
 		return site != "same-origin" && site != "none" // "none" means that the user has typed the URL
 	}
@@ -96,23 +96,6 @@ func FromOtherOrigin(r *http.Request) bool {
 func setsCookie(r *http.Request) bool {
 	changes := r.Method == http.MethodPost || r.Method == http.MethodDelete
 	return changes && (r.URL.Path == "/v1/session" || r.URL.Path == "/v1/login")
-}
-
-// CheckWebSocket returns an error if a request for a WebSocket comes from a page of another web site. Browsers leave
-// that check to the server. Other programs send no origin, or one with the host that they call.
-// The MQTT port uses it.
-func (h *Handler) CheckWebSocket(r *http.Request) error {
-	origin := r.Header.Get("Origin")
-	_, host, _ := strings.Cut(origin, "://")
-	switch x := (&exchange{Handler: h, r: r}); {
-	case origin == "" || h.allowsOrigin(origin):
-		return nil
-	case !strings.EqualFold(host, r.Host):
-		return errors.New("the request comes from another web site: to allow it, add its origin to --http-origins")
-	case x.foreignHost():
-		return errors.New("the Host header doesn't name this machine: add the name to --http-hosts, or connect with TLS")
-	}
-	return nil
 }
 
 // usualHeaders answers a preflight request that asks for no headers. An allowed page may send any header, because

@@ -44,30 +44,6 @@ func (x *exchange) subscriptions() error {
 	return x.replyObject(unary(x, service.ListSubscriptions, q))
 }
 
-func (x *exchange) mqttClients() error {
-	limit, err := x.number("limit", 1, maxListed)
-	away, awayErr := x.duration("away")
-	if err := cmp.Or(err, awayErr); err != nil {
-		return err
-	}
-
-	q := &api.ListMQTTClientsRequest{Limit: uint32(limit), Search: x.text("search"), Away: api.Duration(away)}
-	return x.replyObject(unary(x, service.ListMQTTClients, q))
-}
-
-func (x *exchange) endMQTTSessions() error {
-	away, err := x.duration("away")
-	dryRun, dryRunErr := x.flag("dry_run")
-	if err := cmp.Or(err, dryRunErr); err != nil {
-		return err
-	}
-
-	return x.replyObject(unary(x, service.EndMQTTSessions, &api.EndMQTTSessionsRequest{
-		ClientId: x.text("client_id"), Search: x.text("search"), Away: api.Duration(away), DryRun: dryRun,
-		After: x.text("after"),
-	}))
-}
-
 func (x *exchange) tree() error {
 	limit, err := x.number("limit", 1, maxListed)
 	areas, areasErr := x.number("areas", 1, maxAreas)
@@ -131,20 +107,18 @@ func (x *exchange) changeSettings() error {
 	topics, topicsErr := x.number("topic_limit", 1, unlimited)
 	interval, intervalErr := x.duration("erase_interval")
 	deadline, deadlineErr := x.duration("erase_wait")
-	expiry, expiryErr := x.duration("session_expiry")
 	record, recordErr := x.flag("record_publisher")
-	switch err := cmp.Or(payloadErr, segmentErr, topicsErr, intervalErr, deadlineErr, expiryErr, recordErr); {
+	switch err := cmp.Or(payloadErr, segmentErr, topicsErr, intervalErr, deadlineErr, recordErr); {
 	case err != nil:
 		return err
-	case cmp.Or(payload, segment, topics) == 0 && cmp.Or(interval, deadline, expiry) == 0 &&
-		!x.query.Has("record_publisher"):
+	case cmp.Or(payload, segment, topics) == 0 && cmp.Or(interval, deadline) == 0 && !x.query.Has("record_publisher"):
 		return invalid("the request changes nothing: " +
-			"add erase_interval, erase_wait, payload_limit, record_publisher, segment_size, session_expiry or topic_limit")
+			"add erase_interval, erase_wait, payload_limit, record_publisher, segment_size or topic_limit")
 	}
 
 	q := &api.ChangeSettingsRequest{
 		PayloadLimit: payload, SegmentSize: segment, TopicLimit: topics, EraseInterval: api.Duration(interval),
-		EraseWait: api.Duration(deadline), SessionExpiry: api.Duration(expiry),
+		EraseWait: api.Duration(deadline),
 	}
 	if x.query.Has("record_publisher") {
 		q.RecordPublisher = &record

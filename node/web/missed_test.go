@@ -86,7 +86,6 @@ func TestMissedTargets(t *testing.T) {
 
 		{"DELETE /v1/retention?filter=**", "no policy"},
 		{"DELETE /v1/groups/none", "no group"},
-		{"DELETE /v1/mqtt/clients?client_id=none", "no session"},
 	} {
 		_, warning, warned := strings.Cut(s.want(c.request, "200"), `"warning":`)
 		if warned != (c.warning != "") || !strings.Contains(warning, c.warning) {

@@ -98,8 +98,6 @@ var routes = []route{
 	{"GET", "/v1/status", service.GetStatus, (*exchange).status},
 	{"GET", "/v1/cluster", service.GetOverview, (*exchange).overview},
 	{"GET", "/v1/subscriptions", service.ListSubscriptions, (*exchange).subscriptions},
-	{"GET", "/v1/mqtt/clients", service.ListMQTTClients, (*exchange).mqttClients},
-	{"DELETE", "/v1/mqtt/clients", service.EndMQTTSessions, (*exchange).endMQTTSessions},
 	{"GET", "/v1/group-summaries", service.ListGroups, (*exchange).groupSummaries},
 	{"GET", "/v1/tree", service.BrowseTopics, (*exchange).tree},
 	{"GET", "/v1/layout", service.GetLayout, (*exchange).layout},
@@ -433,7 +431,7 @@ func credentialsOf(r *http.Request) service.Credentials {
 
 	// A browser adds its cookie and its client certificate for any page. If they counted, a script in an application's
 	// page would have the rights of an operator who uses the console in another tab.
-	if FromOtherOrigin(r) {
+	if fromOtherOrigin(r) {
 		return c
 	}
 	c.TLS = r.TLS

@@ -141,7 +141,7 @@ class Group:
     """A consumer group. `slots` is indexed by the number of the slot.
 
     If you ask for the lag, the group and its slots have one, or else `lag_error` says why not.
-    `kind` is "workers" or "mqtt". `dead_letters` counts those that wait.
+    `dead_letters` counts those that wait.
     `state` is a word such as "ok" or "stuck", as in `chorale groups list`. It needs the lag.
 
     `dead_letters` is experimental. `skips` is experimental.
@@ -154,7 +154,6 @@ class Group:
     members: tuple[GroupMember, ...]
     lag: Lag | None
     lag_error: str
-    kind: str
     skips: tuple[Skip, ...]
     dead_letters: int
     state: str
@@ -242,7 +241,6 @@ def _group(g: dict[str, Any]) -> Group:
         members=members,
         lag=_lag(g),
         lag_error=g["lag_error"],
-        kind=g["kind"],
         skips=tuple(map(_skip, g["skips"])),
         dead_letters=g.get("dead_letters", {}).get("waiting", 0),
         state=g["state"],

@@ -34,7 +34,7 @@ def check_topic(name: str) -> None:
         )
     if _FOREIGN_WILDCARD.search(name):
         raise InvalidError(f"invalid topic {name!r:.100}: a level can't be #, + or >, the wildcards of MQTT and NATS")
-    if name.removeprefix("_retained/").startswith("_"):
+    if name.startswith("_"):
         raise InvalidError(f"invalid topic {name!r:.100}: names that begin with _ are reserved")
 
 

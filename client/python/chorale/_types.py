@@ -167,8 +167,8 @@ class Deletion:
         return _position(self._after)
 
     def matches(self, topic: str) -> bool:
-        """Whether `filter` matches a topic, or the topic whose retained message it has."""
-        return any(matches(self.filter, t) for t in (topic, topic.removeprefix("_retained/")))
+        """Whether `filter` matches a topic."""
+        return matches(self.filter, topic)
 
 
 def matches(filter: str, topic: str) -> bool:

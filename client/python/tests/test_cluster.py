@@ -316,7 +316,7 @@ class ClusterTest(unittest.TestCase):
             for m in read("gone/*/x", "gone/*/y", on_deleted=seen.append, **extra):
                 seen.append(m)
             self.assertEqual([x.seq for x in seen], want)
-        self.assertEqual([d.matches("_retained/gone/a/x") for d in seen[:2]], [True, False])
+        self.assertEqual([d.matches("gone/a/x") for d in seen[:2]], [True, False])
 
     def test_erase(self):
         self.client.publisher().publish(Message("erased/a", b"x"))

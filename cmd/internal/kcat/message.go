@@ -60,7 +60,7 @@ func levelOf(key []byte) string {
 	for rest := key; len(rest) > 0; {
 		r, size := utf8.DecodeRune(rest)
 		forbidden := r == utf8.RuneError || unicode.IsControl(r) || strings.ContainsRune("%/*\ufeff", r)
-		reserved := len(level) == 0 && (r == '_' || r == '$') // by Chorale and MQTT
+		reserved := len(level) == 0 && r == '_'
 		wildcard := size == len(rest) && topic.ForeignWildcard(string(key))
 
 		for _, b := range rest[:size] {

@@ -19,7 +19,6 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
 
@@ -337,99 +336,6 @@ func TestHTTPChargesWhatItHolds(t *testing.T) {
 			charged := r.check(visit{name: name, port: r.http, request: request, read: reading(32 << 10)})
 			if charged < heavyBytes {
 				t.Errorf("%s has cost only %d bytes", name, charged)
-			}
-		}
-	})
-}
-
-// largestPackets returns the packets of a type that take most memory.
-func largestPackets(t packet.Type) []packet.Packet {
-	with := packet.Properties{User: slices.Repeat([]packet.UserProperty{{Key: "k"}}, packet.MaxList)}
-	filters := numbered(packet.MaxList, func(i int) string { return fmt.Sprint("a/", i) })
-	reasons := make([]packet.Reason, packet.MaxList)
-	switch t {
-	case packet.TypeConnect:
-		return []packet.Packet{&packet.Connect{Version: packet.V5, Properties: with}}
-	case packet.TypeConnack:
-		return []packet.Packet{&packet.Connack{Properties: with}}
-	case packet.TypePublish:
-		return []packet.Packet{
-			&packet.Publish{Topic: "a", Properties: with}, &packet.Publish{Topic: "a", QoS: 1, ID: 1},
-			&packet.Publish{Topic: "a", Retain: true, Payload: make([]byte, 900<<10)},
-		}
-	case packet.TypePuback, packet.TypePubrec, packet.TypePubrel, packet.TypePubcomp:
-		return []packet.Packet{&packet.Ack{Kind: t, ID: 1, Properties: with}}
-	case packet.TypeSubscribe:
-		return []packet.Packet{&packet.Subscribe{ID: 1, Properties: with, Subscriptions: numbered(len(filters),
-			func(i int) packet.Subscription {
-				return packet.Subscription{Filter: filters[i], RetainHandling: packet.SendNoRetained}
-			})}}
-	case packet.TypeSuback:
-		return []packet.Packet{&packet.Suback{ID: 1, Reasons: reasons, Properties: with}}
-	case packet.TypeUnsubscribe:
-		return []packet.Packet{&packet.Unsubscribe{ID: 1, Filters: filters, Properties: with}}
-	case packet.TypeUnsuback:
-		return []packet.Packet{&packet.Unsuback{ID: 1, Reasons: reasons, Properties: with}}
-	case packet.TypePingreq:
-		return []packet.Packet{&packet.Pingreq{}}
-	case packet.TypePingresp:
-		return []packet.Packet{&packet.Pingresp{}}
-	case packet.TypeDisconnect:
-		return []packet.Packet{&packet.Disconnect{Properties: with}}
-	}
-	return []packet.Packet{&packet.Auth{Properties: with}}
-}
-
-func encode(p packet.Packet) []byte { return must.Get(packet.Append(nil, p, packet.V5)) }
-
-func (r *rig) connect(with packet.Properties) []byte {
-	return encode(&packet.Connect{Version: packet.V5, CleanStart: true, Password: []byte(r.secret), Properties: with})
-}
-
-// TestPacketsChargeWhatTheyHold sends each type that the four bits of a header can name. A client that reads nothing
-// makes the packets wait in the node's queue. If it reads, they are handled.
-func TestPacketsChargeWhatTheyHold(t *testing.T) {
-	run(t, func(r *rig) {
-		for kind := packet.Type(1); kind < 1<<4; kind++ {
-			for i, p := range largestPackets(kind) {
-				one := encode(p)
-				for _, read := range []int64{0, math.MaxInt64} {
-					name := fmt.Sprintf("%v %d, reading %d bytes", kind, i, read)
-					charged := r.check(visit{
-						name: name, port: r.mqtt, greeting: r.connect(packet.Properties{}),
-						request: bytes.Repeat(one, min(1<<20/len(one)+1, 5000)), read: reading(read),
-					})
-					if p.Type() != kind || read == 0 && charged < heavyBytes {
-						t.Errorf("%s: a %v has cost %d bytes", name, p.Type(), charged)
-					}
-				}
-			}
-		}
-		first := r.connect(largestPackets(packet.TypeConnect)[0].(*packet.Connect).Properties)
-		r.check(visit{name: "the first CONNECT", port: r.mqtt, request: first, read: reading(0)})
-	})
-}
-
-func TestSubscribersChargeWhatTheyHold(t *testing.T) {
-	run(t, func(r *rig) {
-		for _, shape := range shapes {
-			for _, shares := range []int{0, 16} {
-				subscribe := &packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "a/#", QoS: 1}}}
-				if shares > 0 {
-					subscribe.Subscriptions = numbered(shares, func(i int) packet.Subscription {
-						return packet.Subscription{Filter: fmt.Sprintf("$share/%d/a/#", i), QoS: 1}
-					})
-				}
-				for _, read := range []int64{1 << 10, math.MaxInt64} { // neither acknowledges
-					name := fmt.Sprintf("%s messages, %d shares, reading %d bytes", shape, shares, read)
-					charged := r.check(visit{
-						name: name, port: r.mqtt, greeting: r.connect(packet.Properties{ReceiveMaximum: 1}),
-						request: encode(subscribe), read: reading(read), then: func() { r.publish(shape) },
-					})
-					if charged < heavyBytes {
-						t.Errorf("%s: the connection has cost %d KiB", name, charged>>10)
-					}
-				}
 			}
 		}
 	})

@@ -15,7 +15,6 @@ import (
 
 	"chorale/internal/topic"
 	"chorale/node/admission/budget"
-	"chorale/node/mqtt/packet"
 
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
@@ -24,7 +23,7 @@ import (
 // The tests of this file measure memory that a handler's own allocations don't show: what stays after a request has
 // ended, and what the HTTP server keeps for an open one.
 
-// padding nearly fills the head of an HTTP request, or an MQTT CONNECT.
+// padding nearly fills the head of an HTTP request.
 var padding = strings.Repeat("x", 60_000)
 
 // open sends a request on a new connection, copies the answer to a writer, and waits until the node is idle.
@@ -105,35 +104,6 @@ func TestFiltersChargeTheirTrie(t *testing.T) {
 			r.compare(fmt.Sprint(levels, " levels"), r.usage(), before)
 		})
 	}
-}
-
-// TestWillDoesNotKeepItsPacket compares connections whose CONNECTs differ only in a part that the node doesn't need.
-func TestWillDoesNotKeepItsPacket(t *testing.T) {
-	const clients = 30
-
-	run(t, func(r *rig) {
-		heapFor := func(unused string) int64 {
-			request := encode(&packet.Connect{
-				Version:    packet.V5,
-				CleanStart: true,
-				Password:   []byte(r.secret),
-				Properties: packet.Properties{User: []packet.UserProperty{{Key: "k", Value: unused}}},
-				Will:       &packet.Will{Topic: "a/will", Payload: []byte("offline")},
-			})
-
-			before := r.usage()
-			for range clients {
-				r.open(r.mqtt, request, io.Discard)
-			}
-			return r.usage().heap - before.heap
-		}
-
-		heapFor("") // the first connections also fill caches
-		small, large := heapFor(""), heapFor(padding)
-		if open := r.budget.Status().Open; open != 3*clients || large > small+slackBytes {
-			r.t.Errorf("%d are open; small packets have left %d KiB, and large ones %d KiB", open, small>>10, large>>10)
-		}
-	})
 }
 
 // TestHeadsChargeWhatTheyHold enlarges each part of a request that net/http keeps in a place of its own. The client has

@@ -3,7 +3,6 @@
 package budget_test
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -19,7 +18,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/must"
 	"chorale/node/admission/budget"
-	"chorale/node/mqtt"
 	"chorale/node/rpc"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
@@ -39,17 +37,17 @@ const slackBytes = 256 << 10
 // depends on the scheduler, and has reached 83 MiB.
 const mostBytes = 128 << 20
 
-// rig is a node in memory, with all three protocols. It runs in virtual time, so a test knows when the node has done
+// rig is a node in memory, with both protocols. It runs in virtual time, so a test knows when the node has done
 // all that it can. The tests measure the heap of the process, and must not be parallel.
 type rig struct {
 	*servicetest.Node
-	t                *testing.T
-	budget           *budget.Budget
-	server           *rpc.Server
-	root             *service.Caller
-	secret           string // of an operator, so that no quota gets in the way
-	grpc, http, mqtt port
-	tasks            sync.WaitGroup
+	t          *testing.T
+	budget     *budget.Budget
+	server     *rpc.Server
+	root       *service.Caller
+	secret     string // of an operator, so that no quota gets in the way
+	grpc, http port
+	tasks      sync.WaitGroup
 
 	beforeHTTPWrite func(response []byte) // if not nil, see pausedWriter
 }
@@ -74,27 +72,16 @@ func runWithin(t *testing.T, budgetBytes int64, test func(*rig)) {
 		r.secret = do(r, service.CreateToken, &api.CreateTokenRequest{
 			Name: "ops", Rights: &api.Rights{Admin: []string{"**"}},
 		}).Secret
-		r.grpc, r.http, r.mqtt = make(port), make(port), make(port)
+		r.grpc, r.http = make(port), make(port)
 		r.server = rpc.New(rpc.Options{Service: s, Credentials: insecure.NewCredentials(), Self: handshake.Node{
 			ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none },
 		}})
 		site := r.newHTTPServer(s)
-		broker := mqtt.New(mqtt.Options{Service: s, Log: log})
 		r.tasks.Go(func() { _ = r.server.Serve(r.grpc) })
 		r.tasks.Go(func() { _ = site.Serve(r.http) })
-		r.tasks.Go(func() {
-			for conn := range r.mqtt {
-				r.tasks.Go(func() {
-					budget.Serve(t.Context(), conn, func(ctx context.Context, conn net.Conn) {
-						broker.Serve(ctx, conn, service.Credentials{Address: "test"})
-					})
-				})
-			}
-		})
 		t.Cleanup(func() {
 			r.server.Stop()
 			site.Close()
-			r.mqtt.Close()
 			r.tasks.Wait()
 			s.End()
 		})

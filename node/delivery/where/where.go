@@ -14,7 +14,6 @@ import (
 	"unsafe"
 
 	"chorale/internal/message"
-	"chorale/internal/topic"
 
 	"cel.dev/cel-go/cel"
 	"cel.dev/cel-go/common/types"
@@ -133,7 +132,7 @@ func (p *Predicate) ReportTo(r *Results) { p.results = r }
 // comes from OnStep.
 func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int64, err error) {
 	p.tally.spent = p.tally.pass
-	p.input.topic, _ = topic.Original(name) // a predicate treats a retained copy like its original
+	p.input.topic = name
 	p.input.record = r
 	result, _, failure := p.program.Eval(&p.input)
 	p.input = input{tally: &p.tally} // don't keep the record in memory

@@ -209,7 +209,7 @@ func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoin
 func (j *job) addForgotten(f *topic.Filters, parts []part, after uint64) {
 	audience := retention.Audience{Filters: f}
 	for _, n := range j.o.State.TrimPoints().Deletions().ExpiredSince(after) {
-		if len(audience.Expired(n)) == 0 {
+		if len(audience.Narrow(n)) == 0 {
 			continue
 		}
 

@@ -33,7 +33,7 @@ func (mt *Measurer) lastForgotten(g Group, seq uint64) uint64 {
 
 	audience := retention.Audience{Filters: parse(g.Filters)}
 	for _, n := range tombstones {
-		if n.Last > seq && (audience.Steps > tombstoneSteps || len(audience.Expired(n)) > 0) {
+		if n.Last > seq && (audience.Steps > tombstoneSteps || len(audience.Narrow(n)) > 0) {
 			seq = n.Last
 		}
 	}
@@ -69,7 +69,7 @@ func (mt *Measurer) NextDeletions(g Group) (next []uint64, last uint64) {
 	for _, n := range tombstones {
 		events := []string{"**"}
 		if audience.Steps <= tombstoneSteps {
-			events = audience.Deleted(n)
+			events = audience.Narrow(n)
 		}
 
 		for _, filter := range events {

@@ -59,13 +59,13 @@ func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bo
 	audience := retention.Audience{Filters: filters}
 	for _, n := range gone.ExpiredSince(after) {
 		missed := func(part string) bool { return !named[part] && !isGuess(n, part) }
-		if slices.ContainsFunc(audience.Expired(n), missed) {
+		if slices.ContainsFunc(audience.Narrow(n), missed) {
 			return false
 		}
 	}
 	for _, n := range gone.Since(after) {
 		missed := func(part string) bool { return !isGuess(n, part) }
-		if n.Seq < oldest && slices.ContainsFunc(audience.Deleted(n), missed) {
+		if n.Seq < oldest && slices.ContainsFunc(audience.Narrow(n), missed) {
 			return false
 		}
 	}

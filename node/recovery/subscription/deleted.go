@@ -244,7 +244,7 @@ func (s *Subscription) mayLackForgotten(gone *retention.Deletions, p retention.T
 		return false
 	}
 	return slices.ContainsFunc(gone.ExpiredSince(s.After), func(n *retention.Tombstone) bool {
-		return n.First <= s.Until && n.Overlaps(p.Filter) && len(s.tombstones.audience.Expired(n)) > 0
+		return n.First <= s.Until && n.Overlaps(p.Filter) && len(s.tombstones.audience.Narrow(n)) > 0
 	})
 }
 

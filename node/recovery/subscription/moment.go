@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
-	"chorale/internal/topic"
 	"chorale/node/status/failure"
 	"chorale/segments"
 )
@@ -200,12 +198,7 @@ func looksLikeUnixTime(n uint64) bool {
 }
 
 // checkKept returns an *ExpiredError if a request for whatever the cluster keeps ends before the oldest message.
-// Retained copies outlive the history of their topics, so reserved topics count only if the request has no others.
 func (st *Stream) checkKept(q Request, filters []string) error {
-	if ordinary := slices.DeleteFunc(slices.Clone(filters), topic.Reserved); len(ordinary) > 0 {
-		filters = ordinary
-	}
-
 	oldest := st.trimPoints().Oldest(filters)
 	chosen := q.End != nil && (q.End.Seq != nil || q.End.Time != nil)
 	if chosen && (q.FromOldest || q.Last > 0) && q.Until > 0 && q.Until < oldest {

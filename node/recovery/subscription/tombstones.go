@@ -91,7 +91,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 			return after
 		}
 
-		for _, filter := range audience.Deleted(n) {
+		for _, filter := range audience.Narrow(n) {
 			s.events = append(s.events, Deletion{Tombstone: n, Filter: filter})
 		}
 		after = n.Seq
@@ -127,7 +127,7 @@ func (s *Subscription) noteNeeded(since, after, to uint64) {
 		}
 		needed[n] = true
 		if !s.tombstones.needed[n] {
-			s.addForgotten(s.tombstones.audience.Deleted(n), n.First, n.Last)
+			s.addForgotten(s.tombstones.audience.Narrow(n), n.First, n.Last)
 		}
 	}
 	s.tombstones.needed = needed
@@ -153,7 +153,7 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 			continue
 		}
 
-		filters := s.tombstones.audience.Expired(n)
+		filters := s.tombstones.audience.Narrow(n)
 		if n.Merged {
 			filters = slices.DeleteFunc(filters, func(f string) bool { return s.outlives(f, max(after+1, n.First), n.Last) })
 		}

@@ -47,8 +47,6 @@ type Director struct {
 	Planner   *compaction.Planner
 	Space     *disk.SpaceMonitor
 	Consumers Consumers
-	// DecodeWill is called only if there are MQTT sessions.
-	DecodeWill WillDecoder
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
 	// Now returns the cluster's time.
@@ -142,9 +140,6 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	}
 	if len(job.Inputs) == 0 {
 		// The files are clean, but the replicated state may still have erased names and payloads.
-		if err := d.awaitWills(ctx, s.erased); err != nil {
-			return err
-		}
 		d.awaitFailures(ctx, s.erased)
 		if err := d.releaseBatch(ctx, b); err != nil {
 			return err

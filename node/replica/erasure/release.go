@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"chorale/internal/retention"
-	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/raftfsm"
 )
@@ -141,22 +140,8 @@ func (d *Director) proposeRelease(ctx context.Context, seqs []uint64) error {
 	return nil
 }
 
-// The results of worth. Housekeeping is the deletion of a reserved topic, such as a retained message of MQTT. Any
-// device can cause that, so it must not displace the others.
-const housekeeping, deletion, erasure = 0, 1, 2
-
-// worth ranks a deletion by how important it is that consumers learn of it.
-func worth(x *retention.Tombstone) int {
-	switch {
-	case x.Erasure > 0:
-		return erasure
-	case topic.Reserved(x.Filter):
-		return housekeeping
-	}
-	return deletion
-}
-
-// surplus returns the seqs of the pending deletions that exceed a limit in bytes: the oldest of the least worth.
+// surplus returns the seqs of the pending deletions that exceed a limit in bytes. It chooses the oldest, and
+// plain deletions before erasures, because it matters more that consumers learn of an erasure.
 func (s survey) surplus(limit int) map[uint64]bool {
 	excess := -limit
 	for seq := range s.pending {
@@ -164,9 +149,9 @@ func (s survey) surplus(limit int) map[uint64]bool {
 	}
 
 	dropped := map[uint64]bool{}
-	for _, kind := range []int{housekeeping, deletion, erasure} {
+	for _, erasures := range []bool{false, true} {
 		for _, n := range s.deletions {
-			if excess > 0 && s.pending[n.Seq] && worth(n) == kind {
+			if excess > 0 && s.pending[n.Seq] && (n.Erasure > 0) == erasures {
 				dropped[n.Seq] = true
 				excess -= retention.AwaitedBytes(s.record.At(n.Seq)...)
 			}

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"chorale/internal/retention"
-	"chorale/internal/topic"
 )
 
 func TestSurplusIsTheOldestAndSparesErasures(t *testing.T) {
@@ -24,9 +23,5 @@ func TestSurplusIsTheOldestAndSparesErasures(t *testing.T) {
 		if got := slices.Sorted(maps.Keys(s.surplus(limit * each))); !slices.Equal(got, want) {
 			t.Errorf("with the limit %d: got %v, want %v", limit, got, want)
 		}
-	}
-	s.deletions[4].Filter = topic.Retained("cleared")
-	if got := s.surplus(6 * each); !got[5] {
-		t.Errorf("a cleared retained message has displaced the deletions %v", got)
 	}
 }

@@ -111,7 +111,7 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 	c.log.Info("cluster settings changed",
 		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit,
 		"erase_interval", time.Duration(now.EraseEvery()), "erase_wait", time.Duration(now.WaitForGroups()),
-		"record_publisher", now.RecordPublisher == raftfsm.On, "session_expiry", time.Duration(now.SessionsLast()))
+		"record_publisher", now.RecordPublisher == raftfsm.On)
 	return now, nil
 }
 

@@ -70,13 +70,3 @@ func (c *Calls) survey(ctx context.Context, surveys []raftfsm.Survey) error {
 	}
 	return nil
 }
-
-// proposeNow is like Propose, but gives a deletion its time, because the state machine reads no clock. Package expiry
-// uses it to delete the topics of MQTT's retained messages that were cleared or have expired.
-func (d *Duties) proposeNow(ctx context.Context, command any) error {
-	if deletion, ok := command.(raftfsm.Delete); ok {
-		deletion.Clock = d.Clock.Now()
-		command = deletion
-	}
-	return d.Propose(ctx, command)
-}

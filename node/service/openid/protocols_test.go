@@ -1,13 +1,11 @@
 package openid_test
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -21,11 +19,8 @@ import (
 	"chorale/internal/wait"
 	"chorale/node"
 	"chorale/node/choraletest"
-	"chorale/node/mqtt/packet"
 	"chorale/node/service/openid"
 	"chorale/node/service/openid/openidtest"
-
-	"golang.org/x/net/websocket"
 )
 
 // The tests in this file and in renewal_test.go send JWTs to real nodes.
@@ -99,33 +94,6 @@ func text(r *http.Response) string {
 	return fmt.Sprint(r.StatusCode, " ", string(body), err)
 }
 
-// connect returns an MQTT connection, and the node's CONNACK.
-func (c cluster) connect(overWebSocket bool, password string) (*bufio.Reader, *packet.Connack) {
-	address := c.MQTTAddresses()[0]
-	conn, err := net.Dial("tcp", address)
-	must.OK(c.t, err)
-	must.OK(c.t, conn.SetDeadline(time.Now().Add(patience)))
-	c.t.Cleanup(func() { conn.Close() })
-	var stream io.ReadWriter = conn
-	if overWebSocket {
-		config, err := websocket.NewConfig("ws://"+address+"/mqtt", "http://"+address)
-		must.OK(c.t, err)
-		config.Protocol = []string{"mqtt"}
-		socket, err := websocket.NewClient(config, conn)
-		must.OK(c.t, err)
-		socket.PayloadType, stream = websocket.BinaryFrame, socket
-	}
-	hello := &packet.Connect{Version: packet.V5, CleanStart: true, Password: []byte(password)}
-	encoded, err := packet.Append(nil, hello, packet.V5)
-	must.OK(c.t, err)
-	_, err = stream.Write(encoded)
-	must.OK(c.t, err)
-	in := bufio.NewReader(stream)
-	answer, err := packet.Read(in, packet.V5, 1<<20)
-	must.OK(c.t, err)
-	return in, answer.(*packet.Connack)
-}
-
 // A verdict says how a node has answered a caller.
 type verdict string
 
@@ -148,8 +116,6 @@ var protocols = map[string]func(c cluster, token string) (verdict, string){
 		return httpVerdict(c.request(0, "GET /v1/messages?filter=a/**&until=tip", "Accept: text/event-stream",
 			"Cookie: chorale_token="+r.Cookies()[0].Value))
 	},
-	"MQTT":                func(c cluster, token string) (verdict, string) { return mqttVerdict(c.connect(false, token)) },
-	"MQTT over WebSocket": func(c cluster, token string) (verdict, string) { return mqttVerdict(c.connect(true, token)) },
 }
 
 func grpcVerdict(err error) (verdict, string) {
@@ -165,12 +131,6 @@ func grpcVerdict(err error) (verdict, string) {
 
 func httpVerdict(r *http.Response) (verdict, string) {
 	return map[int]verdict{200: accepted, 401: refused, 503: comeBack}[r.StatusCode], text(r)
-}
-
-func mqttVerdict(_ *bufio.Reader, p *packet.Connack) (verdict, string) {
-	return map[packet.Reason]verdict{
-		packet.Success: accepted, packet.BadCredentials: refused, packet.ServerUnavailable: comeBack,
-	}[p.Reason], p.Properties.ReasonString
 }
 
 // want checks the answer over each protocol. It asks again while a busy node tells it to come back.
@@ -307,26 +267,19 @@ func TestStreamsEndWithTheirJWT(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, openidtest.Start(t), 1)
 	var events *http.Response
-	var device *bufio.Reader
 	var subscription *client.Subscription
 	life := time.Second
 	c.until("all streams are open", func() bool { // a busy machine needs a longer life
 		life *= 2
 		jwt := c.issuer.Sign(openidtest.Claims{"groups": "readers", "exp": time.Now().Add(life).Unix()})
 		var err error
-		var answer *packet.Connack
 		subscription, err = c.Dial(client.Options{Token: jwt}).Subscribe(t.Context(),
 			client.SubscribeOptions{Filters: []string{"a/**"}})
 		events = c.request(0, "GET /v1/messages?filter=a/**", "Authorization: Bearer "+jwt, "Accept: text/event-stream")
-		device, answer = c.connect(false, jwt)
-		return err == nil && events.StatusCode == http.StatusOK && answer.Reason == packet.Success
+		return err == nil && events.StatusCode == http.StatusOK
 	})
 	if got := text(events); !strings.Contains(got, `"code":"TOKEN_EXPIRED"`) {
 		t.Errorf("HTTP: %s", got)
-	}
-	last, err := packet.Read(device, packet.V5, 1<<20)
-	if p, ok := last.(*packet.Disconnect); !ok || p.Reason != packet.NotAuthorized {
-		t.Errorf("MQTT: %+v, %v", last, err)
 	}
 	if _, err := subscription.Next(t.Context()); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("gRPC: %v", err)

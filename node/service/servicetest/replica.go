@@ -18,7 +18,6 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/groups"
 	"chorale/node/replica"
-	"chorale/node/replica/erasure"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -41,8 +40,6 @@ type Node struct {
 	Files *disk.Mem
 	// BeforeWrite, if set, is called before entries are added to the Raft log.
 	BeforeWrite atomic.Pointer[func()]
-	// DecodeWill must be set before an erasure meets MQTT sessions. This package can't import mqtt, whose tests use it.
-	DecodeWill erasure.WillDecoder
 
 	t testing.TB
 }
@@ -130,7 +127,6 @@ func start(
 		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
 		Objects: v.bucket, Site: "test", Consumers: groups.Consumers{}, Space: v.space,
-		DecodeWill: func(session []byte) (string, uint64, error) { return n.DecodeWill(session) },
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()

@@ -105,8 +105,6 @@ var Rights = map[string]struct {
 	"GetCaller":            {Allowed: AnyToken},
 	"GetOverview":          {Allowed: AnyToken},
 	"ListSubscriptions":    {Allowed: AnyToken},
-	"ListMQTTClients":      {Allowed: AnyToken},
-	"EndMQTTSessions":      {"noab", `{"client_id":"none"}`, true},
 	"BrowseTopics":         {"noasc", `{"prefix":"a"}`, false},
 	"GetLayout":            {Allowed: "nor"},
 	"ReadFile":             {Allowed: "no"},

@@ -1,7 +1,6 @@
 package secure
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -14,7 +13,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/mqtt/packet"
 
 	"golang.org/x/time/rate"
 )
@@ -34,24 +32,21 @@ const (
 // Service says what a listener serves.
 type Service string
 
-// API, HTTP and MQTT verify a client's certificate if there is one. Raft requires the certificate of a node.
+// API and HTTP verify a client's certificate if there is one. Raft requires the certificate of a node.
 const (
 	API  Service = "API"
 	HTTP Service = "HTTP"
-	MQTT Service = "MQTT"
 	Raft Service = "Raft"
 )
 
-// protocols returns the names for ALPN. MQTT has none, so its port accepts whatever a device or a browser offers.
+// protocols returns the names for ALPN.
 func (s Service) protocols() []string {
 	return map[Service][]string{API: {"h2"}, HTTP: {"h2", "http/1.1"}}[s]
 }
 
-// refusal returns the answer to a caller that doesn't use TLS, and has sent these bytes.
-func (s Service) refusal(first []byte) string {
+// refusal returns the answer to a caller that doesn't use TLS.
+func (s Service) refusal() string {
 	switch s {
-	case MQTT:
-		return mqttRefusal(first)
 	case HTTP:
 		const body = "this port requires TLS: use https://\n"
 		return fmt.Sprintf(
@@ -62,22 +57,6 @@ func (s Service) refusal(first []byte) string {
 			`and with --tls-mode prefer or require"}`
 	}
 	return "this port requires TLS\n" // gRPC reports "frame too large", which package client explains
-}
-
-func mqttRefusal(first []byte) string {
-	if first[0] == 'G' { // a request for a WebSocket
-		return HTTP.refusal(first)
-	}
-
-	version := packet.V311
-	p, _ := packet.Read(bytes.NewReader(first), version, len(first))
-	if connect, ok := p.(*packet.Connect); ok {
-		version = connect.Version
-	}
-
-	why := packet.Properties{ReasonString: "this port requires TLS"}
-	answer, _ := packet.Append(nil, &packet.Connack{Reason: packet.NotAuthorized, Properties: why}, version)
-	return string(answer)
 }
 
 // Listen returns a listener whose connections have completed their TLS handshake, or are plain text if the mode allows
@@ -189,7 +168,7 @@ func (l *listener) handshake(w *watched) (net.Conn, error) {
 	case l.transport.Mode.AcceptsPlaintext():
 		return socket, nil
 	default:
-		_, _ = io.WriteString(w, l.service.refusal(first)) // the caller may have left
+		_, _ = io.WriteString(w, l.service.refusal()) // the caller may have left
 		return nil, errors.New("the caller sent plain text, but this node requires TLS")
 	}
 

@@ -140,18 +140,10 @@ func (t *Transport) config(set *certs.Set, protocols []string, nodesOnly bool) *
 	return c
 }
 
-// secured is a TLS connection for gRPC, MQTT or Raft.
+// secured is a TLS connection for gRPC or Raft.
 type secured struct {
 	net.Conn
 	state tls.ConnectionState
-}
-
-// State returns the state of a connection from the listener for MQTT, or nil if it doesn't use TLS.
-func State(conn net.Conn) *tls.ConnectionState {
-	if s, ok := conn.(*secured); ok {
-		return &s.state
-	}
-	return nil
 }
 
 // DialRaft connects to the Raft port of another node.

@@ -217,12 +217,10 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
 	}
 
-	// An erasure has replaced the names in a masked tombstone by hashes, so that may match any file. A deletion also
-	// removes the copies of MQTT's retained messages.
+	// An erasure has replaced the names in a masked tombstone by hashes, so that may match any file.
 	deletes := func(n *retention.Tombstone) bool {
 		return n.First <= f.Last && f.First <= n.Last &&
-			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}) ||
-				overlaps(retention.TrimPoint{Filter: topic.Retained(n.Filter), Seq: n.Seq}))
+			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}))
 	}
 	// The whole stream's trim point will drop the entire range, so a rewrite would be wasted.
 	ofSubtree := func(t retention.TrimPoint) bool { return t.Filter != retention.WholeStream && overlaps(t) }

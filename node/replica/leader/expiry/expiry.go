@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -38,10 +37,6 @@ type Options struct {
 	Source recovery.Source
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
-	// Publish commits a batch, even if the disks or the queues are full.
-	Publish func(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error)
-	// Now returns the cluster's time.
-	Now func() time.Time
 	// Uptime returns how long the cluster has run, in ns.
 	Uptime func() int64
 	// ForgetEvery is how often the leader looks for topics without messages; see Expirer.forgetTopics.
@@ -58,7 +53,6 @@ type Expirer struct {
 	// before, so that they can be reused.
 	sizes, previous map[subtreeRange]int64
 	forgetting      forgetting
-	nextCarry       time.Time // see carryRate
 }
 
 // subtreeRange is the key of Expirer.sizes. It identifies the unexpired messages of one subtree in one range.
@@ -73,7 +67,7 @@ type subtreeRange struct {
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
 // Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run
-// reads files only for retained messages. It leaves the limits that need files to RunTenants.
+// reads no files. It leaves the limits that need files to RunTenants.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
@@ -95,18 +89,13 @@ func (e *Expirer) expireStream(ctx context.Context, now int64) {
 		return
 	}
 
-	// MQTT's retained messages must outlive the policy, so they are published again first.
-	if e.carryRetained(ctx, x.Oldest) && e.put(ctx, x) && dropsFiles {
+	if e.put(ctx, x) && dropsFiles {
 		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", x.Oldest)
 	}
 }
 
-// oldest returns the first seq that a policy for the whole stream keeps. Retained messages don't count toward its size.
-// Otherwise storing them again would make more files expire, without end.
+// oldest returns the first seq that a policy for the whole stream keeps.
 func (e *Expirer) oldest(r raftfsm.Retention, m segments.Manifest, now int64) uint64 {
-	if r.Bytes > 0 && e.hasRetained() {
-		r.Bytes += min(e.State.ReservedBytes(), math.MaxInt64-r.Bytes)
-	}
 	return r.Oldest(m, e.State.Before(now-r.Age))
 }
 

@@ -31,9 +31,7 @@ type work struct {
 	rules  []retention.Rule
 	quotas []raftfsm.Usage
 	end    uint64 // the stream's last seq when the quotas were copied
-	// points are the trim points from before the quotas were copied. A later one must cause another count: a retained
-	// message that the leader has stored again is after end, and its old copy may be deleted by the time of this
-	// count.
+	// points are the trim points from before the quotas were copied. A later one must cause another count.
 	points *retention.TrimPoints
 }
 
