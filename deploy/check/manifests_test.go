@@ -107,7 +107,8 @@ const (
 
 // TestManifests checks the schema, and that the objects refer to each other correctly.
 func TestManifests(t *testing.T) {
-	for values, clientPorts := range map[string][]int32{leastValues: {7070, 7071}, allValues: {7070, 7071, 8883}} {
+	clientPorts := []int32{7070, 7071}
+	for _, values := range []string{leastValues, allValues} {
 		mustRunHelm(t, "lint", "--strict", chart, values)
 		m := decode(mustRunHelm(t, "template", "events", chart, values))
 		rules := m.network.Spec.Ingress
@@ -244,7 +245,7 @@ func TestBackupsAreChecked(t *testing.T) {
 func TestValues(t *testing.T) {
 	rendered := mustRunHelm(t, "template", "events", chart, allValues) +
 		mustRunHelm(t, "template", "events", chart, allValues, "--set=stopped=true")
-	others := []string{`"1000000"`, "7Gi", "3Gi", "replicas: 5", "replicas: 2", "fsGroup: 1000680000", "0.0.0.0:8883"}
+	others := []string{`"1000000"`, "7Gi", "3Gi", "replicas: 5", "replicas: 2", "fsGroup: 1000680000"}
 	for _, want := range append(markedValues(), others...) {
 		if !strings.Contains(rendered, want) {
 			t.Errorf("the objects lack %s", want)

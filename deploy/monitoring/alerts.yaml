@@ -51,7 +51,7 @@ groups:
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
             kind!~"write_stall_.*|no_majority|no_spare_voter|no_spare_copy|refused|compaction_behind|topic_limit",
-            kind!~"not_ready|disk_full|disk_slow|delivery_late|files_damaged|object_store|clock_wrong|mqtt_drops"})
+            kind!~"not_ready|disk_full|disk_slow|delivery_late|files_damaged|object_store|clock_wrong"})
         for: 15m
         annotations:
           summary: "{{ $labels.job }} reports the problem {{ $labels.kind }}."
@@ -168,24 +168,6 @@ groups:
         annotations:
           summary: "The leader of {{ $labels.job }} can't measure all groups in time, so their alerts can be late."
           description: Delete unused groups that are far behind. If the object store hangs, see /usr/share/doc/chorale/docs/how-to/object-store.md.
-
-  - name: chorale-mqtt
-    rules:
-      - alert: ChoraleMQTTRefusals
-        # A client that is stuck tries again and again. Unauthenticated callers can't cause these reasons.
-        expr: sum by (job, reason) (increase(chorale_mqtt_refused_total{reason=~"denied|invalid|too_large|quota"}[10m])) > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }} keeps refusing MQTT clients: {{ $labels.reason }}."
-          description: The logs of the nodes name the clients and the topics. See "MQTT" in /usr/share/doc/chorale/docs/how-to/monitoring.md.
-
-      - alert: ChoraleMQTTDrops
-        expr: sum by (job) (increase(chorale_mqtt_dropped_total[1h])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }} has dropped MQTT messages, because it could never store them."
-          description: The audit log lists them. See "Refusals" in /usr/share/doc/chorale/docs/reference/mqtt.md.
 
   - name: chorale-node
     rules:

@@ -232,21 +232,6 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="ChoraleDeliveryLate",job="overloaded"}'}
 
-  - name: MQTT
-    interval: 1m
-    input_series:
-      - {series: 'chorale_mqtt_refused_total{job="stuck",reason="quota"}', values: 0+2x20}
-      - {series: 'chorale_mqtt_refused_total{job="once",reason="denied"}', values: 0x12 1x8}
-      - {series: 'chorale_mqtt_refused_total{job="scanned",reason="credentials"}', values: 0+100x20}
-      - {series: 'chorale_mqtt_dropped_total{job="dropped"}', values: 0x5 1x15}
-      - {series: 'chorale_mqtt_dropped_total{job="ok"}', values: 0x20}
-    promql_expr_test:
-      - expr: *firing
-        eval_time: 20m
-        exp_samples:
-          - {value: 1, labels: '{alertname="ChoraleMQTTRefusals",job="stuck"}'}
-          - {value: 1, labels: '{alertname="ChoraleMQTTDrops",job="dropped"}'}
-
   - name: a group's alert outlasts a change of the leader
     interval: 15s
     input_series:

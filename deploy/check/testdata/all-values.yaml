@@ -18,7 +18,6 @@ backup:
   recipients: [my-recipient]
   identitySecret: my-identity
 trustedCAs: my-cas
-mqtt: {enabled: true}
 networkPolicy:
   clients: [{podSelector: {matchLabels: {app: my-client}}}]
 serviceMonitor: {enabled: true, tokenSecret: my-token, labels: {release: my-prometheus}}

@@ -70,10 +70,6 @@ backup:
 # They replace the public CAs that the program knows.
 trustedCAs: ""
 
-mqtt:
-  # Serve MQTT on port 8883.
-  enabled: false
-
 # Lets evictions take only one node at a time.
 disruptionBudget:
   enabled: true
@@ -81,7 +77,7 @@ disruptionBudget:
 # Lets only the nodes reach the ports of Raft and gossip.
 networkPolicy:
   enabled: true
-  # Who may reach the API, HTTP and MQTT, as in the field "from" of a network policy. Remember Prometheus.
+  # Who may reach the API and HTTP, as in the field "from" of a network policy. Remember Prometheus.
   # If the list is empty, everybody may. Untrusted networks must reach only the proxy, and none of these ports.
   clients: []
 

@@ -37,7 +37,7 @@ reader: {name: {{ $.Release.Name }}-reader, size: {{ . }}}
 {{/* The variables for .Values.settings. */}}
 {{- define "chorale.settings" -}}
 {{- $taken := list "id" "data" "config" "advertise" "join" "bootstrap-expect" "non-voter" "api-addr" "http-addr" "raft-addr" "gossip-addr"
-  "mqtt-addr" "tls-ca" "tls-client-ca" "tls-cert" "tls-key" "gossip-key-file" "shutdown-timeout" "object-store" "local-history" }}
+  "tls-ca" "tls-client-ca" "tls-cert" "tls-key" "gossip-key-file" "shutdown-timeout" "object-store" "local-history" }}
 {{- range $flag, $value := .Values.settings }}
 {{- if has $flag $taken }}
 {{- fail (printf "settings.%s isn't allowed, because the chart sets this flag: see values.yaml" $flag) }}

@@ -20,9 +20,6 @@ spec:
     - ports:
         - {port: 7070}
         - {port: 7071}
-        {{- if .Values.mqtt.enabled }}
-        - {port: 8883}
-        {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from: {{ toJson . }}
       {{- end }}

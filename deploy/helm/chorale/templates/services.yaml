@@ -39,6 +39,3 @@ spec:
   ports:
     - {name: api, port: 7070, targetPort: api}
     - {name: http, port: 7071, targetPort: http}
-    {{- if .Values.mqtt.enabled }}
-    - {name: mqtt, port: 8883, targetPort: mqtt}
-    {{- end }}

@@ -90,9 +90,6 @@ spec:
             - {name: CHORALE_TLS_CLIENT_CA, value: /clients/client-ca.crt}
             {{- end }}
             - {name: CHORALE_SHUTDOWN_TIMEOUT, value: 25s}
-            {{- if .Values.mqtt.enabled }}
-            - {name: CHORALE_MQTT_ADDR, value: "0.0.0.0:8883"}
-            {{- end }}
             {{- with $store.url }}
             - {name: CHORALE_OBJECT_STORE, value: {{ quote . }}}
             {{- end }}
@@ -111,9 +108,6 @@ spec:
             - {name: raft, containerPort: 7072}
             - {name: gossip, containerPort: 7073}
             - {name: gossip-udp, containerPort: 7073, protocol: UDP}
-            {{- if .Values.mqtt.enabled }}
-            - {name: mqtt, containerPort: 8883}
-            {{- end }}
           # A node doesn't answer while it opens its files or waits for disk space. A restart wouldn't help.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
