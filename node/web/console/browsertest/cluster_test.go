@@ -47,17 +47,13 @@ func startCluster(t testing.TB, flags ...string) *cluster {
 	return c
 }
 
+// startEmptyCluster starts three secured nodes with the given flags.
 func startEmptyCluster(t testing.TB, flags ...string) *cluster {
-	return startNodes(t, procstest.Options{Flags: flags})
-}
-
-// startNodes starts a secured cluster with the given options.
-func startNodes(t testing.TB, o procstest.Options) *cluster {
 	if *binary == "" {
 		t.Skip("run make suite NAME=console")
 	}
-	o.Binary, o.Secure, o.Flags = *binary, true, append(o.Flags, "--election-timeout", "2s")
-	nodes := procstest.Start(t, o)
+	flags = append(flags, "--election-timeout", "2s")
+	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, Flags: flags})
 	c := &cluster{Cluster: nodes}
 	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)

@@ -16,7 +16,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/must"
-	"chorale/jepsen/procs/procstest"
 
 	"github.com/go-rod/rod/lib/input"
 	"github.com/go-rod/rod/lib/proto"
@@ -26,7 +25,7 @@ import (
 // TestDevelopers does the tasks of a developer and of a tenant's administrator, on a small stream. Its steps don't
 // depend on each other.
 func TestDevelopers(t *testing.T) {
-	c := startNodes(t, procstest.Options{MQTT: true})
+	c := startEmptyCluster(t)
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
 	v.briefAudits = true
 	must.OK(t, proto.EmulationSetTimezoneOverride{TimezoneID: "Asia/Tokyo"}.Call(v))
@@ -44,7 +43,6 @@ func TestDevelopers(t *testing.T) {
 	v.step(t, "quotas", v.quotas)
 	v.step(t, "settings", v.settings)
 	v.step(t, "deletion", v.deletion)
-	v.step(t, "mqtt", v.mqttClients)
 }
 
 // set replaces the text of the field with an ID.

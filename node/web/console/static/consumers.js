@@ -1,11 +1,10 @@
-// The Consumers page: the groups, those with problems first, the open subscriptions, and the MQTT clients.
+// The Consumers page: the groups, those with problems first, and the open subscriptions.
 
 import {get, refreshing} from "./api.js";
 import {badge, card, empty, field, form, h, link, soft, table, textInput} from "./dom.js";
 import {count, plural} from "./format.js";
 import {groupPage} from "./group.js";
 import {age, listPause, record, risk, sparkline, stateOf, states, trend, waiting, waits} from "./lag.js";
-import {mqttCard} from "./mqtt.js";
 import {subscriptionsCard} from "./subscriptions.js";
 
 const mostGroups = 1000; // the limit of /v1/group-summaries
@@ -26,7 +25,6 @@ export function consumersPage({parameters, caller, signal}) {
         field("Search", textInput("search", search, "name, filter or client")), h("button", "Search"))),
     card(caller.operates ? "Groups" : "Groups that your token may see", null, refreshing(signal, render, listPause)),
     subscriptionsCard(search, caller, signal),
-    mqttCard(search, caller, signal),
   ];
 }
 

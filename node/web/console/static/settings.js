@@ -46,13 +46,6 @@ const settings = [
     about: "How long an erasure waits for the groups that handle deletions."
   },
   {
-    name: "session_expiry_seconds",
-    label: "Session expiry",
-    unit: durations,
-    about: "The longest time that an MQTT session lasts without a connection. A lower value also ends existing " +
-      "sessions."
-  },
-  {
     name: "record_publisher",
     label: "Record publisher",
     unit: switches,
