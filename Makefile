@@ -63,13 +63,13 @@ test: ## run the quick tests, with three simulated histories and a failover of r
 	  '  - all other faults of real processes (jepsen/e2e)' \
 	  '  - most scripts of the command line, and the guides that they follow (cmd/chorale/testdata)' \
 	  '  - the clients for Python, TypeScript and Java, and the suite for all clients (client/interop, client/suite)' \
-	  '  - the console in a browser, other MQTT clients, a real S3 server and the alert rules' \
+	  '  - the console in a browser, a real S3 server and the alert rules' \
 	  'Only make suite runs the rest, such as compat, deploy and release.'
 
 test-all: demo ## run all tests, the race detector, and short versions of the suites whose programs are installed
 	@jepsen/all.sh
 
-suite: $(if $(NAME),build) ## list the suites that need other programs or much time; NAME=mqtt runs one
+suite: $(if $(NAME),build) ## list the suites that need other programs or much time; NAME=alerts runs one
 	@jepsen/suite.sh $(NAME) $(ARGS)
 
 # $(call with,PROGRAM,ARGUMENTS) runs a program. If it is missing, that is only an error if REQUIRE_PROGRAMS is set.

@@ -61,7 +61,7 @@ simulation=$!
 
 part 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
 # The detector changes the size of allocations, so the tests that measure the heap are built only without it.
-part 'heap measurements' plain -run 'Charge|Costly' ./node ./node/mqtt
+part 'heap measurements' plain -run 'Charge|Costly' ./node
 part 'heap measurements of the budget' plain ./node/admission/budget
 part 'race detector, e2e' race -run "$e2e_with_race" $e2e
 part 'race detector, all other packages' race $others

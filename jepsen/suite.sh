@@ -70,10 +70,8 @@ case $name in
     run client/interop -timeout 10m -v -run 'TestTools$' . -tools "$@" ;;
   members) ## 5,000 messages per second while nodes are added, removed and replaced; ARGS='-rounds 20'
     run jepsen/e2e -parallel 1 -v -run 'TestLife$|TestMembers$' . -rate 5000 -rounds 20 -calm 3s -gap 2s "$@" ;;
-  mqtt) ## other MQTT clients, and a comparison with Mosquitto (skips what isn't installed); ARGS='-scripts 1000'
-    run node/mqtt/interop -timeout 30m -parallel 4 -v . -chorale "$bin/chorale" "$@" ;;
-  mutations) ## the simulation finds all planted bugs, also those that take many histories
-    run jepsen/mutations -v . -slow "$@" ;;
+  mutations) ## the simulation finds all planted bugs
+    run jepsen/mutations -v . "$@" ;;
   objects) ## 4 GiB move to a real S3 server, and are read from there; ARGS='-history 102400 -local 5120'
     tool versitygw
     run cmd/bench/objectstore -timeout 3h -v . -chorale "$bin/chorale" -versitygw "$bin/tools/versitygw" "$@" ;;
@@ -102,13 +100,13 @@ case $name in
     git worktree add --quiet --detach "$old/tree" "$OLD"
     $GO build -C "$old/tree" -ldflags "-X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
     run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$old/chorale" "$@" ;;
-  short) ## short versions of alerts, console, interop, mqtt, objects and planted, as in make test-all
+  short) ## short versions of alerts, console, interop, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=
     timed objects -run TestObjectStore -history 256 -local 128 -rounds 1 || failed=' objects'
     # planted waits most of the time, so it runs beside the others.
     if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
-    for suite in alerts 'console -topics 20000' interop mqtt; do
+    for suite in alerts 'console -topics 20000' interop; do
       timed $suite || failed="$failed ${suite%% *}"
     done
     wait $! || failed="$failed planted"

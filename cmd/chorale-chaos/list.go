@@ -33,7 +33,7 @@ func newListCmd() *cobra.Command {
 				return err
 			}
 
-			all := catalog{Scenarios: chaos.Builtins(), Invariants: slices.Concat(judge.Invariants, judge.OfMQTT)}
+			all := catalog{Scenarios: chaos.Builtins(), Invariants: slices.Clone(judge.Invariants)}
 			all.Invariants = append(all.Invariants, judge.OfApplication, judge.OfLeaks, judge.OfAlerts)
 			for _, f := range faults.All() {
 				all.Faults = append(all.Faults, describe(f))

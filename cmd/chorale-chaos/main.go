@@ -173,7 +173,7 @@ is unknown. The output of each command is in the run's directory, and its end is
 The commands start in the current directory. Use single quotes, so that they see these variables:
 
   CHORALE_ADDR            the API addresses, with commas, for chorale and the Go client
-  CHAOS_HTTP, CHAOS_MQTT  the HTTP and MQTT addresses, with spaces
+  CHAOS_HTTP              the HTTP addresses, with spaces
   CHAOS_DIR               an empty directory for each run, which all commands share
   CHAOS_NAME              the command's own name
   CHAOS_APP1, ...         the IP address of each process

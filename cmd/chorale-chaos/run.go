@@ -60,7 +60,6 @@ func newRunCmd() *cobra.Command {
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
 	f.IntVar(&c.flags.Rate, "rate", c.flags.Rate, "`messages` per second")
-	f.IntVar(&c.flags.Devices, "devices", 0, "`number` of MQTT clients that publish; MQTT is off without them")
 	f.IntVar(&c.count, "count", 1, "`number` of runs with consecutive seeds; stops if one fails")
 	f.BoolVar(&c.dryRun, "dry-run", false, "only print the scenario, with random choices filled in")
 	c.addFlags(cmd)
@@ -91,7 +90,6 @@ func (c *runCmd) scenario(cmd *cobra.Command, args []string) (s scenario.Scenari
 		"seed":     func() { s.Seed = c.flags.Seed },
 		"nodes":    func() { s.Nodes = c.flags.Nodes },
 		"rate":     func() { s.Rate = c.flags.Rate },
-		"devices":  func() { s.Devices = c.flags.Devices },
 	} {
 		if set(flag) {
 			override()

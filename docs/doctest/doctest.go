@@ -49,14 +49,14 @@ func Commands() map[string]func(*testscript.TestScript, bool, []string) {
 // Setup prepares a script. root is the path of the repository. $PORT and $PORT2 to $PORT4 are the API ports of four
 // nodes, spaced as for "chorale dev". $PORT_HTTP, $PORT2_RAFT, $PORT3_GOSSIP and so on are their other ports.
 func Setup(e *testscript.Env, root string) error {
-	addresses, err := procs.FreePorts(35)
+	addresses, err := procs.FreePorts(34)
 	if err != nil {
 		return err
 	}
 
 	var pairs []string
 	for i, node := range []string{"PORT", "PORT2", "PORT3", "PORT4"} {
-		for j, suffix := range []string{"", "_HTTP", "_RAFT", "_GOSSIP", "_MQTT"} {
+		for j, suffix := range []string{"", "_HTTP", "_RAFT", "_GOSSIP"} {
 			address := addresses[10*i+j]
 			_, port, _ := net.SplitHostPort(address)
 			e.Setenv(node+suffix, port)

@@ -28,12 +28,6 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if err := s.Check(); err != nil {
 		return s, err
 	}
-	if s.Devices > 0 && c.Attach != nil {
-		return s, fmt.Errorf("MQTT devices %w: an attached cluster doesn't provide its MQTT addresses", ErrUnavailable)
-	}
-	if s.Devices > 0 && c.Application != nil {
-		return s, fmt.Errorf("MQTT devices %w: the application of --exec takes their place", ErrUnavailable)
-	}
 	if s.Soak > 0 && c.Attach != nil {
 		return s, fmt.Errorf("a soak %w: the tool can't measure the processes of an attached cluster", ErrUnavailable)
 	}

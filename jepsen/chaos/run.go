@@ -25,7 +25,6 @@ import (
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
-	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 )
 
@@ -56,7 +55,6 @@ type run struct {
 	rec      *traffic.Record
 	cluster  *testbed.Cluster
 	traffic  *traffic.Traffic
-	fleet    *devices.Fleet // nil without MQTT
 
 	abort  context.CancelFunc // ends the faults and the backups
 	broken context.Context    // ends when a node is in a crash loop
@@ -98,7 +96,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
 		Dir: dir, Nodes: s.Nodes, Flags: flags, FUSE: needs(s, testbed.Disks), Now: r.rec.Now,
 		Names: needs(s, testbed.Names), Objects: needs(s, testbed.Objects), Refused: r.endEarly,
-		Crashed: r.crashed, Root: root, MQTT: s.Devices > 0 || o.Application != nil,
+		Crashed: r.crashed, Root: root,
 	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
 	if err != nil {
@@ -120,9 +118,6 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 
 	if err := r.startPrograms(ctx, python); err != nil {
 		return nil, errors.Join(err, r.traffic.Stop(starting))
-	}
-	if s.Devices > 0 {
-		r.fleet = r.rec.StartDevices(s.Seed, s.Devices, r.cluster.Procs()...)
 	}
 	r.progress("%s are ready; publishing to %s", strings.Join(namesOf(r.cluster.Nodes), ", "), r.out.Topics)
 
@@ -304,11 +299,6 @@ func (r *run) soak(ctx context.Context, dir string) {
 func (r *run) finish(ctx context.Context) {
 	r.progress("all faults have ended; waiting for the cluster")
 	r.await(ctx, 0, "recover from the faults", r.awaitRecovery)
-	if r.fleet != nil {
-		r.await(ctx, 0, "let the MQTT clients finish", func(ctx context.Context) error {
-			return errors.Join(r.fleet.Finish(ctx, devices.Wills(r.cluster.Client)), r.fleet.ReadRetained(ctx))
-		})
-	}
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
 
 	if r.application != nil {

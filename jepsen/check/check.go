@@ -53,7 +53,7 @@ func Subtree(h *history.History, stream []history.Message) []Finding {
 	} {
 		out = append(out, c(p)...)
 	}
-	return slices.Concat(out, Readers(h, stream), MQTT(h, stream))
+	return append(out, Readers(h, stream)...)
 }
 
 // Readers runs the checkers for subscriptions, reads of the past and consumers. They needn't know who has published the

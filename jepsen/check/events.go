@@ -56,8 +56,8 @@ func events(f *findings, r history.Read, stream []history.Message) {
 		if m.Deletion == nil {
 			continue
 		}
-		for _, part := range model.Intersections(model.WithRetained(m.Deletion.Announced), r.Filters) {
-			if !model.Covered(model.WithRetained(told[m.Seq]), part) {
+		for _, part := range model.Intersections(m.Deletion.Announced, r.Filters) {
+			if !model.Covered(told[m.Seq], part) {
 				f.add("reader %d on %s %q (%d, %d] passed the deletion of %s at seq %d, and got the events %q",
 					r.Reader, r.Node, r.Filters, r.After, r.To, part, m.Seq, told[m.Seq])
 			}

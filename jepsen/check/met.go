@@ -1,7 +1,6 @@
 package check
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -29,13 +28,12 @@ const (
 	mirrors
 	searches
 	timeTravel
-	mqtt
 	restores
 )
 
 var featureNames = []string{
 	"publish", "retention", "keep-last", "deletion", "erasure", "group", "failure", "seek", "mirror", "search",
-	"past", "mqtt", "restore",
+	"past", "restore",
 }
 
 // Pair names two features.
@@ -59,8 +57,7 @@ type meetings struct {
 // at one message.
 //
 //   - Two features that publish or read meet if both have handled the message.
-//   - A removal meets a reader if the reader had to pass the message without getting it. A deletion or an erasure also
-//     meets MQTT if it took a retained copy along.
+//   - A removal meets a reader if the reader had to pass the message without getting it.
 //   - A removal meets publishing, a failure or another removal if it covers their message.
 //
 // The history of the restored cluster may be nil.
@@ -68,7 +65,6 @@ func Met(main, restored Run, mirror history.Mirror, target []history.Message) (p
 	x := meetings{handled: map[uint64]features{}, sets: map[features]bool{}}
 	x.readers(main, 0)
 	x.consumers(main)
-	x.devices(main)
 	x.mirror(mirror, main.Stream, target)
 	if restored.History != nil {
 		x.readers(restored, restores)
@@ -192,43 +188,6 @@ func (g *group) failsAgain(in history.Message) bool {
 	return len(at) > 1 && slices.ContainsFunc(g.Seeks, func(s history.Seek) bool {
 		return s.To < in.Seq && slices.Min(at) <= s.Earliest && s.Latest < slices.Max(at)
 	})
-}
-
-// devices notes what MQTT clients have published, and what persistent sessions have got or passed.
-func (x meetings) devices(r Run) {
-	t := newTraffic(r.History, r.Stream)
-	for _, m := range t.stream {
-		if m.origin != nil {
-			x.handled[m.seq] |= mqtt
-		}
-	}
-
-	for _, m := range selectAll(r.Stream, history.RetainedPrefix+"**") {
-		d := model.At(r.Stream, m.Deleted)
-		if d != nil && !m.By(d.Seq-1).Removed() && !strings.HasPrefix(d.Deletion.Announced[0], "_") {
-			x.sets[mqtt|removals(m.By(d.Seq))] = true
-		}
-	}
-
-	filters, newest := map[string][]string{}, map[string]uint64{} // by client
-	for _, c := range t.Connections {
-		if c.Subscription.Invoke != 0 {
-			filters[c.Client] = c.Subscription.Filters
-		}
-		for _, d := range c.Deliveries {
-			seqs := t.seqs[d.Payload]
-			if !c.Persistent || len(seqs) == 0 {
-				continue
-			}
-
-			for _, m := range model.Select(r.Stream, filters[c.Client], cmp.Or(newest[c.Client], seqs[0]-1), seqs[0]) {
-				if len(t.seqs[string(m.Payload())]) == 1 { // a delivery doesn't say which of several copies it is
-					x.read(mqtt, m, m.Seq == seqs[0])
-				}
-			}
-			newest[c.Client] = max(newest[c.Client], seqs[0])
-		}
-	}
 }
 
 func (x meetings) mirror(m history.Mirror, source, target []history.Message) {

@@ -3,9 +3,7 @@ package check
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 
 	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
@@ -18,7 +16,7 @@ func originOf(m history.Message) (seq uint64) {
 }
 
 // Mirror checks all that a mirror's target has ever stored. Each message must be copied once and in order, unless the
-// source has removed it. No copy may be deleted. The target must have the source's retained messages.
+// source has removed it. No copy may be deleted.
 //
 // Both streams include their removed messages, each with its fate. The topic history.MirrorName has the checkpoints. A
 // mirror must skip dead letters, because an erasure in the target wouldn't find them.
@@ -59,27 +57,9 @@ func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 	// Each reported gap must be real.
 	for _, e := range m.Gaps {
 		taken := func(o history.Message) bool { return o.Lost() && covers(e, o) }
-		if !slices.ContainsFunc(selectAll(source, model.WithRetained(m.Filters)...), taken) {
+		if !slices.ContainsFunc(selectAll(source, m.Filters...), taken) {
 			alarms.add("the mirror of %q stopped at %+v, although retention took nothing from it", m.Filters, e)
 		}
 	}
-
-	want, got := retainedValues(source, "", m.Filters), retainedValues(target, m.Prefix, m.Filters)
-	maps.DeleteFunc(got, func(topic, _ string) bool { return want[topic] == "" }) // a mirror deletes nothing
-	if m.Done > 0 && !maps.Equal(want, got) {
-		f.add("the target has the retained messages %q, but the source has %q", got, want)
-	}
 	return append(f.list, alarms.list...)
-}
-
-// retainedValues returns the retained payloads at the end of a stream, by topic without the prefix.
-func retainedValues(stream []history.Message, prefix string, filters []string) map[string]string {
-	out := map[string]string{}
-	for _, m := range lastOfEach(selectAll(stream, history.RetainedPrefix+"**")) {
-		topic := strings.TrimPrefix(m.Topic, history.RetainedPrefix+prefix)
-		if !m.Removed() && len(m.Payload()) > 0 && model.Match(filters, topic) {
-			out[topic] = string(m.Payload())
-		}
-	}
-	return out
 }

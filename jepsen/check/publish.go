@@ -61,7 +61,6 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 		switch {
 		case h.Work != nil && strings.HasPrefix(m.Topic, history.WorkRoot): // see Work
 		case m.Reserved():
-		case h.MQTT != nil && !ok && strings.HasPrefix(m.Topic, history.MQTTRoot): // see MQTT
 		case !ok:
 			foreign.add("%v was never published", m)
 		case h.AtomicBatches[b.atomicBatch].Messages[b.message].Topic != m.Topic:

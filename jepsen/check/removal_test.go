@@ -73,7 +73,7 @@ func TestLooks(t *testing.T) {
 func TestMet(t *testing.T) {
 	stream := deletedStream()
 	for got, want := range map[string][]Pair{"a/*": nil, "a/y": {"deletion+search"}} {
-		h := &history.History{Work: new(history.Work), MQTT: new(history.MQTT), Reads: []history.Read{
+		h := &history.History{Work: new(history.Work), Reads: []history.Read{
 			{Filters: []string{"**"}, To: 4, Search: "p", Messages: selectAll(stream, got)},
 		}}
 		if met := Met(Run{History: h, Stream: stream}, Run{}, history.Mirror{}, nil); !slices.Equal(met, want) {

@@ -31,9 +31,6 @@ type Expiry struct {
 func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expiry {
 	x := &Expiry{Stream: stream, h: h, deleted: map[uint64]bool{}}
 	var filters []string
-	if h.MQTT != nil {
-		filters = append(filters, history.RetainedPrefix+"**")
-	}
 	for _, p := range h.Policies {
 		filters = append(filters, p.Filter)
 	}
@@ -81,9 +78,6 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 		}
 	}
 
-	for _, m := range retainedCopies(h, stream) {
-		unread[m.Seq] = add(m) || unread[m.Seq]
-	}
 	x.link(all, unread, rounded)
 
 	// A seq that is still missing may belong to a publish that never got a final answer.
@@ -99,25 +93,11 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 	return x
 }
 
-// retainedCopies returns the copies that the cluster has stored of retained messages. Each follows its original.
-func retainedCopies(h *history.History, stream []history.Message) (copies []history.Message) {
-	if h.MQTT == nil {
-		return nil
-	}
-	for _, m := range newTraffic(h, stream).stream {
-		if m.retains() {
-			copies = append(copies, history.Message{Seq: m.seq + 1, Topic: history.RetainedPrefix + m.topic})
-		}
-	}
-	return copies
-}
-
 // link builds the stream with its fates. A message that no reader has received gets the time of its predecessor.
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
 //
 // Each field of a fate is the seq at which the stream ended when that happened, or 0 for never. The real moment is
-// unknown, so link uses the earliest: the message's own seq. A retained copy is also marked as Deleted, because the
-// cluster removes it without a policy, and that must not count as a gap.
+// unknown, so link uses the earliest: the message's own seq.
 func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
 	x.Stream, x.Deleted = nil, len(x.deleted)
 	last := map[string]uint64{}
@@ -131,9 +111,6 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 			m.Time = now
 		}
 		if x.deleted[seq] {
-			if m.IsRetainedCopy() {
-				m.Deleted = seq
-			}
 			m.Expired = seq // clients can't see when or why
 		}
 
@@ -149,7 +126,7 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 	restarts := map[string]bool{}
 	for i, m := range slices.Backward(x.Stream) {
 		byAge := func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }
-		if x.deleted[m.Seq] && (m.IsRetainedCopy() || slices.ContainsFunc(x.h.Policies, byAge)) {
+		if x.deleted[m.Seq] && slices.ContainsFunc(x.h.Policies, byAge) {
 			x.Stream[i].Forgotten = math.MaxUint64
 			if restarts[m.Topic] {
 				x.Stream[i].Forgotten = m.Seq
@@ -193,7 +170,7 @@ func Kept(x *Expiry) []Finding {
 			case !x.deleted[m.Seq]:
 			case i > 0 && !x.deleted[list[i-1].Seq]:
 				f.add("%v is deleted, but the older message %d of its topic isn't", m, list[i-1].Seq)
-			case !m.IsRetainedCopy() && !slices.ContainsFunc(x.h.Policies, allows):
+			case !slices.ContainsFunc(x.h.Policies, allows):
 				f.add("%v is deleted, but no policy allowed that", m)
 			}
 		}

@@ -66,7 +66,7 @@ func runScript(t *testing.T, kept, name string, recording bool) bool {
 		commands := doctest.Commands()
 		maps.Copy(commands, map[string]func(*testscript.TestScript, bool, []string){
 			"node": s.node, "answer": s.answer, "metrics": s.metrics,
-			"goclient": goClient, "mqtt": mqtt, "agekey": ageKey,
+			"goclient": goClient, "agekey": ageKey,
 		})
 		testscript.Run(t, testscript.Params{
 			Dir: dir, Cmds: commands,

@@ -152,7 +152,7 @@ var (
 )
 
 // enumerations are the labels whose values Chorale chooses.
-var enumerations = []string{"outcome", "reason", "qos", "end", "queue"}
+var enumerations = []string{"outcome", "reason", "end", "queue"}
 
 // metricNames lists the stable metrics in an answer of /metrics, with their types and labels.
 func metricNames(text string) []string {

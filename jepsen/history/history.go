@@ -208,6 +208,4 @@ type History struct {
 	Skips  []Skip  `json:"skips,omitempty"`
 	Seeks  []Seek  `json:"seeks,omitempty"`
 	Heard  []Event `json:"heard,omitempty"` // by the members of the group
-
-	MQTT *MQTT `json:"mqtt,omitempty"` // nil if the run has no MQTT clients
 }

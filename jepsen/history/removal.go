@@ -38,7 +38,7 @@ func (f Fate) By(horizon uint64) Fate {
 // Deletion is a deletion as the committed log has it.
 type Deletion struct {
 	// Filters has the filter of the request, and those of its copies, such as dead letters. Announced has the ones that
-	// readers must hear of. They also stand for their retained messages.
+	// readers must hear of.
 	Filters, Announced []string
 	Erase              bool
 	// Masked is the seq of the first erasure that may have taken a name out of this deletion's events, or 0.

@@ -10,7 +10,6 @@ package mutations
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -35,21 +34,14 @@ const (
 	realTime = 15 * time.Minute
 	// realOnly is the directory with bugs that only TestChaos looks for.
 	realOnly = "real"
-	// slowOnly is the directory with bugs that take so many histories that TestBugsAreFound needs -slow for them.
-	slowOnly = "slow"
 )
 
-var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
-
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
-// doesn't damage the Raft log, and all its nodes run one version. It too rarely loses the answer to an MQTT takeover,
-// or crashes during a delivery, at the right moment. A hundred histories can also miss a log file that a purge has
-// left, or a read that begins while an outdated answer of the leader is on its way.
+// doesn't damage the Raft log, and all its nodes run one version. A hundred histories can also miss a log file that a
+// purge has left, or a read that begins while an outdated answer of the leader is on its way.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"erasure-keeps-old-log":       {"node/consensus/raftlog/wal", "^TestRotateLetsEntriesLeaveTheDisk$"},
-	"mqtt-takeover-repeated":      {"node/mqtt", "^TestTakeoverWithoutAnswerIsNotRepeated$"},
-	"mqtt-flight-not-saved":       {"node/mqtt", "^TestQoS2SurvivesACrashAtEachStep$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"recent-topics-not-restored":  {"raftfsm", "^TestUnchangedLimits$"},
 	"sent-read-index-shared":      {"node/replica", "^TestReadsShareLaterReadIndexRequests$"},
@@ -59,7 +51,7 @@ var packageTests = map[string]struct{ pkg, test string }{
 
 // TestPatches checks quickly that all patches fit the code.
 func TestPatches(t *testing.T) {
-	for name, edits := range patches(t, ".", realOnly, slowOnly) {
+	for name, edits := range patches(t, ".", realOnly) {
 		for _, e := range edits {
 			text, err := os.ReadFile(e.File)
 			if err == nil {
@@ -79,9 +71,6 @@ func TestBugsAreFound(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	all := patches(t, ".")
-	if *withSlow {
-		maps.Copy(all, patches(t, slowOnly))
-	}
 	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
 	for name, p := range packageTests {
 		if all[name] != nil && binaries[p.pkg] == "" {

@@ -22,15 +22,14 @@ import (
 )
 
 const (
-	// Each node needs ports for the API, HTTP, Raft, gossip and MQTT.
-	portsPerNode = 5
+	// Each node needs ports for the API, HTTP, Raft and gossip.
+	portsPerNode = 4
 	pollEvery    = 20 * time.Millisecond
 )
 
 // Host says where a node runs.
 type Host struct {
 	API, HTTP, Raft, Gossip string // addresses
-	MQTT                    string // used only after Cluster.ServeMQTT
 	// Launch starts a process on the host. If it is nil, (*exec.Cmd).Start is used.
 	Launch func(*exec.Cmd) error
 }
@@ -38,7 +37,7 @@ type Host struct {
 // HostAt returns a host with its own IP address, on which a node uses the default ports.
 func HostAt(ip string, launch func(*exec.Cmd) error) Host {
 	at := func(port string) string { return net.JoinHostPort(ip, port) }
-	return Host{API: at("7070"), HTTP: at("7071"), Raft: at("7072"), Gossip: at("7073"), MQTT: at("1883"), Launch: launch}
+	return Host{API: at("7070"), HTTP: at("7071"), Raft: at("7072"), Gossip: at("7073"), Launch: launch}
 }
 
 func loopback(n int) ([]Host, error) {
@@ -49,7 +48,7 @@ func loopback(n int) ([]Host, error) {
 
 	var out []Host
 	for p := range slices.Chunk(ports, portsPerNode) {
-		out = append(out, Host{API: p[0], HTTP: p[1], Raft: p[2], Gossip: p[3], MQTT: p[4]})
+		out = append(out, Host{API: p[0], HTTP: p[1], Raft: p[2], Gossip: p[3]})
 	}
 	return out, nil
 }
@@ -117,15 +116,6 @@ func (c *Cluster) NewNodeAt(name string, h Host) *Node {
 	}
 	n.Join(c.Nodes...)
 	return n
-}
-
-// ServeMQTT makes the nodes in c.Nodes accept MQTT clients from their next start. It returns their addresses.
-func (c *Cluster) ServeMQTT() (addresses []string) {
-	for _, n := range c.Nodes {
-		n.Flags = append(n.Flags, "--mqtt-addr", n.MQTT)
-		addresses = append(addresses, n.MQTT)
-	}
-	return addresses
 }
 
 func (c *Cluster) Stop() { Stop(c.Nodes...) }

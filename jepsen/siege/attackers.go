@@ -38,12 +38,11 @@ type plan struct {
 }
 
 // ports has the addresses of a node, indexed by the constants below.
-type ports [5]string
+type ports [4]string
 
 const (
 	apiPort = iota
 	httpPort
-	mqttPort
 	raftPort
 	gossipPort
 	gossipPackets // the gossip port, with UDP

@@ -149,7 +149,7 @@ func unauthenticatedAttacks() (list []maneuver) {
 	garbage := make([]byte, 1<<20)
 	rand.Read(garbage)
 
-	names := ports{apiPort: "API", httpPort: "HTTP", mqttPort: "MQTT", raftPort: "Raft", gossipPort: "gossip"}
+	names := ports{apiPort: "API", httpPort: "HTTP", raftPort: "Raft", gossipPort: "gossip"}
 	for port, name := range names {
 		list = append(list,
 			maneuver{name + ": silent connections", port, 300, (*line).drain},

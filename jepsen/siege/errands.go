@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"fmt"
 	"time"
 
@@ -11,13 +10,11 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/wait"
-	"chorale/jepsen/devices"
 	"chorale/jepsen/procs"
-	"chorale/node/mqtt/packet"
 )
 
 // An errand is something that the operator or the honest tenant, which must be served during the attacks, needs now and
-// then: an MQTT will, a sign-in or an erasure. It depends on the replicated state or on background work, which all
+// then: a new group, a sign-in or an erasure. It depends on the replicated state or on background work, which all
 // tenants share. So an attack could starve it while publishing and reading still work.
 type errand func(context.Context, *procs.Node) error
 
@@ -57,40 +54,31 @@ func (h *honest) persist(ctx context.Context, attempt func() error) error {
 	}
 }
 
-// leaveWill connects a device with a delayed will, cuts its connection, and waits for the will.
-func (h *honest) leaveWill(ctx context.Context, n *procs.Node) error {
-	id := rand.Text()
-	hello := willOf(h.secret, id, "honest/wills/"+id, []byte("offline"), 1)
-	hello.Properties.SessionExpiry = packet.Some(uint32(errandWait.Seconds()))
-
-	err := h.persist(ctx, func() error {
-		conn, err := (&tls.Dialer{Config: h.tls}).DialContext(ctx, "tcp", n.MQTT)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		_, _, err = devices.Connect(ctx, conn, hello)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-
+// joinGroup creates a group, waits until its member has the lease of a slot, and deletes the group.
+func (h *honest) joinGroup(ctx context.Context, n *procs.Node) error {
 	c, err := h.dial(h.secret, n)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 
-	s, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{hello.Will.Topic}})
+	group := client.GroupOptions{Name: "honest/groups/" + rand.Text(), Filters: []string{"honest/history"}}
+	leased := false
+	err = c.JoinGroup(ctx, group, func(context.Context, *client.Lease) error {
+		leased = true
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	defer s.Close()
-	if _, err := s.Next(ctx); err != nil {
-		return fmt.Errorf("wait for the will: %w", err)
+	if !leased {
+		return fmt.Errorf("wait for a lease: %w", ctx.Err())
 	}
-	return nil
+
+	return h.persist(ctx, func() error {
+		_, err := c.DeleteGroup(ctx, group.Name)
+		return err
+	})
 }
 
 // signIn begins a session of the console.

@@ -36,7 +36,6 @@ func (f *fortress) start(ctx context.Context) (err error) {
 	if err := f.Secure(); err != nil {
 		return err
 	}
-	f.ServeMQTT()
 
 	for _, n := range f.Nodes {
 		n.Launch = func(cmd *exec.Cmd) error {
@@ -151,7 +150,7 @@ const stuckBytes = 2 << 20
 func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 	p = plan{Duration: *duration, Sources: *sources, Only: *only, Secrets: map[string]string{}}
 	for _, n := range f.Nodes {
-		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.MQTT, n.Raft, n.Gossip})
+		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.Raft, n.Gossip})
 	}
 
 	for _, tenant := range stuckTenants {

@@ -32,13 +32,13 @@ const (
 //   - A publisher, a subscriber and a slow subscriber stay connected to each node.
 //   - Newcomers keep opening new connections, which compete with those of the attackers.
 //   - The crowd is many clients that connect and recover at the same moment.
-//   - Errands are occasional tasks: MQTT wills, sign-ins and erasures.
+//   - Errands are occasional tasks: new groups, sign-ins and erasures.
 type honest struct {
 	*fortress
 	secret, operator string // the secrets of its own token and of the operator's
 
 	acks, deliveries, newcomers, crowd waits
-	wills, signIns, erasures           waits
+	groups, signIns, erasures          waits
 	retries                            atomic.Int64 // of newcomers and errands
 	arriving                           atomic.Int64 // clients of the crowd that haven't finished
 }
@@ -104,7 +104,7 @@ func (h *honest) run(ctx, attackCtx context.Context) error {
 			return h.follow(ctx, n, name, func(time.Time) { wait.Sleep(attackCtx, slowPause) })
 		})
 		start("newcomer at "+n.Name, func() error { return h.arrive(ctx, attackCtx, n) })
-		start("device at "+n.Name, func() error { return h.repeat(ctx, attackCtx, n, &h.wills, h.leaveWill) })
+		start("group member at "+n.Name, func() error { return h.repeat(ctx, attackCtx, n, &h.groups, h.joinGroup) })
 		start("operator at "+n.Name, func() error { return h.repeat(ctx, attackCtx, n, &h.signIns, h.signIn) })
 	}
 	start("erasure", func() error { return h.repeat(ctx, attackCtx, h.Nodes[0], &h.erasures, h.erase) })
@@ -263,7 +263,7 @@ func (h *honest) report() (failed error) {
 		{"deliveries", &h.deliveries, true},
 		{"newcomers", &h.newcomers, true},
 		{"clients of the crowd", &h.crowd, false},
-		{"wills", &h.wills, false},
+		{"new groups", &h.groups, false},
 		{"sign-ins of the operator", &h.signIns, false},
 		{"erasures", &h.erasures, false},
 	} {

@@ -100,7 +100,7 @@ func run(ctx context.Context) (err error) {
 	if elections != 0 {
 		failed = errors.Join(failed, errors.New("the leader has lost its term"))
 	}
-	failed = errors.Join(failed, f.checkTraces(ctx, results))
+	failed = errors.Join(failed, f.checkGroups(ctx, results))
 
 	fmt.Println("killing all nodes, and starting them again")
 	if err := f.restart(ctx); err != nil {

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"time"
 
@@ -14,8 +12,6 @@ import (
 	"chorale/client"
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/jepsen/devices"
-	"chorale/node/mqtt/packet"
 )
 
 // This file has clients with valid tokens that are slow, stuck or buggy. They must not exhaust a node's memory.
@@ -29,11 +25,13 @@ const (
 	costlyFilter = "costly/**"
 	// reconnectPause is how long these clients wait before they connect again.
 	reconnectPause = time.Second
+	// groupsAttack is the name of the attack by unreadMembers.
+	groupsAttack = "stuck: groups"
 )
 
-// stuckTenants are the names of tokens and of their subtrees. Members of groups and of shared subscriptions have their
-// own tenants. Otherwise they would only wait behind the other clients, and take no memory.
-var stuckTenants = []string{"stuck", "groups", "shares"}
+// stuckTenants are the names of tokens and of their subtrees. Members of groups have their own tenant.
+// Otherwise they would only wait behind the other clients, and take no memory.
+var stuckTenants = []string{"stuck", "groups"}
 
 // costlyMessages returns messages that take much memory on their way to a subscriber.
 func costlyMessages() []client.Message {
@@ -79,8 +77,7 @@ func stuckClients(p plan) []maneuver {
 		{"stuck: leaked connections", apiPort, 300, calls(1, maxWindow, status, encode(&api.GetStatusRequest{}), true)},
 		{"stuck: unread feeds", httpPort, 4, calls(250, 0, feed, nil, true)},
 		{"stuck: slow large bodies", httpPort, 10, slowly(post("/v1/messages", secret, 32<<20, make([]byte, 30<<20)))},
-		{"stuck: groups", apiPort, 2, unreadMembers(p.Secrets["groups"])},
-		{"stuck: shares", mqttPort, 4, unacknowledgedShares(p.Secrets["shares"])},
+		{groupsAttack, apiPort, 2, unreadMembers(p.Secrets["groups"])},
 	})
 }
 
@@ -123,88 +120,16 @@ func unreadMembers(secret string) func(*line) {
 	}
 }
 
-// unacknowledgedShares joins shared subscriptions, publishes large messages to them, and acknowledges none.
-func unacknowledgedShares(secret string) func(*line) {
-	large := make([]byte, 1_000_000)
-	return func(l *line) {
-		if !l.connect(helloOf(secret, rand.Text())) {
-			return
-		}
-		go l.drain()
-
-		for i := range uint16(16) {
-			filter := "$share/" + rand.Text() + "/shares/t/#"
-			l.packet(&packet.Subscribe{ID: i + 1, Subscriptions: []packet.Subscription{{Filter: filter, QoS: 1}}})
-		}
-
-		for i := 0; wait.Sleep(l.ctx, 2*time.Second) && !l.broken; i++ {
-			l.packet(&packet.Publish{Topic: fmt.Sprintf("shares/t/%d", i%32), Payload: large})
-		}
+// checkGroups fails if unreadMembers has run, but has created no group. The attack would prove nothing then.
+func (f *fortress) checkGroups(ctx context.Context, results []*result) error {
+	if !slices.ContainsFunc(results, func(r *result) bool { return r.Name == groupsAttack }) {
+		return nil
 	}
-}
 
-// helloOf returns a CONNECT for a session that ends with its connection.
-func helloOf(secret, id string) *packet.Connect {
-	return &packet.Connect{
-		Version: packet.V5, ClientID: id, Username: packet.Some("siege"), Password: []byte(secret),
-	}
-}
-
-// willOf is like helloOf, with a will that is published some seconds after the connection has ended.
-func willOf(secret, id, name string, payload []byte, seconds uint32) *packet.Connect {
-	hello := helloOf(secret, id)
-	hello.Will = &packet.Will{Topic: name, Payload: payload, Properties: packet.Properties{WillDelay: seconds}}
-	return hello
-}
-
-// connect begins MQTT, and reports whether the node has accepted the client.
-func (l *line) connect(hello *packet.Connect) bool {
-	l.secure("mqtt")
-	if l.broken {
-		return false
-	}
-	l.count(1)
-	_, _, err := devices.Connect(l.ctx, l.Conn, hello)
-	return err == nil
-}
-
-// packet sends an MQTT packet.
-func (l *line) packet(p packet.Packet) {
-	b, err := packet.Append(nil, p, packet.V5)
-	if err != nil {
-		panic(err) // the attacks send only valid packets
-	}
-	l.count(1)
-	l.send(b)
-}
-
-// checkTraces fails if the members of groups or shares have run, but left nothing. They would prove nothing then.
-func (f *fortress) checkTraces(ctx context.Context, results []*result) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, finishWait)
 	defer cancel()
-	for _, tenant := range []string{"groups", "shares"} {
-		attack := "stuck: " + tenant
-		if !slices.ContainsFunc(results, func(r *result) bool { return r.Name == attack }) {
-			continue
-		}
-
-		groups, groupsErr := count(f.root.Groups(ctx, client.DescribeOptions{}, tenant+"/**"))
-		topics, topicsErr := count(f.root.Topics(ctx, tenant+"/**"))
-		fmt.Printf("%s: has left %d groups and %d topics\n", attack, groups, topics)
-		failed = errors.Join(failed, groupsErr, topicsErr)
-		if groups+topics == 0 {
-			failed = errors.Join(failed, fmt.Errorf("the attack %q has left nothing", attack))
-		}
+	for _, err := range f.root.Groups(ctx, client.DescribeOptions{}, "groups/**") {
+		return err
 	}
-	return failed
-}
-
-func count[T any](list iter.Seq2[T, error]) (n int, err error) {
-	for _, err := range list {
-		if err != nil {
-			return n, err
-		}
-		n++
-	}
-	return n, nil
+	return fmt.Errorf("the attack %q has created no group", groupsAttack)
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 
 	"chorale/internal/message"
 	"chorale/jepsen/history"
@@ -29,13 +28,13 @@ type outgoing struct {
 var topics = []string{
 	"app/orders/created", "app/orders/created/eu", "app/orders/filled", "app/orders",
 	"app/prices/a", "app/prices/b", "app/prices/c/bid", "app/prices/c/ask", "sys", "sys/log", "sys/log/n1/warn",
-	"app/mqtt/data/device1", "app/mqtt/state/0", "x/y/z/deep/er",
+	"app/users/data/1", "app/users/state/0", "x/y/z/deep/er",
 }
 
 var filterSets = [][]string{
 	{"**"}, {"app/**"}, {"app/orders"}, {"app/orders/**"}, {"app/*/created"}, {"sys", "sys/log/**"},
 	{"app/prices/c/**", "app/prices/a"}, {"x/**"}, {"*/log"}, {"none/of/this"}, {"app/**", "app/orders/**", "sys/**"},
-	{"app/mqtt/**", "_retained/app/**"},
+	{"app/users/**"},
 }
 
 // topic picks a random topic. It favors the start of the list, and occasionally generates a name that isn't listed.
@@ -45,6 +44,8 @@ func topic(rng *rand.Rand) string {
 		return fmt.Sprintf("app/rare/t%d", rng.IntN(200))
 	case 1, 2: // rarely used partitions, which retention can empty completely
 		return fmt.Sprintf("%s/p%d", pick(rng, "app", "sys", "x"), rng.IntN(20))
+	case 3, 4, 5, 6: // the subtree in which groups, the mirror, retention and erasures meet most often
+		return fmt.Sprintf("app/users/%s/%d", pick(rng, "data", "state"), rng.IntN(3))
 	}
 	return topics[min(rng.IntN(len(topics)), rng.IntN(len(topics)))]
 }
@@ -65,7 +66,7 @@ func (c *cluster) drawFor(rng *rand.Rand, atomicBatch history.AtomicBatch, tag s
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}
 		name := tenantPrefix(atomicBatch.Client) + topic(rng)
 		switch n := rng.IntN(12); {
-		case n == 0 && !strings.HasPrefix(name, history.MQTTRoot): // devices know a message by its payload
+		case n == 0:
 			d.Headers, d.Payload = []message.Header{{Key: "id", Value: d.Payload}}, nil
 		case n == 1:
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(20*c.plan.payload))...)

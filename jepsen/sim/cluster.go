@@ -27,7 +27,6 @@ import (
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
 	"chorale/node/groups"
-	"chorale/node/mqtt"
 	"chorale/node/replica"
 	"chorale/node/replica/datadir"
 	"chorale/node/replica/joining"
@@ -57,8 +56,6 @@ type world struct {
 	log      *log.Logger
 	verbose  bool // the nodes write to the log, too
 	clusters byte // how many there have been
-
-	postponed sync.Map // IDs of the MQTT clients whose retained messages a node has postponed
 
 	mu       sync.Mutex
 	findings []check.Finding
@@ -149,7 +146,6 @@ type process struct {
 	service     *service.Service
 	server      *rpc.Server
 	stopService context.CancelFunc
-	stopMQTT    func()
 
 	joiner   *joining.Joiner
 	recheck  wait.Signal
@@ -223,7 +219,7 @@ func (c *cluster) shared() uint64 {
 	return seq
 }
 
-// truth applies what the nodes have applied to the model. It returns false after a finding. Call it from one goroutine.
+// truth applies what the nodes have applied to the model. It returns false after a finding.
 func (c *cluster) truth() (*ledger.Truth, bool) {
 	var applied uint64
 	var erasures raftfsm.Erasures
@@ -440,7 +436,6 @@ func (m *machine) boot() (*process, error) {
 		Snapshots:    snapshots,
 		Transport:    transport{p.transport, m.c},
 		Consumers:    groups.Consumers{},
-		DecodeWill:   mqtt.DecodeWill,
 		Peers:        fetcher{p.peers, m.c},
 		Log:          logger,
 		Objects:      store,
@@ -592,7 +587,6 @@ func (m *machine) stop() {
 	}
 
 	cutOff := time.AfterFunc(shutdownTimeout, p.drive.Off)
-	p.stopMQTT()
 	p.kill()
 	<-p.ended
 	cutOff.Stop()

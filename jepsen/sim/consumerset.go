@@ -19,9 +19,9 @@ import (
 // The topics below secrets get erased during the run. NextSlots and Added are the layout that upgraded members request.
 // With Impatient, erasures wait so briefly that the group can miss their deadline.
 func newWork(rng *rand.Rand) history.Work {
-	inputs := pick(rng, []string{"app/orders/filled", "app/mqtt/**"},
+	inputs := pick(rng, []string{"app/orders/filled", "app/users/**"},
 		[]string{"app/prices/**", "app/rare/*", secrets + "**"},
-		[]string{"app/*/created", "sys/**", secrets + "**"}, []string{"app/mqtt/**", "app/prices/a"})
+		[]string{"app/*/created", "sys/**", secrets + "**"}, []string{"app/users/**", "app/prices/a"})
 	return history.Work{
 		Inputs: append(inputs, consumers.Probes), Slots: pick(rng, 1, 3, 4), KeyLevels: pick(rng, 2, 3),
 		NextSlots: pick(rng, 2, 3), Added: pick(rng, nil, []string{"x/**"}),

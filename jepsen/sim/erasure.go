@@ -15,7 +15,6 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/wait"
 	"chorale/jepsen/consumers"
-	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 	"chorale/jepsen/remains"
 	"chorale/node/replica"
@@ -37,7 +36,7 @@ const (
 )
 
 // secrets begins the names of the topics whose bytes the simulation looks for. All kinds of readers get them.
-const secrets = history.MQTTRoot + "secrets/"
+const secrets = "app/users/secrets/"
 
 // stage says how far an erasure is.
 type stage int
@@ -81,12 +80,12 @@ func (e *erasures) note(m marker, s stage) {
 }
 
 var deletedFilters = []string{
-	"app/prices/a", "app/orders/**", "app/*/created", "app/rare/**", "sys/log/**", "x/**", "app/mqtt/state/*",
-	"app/mqtt/data/**", "app/mqtt/*/0",
+	"app/prices/a", "app/orders/**", "app/*/created", "app/rare/**", "sys/log/**", "x/**", "app/users/state/*",
+	"app/users/data/**", "app/users/*/0",
 }
 
 // deleteTopics deletes and erases topics of other clients, and publishes and erases secrets, until ctx ends.
-func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
+func (c *cluster) deleteTopics(ctx context.Context) {
 	p := c.publisher(eraser, false)
 	cl := c.dialAll()
 	defer cl.Close()
@@ -114,11 +113,9 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
 		text := fmt.Sprintf("QX%dZ-secret-%dJ", n, n)
 		root := fmt.Sprintf("%s%d/%s", secrets, n, text)
-		// Confide also stores the text in an MQTT will and a retained message. Poison makes the consumers fail, which can
-		// copy it into a dead letter. The erasure must reach all of those.
-		confided := p.rng.IntN(2) == 0
-		sure := !confided || fleet.Confide(ctx, c.machines[c.leader(p.rng)].name, root+"/0", text)
+		sure := true
 		for i := range 1 + p.rng.IntN(3) {
+			// Poison makes the consumers fail, which can copy the text into a dead letter. The erasure must reach that, too.
 			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", history.Poison))
 			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && sure
 		}
@@ -133,7 +130,6 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		// A publish without an answer may still be on its way.
 		if number := remove(root+"/**", operator.Erase); number > 0 && sure {
 			c.erasures.note(marker{text: text, erasure: number}, requested)
-			c.sawIf(confided, "a will and a retained message were erased")
 		}
 	}
 }

@@ -164,7 +164,6 @@ func (p *process) serve(log hclog.Logger) {
 	p.stopService = stop
 	go func() { _ = p.service.Run(ctx) }()
 	go p.peers.WatchFormerLeaders(ctx, p.replica)
-	p.stopMQTT = p.serveMQTT(ctx, log)
 }
 
 // disconnect ends the connections after the replica has stopped.

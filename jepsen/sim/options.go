@@ -82,7 +82,6 @@ type plan struct {
 
 	consumers int // number of machines that do the work
 	work      history.Work
-	devices   int // number of MQTT clients that publish
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -147,9 +146,8 @@ func newPlan(rng *rand.Rand) plan {
 		earlyFaults:  rng.IntN(4) == 0, // they can keep the cluster from working for much of the storm
 		consumers:    pick(rng, 1, 2, 2),
 		work:         newWork(rng),
-		devices:      pick(rng, 1, 2, 3),
 		mirror: history.Mirror{
-			Filters: pick(rng, []string{"**"}, []string{"app/**"}, []string{"app/mqtt/**", "app/*/created", "sys/**"}),
+			Filters: pick(rng, []string{"**"}, []string{"app/**"}, []string{"app/users/**", "app/*/created", "sys/**"}),
 			Prefix:  pick(rng, "", "eu/"),
 		},
 	}

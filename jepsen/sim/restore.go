@@ -14,7 +14,6 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/jepsen/check"
-	"chorale/jepsen/history"
 	"chorale/jepsen/sim/power"
 	"chorale/membership"
 	"chorale/node/backup"
@@ -226,7 +225,7 @@ func (c *cluster) resume(end uint64, m *mirror) {
 		t.look(ctx, end)
 	}
 
-	s := c.subscriber(1, []string{"**", history.RetainedPrefix + "**"})
+	s := c.subscriber(1, []string{"**"})
 	defer s.client.Close()
 	s.from = client.AfterSeq(0)
 	s.finish()

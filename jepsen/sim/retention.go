@@ -61,7 +61,7 @@ func setRetention(r raftfsm.Retention) leaderCall {
 // ruleFilters lists the single topics and the subtrees of different depths that can get a rule.
 var ruleFilters = []string{
 	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**",
-	"sys/log/n1/warn", "x/**", "app/mqtt/**", "app/mqtt/data/**", "app/mqtt/state/**",
+	"sys/log/n1/warn", "x/**", "app/users/**", "app/users/data/**", "app/users/state/**",
 }
 
 // setRules sets the given rules, and removes those of the other filters.

@@ -110,7 +110,6 @@ func Run(o Options) Report {
 
 	// Compare what the clients saw with the truth: the model's result for the committed log.
 	c.lookAtHistory(r.History)
-	c.lookAtDevices(r.History.MQTT)
 	truth, ok := c.truth()
 	if target, targetOK := mirror.target.truth(); ok && targetOK { // the other checks need the whole log
 		r.Stream = truth.Stream
@@ -193,7 +192,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	clients.Go(func() { c.loadEverywhere(ctx) })
 	clients.Go(func() { c.readWindows(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
-	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
+	consumers, mirror := c.startConsumers(ctx, c.plan.consumers), c.startMirror(ctx)
 
 	// The faults and the operators' changes overlap with each other and with the traffic.
 	c.fetchDelay.Store(int64(c.plan.fetchDelay))
@@ -203,7 +202,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 		c.operating.Go(func() { (&operator{c, c.rng("operator", 0)}).run(ctx) })
 	}
 	c.operating.Go(func() { c.retain(ctx) })
-	c.operating.Go(func() { c.deleteTopics(ctx, fleet) })
+	c.operating.Go(func() { c.deleteTopics(ctx) })
 	harm.Go(func() { c.watchErasures(ctx) })
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
@@ -231,7 +230,6 @@ func (c *cluster) storm(backups *archive) *mirror {
 		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
 
-	c.finishDevices(fleet)
 	c.settle(100)
 	consumers.await()
 	c.finishErasures()

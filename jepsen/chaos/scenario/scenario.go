@@ -21,7 +21,6 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
   nodes     3                    1 to 9
   rate      200                  messages per second
   payload   1000                 bytes per message
-  devices   6                    MQTT clients that publish, 0 to 100; MQTT is off without them
   duration  30s                  the run lasts at least this long
   soak      1h                   after the faults, look for leaks for this long
   flags     --tip-size 4MiB      more flags for "chorale serve"
@@ -44,7 +43,6 @@ type Scenario struct {
 	Nodes    int
 	Rate     int // messages per second
 	Payload  int // bytes
-	Devices  int // MQTT clients that publish
 	Duration time.Duration
 	Soak     time.Duration // how long the traffic goes on after the faults
 	Flags    []string      // for chorale serve
@@ -74,8 +72,6 @@ func (s Scenario) Check() error {
 		return fmt.Errorf("rate is %d: want at least 1 message per second", s.Rate)
 	case s.Payload < 0 || s.Payload > 256<<10:
 		return fmt.Errorf("payload is %d: want 0 to %d bytes", s.Payload, 256<<10)
-	case s.Devices < 0 || s.Devices > 100:
-		return fmt.Errorf("devices is %d: want 0 to 100", s.Devices)
 	case len(s.Random) > 0 && s.Duration <= 0:
 		return errors.New("random faults need a duration, such as 30s")
 	}
@@ -104,11 +100,11 @@ func (s *Scenario) Sort() {
 
 func (s *Scenario) parseLine(key string, words []string) (err error) {
 	value := strings.Join(words, " ")
-	numbers := map[string]*int{"nodes": &s.Nodes, "rate": &s.Rate, "payload": &s.Payload, "devices": &s.Devices}
+	numbers := map[string]*int{"nodes": &s.Nodes, "rate": &s.Rate, "payload": &s.Payload}
 	switch key {
 	case "seed":
 		s.Seed, err = strconv.ParseUint(value, 10, 64)
-	case "nodes", "rate", "payload", "devices":
+	case "nodes", "rate", "payload":
 		*numbers[key], err = strconv.Atoi(value)
 	case "duration":
 		s.Duration, err = parseDuration(value)
@@ -127,8 +123,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 	case "repeat":
 		return s.repeat(words)
 	default:
-		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, devices, duration, soak, flags, random, "+
-			"optional, at or repeat", key)
+		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, duration, soak, flags, random, optional, "+
+			"at or repeat", key)
 	}
 
 	if errors.As(err, new(*strconv.NumError)) {
@@ -242,9 +238,6 @@ func (s Scenario) String() string {
 		s.Seed, s.Nodes, s.Rate, s.Payload, s.Duration)
 	if s.Soak != 0 {
 		out += fmt.Sprintf("soak %v\n", s.Soak)
-	}
-	if s.Devices != 0 {
-		out += fmt.Sprintf("devices %d\n", s.Devices)
 	}
 	if len(s.Flags) > 0 {
 		out += "flags " + strings.Join(s.Flags, " ") + "\n"

@@ -11,9 +11,9 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	s, err := Parse("# a comment\nseed 7\nsoak 5s\ndevices 6\nflags --a 1\nat 1m client\n\n" +
+	s, err := Parse("# a comment\nseed 7\nsoak 5s\nflags --a 1\nat 1m client\n\n" +
 		"at 2.5s power n1,n2 lose=drop progress=yes for=1s # why\nrandom kill")
-	want := "seed 7\nnodes 3\nrate 200\npayload 1000\nduration 0s\nsoak 5s\ndevices 6\nflags --a 1\nrandom kill\n" +
+	want := "seed 7\nnodes 3\nrate 200\npayload 1000\nduration 0s\nsoak 5s\nflags --a 1\nrandom kill\n" +
 		"at 2.5s power n1,n2 for=1s progress=yes lose=drop\nat 1m0s client\n"
 	if err != nil || s.String() != want {
 		t.Errorf("got %v and\n%vwant\n%s", err, s, want)

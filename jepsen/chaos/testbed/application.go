@@ -144,11 +144,10 @@ func (a *RunningApplication) environment(python string) ([]string, error) {
 		env = append(env, name+"="+strings.Join(values, separator))
 	}
 
-	var apis, https, mqtts []string
+	var apis, https []string
 	for _, p := range c.Procs() {
 		apis = append(apis, p.API)
 		https = append(https, p.HTTP)
-		mqtts = append(mqtts, p.MQTT)
 	}
 	env = append(env, "CHAOS_DIR="+dir, "XDG_CONFIG_HOME="+run, "PYTHONUNBUFFERED=1")
 	set("CHORALE_ADDR", ",", apis...)
@@ -165,7 +164,6 @@ func (a *RunningApplication) environment(python string) ([]string, error) {
 	}
 	if c.config.Attach == nil {
 		set("CHAOS_HTTP", " ", https...)
-		set("CHAOS_MQTT", " ", mqtts...)
 		set("PATH", ":", bin, os.Getenv("PATH"))
 		err = errors.Join(os.Mkdir(bin, 0o750), os.Symlink(c.config.Binary, filepath.Join(bin, "chorale")))
 	}

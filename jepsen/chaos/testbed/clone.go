@@ -66,7 +66,6 @@ func (n *Node) Exits() int {
 const (
 	sideAPIPort  = "7080"
 	sideHTTPPort = "7081"
-	sideMQTTPort = "7082"
 )
 
 // Hide moves the APIs of all nodes to other ports, which the traffic doesn't know. It returns the new
@@ -86,9 +85,6 @@ func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 			n.proc.Flags = slices.Concat(n.proc.Flags, []string{
 				"--api-addr", address, "--http-addr", net.JoinHostPort(host, sideHTTPPort),
 			})
-			if c.options.MQTT {
-				n.proc.Flags = append(n.proc.Flags, "--mqtt-addr", net.JoinHostPort(host, sideMQTTPort))
-			}
 			return err
 		}))
 	}

@@ -204,9 +204,6 @@ func (c *Cluster) launch() error {
 	if err != nil {
 		return err
 	}
-	if o.MQTT {
-		c.procs.ServeMQTT()
-	}
 
 	for i, p := range c.procs.Nodes {
 		n := &Node{Name: p.Name, cluster: c, proc: p}

@@ -127,7 +127,6 @@ type Options struct {
 	Root    string // the subtree of the tool's own messages
 	Nodes   int
 	Flags   []string // for chorale serve
-	MQTT    bool     // the nodes accept MQTT clients
 	FUSE    bool     // put the data directories on faultfs
 	Names   bool     // the nodes know each other by names
 	Objects bool     // the nodes have an object store

@@ -137,9 +137,6 @@ func Judge(e Evidence) Judgment {
 	if e.Application != nil {
 		invariants = WithApplication()
 	}
-	if e.History.MQTT != nil {
-		invariants = slices.Concat(invariants, OfMQTT)
-	}
 
 	for _, inv := range slices.Concat(invariants, e.Soak.invariants()) {
 		v := Verdict{Invariant: inv, Outcome: Passed}

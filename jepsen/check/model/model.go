@@ -78,17 +78,6 @@ func Covered(filters []string, part string) bool {
 	return slices.ContainsFunc(filters, func(f string) bool { return Intersect(f, part) == part })
 }
 
-// WithRetained adds the filters for the retained messages of the matching topics.
-func WithRetained(filters []string) []string {
-	out := slices.Clone(filters)
-	for _, f := range filters {
-		if !strings.HasPrefix(f, "_") {
-			out = append(out, history.RetainedPrefix+f)
-		}
-	}
-	return out
-}
-
 // count returns how many messages have a seq up to the given one.
 func count(stream []history.Message, seq uint64) int {
 	return sort.Search(len(stream), func(i int) bool { return stream[i].Seq > seq })

@@ -79,18 +79,16 @@ func (s *State) Forget(id uint32) {
 type Request struct {
 	Filters []string // the first one was asked for, and the others have copies
 	Erase   bool
-	// Nothing happens if the topics that existed at AsOf are deleted, and erased if that is wanted. With Unchanged,
-	// nothing happens either if a topic has a later message.
-	AsOf      uint64
-	Unchanged bool
-	Announce  bool // it also happens if no topic matches
-	Clock     Clock
+	// Nothing happens if the topics that existed at AsOf are deleted, and erased if that is wanted.
+	AsOf     uint64
+	Announce bool // it also happens if no topic matches
+	Clock    Clock
 }
 
-// Delete deletes all matching topics with their retained messages, and gives that a seq.
+// Delete deletes all matching topics, and gives that a seq.
 func (s *State) Delete(q Request) {
 	s.init()
-	d := &history.Deletion{Filters: WithRetained(q.Filters), Erase: q.Erase}
+	d := &history.Deletion{Filters: q.Filters, Erase: q.Erase}
 	victims := slices.DeleteFunc(slices.Clone(s.ids), func(t string) bool { return !s.exists(t) || !Match(d.Filters, t) })
 	if s.needless(q, victims) {
 		return
@@ -116,7 +114,7 @@ func (s *State) Delete(q Request) {
 		s.last[topic] = 0
 		s.began[topic] = seq + 1
 	}
-	s.Before(seq, WithRetained(d.Announced), func(m *history.Message) {
+	s.Before(seq, d.Announced, func(m *history.Message) {
 		m.Deleted = cmp.Or(m.Deleted, seq)
 		if q.Erase {
 			m.Erased = cmp.Or(m.Erased, seq)
@@ -140,14 +138,10 @@ func (s *State) needless(q Request, victims []string) bool {
 	}
 
 	old := slices.ContainsFunc(victims, func(t string) bool { return s.began[t] <= q.AsOf })
-	changed := slices.ContainsFunc(victims, func(t string) bool { return s.last[t] > q.AsOf })
 	erased := slices.ContainsFunc(s.erasures, func(seq uint64) bool {
 		return seq > q.AsOf && slices.Contains(At(s.Stream, seq).Deletion.Announced, q.Filters[0])
 	})
-
-	alreadyDone := !old && (erased || !q.Erase)
-	conditionFailed := q.Unchanged && changed
-	return alreadyDone || conditionFailed
+	return !old && (erased || !q.Erase)
 }
 
 // overtaken reports whether the check of a register names a seq after which a deletion has matched one of the atomic
@@ -156,7 +150,7 @@ func (s *State) overtaken(check history.Draft, messages []history.Draft) bool {
 	since, n := binary.Uvarint([]byte(history.Message{Body: check.Body}.Header("check")))
 	return n > 0 && slices.ContainsFunc(Between(s.Stream, since, s.End), func(m history.Message) bool {
 		return m.Deletion != nil && (len(messages) == 0 || slices.ContainsFunc(messages, func(d history.Draft) bool {
-			return Match(WithRetained(m.Deletion.Announced), d.Topic)
+			return Match(m.Deletion.Announced, d.Topic)
 		}))
 	})
 }

@@ -48,7 +48,7 @@ func (s *State) firstDeletion(u history.Unchanged) uint64 {
 		return 0
 	}
 	for _, m := range Between(s.Stream, u.Since, s.End) {
-		if m.Deletion != nil && len(Intersections(WithRetained(m.Deletion.Announced), []string{u.Filter})) > 0 {
+		if m.Deletion != nil && len(Intersections(m.Deletion.Announced, []string{u.Filter})) > 0 {
 			return m.Seq
 		}
 	}

@@ -21,7 +21,6 @@ type Options struct {
 	Nodes  int          // on loopback; 0 means 3
 	Hosts  []procs.Host // if not nil, one node runs on each of them instead
 	Secure bool         // the nodes require TLS, with a new CA
-	MQTT   bool         // the nodes accept MQTT clients
 	Flags  []string     // for chorale serve
 }
 
@@ -53,9 +52,6 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 
 	if o.Secure {
 		must.OK(t, c.Secure())
-	}
-	if o.MQTT {
-		c.ServeMQTT()
 	}
 
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)

@@ -23,7 +23,7 @@ type Ledger struct {
 
 	refused map[proposedPoint]bool
 
-	truth  *Truth
+	window uint64 // see New
 	backup backup // zero unless the cluster was restored
 }
 
@@ -36,10 +36,10 @@ type backup struct {
 // Name returns the ID of a node.
 func Name(node int) string { return fmt.Sprintf("n%d", node+1) }
 
-// New returns an empty ledger. The window is how many of a producer's last outcomes the nodes remember. The ledger's
-// truth, which is the model to which Replay applies the committed entries, must forget the same ones.
+// New returns an empty ledger. The window is how many of a producer's last outcomes the nodes remember. The model
+// to which Replay applies the committed entries must forget the same ones.
 func New(nodes int, window uint64) *Ledger {
-	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes), truth: newTruth(window)}
+	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes), window: window}
 	l.refused = map[proposedPoint]bool{}
 	for range nodes {
 		l.last = append(l.last, map[uint64]raft.Log{})
@@ -49,7 +49,7 @@ func New(nodes int, window uint64) *Ledger {
 
 // Fork returns the ledger of a single node that was restored from the state at an index, and continues with firstSeq.
 func (l *Ledger) Fork(index, firstSeq uint64) *Ledger {
-	fork := New(1, l.truth.Window)
+	fork := New(1, l.window)
 	fork.backup = backup{of: l, index: index, firstSeq: firstSeq}
 	return fork
 }

@@ -47,7 +47,6 @@ type Truth struct {
 	// Reliefs counts the recounts of quotas that had refused an atomic batch.
 	Reliefs int
 
-	applied   uint64                     // the last Raft index
 	topics    map[uint64]int             // number of topics after each command, by Raft index
 	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
 	mergedEnd uint64                     // last seq of the newest run that was merged from other runs
@@ -67,13 +66,12 @@ func newTruth(window uint64) *Truth {
 	return t
 }
 
-// Replay applies more of the log to the model, up to the given index. It reports entries that lack a majority or can't
+// Replay applies the log to a new model, up to the given index. It reports entries that lack a majority or can't
 // be decoded. The model doesn't decide which erasures share a batch, so it needs those of a node that has applied the
-// index. Call Replay from one goroutine.
+// index.
 func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []check.Finding) {
-	t := l.truth
-	for ; t.applied < applied; t.applied++ {
-		index := t.applied + 1
+	t := newTruth(l.window)
+	for index := uint64(1); index <= applied; index++ {
 		e, ok := l.committed(index)
 		if !ok {
 			return t, []check.Finding{
@@ -188,8 +186,8 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 
 func requestOf(c raftfsm.Delete) model.Request {
 	return model.Request{
-		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Unchanged: c.Unchanged,
-		Announce: c.Announce, Clock: model.Clock(c.Clock),
+		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Announce: c.Announce,
+		Clock: model.Clock(c.Clock),
 	}
 }
 
