@@ -6,7 +6,6 @@ import (
 	"iter"
 	"math"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/raftfsm/frames"
@@ -32,11 +31,7 @@ type Register struct {
 	Value []byte // must not be changed
 	// Version is what Registers.Version was after the last write. It is 0 if the register doesn't exist.
 	Version uint64
-	tenant  access.ID
 }
-
-// Tenant returns the tenant that has created the register.
-func (r Register) Tenant() access.ID { return r.tenant }
 
 // registerBytes returns what a register counts towards the limit. An empty value means that it doesn't exist.
 func registerBytes(key string, value []byte) int64 {
@@ -198,25 +193,19 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	}
 
 	f.store(b.Records, messages, b.Topics, topics)
-	f.write(writes, access.ID(b.Tenant))
+	f.write(writes)
 	return v
 }
 
 // write stores the writes of an atomic batch whose conditions hold.
-func (f *FSM) write(writes []message.Write, by access.ID) {
+func (f *FSM) write(writes []message.Write) {
 	r := &f.state.registers
 	r.version++
 
 	for _, w := range writes {
-		if w.CheckOnly {
-			continue
+		if !w.CheckOnly {
+			r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version})
 		}
-
-		creator := by
-		if old := r.get(w.Key); old.Version != 0 {
-			creator = old.tenant
-		}
-		r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, tenant: creator})
 	}
 }
 
@@ -262,7 +251,6 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 		w.Uvarint(uint64(len(key)))
 		w.String(key)
 		w.Uvarint(register.Version)
-		w.Uvarint(uint64(register.tenant))
 		w.Uvarint(uint64(len(register.Value)))
 		w.Bytes(register.Value)
 	}
@@ -276,7 +264,7 @@ func (s *restored) readRegisters(r *frames.Reader) {
 	for count := r.UpTo(math.MaxInt32); count > 0 && r.Err == nil; count-- {
 		key := make([]byte, r.UpTo(topic.MaxBytes))
 		r.Full(key)
-		register := Register{Version: r.UpTo(version), tenant: access.ID(r.Uvarint())}
+		register := Register{Version: r.UpTo(version)}
 		register.Value = make([]byte, r.UpTo(message.MaxRegisterBytes))
 		r.Full(register.Value)
 

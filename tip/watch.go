@@ -91,7 +91,7 @@ func (w *Watcher) Close() {
 // never decrease between calls.
 func (w *Watcher) Wait(ctx context.Context, afterSeq uint64) (skip uint64, err error) {
 	for {
-		skip, found := w.Poll(afterSeq)
+		skip, found := w.poll(afterSeq)
 		if found {
 			return skip, nil
 		}
@@ -105,11 +105,8 @@ func (w *Watcher) Wait(ctx context.Context, afterSeq uint64) (skip uint64, err e
 	}
 }
 
-// Woken returns a channel that has a value after a message may have matched. It replaces Wait, together with Poll.
-func (w *Watcher) Woken() <-chan struct{} { return w.wake }
-
-// Poll is like Wait, but doesn't block. It reports whether there may be a matching message.
-func (w *Watcher) Poll(after uint64) (skip uint64, found bool) {
+// poll is like Wait, but doesn't block. It reports whether there may be a matching message.
+func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
 	head := w.all.head.Load() // load the head before the marks, because the writer stores the marks first
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -212,7 +212,7 @@ func TestAlertWakesOverlappingWatchers(t *testing.T) {
 			after := s.Head()
 			s.Alert([]string{filter})
 			s.publish("x/y")
-			if _, woken := w.Poll(after); woken != topic.Overlap(own, filter) {
+			if _, woken := w.poll(after); woken != topic.Overlap(own, filter) {
 				t.Errorf("%s, alert for %s: woken is %v", own, filter, woken)
 			}
 		}

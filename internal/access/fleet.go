@@ -148,14 +148,6 @@ func (t *Token) Identity() string {
 // those of its descendants, and a token that operates the cluster sees all.
 func (p *Policy) Oversees(by *Token) func(identity string) bool {
 	if by.Operates() {
-		by = Root
-	}
-	return p.Manages(by)
-}
-
-// Manages is like Oversees, but only an Operator gets the identities of other tenants.
-func (p *Policy) Manages(by *Token) func(identity string) bool {
-	if by.Operator() {
 		return func(string) bool { return true }
 	}
 

@@ -116,7 +116,7 @@ func TestHostileNames(t *testing.T) {
 			token.CheckPublish("other/x") == nil {
 			t.Errorf("%q has the rights %v", name, token.Rights)
 		}
-		if p.ByCredential(c).CommonName() != name || !p.Remains(c) || p.Remains(Credential{ID: 2, CommonName: name}) {
+		if p.ByCredential(c).CommonName() != name || !p.Accepts(c) || p.Accepts(Credential{ID: 2, CommonName: name}) {
 			t.Errorf("%q has the credential %+v", name, c)
 		}
 		for _, key := range []string{"level " + level, "identity " + token.Identity(), token.Publisher()} {

@@ -211,10 +211,3 @@ func (t *Token) PartToSubscribe(filter string) *Token {
 func (t *Token) PartToAdminister(filter string) *Token {
 	return t.Part(func(own *Token) bool { return own.Authority(filter) != "" })
 }
-
-// Remains reports whether a credential's token still exists, even if it was rotated. For a person, one of the tokens of
-// the groups is enough.
-func (p *Policy) Remains(c Credential) bool {
-	exists := func(id ID) bool { return p.ByID(id) != nil }
-	return exists(c.ID) || slices.ContainsFunc(c.Parts, exists)
-}

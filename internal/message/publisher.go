@@ -24,9 +24,9 @@ const (
 // ErrNoCapacity means that a batch is too large with its publisher.
 var ErrNoCapacity = errors.New("the messages are too large with the publisher that the cluster adds")
 
-// IsPublisherHeader reports whether a key is PublisherHeader in any case. Many programs that pass headers on ignore
+// isPublisherHeader reports whether a key is PublisherHeader in any case. Many programs that pass headers on ignore
 // their case.
-func IsPublisherHeader(key []byte) bool {
+func isPublisherHeader(key []byte) bool {
 	return len(key) == len(PublisherHeader) && bytes.EqualFold(key, []byte(PublisherHeader))
 }
 
@@ -74,7 +74,7 @@ func (r Record) Publisher() (value, others []byte) {
 // ClaimsPublisher reports whether a message of the batch has a PublisherHeader. The batch must come from ParseBatch.
 func (v *Batch) ClaimsPublisher() bool {
 	for r := range Records(v.Records) {
-		if hasHeader(r.Headers(), IsPublisherHeader) {
+		if hasHeader(r.Headers(), isPublisherHeader) {
 			return true
 		}
 	}
@@ -144,7 +144,7 @@ func appendDisowned(dst, headers []byte) []byte {
 	claimed := hasHeader(headers, func(key []byte) bool { return string(key) == ClaimedPublisherHeader })
 	for len(headers) > 0 {
 		key, value, rest := nextHeader(headers)
-		if !IsPublisherHeader(key) {
+		if !isPublisherHeader(key) {
 			dst = append(dst, headers[:len(headers)-len(rest)]...)
 		} else if !claimed {
 			dst = appendHeader(dst, ClaimedPublisherHeader, value)

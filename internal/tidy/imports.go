@@ -80,7 +80,6 @@ var bans = []struct {
 	in, imports []string
 	except      []string // packages to which the ban doesn't apply
 	reason      string
-	allowed     []string // among the imports
 }{
 	{
 		in:      []string{"client"},
@@ -167,7 +166,7 @@ func (t *tree) checkImports(f file) {
 
 		for _, ban := range bans {
 			applies := within(f.pkg, ban.in...) && !within(f.pkg, ban.except...)
-			if applies && within(path, ban.imports...) && !within(path, ban.allowed...) {
+			if applies && within(path, ban.imports...) {
 				t.report(spec.Pos(), "%s must not import %s: %s", f.pkg, path, ban.reason)
 			}
 		}

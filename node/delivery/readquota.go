@@ -180,10 +180,10 @@ func (a *ReadQuota) newTask(c admission.Class) *admission.Task {
 	return a.node.Admission.NewTask(c, a.Tenant())
 }
 
-// Compute admits work that needs only a processor and can take long, such as going through all topics. The work must
+// compute admits work that needs only a processor and can take long, such as going through all topics. The work must
 // call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so Compute
 // tells it to come back if the first permit takes long.
-func (a *ReadQuota) Compute(ctx context.Context) (yield func() error, err error) {
+func (a *ReadQuota) compute(ctx context.Context) (yield func() error, err error) {
 	task := a.newTask(admission.Compute)
 	return func() error { return task.Yield(ctx) }, budget.Await(ctx, task.Acquire)
 }

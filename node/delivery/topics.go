@@ -71,7 +71,7 @@ func (a *ReadQuota) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 	yield := ctx.Err
 	if cost > replica.FewTopics {
 		var err error
-		yield, err = a.Compute(ctx)
+		yield, err = a.compute(ctx)
 		if err != nil {
 			return nil, err
 		}

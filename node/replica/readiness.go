@@ -198,11 +198,6 @@ func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
 // HasHistory reports whether this node can read all messages of its manifest.
 func (r *Replica) HasHistory() bool { return r.history.Readable() }
 
-// OthersHaveMore reports whether this node lacks messages that a healthy voter has. A leader would have handed over.
-func (r *Replica) OthersHaveMore() bool {
-	return !r.HasHistory() && !r.raft.IsElected() && r.leaderHealthRequest().Quorum.Healthy() > 0
-}
-
 // Revocations returns the revoked certificates. The list that an earlier run has saved counts if it is newer, but only
 // until this node has caught up: a damaged or foreign list must not hide later revocations.
 func (r *Replica) Revocations(saved *access.Revocations) *access.Revocations {

@@ -111,7 +111,7 @@ func (r *Replica) sync(ctx context.Context, closeTime int64) error {
 // seq. It returns ErrUnavailable if the message exists but doesn't reach this node in time.
 func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	if seq <= r.fsm.End() || r.readIndexRequests.knowsCommitted(seq) {
-		return r.AwaitCommitted(ctx, seq)
+		return r.awaitCommitted(ctx, seq)
 	}
 
 	end, err := r.ClusterEnd(ctx)
@@ -121,11 +121,11 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	if seq > end {
 		return &subscription.BeyondEndError{After: seq, End: end}
 	}
-	return r.AwaitCommitted(ctx, seq)
+	return r.awaitCommitted(ctx, seq)
 }
 
-// AwaitCommitted is like AwaitSeq for a seq that is known to exist, so it doesn't ask the leader.
-func (r *Replica) AwaitCommitted(ctx context.Context, seq uint64) error {
+// awaitCommitted is like AwaitSeq for a seq that is known to exist, so it doesn't ask the leader.
+func (r *Replica) awaitCommitted(ctx context.Context, seq uint64) error {
 	if seq <= r.fsm.End() {
 		return nil
 	}

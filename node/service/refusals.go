@@ -100,7 +100,7 @@ func (q *refusalQueue) push(r refusal) {
 		q.byTenant = map[string][]*refusal{}
 	}
 
-	r.Error = Excerpt(r.Error) // it can quote the request, and the record can wait for hours
+	r.Error = excerpt(r.Error) // it can quote the request, and the record can wait for hours
 	q.waiting = append(q.waiting, &r)
 	q.byTenant[r.tenant] = append(q.byTenant[r.tenant], &r)
 }
@@ -262,8 +262,8 @@ func (s *core) writeRefusal(ctx context.Context, r *refusal) error {
 	return s.asNode().record(ctx, r.auditRecord)
 }
 
-// Excerpt returns what a log may keep of a text that a caller has chosen: its beginning, without secrets.
-func Excerpt(text string) string {
+// excerpt returns what a log may keep of a text that a caller has chosen: its beginning, without secrets.
+func excerpt(text string) string {
 	text = text[:min(len(text), 4<<10)] // this bounds the work
 	return shorten(secretLike.ReplaceAllString(text, "[secret]"), refusalTextBytes)
 }

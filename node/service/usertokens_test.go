@@ -264,13 +264,10 @@ func TestExpiredTokenGetsNoNewSecret(t *testing.T) {
 func TestUserCannotKeepOthersOut(t *testing.T) {
 	r := newUserRig(t)
 	b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 100, Processors: 1}, hclog.NewNullLogger())
-	connect := func(s *Caller) (call *budget.Call) {
-		conn, _ := net.Pipe()
-		asRequest(t, b.Add(conn), func(ctx context.Context) {
-			s.identify(ctx)
-			call = budget.From(ctx)
-		})
-		return call
+	connect := func(s *Caller) (isOpen func() bool) {
+		near, far := net.Pipe()
+		asRequest(t, b.Add(far), s.identify)
+		return func() bool { return near.SetDeadline(time.Time{}) == nil } // it fails once either end is closed
 	}
 	mallory := r.user("mallory")
 	flood := func() {
@@ -281,9 +278,9 @@ func TestUserCannotKeepOthersOut(t *testing.T) {
 
 	flood()
 	for i := range 20 {
-		other := connect(r.user(fmt.Sprint(i)))
+		isOpen := connect(r.user(fmt.Sprint(i)))
 		flood()
-		must.Equal(t, other.Evicted(), "")
+		must.Equal(t, isOpen(), true)
 	}
 
 	// Nor can a crowd of users keep out their backend.
@@ -293,13 +290,13 @@ func TestUserCannotKeepOthersOut(t *testing.T) {
 		}
 	}
 	crowd()
-	var backend []*budget.Call
+	var backend []func() bool
 	for range 20 {
 		backend = append(backend, connect(r.issuer))
 	}
 	crowd()
-	for _, call := range backend {
-		must.Equal(t, call.Evicted(), "")
+	for _, isOpen := range backend {
+		must.Equal(t, isOpen(), true)
 	}
 }
 

@@ -36,7 +36,6 @@ type Conn struct {
 	// mu guards all fields below.
 	mu      sync.Mutex
 	closed  bool
-	evicted Reason // "" unless the budget has closed the connection
 	account *account
 	owner   *Owner // of the last call that had credentials; nil for unauthenticated callers and other nodes
 	charged charges

@@ -55,9 +55,6 @@ func (c *Conn) evict(why Reason) {
 	if c.owner != nil {
 		owner = c.owner.Name
 	}
-	if !trusted && !c.closed {
-		c.evicted = why
-	}
 	c.mu.Unlock()
 
 	if trusted || !c.release() {
@@ -74,16 +71,6 @@ func (c *Conn) evict(why Reason) {
 		b.log.Warn("closing connections to protect the node: chorale_connections_closed_total counts them",
 			"reason", string(why), "owner", owner, "from", c.RemoteAddr().String(), "bytes", charged)
 	})
-}
-
-// Evicted returns why the budget has closed the connection of a call, or "".
-func (k *Call) Evicted() Reason {
-	if k == nil {
-		return ""
-	}
-	k.conn.mu.Lock()
-	defer k.conn.mu.Unlock()
-	return k.conn.evicted
 }
 
 // enforce closes connections if too much memory is held. The caller must hold no lock.

@@ -100,7 +100,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := st.CheckSeqs(q.After, q.Latest, q.Until, since); err != nil {
+	if err := st.checkSeqs(q.After, q.Latest, q.Until, since); err != nil {
 		return nil, err
 	}
 	if err := st.refuseUnixTime(ctx, q.Until); err != nil {
@@ -188,15 +188,15 @@ func (st *Stream) CheckPosition(ctx context.Context, cluster raftfsm.ClusterID, 
 	if err := st.node.AwaitSeq(ctx, seq); err != nil {
 		return err
 	}
-	if err := st.CheckSeqs(seq); err != nil {
+	if err := st.checkSeqs(seq); err != nil {
 		return err
 	}
 	return st.checkEpoch(ctx, epoch, seq)
 }
 
-// CheckSeqs returns ErrPositionLost if a seq lies within a jump. The caller must have it from an earlier cluster, whose
+// checkSeqs returns ErrPositionLost if a seq lies within a jump. The caller must have it from an earlier cluster, whose
 // last messages this one lacks.
-func (st *Stream) CheckSeqs(seqs ...uint64) error {
+func (st *Stream) checkSeqs(seqs ...uint64) error {
 	for _, seq := range seqs {
 		if j, lost := st.state.Jumps().Around(seq); lost {
 			return fmt.Errorf("%w: it was restored or recovered up to seq %d, so it lacks seq %d: "+
