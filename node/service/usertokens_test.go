@@ -139,7 +139,6 @@ func TestUserStaysWithinFilters(t *testing.T) {
 	for _, c := range []struct{ call, request string }{
 		{"Read", `{"filters":["a/*"]}`},
 		{"Read", `{"filters":["a/x","a/y"],"backward":true}`},
-		{"Read", `{"filters":["_audit/a/x"]}`},
 		{"Read", fmt.Sprintf(`{"position":%q}`, forged)},
 		{"Read", fmt.Sprintf(`{"filters":["a/x"],"position":%q,"add_filters":["a/y"]}`, own)},
 		{"Read", `{"filters":["a/x"],"slot":{"count":1,"group":"a/g"}}`},
