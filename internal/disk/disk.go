@@ -155,20 +155,28 @@ func (p *pieceWriter) Write(b []byte) (written int, err error) {
 	return written, err
 }
 
+// Cached is a File that takes hints for the page cache. A wrapper of files must implement it, or the hints are lost.
+type Cached interface {
+	// Forget implements the function Forget.
+	Forget()
+	// ReadAhead implements the function ReadAhead.
+	ReadAhead(off, n int64)
+}
+
 // Forget asks the operating system to drop the file from the page cache, so that the next reads come from the
 // device. It does nothing on systems other than Linux.
 // Call it before you check a file for damage, which the cached copy would hide.
 func Forget(f File) {
-	if x, ok := f.(interface{ forget() }); ok {
-		x.forget()
+	if x, ok := f.(Cached); ok {
+		x.Forget()
 	}
 }
 
 // ReadAhead asks the operating system to start reading n bytes at an offset into the page cache. It doesn't wait for
 // them. It does nothing on systems other than Linux.
 func ReadAhead(f File, off, n int64) {
-	if x, ok := f.(interface{ readAhead(off, n int64) }); ok {
-		x.readAhead(off, n)
+	if x, ok := f.(Cached); ok {
+		x.ReadAhead(off, n)
 	}
 }
 

@@ -74,6 +74,31 @@ func TestDiskHangs(t *testing.T) {
 	})
 }
 
+// TestReadsHang checks that a leader stops if its reads of data files hang, although its writes work.
+func TestReadsHang(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader := c.leader()
+		if err := leader.fill(2 << 20); err != nil { // more than the tip holds
+			t.Fatal(err)
+		}
+		if err := leader.files.Fault(`on read "*" stall`); err != nil {
+			t.Fatal(err)
+		}
+		go leader.tryRead()
+
+		leader.reports(status.KindNotReady, "waits for its disk .reading")
+		if err := <-leader.ended; err == nil || !strings.Contains(err.Error(), "disk hangs: reading") {
+			t.Errorf("Run returned %v", err)
+		}
+		leader.isolate()
+		leader.replica = nil
+		c.leader().mustPublish("a", "y")
+		leader.files.ClearFaults()
+		pass(time.Minute) // the calls that hung return
+		c.sameEverywhere()
+	})
+}
+
 // TestFailedLeaderReleasesPublishes fails a leader whose write to the log hangs. One batch is in that write, and the
 // others wait for it.
 func TestFailedLeaderReleasesPublishes(t *testing.T) {

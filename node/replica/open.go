@@ -74,6 +74,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
 	r.closeRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
 
+	if log, ok := env.Logs.(*raftlog.Store); ok {
+		log.ShareDisk(r.watchdog)
+	}
 	if err := r.openFiles(); err != nil {
 		return nil, err
 	}
@@ -120,7 +123,7 @@ func (r *Replica) openFiles() (err error) {
 		return fmt.Errorf("open the data files: %w", err)
 	}
 
-	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
+	r.space = disk.NewSpaceMonitor(r.watchedSpace(), r.history.Unwritten, s.DiskReserve, r.log)
 	r.files, err = repair.New(repair.Options{
 		History:    r.history,
 		Builds:     r.builds,
@@ -151,6 +154,17 @@ func (r *Replica) openFiles() (err error) {
 		},
 	})
 	return err
+}
+
+// watchedSpace returns Environment.Space under the watchdog, or nil if that is nil.
+func (r *Replica) watchedSpace() func() (disk.Space, error) {
+	if r.env.Space == nil {
+		return nil
+	}
+	return func() (disk.Space, error) {
+		defer r.watchdog.Begin("measuring the free space")()
+		return r.env.Space()
+	}
 }
 
 // createState creates the state machine, Raft that feeds it, and the stream that reads from it.

@@ -23,10 +23,10 @@ const (
 )
 
 var errHung = errors.New("the node didn't stop in time (--shutdown-timeout), " +
-	"because a write or a call to another node hangs")
+	"because the disk or a call to another node hangs")
 
 // Run runs the replica until ctx ends or something fails. If ctx ends, the replica transfers leadership and Run returns
-// nil. If a write hangs, Run still returns after Settings.StopWait. It then leaks a goroutine, so the process must
+// nil. If the disk hangs, Run still returns after Settings.StopWait. It then leaks a goroutine, so the process must
 // exit. Run can only be called once.
 func (r *Replica) Run(ctx context.Context) error {
 	if err := r.raft.Start(); err != nil {
@@ -70,7 +70,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	<-r.life.Done()
 	err := r.failure()
 
-	// Stop in another goroutine, because a write that hangs can't be interrupted.
+	// Stop in another goroutine, because a read or write that hangs can't be interrupted.
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)

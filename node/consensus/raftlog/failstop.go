@@ -79,7 +79,27 @@ func (s *Store) call(what string, f func() error) error {
 	end := s.watchdog.Begin(what)
 	err := f()
 	end()
+	return s.outcome(what, err)
+}
 
+// read is like call, for reading an entry. It can wait behind the reads of a crowd; see ShareDisk.
+func (s *Store) read(index uint64, log *raft.Log) error {
+	if err := s.Err(); err != nil {
+		return err
+	}
+
+	pending := s.watchdog.reads.begin("reading", "an entry")
+	err := s.inner.GetLog(index, log)
+	pending.end()
+	return s.outcome("read", err)
+}
+
+// ShareDisk says that the reads that w watches may use the same disk as the log and the snapshots. While those are
+// queued, the store's own reads get more time.
+func (s *Store) ShareDisk(w *Watchdog) { s.watchdog.reads.neighbor.Store(&w.reads) }
+
+// outcome takes the error of a call to the inner store, and returns the one for the caller.
+func (s *Store) outcome(what string, err error) error {
 	if failure := s.Err(); failure != nil { // for example because this call took too long
 		return failure
 	}

@@ -88,10 +88,7 @@ func checkReadable(dir string) error {
 	entries, _ := os.ReadDir(filepath.Join(dir, snapshotsDir)) // the stores don't hide this error
 	for _, e := range entries {
 		for _, name := range []string{metaFile, stateFile} {
-			err := disk.ReadFile(disk.OS(dir), path.Join(snapshotsDir, e.Name(), name), func(r io.Reader) error {
-				_, err := io.Copy(io.Discard, r)
-				return err
-			})
+			err := disk.ReadFile(disk.OS(dir), path.Join(snapshotsDir, e.Name(), name), discard)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) && parseName(e.Name()) != nil {
 				return err
 			}
@@ -244,6 +241,7 @@ func (s *snapshots) removeUnfinished(end position, err error) error {
 
 // List implements raft.SnapshotStore.
 func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
+	defer s.log.watchdog.reads.begin("listing", "the snapshots").end()
 	all, err := s.SnapshotStore.List()
 	if err != nil {
 		return nil, err
@@ -264,6 +262,41 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 		}
 	}
 	return usable, nil
+}
+
+// Open implements raft.SnapshotStore.
+//
+// Raft's store reads the whole snapshot in this call, to verify its checksum. No time limit fits all sizes, so Open
+// first loads the file into the page cache, with reads that the watchdog sees one by one.
+func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if s.dir != "" {
+		files := s.log.watchdog.Files(disk.OS(s.dir))
+		_ = disk.ReadFile(files, path.Join(id, stateFile), discard) // Raft's store reports any error
+	}
+
+	m, state, err := s.SnapshotStore.Open(id)
+	if err != nil {
+		return nil, nil, err
+	}
+	return m, watchedSnapshot{state, s.log.watchdog, id}, nil
+}
+
+// discard reads to the end.
+func discard(r io.Reader) error {
+	_, err := io.Copy(io.Discard, r)
+	return err
+}
+
+type watchedSnapshot struct {
+	io.ReadCloser
+	watchdog *Watchdog
+	id       string
+}
+
+// Read implements io.Reader.
+func (s watchedSnapshot) Read(b []byte) (int, error) {
+	defer s.watchdog.reads.begin("reading snapshot", s.id).end()
+	return s.ReadCloser.Read(b)
 }
 
 // sink writes a snapshot.

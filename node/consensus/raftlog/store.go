@@ -38,8 +38,9 @@ type Inner interface {
 // Store implements raft.LogStore, raft.MonotonicLogStore and raft.StableStore. Its methods are safe for concurrent
 // use if those of the inner store are.
 //
-// Calls reach the inner store through s.call, get or s.set, which make the first disk error or timeout final. A full
-// disk doesn't count. If Raft would panic at an error, avoidPanic ends its goroutine, so the node can say why it stops.
+// Calls reach the inner store through s.call, s.read, get or s.set, which make the first disk error or timeout final.
+// A full disk doesn't count. If Raft would panic at an error, avoidPanic ends its goroutine, so the node can say why it
+// stops.
 type Store struct {
 	inner     Inner
 	name      string // for error messages
@@ -109,10 +110,6 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		s.avoidPanic()
 	}
 	return err
-}
-
-func (s *Store) read(index uint64, log *raft.Log) error {
-	return s.call("read", func() error { return s.inner.GetLog(index, log) })
 }
 
 // StoreLog implements raft.LogStore.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io/fs"
 	"sync"
 	"time"
 
@@ -11,14 +12,18 @@ import (
 	"chorale/internal/wait"
 )
 
-// Deadline is the time limit for a watched operation: calling the log store, or changing a data file.
+// Deadline is the time limit for a watched operation: calling the log store, or changing a data file. A read
+// gets this time plus its wait in the disk's queue; see reads.go.
 const Deadline = 10 * time.Second
 
 const checkEvery = Deadline / 10
 
 // Watchdog notices operations that hang. A leader with a hanging disk would otherwise send heartbeats forever, and no
-// other node would take over. It also notices a directory that can't be synced. Safe for concurrent use.
+// other node would take over. A node whose reads hang would still answer pings, and so keep its clients. The watchdog
+// also notices a directory that can't be synced. Safe for concurrent use.
 type Watchdog struct {
+	reads readWatch
+
 	mu         sync.Mutex
 	operations map[*operation]struct{} // in progress
 	failedSync error                   // the first one of a directory
@@ -47,29 +52,45 @@ func (w *Watchdog) Begin(what string) (end func()) {
 	}
 }
 
-// busy reports whether an operation is in progress.
+// busy reports whether an operation or a read is in progress.
 func (w *Watchdog) busy() bool {
+	reading := false
+	w.reads.each(func(*read) { reading = true })
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.operations) > 0
+	return reading || len(w.operations) > 0
 }
 
-// Slow describes an operation that has already taken a third of Deadline, or returns "".
-func (w *Watchdog) Slow() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-
-	var slowest operation
-	for o := range w.operations {
-		if o.taken > slowest.taken || (o.taken == slowest.taken && o.what > slowest.what) {
-			slowest = *o
+// overdue returns the operation or read that has used the most of Deadline, if one has used at least the given time.
+func (w *Watchdog) overdue(atLeast time.Duration) (worst operation, allowed time.Duration, found bool) {
+	most := atLeast
+	consider := func(o operation, used time.Duration) {
+		if used > most || (used == most && o.what > worst.what) {
+			worst, allowed, found, most = o, o.taken-used+Deadline, true, used
 		}
 	}
 
-	if slowest.taken < Deadline/3 {
-		return ""
+	w.reads.each(func(r *read) {
+		if used := r.unexplained(); used >= most {
+			consider(operation{r.verb + " " + r.name, r.taken}, used)
+		}
+	})
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for o := range w.operations {
+		consider(*o, o.taken)
 	}
-	return fmt.Sprintf("%s has taken %v", slowest.what, slowest.taken)
+	return worst, allowed, found
+}
+
+// Slow describes an operation or a read that has already used a third of Deadline, or returns "".
+func (w *Watchdog) Slow() string {
+	if o, _, found := w.overdue(Deadline / 3); found {
+		return fmt.Sprintf("%s has taken %v", o.what, o.taken)
+	}
+	return ""
 }
 
 // Run returns an error when an operation takes longer than Deadline, or the sync of a directory has failed. It returns
@@ -84,19 +105,22 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	return nil
 }
 
-// check counts one check for each operation, and returns the error for Run, or nil.
+// check counts one check for each operation and read, and returns the error for Run, or nil.
 func (w *Watchdog) check() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.failedSync != nil {
-		return fmt.Errorf("the disk has failed: %w", w.failedSync)
-	}
+	w.reads.check()
 
+	w.mu.Lock()
 	for o := range w.operations {
 		o.taken += checkEvery
-		if o.taken > Deadline {
-			return fmt.Errorf("the disk hangs: %s has taken %v, at most %v is allowed", o.what, o.taken, Deadline)
-		}
+	}
+	failedSync := w.failedSync
+	w.mu.Unlock()
+
+	if failedSync != nil {
+		return fmt.Errorf("the disk has failed: %w", failedSync)
+	}
+	if o, allowed, found := w.overdue(Deadline + checkEvery); found {
+		return fmt.Errorf("the disk hangs: %s has taken %v, at most %v is allowed", o.what, o.taken, allowed)
 	}
 	return nil
 }
@@ -115,8 +139,7 @@ func (w *Watchdog) noteSync(err error) error {
 	return cmp.Or(w.failedSync, err)
 }
 
-// Files wraps f and watches each call that changes a file. It ignores reads, because a hanging read
-// blocks only its caller.
+// Files wraps f and watches each call. Don't use it for an object store, whose outage is no fault of this node.
 func (w *Watchdog) Files(f disk.FS) disk.FS { return watchedFS{f, w} }
 
 type watchedFS struct {
@@ -136,6 +159,28 @@ func (f watchedFS) Append(name string) (disk.File, error) {
 	defer f.watchdog.Begin("opening " + name)()
 	file, err := f.FS.Append(name)
 	return watchedFile{file, f.watchdog, name}, err
+}
+
+// Open implements disk.FS.
+func (f watchedFS) Open(name string) (disk.File, error) {
+	defer f.watchdog.reads.begin("opening", name).end()
+	file, err := f.FS.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	return watchedFile{file, f.watchdog, name}, nil
+}
+
+// List implements disk.FS.
+func (f watchedFS) List(dir string) ([]fs.FileInfo, error) {
+	defer f.watchdog.reads.begin("listing", dir).end()
+	return f.FS.List(dir)
+}
+
+// MkdirAll implements disk.FS.
+func (f watchedFS) MkdirAll(dir string) error {
+	defer f.watchdog.Begin("creating directory " + dir)()
+	return f.FS.MkdirAll(dir)
 }
 
 // Rename implements disk.FS.
@@ -172,4 +217,34 @@ func (f watchedFile) Write(b []byte) (int, error) {
 func (f watchedFile) Sync() error {
 	defer f.watchdog.Begin("syncing " + f.name)()
 	return f.File.Sync()
+}
+
+// ReadAt implements disk.File.
+func (f watchedFile) ReadAt(b []byte, off int64) (int, error) {
+	defer f.watchdog.reads.begin("reading", f.name).end()
+	return f.File.ReadAt(b, off)
+}
+
+// Size implements disk.File.
+func (f watchedFile) Size() (int64, error) {
+	defer f.watchdog.reads.begin("getting the size of", f.name).end()
+	return f.File.Size()
+}
+
+// Close implements disk.File.
+func (f watchedFile) Close() error {
+	defer f.watchdog.reads.begin("closing", f.name).end()
+	return f.File.Close()
+}
+
+// ReadAhead implements disk.Cached. The call blocks while the device's queue is full.
+func (f watchedFile) ReadAhead(off, n int64) {
+	defer f.watchdog.reads.begin("reading ahead in", f.name).endReadAhead()
+	disk.ReadAhead(f.File, off, n)
+}
+
+// Forget implements disk.Cached.
+func (f watchedFile) Forget() {
+	defer f.watchdog.reads.begin("dropping the cached pages of", f.name).end()
+	disk.Forget(f.File)
 }
