@@ -144,6 +144,8 @@ func TestProxies(t *testing.T) {
 		})
 	}
 
+	t.Run("silent nodes", func(t *testing.T) { testSilentNodes(t, cluster) })
+
 	// nginx has no health checks, so it doesn't notice that a node is back.
 	t.Run("nginx.conf during a rolling restart", func(t *testing.T) {
 		b := visit(t, procstest.StartProxy(t, cluster, "nginx.conf")+"/chorale")
