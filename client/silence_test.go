@@ -193,6 +193,26 @@ func TestSilentNode(t *testing.T) {
 	}
 }
 
+// TestSilentNodeAfterAnOutage pauses the client's own network first. That looks like a slow node, so each step of the
+// rule takes 9 s longer.
+func TestSilentNodeAfterAnOutage(t *testing.T) {
+	for _, deadline := range []time.Duration{3 * time.Second, time.Hour} {
+		inBubble(t, deadline.String(), func(t *testing.T) {
+			g := newGrayCluster(t, 3)
+			first := g.node(t)
+			for _, n := range g.cluster.nodes {
+				g.silent.Store(n.name, true)
+			}
+			time.AfterFunc(7*time.Second, g.silent.Clear)
+			succeedsWithin(t, 8*time.Second, time.Hour, g.call)
+			synctest.Wait()
+
+			g.silent.Store(first, true)
+			succeedsWithin(t, 31*time.Second, deadline, g.call)
+		})
+	}
+}
+
 // TestBacklogIsNoSignOfLife makes a call while a slow subscriber reads what the node has sent before it froze.
 func TestBacklogIsNoSignOfLife(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -170,16 +170,21 @@ class Silence:
         for witness, asked_at in suspicion.witnesses.copy().items():
             heard_at = self.states[witness].heard_at
             if heard_at >= asked_at:  # if the witness was slow, the node gets as long again
+                if suspicion.leave_at == math.inf:
+                    self._ping(node)  # an outage of the client's network may have outlasted the first ping
                 suspicion.leave_at = min(suspicion.leave_at, heard_at + max(step, heard_at - asked_at))
 
         unasked = [n for n in others if n not in suspicion.witnesses]
+        undecided = suspicion.leave_at == math.inf
+        last_asked_at = max(suspicion.witnesses.copy().values(), default=suspicion.began)
         if now >= suspicion.leave_at:
             state.silent_at = now
             self._nodes.failed(node)
             state.settle()
-        elif now - suspicion.began >= self.dead:
-            state.suspicion = None  # begin again, with new pings
-        elif unasked and now >= suspicion.ask_at and suspicion.leave_at == math.inf:
+        elif undecided and not unasked and now - last_asked_at >= self.dead:
+            # Begin again, with new pings. Not sooner, because one step of a slow node can be longer than self.dead.
+            state.suspicion = None
+        elif undecided and unasked and now >= suspicion.ask_at:
             # One witness at a time, because in a crowd each new connection makes things worse.
             suspicion.witnesses[unasked[0]] = now
             suspicion.ask_at = now + 2 * step

@@ -111,6 +111,19 @@ class BusyTest(unittest.TestCase):
                     network.now += 5
                     self.assertTrue(network.call(client, 0.1))
 
+    def test_silent_node_after_an_outage(self):
+        """The outage looks like a slow node, so each step of the rule takes 9 s longer."""
+        for timeout in math.inf, 3:
+            with self.subTest(timeout=timeout):
+                network = Network(self, queue=7)
+                client = network.client()
+                network.frozen = [network.call(client)]
+
+                healed_at, network.queue = network.now, 0
+                while not network.call(client, timeout) and network.now < 100:
+                    pass
+                self.assertLess(network.now - healed_at, 31)
+
     def test_backlog_is_no_sign_of_life(self):
         network = Network(self)
         client = network.client()

@@ -177,7 +177,6 @@ export class Silence {
 
   /** Pings a node, and asks a witness if the answer is late. */
   async #isSilent(node: URL, stillOwes: () => boolean): Promise<boolean> {
-    const giveUpAt = performance.now() + this.deadMs;
     const state = this.#state(node);
     const stepMs = this.#stepMs + state.extraMs;
     void this.#timePing(node).then((tookMs) => state.extend(Math.min(2 * tookMs, this.#maxExtraMs)));
@@ -187,12 +186,16 @@ export class Silence {
     const witnesses = this.nodes.shared.filter((other) => other !== node);
     witnesses.sort((a, b) => Number(this.#state(a).silent) - Number(this.#state(b).silent));
     const answers: Promise<number>[] = [];
+    // The limit counts from the last witness, because one step of a slow node can be longer than `deadMs`.
+    let giveUpAt = Infinity;
     while (stillOwes() && performance.now() < giveUpAt) {
       const witness = witnesses.shift();
       if (witness) answers.push(this.#timePing(witness));
+      if (witness && witnesses.length === 0) giveUpAt = performance.now() + this.deadMs;
 
-      const tookMs = await Promise.race([...answers, pause(2 * stepMs)]);
+      const tookMs = await Promise.race([...answers, pause(Math.min(2 * stepMs, giveUpAt - performance.now()))]);
       if (typeof tookMs === "number") {
+        if (stillOwes()) this.#ping(node); // an outage of the client's network may have outlasted the first ping
         await pause(Math.max(stepMs, tookMs)); // if the witness was slow, the node gets as long again
         await pause(1); // a program that has blocked its event loop must first read what has arrived
         return stillOwes();

@@ -11,6 +11,8 @@ import {inspect} from "node:util";
 import * as chorale from "chorale";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
+import {Nodes} from "./node_modules/chorale/dist/nodes.js";
+import {Silence} from "./node_modules/chorale/dist/silence.js";
 
 // Starts a node that answers each request with the next function of a script. The last one repeats.
 async function startNode(t, ...script) {
@@ -192,6 +194,24 @@ testBoth("a node that answers pings keeps its call, also after aborted ones", as
   send(message(1))(calls.at(-1).response);
   await call;
   assert.deepEqual(calls.map(({host}) => host), [calls[0].host, calls[0].host]);
+});
+
+// An outage of the client's network looks like a slow node, whose steps are then longer than the limit for a ping.
+test("after an outage, the client still asks each witness in turn", async (t) => {
+  const awake = setInterval(hang, 1000); // the client's timers don't keep the process alive
+  t.after(() => clearInterval(awake));
+  const nodes = new Nodes(["a", "b", "c"].map((host) => new URL(`http://${host}`)), async () => true);
+  const [own, silentWitness, witness] = nodes.shared;
+  const healed = sleep(150).then(() => silence.hear(own));
+  let answer = async (node) => node === own && healed;
+  const silence = new Silence(40, nodes, (node) => answer(node));
+  await silence.expect(own, healed);
+  silence.settle(own);
+
+  const pinged = [];
+  answer = async (node) => pinged.push(node) && node === witness && silence.hear(witness);
+  await assert.rejects(silence.expect(own, new Promise(hang)), /it is silent/);
+  assert.deepEqual(pinged.map(String), [own, silentWitness, witness, own].map(String));
 });
 
 testBoth("a refused call doesn't fail over to a silent node", async (t, dial) => {

@@ -246,7 +246,8 @@ final class Silence {
             ping();
             long patience = step + extra();
             long askAt = now() + patience;
-            long giveUpAt = now() + dead.toNanos();
+            // The limit counts from the last witness, because one step of a slow node can be longer than dead.
+            long giveUpAt = Long.MAX_VALUE;
             Map<Node, Long> witnesses = new HashMap<>(); // when each was asked
             while (owesSince() == since && now() < giveUpAt) {
                 // One witness at a time, because in a crowd each new connection makes things worse.
@@ -254,12 +255,16 @@ final class Silence {
                     witnesses.put(unasked.get(0), now());
                     unasked.remove(0).ping();
                     askAt = now() + 2 * patience;
+                    if (unasked.isEmpty()) {
+                        giveUpAt = now() + dead.toNanos();
+                    }
                 }
 
                 sleep(POLL);
                 for (var witness : witnesses.entrySet()) {
                     long took = witness.getKey().heardAt - witness.getValue();
-                    if (took >= 0) {
+                    if (took >= 0 && owesSince() == since) {
+                        ping(); // an outage of the client's network may have outlasted the first ping
                         sleep(Math.max(patience, took)); // if the witness was slow, the node gets as long again
                         sleep(POLL); // a process that has been paused must first read what has arrived
                         return owesSince() == since;
