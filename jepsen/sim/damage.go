@@ -60,12 +60,12 @@ func (n *nemesis) failJobs() {
 	}
 }
 
-// hangDisk makes a disk hang for longer than the watchdog of the Raft log allows.
+// hangDisk makes the syncs or the reads of a disk hang for longer than the watchdog allows.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
 	m.mayExit.Store(true)
 	pause := 12*time.Second + time.Duration(n.rng.Int64N(int64(4*time.Second)))
-	n.stall(m, pause)
+	n.stall(m, pick(n.rng, "sync", "read"), pause)
 	time.Sleep(pause) // wait here, or cluster.calm would end the hang early
 }
 

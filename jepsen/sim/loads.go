@@ -191,7 +191,7 @@ func (d *loadDrill) pause(leader *machine) {
 
 	near, far := d.split(p)
 	d.c.fault("pause %s, and separate %v from %v", leader.name, near, far)
-	(&nemesis{d.c, d.rng}).stall(leader, partition+700*time.Millisecond)
+	(&nemesis{d.c, d.rng}).stall(leader, "sync", partition+700*time.Millisecond)
 	d.c.booting.Go(func() { d.append(p) }) // its write begins the pause
 
 	d.cut(far, near)

@@ -235,12 +235,13 @@ func (n *nemesis) exchange() {
 
 // stallDisk makes a disk hang for a while during a sync.
 func (n *nemesis) stallDisk() {
-	n.stall(n.c.machines[n.rng.IntN(nodes)], time.Duration(n.rng.Int64N(int64(4*time.Second))))
+	n.stall(n.c.machines[n.rng.IntN(nodes)], "sync", time.Duration(n.rng.Int64N(int64(4*time.Second))))
 }
 
-func (n *nemesis) stall(m *machine, pause time.Duration) {
-	n.c.fault("stall the disk of %s for %v", m.name, pause)
-	if err := m.disk.Fault(`on sync "*" stall`); err != nil {
+// stall blocks one operation of a disk, such as "sync".
+func (n *nemesis) stall(m *machine, op string, pause time.Duration) {
+	n.c.fault("stall each %s on the disk of %s for %v", op, m.name, pause)
+	if err := m.disk.Fault("on " + op + " * stall"); err != nil {
 		panic(fmt.Sprintf("the stall was refused: %v", err))
 	}
 	n.c.endAfter(pause, m.disk.Release)
