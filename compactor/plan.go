@@ -41,7 +41,7 @@ import (
 //	3 3 3 1 | 1  become 10 | 1, because the window is closed
 //
 // So the week has four finished runs and at most four small ones, and each message is merged three times. The oldest
-// run has mostly expired before it can be deleted, so the files are up to a quarter larger than the retained messages.
+// run has mostly expired before it can be deleted, so the files are up to a quarter larger than the unexpired messages.
 //
 // During a bulk load, compaction is never idle. Only the due merges happen then, which write each message less often,
 // but leave more runs until the load ends.
