@@ -24,33 +24,37 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const backupLong = `Copy the whole cluster into a directory or an object store: messages with their sequence
-numbers and times, topics, producers, retention policies, tokens and quotas. This works from any
-node, while messages are being published.
+const backupLong = `Copy the whole cluster into a directory or an object store: messages with their sequence numbers
+and times, topics, consumer groups, the deduplication state of producers, retention policies,
+tokens and quotas. You can take a backup from any node, while clients are publishing.
 
-If DIR has an earlier backup of the same cluster, only new files are copied. Files that the new
-backup doesn't need are removed at the end. If the command fails, the earlier backup is still
-there, and the next run continues where this one stopped.
+Backups are incremental: if DIR has an earlier backup of the same cluster, only new files are
+copied. Files that the new backup doesn't need are removed at the end. If the command fails, the
+earlier backup is still there, and the next run continues where the failed one stopped.
 
-The command doesn't read the files that are already in DIR, so schedule "chorale backup verify"
-too. If that finds damage, add --repair: it reads all files, and copies the damaged ones again.
+The command doesn't notice damage in the files that are already in DIR, because it doesn't read
+them. So schedule "chorale backup verify" too. If that finds damage, run the backup with
+--repair, which reads all files and copies the damaged ones again.
 
-Each run replaces the backup in DIR. So a scheduled job should keep several generations, such as
-one directory per day of the week. Each is a complete backup.
+Each run replaces the backup in DIR. To be able to go back to an older state, keep several
+generations, such as one directory per day of the week. Each generation is a complete backup.
 
 In place of DIR, you can give s3://BUCKET/PREFIX or gs://BUCKET/PREFIX, with the same parameters
-and credentials as for --object-store in "chorale serve". Each file then passes through TMPDIR.
-If a second backup to the same URL starts, the first one fails and the second one continues.
+and credentials as for --object-store in "chorale serve". The command then stores each file
+temporarily in TMPDIR before it uploads the file. If you start a second backup to the same URL
+while one is running, the first backup fails and the second one continues its work.
 
-With --leave-in URL, the backup doesn't copy files that are already in the cluster's object store.
-You then need that store to restore the backup. The backup pins its objects, so the cluster keeps
-them. Only an erasure deletes them, unless you take the backup again within 7 days (see
---keep-old-objects in "chorale serve").
+With --leave-in URL, the backup doesn't copy files that are already in the cluster's object store
+(tiered storage), so you need that store to restore the backup. The backup "pins" the objects
+that it needs, which stops the cluster from deleting them. The exception is an erasure (chorale
+delete --erase): it deletes pinned objects after 7 days (--keep-old-objects in "chorale serve").
+Take the backup again within that time, or you can no longer restore it.
 
-With --recipient or --recipients-file, the backup is encrypted with age to these public keys. The
-command needs no secret key, not even for later backups. Make a pair with age-keygen, and keep the
-secret key elsewhere: without it, nobody can restore the backup. Name the recipients in each run.
-If they change, all files are copied again. Files that --leave-in skips aren't encrypted.
+With --recipient or --recipients-file, the backup is encrypted to these public keys, in the
+format of the tool "age". Make a key pair with age-keygen, and keep the secret key elsewhere:
+taking a backup never needs the secret key, but nobody can restore the backup without it. Give
+the public keys in each run. If they change, all files are copied again. Files that --leave-in
+skips aren't encrypted.
 
 To use a backup, see chorale restore.`
 
@@ -59,12 +63,16 @@ Files that the backup has left in an object store are read from that store.
 An encrypted backup needs --identity.
 
 The exit code is 1 if a file is missing or damaged. Run chorale backup with --repair to copy that
-file from the cluster. That also updates the backup, so don't do it after an accident: copy the file
-from another generation instead, or restore that one.`
+file from the cluster again. However, --repair also updates the backup to the cluster's current
+state. So if you need the old state, for example after deleting data by mistake, don't use
+--repair. Copy the file from another generation of the backup instead, or restore that
+generation.`
 
-const jumpLong = `The seqs of new messages and the leases of groups jump far ahead, so that no number of the old
-cluster is used again. They follow from this machine's clock, which must be right. Or choose
---first-seq yourself, above every seq and lease that was ever in use.`
+const jumpLong = `In the new cluster, the sequence numbers (seqs) of new messages and the lease numbers of consumer
+groups (their fencing tokens) continue at a much higher value, so that no number of the old
+cluster is used again. That value is calculated from this machine's clock, so the clock must be
+right. You can also choose the value with --first-seq. It must be higher than every seq and lease
+number that was ever in use.`
 
 const firstSeqUsage = "`seq` of the first new message (default: from the clock)"
 
@@ -81,8 +89,9 @@ new cluster need a new directory or URL.
 
 An encrypted backup needs --identity. The data directory isn't encrypted.
 
-If the backup was taken with --leave-in, start all nodes with --object-store. They read the old
-files from the store. The leader copies these files to the new cluster's directory in that store.
+If the backup was taken with --leave-in, start all nodes with --object-store, because the old
+data files are only in that store. The nodes read them from there, and the leader copies them to
+the new cluster's own directory in the store.
 
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. You can also run it as root if the directory already belongs to that user. If the restore

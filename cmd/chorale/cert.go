@@ -15,12 +15,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const certLong = `Create certificate authorities (CAs), and certificates for nodes and clients, or revoke
+const certLong = `Create certificate authorities (CAs) and certificates for TLS and mutual TLS (mTLS), or revoke
 certificates. Only list, revoke and reinstate contact a cluster. The other commands write files.
 
 Each node needs ca.crt, gossip.key, and its own certificate and key. If clients use certificates,
-it also needs client-ca.crt. Clients need ca.crt. Don't give ca.key to nodes or clients: anyone
-with that key can create a certificate that has all rights. client-ca.key can't create a node.
+each node also needs client-ca.crt. Clients need ca.crt. Don't give ca.key to nodes or clients:
+anyone with that key can create a node's certificate, which has all rights. With client-ca.key,
+you can create only client certificates.
 
 Nodes load changed files within seconds, without a restart. docs/how-to/tls.md explains how to use
 your own CA, change the CA, and move a running cluster to TLS.`
@@ -41,11 +42,12 @@ unless you use --host.`
 const certClientLong = `Create NAME.crt and NAME.key for a client. The certificate has no rights until you grant them
 with "chorale tokens create NAME --certificate".
 
-The clients' CA signs it, so the directory needs only client-ca.crt and client-ca.key. Nodes
-accept it if they have client-ca.crt as their --tls-client-ca.`
+The CA for clients signs the certificate, so --dir needs to contain only client-ca.crt and
+client-ca.key. A node accepts the certificate if it runs with --tls-client-ca client-ca.crt.`
 
-const gossipKeyLong = `Print a new key for the --gossip-key-file of "chorale serve". That file has one key per line.
-The first key encrypts, and all keys decrypt.
+const gossipKeyLong = `Print a new key for the --gossip-key-file of "chorale serve". The key encrypts gossip, the
+protocol with which nodes find each other. The file has one key per line. A node encrypts with
+the first key, and can decrypt with any of them.
 
 To change the key of a running cluster, finish each step on all nodes before you continue:
   1. Add the new key as the last line.

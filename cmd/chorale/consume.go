@@ -18,23 +18,26 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const consumeLong = `Join a consumer group, and print the messages of the slots that this member gets. The next run
-continues where this one has stopped, on any machine. If several commands use the same group, they
-divide its slots. A command without a slot stands by.
+const consumeLong = `Join a consumer group as a member, and print the messages of the slots (partitions) that the
+cluster assigns to this member. The command commits its position (offset) in the cluster, so the
+next run continues where this one has stopped, on any machine. If several commands use the same
+group, they share its slots. A command that gets no slot waits as a standby.
 
-With filters, the command creates the group if it doesn't exist. Only then does --from apply. See
-"chorale groups create --help" for the settings. It never changes an existing group.
+If you give filters, the command creates the group if it doesn't exist. --from applies only to
+such a new group. See "chorale groups create --help" for the settings. The command never changes
+the settings of an existing group.
 
-The command always writes messages first, and commits their position afterwards. After a crash or
-a broken pipe, the next member may repeat messages. A message counts as handled once it is written
-to a pipe, even if nothing reads it. So use --limit instead of "| head".
+Delivery is at-least-once: the command writes messages first, and commits their position
+afterwards. After a crash or a broken pipe, the next member may repeat messages. A message counts
+as handled once it is written to a pipe, even if nothing reads it. So use --limit instead of "|
+head", which would lose messages.
 
-The messages of one slot are in order. Those of different slots can mix. See "chorale subscribe
---help" for the output formats.
+The messages of one slot are printed in order. Messages of different slots can be interleaved in
+any order. See "chorale subscribe --help" for the output formats.
 
-If messages have expired before the group has handled them, their slot waits for "chorale groups
-skip". With --until-tip, the command fails instead. With --allow-gaps, it prints a warning and
-continues.`
+If retention has deleted messages before the group has handled them, their slot stops until you
+accept the loss with "chorale groups skip". With --until-tip, the command fails instead. With
+--allow-gaps, it prints a warning and continues.`
 
 const (
 	// lastCommitWait is how long the command tries to commit after it was asked to stop.

@@ -14,7 +14,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-const contextLong = `Save the addresses and credentials of each cluster under a name, and switch between them.
+const contextLong = `Save the addresses and credentials of each cluster under a name, and switch between clusters.
+Such a saved connection is called a context, as in kubectl.
 
 A command chooses its cluster from the first of these that is set:
 
@@ -23,10 +24,11 @@ A command chooses its cluster from the first of these that is set:
   3. context or addr in the --config file
   4. the current context (see chorale contexts use)
 
-If it finds an address first, the command uses no context, so saved credentials are never sent to
-another cluster. If it finds a context first, it ignores addresses and credentials from places
-further down the list. For example, with --context it ignores CHORALE_TOKEN. To reach one node with
-the credentials of a context, use both --context and --addr.
+If the first setting in this list is an address, the command uses no context, so that saved
+credentials are never sent to another cluster. If the first setting is a context, the command
+ignores addresses and credentials from the places further down the list. For example, with
+--context it ignores CHORALE_TOKEN. To reach one node with the credentials of a context, use both
+--context and --addr.
 
 A context is a file in the format of --config. Only you can read it. "chorale contexts show"
 prints its path. The commands "serve" and "dev" never use contexts.`

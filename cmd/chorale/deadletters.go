@@ -14,21 +14,25 @@ import (
 	"google.golang.org/grpc"
 )
 
-const deadLettersLong = `List, retry or drop the messages on which a group has given up.
+const deadLettersLong = `List, retry or drop the messages in the dead-letter queue (DLQ) of a consumer group.
 
-If a program names a dead-letter topic, a message that keeps failing is copied below that topic, and
-its slot continues. Such a dead letter waits until you retry or drop it. Deleting or erasing a topic
-also removes its dead letters.`
+If the group's program has configured a dead-letter topic, a message that fails repeatedly is
+copied to a topic below that one, and the group continues with the next message. The copy is
+called a dead letter. It stays in the queue until you retry or drop it. Deleting or erasing the
+original topic also removes its dead letters.`
 
-const retryLettersLong = `Have the members of a group handle its dead letters again, oldest first. No other reader gets
-these messages again, and their outputs are stored exactly once. They come after the later messages
-of their topics, with their old seqs, which the handler must accept. A message that fails again
-becomes a new dead letter.
+const retryLettersLong = `Deliver the dead letters of a group to its members again, oldest first. No other subscriber
+gets these messages again, and the messages that the handler publishes for them are stored
+exactly once. A retried message is out of order: it arrives after later messages of its topic,
+and has its original, lower sequence number. So the handler must not discard it as a duplicate. A
+message that fails again becomes a new dead letter.
 
-The command doesn't wait for the members. "chorale groups show" says how many letters are left.`
+The command returns before the members have handled the messages. "chorale groups show" says how
+many dead letters are left.`
 
-const dropLettersLong = `Give up on the dead letters of a group. They can't be retried afterwards. The
-copies stay in the dead-letter topic until they expire or are deleted.`
+const dropLettersLong = `Remove dead letters from the dead-letter queue of a group, without handling them. They can't
+be retried afterwards. You can still read the copies in the dead-letter topic, until they expire
+or are deleted.`
 
 type deadLettersCmd struct {
 	adminCmd

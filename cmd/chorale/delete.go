@@ -13,17 +13,19 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const deleteLong = `Delete the topics that match a filter, with all messages that they have now. The
-filter is a topic, a subtree such as 'customers/42/**', or a pattern such as
-'customers/*/address'. A wildcard on the first level doesn't match names that begin with "_".
+const deleteLong = `Delete the topics that match a filter, with all messages that they have now. The filter is a
+topic, a subtree such as 'customers/42/**', or a pattern such as 'customers/*/address'. A
+wildcard on the first level doesn't match Chorale's reserved topics, whose names begin with "_".
 
-Deleted messages cannot be restored. A deleted name can be used again at once, and then counts as
-a new topic. Subscribers and groups get an event, and continue without the messages.
+Deleted messages cannot be restored. You can publish to a deleted name again at once, which
+creates a new topic. Subscribers and consumer groups get an event that tells them about the
+deletion, and continue without the deleted messages.
 
-No reader gets the messages any more, but their bytes stay on the disks until their files are
-rewritten. With --erase, the bytes and the names leave all nodes and the object store. That also
-works for topics that were deleted or have expired earlier. The cluster erases in the background,
-and chorale erasures list says when it is done.
+After a plain deletion, no client can read the messages, but their bytes stay on the disks until
+the data files happen to be rewritten. With --erase, the cluster also removes the bytes and the
+topic names from all nodes and from the object store, for example for a GDPR request. That also
+works for topics that were deleted or have expired earlier. The erasure runs in the background,
+and "chorale erasures list" shows when it is done.
 
 To delete messages by age or size, see chorale retention.`
 

@@ -17,8 +17,8 @@ const momentHelp = `  SEQ     after the message with this sequence number
   AGE     this long ago: 90s, 2h, 3d
   now     after the newest message`
 
-const diffLong = `List the topics that appeared or changed between the moments A and B. Without B, the command
-compares A with now. A moment is one of these:
+const diffLong = `List the topics that appeared or changed between two points in the stream, A and B. Without B,
+the command compares A with now. Give each point (a "moment") in one of these forms:
 
 ` + momentHelp + `
 
@@ -26,9 +26,10 @@ Each line has "appeared" or "changed", and the topic's last message as of B: seq
 payload. A new message counts as a change even if it repeats the payload. To see what a topic had
 before, use chorale get TOPIC --at A.
 
-Deleted topics are left out. The command lists the deletions between A and B on stderr. It also
-names each topic there that may have changed, but whose message was replaced or has expired. If one
-has expired, it exits with 1 unless you pass --allow-gaps.`
+Deleted topics are left out, and the command lists the deletions between A and B on stderr. It
+can't compare a topic if retention has removed the message that it needs, either by expiry or by
+--keep-last. It names such topics on stderr, too. If a needed message has expired, the command
+exits with 1 unless you pass --allow-gaps.`
 
 const diffExample = `  chorale diff 'app/config/**' 1h
   chorale diff 'app/prices/**' '2026-01-31 09:00' '2026-01-31 17:00'

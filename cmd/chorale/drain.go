@@ -18,16 +18,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const drainLong = `Stop a node for maintenance, without interrupting clients. The node transfers leadership,
-answers pending publishes, sends its subscribers to other nodes, and exits. It stays a
-member and resumes where it left off when you start it again. To take a node out of the
-cluster, use "chorale members delete".
+const drainLong = `Stop a node gracefully for maintenance, without interrupting clients. If the node is the leader,
+it first transfers leadership. It then answers pending publishes, tells its subscribers to
+reconnect to other nodes, and exits. The node stays a member of the cluster, and catches up when
+you start it again. To take a node out of the cluster, use "chorale members delete".
 
 The systemd unit leaves a drained node stopped. Docker and Kubernetes start it again at once.
 
-The cluster refuses to drain a voter unless the other healthy voters are a majority; see
-"chorale members list". A voter that still copies the history doesn't count. The cluster
-waits a few seconds for them. Use --wait if another node may need longer.
+The cluster refuses to drain a voting node if it would lose its quorum: the other healthy voters
+must be a majority (see "chorale members list"). A voter that is still copying old data files
+doesn't count as healthy. Before it refuses, the cluster waits a few seconds for the other voters
+to become healthy. Use --wait if they may need longer, for example during a rolling restart.
 
 Once the cluster has agreed, the command waits up to 30 seconds for the node to exit.`
 

@@ -20,27 +20,39 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const erasuresLong = `Follow the erasures of chorale delete --erase. The cluster works them off in batches, and begins
-with new ones once per erase-interval (see chorale settings). A batch has these states:
+const erasuresLong = `Show the progress of erasures, or start them early. An erasure, which you request with "chorale
+delete --erase", removes the bytes of deleted topics from all disks, for example for GDPR. That
+requires rewriting data files, so the cluster collects erasures, and starts one batch of them per
+erase-interval (see "chorale settings"). A batch goes through these states:
 
-  waiting    for its time
-  rewriting  the nodes are replacing the data files that have the messages
+  waiting    the batch hasn't started, because the erase-interval hasn't passed yet
+  rewriting  the nodes are rewriting the data files that contain the messages
   purging    the nodes are deleting old files, caches, logs, snapshots and objects
-  awaiting   the nodes are finished, but a group still has copies
-  done       nobody has the bytes or the names, except those whom the command names
+  awaiting   the nodes are finished, but a consumer group hasn't removed its own copies yet
+  done       the cluster no longer has the bytes or the topic names; the output lists any
+             groups and backups that may still have them
 
-An erasure waits for the groups that handle deletions, at most for the setting erase-wait.
-A batch isn't done while a member is down. Start that node, or remove it and destroy its disk.
-It also waits while the object store is fenced, or a pin holds old objects: see chorale objects.`
+A consumer group can register a handler for deletions, to remove copies that it has made, for
+example in a database. A batch stays in "awaiting" until those groups have run their handlers,
+but at most as long as the setting erase-wait.
 
-const beginErasuresLong = `Begin the waiting erasures at once, and show them, or the one with a number.
+A batch can't finish while a node is down, because that node's disk still has the bytes. Start
+the node, or remove it and destroy its disk. A batch is also delayed while the cluster must not
+delete objects from its object store, because the cluster is fenced or a backup has pinned the
+objects: see "chorale objects --help".`
 
---wait gives groups only some seconds, and then names those that still have copies. Copies don't
-make the command fail, so a script must check that "groups" is empty in the output of --json.`
+const beginErasuresLong = `Start all waiting erasures now, instead of at the end of the erase-interval. The command
+then shows their progress, or only that of the erasure NUMBER.
 
-const forgetBackupLong = `Backups keep erased bytes until you run chorale backup to the same place again, and "chorale
-erasures list" names them. If you have destroyed a backup instead, say so with this command. That
-also removes the pin of a --leave-in backup.`
+With --wait, the command returns when the nodes are finished. It gives consumer groups only some
+seconds to remove their own copies, and then lists the groups that still have copies. The exit
+code is 0 even then, so a script must check that "groups" is empty in the output of --json.`
+
+const forgetBackupLong = `Tell the cluster that a backup no longer exists. A backup still contains erased messages
+until you run "chorale backup" to the same place again, so "chorale erasures list" warns about
+it. If you have destroyed the backup instead, use this command to end the warning. PLACE is the
+directory or URL as that list shows it. If the backup was taken with --leave-in, the command also
+removes its pin, so that the cluster can delete the objects that it kept for the backup.`
 
 const (
 	// erasurePoll is how often --wait asks the cluster.

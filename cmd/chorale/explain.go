@@ -14,29 +14,39 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const explainLong = `Show how much a subscription would read and deliver, up to the newest message. The node
-looks at the indexes of its files and at the messages in memory. It reads no messages from files.
+const explainLong = `Show how much a subscription would read and deliver, up to the newest message, like EXPLAIN in
+SQL. The node looks only at the indexes of its data files and at the messages in memory. It reads
+no messages from files.
 
-Each line is a range of the stream, in files or in memory (the tip). TIER says how often its
-messages were merged: 0 is a segment, and the others are sorted runs of stores. Of the
-range's FILES, the node doesn't even open those that are SKIPPED. It searches the indexes of the
-others, and finds messages in the MATCHING ones. READ is the size of the indexes and blocks read.
-DECODED is the size of the blocks after decompression. DELIVER is the size of the matching messages.
-Numbers with a ~ are estimates. A range is "cold" if its files are read from the object store.
-The disk reads below the table are those of one client alone. A crowd shares most reads of indexes.
+Each line is a range of sequence numbers. Numbers with a ~ are estimates. The columns are:
 
---stores also lists the files that aren't skipped, with their part of the topic tree. The names of
-topics that you may not read are hidden. Unless you may read **, so are READ, DECODED and the
-figures of the files, because they depend on the messages of other topics.
+  IN        where the messages are: in files, in memory ("tip"), or in the object store ("cold")
+  TIER      how often compaction has merged the files. Tier 0 is a segment, a file as it was
+            first written. Higher tiers are sorted runs: sets of files (stores) sorted by topic
+  FILES     the number of data files in the range
+  SKIPPED   the files that the node doesn't have to open
+  MATCHING  the files in whose indexes the node finds matching messages
+  READ      the bytes that the node reads from disk: indexes and blocks of messages
+  DECODED   the size of those blocks after decompression
+  DELIVER   the size of the matching messages
 
---from takes the same values as in chorale subscribe, but "latest" is not supported.
---resume starts at the position that chorale subscribe has saved in a file, so the total is the lag
-of that subscriber. It only reads the file. For the lag of a group, use chorale groups list.
+The number of disk reads below the table is for a single client. Many clients that catch up at
+the same time need fewer reads each, because they share most reads of indexes.
 
---layout takes no filter, and needs a token that administers **. It shows the node's files: the
-tiers, the runs of one tier, the stores of one run, and the backlog: the segments and runs that are
-due for a merge. It also measures a random sample of topics and subtrees, as if there were no tip.
-WASTE is what a reader decodes but doesn't want, and RATIO is the bytes decoded per byte wanted.`
+--stores also lists the files that aren't skipped, each with the part of the topic tree that it
+covers. The names of topics that you may not read are hidden. Unless your token may read **, the
+columns READ and DECODED and the figures of the files are hidden too, because they depend on the
+messages of other topics.
+
+--from takes the same values as in chorale subscribe, but "latest" is not supported. --resume
+starts at the position that chorale subscribe has saved in a file, so the total is the consumer
+lag of that subscriber. The file isn't changed. For the lag of a group, use chorale groups list.
+
+--layout shows how the node's data files are organized: the tiers, the runs of one tier, the
+stores of one run, and the compaction backlog (the segments and runs that are due for a merge).
+It takes no filter, and needs a token with --admin '**'. It also measures the read amplification
+for a random sample of topics and subtrees, as if no messages were in memory. WASTE is the bytes
+of other topics that a reader must decode, and RATIO is the bytes decoded per byte wanted.`
 
 const explainExample = `  chorale explain 'app/orders/**' --from -2h
   chorale explain 'app/**' --stores

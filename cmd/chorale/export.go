@@ -34,7 +34,8 @@ Add .gz or .zst to compress JSON lines. Any other extension needs --format.
 A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The file appears
 only when it is complete, and replaces an earlier one.
 
-Deleted topics are left out. The command lists the deletions in its range on stderr.
+Deleted topics are left out. The command lists on stderr the deletions that happened within the
+exported part of the stream.
 
 --from, --until and --where work as in chorale subscribe. With --from latest, you get the last
 message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`

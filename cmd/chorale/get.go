@@ -21,9 +21,10 @@ has no messages, or if all of them have expired.
 
 ` + momentHelp + `
 
-If that message was replaced (--keep-last) or has expired, the command names the topic on stderr,
-and prints the other topics. If one has expired, it exits with 1 unless you pass --allow-gaps.
-Deleted topics are left out, even if they were deleted after that moment.
+If retention has removed a topic's message of that moment, the command names the topic on stderr,
+and prints the other topics. If the message has expired by age or size, the command also exits
+with 1, unless you pass --allow-gaps. A message that --keep-last has replaced with a newer one is
+no error. Deleted topics are left out, even if they were deleted after that moment.
 
 The output formats and the conditions of --where are those of chorale subscribe. For one topic,
 --output raw adds no newline, except on a terminal.`

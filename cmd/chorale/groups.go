@@ -18,51 +18,65 @@ import (
 
 const groupsLong = `Show, create, move and delete consumer groups, or work as a member of one.
 
-A group reads the messages that match its filters. The cluster stores how far it has got, so a
-member that restarts continues there. A group with several slots divides its topics among its
-members. Members without a slot stand by.
+A consumer group reads the messages that match its filters. The cluster stores the group's
+position (its committed offset), so a member that restarts continues there.
+
+A group has one or more slots, which are like Kafka's partitions, but belong to the group and not
+to the topics. Each topic is in one slot, and each slot is read by one member at a time. When a
+member joins or leaves, the cluster rebalances the slots. If there are more members than slots,
+the extra members are standbys, which get no messages until a slot becomes free.
 
 A group's name has the form of a topic, such as shop/billing. To use a group, a token must be
 allowed to publish to that name, and to subscribe to the group's filters.`
 
-const listGroupsLong = `List the consumer groups with their lag. A name can have wildcards, like a filter.
+const listGroupsLong = `List the consumer groups with their consumer lag. A NAME can have wildcards, like a filter.
 
 LAG is the number of messages that a group hasn't handled, and AGE is the age of the oldest one.
-Both count from the stored position, also while no member runs. A ~ marks an estimate.
+The nodes calculate both from the group's committed position, so they are also right while no
+member runs. A ~ marks an estimate.
 
 STATE is one of
 
   ok            the group has members, and no unhandled message is older than a minute
-  idle          it has no members, and nothing to do
-  behind        its members make progress, but a message is older than a minute
-  dead_letters  it has given up on messages: see "chorale groups dead-letters"
-  stuck         a message or a gap holds up a slot, or a member hasn't moved one for a minute
-  stopped       it has unhandled messages or deletions, but no members
+  idle          it has no members, and no unhandled messages
+  behind        its members make progress, but an unhandled message is older than a minute
+  dead_letters  messages are in its dead-letter queue: see "chorale groups dead-letters"
+  stuck         a slot (partition) is blocked by a failing message or by expired messages,
+                or its member has committed no progress for a minute
+  stopped       it has unhandled messages or deletion events, but no members
 
-The state also says if retention deletes unhandled messages; "chorale groups show" has the details.`
+STATE also warns if retention has deleted unhandled messages, or soon will. "chorale groups show"
+has the details.`
 
-const createGroupLong = `Create a consumer group. A program can also create its group when it joins. Use this command
-to fix the start before any member runs. It changes nothing if the group exists with the same
-settings.
+const createGroupLong = `Create a consumer group. A program can also create its group when it joins, so you only need
+this command to set the start position before any member runs. The command changes nothing if the
+group already exists with the same settings.
 
-With one slot, one member at a time gets all messages, in order. With more slots, several members
-can work at once. Topics with the same key are in the same slot, so their messages stay in order.
-With --key-levels 3, shop/orders/42/created and shop/orders/42/paid have the key shop/orders/42.
-By default, the whole name is the key. To change a group later, deploy its program with other
-filters, slots or key levels.`
+A slot is the group's unit of parallelism, like a Kafka partition. With one slot, one member at a
+time gets all messages, in order. With more slots, several members can work at once.
 
-const seekGroupLong = `Move all slots of a group to another place in the stream, or replace its filters, or both.
-Running members continue there at once. To get past one message or gap, use "chorale groups skip"
-instead.
+A topic's key decides its slot, so the messages of all topics with the same key stay in order. By
+default, the key is the topic's whole name. With --key-levels 3, it is the first three levels:
+shop/orders/42/created and shop/orders/42/paid both have the key shop/orders/42.
 
-POSITION or --from is the next message that the group gets: first, latest, tip, SEQ, TIME or -AGE,
-as for "chorale subscribe". If you move a group back, it handles messages again, and publishes their
-outputs again. If you move it forward, it skips messages. To skip everything, use tip: latest
-begins with the last message of each topic.
+To change the filters, slots or key levels later, set the new values in the program that consumes
+the group, and deploy it. The group adopts them when that program joins.`
 
---filter replaces all filters, so repeat those that stay. Without --from, new topics begin at the
-end of the stream. You only need this for members that name no filters: a group follows the filters
-of its members whenever one joins or leaves. So it is refused while a member names others.`
+const seekGroupLong = `Reset the position (offset) of all slots of a group, or replace the group's filters, or both.
+You don't have to stop the members: they continue at the new position at once. To get past only
+one failing message, or past messages that have expired, use "chorale groups skip" instead.
+
+POSITION or --from is the next message that the group gets: first, latest, tip, SEQ, TIME or
+-AGE, as for "chorale subscribe". If you move a group back, it handles messages again, and
+publishes the messages that it derives from them (its outputs) again. If you move it forward, it
+skips messages. To skip all existing messages, use "tip". Unlike in Kafka, "latest" first
+delivers the last message of each topic.
+
+--filter replaces all filters, so also repeat the filters that you want to keep. Without --from,
+the group gets only future messages of the added topics. You only need --filter if the members
+join without naming filters. If they do name filters, change those in their program instead,
+because the group adopts its members' filters whenever a member joins or leaves. For that reason,
+the command fails while a running member names other filters.`
 
 type groupsCmd struct {
 	adminCmd

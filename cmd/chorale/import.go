@@ -40,22 +40,31 @@ Other programs can write such a file, too. Each line or row needs a topic and a 
 
   {"topic": "app/orders/7", "headers": [{"key": "type", "value": "paid"}], "payload": "hello"}
 
-You can interrupt and repeat an import: each message is stored once, even if you continue on
-another machine or compress the file differently. The cluster identifies the input by its
-hash, and remembers how many of its messages are stored. To store them once more, choose a
-new --name. Input from stdin ("-") is read completely before the import starts.
+An import is idempotent: you can interrupt and repeat it, and each message is stored once, even
+if you continue on another machine or compress the file differently. For this deduplication, the
+cluster identifies the input by its hash, and remembers how many of its messages are stored. To
+store the same messages a second time on purpose, choose a new --name. Input from stdin ("-") is
+read completely before the import starts.
 
-If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out.
-The import still fails if all lines are malformed.
-The import stops before a line that would exceed the topic limit. Raise the limit and import again.
-Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.
+If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out. The import
+still fails if all lines are malformed.
 
---kafka reads the output of kcat -J instead, and stores it as it arrives. Its template names the
-topics, with {key}, {topic} and {partition}. A key becomes one level, percent-encoded if necessary.
-Headers, binary data and the order of each partition are kept. The import stops at the first line
-that it can't store intact. It records the stored offsets in a topic below --checkpoints, so a
-second run stores only the newer records. It gives that topic the policy --keep-last 1. Don't let
-another policy delete the last checkpoint. An empty input is an error, as kcat may have failed.
+If a line would exceed the cluster's topic limit, the import stops before that line. Raise the
+limit, and repeat the import. If a quota refuses lines, a repeated import doesn't try those lines
+again: it stores the remaining ones, and then exits with an error. Publish the refused lines with
+"chorale publish".
+
+--kafka TEMPLATE migrates a Kafka topic. The command then reads the output of kcat -J, and stores
+the records as they arrive. TEMPLATE gives the Chorale topic of each record, and can contain
+{key}, {topic} and {partition}. A key becomes one level of the name, percent-encoded if
+necessary. Headers, binary data and the order within each partition are kept. The import stops at
+the first record that it can't store unchanged. An empty input is an error, because kcat may have
+failed.
+
+With --kafka, the command saves the Kafka offsets that it has imported in a checkpoint topic
+below --checkpoints, so a second run stores only newer records. It gives that topic the retention
+policy --keep-last 1. Make sure that no other policy, such as an age limit for **, deletes the
+last checkpoint.
 
 --sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 

@@ -17,17 +17,19 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const initLong = `Create a cluster from running nodes with empty data directories. Start them with
-"chorale serve" first, and let --join name each other. A single node needs no --join.
+const initLong = `Create a cluster from running nodes with empty data directories. First start the nodes with
+"chorale serve", and give each the addresses of the others in --join. A single node needs no
+--join.
 
-The command waits until exactly --nodes nodes have found each other, and returns when all of
-them vote. Nodes with --non-voter don't count: they join afterwards. If one of the nodes has
+The command waits until exactly --nodes nodes have found each other, and returns when all of them
+are voters. Nodes with --non-voter don't count: they join afterwards. If one of the nodes has
 data, the command fails and changes nothing.
 
-Empty nodes know no tokens. With TLS, use a node's certificate.
+With TLS, connect with a node's certificate, because no tokens exist yet.
 
-Run it once, and never from a script that runs at each start. After a loss of all disks, that
-script would create a new, empty cluster, and clients would publish to it.`
+Run the command once, by hand, and never from a script that runs at each start. If all disks were
+ever lost or not mounted, that script would create a new, empty cluster, and clients would
+publish to it.`
 
 type initCmd struct {
 	adminCmd

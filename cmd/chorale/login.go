@@ -11,15 +11,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const loginLong = `Log in at the cluster's OpenID Connect provider. The command shows a page and a code. Open the
-page in any browser, also on another machine, and confirm the code.
+const loginLong = `Log in with single sign-on, at the cluster's OpenID Connect (OIDC) provider. The command shows a
+URL and a code. Open the URL in any browser, also on another machine, and confirm the code.
 
-A login belongs to a context, so create one first with "chorale contexts create". All commands that
-use this context then have the rights of your groups, and renew the login when necessary. Only
-the first login of a context needs the --oidc flags.
+The login is saved in a context (a named connection), so create one first with "chorale contexts
+create". All commands that use this context then have the rights that the cluster grants to your
+groups at the provider, and renew the login when necessary. Only the first login of a context
+needs the --oidc flags.
 
-The client must be a public one that allows the device flow. If it isn't the nodes'
---oidc-client-id, add it to their --oidc-audiences.
+At the provider, the OAuth client of --oidc-client-id must be a public client that allows the
+device authorization flow. If the nodes run with a different --oidc-client-id, add this client's
+ID to their --oidc-audiences.
 
 --print writes a current JWT to standard output, for other programs. It begins no new login.`
 

@@ -77,9 +77,11 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	return exitFailure
 }
 
-const rootLong = `Chorale is a replicated publish/subscribe log. A cluster keeps all messages in one
-order. Topics form a tree, like a file system. Subscribers choose topics or subtrees and
-get exactly their messages, in order, from any point in the past, from any node.
+const rootLong = `Chorale is a replicated publish/subscribe log. A cluster keeps all messages in one order, and
+gives each message a sequence number (seq). A seq is like a Kafka offset, but counts across all
+topics. Topic names form a tree, like paths in a file system. A subscriber chooses topics or
+subtrees with filters, and gets only the matching messages, in order, from any point in the past,
+from any node.
 
 Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything`
 
@@ -87,24 +89,27 @@ Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  eve
 func deleteVerbs() []string { return append([]string{"delete"}, cli.Verbs["delete"]...) }
 
 // rootRules follow the list of commands.
-const rootRules = `A verb means the same after each noun that has it: list (ls), show (describe), create (add),
-set, and delete (rm). Put -- before arguments that begin with a dash: chorale publish a/b -- -5.
+const rootRules = `The subcommands have the same names and aliases everywhere: list (ls), show (describe), create
+(add), set, and delete (rm). Put -- before arguments that begin with a dash, as in "chorale
+publish a/b -- -5".
 
 You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or a line in
 the --config file (log-level = warn). Flags override the environment, which overrides the
 file. For several clusters, see "chorale contexts".
 
-A command that destroys something shows what it would do, and asks for confirmation. Many have
---dry-run, which shows only that. Use --yes in scripts; it works only on the command line.
+A command that destroys something shows what it would do, and asks for confirmation. Many such
+commands have --dry-run, which shows the effect and changes nothing. To skip the confirmation in
+a script, use --yes. You can't set --yes in the environment or in the --config file.
 
 A later version can change or remove an experimental command.
 
 With --json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 
-Exit codes: 0 success, 1 failure, 2 wrong usage. A mirror exits with 3 if a restart wouldn't help.
+Exit codes: 0 success, 1 failure, 2 wrong usage. "chorale mirrors run" exits with 3 after an
+error that a restart wouldn't fix.
 
-To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the archive
-and in the source. The packages install it in /usr/share/doc/chorale.`
+To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the release
+archive and in the source code. The .deb and .rpm packages install it in /usr/share/doc/chorale.`
 
 // diagnosisTitle names the commands that the reference doesn't describe.
 const diagnosisTitle = "Diagnosis:"

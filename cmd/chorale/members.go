@@ -22,11 +22,15 @@ import (
 // A member has two roles: Role is the one that it has now, and DesiredRole the one that it should get. They differ
 // while a change is under way. A removed node stays in the list for a while, with the desired role NONE.
 
-const membersLong = `Show and change which nodes belong to the cluster.
+const membersLong = `Show and change which nodes belong to the cluster. Each node stores all messages, so the number
+of nodes is the replication factor. A voter is a node that counts toward the quorum: a majority
+of the voters elects the leader and acknowledges each message. A non-voter (a learner, in Raft's
+terms) has the data and serves clients, but doesn't count toward the quorum.
 
-To add a node, start it with an empty data directory and --join. It votes within seconds,
-and copies the history meanwhile. If the voters with all files wouldn't remain a majority, it
-votes only after the copy. With --non-voter it gets no vote.
+To add a node, start it with an empty data directory and --join. It normally becomes a voter
+within seconds, and copies the old data files in the background. It must finish that copy first
+if the voters that have all files would otherwise no longer be a majority. With --non-voter, the
+node stays a non-voter.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
 --remove-dead-after. The cluster refuses changes that would leave it without a majority
@@ -34,18 +38,22 @@ of healthy voters.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
 
-HEALTHY says whether the cluster can rely on the node. "chorale status" counts the healthy voters.
-"copying" means that the node works and can vote, but doesn't have the whole history yet.
+HEALTHY says whether the cluster can rely on the node if another one fails. "chorale status"
+counts the healthy voters. "copying" means that the node works and can vote, but is still copying
+old data files from other nodes.
 
-GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
-chorale drain), refused (it must not use its data directory), or unknown.`
+GOSSIP is the node's state according to the protocol with which the nodes watch each other:
+alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by chorale
+drain), refused (it runs, but must not use its data directory; "chorale status" says why), or
+unknown.`
 
 const removeLong = `Remove a node permanently. The node stops, and the cluster never accepts its data directory
 again. The node can only rejoin as a new node, with an empty data directory.
 
 When the command returns, the cluster no longer needs the node, and you can shut down its machine.
 
-With TLS, the node's certificate keeps all rights. Add --revoke unless a new node will use it.`
+With TLS, the certificate of a removed node still gives all rights to anyone who has its key. Add
+--revoke, unless a new node will use the same certificate.`
 
 type membersCmd struct {
 	adminCmd

@@ -18,20 +18,25 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const mirrorLong = `Run a mirror that "chorale mirrors create" has made. It stores each message once and in order,
-and atomic batches stay whole. A copy gets a new seq and time. Its header chorale-origin has the
-original ones. Nothing returns to a cluster that it comes from, so mirrors can run both ways.
+const mirrorLong = `Run a mirror that "chorale mirrors create" has made. Like Kafka's MirrorMaker, it replicates
+messages from a source cluster to a target cluster. It stores each message exactly once and in
+order, and stores the messages of an atomic batch (a transaction) together. In the target, a
+message gets a new sequence number and time, and the header chorale-origin has the original ones.
+A mirror never copies a message back to a cluster that the message came from, so you can run
+mirrors in both directions.
 
-The mirror stores a checkpoint in the target's topic NAME, together with the copies. So the next
-run continues exactly where this one has stopped, on any machine. Run one instance at a time: of
-two, only one can store anything, and the other exits.
+The mirror stores a checkpoint in the target's topic NAME, atomically with the copied messages.
+So the next run continues exactly where this one has stopped, on any machine. Run one instance at
+a time. If two instances run, only one of them can store messages, and the other exits.
 
-A mirror never deletes in its target. It logs and counts the source's deletions and erasures.
-Repeat them in the target if the copies must go, too.
+A mirror never deletes anything in the target. If topics are deleted or erased in the source, it
+only logs that, and counts it in a metric. To remove the copies too, repeat the deletion or the
+erasure in the target.
 
 ` + mirrorEndsHelp + `
 
-The mirror waits while a cluster is down. It exits with 3 if a restart wouldn't help:
+While a cluster is down, the mirror keeps retrying. It exits with 3 after these errors, which a
+restart wouldn't fix:
 
   another instance has taken over
   the checkpoint is missing, or the source was replaced or restored: see docs/how-to/mirrors.md

@@ -16,12 +16,13 @@ import (
 const createMirrorLong = `Create a mirror, which copies the messages that match the filters from one cluster into another.
 Start it with "chorale mirrors run".
 
-NAME is a topic of the target, in which the mirror keeps its checkpoint: its settings, and how far
-it has copied. Choose one that your applications don't read. The target's token must be allowed to
-publish and subscribe to it. To remove the mirror, delete that topic.
+NAME is a topic in the target cluster, in which the mirror stores its checkpoint: its settings,
+and the position (offset) up to which it has copied. Choose a topic that your applications don't
+read. The token for the target must be allowed to publish and subscribe to that topic. To remove
+the mirror, delete the topic.
 
-Create a mirror once, and not at every start. Otherwise it would copy everything again after its
-checkpoint has expired or was deleted.
+Create a mirror once, and not in a script that runs at every start. If the checkpoint had expired
+or was deleted, that script would create the mirror anew, and copy all messages a second time.
 
 ` + mirrorEndsHelp
 

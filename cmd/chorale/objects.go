@@ -18,7 +18,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const objectsLong = `Compare the object store with the cluster's list of files. The command lists four things:
+const objectsLong = `Compare the object store (tiered storage) with the cluster's list of data files. The command
+lists four things:
 
   lost     objects that the cluster needs, but the store doesn't have
   orphan   objects that this cluster wrote but will never use, such as interrupted uploads
@@ -28,11 +29,16 @@ const objectsLong = `Compare the object store with the cluster's list of files. 
 --delete-orphans shows the orphans, asks for confirmation, and deletes them. This is safe at any
 time. Use --yes in scripts. The command never deletes anything else.
 
---unpin removes the pin of a backup or a restored cluster that no longer exists.
+A pin is a marker in the store that stops the cluster from deleting objects that a backup or a
+restored cluster still needs. If that backup or cluster no longer exists, remove its pin with
+--unpin.
 
-A cluster that may be a copy of another one is fenced: it deletes no objects. That is the case if
-it starts from disk snapshots, or after all its machines have rebooted at once. --take-over ends
-that, and fences all other copies. Never use it in a copy whose original is still needed.
+If you start a copy of a cluster from disk snapshots, the copy and the original share the same
+objects, and one could delete what the other needs. So a cluster that may be such a copy is
+"fenced": it deletes no objects. This also happens after all its machines have rebooted at once,
+because the cluster can't tell that from a start from snapshots. --take-over allows this cluster
+to delete objects again, and fences all other copies of it. Never use --take-over in a copy if
+you still need the original.
 
 Only the first node in --addr is asked, so you can check that a particular node reaches the store.
 The exit code is 1 if an object is lost.`

@@ -33,8 +33,9 @@ majority of the nodes has it on disk.
   chorale publish                        each line of stdin is a topic, a tab and a payload,
                                          or a JSON object as from chorale subscribe --json
 
-A JSON line can have headers and a binary payload. Its seq and time are ignored, and so are other
-events and messages of the audit log. For a large file, chorale import can resume by itself.
+A JSON line can have headers and a binary payload. Its seq and time are ignored. The command
+skips JSON lines that are events rather than messages, and messages of the audit log. For a large
+file, prefer chorale import, which can resume after an interruption.
 
 A line ends with LF or CR LF, which is not part of the payload. To publish a payload with
 several lines, use an argument.
@@ -44,20 +45,27 @@ The command stops at the first message that can't be stored, and says where to c
 --count N publishes one payload N times, and replaces {{Count}} in the topic and the payload
 with 1, 2, and so on. --interval spaces the messages out. It also works with stdin.
 
---atomic stores either all messages or none. The messages get consecutive sequence numbers.
+--atomic stores either all messages or none, like a transaction. The messages get consecutive
+sequence numbers.
 
---expect SEQ stores the message only if SEQ is the last sequence number of its topic. Use 0 if
-the topic must not exist yet. With --atomic, the condition applies to the first message.
+--expect SEQ is for optimistic concurrency. It stores the message only if the last message of its
+topic has the sequence number SEQ. Use 0 if the topic must not exist yet. With --atomic, the
+condition applies to the topic of the first message.
 
---unchanged FILTER --since SEQ stores the message only if no message after SEQ matches FILTER.
-A later deletion that overlaps FILTER is a change too, unless SEQ is 0.
-Use the sequence number up to which you have read, or 0 if nothing at all must match.
+--unchanged FILTER --since SEQ is the same kind of check for many topics. It stores the message
+only if no message after SEQ matches FILTER. For SEQ, use the sequence number up to which you
+have read, or 0 to require that no message at all matches. Unless SEQ is 0, the check also fails
+if a deletion after SEQ may have affected topics of FILTER.
 
---producer NAME takes over from earlier runs with that name. They end with an error, and what
-they still have in flight is never stored after this run's messages. If a run ends in doubt,
-repeat its input with --first-number: no message is then stored twice.
+--producer NAME publishes as a named idempotent producer. The cluster then fences earlier runs
+with that name, as Kafka does for a transactional.id: they end with an error, and their
+unacknowledged messages are never stored after the messages of this run. A producer numbers its
+messages for deduplication. If a run fails without knowing which messages were stored, its error
+message gives a --first-number. Publish the same input again with that flag, and no message is
+stored twice.
 
-A quota slows the command down. It ends the command only if you set --timeout.`
+If you exceed a rate limit (see "chorale quotas"), the command slows down and keeps trying. It
+gives up because of a rate limit only if you set --timeout yourself.`
 
 const publishExample = `  chorale publish app/orders/created '{"id": 1}'
   chorale publish app/ping 'ping {{Count}}' --count 10 --interval 1s

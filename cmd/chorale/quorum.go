@@ -14,31 +14,36 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const recoverQuorumLong = `Continue with one node when a majority of the voters is permanently lost. The node becomes the
-only voter of a new cluster. If a majority can still come back, restart those nodes instead, and
-nothing is lost.
+const recoverQuorumLong = `Recover from the permanent loss of the quorum, which is a majority of the voting nodes. One
+surviving node becomes the only voter of a new cluster. Like an unclean leader election in Kafka,
+this can lose acknowledged messages. If a majority can still come back, restart those nodes
+instead, and nothing is lost.
 
-First stop all surviving nodes. Then compare their data directories with --inspect. It changes no
-data, and the first directory that it prints is the best choice. If the directories are on
-different machines, inspect each one and compare the "last entry" lines. Choose the node with the
-highest term. If the terms are equal, choose the highest index, and then the fewest missing files.
-If the chosen node lacks files, copy them from the segments directory of another survivor.
+First stop all surviving nodes. Then compare their data directories with --inspect, which changes
+no data, and prints the best choice first. If the directories are on different machines, inspect
+each one and compare the "last entry" lines, which show the end of the Raft log. Choose the node
+with the highest term. If the terms are equal, choose the highest index, and then the fewest
+missing files. If the chosen node lacks data files, copy them from the directory "segments" in
+the data directory of another survivor.
 
-Messages that the chosen node doesn't have are lost. The cluster gets a new id, so subscribers
-can't resume from old positions.
+Messages that the chosen node doesn't have are lost. The cluster gets a new ID, so subscribers
+can't resume from the positions (checkpoints) that they have saved.
 
 ` + jumpLong + `
 
-Use the command also after you have restored the disks of all nodes from snapshots, and if a
-majority has damaged Raft logs. It takes the intact part of such a log, and keeps the original.
+You also need this command after you have restored the disks of all nodes from snapshots, and if
+a majority of the voters has damaged Raft logs. From a damaged log, the command uses the entries
+before the damage, and keeps a copy of the original log.
 
 All other nodes are removed from the cluster. Empty their data directories with "chorale reset"
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
-never gets. To add the removed nodes to the new cluster, start them with empty directories and
---join. Don't run "chorale init". Backups of the new cluster need a new directory or URL.
+never gets (split brain). To add the removed nodes to the new cluster, start them with empty
+directories and --join. Don't run "chorale init". Backups of the new cluster need a new directory
+or URL.
 
-If you practice on a copy, keep it off the network of the original: it knows its addresses.
+If you practice on a copy of a data directory, use a network that can't reach the real cluster,
+because the copy contains the addresses of the real nodes.
 
 The command shows what will happen and asks you to confirm by typing the node's id.`
 

@@ -12,16 +12,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const quotaLong = `Limit what a token or a subtree can use, so that one tenant can't slow down the others.
-Without a quota, a tenant can use the whole cluster.
+const quotaLong = `Set rate limits and storage limits for a token or a subtree of topics, so that one tenant can't
+slow down the others. Without a quota, a tenant can use the whole cluster.
 
 The quota of a token also covers all tokens that were created with that token. The quota of a
 subtree covers the messages published there. It also covers a subscription if all its filters lie
 inside the subtree. If several quotas apply, a client must stay within all of them.
 
-Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
-three nodes can reach three times the limit. --max-topics and --stored-bytes apply to the
-whole cluster, and messages that exceed them are refused.
+A client that exceeds a rate limit is throttled: it is slowed down, and loses no messages. Each
+node counts separately, so clients that use three nodes can reach three times the limit.
+--max-topics and --stored-bytes apply to the whole cluster, and messages that exceed them are
+refused.
 
 --stored-bytes counts the messages that retention hasn't deleted, before compression. For a token,
 it counts all topics that the token may publish to.
@@ -29,8 +30,9 @@ it counts all topics that the token may publish to.
 Use --default to give a quota to each token that an operator creates from now on.
 
 You can set the quota of a token that you have created. To set the quota of a subtree, you need
-the admin right for a larger subtree that contains it. If a wider administrator has set a quota,
-you can only tighten it.`
+the admin right for a larger subtree that contains it: for a/b/**, you need it for a/** or **. If
+an administrator with wider rights than yours has set a quota, you can lower its limits, but not
+raise or remove them.`
 
 const perNode = "Limits on rates and subscriptions apply to each node. The others apply to the whole cluster."
 

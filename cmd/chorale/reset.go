@@ -12,12 +12,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const resetLong = `Empty the data directory of a node that is stopped or refused. At its next start, the node joins
-as a new one, and copies the data from the other nodes. You can also restore a backup there.
+const resetLong = `Empty the data directory of a node. The node must be stopped, or in the state "refused", in which
+it runs but doesn't use its data (see "chorale status"). At its next start, the node joins the
+cluster as a new node, and copies the data from the other nodes. You can also restore a backup
+into the emptied directory.
 
-The data moves to DIR/old-data, so it stays on its disk and still takes space there. Delete it
-later with --old, which also works while the node runs. If the disk can't hold the data twice,
-use --delete. Files of other programs stay where they are.
+By default, the command deletes nothing: it moves the data to DIR/old-data, where the data still
+takes disk space. Delete it later with --old, which also works while the node runs. If the disk
+has no room for both the old and the new data, use --delete to delete the data at once. The
+command doesn't touch files of other programs in DIR.
 
 Run the command as the node's user or as root. If it is interrupted, run it again.`
 

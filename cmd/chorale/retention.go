@@ -20,8 +20,9 @@ import (
 const retentionLong = `Show and change how long the cluster keeps messages. Without a policy it keeps
 everything.
 
-A policy has a filter and limits on age, bytes, or messages per topic. It deletes messages that
-exceed any of its limits. The filter is one of
+A retention policy has a filter and up to three limits: the age of messages (a TTL), their total
+bytes, and the number of messages per topic. It deletes the messages that exceed any of its
+limits. The filter is one of
 
   **      the whole stream
   a/b/**  a subtree: a/b and everything below it
@@ -31,33 +32,37 @@ Policies are independent: a message is deleted when it exceeds the limit of any 
 strictest limit applies. For example, if ** has a limit of a year and app/debug/** has a limit
 of a week, debug messages are kept for a week. A subtree can't keep messages longer than ** does.
 
-Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
-messages. When a newer message replaces an older one, the older one stays for a few more seconds,
-so that live subscribers still get it. An age or size limit of a wider policy also deletes the
-newest messages, so keep such topics outside of that policy's subtree.
+--keep-last is Chorale's log compaction, with the topic as the key. Use it for topics that hold a
+state, such as a price. Each topic then keeps only its newest messages. When a newer message
+replaces an older one, the older one stays for a few more seconds, so that live subscribers still
+get it. An age or size limit on a larger subtree, or on **, still applies, and can delete even a
+topic's newest message. So keep such topics outside of the subtrees that have those limits.
 
-A size limit can keep more than you asked for. That for ** deletes whole files, never the newest.
-With other policies, a message can outlive --age by 1/32 of that time, and its disk space may be
-freed later. A message ages only while the cluster runs.`
+The limits aren't exact, and the cluster can keep more than you asked for. A size limit for **
+deletes only whole data files, and never the newest one. With a policy for a subtree or a topic,
+a message can outlive --age by 1/32 of that time, and its disk space may be freed even later.
+Time during which the whole cluster is stopped doesn't count toward the age of a message.`
 
-const setRetentionLong = `Set or replace the policy for a filter: ** is the whole stream, a/b/** a
-subtree, a/b one topic. Policies of other filters don't change. If the administrator of a larger
-subtree has set the policy, you can only tighten it.
+const setRetentionLong = `Set or replace the retention policy for a filter: ** is the whole stream, a/b/** a subtree,
+a/b one topic. Policies of other filters don't change. If the administrator of a larger subtree
+has set the policy, you can lower its limits, but not raise or remove them.
 
-Deleted messages cannot be restored. The command warns if a group hasn't handled some of them.
-Retention never waits for a group; "chorale groups list" shows those that it is about to overtake.
+Deleted messages cannot be restored. Retention also deletes messages that a consumer group hasn't
+handled yet. The command warns you if the new policy would do that now. Later, "chorale groups
+list" shows the groups whose unhandled messages will soon expire.
 
---age is a duration such as 90m, 36h or 7d. --bytes is a size with its unit, such as 10GiB.
-For the filter **, --bytes limits the size of the files (see chorale status). For a subtree or
-topic, it limits the size of the messages that are kept (see chorale explain).
+--age is a time to live (TTL), such as 90m, 36h or 7d. --bytes is a size with its unit, such as
+10GiB. For the filter **, --bytes limits the size of the data files on disk (see chorale status).
+For a subtree or topic, it limits the size of the messages that are kept (see chorale explain).
 
-Plan for disks of twice the size that the limits keep. Space is freed in whole files, so these can
-be a third larger, or 16 MiB, or a half until the first ones have expired. A merge briefly needs
-half of the limit for **, or without such a limit, up to twice the history. Together, that is at
-most about 56 GiB. --bytes for a subtree or a topic, or a newly lowered limit, can keep its messages
-in up to 16 GiB of further files.
+Plan for disks of twice the size that the limits keep, or for about 56 GiB more if that is less.
+The extra space is needed because expired messages stay on disk until their whole files can be
+deleted, and because compaction writes merged files before it deletes the old ones. With --bytes
+for a subtree or a topic, or after you have lowered a limit, expired messages can take up to 16
+GiB more. docs/how-to/sizing.md has the details.
 
---keep-last N deletes all but the newest N messages of each topic. It needs a subtree or a topic.`
+--keep-last N deletes all but the newest N messages of each topic, like log compaction in Kafka.
+It works for a subtree or a topic, but not for **.`
 
 type retentionCmd struct {
 	adminCmd

@@ -23,25 +23,28 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const certRevokeLong = `Make all nodes refuse a certificate, and end its open calls and connections. This revokes the
-certificate's key, so it also applies to other certificates with that key.
+const certRevokeLong = `Make all nodes refuse a certificate, and close the calls and connections that use it. The
+cluster revokes the certificate's key, so it also refuses other certificates with the same key.
 
 Name the certificate by its file, or by the fingerprint that "chorale certs list" shows. For a node
 that was removed, use --node: the cluster knows its certificates.
 
-The cluster refuses to revoke a certificate that a member or this command uses, unless you add
---force. If a node's key was stolen, also change the gossip key, and check "chorale tokens list".`
+To protect you from a lockout, the cluster refuses to revoke a certificate that one of its nodes
+or this command itself uses, unless you add --force. If a node's key was stolen, also change the
+gossip key, and look in "chorale tokens list" for tokens that the thief may have created.`
 
 const certRevokeExample = `  chorale certs revoke chorale-certs/billing.crt
   chorale certs revoke --node n3`
 
-const certListLong = `Show the certificates of the nodes, the revoked ones, and those that clients have connected with.
-Use it to find the fingerprint of a certificate whose file you don't have.
+const certListLong = `Show the certificates of the nodes, the revoked certificates, and the certificates with which
+clients have connected. Use the list to find the fingerprint of a certificate whose file you
+don't have.
 
-A node remembers its last 10,000 clients until it stops. The cluster never forgets a revocation.`
+Each node remembers the last 10,000 client certificates that it has seen, and forgets them when
+it stops. Revoked certificates stay in the list until you reinstate them.`
 
-const certReinstateLong = `Undo a revocation, so that nodes accept the certificate again. You can also use it to remove an
-expired certificate from the list, which holds at most 10,000.`
+const certReinstateLong = `Undo a revocation, so that nodes accept the certificate again. The cluster can store at most
+10,000 revocations. To make room, reinstate certificates that have expired anyway.`
 
 // revokeCmd holds the flags of the subcommands of "chorale certs" that contact a cluster.
 type revokeCmd struct {

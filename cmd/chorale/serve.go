@@ -22,20 +22,26 @@ import (
 const serveLong = `Run one node until it is interrupted.
 
 To create a cluster, start its nodes with --join, and run "chorale init --nodes N" once. For a
-throw-away cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-limit and
---segment-size only apply to a new cluster; change them later with "chorale settings".
+test cluster, --bootstrap-expect N replaces that command. Don't use it in production, because it
+creates a new cluster whenever all data directories are empty. --payload-limit and --segment-size
+only apply to a new cluster; change them later with "chorale settings".
 
-To add a node, start it with an empty data directory and --join. It becomes a voter, and
-is ready when it has copied the data. With --non-voter, it gets no vote. A member that has
-lost its data comes back in the same way. Keep --join afterwards, in case all addresses change.
+To add a node, start it with an empty data directory and --join. It becomes a voter, which counts
+toward the quorum, and is ready when it has copied the data. With --non-voter, it is a learner
+that serves clients but doesn't vote. If a node has lost its disk, start it in the same way. Keep
+--join in the node's settings afterwards, so that it finds the others even if all their addresses
+change.
 
-With --object-store, the leader copies old data files to a bucket or a shared directory. Give all
-nodes the same URL. With --local-history, a node then deletes its own copies of the older files,
-and reads them from the store. To use a bucket, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-If the bucket isn't hosted by Amazon or Google, add ?endpoint=https://HOST to the URL.
+--object-store turns on tiered storage: the leader copies old data files to a bucket or a shared
+directory. Give all nodes the same URL. With --local-history, a node then deletes its own copies
+of the older files, and reads them from the store. To use a bucket, set AWS_ACCESS_KEY_ID and
+AWS_SECRET_ACCESS_KEY. If the bucket isn't hosted by Amazon or Google, add ?endpoint=https://HOST
+to the URL.
 
-It is always safe to restart a node. If it must not use its data directory, it stays up without
-being ready, and "chorale status" says why and what to do.
+It is always safe to restart a node. If the node must not use its data directory, for example
+because the directory is damaged or the node was removed from the cluster, the process keeps
+running but never becomes ready. "chorale status" then shows it as "refused", and says what to
+do.
 
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
@@ -45,8 +51,9 @@ A node listens on four addresses: API (for clients), HTTP (the console, /v1, /he
 --advertise is the host name or IP address by which others reach this node. It is required if
 the node listens on all interfaces.
 
-Even with TLS, untrusted networks must reach only the proxy, and no port of a node. A caller
-without a token could overload it. See "A public site" in deploy/proxy/README.md.
+Even with TLS, don't expose any port of a node to an untrusted network, because a caller without
+a token could overload the node. Put a reverse proxy in front of the nodes instead. See "A public
+site" in deploy/proxy/README.md.
 
 To listen on a network, a node needs TLS or --insecure. "chorale certs" creates the files for
 --tls-ca, --tls-cert, --tls-key and --gossip-key-file, and for the optional --tls-client-ca. The

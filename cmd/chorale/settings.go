@@ -16,15 +16,18 @@ import (
 const settingsLong = `Show and change the settings that all nodes of the cluster share. A change takes
 effect on all nodes at once and survives restarts.
 
-  erase-interval    the shortest time between two batches of erasures; 7d in a new cluster
-  erase-wait        how long an erasure waits for groups; 1d in a new cluster
+  erase-interval    how often the cluster starts the erasures that were requested with
+                    "chorale delete --erase"; 7d in a new cluster
+  erase-wait        how long an erasure waits for consumer groups to remove their own copies;
+                    1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
-  record-publisher  on adds the authenticated caller to each new message; off in a new cluster
+  record-publisher  if "on", each new message names who published it; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
   topic-limit       the maximum number of topics; at first, what fits into memory
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
-Fewer topics fit if their names average more than 64 bytes, or if few share their first two levels.
+The limit protects the nodes' memory, so topics that need more memory count as more than one. That
+happens if names average more than 64 bytes, or if few topics share their first two levels.
 A topic counts toward the limit until about a minute after all its messages have expired.
 The flags --payload-limit and --segment-size of chorale serve only apply to a new cluster.
 Only an administrator of ** can turn record-publisher off.`

@@ -14,13 +14,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const skipLong = `Let a group continue without one message, or without messages that have expired.
-Nothing else is skipped, and no output is repeated. Other readers still get the message.
+const skipLong = `Unblock a consumer group by skipping one message that keeps failing (a poison message), or by
+accepting that retention has deleted messages that the group hadn't handled. The group skips
+nothing else, and publishes none of its results twice. Other subscribers still get the message.
 
-Without a seq, the command takes the oldest thing that holds up a slot; see "chorale groups show".
-If that is a batch that hangs, it skips nothing yet, but has the messages handled one by one.
-With a seq, it can skip any unhandled message, also if no member runs. Use a seq in scripts:
-repeating that command changes nothing.`
+Without SEQ, the command skips the oldest message or gap that a member has reported as blocking
+its slot (partition); see "chorale groups show". If the handler hangs on a whole batch of
+messages, the command skips nothing yet, because the bad message is unknown. It makes the member
+handle that batch one message at a time. Run the command again when the handler hangs again.
+
+With SEQ, the command skips the unhandled message with that sequence number, even if no member
+runs. Use SEQ in scripts, because repeating such a command doesn't skip a second message.`
 
 func (g *groupsCmd) newSkipCmd() *cobra.Command {
 	cmd := &cobra.Command{

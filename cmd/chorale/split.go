@@ -25,13 +25,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const splitLong = `Split one topic tree into stores in two ways, and compare them: by the first three levels of
-the names, and adaptively by volume, as compaction does.
+const splitLong = `Compaction distributes the topics over data files, which are called stores. This command compares
+two ways to do that for the same messages: by the first three levels of the topic names, and
+adaptively by the volume of each subtree, which is what Chorale does.
 
-The command measures waste: the bytes of other topics that a reader of one topic passes over. It
-calculates the waste of a reader of whole stores, as in Aria, the system that Chorale follows.
-Chorale's readers decode only the blocks that have their topic. The command finds these blocks in
-the indexes of real files, as "chorale explain" does.
+The command measures waste, or read amplification: the bytes of other topics that a client must
+read to get the messages of one topic. It calculates the waste for two kinds of reader. The first
+reads whole stores, as in Aria, the system whose design Chorale follows. The second is Chorale's
+own, which decodes only the blocks of a store that contain its topic. The command finds these
+blocks in the indexes of real files, as "chorale explain" does.
 
 FILE is an export or a sample stream; see "chorale import --help". --article generates the example
 of the article about Aria. The command writes the messages with the code of a node, and merges them

@@ -26,16 +26,21 @@ const statusLong = `Show the state of the cluster and of each node. The command 
 all other members that it can reach. It lists each problem with what to do next, including
 groups that are stuck, stopped or have dead letters. --json shows much more about the nodes.
 
-"voters" says how many nodes may stop while publishing goes on. "copies" says how many running
-nodes have the least-copied data file. A new node soon counts as a voter, but it counts as a copy
-only when it has fetched the history.
+The line "voters" shows the quorum: how many voting nodes are healthy, and how many of them can
+fail before publishing stops. The line "copies" shows the actual replication factor: the number
+of running nodes that have the data file with the fewest copies. A new node counts as a voter
+within seconds, but adds to "copies" only when it has copied all old data files.
+
+In the table, LAST SEQ is the sequence number of a node's newest message, BEHIND is how many
+messages it lags behind the most up-to-date node, and FILES is the size of its data files.
 
 --watch refreshes the status every second (see --interval), and shows how fast messages arrive.
 With --json, it prints one object per line.
 
 --ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
-health checks. Add --wait to give the nodes time to become ready. A node that should vote is
-ready only when it votes, has caught up, and has its files.`
+health checks. Add --wait to give the nodes time to become ready. Unless a node is a non-voter,
+it is ready only when it has become a voter, has caught up with the leader, and has copied its
+data files.`
 
 // statusTimeout limits the wait for one node.
 const statusTimeout = 3 * time.Second

@@ -20,7 +20,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const whereHelp = `--where selects messages with a condition in CEL, which the node evaluates:
+const whereHelp = `--where selects messages with a condition in CEL (Common Expression Language). The node evaluates
+the condition, and sends only the matching messages:
 
   json.total > 100 && headers.type == "paid"    fields of a JSON payload, and headers
   json.items.exists(i, i.sku == "A7")           any element of a list
@@ -28,50 +29,61 @@ const whereHelp = `--where selects messages with a condition in CEL, which the n
   levels[1] == "42" || topic.endsWith("/paid")  the topic
   publisher == "token:7:shop"                   the caller, if the cluster records it
 
-A message doesn't match if it lacks a field that the condition needs. If all do, you get a warning.
-The node reads all messages of the filters to test them, so narrow the filters and the time first.`
+A message doesn't match if it lacks a field that the condition needs. If all messages lack that
+field, you get a warning, because its name may be misspelled. There is no index for conditions:
+the node reads every message of the filters to test it. So narrow the filters and the time range
+first.`
 
-const subscribeLong = `Print the messages that match the filters, in order, and then wait for new ones. Use
---until-tip to stop at the newest message.
+const subscribeLong = `Print the messages that match the filters, in order, and then wait for new ones. Use --until-tip
+to stop at the tip, which is the current end of the stream.
 
   a/b     one topic              a/*/c   any one level
   a/b/**  a subtree              **      everything
 
 --from says where to start:
 
-  first   the oldest message that the cluster keeps (the default)
+  first   the oldest message that the cluster keeps (the default; Kafka's "earliest")
   latest  the last message of each matching topic, and then all new ones
-  tip     the next new message
-  SEQ     this sequence number (at most the newest one plus 1)
+  tip     the next new message (Kafka's "latest")
+  SEQ     this sequence number, a cluster-wide offset (at most the newest one plus 1)
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
   -AGE    this long ago: -90s, -2h, -3d
 
---until stops after a SEQ, or after the last message at or before a TIME or -AGE. With
---from latest, the command prints the state at that moment, like chorale get --at. Messages that
-are stored later get a later time, unless the read is stale. To continue after a TIME, pass that
+--until stops after a SEQ, or after the last message at or before a TIME or -AGE. Together with
+--from latest, it prints each topic's last message as of that moment, like chorale get --at. The
+output up to a TIME is complete, because the cluster gives every message that it stores
+afterwards a later time. With --stale, that isn't guaranteed. To continue after a TIME, pass that
 time plus one microsecond to --from.
 
 --backward prints the same messages newest first. Without --until, it begins at the newest one.
 
 ` + whereHelp + `
 
---resume FILE continues where the last run stopped, so --from and --last only apply to the first
-run. The command saves its position in FILE every second and at exit. It always writes the
-messages first and saves the position afterwards. After a crash or a broken pipe, the next run may
-repeat messages. A message counts as delivered once it is written to a pipe, even if nothing reads
-it. So use --limit instead of "| head". Only one process can use FILE at a time: the command locks
-FILE.lock. FILE belongs to its filters. To add one, keep the old ones and use --add-filter. The
-new filter begins at the saved position: its earlier messages aren't printed.
+--resume FILE uses FILE as a checkpoint, and continues where the last run stopped. So --from and
+--last only apply to the first run. The command saves its position in FILE every second and at
+exit. Only one process can use FILE at a time: the command locks FILE.lock.
 
---report-live says when the command has printed all messages from before its start. It prints a line
-on stderr, or {"event":"live","seq":N} between the messages if the output is json.
+Delivery with --resume is at-least-once: the command writes messages first, and saves the
+position afterwards. After a crash or a broken pipe, the next run may repeat messages. A message
+counts as delivered once it is written to a pipe, even if nothing reads it. So use --limit
+instead of "| head", which would lose messages.
 
-If messages that you asked for have expired (see chorale retention), the command fails at the gap.
-With --allow-gaps, it prints a warning and continues. It always does so if newer messages have
-replaced the missing ones (--keep-last). "first" and --last ask only for what the cluster keeps.
+A saved position is valid only with the same filters. To add a filter, repeat the old ones, and
+give the new one with --add-filter. The command doesn't print messages of the new filter from
+before the saved position.
 
-If topics are deleted (see chorale delete), the command says so on stderr, and continues without
-their messages. With --stop-at-deleted, it fails before it would leave one out.
+--report-live tells you when the command has caught up, which means that it has printed all
+messages that existed at its start. It then prints a line on stderr, or {"event":"live","seq":N}
+between the messages if the output is json.
+
+If retention has deleted messages that you asked for (see chorale retention), the command fails
+when it reaches this gap. With --allow-gaps, it prints a warning and continues. If log compaction
+(--keep-last) has replaced the missing messages with newer ones, the command warns and continues
+even without that flag. --from first and --last ask only for messages that the cluster still has,
+so older messages that have expired are no gap.
+
+If matching topics are deleted (see chorale delete), the command says so on stderr, and continues
+without their messages. With --stop-at-deleted, it fails instead of leaving out such a message.
 
 Output formats:
 

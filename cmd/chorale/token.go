@@ -17,14 +17,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const tokenLong = `Create and revoke tokens. A token gives rights to topics or subtrees:
+const tokenLong = `Create and revoke tokens, which are Chorale's API keys and access control lists (ACLs). A token
+gives these rights to topics or subtrees:
 
   publish    publish messages
   subscribe  read messages and list topics
   admin      publish, subscribe, create tokens, and set retention and quotas
 
-The admin right for ** also allows operating the cluster: members, settings and backups.
-The operate right allows that without any right to messages, and so without backups.
+The admin right for ** also allows operating the cluster: changing its nodes and settings, and
+taking backups. A token with --operate can operate the cluster without being able to read any
+messages. It therefore can't take backups.
 
 A cluster with TLS refuses clients that have neither a token nor a client certificate. Create the
 first token with the certificate of a node, which has all rights. To use a token with chorale
@@ -45,9 +47,11 @@ You can grant rights only for filters on which your own token has the admin righ
 is a child of yours: it shares your quota, and it stops working when your token expires or is
 revoked. --certificate and --operate need the admin right for **.
 
-One token can serve a fleet of devices. With --certificate, a NAME that ends with a star stands
-for all certificates whose names begin like it. In its filters, the level {name} stands for the
-name of each certificate. To shut out one device, create a token with its name and no rights.
+With --certificate, the token has no secret, and its rights go to the client certificate (mTLS)
+whose common name is NAME. If NAME ends with a star, as in 'sensor-*', the rights go to all
+certificates whose names have that prefix, so one token can serve a fleet of devices. In the
+filters of such a token, the level {name} is replaced by the name of each certificate. To lock
+out one device, create a token with --certificate, its exact name and no rights.
 
 With --group, the token has no secret. Its rights go to everyone whom the OpenID Connect provider
 lists in that group; see --oidc-issuer of "chorale serve". The rights of several groups add up.

@@ -18,14 +18,15 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const topicsLong = `Show topics as a tree, with the messages and bytes that were published to each subtree.
-Without a filter, show all topics. A name stands for its subtree.
+const topicsLong = `Show topics as a tree, with the messages and bytes that were published to each subtree. Without a
+filter, show all topics. A plain name such as a/b shows that topic and all topics below it.
 
-Retention doesn't lower these totals. To see what is kept, run "chorale explain FILTER". A topic
-disappears when all its messages have expired.
+The totals include messages that retention has deleted since. To see what is still stored, run
+"chorale explain FILTER". A topic disappears from the list when all its messages have expired.
 
 --json prints one object per topic: name, published_messages, published_bytes, last_seq and
-trim_seq. trim_seq is a sequence number: retention has deleted the topic's earlier messages.`
+trim_seq. Retention has deleted the topic's messages before the sequence number trim_seq, which
+is like the log start offset in Kafka.`
 
 type topicsCmd struct {
 	cli.Connection

@@ -10,12 +10,14 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const issueLong = `Print a user token: a short-lived JWT that lets an end user read some of your token's topics.
-The cluster stores nothing, so there can be any number of users.
+const issueLong = `Print a user token: a short-lived JWT that lets an end user, such as a browser, read some of the
+topics that your own token may read. The cluster stores nothing about user tokens, so there can
+be any number of users.
 
-You must use the secret of a token, the issuer, which needs no admin right. Its users can't
-publish or search, and they share its quotas. You can't revoke a single user token, but
-all of them end when you rotate or revoke the issuer.`
+Run the command with the secret of an ordinary token, which is called the issuer. The issuer
+needs no admin right. A user token can't publish or search (--where), and counts toward the
+quotas of its issuer. You can't revoke a single user token. If you rotate or revoke the issuer,
+all its user tokens stop working.`
 
 type issueCmd struct {
 	adminCmd

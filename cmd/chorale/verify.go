@@ -17,16 +17,18 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const verifyLong = `Check that all nodes have the same data files. It is enough to name one node in --addr.
-The exit code is 1 if a node differs or does not answer.
+const verifyLong = `Check that the replicas are consistent: that all nodes have the same data files. It is enough to
+name one node in --addr, because the command finds the others. The exit code is 1 if a node
+differs or does not answer.
 
-By default the command compares the hashes that the nodes have stored. With --deep, every node
-first reads all its files, at 64 MiB per second, and repairs damaged ones. Each node also checks
-its own files regularly (see --scrub-every in "chorale serve"). The newest messages, which
-aren't in a file yet, are not compared.
+By default, the command only compares the hashes that the nodes have recorded for their files.
+With --deep, every node first reads all its files, at 64 MiB per second, and repairs damaged
+ones. Each node also checks its own files regularly (see --scrub-every in "chorale serve"). The
+newest messages, which aren't in a data file yet, are not compared.
 
-Files that a node has only in the object store count as intact, even with --deep. To read them,
-take a backup with --leave-in and run "chorale backup verify".`
+Even with --deep, the command doesn't read files that are only in the object store, and counts
+them as intact. To check those files, take a backup with --leave-in and run "chorale backup
+verify".`
 
 type verifyCmd struct {
 	statusCmd
