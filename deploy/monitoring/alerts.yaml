@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader, so it accepts no messages."
-          description: Start the nodes that are down. If their disks are lost, see /usr/share/doc/chorale/docs/how-to/runbooks/lost-majority.md.
+          description: The cluster has probably lost its quorum. Start the nodes that are down. If their disks are lost, see /usr/share/doc/chorale/docs/how-to/runbooks/lost-majority.md.
 
       - alert: ChoraleNoSpareVoter
         # A single voter is a choice. A cluster without a leader has its own alert.
@@ -18,7 +18,7 @@ groups:
         for: 30m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} stops if one more node fails."
+          summary: "{{ $labels.job }} loses its quorum, and accepts no messages, if one more node fails."
           description: chorale status says which node to start, remove or add. See /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
 
       - alert: ChoraleNoSpareCopy
@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} may lose messages if one more disk fails."
-          description: Start the nodes that are down, and delete no disk. chorale status shows the progress of the copy.
+          description: At most one running node has some of the data files. Start the nodes that are down, and don't wipe any disk. chorale status shows how far new nodes have copied the files.
 
       - alert: ChoraleWriteStall
         # last_over_time bridges elections, and the pauses of publishers that give up and start again.
@@ -35,8 +35,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Publishing to {{ $labels.job }} stands still: {{ $labels.kind }}."
-          description: chorale status and the logs name the nodes that it waits for, and say why.
+          summary: "Publishing to {{ $labels.job }} is stalled: {{ $labels.kind }}."
+          description: The cluster stores no new messages. chorale status and the logs name the nodes that block it, and say why.
 
       - alert: ChoraleNodeRefused
         expr: max by (job) (chorale_problem{kind="refused"})
@@ -44,7 +44,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A node of {{ $labels.job }} runs, but takes no part in the cluster. A restart won't help."
-          description: chorale status names the node, the reason and the next command.
+          description: The node must not use its data directory, for example because the directory is damaged or the node was removed. chorale status names the node, the reason and the command that fixes it.
 
       - alert: ChoraleProblem
         # All kinds that have no alert of their own. The node chooses the severity.
@@ -73,22 +73,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} takes more than a second to acknowledge 1 % of the batches."
-          description: Check chorale_disk_sync_seconds, the network and processors of the nodes, and the quotas of the publishers. See /usr/share/doc/chorale/docs/how-to/sizing.md.
+          description: Check chorale_disk_sync_seconds, the network and the CPU load of the nodes, and the quotas of the publishers. See /usr/share/doc/chorale/docs/how-to/sizing.md.
 
       - alert: ChoraleFrequentElections
         expr: max by (job) (changes(chorale_raft_term[30m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} had more than five elections in half an hour."
-          description: Look for stalled disks, overloaded machines and packet loss. If they are normal, raise --election-timeout.
+          summary: "{{ $labels.job }} had more than five leader elections in half an hour."
+          description: Look for stalled disks, overloaded machines and packet loss. If such pauses are normal in your environment, raise --election-timeout.
 
       - alert: ChoraleCompactionBehind
         expr: max by (job) (chorale_problem{kind="compaction_behind"}) > 0
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} slows down publishers, because 56 or more segments are waiting for a merge."
-          description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024, the leader refuses messages.
+          summary: "{{ $labels.job }} slows down publishers (backpressure), because 56 or more segments (new data files) are waiting for compaction to merge them."
+          description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024 waiting segments, the leader refuses messages.
 
       - alert: ChoraleTopicLimitNear
         expr: max by (job) (chorale_problem{kind="topic_limit"}) > 0
@@ -96,7 +96,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has used more than 80 % of its topic limit."
-          description: Find the subtree with chorale topics. If the nodes have enough memory, run chorale settings set topic-limit.
+          description: At the limit, messages to new topics are refused. Use chorale topics to find the subtree with the most topics. If the nodes have enough memory, raise the limit with chorale settings set topic-limit.
 
       - alert: ChoraleUpgradeUnfinished
         expr: count by (job) (count by (job, version) (chorale_build_info)) > 1 or max by (job) (chorale_upgrade_pending) == 1
@@ -117,23 +117,23 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The group {{ $labels.group }} of {{ $labels.job }} has a slot that doesn't move."
-          description: A member hangs, or a message keeps failing. chorale groups show says which. Fix the cause, or run chorale groups skip.
+          summary: "The consumer group {{ $labels.group }} of {{ $labels.job }} has a slot (partition) that makes no progress."
+          description: A member hangs, or a message keeps failing. chorale groups show names the member or the message. Fix the cause, or skip the message with chorale groups skip.
 
       - alert: ChoraleGroupStopped
         expr: max by (job, group) (last_over_time(chorale_group_stopped[1m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The group {{ $labels.group }} of {{ $labels.job }} has unhandled messages, but no members."
-          description: Start its program. If the group is no longer needed, run chorale groups delete. See chorale groups list.
+          summary: "The consumer group {{ $labels.group }} of {{ $labels.job }} has unhandled messages, but no members."
+          description: Start the group's consumers. If the group is no longer needed, run chorale groups delete. See chorale groups list.
 
       - alert: ChoraleGroupDeadLetters
         expr: max by (job, group) (last_over_time(chorale_group_dead_letters[1m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The group {{ $labels.group }} of {{ $labels.job }} has given up on messages."
-          description: chorale groups dead-letters lists them with their reasons. Fix the cause and retry them, or drop them.
+          summary: "The consumer group {{ $labels.group }} of {{ $labels.job }} has messages in its dead-letter queue."
+          description: These messages have failed repeatedly. chorale groups dead-letters list shows them with their errors. Fix the cause and retry the messages, or drop them.
 
       - alert: ChoraleGroupBehind
         # A group that is stuck or stopped has its own alert.
@@ -144,30 +144,30 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The group {{ $labels.group }} of {{ $labels.job }} is more than five minutes behind."
-          description: Add members, up to the number of slots. chorale groups show tells whether one slot has most of the lag.
+          summary: "The consumer group {{ $labels.group }} of {{ $labels.job }} has a consumer lag of more than five minutes."
+          description: Add members, up to the group's number of slots (partitions). chorale groups show tells whether one slot has most of the lag.
 
       - alert: ChoraleGroupMessagesExpireSoon
         expr: max by (job, group) (last_over_time(chorale_group_expires_soon[1m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention will soon delete messages that the group {{ $labels.group }} of {{ $labels.job }} hasn't handled."
-          description: Let the group catch up, or raise the limit. chorale groups show names the policy.
+          summary: "Retention will soon delete messages that the consumer group {{ $labels.group }} of {{ $labels.job }} hasn't handled."
+          description: Let the group catch up, or raise the retention limit. chorale groups show names the retention policy.
 
       - alert: ChoraleGroupMessagesExpired
         expr: max by (job, group) (last_over_time(chorale_group_expired[1m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention has deleted messages that the group {{ $labels.group }} of {{ $labels.job }} hasn't handled."
-          description: To continue without them, run chorale groups skip. See "Retention" in /usr/share/doc/chorale/docs/reference/groups.md.
+          summary: "Retention has deleted messages that the consumer group {{ $labels.group }} of {{ $labels.job }} hasn't handled."
+          description: To accept the loss and let the group continue, run chorale groups skip. See "Retention" in /usr/share/doc/chorale/docs/reference/groups.md.
 
       - alert: ChoraleGroupMetricsLate
         expr: max by (job) (chorale_groups_measure_delay_seconds) > 600
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The leader of {{ $labels.job }} can't measure all groups in time, so their alerts can be late."
-          description: Delete unused groups that are far behind. If the object store hangs, see /usr/share/doc/chorale/docs/how-to/object-store.md.
+          summary: "The leader of {{ $labels.job }} can't measure the lag of all consumer groups in time, so the alerts about groups can be late."
+          description: Delete unused groups that are far behind, because their lag takes longest to measure. If the object store hangs, see /usr/share/doc/chorale/docs/how-to/object-store.md.
 
   - name: chorale-node
     rules:
@@ -195,7 +195,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is more than two minutes behind the leader."
-          description: Its subscribers get messages late. Check its disk, its processors and its network.
+          description: Its subscribers get messages late. Check the node's disk, CPU load and network.
 
       - alert: ChoraleDeliveryLate
         # last_over_time bridges the moments in which a node at its limit catches up.
@@ -203,8 +203,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has too few processors for its live subscribers, and delivers late."
-          description: Nothing is lost. Give it more processors, or add a node. See /usr/share/doc/chorale/docs/how-to/sizing.md.
+          summary: "{{ $labels.instance }} is short of CPU time, so its subscribers get new messages more than a second late."
+          description: Nothing is lost. Give the node more CPUs, or add a node. See /usr/share/doc/chorale/docs/how-to/sizing.md.
 
       - alert: ChoraleDiskFull
         expr: chorale_disk_low == 1
@@ -221,7 +221,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow."
-          description: Check whether it is throttled, failing, or busy with other work. If the node leads, run chorale members transfer-leadership.
+          description: Check whether it is throttled, failing, or busy with other work. If the node is the leader, make another node the leader with chorale members transfer-leadership.
 
       - alert: ChoraleDiskFillsUp
         expr: |
@@ -239,7 +239,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} lacks data files and gets no copies."
+          summary: "{{ $labels.instance }} lacks data files, and isn't receiving them from other nodes."
           description: See "Damaged data files" in /usr/share/doc/chorale/docs/how-to/operating.md.
 
       - alert: ChoraleFilesDamaged
@@ -254,32 +254,33 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't read, write or delete objects."
+          summary: "{{ $labels.instance }} can't read, write or delete objects in the object store (tiered storage)."
           description: >-
-            Run chorale status. If all machines have rebooted, the cluster is fenced, and erasures wait for chorale objects --take-over.
+            Run chorale status. If all machines have rebooted, the cluster is fenced, which means that it deletes no objects because it may be a copy of another cluster.
+            Erasures then can't finish until you run chorale objects --take-over.
             See "Copies of a cluster" and "If the store fails" in /usr/share/doc/chorale/docs/how-to/object-store.md.
 
       - alert: ChoraleErasureStuck
         expr: max by (job) (time() - (chorale_erasure_begin_timestamp_seconds > 0)) > 12 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A batch of erasures began more than 12 hours ago, and isn't done."
-          description: Run chorale erasures list. See "Erasing" in /usr/share/doc/chorale/docs/how-to/deleting.md.
+          summary: "A batch of erasures (chorale delete --erase) began more than 12 hours ago, and isn't done."
+          description: The erased data may still be on disks. chorale erasures list says what delays the batch. See "Erasing" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
       - alert: ChoraleDeletionWaits
         expr: max by (job, group) (chorale_deletion_wait_seconds) > 6 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A deletion has waited for the group {{ $labels.group }} for more than 6 hours."
-          description: Start or delete it. See "Groups with copies" in /usr/share/doc/chorale/docs/how-to/deleting.md.
+          summary: "The consumer group {{ $labels.group }} hasn't handled a deletion of topics for more than 6 hours, so it may still have copies of their messages."
+          description: Start the group's consumers, or delete the group. See "Groups with copies" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
       - alert: ChoraleClockWrong
         expr: chorale_problem{kind="clock_wrong"}
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} is wrong by more than 10 seconds, so the node can't lead."
-          description: Check its time synchronization.
+          summary: "The clock of {{ $labels.instance }} is wrong by more than 10 seconds, so the node can't become the leader."
+          description: Check its time synchronization (NTP).
 
       - alert: ChoraleCertificateExpires
         expr: chorale_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
