@@ -114,12 +114,13 @@ func (p *process) emptyVoters() []status.Problem {
 		Kind:     status.KindEmptyVoter,
 		Severity: status.Warning,
 		Summary:  status.EmptySummary(empty),
-		Text: "a majority of the voters takes such a node back by itself. " +
+		Text: "if a majority of the voters runs, such a node rejoins automatically and copies the data again. " +
 			"If that doesn't happen, the node's log says why",
 	}
 	if !majority && p.replica.Raft().Elected() == "" {
 		problem.Severity = status.Critical
-		problem.Text = "the other voters are no majority. Mount the missing disks, and restart those nodes"
+		problem.Text = "the voters that still have their data are no majority, so they can't elect a leader. " +
+			"Mount the missing disks, and restart those nodes"
 	}
 	return []status.Problem{problem}
 }

@@ -41,8 +41,9 @@ func lostMajority(nodes []*api.MemberStatus) []status.Problem {
 		return nil
 	}
 	return []status.Problem{{
-		Kind: status.KindNoMajority, Severity: status.Critical, Summary: "too few voters are in reach to publish",
-		Text: fmt.Sprintf("a leader needs %d of %d, and these are missing: %s. Start them, or repair the network",
-			voters/2+1, voters, strings.Join(missing, ", ")),
+		Kind: status.KindNoMajority, Severity: status.Critical,
+		Summary: "too few voters are reachable, so publishing has stopped",
+		Text: fmt.Sprintf("electing a leader needs a quorum of %d of the %d voters, and these are missing: %s. "+
+			"Start them, or repair the network", voters/2+1, voters, strings.Join(missing, ", ")),
 	}}
 }

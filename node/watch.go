@@ -239,8 +239,8 @@ func (p *process) watchOldData(ctx context.Context) error {
 	if old := datadir.OldData(p.config.Dir); len(old) > 0 {
 		p.replica.Blockers().SetProblems(status.KindOldData, status.Problem{
 			Kind: status.KindOldData, Severity: status.Note, Summary: p.config.ID + " keeps old data",
-			Text: fmt.Sprintf("%s takes disk space, and erasures don't reach it: when you no longer need it, "+
-				"run chorale reset --old %s", old[0], p.config.Dir),
+			Text: fmt.Sprintf("%s takes disk space, and chorale delete --erase doesn't remove messages from it: "+
+				"when you no longer need it, run chorale reset --old %s", old[0], p.config.Dir),
 		})
 		wait.Until(ctx, retryEvery, func() bool { return len(datadir.OldData(p.config.Dir)) == 0 })
 		p.replica.Blockers().SetProblems(status.KindOldData)

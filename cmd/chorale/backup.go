@@ -221,14 +221,17 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	// A full backup that replaces one with --leave-in needs no objects, so the cluster may stop keeping them.
 	if taken.OldPin != "" {
 		if _, err := a.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
-			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed: %v\n", taken.OldPin, err)
+			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed, "+
+				"so the cluster keeps objects that the backup no longer needs: %v\n"+
+				"To remove the pin, use chorale objects --unpin.\n", taken.OldPin, err)
 		}
 	}
 
 	// An erasure can't reach a backup. With this record, the cluster can name the backups that may have erased bytes.
 	record := &api.RecordBackupRequest{Place: to.name, Index: taken.Index, Seq: taken.Seq, Pin: taken.Pin}
 	if err := a.RecordBackup(cmd.Context(), record); err != nil {
-		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale erasures list won't know about it: %v\n", err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but the cluster couldn't record it: %v\n"+
+			"If you erase topics later, chorale erasures list may not remind you that this backup still contains them.\n", err)
 	}
 
 	if b.json {
@@ -248,7 +251,8 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 func printTaken(w io.Writer, taken backup.Taken) error {
 	t := cli.Table(w)
 	describe(t, taken.Description)
-	fmt.Fprintf(t, "copied\t%s, %s, and the state", cli.Plural(taken.Copied, "file"), cli.Bytes(uint64(taken.CopiedBytes)))
+	fmt.Fprintf(t, "copied\t%s, %s, and the cluster's state",
+		cli.Plural(taken.Copied, "file"), cli.Bytes(uint64(taken.CopiedBytes)))
 	if taken.Bad > 0 {
 		fmt.Fprintf(t, "; %d replaced a damaged one", taken.Bad)
 	}
@@ -308,7 +312,7 @@ func (b *backupCmd) verify(cmd *cobra.Command, args []string) error {
 	}
 	if len(bad) > 0 {
 		return fmt.Errorf("backup %s: %s missing or damaged: run chorale backup with --repair, which also updates it. "+
-			"If you need its old state, copy the files from another generation instead",
+			"If you need its old state, copy the files from another generation of the backup instead",
 			args[0], cli.Plural(len(bad), "file"))
 	}
 	return nil

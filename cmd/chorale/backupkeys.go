@@ -24,7 +24,7 @@ type backupKeys struct {
 
 func (k *backupKeys) addRecipientFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringArrayVar(&k.publicKeys, "recipient", nil, "encrypt to this public `key` of age; can be repeated")
+	f.StringArrayVar(&k.publicKeys, "recipient", nil, "encrypt to this public `key` from age-keygen; can be repeated")
 	f.StringVar(&k.recipientsFile, "recipients-file", "", "encrypt to the public keys in this `file`, one per line")
 }
 

@@ -189,10 +189,9 @@ func (c *certCmd) client(cmd *cobra.Command, args []string) error {
 	f := c.dir.Files(args[0])
 	f.ClientCA, f.GossipKeys = "", "" // only nodes need them
 	return c.report(cmd, f, p.Expires,
-		fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n"+
-			"  --tls-ca %s \\\n  --tls-cert %s --tls-key %s\n\n"+
-			"If a fleet's token such as 'sensor-*' matches its name, the client has the fleet's rights.\n"+
-			"Otherwise it has none. Grant some, for example:\n\n"+
+		fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n  --tls-ca %s \\\n"+
+			"  --tls-cert %s --tls-key %s\n\nIf its name matches a token for many certificates, such as 'sensor-*', "+
+			"the client has those rights.\nOtherwise it has none. Grant some, for example:\n\n"+
 			"  chorale tokens create %s --certificate --subscribe 'app/**'", f.CA, f.Cert, f.Key, args[0]))
 }
 

@@ -64,7 +64,7 @@ func newChartCmd() *cobra.Command {
 	prepare.Flags().StringVar(&id, "id", "", "`name` of the node")
 	prepare.Flags().StringVar(&dir, "data", "/data", "data `directory`")
 
-	preStop := newHookCmd("pre-stop SERVICE", "Wait until the majority can spare this node",
+	preStop := newHookCmd("pre-stop SERVICE", "Wait until the cluster keeps its quorum without this node",
 		func(ctx context.Context, r *release) error { return r.preStop(ctx, id) })
 	preStop.Flags().StringVar(&id, "id", "", "`name` of the node")
 
@@ -145,7 +145,8 @@ func (r *release) shrink(ctx context.Context) error {
 		if err == nil {
 			err = r.removeUnwanted(ctx, list)
 		} else if r.absent(ctx, firstUnwanted) && (r.down(ctx) || time.Since(start) > leaderTimeout) {
-			fmt.Fprintf(r.out, "The members are unknown, but this upgrade deletes no running voter: %v\n", err)
+			fmt.Fprintf(r.out,
+				"Can't list the cluster's members. Continuing, because this upgrade deletes no running voter: %v\n", err)
 			return nil
 		}
 		if err == nil {
@@ -240,7 +241,8 @@ func (r *release) empty(dir string, redundant bool) (err error) {
 		fmt.Fprintln(r.out, "Deleting the old data, because this node was removed.")
 		return reset.Delete()
 	}
-	fmt.Fprintln(r.out, "Setting the old data aside: this node was removed, but may have data that the cluster lacks.")
+	fmt.Fprintln(r.out,
+		"Setting the old data aside instead of deleting it: this node was removed, but may have data that the cluster lacks.")
 	_, err = reset.MoveAside()
 	return err
 }

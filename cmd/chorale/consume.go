@@ -172,7 +172,8 @@ func (s *consumeCmd) explainSilence(ctx context.Context, c *client.Client, w io.
 	s.mu.Unlock()
 
 	if standby {
-		fmt.Fprintf(w, "chorale: standing by: other members have all slots of %s\n", group.Name)
+		fmt.Fprintf(w, "chorale: standing by: other members have all slots of %s, "+
+			"so this one gets no messages until a slot is free\n", group.Name)
 	} else if silent {
 		hintFilters(ctx, c, w, group.Filters)
 	}
@@ -287,7 +288,8 @@ func (s *consumeCmd) stopSlot(ctx context.Context, lease *client.Lease, p client
 	}
 
 	s.mu.Lock()
-	fmt.Fprintf(s.stderr, "chorale: slot %d waits: %s. To continue, run chorale groups skip\n", lease.Slot, what)
+	fmt.Fprintf(s.stderr,
+		"chorale: slot %d waits: %s. To continue without these messages, run chorale groups skip\n", lease.Slot, what)
 	s.mu.Unlock()
 	return lease.Fail(ctx, f)
 }

@@ -44,13 +44,14 @@ func newDeadLettersCmd() *cobra.Command {
 	var d deadLettersCmd
 	const prefix = "  chorale groups dead-letters "
 	cmd := &cobra.Command{
-		Use: "dead-letters", Short: "List, retry or drop the messages on which a group has given up", Long: deadLettersLong,
+		Use: "dead-letters", Short: "List, retry or drop the messages in a group's dead-letter queue", Long: deadLettersLong,
 		SuggestFor: []string{"retry"},
 	}
 
 	list := &cobra.Command{
 		Use: "list NAME", Short: "List the waiting dead letters of a group",
-		Long:    "List the waiting dead letters of a group, oldest first. --json adds their headers and payloads.",
+		Long: "List the messages in the dead-letter queue of a consumer group, oldest first. Each has an ID,\n" +
+			"which you can pass to \"retry\" or \"drop\". --json adds their headers and payloads.",
 		Example: prefix + "list shop/billing",
 	}
 	list.Flags().UintVarP(&d.limit, "limit", "n", 100, "list at most `N` letters; 0 means all")
@@ -61,7 +62,7 @@ func newDeadLettersCmd() *cobra.Command {
 	}
 	drop := &cobra.Command{
 		Use: "drop NAME", Aliases: deleteVerbs(),
-		Short: "Give up on the dead letters of a group", Long: dropLettersLong,
+		Short: "Discard the dead letters of a group, without handling them", Long: dropLettersLong,
 		Example: prefix + "drop shop/billing --id 1207",
 	}
 
@@ -102,8 +103,8 @@ func (d *deadLettersCmd) list(cmd *cobra.Command, c *client.Client, args []strin
 	case d.json:
 		return printObject(cmd, all)
 	case len(all.Letters) == 0:
-		fmt.Fprintf(cmd.ErrOrStderr(), "No dead letter of %s is left to retry. "+
-			"If the group still counts some, they have expired or were deleted: drop them.\n", args[0])
+		fmt.Fprintf(cmd.ErrOrStderr(), "No dead letter of %s is left to retry. If the group still counts some, "+
+			"they have expired or were deleted: remove them from the count with chorale groups dead-letters drop.\n", args[0])
 		return nil
 	case all.More:
 		defer fmt.Fprintln(cmd.ErrOrStderr(), "There are more. Use --limit 0 to list all.")

@@ -47,7 +47,7 @@ func newDiffCmd() *cobra.Command {
 	var d diffCmd
 	cmd := d.command(&cobra.Command{
 		Use:     "diff FILTER A [B]",
-		Short:   "List the topics that appeared or changed between two moments",
+		Short:   "List the topics that appeared or changed between two points in time",
 		Long:    diffLong,
 		Example: diffExample,
 		Args:    cobra.MatchAll(cobra.RangeArgs(2, 3), d.parse),

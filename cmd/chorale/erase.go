@@ -68,7 +68,7 @@ func (d *deleteCmd) runErase(
 	question := "They cannot be restored. Erase them?"
 	if due.Topics == 0 {
 		fmt.Fprintf(cmd.ErrOrStderr(), "No topic with messages matches %s.\n%s", filter, warnings(due.Impacts))
-		question = "Erase what the disks still have of its deleted and expired messages?"
+		question = "Deleted or expired messages of these topics may still be on the disks. Erase them?"
 	} else if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 		return err
 	}
@@ -103,10 +103,12 @@ type erasuresCmd struct {
 }
 
 func newErasuresCmd() *cobra.Command {
-	cmd := &cobra.Command{Use: "erasures", Short: "Follow and hasten erasures", Long: erasuresLong}
+	cmd := &cobra.Command{
+		Use: "erasures", Short: "Show the progress of erasures (GDPR), or start them early", Long: erasuresLong,
+	}
 	var e erasuresCmd
 	list := &cobra.Command{
-		Use: "list [NUMBER]", Short: "Show how far erasures are, and who still has the bytes", Args: e.parseNumber,
+		Use: "list [NUMBER]", Short: "Show the progress of erasures, and who still has the erased data", Args: e.parseNumber,
 		Example: "  chorale erasures list 17 --wait", ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	begin := &cobra.Command{
@@ -114,12 +116,12 @@ func newErasuresCmd() *cobra.Command {
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	forget := &cobra.Command{
-		Use: "forget-backup PLACE", Short: "Stop naming a backup that you have destroyed", Long: forgetBackupLong,
+		Use: "forget-backup PLACE", Short: "Tell the cluster that you have destroyed a backup", Long: forgetBackupLong,
 		Args: cobra.ExactArgs(1),
 	}
 
 	for _, c := range []*cobra.Command{list, begin} {
-		c.Flags().BoolVar(&e.wait, "wait", false, "wait until the erasures so far are done")
+		c.Flags().BoolVar(&e.wait, "wait", false, "wait until all erasures that were requested so far are done")
 	}
 	cli.AddYes(forget)
 	cmd.AddCommand(e.command(list, e.run), e.command(begin, e.begin), e.command(forget, e.forgetBackup))
@@ -319,12 +321,12 @@ func describeBatch(b *api.ErasureBatch) string {
 }
 
 func describeCopies(g *api.ErasureGroup) string {
-	text := "keeps its copies: erase them yourself"
+	text := "keeps its copies, because a skip or a seek has moved it past the erasure: erase them yourself"
 	switch g.State {
 	case api.ErasureGroup_AWAITED:
-		text = "may have copies, and is awaited until " + localTime(g.DeadlineTime.AsTime())
+		text = "may have copies; the cluster waits for the group to remove them until " + localTime(g.DeadlineTime.AsTime())
 	case api.ErasureGroup_LATE:
-		text = "has missed the deadline: it erases its copies when it continues"
+		text = "has missed the deadline (erase-wait): it erases its copies when its members reach the erasure"
 	}
 	return fmt.Sprintf("the group %s %s", g.Name, text)
 }

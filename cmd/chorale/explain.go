@@ -111,7 +111,8 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 			return err
 		}
 		if x.resume.saved == "" {
-			return cli.Usagef("--resume %s: the file is missing or empty: name that of chorale subscribe", x.resume.path)
+			return cli.Usagef("--resume %s: the file is missing or empty: "+
+				"give the file that chorale subscribe --resume has written", x.resume.path)
 		}
 	}
 	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
@@ -201,7 +202,7 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 	}
 
 	if total.DiskReads > 0 {
-		fmt.Fprintf(t, "With cold caches, that takes about %s, including those of the indexes.\n",
+		fmt.Fprintf(t, "With cold caches, that takes about %s, including the reads of indexes.\n",
 			cli.Plural(total.DiskReads, "disk read"))
 	}
 

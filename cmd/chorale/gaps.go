@@ -47,7 +47,7 @@ func printDeleted(w io.Writer) func(client.Deletion) {
 		if d.Exact || len(inexact) <= mostReports {
 			fmt.Fprintln(w, "chorale:", d)
 		} else {
-			fmt.Fprintln(w, "chorale: more deletions without a name follow, and are not listed")
+			fmt.Fprintln(w, "chorale: more deletions follow whose topic names the cluster no longer knows; they are not listed")
 		}
 	}
 }

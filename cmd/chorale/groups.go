@@ -94,8 +94,8 @@ type groupFlags struct {
 func (g *groupFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.Var(&g.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
-	f.Uint16Var(&g.slots, "slots", 0, "let `N` members work at once, at most 256 (default 1)")
-	f.Uint16Var(&g.keyLevels, "key-levels", 0, "keep topics in order that share their first `N` levels")
+	f.Uint16Var(&g.slots, "slots", 0, "use `N` slots (partitions) for parallel work, up to 256 (default 1)")
+	f.Uint16Var(&g.keyLevels, "key-levels", 0, "use a topic's first `N` levels as its partition key")
 	cli.CompleteFlag(cmd, "from", "first", "latest", "tip")
 }
 
@@ -116,15 +116,16 @@ func newGroupsCmd() *cobra.Command {
 	var g groupsCmd
 	name := cli.FirstArg(completeGroups(&g.Connection))
 	list := &cobra.Command{
-		Use: "list [NAME...]", Short: "List the groups and how far they are behind", Long: listGroupsLong,
+		Use: "list [NAME...]", Short: "List the groups with their consumer lag", Long: listGroupsLong,
 		Args: checkListArgs, ValidArgsFunction: completeGroups(&g.Connection),
 		Example: "  chorale groups list\n  chorale groups list 'shop/**' --json",
 	}
 
 	show := &cobra.Command{
 		Use: "show NAME", Short: "Show the slots, members and lag of a group", Args: cobra.ExactArgs(1),
-		Long: "Show the slots, members and lag of a group, and whether retention deletes messages that it\n" +
-			"hasn't handled. \"chorale groups list --help\" explains the lag and the states.",
+		Long: "Show a consumer group's members, its slots (partitions) with their committed positions (offsets),\n" +
+			"and its consumer lag. The command also warns if retention has deleted unhandled messages, or soon\n" +
+			"will. \"chorale groups list --help\" explains the lag and the states.",
 		ValidArgsFunction: name,
 	}
 
@@ -137,8 +138,8 @@ func newGroupsCmd() *cobra.Command {
 	g.groupFlags.add(create)
 
 	seek := &cobra.Command{
-		Use: "seek NAME [POSITION]", Short: "Move a group, or change its filters", Long: seekGroupLong,
-		Args: g.parseSeek, ValidArgsFunction: name,
+		Use: "seek NAME [POSITION]", Short: "Reset the position (offset) of a group, or change its filters",
+		Long: seekGroupLong, Args: g.parseSeek, ValidArgsFunction: name,
 		Example: "  chorale groups seek shop/billing --from -2h\n  chorale groups seek shop/billing --from tip --dry-run\n" +
 			"  chorale groups seek shop/billing --filter 'shop/orders/**' --filter 'shop/refunds/**'",
 	}
@@ -152,9 +153,10 @@ func newGroupsCmd() *cobra.Command {
 
 	remove := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a group with its positions", Args: cobra.ExactArgs(1),
-		Long: "Delete a group with its positions. Its members stop with an error. Its inputs and outputs stay,\n" +
-			"but its dead letters can't be retried any more.\n" +
-			"A program that names its filters creates the group again when it restarts, and then starts over.",
+		Long: "Delete a consumer group with its committed positions (offsets). Its members stop with an error.\n" +
+			"No messages are deleted, but the group's dead letters can't be retried any more.\n\n" +
+			"If a program names its filters when it joins, it creates the group again at its next start.\n" +
+			"The new group begins at its configured start position, and may handle old messages again.",
 		ValidArgsFunction: name,
 	}
 	cli.AddYes(remove)
@@ -359,7 +361,7 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 	}
 
 	if moves && blockedSlots(g) > 0 {
-		b.WriteString("To pass only what holds it up, use chorale groups skip instead.\n")
+		b.WriteString("To skip only the messages that block the group, use chorale groups skip instead.\n")
 	}
 	if !moves {
 		b.WriteString("It keeps its position. It gets no more messages of removed topics, and no older ones of new topics.\n")

@@ -114,7 +114,7 @@ func printGroup(w io.Writer, g *api.Group) error {
 	for _, m := range g.Members {
 		slots := cmp.Or(strings.Trim(fmt.Sprint(m.Slots), "[]"), "standby")
 		if m.Differs {
-			slots += ": it asks for other filters or key levels"
+			slots += ": it asks for other filters or key levels than the group has"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s ago\t%s\n", names[m.Id], m.NodeId, roughly(time.Since(m.Joined.AsTime())), slots)
 	}
@@ -128,9 +128,9 @@ func stateText(g *api.Group) string {
 		return "idle: no member runs, and there is nothing to do"
 	case api.Group_STOPPED:
 		if g.Lag.Messages.High == 0 {
-			return "stopped: deletions are waiting, but no member runs"
+			return "stopped: the group has unhandled deletion events, but no member runs"
 		}
-		return "stopped: messages are waiting, but no member runs"
+		return "stopped: the group has unhandled messages, but no member runs"
 	case api.Group_STUCK:
 		if blockedSlots(g) > 0 {
 			return "stuck: fix the cause, or run chorale groups skip " + g.Name

@@ -98,7 +98,7 @@ func newImportCmd() *cobra.Command {
 	p := importCmd{cap: defaultSampleCap, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish an export or a Kafka topic, without repeats",
+		Short:   "Publish an export or a Kafka topic, with deduplication",
 		Long:    importLong,
 		Example: importExample,
 		Args:    cobra.ExactArgs(1),
@@ -107,7 +107,7 @@ func newImportCmd() *cobra.Command {
 
 	p.AddFlags(cmd)
 	f := cmd.Flags()
-	f.StringVar(&p.name, "name", "", "count as another import than those with a different `name`")
+	f.StringVar(&p.name, "name", "", "use a new `name` to import the same input a second time")
 	f.BoolVar(&p.sample, "sample", false, "read a sample stream, and generate its payloads")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
 	f.StringVar(&p.kafka, "kafka", "", "read kcat -J, and name the topics by this `template`")
@@ -178,8 +178,8 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 
 	marks, err := lastNumber(cmd.Context(), c, markerOf(id))
 	if marks > 0 {
-		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run, " +
-			"and they count as stored before. Use chorale publish for them")
+		err = errors.New("the import is incomplete: the cluster has refused lines of an earlier run. They are missing, " +
+			"although the summary counts them as stored before. Use chorale publish for them")
 	}
 	return cmp.Or(err, reported)
 }
@@ -204,7 +204,8 @@ func markIncomplete(
 	if errors.As(err, new(*client.ConditionError)) {
 		return nil
 	}
-	return fmt.Errorf("a repeated import may not notice the refused lines: %w", err)
+	return fmt.Errorf("couldn't record that lines were refused, so a repeated import may not report them as missing: %w",
+		err)
 }
 
 // openText opens the named file. It copies "-" (stdin) or a pipe to a temporary file, because the input is read twice.

@@ -203,7 +203,8 @@ func TestImportStopsBeforeLongNames(t *testing.T) {
 	runAt(t, r.cluster, nil, "settings", "set", "topic-limit", "1000")
 	r.imports(strings.NewReader(lines.String()), "^exit 1.*topic limit.*continues with this line")
 	r.imports(strings.NewReader(lines.String()), "^exit 1.* 0 messages stored.*continues with this line")
-	if status := fmt.Sprint(runAt(t, r.cluster, nil, "status")); !strings.Contains(status, "they count as") {
+	status := fmt.Sprint(runAt(t, r.cluster, nil, "status"))
+	if !strings.Contains(status, "they count toward the limit as") {
 		t.Errorf("the status doesn't explain the refusal:\n%s", status)
 	}
 

@@ -71,7 +71,7 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 		fmt.Fprintln(t, "\nThe node couldn't measure the waste. Its log says why. Run chorale verify to check its files.")
 		return t.Flush()
 	}
-	fmt.Fprintf(t, "\nThe samples were measured %v ago. They ignore the tip: each reader uses only files.\n",
+	fmt.Fprintf(t, "\nThe samples were measured %v ago. They assume that clients read only from files, not from memory.\n",
 		max(now.Sub(l.Waste.MeasureTime.AsTime()), 0).Round(time.Second))
 	printWaste(t, l.Waste, "topic", l.Waste.Topics)
 	printWaste(t, l.Waste, "subtree", l.Waste.Subtrees)
@@ -116,7 +116,7 @@ func storeCells(s *api.Store, columnsBefore int) string {
 // printWaste writes the rows of a table. kind says what the readers of the sample read.
 func printWaste(t io.Writer, w *api.Waste, kind string, s *api.WasteSample) {
 	if s.Omitted > 0 {
-		fmt.Fprintf(t, "\nToo costly to measure: %s.\n", cli.Plural(uint64(s.Omitted), kind))
+		fmt.Fprintf(t, "\nToo costly to measure, and left out of the sample: %s.\n", cli.Plural(uint64(s.Omitted), kind))
 	}
 	if s.Readers == 0 {
 		fmt.Fprintf(t, "\nNo %s was measured. The sample covers only the newest files on the node's disk.\n", kind)

@@ -87,12 +87,13 @@ func newMembersCmd() *cobra.Command {
 
 	add(&cobra.Command{
 		Use: "promote ID", Short: "Turn a non-voter into a voter",
-		Long: "Turn a non-voter into a voter. It votes as soon as it has caught up.",
+		Long: "Turn a non-voter (a learner) into a voter, which counts toward the quorum. The change takes\n" +
+			"effect as soon as the node has caught up with the leader.",
 	}, m.change(admin.PromoteMember, "votes as soon as it has caught up"))
 	add(&cobra.Command{
 		Use: "demote ID", Short: "Turn a voter into a non-voter",
-		Long: "Turn a voter into a non-voter. It keeps its data and serves subscriptions, but it no longer\n" +
-			"votes or leads.",
+		Long: "Turn a voter into a non-voter (a learner). The node keeps its data and serves subscriptions,\n" +
+			"but it no longer counts toward the quorum, and can't become the leader.",
 	}, m.change(admin.DemoteMember, "becomes a non-voter"))
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
@@ -208,7 +209,8 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 	change := admin.RemoveMember
 	if err := admin.New(c).CheckRemoval(cmd.Context(), args[0]); m.force && errors.Is(err, client.ErrLastCopy) {
 		change = admin.ForceRemoveMember
-		fmt.Fprintf(cmd.ErrOrStderr(), "Some running nodes lack files. If only node %s has them, they are lost.\n", args[0])
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"Some running nodes lack data files. If only node %s has those files, their messages are lost.\n", args[0])
 	} else if err != nil {
 		return maybeDone(err)
 	}

@@ -73,7 +73,8 @@ func parseJSON(text []byte) (m entry, err error) {
 
 	switch {
 	case line.Event == "error":
-		return m, errors.New("the subscription that wrote this has failed here, so messages may be missing")
+		return m, errors.New("the subscription that wrote this file ended with an error at this line, " +
+			"so messages may be missing")
 	case slices.Contains(otherEvents, line.Event):
 		return m, errNoMessage
 	case line.Event != "" && line.Event != "message":

@@ -26,8 +26,9 @@ or was deleted, that script would create the mirror anew, and copy all messages 
 
 ` + mirrorEndsHelp
 
-const mirrorEndsHelp = `--source and --target each take a context or addresses. List all nodes: the mirror uses no others.
-The current context and CHORALE_TOKEN don't apply.`
+const mirrorEndsHelp = `--source and --target each take the name of a context, or a list of addresses. Give the
+addresses of all nodes, because the mirror fails over only to those. The mirror ignores the
+current context and CHORALE_TOKEN.`
 
 const createMirrorExample = `  chorale mirrors create mirrors/shop 'shop/**' --source prod --target staging
   chorale mirrors create mirrors/17 '**' --prefix sites/17 --source 127.0.0.1:7070 --target centre`
@@ -74,7 +75,7 @@ func newCreateMirrorCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&m.config.Prefix, "prefix", "", "put these `levels` before each topic")
 	f.Var(&m.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
-	f.BoolVar(&m.config.LocalOnly, "local-only", false, "skip what other mirrors have stored in the source")
+	f.BoolVar(&m.config.LocalOnly, "local-only", false, "skip messages that other mirrors have copied into the source")
 	f.BoolVar(&m.json, "json", false, "print the result as JSON")
 	cli.CompleteFlag(cmd, "from", "first", "latest", "tip")
 	return cmd

@@ -102,7 +102,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 func (o *objectsCmd) confirm(cmd *cobra.Command, c *client.Client) error {
 	if o.takeOver {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This cluster will delete the objects that it doesn't need. "+
-			"If it is a copy, the original loses messages.")
+			"If it is a copy of another cluster, the original loses messages.")
 	}
 	if o.unpin != "" {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup or the restored cluster that has the pin %s becomes unusable.\n", o.unpin)
@@ -148,7 +148,8 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 			p.Name, cli.Plural(p.Objects, "object"), p.PinnedBy, localTime(p.PinTime.AsTime()))
 	}
 	if r.Fenced {
-		fmt.Fprintln(t, "fenced\tthis cluster may be a copy, and deletes no objects: see --take-over in the help")
+		fmt.Fprintln(t, "fenced\tthis cluster may be a copy of another one that needs the same objects, "+
+			"so it deletes no objects: see --take-over in the help")
 	}
 	if len(r.Lost)+len(r.Orphans) == 0 {
 		fmt.Fprintln(t, "result\tno lost objects and no orphans")
@@ -219,7 +220,7 @@ func openObjectStore(address string) (objects.Store, error) {
 // addObjectStoreFlags adds the flags for the object store to chorale serve. Call the result after the flags are parsed.
 func addObjectStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	f := cmd.Flags()
-	address := f.String("object-store", "", "copy old files to this `URL`: s3://, gs:// or file://")
+	address := f.String("object-store", "", "tiered storage: `URL` for old files (s3://, gs://, file://)")
 	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of local history: 500GiB, 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
 	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects",

@@ -120,8 +120,8 @@ func newPublishCmd() *cobra.Command {
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 	f.IntVar(&p.count, "count", 0, "publish the payload this `number` of times")
 	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")
-	f.StringVar(&p.producer, "producer", "", "publish as the producer with this `name`, and stop its earlier runs")
-	f.Uint64Var(&p.firstNumber, "first-number", 0, "repeat the producer's messages from this `number` on")
+	f.StringVar(&p.producer, "producer", "", "publish as the idempotent producer `name`; fence its earlier runs")
+	f.Uint64Var(&p.firstNumber, "first-number", 0, "for deduplication: the producer's `number` of the first message")
 
 	cmd.MarkFlagsMutuallyExclusive("quiet", "json")
 	cmd.MarkFlagsMutuallyExclusive("interval", "atomic")
@@ -184,7 +184,8 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	case cmd.Flags().Changed("first-number") && (p.firstNumber == 0 || p.producer == ""):
 		return nil, cli.Usagef("--first-number needs a number above 0, and --producer")
 	case cmd.Flags().Changed("unchanged") != cmd.Flags().Changed("since"):
-		return nil, cli.Usagef("--unchanged and --since belong together: give the filters, and how far you have read them")
+		return nil, cli.Usagef("--unchanged and --since belong together: give the filters, " +
+			"and the seq up to which you have read them")
 	case len(args) > 0:
 		if err := topic.CheckPublishable(args[0]); err != nil {
 			return nil, &cli.UsageError{Err: err}

@@ -56,7 +56,7 @@ func newRecoverQuorumCmd() *cobra.Command {
 	var c recoverQuorumCmd
 	cmd := &cobra.Command{
 		Use:               "recover-quorum DIR...",
-		Short:             "Continue with one node when a majority is permanently lost",
+		Short:             "Continue with one node after the permanent loss of a majority",
 		Long:              recoverQuorumLong,
 		Example:           "  chorale recover-quorum --inspect /var/lib/chorale\n  chorale recover-quorum /var/lib/chorale",
 		Args:              cobra.MinimumNArgs(1),
@@ -237,15 +237,16 @@ func consequences(r datadir.Report) string {
 	if len(others) > 0 {
 		lines = append(lines,
 			fmt.Sprintf("- Node %s becomes the only voter. These nodes are removed: %s.", r.Node, strings.Join(others, ", ")),
-			"- If a majority of the old voters starts with its old data, it continues as the old cluster.",
-			"  Messages published there are lost. Empty or move these directories before you start this node.")
+			"- If a majority of the old voters starts again with the old data, those nodes form a second",
+			"  cluster (split brain), and the new cluster never gets the messages that are published there.",
+			"  So empty or move their data directories before you start this node.")
 	}
 
 	lines = append(lines,
 		fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
 	if r.LostEntries > 0 {
-		lines = append(lines, fmt.Sprintf("- Entries %s to %s of the log are in or after the damage. They are lost.",
-			cli.Count(r.LastIndex+1), cli.Count(r.LastIndex+r.LostEntries)))
+		lines = append(lines, fmt.Sprintf("- Entries %s to %s of the Raft log are damaged, or follow a damaged entry. "+
+			"They are lost.", cli.Count(r.LastIndex+1), cli.Count(r.LastIndex+r.LostEntries)))
 	}
 	if r.Damage != "" {
 		lines = append(lines, "- The damaged log and the data files are kept in old-data, within the data directory.")
@@ -262,11 +263,13 @@ func consequences(r datadir.Report) string {
 			"- The messages in missing files can't be read until you copy these files into the data directory.")
 	}
 	if r.Cold > 0 {
-		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
-			"  the files that this node lacks from another survivor before you empty its directory.")
+		lines = append(lines,
+			"- Some files are only in the object store, so this node needs --object-store. If the store is lost,",
+			"  copy those files from another surviving node before you empty that node's directory.")
 	}
 
-	lines = append(lines, "- New seqs and leases jump ahead, so that none is used twice.")
-	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."),
+	lines = append(lines, "- Sequence numbers and the groups' lease numbers jump ahead, so that none is used twice.")
+	return strings.Join(append(lines,
+		"- The cluster gets a new id. It refuses the old nodes, and positions that subscribers have saved."),
 		"\n")
 }

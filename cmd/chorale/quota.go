@@ -49,7 +49,7 @@ func newQuotaCmd() *cobra.Command {
 		"  chorale quotas set 'app/orders/**' --max-topics 100000" +
 		"\n  chorale quotas set --default --stored-bytes 100GiB"
 	cmd := &cobra.Command{
-		Use: "quotas", Short: "Limit what a token or a subtree can use", Long: quotaLong,
+		Use: "quotas", Short: "Set rate limits and storage limits for a token or a subtree", Long: quotaLong,
 	}
 
 	var q quotaCmd

@@ -86,7 +86,7 @@ func (b *sizeWithUnit) Set(s string) error {
 func newRetentionCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "retention",
-		Short: "Show and change how long messages are kept",
+		Short: "Show and change how long messages are kept (TTL, size, log compaction)",
 		Long:  retentionLong,
 	}
 
@@ -272,9 +272,10 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		}
 		switch hasReplaced, hasExpired := p.ReplacedBefore > deletedBefore, deletedBefore > 1; {
 		case hasReplaced && hasExpired:
-			remaining = "the last from seq " + cli.Count(deletedBefore) + ", and all from seq " + cli.Count(p.ReplacedBefore)
+			remaining = "each topic's last from seq " + cli.Count(deletedBefore) +
+				", and all from seq " + cli.Count(p.ReplacedBefore)
 		case hasReplaced:
-			remaining = "the last, and all from seq " + cli.Count(p.ReplacedBefore)
+			remaining = "each topic's last, and all from seq " + cli.Count(p.ReplacedBefore)
 		case hasExpired:
 			remaining = "from seq " + cli.Count(deletedBefore)
 		}

@@ -11,8 +11,8 @@ import (
 // TestListOfLastValues checks that the list doesn't promise each topic's last message once older ones have expired.
 func TestListOfLastValues(t *testing.T) {
 	for expiredBefore, want := range map[uint64]string{
-		1:  "the last, and all from seq 50",
-		20: "the last from seq 20, and all from seq 50",
+		1:  "each topic's last, and all from seq 50",
+		20: "each topic's last from seq 20, and all from seq 50",
 		70: "from seq 70",
 	} {
 		var out strings.Builder

@@ -159,7 +159,8 @@ func gossipAdvice(list []*api.Certificate) string {
 }
 
 func (r *revokeCmd) reinstate(cmd *cobra.Command, c *client.Client, args []string) error {
-	if err := cli.Confirm(cmd, "Anyone with its key gets its rights back. Reinstate the certificate?"); err != nil {
+	const question = "Anyone who has the certificate's key gets its rights back. Reinstate the certificate?"
+	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
 	if err := admin.New(c).ReinstateCertificate(cmd.Context(), args[0]); err != nil {
@@ -189,7 +190,7 @@ func (r *revokeCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error
 		fmt.Fprintln(cmd.ErrOrStderr(), "There are more clients: use --search or --limit.")
 	}
 	if len(list.SilentNodes) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "The clients of these nodes are missing, because they didn't answer: %s.\n",
+		fmt.Fprintf(cmd.ErrOrStderr(), "The list lacks the clients of these nodes, because the nodes didn't answer: %s.\n",
 			strings.Join(list.SilentNodes, ", "))
 	}
 	return printCertificates(cmd.OutOrStdout(), list.Certificates)
@@ -304,7 +305,7 @@ func adviseRevocation(cmd *cobra.Command, c *client.Client, node string) {
 	switch others := sharedWith(valid, node); {
 	case len(others) > 0:
 		fmt.Fprintf(cmd.ErrOrStderr(), "Its certificate still has all rights. Before you can revoke it, "+
-			"these members need new ones: %s.\n", strings.Join(others, ", "))
+			"give new certificates to these members, which use the same one: %s.\n", strings.Join(others, ", "))
 	case len(valid) > 0:
 		fmt.Fprintf(cmd.ErrOrStderr(), "Its certificate still has all rights. Unless a new node will use it, run:\n"+
 			"  chorale certs revoke --node %s\n", node)

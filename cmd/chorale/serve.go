@@ -105,15 +105,15 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.Dir, "data", "chorale-data", "data `directory`")
 	f.StringVar(&c.API, "api-addr", c.API, "private `host:port` for clients")
 	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "private `host:port` for HTTP, metrics")
-	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
-	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP port, such as a proxy's")
+	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API (CORS)")
+	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more host `names` to accept over HTTP, such as a proxy's")
 	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
-	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a throw-away cluster of this `number` of nodes")
-	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a node that serves clients but doesn't vote")
+	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "for tests: form a cluster once this `number` of nodes runs")
+	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a learner, which serves clients but doesn't vote")
 
 	addTLSFlags(cmd, &c)
 	addSignInFlags(cmd, &c)
@@ -122,22 +122,20 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "uncompressed segment size, for a new cluster")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much Raft log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
-	f.Var(cli.PositiveDuration(&c.ForgetProducers), "producer-expiry",
-		"forget idle producers, for a new cluster")
+	f.Var(cli.PositiveDuration(&c.ForgetProducers), "producer-expiry", "TTL of deduplication state, for a new cluster")
 	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
 
-	f.BoolVar(&c.Compact, "compact", c.Compact, "schedule compaction if this node leads")
+	f.BoolVar(&c.Compact, "compact", c.Compact, "as the leader, schedule merges of data files")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "target size of compacted files")
-	f.Var((*cli.Size)(&c.RunBytes), "run-size", "most data that compaction merges into one run")
-	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "how many segments or similar runs make a merge due")
+	f.Var((*cli.Size)(&c.RunBytes), "run-size", "max size of a set of merged files (a run)")
+	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "merge when this many segments or runs have piled up")
 
 	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
 	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
 
-	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory",
-		"memory for clients' connections; 0 follows the memory limit")
+	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory", "memory for clients' connections; 0 means automatic")
 	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy tenant while others publish")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after",
 		"permanently remove a node that is down this long; 0 is never")
@@ -148,7 +146,7 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to this `URL`; OTEL_* variables work too")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
-	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
+	f.Lookup("tip-size").Usage += "; 0 means automatic"
 
 	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
 		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime",
@@ -280,7 +278,7 @@ func newDevCmd() *cobra.Command {
 	f.StringVar(&d.Dir, "dir", "chorale-dev", "`directory` for the data of all nodes")
 	f.IntVar(&d.Port, "port", 7070, "API `port` of the first node")
 	f.StringSliceVar(&d.HTTPOrigins, "http-origins", nil, "`origins` of web pages besides localhost that may use the API")
-	f.StringSliceVar(&d.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP ports, such as a proxy's")
+	f.StringSliceVar(&d.HTTPHosts, "http-hosts", nil, "more host `names` to accept over HTTP, such as a proxy's")
 	addNodeFlags(cmd, &d.TipBytes, &d.LogLevel, &d.LogJSON)
 	cmd.Flag("log-level").DefValue = "warn"
 	d.LogLevel = "warn"

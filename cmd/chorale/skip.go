@@ -28,7 +28,7 @@ runs. Use SEQ in scripts, because repeating such a command doesn't skip a second
 
 func (g *groupsCmd) newSkipCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "skip NAME [SEQ]", Short: "Get a group past one message or gap", Long: skipLong,
+		Use: "skip NAME [SEQ]", Short: "Unblock a group by skipping a failing message, or expired messages", Long: skipLong,
 		Args: cobra.RangeArgs(1, 2), ValidArgsFunction: cli.FirstArg(completeGroups(&g.Connection)),
 		Example: "  chorale groups skip shop/billing\n  chorale groups skip shop/billing 151003 --yes",
 	}

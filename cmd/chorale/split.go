@@ -69,7 +69,7 @@ func newSplitCmd() *cobra.Command {
 	p.settings = compactor.DefaultSettings()
 	cmd := &cobra.Command{
 		Use:     "split FILE|- | --article | --live",
-		Short:   "Compare two ways to group topics into stores",
+		Short:   "Compare two ways to distribute topics over data files",
 		Long:    splitLong,
 		Example: splitExample,
 		Args:    cobra.MaximumNArgs(1),
@@ -201,11 +201,13 @@ func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entri
 	}
 
 	settings := p.settings
-	storesNote := "The adaptive split gets as many stores as on a node; --stores changes that."
+	storesNote := "The adaptive split, which groups topics by their volume, " +
+		"uses as many stores (data files) as a real node would. Use --stores to choose another number."
 	if p.stores > 0 {
 		settings.StoreBytes = 1 // so that only the number of stores limits the split
 		settings.MaxStores = p.stores
-		storesNote = fmt.Sprintf("The adaptive split has a limit of %d stores here; a node sets that by size.", p.stores)
+		storesNote = fmt.Sprintf("The adaptive split has a limit of %d stores (data files) here. "+
+			"A real node chooses their number from the size of the data.", p.stores)
 	}
 	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
 
@@ -263,7 +265,7 @@ func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, er
 
 	// Without an end, the node would count the messages in the tip one by one.
 	end := ranges[len(ranges)-1].LastSeq
-	h.Notes = []string{cutsNote, fmt.Sprintf("The blocks are those of the node's stores and segments, up to #%d.", end)}
+	h.Notes = []string{cutsNote, fmt.Sprintf("The blocks were measured in the node's data files, up to seq %d.", end)}
 	h.Explain = func(ctx context.Context, name string) (cost layout.Cost, err error) {
 		parts, err := partsInFiles(ctx, c, client.SubscribeOptions{Filters: []string{name}, Until: client.AtSeq(end)})
 		for _, part := range parts {
@@ -285,9 +287,11 @@ func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
 		for _, store := range r.Stores[1:] {
 			cuts = append(cuts, store.FirstTopic)
 		}
-		return cuts, fmt.Sprintf("The adaptive split is that of #%d to #%d, applied to all messages.", r.FirstSeq, r.LastSeq)
+		return cuts, fmt.Sprintf("The adaptive split is the one that the node has chosen for the seqs %d to %d, "+
+			"applied to all messages.", r.FirstSeq, r.LastSeq)
 	}
-	return nil, "Readers use no sorted run yet, so the adaptive split is shown as one store."
+	return nil,
+		"Compaction hasn't produced a sorted run that readers use yet, so the adaptive split is shown as one store."
 }
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.

@@ -426,7 +426,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	}
 	fmt.Fprintf(t, "stream\t%s\n", stream)
 	for _, j := range s.Jumps {
-		fmt.Fprintf(t, "\tafter seq %s, a restore or recovery has jumped to %s\n",
+		fmt.Fprintf(t, "\tafter seq %s, a restore or recover-quorum has made the seqs jump to %s\n",
 			cli.Count(j.AfterSeq), cli.Count(j.LastSeq+1))
 	}
 
@@ -435,7 +435,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		topics += ", including any that have just expired"
 	}
 	if counted := uint64(topicUsage(s).Counted()); counted > s.Topics {
-		topics += "; with their names, they count as " + cli.Count(counted)
+		topics += "; because of their names, they count toward the limit as " + cli.Count(counted)
 	}
 	fmt.Fprintf(t, "topics\t%s\n", topics)
 	if n := s.History.GetBacklog(); n > 0 {
@@ -464,7 +464,7 @@ func printQuorum(t io.Writer, q *api.Quorum) {
 		fmt.Fprintf(t, ", %d copying", q.CopyingVoters)
 	}
 	fmt.Fprintf(t, ", can lose %s\n", cli.Plural(uint64(q.SpareVoters), "voter"))
-	fmt.Fprintf(t, "copies\t%d of the least-copied file\n", q.Copies)
+	fmt.Fprintf(t, "copies\t%d of the data file with the fewest copies\n", q.Copies)
 }
 
 // filesOf fills the column FILES.
@@ -575,6 +575,6 @@ func printRecoveries(w io.Writer, nodes []cli.NodeStatus) {
 		waiting += n.Status.GetRecoveriesWaiting()
 	}
 	if recovering > 0 {
-		fmt.Fprintf(w, "readers  %d recovering, %d waiting for a processor\n", recovering, waiting)
+		fmt.Fprintf(w, "readers  %d recovering (reading old messages), %d waiting for CPU time\n", recovering, waiting)
 	}
 }

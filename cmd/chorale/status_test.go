@@ -95,7 +95,8 @@ func TestStatusShowsACrowd(t *testing.T) {
 		{Status: &api.GetStatusResponse{NodeId: "a", Recovering: 400, RecoveriesWaiting: 398}},
 		{Status: &api.GetStatusResponse{NodeId: "b", Recovering: 100, RecoveriesWaiting: 90}},
 	})
-	if want := "readers  500 recovering, 488 waiting"; err != nil || !strings.Contains(out.String(), want) {
+	want := "readers  500 recovering (reading old messages), 488 waiting"
+	if err != nil || !strings.Contains(out.String(), want) {
 		t.Errorf("%v, got\n%swant %q", err, &out, want)
 	}
 }

@@ -171,7 +171,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.Var(cli.PositiveDuration(&s.timeout), "timeout", "give up if the subscription doesn't start in time")
 	f.BoolVar(&s.json, "json", false, "same as --output json")
 	f.StringVar(&s.resume.path, "resume", "", "continue from the position in this `file`, and update it")
-	f.StringArrayVar(&s.added, "add-filter", nil, "one more `filter`, which the file of --resume may lack")
+	f.StringArrayVar(&s.added, "add-filter", nil, "add this `filter` to those saved in the file of --resume")
 	f.StringVar(&s.name, "name", "", "`name` of the subscription in the console")
 
 	cmd.MarkFlagsMutuallyExclusive("json", "output")

@@ -63,7 +63,9 @@ type tokenCmd struct {
 }
 
 func newTokenCmd() *cobra.Command {
-	cmd := &cobra.Command{Use: "tokens", Short: "Give clients rights to topics", Long: tokenLong, Example: tokenExample}
+	cmd := &cobra.Command{
+		Use: "tokens", Short: "Give clients rights to topics (ACLs)", Long: tokenLong, Example: tokenExample,
+	}
 	var t tokenCmd
 	create := &cobra.Command{
 		Use:               "create NAME",
@@ -96,9 +98,9 @@ func newTokenCmd() *cobra.Command {
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: completeTokens(&t.Connection),
 		Long: "Replace the secret of a token and print the new one. The old secret stops working at once,\n" +
-			"and so do the user tokens that it has issued.\n" +
-			"The token keeps its rights, its quota, its producers and the tokens that it has created.\n" +
-			"Contexts keep the old secret: save the new one with chorale contexts create --overwrite.",
+			"and so do the user tokens (see \"chorale tokens issue\") that were issued with it. The token keeps\n" +
+			"its rights, its quota, its producers' deduplication state, and the tokens that it has created.\n\n" +
+			"Saved contexts still have the old secret. Update them with chorale contexts create --overwrite.",
 	}
 	revoke := &cobra.Command{
 		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),

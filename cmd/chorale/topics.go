@@ -60,8 +60,8 @@ func newTopicsCmd() *cobra.Command {
 }
 
 // onlyLists is the advice for someone who has tried another subcommand of chorale topics.
-const onlyLists = "chorale topics alone lists them. " +
-	"A topic begins with its first message, and chorale delete ends it. To list a subtree, write '%s/'"
+const onlyLists = "chorale topics alone lists them. To create a topic, publish to it. " +
+	"To delete one, use chorale delete. To list a subtree, write '%s/'"
 
 func checkTopicsArgs(cmd *cobra.Command, args []string) error {
 	for _, word := range args {

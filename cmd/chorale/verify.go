@@ -97,8 +97,9 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	if n := len(differences); n > 0 {
-		return fmt.Errorf("%s. Nodes copy missing files from each other, and some can be a step ahead with compaction: "+
-			"see chorale status, and run chorale verify again when no node is copying", cli.Plural(n, "difference"))
+		return fmt.Errorf("%s. This can be temporary, because nodes copy missing files from each other, "+
+			"and finish compactions at different times: see chorale status, "+
+			"and run chorale verify again when no node is copying", cli.Plural(n, "difference"))
 	}
 	for _, n := range nodes {
 		if errors.Is(n.Err, client.ErrNotReady) || errors.Is(n.Err, client.ErrTLS) {

@@ -174,7 +174,8 @@ func (p *Policy) rotate(by *Token, r Rotation, now int64) (*Policy, error) {
 	return p.replace(t), nil
 }
 
-var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead",
+var errTopicsOfToken = fmt.Errorf("%w: a token can't have a topic limit, because topics don't belong to a token: "+
+	"limit the topics of its subtree instead",
 	ErrInvalid)
 
 func (p *Policy) limitNewTenants(by *Token, l Limit, remove Quota) (*Policy, error) {
@@ -205,7 +206,8 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 			ErrDenied, t.Name)
 	case l.StoredBytes != 0 && p.Tenant(&t).ID != t.ID:
 		return nil, fmt.Errorf(
-			"%w: token %s shares the stored bytes of its tenant: limit the stored bytes of a subtree instead",
+			"%w: token %s shares the storage quota of the top-level token above it, and can't have its own: "+
+				"limit the stored bytes of a subtree instead",
 			ErrInvalid, t.Name)
 	}
 

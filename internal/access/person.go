@@ -41,7 +41,8 @@ func (t *Token) checkGroup() error {
 		return fmt.Errorf("%w: group %.70q: want at most %d bytes of UTF-8, without control characters",
 			ErrInvalid, t.Group, maxClaimBytes)
 	case t.Hash != "" || t.isFleet():
-		return fmt.Errorf("%w: token %s is for a group, so it can't have a secret, or a name that ends with a star",
+		return fmt.Errorf("%w: token %s is for an OpenID Connect group, so it can't have a secret, "+
+			"or a name that ends with a star",
 			ErrInvalid, t.Name)
 	}
 	return nil

@@ -53,7 +53,8 @@ func (u *Unchanged) append(dst []byte) []byte {
 func WhyChanged(seq uint64, tooOld bool) string {
 	switch {
 	case tooOld:
-		return "its seq is too old to tell whether its filters have matched; read up to the tip, and use that seq"
+		return "its seq is too old to tell whether its filters have matched; read up to the end of the stream, " +
+			"and use that seq"
 	case seq == 0:
 		return "its seq is after the end of the stream, or was lost in a restore"
 	}

@@ -310,7 +310,8 @@ func (v view) mayLoseFiles(id raft.ServerID) error {
 	}
 	return &Refusal{ReasonLastCopy, fmt.Sprintf(
 		"node %s may have the last copy of a data file, because no running voter has all files (see chorale verify): "+
-			"start the node, or put the files back from a backup. To give them up, run chorale members delete %s --force",
+			"start the node, or put the files back from a backup. To accept the loss of those files, "+
+			"run chorale members delete %s --force",
 		id, id)}
 }
 

@@ -64,7 +64,7 @@ func TestDivergedHistory(t *testing.T) {
 	original.publish(1)
 	fork.publish(2)
 	original.mustTake(dir)
-	if _, err := fork.take(dir); !strings.Contains(fmt.Sprint(err), "another message 1") {
+	if _, err := fork.take(dir); !strings.Contains(fmt.Sprint(err), "message with seq 1 differs") {
 		t.Errorf("got %v from a cluster with other messages", err)
 	}
 }

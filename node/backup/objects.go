@@ -114,7 +114,8 @@ func (x *takeRun) narrowPin(ctx context.Context, saved *raftfsm.Saved) error {
 	}
 
 	if err := changePin(ctx, x.ObjectStore, x.pin(saved).Replace); err != nil {
-		return fmt.Errorf("the backup is complete, but still pins old objects; the next one tries again: %w", err)
+		return fmt.Errorf("the backup is complete, but still pins old objects, so the cluster can't delete them; "+
+			"the next backup tries again: %w", err)
 	}
 	return nil
 }

@@ -81,7 +81,8 @@ func (r Restore) pinObjects(ctx context.Context, d Description, saved *raftfsm.S
 		err = changePin(ctx, store, fence.Borrowed(fmt.Sprintf("%x", cluster), saved.Manifest.Bucket).Replace)
 	}
 	if err != nil {
-		return fmt.Errorf("the cluster was created, but start it before the backup is taken again: %w", err)
+		return fmt.Errorf("the cluster was created, but its objects couldn't be pinned, "+
+			"so start it before the backup is taken again: %w", err)
 	}
 	return nil
 }

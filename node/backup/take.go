@@ -316,8 +316,9 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 				"try again or name another node with --addr; "+
 				"if the cluster has lost messages, keep this backup and name another directory", errBehind, x.old.Seq, node, d.Seq)
 	case x.old != nil && !saved.Epochs().Confirm(x.old.Epoch, x.old.Seq):
-		return nil, fmt.Errorf("the backup has another message %d than node %s, so one of them comes from a copy or "+
-			"a disk snapshot of the cluster: keep this backup, and name another directory", x.old.Seq, node)
+		return nil, fmt.Errorf("the message with seq %d differs between the backup and node %s, "+
+			"so one of them comes from a copy or a disk snapshot of the cluster: keep this backup, and name another directory",
+			x.old.Seq, node)
 	}
 	return saved, nil
 }
@@ -421,7 +422,8 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	})
 	if err = errors.Join(err, other); err != nil {
 		return x.out, fmt.Errorf(
-			"the backup is complete, but files that it no longer needs could not be removed; the next one tries again: %w", err)
+			"the backup is complete, but files that it no longer needs could not be removed; the next backup tries again: %w",
+			err)
 	}
 	return x.out, nil
 }

@@ -106,7 +106,7 @@ func checkBackward(q *api.SubscribeRequest) error {
 	case q.GetFromLatest() || q.Since != nil:
 		return errors.New("the latest values can't be read backwards: read them forwards, or choose another start")
 	case q.ReportLive || q.ReportHandled:
-		return errors.New("a backward read never catches up: leave out report_live and report_handled")
+		return errors.New("a backward read never reaches new messages: leave out report_live and report_handled")
 	case q.UntilSeq > 0:
 		return errors.New("a backward read has an exact end: set until instead of until_seq")
 	}

@@ -75,7 +75,7 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 				return registers.Change{}, nil
 			}
 			return registers.Change{}, fmt.Errorf("%w: slot %d of %s was released or leased again, or the group was moved: "+
-				"drop what isn't committed", ErrLeaseLost, c.Slot, c.Group)
+				"this member no longer owns the slot, so discard its uncommitted work", ErrLeaseLost, c.Slot, c.Group)
 		}
 
 		if !moves && c.Failure == nil && !c.Release {

@@ -186,7 +186,7 @@ func (gs *Groups) TakeLetterPermit(ctx context.Context, group string) (done func
 // commitRetry closes a letter that is due, and stores its outputs in the same atomic batch.
 func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed, c Commit) (Committed, error) {
 	if c.Position != nil || c.Release || c.Failure != nil {
-		return Committed{}, fmt.Errorf("%w: the commit of a dead letter can have only messages", failure.ErrInvalid)
+		return Committed{}, fmt.Errorf("%w: the commit of a retried dead letter can have only messages", failure.ErrInvalid)
 	}
 
 	var at uint64

@@ -200,7 +200,7 @@ func (g Group) CheckSeek(filters []string) error {
 	for _, m := range g.Members {
 		if own := g.requestedBy(m).Layout.Filters; own != nil && !slices.Equal(own, filters) {
 			return fmt.Errorf("%w: the member %q of %s names its own filters, so it would get no more messages: "+
-				"deploy its program with the new filters, and the group follows",
+				"deploy its program with the new filters, and the group adopts them",
 				ErrFixedFilters, cmp.Or(m.Name, m.ID), g.Name)
 		}
 	}

@@ -74,7 +74,8 @@ func (l Layout) check(g Group) error {
 	if differences == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %s has %s. Use its settings or another name; to change them, deploy its program with others",
+	return fmt.Errorf("%w: %s has %s. Use its settings or another name; to change the settings, "+
+		"deploy the group's program with the new ones",
 		ErrDiffers, g.Name, strings.Join(differences, ", and "))
 }
 

@@ -302,8 +302,8 @@ func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
 		seen++
 		switch {
 		case !b.reads(l) && (!selected.Only || l.Id == selected.Seq):
-			return fmt.Errorf("%s %w of dead letter %d: "+
-				"give it that filter again, drop the letter, or retry others by their IDs", b.Group.Name, ErrUnread, l.Id)
+			return fmt.Errorf("%s %w of dead letter %d: add that filter to the group again, drop the letter, "+
+				"or retry others by their IDs", b.Group.Name, ErrUnread, l.Id)
 		case seen == 1:
 			closed.Seq = l.Id - 1
 		case seen == checkedLetters:

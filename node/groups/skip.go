@@ -141,8 +141,8 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	}
 
 	if len(kept) >= maxSkips {
-		return fmt.Errorf("%w: %s has %d skips, and more aren't allowed: let its program handle such messages",
-			ErrFull, g.Name, maxSkips)
+		return fmt.Errorf("%w: %s has %d skips, and more aren't allowed: "+
+			"change its program so that it handles the failing messages", ErrFull, g.Name, maxSkips)
 	}
 	g.Skips = append(kept, skip)
 	return g.checkSize()

@@ -124,7 +124,8 @@ func (g *Group) prepareWatermarks(slots []Slot, next Layout, end uint64, now tim
 	g.dropWatermarks(g.raiseWatermark(slots, now), now)
 	g.useWatermark(next, end, now)
 	if len(g.Watermarks) > maxWatermarks {
-		return fmt.Errorf("%w: %s has had %d layouts without catching up: keep the layout, and see chorale groups show",
+		return fmt.Errorf("%w: the filters, slots or key levels of %s have changed %d times while the group was behind: "+
+			"let it catch up before the next change, and see chorale groups show",
 			ErrFull, g.Name, maxWatermarks)
 	}
 	return nil

@@ -40,20 +40,23 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if s.Syncs.Slow != "" {
 		text := s.Syncs.Slow + ". Check whether the disk is throttled, failing, or busy with other work"
 		if s.Role == status.RoleLeader && s.Quorum.Voters > 1 {
-			text += ". Each publish waits for the leader's disk, so run chorale members transfer-leadership"
+			text += ". Each publish waits for the leader's disk, so make another node the leader: " +
+				"run chorale members transfer-leadership"
 		}
 		add(status.KindDiskSlow, status.Warning, "has a slow disk", text)
 	}
 
 	if r.env.Admission.Late() {
 		add(status.KindDeliveryLate, status.Warning, "delivers live messages late",
-			"subscribers wait more than a second for its processors. Nothing is lost, and they catch up when the load falls. "+
-				"If it lasts, give the node more processors, or add a node with chorale serve --join")
+			"the node's CPUs are overloaded, so new messages reach its subscribers more than a second late. Nothing is lost, "+
+				"and the subscribers catch up when the load falls. If the delay lasts, give the node more CPUs, "+
+				"or add a node with chorale serve --join")
 	}
 
 	if s.Fetch.NotGaining {
-		add(status.KindCopyNotGaining, status.Warning, "doesn't get on with its copy", s.Fetch.String()+
-			". If bytes arrive, raise its --fetch-rate, and check its disk and its processors. If not, run chorale verify")
+		add(status.KindCopyNotGaining, status.Warning, "isn't catching up while it copies data files", s.Fetch.String()+
+			". If that rate is above 0, raise the node's --fetch-rate, and check its disk and its CPU load. "+
+			"Otherwise run chorale verify, to see whether other nodes have the files")
 	} else if s.Fetch.Missing > 0 {
 		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
 	}
@@ -64,7 +67,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if len(s.Objects.Problems) > 0 {
 		summary := "has trouble with the object store"
 		if s.Objects.Fenced {
-			summary = "is fenced, so old objects stay and erasures wait"
+			summary = "is fenced, so it deletes nothing from the object store, and erasures can't finish"
 		}
 		add(status.KindObjectStore, status.Warning, summary, strings.Join(s.Objects.Problems, "; "))
 	}
@@ -72,10 +75,12 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	topics := s.View.TopicUsage.Counted()
 	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
-			"it may be killed under load. Give it more, or run chorale settings set segment-size %dMiB", most>>20))
+			"the node may run out of memory under load. Give it more memory, or run chorale settings set segment-size %dMiB",
+			most>>20))
 	} else if most := r.settings.topicCapacity(); topics > most+most/100 { // some topics are exempt from limits
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's topics", fmt.Sprintf(
-			"they count as %d, and about %d fit. It may be killed under load. Give it more, or delete topics", topics, most))
+			"with the size of their names, the topics count as %d, but only about %d fit. "+
+				"The node may run out of memory under load. Give it more memory, or delete topics", topics, most))
 	}
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
@@ -101,13 +106,15 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	for _, id := range q.Silent {
 		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
-				"it is still a member. Start it, or if it won't come back, run chorale members delete "+string(id))
+				"the node is still a member of the cluster. Start it, or if it won't come back, "+
+					"run chorale members delete "+string(id))
 		}
 	}
 
 	if q.Copies <= 1 && len(q.Copying) > 0 {
 		add(status.KindNoSpareCopy, status.Warning, "some data files have no spare copy", fmt.Sprintf(
-			"at most one running node has them until the copy to %s ends. Start any node that is down, and delete no disk",
+			"at most one running node has these files until the copy to %s ends, so one more failed disk can lose messages. "+
+				"Start any node that is down, and don't wipe any disk",
 			voters.Names(q.Copying)))
 	}
 
@@ -120,10 +127,11 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	case q.Voters == 1:
 		add(status.KindSingleVoter, status.Note, "the cluster has only one voter", "to survive a failure, "+growthAdvice(q))
 	case len(q.Faults) == 0:
-		add(status.KindNoSpareVoter, status.Warning, noSpare, "it has two voters, and needs both: "+growthAdvice(q))
+		add(status.KindNoSpareVoter, status.Warning, noSpare,
+			"the cluster has two voters, and needs both for a quorum: "+growthAdvice(q))
 	default:
 		add(status.KindNoSpareVoter, status.Warning, noSpare,
-			fmt.Sprintf("it needs %d of its %d voters, and %s. Don't stop another node",
+			fmt.Sprintf("the cluster needs %d of its %d voters for a quorum, but %s. Don't stop another node",
 				q.Majority(), q.Voters, strings.Join(q.Faults, "; ")))
 	}
 	return list
@@ -159,15 +167,17 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers", text)
 	}
 	if merges := r.leaderHealthRequest().Compaction; merges.WaitingRanges >= manyWaitingRanges {
-		add(status.KindMergesWait, status.Warning, "compaction is blocked, which slows down recoveries",
-			fmt.Sprintf("%d segments and runs can't be merged, because %s", merges.WaitingRanges, merges.WaitReason))
+		add(status.KindMergesWait, status.Warning, "compaction is blocked, which slows down reads of old messages",
+			fmt.Sprintf("%d segments and runs (sets of data files) can't be merged, because %s",
+				merges.WaitingRanges, merges.WaitReason))
 	}
 
 	if settings := r.fsm.Settings(); settings.NearTopicLimit(s.View.TopicUsage) {
 		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
-			fmt.Sprintf("it has %d, which count as %d with their names, and refuses messages to new topics at %d. "+
-				"Delete topics, which frees their places within seconds, or give them a retention policy. "+
-				"If the nodes have the memory, raise the limit with chorale settings set topic-limit",
+			fmt.Sprintf("it has %d topics, which count as %d because of the size of their names. At %d, "+
+				"it refuses messages to new topics. Delete topics, which lowers the count within seconds, "+
+				"or give them a retention policy. If the nodes have the memory, "+
+				"raise the limit with chorale settings set topic-limit",
 				s.Topics, s.View.TopicUsage.Counted(), settings.TopicLimit))
 	}
 	if used := r.fsm.Registers().Used(); used > 0.8 {

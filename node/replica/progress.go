@@ -205,8 +205,9 @@ func (r *Replica) writeStall(q voters.Quorum) (status.Kind, string) {
 		return status.KindWriteStallCompaction, fmt.Sprintf("%s (%s)", cause(err), r.duties.ExplainCompaction())
 	}
 	if r.progress.memoryFull.Load() >= stallChecks {
-		return status.KindWriteStallFiles, fmt.Sprintf("the leader's memory is full until a majority has the next data "+
-			"file: %s. Check that those nodes run, and look at their logs, disks and processors",
+		return status.KindWriteStallFiles, fmt.Sprintf("the leader's memory buffer is full, and can't be freed until a "+
+			"majority of the voters has written the next data file: %s. Check that those nodes run, and look at their logs, "+
+			"disks and CPU load",
 			r.duties.ExplainSegments())
 	}
 	if why := r.explainStall(q); why != "" {

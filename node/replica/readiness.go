@@ -116,7 +116,7 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 		const why = "no contact with a leader for %v: check that it can reach a majority of the voters"
 		return status.NotReady(status.NoLeader, fmt.Sprintf(why, d.Round(time.Second)))
 	case r.Behind():
-		const why = "it has fallen more than %v behind the other nodes: check its disk, its processors and its network"
+		const why = "it has fallen more than %v behind the other nodes: check its disk, its CPU load and its network"
 		return status.NotReady(status.Behind, fmt.Sprintf(why, lagChecks*checkEvery))
 	}
 	return status.Readiness{}
@@ -134,13 +134,15 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 	var why string
 	switch behind := r.fallsBehind(); {
 	case behind != "":
-		why = "it " + behind + ": check its disk, its processors and its network"
+		why = "it " + behind + ": check its disk, its CPU load and its network"
 	case r.progress.unasked.Load() > unaskedChecks:
 		why = "the leader doesn't reach its API: check its --advertise and --api-addr, and the firewall"
 	case r.mayBeCopy && m.Run != r.settings.Run:
-		why = "its last address is silent, and the leader hasn't confirmed yet that its data directory is the newest copy"
+		why = "nothing answers at the node's previous address, and the leader hasn't confirmed yet that this data " +
+			"directory is the node's newest copy"
 	case !votes && (m.Voter || !listed):
-		why = "it doesn't vote yet: the leader promotes it when it keeps up with the log, and most voters have all files"
+		why = "it doesn't vote yet: the leader promotes it to a voter when it has caught up with the log, " +
+			"and most voters have all data files"
 	// Without a working majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
 	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Working() >= s.Quorum.Majority():
 		why = "its disk is nearly full, so the cluster needs the other voters"

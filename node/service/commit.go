@@ -163,7 +163,7 @@ func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox,
 
 func (b *outbox) letter(m *api.Message) (message.Entry, error) {
 	if topic.Validate(m.Topic) != nil || !b.reads.Match(m.Topic) || m.InputSeq == 0 {
-		return message.Entry{}, fmt.Errorf("a failure needs input_seq, and a topic that %s reads", b.group)
+		return message.Entry{}, fmt.Errorf("a report of a failed message needs input_seq, and a topic that %s reads", b.group)
 	}
 
 	// The input's own topic may be one to which nobody can publish.
@@ -180,7 +180,8 @@ func (s *core) checkPosition(ctx context.Context, text string) (verify.Position,
 	p, err := delivery.ParsePosition(text)
 	var cluster raftfsm.ClusterID
 	if p.WhereSum != "" {
-		err = errors.New("the position belongs to a search, but a group can't have a condition: subscribe without it")
+		err = errors.New("the position belongs to a search (where), but a group can't have a condition: " +
+			"subscribe without the condition")
 	} else if err == nil {
 		err = cluster.UnmarshalText([]byte(p.Cluster))
 	}

@@ -44,7 +44,8 @@ func (s *Caller) joinGroup(
 		return err
 	}
 	if q.Deliver && len(q.Leases) > 0 {
-		return fmt.Errorf("%w: leases can't be kept if the call delivers the messages: leave them out", replica.ErrInvalid)
+		return fmt.Errorf("%w: leases can't be kept if the call delivers the messages: leave out the leases when you join",
+			replica.ErrInvalid)
 	}
 	for slot, lease := range q.Leases {
 		if slot < topic.MaxSlots {

@@ -75,7 +75,8 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 }
 
 var errFenced = newError(Refused, api.Outcome_FENCED.String(),
-	"another instance of the producer has taken over: stop publishing, or open the producer to take over again", nil)
+	"another instance of the producer has taken over: stop publishing, or open the producer again to fence that instance",
+	nil)
 
 // producerID returns the ID under which the cluster knows the producer in a request.
 // ownProducer hashes the token's identity into it, so that nobody can use or fence the producer of another token.

@@ -180,7 +180,8 @@ func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse
 			case api.Outcome_NUMBER_GAP:
 				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
 			case api.Outcome_PRODUCER_UNKNOWN:
-				return nil, wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it and its outcomes", 1)
+				return nil, wrongNumber(o.Kind,
+					"the producer is new, or the cluster has forgotten it and its deduplication state", 1)
 			case api.Outcome_FENCED:
 				return nil, errFenced
 			case api.Outcome_NUMBER_REUSED:

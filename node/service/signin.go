@@ -102,7 +102,8 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 		return &SignedIn{}, nil
 	}
 	if s.validity != nil && s.validity.signIn != "" { // a sign-out wouldn't end the copy
-		return nil, fmt.Errorf("%w: a session can't begin another one: sign in with a token", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: a browser session can't be used to sign in again: sign in with a token",
+			replica.ErrInvalid)
 	}
 
 	ends := s.replica.Clock().Time().Add(cmp.Or(s.options.SessionLifetime, DefaultSessionLifetime))
@@ -120,7 +121,8 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 		})
 	}
 	if isKind(err, Unavailable) { // people need the console most in an outage, or when the registers are full
-		s.log.Warn("a session works only on this node, and the audit log may lack it", "by", s.who, "from", s.address,
+		s.log.Warn("the cluster couldn't store a browser's sign-in, so the sign-in is valid only on this node, "+
+			"and may be missing from the audit log", "by", s.who, "from", s.address,
 			"error", err)
 		owner := s.token
 		if s.person == nil { // a tenant can have many tokens

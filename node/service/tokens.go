@@ -56,7 +56,8 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 
 	out := new(api.TokenSecret)
 	if q.Certificate && q.Group != "" {
-		return nil, fmt.Errorf("%w: a token is for a certificate or for a group, not for both", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: a token can give rights to client certificates (--certificate) or to an OpenID Connect "+
+			"group (--group), not to both: create two tokens", replica.ErrInvalid)
 	}
 	t.Group = q.Group
 	if !q.Certificate && q.Group == "" {

@@ -92,7 +92,7 @@ func (s *core) recognizeUser(ctx context.Context, r *rule, jwt, keyID string) (*
 
 	t, err := issuer.token.ForUser(claims.User, claims.Subscribe)
 	if errors.Is(err, access.ErrDenied) { // its text lists the issuer's filters
-		return nil, unauthenticated("the user token has a filter that its issuer can't grant: sign it with narrower ones")
+		return nil, unauthenticated("the user token has a filter that its issuer can't grant: sign it with narrower filters")
 	} else if err != nil {
 		return nil, unauthenticated("the user token is %v", err)
 	}

@@ -43,8 +43,8 @@ func (s *Caller) deletionWarning(filter string, topics uint64) *string {
 // asOfWarning judges a deletion as of a seq that has found no topics.
 func (s *Caller) asOfWarning(filter string, asOf uint64) *string {
 	done := s.repeats(raftfsm.Delete{Filter: filter, AsOf: asOf}) || !s.inUse(filter)
-	return warnUnless(done, "the topics that match %q began after seq %d, and stay: leave out unless_deleted_since",
-		filter, asOf)
+	return warnUnless(done, "the topics that match %q began after seq %d, so they weren't deleted: "+
+		"to delete them, leave out unless_deleted_since", filter, asOf)
 }
 
 // policyWarning judges a change of a retention policy. Call it before the change. The ID can be zero.
@@ -88,8 +88,8 @@ func oldestRunWarning(files []segments.FileMeta, limit int64) *string {
 	const mib = 1 << 20
 	freesNothing := newer < limit && limit < oldest+newer
 	return warnUnless(!freesNothing || oldest < mib || newer < mib,
-		"this limit frees no space yet, because the oldest sorted run has %d MiB, and is only deleted as a whole: "+
-			"to delete it now, set a limit of at most %dMiB", oldest/mib, newer/mib)
+		"this limit frees no space yet, because the oldest sorted run (a set of merged data files) has %d MiB, "+
+			"and is only deleted as a whole: to delete it now, set a limit of at most %dMiB", oldest/mib, newer/mib)
 }
 
 // also joins two warnings. Each can be nil.

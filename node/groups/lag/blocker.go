@@ -158,8 +158,8 @@ func (in inquiry) unreported() (groups.Blocker, error) {
 
 	slices.Sort(waiting)
 	return in.nothing("has reported no failure. To skip a message anyway, name its seq; "+
-		"the next ones of its slots are %v. "+
-		"A message that crashes its member can be a later one, so take its seq from the member's log",
+		"the next unhandled seqs of its slots are %v. A message that crashes its member can be a later one, "+
+		"so take its seq from the member's log",
 		waiting[:min(len(waiting), namedSuspects)])
 }
 

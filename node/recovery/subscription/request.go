@@ -85,8 +85,9 @@ type BeyondEndError struct {
 
 func (e *BeyondEndError) Error() string {
 	if looksLikeUnixTime(e.After) && e.After >= e.End+farAhead {
-		return fmt.Sprintf("the seq is far beyond the end of the stream: the newest message is %d, and a plain number is "+
-			"a seq, not a Unix time: pass a time such as 2026-01-31T09:00:00Z, or a date in your language", e.End)
+		return fmt.Sprintf("the seq is far beyond the end of the stream: the newest message is %d, "+
+			"and a plain number is a seq, not a Unix time: pass a time such as 2026-01-31T09:00:00Z, "+
+			"or a date value of your programming language", e.End)
 	}
 	if e.moment {
 		return fmt.Sprintf("seq %d is beyond the end of the stream: the newest message is %d, "+

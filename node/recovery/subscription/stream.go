@@ -200,7 +200,7 @@ func (st *Stream) checkSeqs(seqs ...uint64) error {
 	for _, seq := range seqs {
 		if j, lost := st.state.Jumps().Around(seq); lost {
 			return fmt.Errorf("%w: it was restored or recovered up to seq %d, so it lacks seq %d: "+
-				"check what you have made of the lost messages, and continue after seq %d",
+				"check any results that you have derived from the lost messages, and continue after seq %d",
 				ErrPositionLost, j.After, seq, j.After)
 		}
 	}

@@ -133,7 +133,7 @@ func (p *Planner) recentFailures() []failedJob {
 }
 
 var (
-	errBeingCopied = errors.New("a node is still copying the inputs of the merge")
+	errBeingCopied = errors.New("a node is still copying the files that would be merged")
 	errTooFewHave  = errors.New("too few running voters have the files: start all voters, or wait until they have copies")
 )
 

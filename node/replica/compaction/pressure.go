@@ -82,8 +82,9 @@ func (p *Pressure) Warning() string {
 	if d.PublishRate != compactor.LeastPublishRate || d.Stalled {
 		return ""
 	}
-	return fmt.Sprintf("%d segments are waiting for a merge, so each node accepts only %d MiB/s. "+
-		"Look for slow disks, and for failed compaction jobs in the leader's log", d.Segments, d.PublishRate>>20)
+	return fmt.Sprintf("%d segments are waiting for a merge, so each node accepts only %d MiB/s from publishers "+
+		"(backpressure). Look for slow disks, and for failed compaction jobs in the leader's log",
+		d.Segments, d.PublishRate>>20)
 }
 
 // Check refuses a batch if the backlog is at its limit. The leader calls it. The error wraps failure.ErrUnavailable.

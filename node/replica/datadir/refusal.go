@@ -47,7 +47,7 @@ func (r Reason) MustSave() bool { return r == Forked || r == Removed || r == Cop
 func (r Reason) Advice() string {
 	switch r {
 	case Forked:
-		return "it has acknowledged messages that the cluster has lost: before you give them up with chorale reset, " +
+		return "it has acknowledged messages that the cluster has lost: before you discard them with chorale reset, " +
 			"read \"If the cluster has lost messages\" in /usr/share/doc/chorale/docs/how-to/operating.md"
 	case Removed:
 		return "it was removed: stop it, or run chorale reset on its data directory and restart it"

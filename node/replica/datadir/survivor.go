@@ -289,7 +289,7 @@ func (r *Survivor) problem(id membership.Identity) string {
 	case errors.Is(err, members.ErrRemoved):
 		return "the node was removed from its cluster: recover another node"
 	case errors.Is(err, members.ErrOtherDirectory):
-		return "the node's ID now belongs to another data directory: recover that one, or another node"
+		return "the node's ID now belongs to another data directory: recover that directory, or another node"
 	case err != nil:
 		return err.Error()
 	case !slices.Contains(r.configured(), id.Node):

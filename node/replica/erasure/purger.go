@@ -217,7 +217,8 @@ func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
 		}
 		old = now
 		p.History.DetachReaders()
-		return fmt.Errorf("%d old files, such as %s, still have readers, or their replacements are missing", len(old), old[0])
+		return fmt.Errorf("%d old files, such as %s, can't be deleted yet: they still have readers, "+
+			"or their replacements are missing", len(old), old[0])
 	}
 }
 

@@ -68,6 +68,6 @@ func (c *Calls) closeTime(ctx context.Context, t int64, w consensus.Witness) err
 
 // notClosed doesn't wrap its cause, which can be failure.ErrUnknown: it is always safe to repeat a read.
 func notClosed(cause error) error {
-	return fmt.Errorf("%w: the leader could not make sure that no more messages get a time before that of the read: %v",
+	return fmt.Errorf("%w: the leader could not guarantee that the read is complete up to its end time: %v",
 		failure.ErrUnavailable, cause)
 }

@@ -103,7 +103,7 @@ func TestStoresNeedMajority(t *testing.T) {
 		c.term(c.directCompaction)
 		must.Equal(t, c.committed, nil)
 		must.Equal(t, c.ExplainCompaction(),
-			"b hasn't finished the current job; c has another result of the current job than the leader")
+			"b hasn't finished the current job; c has a different result of the current compaction job than the leader")
 
 		c.health["b"] = c.health["a"]
 		c.term(c.directCompaction)

@@ -49,9 +49,9 @@ func (d *Duties) ExplainCompaction() string {
 		case h.Job != job.Index:
 			return cmp.Or(h.Fault, "hasn't finished the current job")
 		case own.Job == job.Index && h.JobContent != own.Content():
-			return "has another result of the current job than the leader"
+			return "has a different result of the current compaction job than the leader"
 		case own.Job == job.Index && h.CountJob(job.Index, own.Sum(), own.Content()) <= 0:
-			return "compresses differently, and hasn't copied the leader's stores"
+			return "compresses differently, and hasn't copied the leader's files"
 		}
 		return ""
 	}), "the current job has just ended")

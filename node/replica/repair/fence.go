@@ -32,9 +32,9 @@ const (
 
 var (
 	// ErrFenced means that the object store doesn't list this node as an owner of the cluster's objects.
-	ErrFenced = errors.New("the object store is fenced, because this cluster may be a copy of another one. " +
-		"If it is the only one, for example after all its machines have rebooted, run chorale objects --take-over. " +
-		"Never do that in a copy whose original is still needed")
+	ErrFenced = errors.New("the object store is fenced, because this cluster may be a copy of another one that needs " +
+		"the same objects. If it is the only one, for example after all its machines have rebooted, " +
+		"run chorale objects --take-over. Never do that in a copy whose original is still needed")
 	// ErrNoPin is the error of Unpin for an unknown name.
 	ErrNoPin = errors.New("there is no such pin: chorale objects lists the pins")
 

@@ -36,7 +36,7 @@ func (s FetchStatus) String() string {
 		100*(1-float64(s.leftBytes())/float64(max(s.AllBytes, 1))), s.Missing, mib(s.leftBytes()))
 	switch {
 	case s.NotGaining:
-		text += fmt.Sprintf(", and the copy isn't gaining at %s/s", mib(int64(s.Rate)))
+		text += fmt.Sprintf(", and the missing part isn't shrinking at a copy rate of %s/s", mib(int64(s.Rate)))
 	case s.Left > 0:
 		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), mib(int64(s.Rate)))
 	}

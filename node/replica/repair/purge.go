@@ -113,9 +113,11 @@ type PinnedError struct {
 }
 
 func (e *PinnedError) Error() string {
-	return fmt.Sprintf("old objects are kept for %s. They are then deleted, and what still needs them becomes unusable. "+
-		"Before that, run chorale backup to the same place again, or let the restored cluster finish copying. "+
-		"If a holder no longer exists, run chorale objects --unpin PIN", strings.Join(e.pins, ", and for "))
+	return fmt.Sprintf("old objects are kept for %s. They are then deleted, and a backup or a restored cluster that "+
+		"still needs them becomes unusable. Before that, run chorale backup to the same place again, "+
+		"or let the restored cluster finish copying. If that backup or cluster no longer exists, "+
+		"run chorale objects --unpin PIN",
+		strings.Join(e.pins, ", and for "))
 }
 
 // awaitPins removes a pin once it has delayed an erasure for ObjectOptions.DeleteAfter. It always returns an error,

@@ -230,8 +230,9 @@ const (
 func forgottenPin(s manifest.Bucket, pinned map[string]oldestPin) error {
 	for _, r := range s.Retired {
 		if h, ok := pinned[r.Key]; ok && time.Since(h.renewed) > forgottenAfter {
-			return fmt.Errorf("a pin from %s keeps them: chorale objects shows its holder. Take that backup again, or "+
-				"run chorale objects --unpin %s if the holder no longer exists", h.renewed.Format(time.DateOnly), h.pin)
+			return fmt.Errorf("a pin from %s keeps them: chorale objects shows which backup or restored cluster has that pin. "+
+				"Take that backup again, or run chorale objects --unpin %s if the backup or cluster no longer exists",
+				h.renewed.Format(time.DateOnly), h.pin)
 		}
 	}
 	return nil

@@ -118,8 +118,9 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 	}
 
 	if r.Erases {
-		v.addBackups(func(b raftfsm.Backup) bool { return b.Pin != "" }, "may need objects that the erasure "+
-			"deletes. Take it again when the erasure is purging. After --keep-old-objects, it can't be restored")
+		v.addBackups(func(b raftfsm.Backup) bool { return b.Pin != "" }, "may need objects that the erasure deletes. "+
+			"Take the backup again when chorale erasures list shows the state purging. "+
+			"Otherwise it can't be restored once --keep-old-objects has passed")
 	}
 	return ctx.Err()
 }
@@ -127,7 +128,7 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 // AddEvent adds the groups that would remove their own copies at a deletion that matches no topic.
 func (v *Preview) AddEvent(filter string) {
 	for _, name := range v.Groups.HandlersOf(filter) {
-		v.add(v.group(name), "gets the deletion, and removes any copies that it still has", nil)
+		v.add(v.group(name), "is told about the deletion, and removes any copies that it still has", nil)
 	}
 }
 
@@ -147,7 +148,7 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 	n, err := a.survey.Count(ctx, g, within, until, a.admit(ctx, []string{a.Filter}))
 	switch {
 	case err != nil:
-		a.add(p, "may need some of them: a quota or a lack of time has prevented the count", nil)
+		a.add(p, "may have unhandled messages among them: a quota or a lack of time has prevented the count", nil)
 	case n.High == 0:
 		return false
 	case a.Replaces: // the count includes the last messages of each topic, which stay
@@ -196,7 +197,7 @@ func (v *Preview) AddUnpinned(pin string) {
 func (v *Preview) AddDeletedGroup(g groups.Group) {
 	p := party{api.Impact_GROUP, g.Name, true}
 	if g.Deletions || len(g.Missed) > 0 {
-		v.add(p, "may have copies, which erasures no longer wait for or name", nil)
+		v.add(p, "may have copies of erased messages, which the cluster then no longer tracks", nil)
 	}
 	if l, _ := v.Groups.Letters(g.Name); l.Waiting > 0 {
 		v.add(p, "has dead letters, which can't be retried afterwards", nil)
