@@ -137,11 +137,13 @@ func newRootCmd() *cobra.Command {
 			newRetentionCmd(), newBackupCmd(), newRestoreCmd(),
 			cli.Experimental(newDeleteCmd()), cli.Experimental(newExportCmd()), cli.Experimental(newImportCmd()),
 		}},
+		{"Repair:", false, []*cobra.Command{
+			newVerifyCmd(), newResetCmd(), newRecoverQuorumCmd(), cli.Experimental(newObjectsCmd()),
+		}},
 		{"Your shell:", false, []*cobra.Command{newContextCmd(), newCompletionCmd(), newVersionCmd()}},
 		{"More features:", true, []*cobra.Command{
 			newDiffCmd(), newErasuresCmd(), newMirrorCmd(), newQuotaCmd(), newLoginCmd(), newLogoutCmd(),
 		}},
-		{"Repair:", true, []*cobra.Command{newVerifyCmd(), newObjectsCmd(), newResetCmd(), newRecoverQuorumCmd()}},
 		{diagnosisTitle, true, []*cobra.Command{newExplainCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})

@@ -49,7 +49,7 @@ func newResetCmd() *cobra.Command {
 
 	f := cmd.Flags()
 	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it")
-	f.BoolVar(&c.old, "old", false, "delete only DIR/old-data, which an earlier reset has left")
+	f.BoolVar(&c.old, "old", false, "delete only the old data that an earlier reset has set aside")
 	f.BoolVar(&c.json, "json", false, "print a JSON object")
 	cli.AddYes(cmd)
 	cmd.MarkFlagsMutuallyExclusive("old", "delete")

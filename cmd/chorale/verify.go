@@ -199,7 +199,7 @@ type difference struct {
 	File    string `json:"file"`
 	First   uint64 `json:"first_seq"`
 	Last    uint64 `json:"last_seq"`
-	What    string `json:"what"`
+	Reason  string `json:"reason"`
 	damaged bool
 }
 
@@ -224,8 +224,8 @@ func compareFiles(nodes []nodeFiles) (out []difference) {
 		}
 
 		has := map[string]bool{}
-		add := func(f *api.FileCheck, what string) {
-			out = append(out, difference{n.id, f.Name, f.FirstSeq, f.LastSeq, what, f.State == api.FileCheck_BAD})
+		add := func(f *api.FileCheck, reason string) {
+			out = append(out, difference{n.id, f.Name, f.FirstSeq, f.LastSeq, reason, f.State == api.FileCheck_BAD})
 		}
 		for _, f := range n.files {
 			has[f.Name] = true
@@ -261,12 +261,12 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 		Files       int    `json:"files"`
 		Bytes       uint64 `json:"bytes"`
 		Oldest      uint64 `json:"oldest_seq"`
-		End         uint64 `json:"end_seq"`
+		End         uint64 `json:"last_seq"`
 		Differences int    `json:"differences"`
 		Error       string `json:"error,omitempty"`
 	}
 	out := struct {
-		UpTo        uint64       `json:"compared_up_to"`
+		UpTo        uint64       `json:"compared_until_seq"`
 		Nodes       []row        `json:"nodes"`
 		Differences []difference `json:"differences"`
 	}{Differences: append([]difference{}, differences...)}
@@ -313,7 +313,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 		fmt.Fprintln(t, "\nNODE\tMESSAGES\tFILE AND DIFFERENCE")
 	}
 	for _, d := range differences[:min(len(differences), most)] {
-		fmt.Fprintf(t, "%s\t%s\t%s: %s\n", d.Node, seqRange(d.First, d.Last), d.File, d.What)
+		fmt.Fprintf(t, "%s\t%s\t%s: %s\n", d.Node, seqRange(d.First, d.Last), d.File, d.Reason)
 	}
 	if n := len(differences) - most; n > 0 {
 		fmt.Fprintf(t, "and %d more: use --json\n", n)

@@ -46,7 +46,7 @@ func TestCompareFiles(t *testing.T) {
 			}
 			continue
 		}
-		if len(got) != 1 || !strings.HasPrefix(got[0].Node+" "+got[0].File+" "+got[0].What, want) {
+		if len(got) != 1 || !strings.HasPrefix(got[0].Node+" "+got[0].File+" "+got[0].Reason, want) {
 			t.Errorf("%v, want %q", got, want)
 		}
 	}
