@@ -54,7 +54,7 @@ total             files         14     8        3         4.2 KiB  64 KiB   ~50 
 total             all                                                       ~50.1 KiB  ~1,202
 
 The node would skip 8 of 14 files. It would decode 1.28 bytes per byte wanted, and waste 14 KiB.
-With cold caches, that takes about 9 disk reads, including those of the indexes.
+With cold caches, that takes about 9 disk reads, including the reads of indexes.
 `
 	var b strings.Builder
 	if err := printExplanation(&b, x); err != nil || b.String() != want {

@@ -204,7 +204,7 @@ func TestImportStopsBeforeLongNames(t *testing.T) {
 	r.imports(strings.NewReader(lines.String()), "^exit 1.*topic limit.*continues with this line")
 	r.imports(strings.NewReader(lines.String()), "^exit 1.* 0 messages stored.*continues with this line")
 	status := fmt.Sprint(runAt(t, r.cluster, nil, "status"))
-	if !strings.Contains(status, "they count toward the limit as") {
+	if !strings.Contains(status, "the topic limit counts them as") {
 		t.Errorf("the status doesn't explain the refusal:\n%s", status)
 	}
 

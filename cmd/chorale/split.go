@@ -201,13 +201,12 @@ func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entri
 	}
 
 	settings := p.settings
-	storesNote := "The adaptive split, which groups topics by their volume, " +
-		"uses as many stores (data files) as a real node would. Use --stores to choose another number."
+	storesNote := "The adaptive split uses as many data files (stores) as a real node would. --stores sets the number."
 	if p.stores > 0 {
 		settings.StoreBytes = 1 // so that only the number of stores limits the split
 		settings.MaxStores = p.stores
-		storesNote = fmt.Sprintf("The adaptive split has a limit of %d stores (data files) here. "+
-			"A real node chooses their number from the size of the data.", p.stores)
+		storesNote = fmt.Sprintf("The adaptive split has at most %d data files (stores). "+
+			"A real node would choose by data size.", p.stores)
 	}
 	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
 
@@ -287,11 +286,10 @@ func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
 		for _, store := range r.Stores[1:] {
 			cuts = append(cuts, store.FirstTopic)
 		}
-		return cuts, fmt.Sprintf("The adaptive split is the one that the node has chosen for the seqs %d to %d, "+
-			"applied to all messages.", r.FirstSeq, r.LastSeq)
+		return cuts, fmt.Sprintf("The adaptive split is the node's split of the seqs %d to %d, applied to all messages.",
+			r.FirstSeq, r.LastSeq)
 	}
-	return nil,
-		"Compaction hasn't produced a sorted run that readers use yet, so the adaptive split is shown as one store."
+	return nil, "Readers use no compacted files yet, so the adaptive split is shown as one data file (store)."
 }
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.

@@ -435,7 +435,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		topics += ", including any that have just expired"
 	}
 	if counted := uint64(topicUsage(s).Counted()); counted > s.Topics {
-		topics += "; because of their names, they count toward the limit as " + cli.Count(counted)
+		topics += "; the topic limit counts them as " + cli.Count(counted)
 	}
 	fmt.Fprintf(t, "topics\t%s\n", topics)
 	if n := s.History.GetBacklog(); n > 0 {

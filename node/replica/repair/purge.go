@@ -113,7 +113,7 @@ type PinnedError struct {
 }
 
 func (e *PinnedError) Error() string {
-	return fmt.Sprintf("old objects are kept for %s. They are then deleted, and a backup or a restored cluster that "+
+	return fmt.Sprintf("old objects are kept for %s. They are then deleted, and any backup or restored cluster that "+
 		"still needs them becomes unusable. Before that, run chorale backup to the same place again, "+
 		"or let the restored cluster finish copying. If that backup or cluster no longer exists, "+
 		"run chorale objects --unpin PIN",
