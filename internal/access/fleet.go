@@ -19,8 +19,7 @@ const placeholder = "{name}"
 // escapes replaces what has a meaning in a filter. It also replaces the percent sign, so no two results are the same.
 var escapes = strings.NewReplacer("%", "%25", "/", "%2F", "*", "%2A", "{", "%7B")
 
-// levelOf returns the level that stands for a common name. It has no wildcard, and doesn't begin like a reserved
-// name.
+// levelOf returns the level that stands for a common name. It has no wildcard, and doesn't begin like a reserved name.
 func levelOf(name string) string {
 	level := escapes.Replace(name)
 	if last := len(level) - 1; topic.ForeignWildcard(level) {
@@ -130,8 +129,8 @@ func (p *Policy) forCertificate(name string) *Token {
 func (t *Token) CommonName() string { return t.commonName }
 
 // Identity tells callers apart. All certificates of a fleet have the same ID, so whatever belongs to one caller must
-// use the identity instead. It is a valid level of a topic, such as "7" or "7.sensor-12". A person's identity
-// depends only on the subject, so it stays the same when the person's groups change.
+// use the identity instead. Examples are "7" and "7.sensor-12". A person's identity depends only on the subject, so it
+// stays the same when the person's groups change.
 func (t *Token) Identity() string {
 	if t.person != nil {
 		return t.person.identity

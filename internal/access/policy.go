@@ -86,7 +86,7 @@ func (p *Policy) ByID(id ID) *Token {
 	return p.byID[id]
 }
 
-// Credential identifies a caller's token, and says how the caller got it. It reveals no secret. Raft commands, sessions
+// Credential identifies a caller's token, and says how the caller got it. It reveals no secret. Raft commands, sign-ins
 // and forwarded calls have it as JSON, so that the token can be checked again later. The zero value is Root.
 type Credential struct {
 	ID ID `json:"id,omitzero"`

@@ -36,7 +36,7 @@ const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
 //
-// Reserved topics, such as the audit log, need a right that names them, or an Operator.
+// To read a reserved topic, such as the audit log, a token needs a right that names it, or must be an Operator.
 type Rights struct {
 	Publish   []string `json:"publish,omitempty"`
 	Subscribe []string `json:"subscribe,omitempty"`
@@ -136,7 +136,7 @@ func (t *Token) compile() (err error) {
 
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
-	if (topic.Reserved(name) && t.Operator()) || t == Root || (t.publish != nil && t.publish.Match(name)) {
+	if t == Root || (t.publish != nil && t.publish.Match(name)) {
 		return nil
 	}
 	return t.deny("publish to", name, t.Publish)
