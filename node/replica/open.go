@@ -259,7 +259,6 @@ func (r *Replica) createDuties() {
 
 	r.duties = &leader.Duties{
 		Proposer:    r.raft,
-		Submit:      r.raft.Submit,
 		ID:          s.ID,
 		Genesis:     s.genesis,
 		ForgetEvery: s.ForgetEvery,

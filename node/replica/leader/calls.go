@@ -202,8 +202,15 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if _, err := message.ParseBatch(batch); err != nil {
 		return fmt.Errorf("%w: audit record: %w", failure.ErrInvalid, err)
 	}
-	_, err := c.duties.Publish(ctx, batch)
-	return err
+
+	result := make(chan error, 1)
+	c.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // CheckDisks returns an error if the cluster has no room for a batch of this size, apart from the disk reserve.

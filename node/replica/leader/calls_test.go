@@ -57,7 +57,6 @@ func startVoter(t *testing.T, network consensus.Transport, run members.Run) *Cal
 		Log:           d.Log,
 	})
 	d.Proposer = node
-	d.Submit = node.Submit
 
 	servers := []raft.Server{{ID: "a", Address: "a"}, {ID: "b", Address: "b"}}
 	must.OK(t, node.Bootstrap(raft.Configuration{Servers: servers}))

@@ -39,9 +39,7 @@ type Proposer interface {
 // use, and serves all terms of a node.
 type Duties struct {
 	Proposer
-	// Submit gives a batch to Raft; see consensus.Node.Submit.
-	Submit func(batch []byte, done func([]raftfsm.Outcome, error))
-	ID     raft.ServerID
+	ID raft.ServerID
 	// Genesis returns the first command of a new cluster.
 	Genesis func() raftfsm.Genesis
 	// ForgetEvery is how often the leader looks for topics without messages.
@@ -123,22 +121,6 @@ func (d *Duties) expirer() *expiry.Expirer {
 		TopicsPerEntry: d.TopicsPerEntry,
 		Log:            d.Log,
 	})
-}
-
-// Publish commits a batch. It bypasses the limits on the messages of clients.
-func (d *Duties) Publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error) {
-	var outcomes []raftfsm.Outcome
-	result := make(chan error, 1)
-	d.Submit(batch, func(all []raftfsm.Outcome, err error) {
-		outcomes = all
-		result <- err
-	})
-	select {
-	case err := <-result:
-		return outcomes, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 }
 
 // uploadFiles copies the files that compaction has finished with to the object store, if there is one.
