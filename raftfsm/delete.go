@@ -249,7 +249,7 @@ func (f *FSM) addTombstones(tombstone retention.Tombstone, parts []removal) {
 		}
 
 		// Wake the subscribers of these topics. The record won't, because their filters don't match it.
-		f.tip.Alert([]string{part.filter})
+		f.tip.Alert(part.filter)
 	}
 
 	s.subtrees.TrimPoints = s.subtrees.TrimPoints.WithDeletions(deletions)

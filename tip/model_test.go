@@ -115,7 +115,7 @@ func (m *model) forget() {
 		return
 	}
 
-	m.tip.Alert([]string{name})
+	m.tip.Alert(name)
 	m.table.Forget([]uint32{id}, m.next()-1)
 	for _, r := range m.readers {
 		m.openReader(r)

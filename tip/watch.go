@@ -60,10 +60,10 @@ func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 	return w
 }
 
-// Alert makes the next Publish also wake the watchers that overlap one of the filters, as if its messages matched them.
+// Alert makes the next Publish also wake the watchers that overlap the filter, as if its messages matched them.
 // A deletion needs that: its record is in a reserved topic, but the readers of the deleted topics must get the event.
 // Only the writer may call it.
-func (t *Tip) Alert(filters []string) { t.watchers.alerts = append(t.watchers.alerts, filters...) }
+func (t *Tip) Alert(filter string) { t.watchers.alerts = append(t.watchers.alerts, filter) }
 
 // join adds the watcher to a filter. The caller holds all.mu.
 func (w *Watcher) join(filter string, slot topic.Slot) {

@@ -210,7 +210,7 @@ func TestAlertWakesOverlappingWatchers(t *testing.T) {
 		w, _ := s.watch(own)
 		for _, filter := range watchedFilters {
 			after := s.Head()
-			s.Alert([]string{filter})
+			s.Alert(filter)
 			s.publish("x/y")
 			if _, woken := w.poll(after); woken != topic.Overlap(own, filter) {
 				t.Errorf("%s, alert for %s: woken is %v", own, filter, woken)

@@ -165,7 +165,7 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 		}
 	}
 
-	oneScope := func(*Tombstone) string { return "" }
+	oneScope := func(*Tombstone) string { return "" } // no deletion is of a reserved topic, so any two can be merged
 	next.tombstones = bounded(next.tombstones, oneScope)
 	return &next
 }

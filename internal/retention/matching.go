@@ -11,27 +11,21 @@ import (
 // Matching ranges over the tombstones for which Tombstone.Overlaps is true. It is much faster for many masked ones.
 func Matching(list []*Tombstone, filter string) iter.Seq[*Tombstone] {
 	return func(yield func(*Tombstone) bool) {
-		s := spellings{plain: filter}
+		var masked string // the filter is hashed at most once
 		for _, n := range list {
-			if overlap(n.Filter, s.like(n)) && !yield(n) {
+			spelled := filter
+			if n.Masked() {
+				if masked == "" {
+					masked = mask(filter)
+				}
+				spelled = masked
+			}
+
+			if overlap(n.Filter, spelled) && !yield(n) {
 				return
 			}
 		}
 	}
-}
-
-// spellings has a filter in plain and in hashed form, so that it is hashed at most once.
-type spellings struct{ plain, masked string }
-
-// like returns the form that can be compared with the tombstone's filter.
-func (s *spellings) like(n *Tombstone) string {
-	if !n.Masked() {
-		return s.plain
-	}
-	if s.masked == "" {
-		s.masked = mask(s.plain)
-	}
-	return s.masked
 }
 
 // TombstoneIndex finds the tombstones of many topics, without comparing each topic with each tombstone. It has each

@@ -143,9 +143,6 @@ func (c Config) Check() error {
 	return nil
 }
 
-// Agrees returns an error that wraps ErrDiffers unless a group has this configuration.
-func (c Config) Agrees(g Group) error { return c.check(g) }
-
 // Allowed returns an error if the caller may not use a group.
 type Allowed func(Group) error
 

@@ -58,8 +58,8 @@ func (l Layout) with(other Layout) Layout {
 	return l
 }
 
-// check returns an error that wraps ErrDiffers unless the group agrees with the fields that aren't zero.
-func (l Layout) check(g Group) error {
+// Agrees returns an error that wraps ErrDiffers unless the group agrees with the fields that aren't zero.
+func (l Layout) Agrees(g Group) error {
 	var differences []string
 	if l.Filters != nil && !slices.Equal(l.Filters, g.Filters) {
 		differences = append(differences, fmt.Sprintf("the filters %s, not %s", g.Filters, l.Filters))

@@ -152,7 +152,7 @@ func (m *Membership) finishChange(ctx context.Context, g Group, changed <-chan s
 	defer cancel()
 	for m.groups.awaitRelease(unchanged, g, planned) {
 		err := m.groups.changeLayout(ctx, m.write, g.Name)
-		if errors.Is(err, ErrFull) && m.join.Layout.check(g) != nil {
+		if errors.Is(err, ErrFull) && m.join.Layout.Agrees(g) != nil {
 			return err
 		}
 		if !wait.Sleep(unchanged, retryWait) {
