@@ -1,12 +1,15 @@
 package raftfsm
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"testing"
 
 	"chorale/internal/access"
+	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 
 	"pgregory.net/rapid"
@@ -153,7 +156,7 @@ func TestRegistersAreLimited(t *testing.T) {
 		bytes     int
 		want      OutcomeKind
 	}{
-		{"one tenant takes almost all", "a", 79_000, Stored},
+		{"one register takes almost all", "a", 79_000, Stored},
 		{"a new register", "b", 1000, RegistersFull},
 		{"an existing one grows beyond the limit", "a", 89_000, Stored},
 		{"but not by more than an eighth", "a", 90_000, RegistersFull},
@@ -170,4 +173,72 @@ func TestRegistersAreLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// TestRefusedMessagesWriteNoRegister checks each reason that isn't the version of a register or a topic.
+func TestRefusedMessagesWriteNoRegister(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.publishNames(0, "deleted/a", "few/a")
+	before := f.fsm.End()
+	f.must(Encode(Delete{Filter: "deleted/**", AsOf: before}))
+	after := f.fsm.End()
+	for subtree, quota := range map[string]access.Quota{"few/**": {Topics: 1}, "small/**": {StoredBytes: 1}} {
+		f.must(Encode(access.Change{Limit: &access.Limit{Scope: access.Scope{Subtree: subtree}, Quota: quota}}))
+	}
+
+	for i, c := range []struct {
+		what, topic string
+		since       uint64
+		want        OutcomeKind
+	}{
+		{"a deletion matches the topic", "deleted/new", before, ConditionFailed},
+		{"without messages, any deletion counts", "", before, ConditionFailed},
+		{"the topic limit", "few/b", after, TooManyTopics},
+		{"the quota for stored bytes", "small/a", after, StorageFull},
+		{"a deletion of other topics", "other", before, Stored},
+		{"an earlier deletion", "deleted/new", after, Stored},
+		{"an earlier deletion, without messages", "", after, Stored},
+	} {
+		var messages []message.Entry
+		if c.topic != "" {
+			messages = append(messages, message.Entry{Topic: c.topic})
+		}
+		condition := message.Write{Key: "condition", CheckOnly: true}.UnlessDeleted(c.since)
+		write := message.Write{Key: fmt.Sprint(i), Value: []byte("x")}
+
+		end := f.fsm.End()
+		got := f.outcomes(1, batchWithWrites(0, messages, condition, write))[0].Kind
+		register, _ := f.fsm.Registers().Get(write.Key)
+		written := register.Version != 0
+		if got != c.want || written != (c.want == Stored) || (!written && f.fsm.End() != end) {
+			t.Errorf("%s: got %v, version %d, %d messages; want %v", c.what, got, register.Version, f.fsm.End()-end, c.want)
+		}
+	}
+}
+
+// TestFloorSeparatesInheritedRegisters restores a state into a new cluster, whose writes must be above the floor.
+func TestFloorSeparatesInheritedRegisters(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	write := func(key string) { f.outcomes(1, batchWithWrites(0, nil, message.Write{Key: key, Value: []byte("x")})) }
+	inherited := func(key string) bool {
+		register, _ := f.fsm.Registers().Get(key)
+		if register.Version == 0 {
+			t.Fatalf("the register %s doesn't exist", key)
+		}
+		return register.Version < f.fsm.Registers().Floor()
+	}
+	write("old")
+	write("rewritten")
+	must.Equal(t, inherited("old"), false)
+
+	saved := must.Get(ReadSaved(bytes.NewReader(f.snapshot())))
+	var to sink
+	must.OK(t, must.Get(saved.ForNewCluster(NewCluster{testCluster, 1}, disk.NewMem(1), "segments")).Persist(&to))
+	must.OK(t, f.restore(to.Bytes()))
+	must.Equal(t, inherited("rewritten"), true)
+
+	write("rewritten")
+	must.OK(t, f.restore(f.snapshot()))
+	must.Equal(t, inherited("old"), true)
+	must.Equal(t, inherited("rewritten"), false)
 }

@@ -20,6 +20,7 @@ import (
 	"chorale/internal/must"
 	"chorale/node/replica"
 	"chorale/node/service/servicetest"
+	"chorale/raftfsm"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -285,4 +286,25 @@ func TestCallCannotBeReplaced(t *testing.T) {
 		}
 	}()
 	streaming("ReadFile", users, 0, (*Caller).fetchFile)
+}
+
+// TestLeaderChecksThePublisher submits batches as a follower does that hasn't heard of a change of their token yet.
+func TestLeaderChecksThePublisher(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	submit := func(by *Caller) error {
+		result := make(chan error, 1)
+		r.Replica.Submit(t.Context(), new(by.token.Credential()), servicetest.Batch("x", "a"),
+			func(_ []raftfsm.Outcome, err error) { result <- err })
+		return <-result
+	}
+	old := r.token(r.root, "writer", adminOf("a"))
+	must.OK(t, submit(old))
+
+	rotated := r.with(must.Get(RotateToken.Do(t.Context(), r.root, &api.TokenName{Name: "writer"})))
+	must.Fail(t, submit(old), replica.ErrUnavailable)
+	must.OK(t, submit(rotated))
+
+	must.Get(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "writer"}))
+	must.Fail(t, submit(rotated), replica.ErrUnavailable)
 }

@@ -188,6 +188,39 @@ func TestClientsCannotWriteRegisters(t *testing.T) {
 	}
 }
 
+// TestClientsCannotUseReservedNames tries each call that would create or remove something under such a name.
+func TestClientsCannotUseReservedNames(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	callers := []*Caller{
+		r.root,
+		r.token(r.root, "operator", adminOf("**")),
+		r.token(r.root, "wildcards", &api.Rights{Publish: []string{"*", "*/a"}, Subscribe: []string{"in"}}),
+		r.token(r.root, "named", &api.Rights{Admin: []string{"in", topic.Audit + "/**", topic.Deletions + "/**"}}),
+	}
+
+	for _, s := range callers {
+		for _, name := range []string{topic.Audit, topic.Audit + "/a", topic.Deletions, "_invented", "_invented/a"} {
+			if got := r.outcomes(s, servicetest.Batch("x", name)); got != "INVALID" && got != "DENIED" {
+				t.Errorf("%s publishes to %s: got %s", s.who, name, got)
+			}
+			_, err := Send.Do(ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: name}}})
+			if kindOf(err) != Invalid && kindOf(err) != Denied {
+				t.Errorf("%s sends to %s: got %v", s.who, name, err)
+			}
+
+			_, deletion := Delete.Do(ctx, s, &api.DeleteRequest{Filter: name})
+			_, erasure := Delete.Do(ctx, s, &api.DeleteRequest{Filter: name, Erase: true})
+			_, group := CreateGroup.Do(ctx, s, &api.GroupConfig{Name: name, Filters: []string{"in"}})
+			for what, err := range map[string]error{"deletion": deletion, "erasure": erasure, "group": group} {
+				if kindOf(err) != Invalid && kindOf(err) != Denied {
+					t.Errorf("%s, %s %s: got %v", s.who, what, name, err)
+				}
+			}
+		}
+	}
+}
+
 func TestTenantsSeeOnlyTheirGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
