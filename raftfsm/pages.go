@@ -1,8 +1,6 @@
 package raftfsm
 
 // pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
-// A page of topics must have the same IDs as a retention.Block, because perTopic.noteDeletion uses a block's number
-// as that of its page.
 const pageItems = blockLen
 
 // Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is

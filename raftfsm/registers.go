@@ -142,8 +142,7 @@ func (r *registers) growth(key string, value []byte) int64 {
 }
 
 // fits reports whether the writes of an atomic batch stay within the limit. An atomic batch whose first register
-// exists may exceed the limit by an eighth, so that existing groups and sessions keep working while new ones are
-// refused.
+// exists may exceed the limit by an eighth, so that existing groups keep working while new ones are refused.
 func (r *registers) fits(writes []message.Write) bool {
 	var growth int64
 	for _, w := range writes {
@@ -166,8 +165,8 @@ func (r *registers) fits(writes []message.Write) bool {
 // the topics of the messages. A write with CheckOnly is only a condition.
 // The batch has no producer, so only its conditions can keep a retry from being stored twice.
 //
-// The condition on deletions keeps a group's commit from bringing deleted data back. Outcome.Index says which
-// record has failed; the writes count as records after the messages. Nothing is stored until all checks have passed.
+// The condition on deletions keeps a group's commit from bringing deleted data back. Outcome.Index says which record
+// has failed; the writes count as records after the messages. Nothing is stored until all checks have passed.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
 	r := &f.state.registers
 	messages := b.Count - len(writes)

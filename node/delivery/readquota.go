@@ -181,7 +181,7 @@ func (a *ReadQuota) newTask(c admission.Class) *admission.Task {
 }
 
 // compute admits work that needs only a processor and can take long, such as going through all topics. The work must
-// call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so Compute
+// call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so compute
 // tells it to come back if the first permit takes long.
 func (a *ReadQuota) compute(ctx context.Context) (yield func() error, err error) {
 	task := a.newTask(admission.Compute)

@@ -153,7 +153,6 @@ func unauthenticated(format string, args ...any) error {
 func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, error) {
 	cert := c.certificate()
 	nodeCert := s.showsNode(c)
-	admitsAnonymous := s.options.Plaintext || s.options.AllowAnonymous
 
 	switch {
 	case c.Authorization != "":
@@ -190,7 +189,7 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 		return s.lookUp(ctx, r, func(p *access.Policy) *access.Token { return p.ByCertificate(name) },
 			fmt.Sprintf("the certificate of %q has no rights: "+
 				"an administrator can grant them with chorale tokens create --certificate", name))
-	case admitsAnonymous:
+	case s.options.Plaintext || s.options.AllowAnonymous:
 		return &Caller{core: s, token: access.Root, who: anonymous, node: s.options.Plaintext}, nil
 	}
 	return nil, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +

@@ -99,7 +99,7 @@ func (s *Caller) joinGroup(
 
 	end(m.run(ctx, membership))
 	m.tasks.Wait()
-	budget.From(ctx).Release(int64(len(m.leases)) * leaseBytes) // the call of an adapter can go on
+	budget.From(ctx).Release(int64(len(m.leases)) * leaseBytes) // the call lasts until its last byte is sent
 	return context.Cause(ctx)
 }
 

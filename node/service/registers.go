@@ -10,9 +10,9 @@ import (
 	"chorale/raftfsm"
 )
 
-// A register is a small, versioned value under a key in the replicated state. Consumer groups and sign-ins
-// are stored in registers. A write is an entry of an ordinary batch, so it can be atomic with messages. A read
-// is local; to be current, the node first waits until it has the leader's version of the registers.
+// A register is a small, versioned value under a key in the replicated state. Consumer groups and sign-ins are stored
+// in registers. A write is an entry of an ordinary batch, so it can be atomic with messages. A read is local; to be
+// current, the node first waits until it has the leader's version of the registers.
 
 // whyRegistersFull explains the outcome raftfsm.RegistersFull.
 const whyRegistersFull = "groups and sign-ins have used up their part of the cluster's memory: " +

@@ -9,8 +9,8 @@ import (
 // ErrClosed means that the connection of a call is closed, possibly because its owner held too much.
 var ErrClosed = errors.New("the connection is closed")
 
-// Call is a gRPC call or an HTTP request. It counts until its handler has returned and its last
-// byte is sent or dropped. A nil *Call counts nothing and never waits. It is safe for concurrent use.
+// Call is a gRPC call or an HTTP request. It counts until its handler has returned and its last byte is sent or
+// dropped. A nil *Call counts nothing and never waits. It is safe for concurrent use.
 //
 // Memory is charged to the call, and through it to its connection and its tenant. If the node's total exceeds the
 // limit, the budget closes connections, possibly this one. A handler gets its call with From, and reports its own

@@ -12,8 +12,8 @@ import (
 	"chorale/internal/wait"
 )
 
-// Deadline is the time limit for a watched operation: calling the log store, or changing a data file. A read
-// gets this time plus its wait in the disk's queue; see reads.go.
+// Deadline is the time limit for a watched operation: calling the log store, or changing a data file. A read gets this
+// time plus its wait in the disk's queue; see reads.go.
 const Deadline = 10 * time.Second
 
 const checkEvery = Deadline / 10

@@ -140,8 +140,8 @@ func (d *Director) proposeRelease(ctx context.Context, seqs []uint64) error {
 	return nil
 }
 
-// surplus returns the seqs of the pending deletions that exceed a limit in bytes. It chooses the oldest, and
-// plain deletions before erasures, because it matters more that consumers learn of an erasure.
+// surplus returns the seqs of the pending deletions that exceed a limit in bytes. It chooses the oldest, and plain
+// deletions before erasures, because it matters more that consumers learn of an erasure.
 func (s survey) surplus(limit int) map[uint64]bool {
 	excess := -limit
 	for seq := range s.pending {

@@ -1,5 +1,5 @@
-// Package registers reads and changes the small values that nodes keep in the replicated state. Groups and
-// sign-ins are built from them.
+// Package registers reads and changes the small values that nodes keep in the replicated state. Groups and sign-ins are
+// built from them.
 //
 // Any node can rewrite any register, also during an upgrade. So values follow the rule for commands in
 // docs/decisions/upgrade.md: their bytes are pinned, a new field needs a new feature level, and a node neither uses nor

@@ -157,8 +157,8 @@ func TestRetentionFreesQuota(t *testing.T) {
 	})
 }
 
-// TestMessageMovesBeforeCount replaces a tenant's message under a KeepLast rule.
-// That happens after the worker has got its work, so its count has neither of them.
+// TestMessageMovesBeforeCount replaces a tenant's message under a KeepLast rule. That happens after the worker has got
+// its work, so its count has neither of them.
 func TestMessageMovesBeforeCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t)

@@ -15,8 +15,8 @@ const examples = 5
 // cheapLookups is the number of names up to which a search takes well under a millisecond.
 const cheapLookups = 4096
 
-// Victims describes the topics that a raftfsm.Delete would delete, for a dry run. A deletion also removes copies
-// of their messages, such as dead letters. Those count only if no topic itself is left.
+// Victims describes the topics that a raftfsm.Delete would delete, for a dry run. A deletion also removes copies of
+// their messages, such as dead letters. Those count only if no topic itself is left.
 type Victims struct {
 	End             uint64 // the last seq of the stream
 	Last            uint64 // the seq of their newest message
