@@ -132,6 +132,20 @@ func (t *Task) CaughtUp() {
 // is still waiting, and call Acquire again.
 func (t *Task) Acquire(ctx context.Context) error { return t.acquire(ctx, false) }
 
+// SkipEmptyQueue gives the task a permit at once if no other task is waiting, even though no processor is idle. It is
+// for work that takes less time than the wait itself would. The caller must limit how many tasks do that at once,
+// because they compete with Raft and publishers.
+func (t *Task) SkipEmptyQueue() {
+	q := t.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if !q.dispatching {
+		t.permits++
+		t.expires = time.Now().Add(timeSlice)
+	}
+}
+
 // Yield is like Acquire, for the middle of a step. Call it several times per millisecond.
 //
 // In the middle of a step, a task holds buffers and can't talk to its client. So it goes before the tasks that have yet

@@ -335,3 +335,24 @@ func TestRuntimeAdmitsWorkWhenNeverIdle(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestShortTaskSkipsOnlyAnEmptyQueue(t *testing.T) {
+	onMachine(t, 1, func(m *machine) {
+		waits := func() bool {
+			task, began := m.NewTask(Start, 1), time.Now()
+			task.SkipEmptyQueue()
+			if err := task.Acquire(m.ctx); err != nil {
+				t.Fatal(err)
+			}
+			return time.Since(began) > 0 // in virtual time
+		}
+
+		if waits() {
+			t.Error("the task has waited, although it was alone")
+		}
+		m.addMany(3, Recovery, 2, endless)
+		if !waits() {
+			t.Error("the task has passed those of another tenant")
+		}
+	})
+}

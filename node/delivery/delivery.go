@@ -6,6 +6,7 @@ package delivery
 
 import (
 	"context"
+	"sync/atomic"
 
 	"chorale/api"
 	"chorale/internal/access"
@@ -34,6 +35,8 @@ type Node struct {
 	Readable func(allowStale bool) error
 	// Cluster returns the ID of the cluster.
 	Cluster func() string
+
+	topicReads atomic.Int64 // the calls of Load and Get that are in progress
 }
 
 // Client is the party for which a read is made.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"runtime"
 	"time"
 
 	"chorale/api"
@@ -31,6 +32,11 @@ const (
 	pageTime  = 2 * api.KeepAlive
 	// deliveryBytes and headerBytes are the memory of an api.Delivery and an api.Header, without their contents.
 	deliveryBytes, headerBytes = 256, 128
+
+	// Most reads of a topic take less time than waiting for a permit would. So they needn't wait while the node has at
+	// most fewTopicReads per processor. A crowd must wait: 1,000 readers without permits make a publish take five times
+	// as long.
+	fewTopicReads = 16
 )
 
 // Load returns the messages of a topic and its version.
@@ -113,6 +119,10 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 	if err := n.Readable(q.allowStale); err != nil {
 		return nil, err
 	}
+
+	// Count the read before Sync, where most of a crowd waits.
+	n.topicReads.Add(1)
+	defer n.topicReads.Add(-1)
 	stale, err := n.Replica.Stream().Sync(ctx, q.allowStale)
 	if err != nil {
 		return nil, err
@@ -144,6 +154,9 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
 	// The read begins before all recoveries, like a subscription that opens. Most end within their first permit.
 	task := a.newTask(admission.Start)
+	if crowded := a.node.topicReads.Load() > int64(fewTopicReads*runtime.GOMAXPROCS(0)); !crowded {
+		task.SkipEmptyQueue()
+	}
 	if err := budget.Await(ctx, task.Acquire); err != nil {
 		return nil, err
 	}

@@ -6,14 +6,19 @@ package files
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/internal/disk"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 )
 
-// File is a data file on the disk. It is open while it has readers. After Drop, it is deleted as soon as every Ref and
-// Acquire has ended. Safe for concurrent use.
+// keepOpen is the longest time that a file stays open without readers. A load reads only a few blocks, so opening and
+// closing the file for each load would cost as much as the reads.
+const keepOpen = time.Second
+
+// File is a data file on the disk. It is open while it has readers, and for at most keepOpen afterwards. After Drop, it
+// is closed and deleted as soon as every Ref and Acquire has ended. Safe for concurrent use.
 type File struct {
 	*format.File
 	Meta manifest.FileMeta
@@ -24,9 +29,10 @@ type File struct {
 
 	// mu guards the remaining fields. 0 <= readers <= refs.
 	mu      disk.IOLock
-	handle  disk.File // nil without readers
+	handle  disk.File // nil while the file is closed
 	readers int       // active Acquire calls
 	refs    int       // active Ref and Acquire calls
+	closing bool      // a timer will close the handle, unless the file has readers then
 	dropped bool
 	damaged bool // the file is corrupt or has disappeared
 }
@@ -116,7 +122,7 @@ func (f *File) Acquire() (disk.File, error) {
 
 	if f.Remote != nil {
 		f.handle = f.Remote
-	} else if f.readers == 0 {
+	} else if f.handle == nil {
 		h, err := f.dir.fs.Open(f.Path)
 		if err != nil {
 			return nil, errors.Join(err, f.unref())
@@ -136,12 +142,36 @@ func (f *File) Release() error {
 		panic(fmt.Sprintf("files: %s has %d readers", f.Path, f.readers))
 	}
 
-	var err error
-	if f.readers == 0 {
-		err = f.handle.Close()
+	// An open file keeps its bytes on the disk, even after it is deleted. So an erasure needs it closed at once.
+	if mayStayOpen := f.Remote == nil && !f.dropped && !f.damaged; mayStayOpen {
+		f.closeLater()
+	} else {
+		f.closeUnused()
+	}
+	return f.unref()
+}
+
+// closeLater calls closeUnused within keepOpen. The caller holds f.mu.
+func (f *File) closeLater() {
+	if f.closing {
+		return
+	}
+
+	f.closing = true
+	time.AfterFunc(keepOpen, func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.closing = false
+		f.closeUnused()
+	})
+}
+
+// closeUnused closes the handle unless it has readers. The caller holds f.mu.
+func (f *File) closeUnused() {
+	if f.readers == 0 && f.handle != nil {
+		_ = f.handle.Close() // the file was only read, so an error loses nothing
 		f.handle = nil
 	}
-	return errors.Join(err, f.unref())
 }
 
 // Drop deletes the file as soon as every Ref and Acquire has ended.
@@ -149,6 +179,7 @@ func (f *File) Drop() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.dropped = true
+	f.closeUnused()
 	if f.refs == 0 {
 		return f.dir.remove(f)
 	}
@@ -162,5 +193,6 @@ func (f *File) MarkDamaged() bool {
 	defer f.mu.Unlock()
 	first := !f.damaged
 	f.damaged = true
+	f.closeUnused()
 	return first
 }
