@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs a benchmark. Use it through make bench, which builds bin/chorale. The first argument names the benchmark, and
-# the others go to its program. docs/reference/benchmarks.md has the results.
+# the others go to its program. docs/reference/benchmarks.md has the published results.
 set -eu
 GO=${GO:-go}
 bin=$PWD/bin
@@ -15,9 +15,11 @@ measure() {
 }
 
 case $name in
-  compare) ## one workload on Chorale, NATS JetStream and Mosquitto (under an hour); ARGS='-scenarios publish -rounds 1'
+  figures) ## all published figures (25 min; needs Linux, root, PostgreSQL, 40 GB); ARGS=-write, -small or '-parts live'
+    $GO run -C cmd/bench/compare . figures "$@" ;;
+  compare) ## one workload on Chorale and on NATS or PostgreSQL (Linux); ARGS='-scenarios publish -rounds 1'
     # This is a separate module, so that Chorale doesn't depend on the other systems.
-    $GO run -C cmd/bench/compare . -chorale "$bin/chorale" "$@" ;;
+    $GO run -C cmd/bench/compare . "$@" ;;
   history) ## recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
     $GO build -o bin/history ./cmd/bench/history
     bin/history -json bin/history.json -plot bin/history.svg "$@" ;;
@@ -36,10 +38,6 @@ case $name in
     measure cmd/bench/load IdleGroups 1x "$@" ;;
   mirror) ## a mirror's rate, with 50 ms of delay each way, and its source's top rate
     measure cmd/bench/mirror Rate 1x "$@" ;;
-  mqtt) ## 10,000 MQTT sessions, and a million retained messages (Linux)
-    measure cmd/bench/load MQTTResume 3x "$@"
-    measure cmd/bench/load MQTTIdle 1x "$@"
-    measure cmd/bench/load MQTTRetained 300x "$@" ;;
   takeover) ## how fast slots move after a consumer is killed, cut off or paused (Linux); ARGS='--count 3'
     $GO build -o bin/chorale-chaos ./cmd/chorale-chaos
     bin/chorale-chaos run takeover --out bin/chaos-runs "$@" ;;

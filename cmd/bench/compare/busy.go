@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -59,26 +58,23 @@ type busyServer interface {
 	Follow(ctx context.Context, s drill.Stream, subtree int, receive func(payload []byte)) (stop func(), err error)
 }
 
-// busyCrowd runs catch-up or fan-out on a new server. tools has the programs that build makes.
-func (r run) busyCrowd(scenario, system, binary, tools string) error {
+// busyCrowd runs catch-up or fan-out on a new server.
+func (r run) busyCrowd(scenario, system string, programs programs, dir string) error {
 	s := drill.Stream{Shape: drill.Shapes[scenario], Root: "bank/accounts", Size: 128}
 	s.Clients = max(1, int(float64(s.Clients)*r.scale))
 	s.Rate = max(1, int(float64(s.Rate)*r.scale))
-	r.label = fmt.Sprintf("%s, %d clients, %d/s", scenario, s.Clients, s.Rate)
+	r.label = scenario
+	r.record("clients", float64(s.Clients))
+	r.record("published per second", float64(s.Rate))
 
-	dir, err := os.MkdirTemp(tools, "server")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+r.busy)
 	defer cancel()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
-	var server busyServer = &chorale{binary: binary}
+	var server busyServer = &chorale{binary: programs.chorale}
 	if system != "chorale" {
-		server = &busyNATS{jetStreamArchive{binary: filepath.Join(tools, "nats-server")}, system}
+		server = &busyNATS{jetStreamArchive{binary: programs.nats}, system}
 	}
 	defer server.Stop()
 	address, err := server.StartSingle(ctx, dir, s)

@@ -26,15 +26,6 @@ func (c *chorale) Start(ctx context.Context, dir string) (err error) {
 	return c.Cluster.Start(ctx)
 }
 
-func (c *chorale) StartMQTT(ctx context.Context, dir string) (addresses []string, err error) {
-	c.Cluster, err = procs.New(c.binary, dir, nodes)
-	if err != nil {
-		return nil, err
-	}
-	addresses = c.ServeMQTT()
-	return addresses, c.Cluster.Start(ctx)
-}
-
 func (c *chorale) StartSingle(ctx context.Context, dir string, _ drill.Stream) (address string, err error) {
 	c.Cluster, err = procs.New(c.binary, dir, 1)
 	if err != nil {
@@ -45,6 +36,12 @@ func (c *chorale) StartSingle(ctx context.Context, dir string, _ drill.Stream) (
 
 func (c *chorale) Follow(ctx context.Context, s drill.Stream, subtree int, receive func([]byte)) (func(), error) {
 	return c.Subscribe(ctx, 0, s.Filter(subtree), false, receive)
+}
+
+func (c *chorale) Stop() {
+	if c.Cluster != nil {
+		c.Cluster.Stop()
+	}
 }
 
 func (c *chorale) PIDs() (out []int) {

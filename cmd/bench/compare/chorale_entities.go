@@ -2,21 +2,14 @@ package main
 
 import (
 	"context"
-	_ "embed"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"os/exec"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"chorale/client"
-	"chorale/client/python"
 	"chorale/jepsen/procs"
 )
 
@@ -24,27 +17,24 @@ import (
 // events are the messages of its topic. A load returns them with a version, and an append succeeds only if the order
 // still has that version.
 
-//go:embed entities.py
-var pythonLoads string
-
 // choraleOrders is a cluster with a topic per order. All but loadFromFollower use the leader.
 type choraleOrders struct {
 	chorale
-	dir, httpAddress string
+	size             int // the number of nodes
+	httpAddress      string
 	leader, follower *client.Client
 	web              http.Transport
 }
 
 func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err error) {
 	// With the default tip, a short run would find most orders in memory.
-	c.Cluster, err = procs.New(c.binary, dir, nodes, "--tip-size", "16MiB")
+	c.Cluster, err = procs.New(c.binary, dir, c.size, "--tip-size", "16MiB")
 	if err != nil {
 		return err
 	}
 	if err := c.Cluster.Start(ctx); err != nil {
 		return err
 	}
-	c.dir = dir
 
 	p, err := c.Publisher(ctx)
 	if err != nil {
@@ -55,7 +45,10 @@ func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err e
 			break
 		}
 	}
-	return errors.Join(err, p.Close(), c.connect(ctx))
+	if err := errors.Join(err, p.Close(), c.connect(ctx)); err != nil {
+		return err
+	}
+	return awaitStatus(ctx, c.leader, compactionIsIdle) // like PostgreSQL, which has finished its index
 }
 
 func (c *choraleOrders) connect(ctx context.Context) error {
@@ -70,7 +63,7 @@ func (c *choraleOrders) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.follower, err = procs.Dial(c.Nodes[(slices.Index(c.Nodes, leader)+1)%nodes])
+	c.follower, err = procs.Dial(c.Nodes[(slices.Index(c.Nodes, leader)+1)%c.size])
 	return err
 }
 
@@ -81,9 +74,7 @@ func (c *choraleOrders) Stop() {
 			conn.Close()
 		}
 	}
-	if c.Cluster != nil {
-		c.Cluster.Stop()
-	}
+	c.chorale.Stop()
 }
 
 func (c *choraleOrders) LoadOrder(ctx context.Context, order int) ([][]byte, uint64, error) {
@@ -141,21 +132,4 @@ func (c *choraleOrders) loadOverHTTP(ctx context.Context, order int) (events [][
 		events = append(events, []byte(m.Payload))
 	}
 	return events, page.Version, err
-}
-
-// loadFromPython runs entities.py, and returns its loads per second.
-func (c *choraleOrders) loadFromPython(ctx context.Context, orders int, busy time.Duration) (float64, error) {
-	// The script imports the Python client from its working directory.
-	if err := os.CopyFS(c.dir, python.Source); err != nil {
-		return 0, err
-	}
-
-	cmd := exec.CommandContext(ctx, "python3", "-c", pythonLoads, c.httpAddress,
-		fmt.Sprint(orders), fmt.Sprint(eventsPerOrder), fmt.Sprint(orderWorkers), fmt.Sprint(busy.Milliseconds()))
-	cmd.Dir, cmd.Stderr = c.dir, os.Stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return 0, err
-	}
-	return strconv.ParseFloat(strings.TrimSpace(string(out)), 64)
 }

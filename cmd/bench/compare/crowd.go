@@ -2,12 +2,10 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
-	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,9 +19,17 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file has the scenario crowd, in which many clients read one account each from one server, with cold caches. It
+// has the stream of `make bench NAME=history ARGS='-shape accounts'`. The history comes about in one of two ways:
+//
+//   - A bulk load, after which Chorale finishes its merges, and PostgreSQL has one table. Both are at their best.
+//   - With -week, a steady stream with retention by age: a week, sped up. Chorale then has several sorted runs, and
+//     PostgreSQL has a partition for each day. A client needs at least one disk read for each run or partition.
+
 const (
 	crowdAccounts = 100_000
 	crowdClients  = 1000
+	daysPerWeek   = 7
 )
 
 // The results of the scenario crowd.
@@ -32,37 +38,49 @@ const (
 	crowdDelivered = "crowd: delivered within the limit, %"
 	crowdReads     = "crowd: disk reads"
 	crowdSize      = "crowd: data directory, GB"
+	crowdStored    = "crowd: stored messages"
 
 	// limitedDisk precedes the results with -iops.
 	limitedDisk = "limited disk, "
 )
 
-// crowd is the scenario in which many clients read one account each from one server, with cold caches. It has the
-// stream of `make bench NAME=history ARGS='-shape accounts'`.
+// crowd has the options of the scenario, and the histories that it has loaded for all rounds.
 type crowd struct {
-	work, plot string
-	loadOnly   bool
-	limit      time.Duration
-	iops       int
-	messages   uint64
-	binary     string // of Chorale
-	tools      string // the directory with the other programs
+	week, pace, iops int
+	limit            time.Duration
+
+	dir      string
+	stream   *laps.Stream
+	messages span // Chorale decides them, because its retention follows the clock
+	archives map[string]archive
+	loaded   map[string]error // by system; a load that has failed isn't repeated
 }
 
-func (c *crowd) flags() {
-	flag.StringVar(&c.work, "work", "", "in crowd, keep the data in this `directory`, and use it again")
-	flag.BoolVar(&c.loadOnly, "load-only", false, "in crowd, fill -work and measure nothing")
-	flag.DurationVar(&c.limit, "limit", 2*time.Minute, "in crowd, stop the clients after this time")
-	flag.IntVar(&c.iops, "iops", 0, "in crowd, also measure with this many disk `reads` per second (needs root)")
-	flag.StringVar(&c.plot, "plot", "", "draw the result of crowd in this SVG `file`")
+// span is the messages with the seqs (after, last].
+type span struct{ after, last uint64 }
+
+func (s span) count() uint64 { return s.last - s.after }
+
+// part returns number i of n equal parts, counted from 0.
+func (s span) part(i, n int) span {
+	border := func(i int) uint64 { return s.after + s.count()*uint64(i)/uint64(n) }
+	return span{border(i), border(i + 1)}
+}
+
+func (c *crowd) flags(f *flag.FlagSet) {
+	f.IntVar(&c.week, "week", 0, "in crowd, publish steadily, and keep this many `messages` by age; 0 loads in bulk")
+	f.IntVar(&c.pace, "pace", 100_000, "with -week, the `messages` per second")
+	f.DurationVar(&c.limit, "limit", 2*time.Minute, "in crowd, stop the clients after this time")
+	f.IntVar(&c.iops, "iops", 0, "in crowd, also measure with this many disk `reads` per second (needs root)")
 }
 
 // archive is one server that stores a history.
 type archive interface {
 	// Start starts the server on a directory that is empty, or that Load has filled.
 	Start(ctx context.Context, dir string) error
-	// Load stores the first messages of a stream.
-	Load(ctx context.Context, s *laps.Stream, messages uint64) error
+	// Load stores some messages of a stream, and returns those that the server has afterwards. Only Chorale's differ from
+	// the requested ones, and only on a steady stream.
+	Load(ctx context.Context, s *laps.Stream, messages span) (span, error)
 	// Connect prepares a client, which lasts until Stop.
 	Connect(ctx context.Context) (recoverer, error)
 	// Publisher returns a function that adds a message to the history. It has its own connection, until Stop.
@@ -75,31 +93,104 @@ type archive interface {
 // recoverer passes the messages of a subtree to its check, until it has all.
 type recoverer func(context.Context, *laps.Check) error
 
-// outcome is what the clients have achieved. Its fields have the same names in the JSON of `make bench NAME=history`.
+// outcome is what the clients have achieved.
 type outcome struct {
-	Seconds   float64
-	Messages  uint64
-	DiskReads uint64 `json:"disk_reads"` // 0 if they can't be counted
+	seconds   float64
+	messages  uint64
+	diskReads uint64 // 0 if they can't be counted
 }
 
-// run measures a system on this machine's disk, and then on the limited one.
-func (c crowd) run(ctx context.Context, name string, add func(what string, value float64)) error {
-	unlimited := c
-	unlimited.iops = 0
-	if err := unlimited.runOnce(ctx, name, add); err != nil || c.loadOnly {
+// prepare must be called before run. The histories go into dir.
+func (c *crowd) prepare(programs programs, dir string, total int) error {
+	if c.week < 0 || c.week > total || c.pace < 1 {
+		return errors.New("-week must be from 0 to -messages, and -pace at least 1")
+	}
+	// Find out before the long load whether the disk can be limited.
+	if _, err := volume.During(os.Getpid(), dir, c.iops, func() error { return nil }); err != nil {
 		return err
 	}
 
-	size, err := sizeOf(filepath.Join(c.work, name))
+	c.dir = dir
+	c.stream = laps.Accounts(crowdAccounts, "middle")
+	c.messages = span{last: uint64(total)}
+	pace, partitions := 0, 1
+	if c.week > 0 {
+		c.messages.after = uint64(total - c.week)
+		pace, partitions = c.pace, daysPerWeek
+	}
+
+	c.loaded = map[string]error{}
+	c.archives = map[string]archive{
+		"chorale":  &choraleArchive{binary: programs.chorale, pace: pace},
+		"js":       &jetStreamArchive{binary: programs.nats},
+		"postgres": &postgres{partitions: partitions},
+	}
+	return nil
+}
+
+// run loads a system in its first round. It measures the system on this machine's disk, and then on the limited one.
+func (c *crowd) run(ctx context.Context, name string, add func(what string, value float64)) error {
+	a, dir := c.archives[name], filepath.Join(c.dir, name)
+	if _, tried := c.loaded[name]; !tried {
+		c.loaded[name] = c.load(ctx, a, dir, add)
+	}
+	if err := c.loaded[name]; err != nil {
+		return fmt.Errorf("load the history: %w", err)
+	}
+
+	history := c.stream.Between(c.messages.after, c.messages.last)
+	if err := c.measure(ctx, a, dir, history, 0, add); err != nil || c.iops == 0 {
+		return err
+	}
+	return c.measure(ctx, a, dir, history, c.iops, func(what string, value float64) { add(limitedDisk+what, value) })
+}
+
+// load fills dir, and records its size.
+func (c *crowd) load(ctx context.Context, a archive, dir string, add func(what string, value float64)) error {
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+
+	var stored span
+	err := a.Start(ctx, dir)
+	if err == nil {
+		stored, err = a.Load(ctx, c.stream, c.messages)
+	}
+	a.Stop()
 	if err != nil {
 		return err
 	}
-	add(crowdSize, float64(size)/1e9)
+	c.messages = stored
 
-	if c.iops == 0 {
-		return nil
+	size, err := sizeOf(dir)
+	add(crowdStored, float64(stored.count()))
+	add(crowdSize, float64(size)/1e9)
+	return err
+}
+
+// measure records one recovery of the crowd. iops is 0 for a disk without a limit.
+func (c *crowd) measure(
+	ctx context.Context, a archive, dir string, h *laps.History, iops int, add func(what string, value float64),
+) error {
+	var checks []*laps.Check
+	var want uint64
+	for _, key := range c.stream.Keys().Spread(crowdClients) {
+		part := c.stream.Keys().Part(key)
+		checks = append(checks, h.First(part))
+		want += h.Count(part)
 	}
-	return c.runOnce(ctx, name, func(what string, value float64) { add(limitedDisk+what, value) })
+
+	o, err := c.recoverCold(ctx, a, dir, iops, checks)
+	if err != nil {
+		return err
+	}
+
+	add(crowdTime, o.seconds)
+	add(crowdDelivered, 100*float64(o.messages)/float64(max(want, 1)))
+	if o.diskReads > 0 {
+		add(crowdReads, float64(o.diskReads))
+	}
+	return nil
 }
 
 // sizeOf returns the bytes of all files below dir, including the server's write-ahead log.
@@ -113,83 +204,10 @@ func sizeOf(dir string) (bytes int64, err error) {
 	return bytes, err
 }
 
-// runOnce loads a system unless that was done before, and measures it.
-func (c crowd) runOnce(ctx context.Context, name string, add func(what string, value float64)) (err error) {
-	s := laps.Accounts(crowdAccounts, "middle")
-	history := s.History(c.messages)
-	var checks []*laps.Check
-	var want uint64
-	for _, key := range s.Keys().Spread(crowdClients) {
-		part := s.Keys().Part(key)
-		checks = append(checks, history.First(part))
-		want += history.Count(part)
-	}
-
-	var o outcome
-	switch dir := filepath.Join(c.work, name); name {
-	case "chorale":
-		o, err = c.runHistory(ctx, dir)
-	case "js":
-		o, err = c.runArchive(ctx, &jetStreamArchive{binary: filepath.Join(c.tools, "nats-server")}, dir, s, checks)
-	case "postgres":
-		o, err = c.runArchive(ctx, &postgres{}, dir, s, checks)
-	}
-
-	if err == nil && !c.loadOnly {
-		add(crowdTime, o.Seconds)
-		add(crowdDelivered, 100*float64(o.Messages)/float64(max(want, 1)))
-		if o.DiskReads > 0 {
-			add(crowdReads, float64(o.DiskReads))
-		}
-	}
-	return err
-}
-
-// runHistory measures Chorale with the program of `make bench NAME=history`, which knows when compaction is done.
-func (c crowd) runHistory(ctx context.Context, dir string) (outcome, error) {
-	file := filepath.Join(c.tools, "history.json")
-	cmd := exec.CommandContext(ctx, filepath.Join(c.tools, "history"), "-chorale", c.binary, "-work", dir, "-json", file,
-		"-shape", "accounts", "-accounts", fmt.Sprint(crowdAccounts), "-clients", fmt.Sprint(crowdClients),
-		"-steps", fmt.Sprint(c.messages))
-	if c.loadOnly {
-		cmd.Args = append(cmd.Args, "-grow-only")
-	} else {
-		cmd.Args = append(cmd.Args, "-only", "crowd, one each", "-timeout", c.limit.String(), "-iops", fmt.Sprint(c.iops))
-	}
-	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-	if err := cmd.Run(); err != nil || c.loadOnly {
-		return outcome{}, err
-	}
-
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return outcome{}, err
-	}
-	var results struct {
-		Steps []struct {
-			Messages   uint64
-			Recoveries []outcome
-		}
-	}
-	if err := json.Unmarshal(text, &results); err != nil {
-		return outcome{}, err
-	}
-
-	last := results.Steps[len(results.Steps)-1]
-	if last.Messages != c.messages {
-		return outcome{}, fmt.Errorf("%s has %d messages: change -messages or -work", dir, last.Messages)
-	}
-	return last.Recoveries[0], nil
-}
-
-// runArchive measures JetStream or PostgreSQL. Connecting is not part of the measured time.
-func (c crowd) runArchive(
-	ctx context.Context, a archive, dir string, s *laps.Stream, checks []*laps.Check,
+// recoverCold starts the server, and lets the crowd recover. Connecting is not part of the measured time.
+func (c *crowd) recoverCold(
+	ctx context.Context, a archive, dir string, iops int, checks []*laps.Check,
 ) (o outcome, err error) {
-	if err := c.load(ctx, a, dir, s); err != nil || c.loadOnly {
-		return o, err
-	}
-
 	defer a.Stop()
 	if err := a.Start(ctx, dir); err != nil {
 		return o, err
@@ -211,18 +229,22 @@ func (c crowd) runArchive(
 		return o, err
 	}
 	// The live messages stay in dir. They match no client's filter, so it can be used again.
-	reads, err := volume.During(a.PID(), dir, c.iops, func() error {
+	reads, err := volume.During(a.PID(), dir, iops, func() error {
 		return live.During("bank/live", publish, func() (err error) {
 			o, err = c.recoverAll(ctx, clients, checks)
 			return err
 		})
 	})
-	o.DiskReads = reads
+	o.diskReads = reads
+
+	if node, ok := a.(*choraleArchive); ok && err == nil {
+		err = node.CheckFrozen(ctx)
+	}
 	return o, err
 }
 
 // recoverAll runs all clients at once.
-func (c crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*laps.Check) (o outcome, err error) {
+func (c *crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*laps.Check) (o outcome, err error) {
 	begin := time.Now()
 	limited, cancel := context.WithTimeout(ctx, c.limit)
 	defer cancel()
@@ -232,41 +254,15 @@ func (c crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*la
 	}
 	err = group.Wait()
 
-	o.Seconds = min(time.Since(begin), c.limit).Seconds()
+	o.seconds = min(time.Since(begin), c.limit).Seconds()
 	for _, check := range checks {
-		o.Messages += check.Messages
+		o.messages += check.Messages
 	}
 
 	if errors.Is(limited.Err(), context.DeadlineExceeded) { // the report shows how far the clients got
 		return o, nil
 	}
 	return o, err
-}
-
-// load fills dir, unless a file in it says that this was done.
-func (c crowd) load(ctx context.Context, a archive, dir string, s *laps.Stream) error {
-	loaded := filepath.Join(dir, fmt.Sprint("loaded-", c.messages))
-	if _, err := os.Stat(loaded); err == nil {
-		return nil
-	}
-	if _, err := os.Stat(dir); err == nil {
-		return fmt.Errorf("%s doesn't have %d messages: delete it, or change -messages or -work", dir, c.messages)
-	}
-
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	defer a.Stop()
-	if err := a.Start(ctx, dir); err != nil {
-		return err
-	}
-
-	begin := time.Now()
-	if err := a.Load(ctx, s, c.messages); err != nil {
-		return err
-	}
-	log.Printf("  loaded %d messages in %.1f s", c.messages, time.Since(begin).Seconds())
-	return os.WriteFile(loaded, nil, 0o600)
 }
 
 // dropPageCache removes the files below dir from the page cache.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
-	"os"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -41,7 +40,7 @@ type orderLoader func(ctx context.Context, order int) (events [][]byte, version 
 
 func orderTopic(order int) string { return "shop/orders/" + strconv.Itoa(order) }
 
-// orderEvent returns a payload. entities.py has the same function.
+// orderEvent returns a payload.
 func orderEvent(order, event int) []byte {
 	reference := uint64(order*31+event+1) * 0x9e3779b97f4a7c15
 	return fmt.Appendf(nil, `{"order":%d,"event":%d,"status":"accepted","reference":"%016x"}`, order, event, reference)
@@ -71,17 +70,18 @@ type shop struct {
 
 // entities measures small reads and conditional writes, while new orders arrive.
 func (r run) entities(name, binary, dir string) error {
-	s := shop{run: r, store: &choraleOrders{chorale: chorale{binary: binary}}}
-	if name == "postgres" {
+	s := shop{run: r}
+	switch name {
+	case "chorale":
+		s.store = &choraleOrders{chorale: chorale{binary: binary}, size: nodes}
+	case "chorale-single":
+		s.store = &choraleOrders{chorale: chorale{binary: binary}, size: 1}
+	case "postgres":
 		s.store = &postgresOrders{}
 	}
 	s.orders = max(r.total/eventsPerOrder, orderWorkers)
 	s.appended = make([]int, s.orders)
 
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*scenarioTimeout)
 	defer cancel()
 	defer s.store.Stop()
@@ -130,12 +130,11 @@ func (s *shop) measureAll(ctx context.Context) error {
 		s.measure(ctx, "load with one worker", 1, loading(s.store.LoadOrder)),
 		s.measure(ctx, "last message", orderWorkers, s.checkLast),
 	)
-	if c, ok := s.store.(*choraleOrders); ok {
+	if c, ok := s.store.(*choraleOrders); ok && c.size > 1 {
 		err = errors.Join(err,
 			s.measure(ctx, "load from a follower, first pass", orderWorkers, loading(c.loadFromFollower)),
 			s.measure(ctx, "load from a follower", orderWorkers, loading(c.loadFromFollower)),
 			s.measure(ctx, "load over HTTP", orderWorkers, loading(c.loadOverHTTP)),
-			s.measurePython(ctx, c),
 		)
 	}
 	return errors.Join(err, s.measure(ctx, "load, then append", orderWorkers, s.loadAndAppend)) // it changes the orders
@@ -168,20 +167,6 @@ func (s *shop) measure(ctx context.Context, label string, workers int, do func(c
 	s.add(label+": per second", float64(took.h.TotalCount())/time.Since(began).Seconds())
 	s.add(label+": p50, ms", took.percentile(50))
 	s.add(label+": p99, ms", took.percentile(99))
-	return nil
-}
-
-func (s *shop) measurePython(ctx context.Context, c *choraleOrders) error {
-	const label = "load from Python"
-	if !strings.Contains(label, s.only) {
-		return nil
-	}
-
-	rate, err := c.loadFromPython(ctx, s.orders, s.busy)
-	if err != nil {
-		return fmt.Errorf("%s: %w", label, err)
-	}
-	s.add(label+": per second", rate)
 	return nil
 }
 

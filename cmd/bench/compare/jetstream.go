@@ -42,17 +42,7 @@ type jetStream struct {
 	procs []*exec.Cmd
 }
 
-func (j *jetStream) Start(ctx context.Context, dir string) error { return j.start(ctx, dir, nil) }
-
-func (j *jetStream) StartMQTT(ctx context.Context, dir string) (addresses []string, err error) {
-	if addresses, err = procs.FreePorts(nodes); err != nil {
-		return nil, err
-	}
-	return addresses, j.start(ctx, dir, addresses)
-}
-
-// start starts the cluster. The last argument is nil, or has an MQTT address for each node.
-func (j *jetStream) start(ctx context.Context, dir string, mqtt []string) error {
+func (j *jetStream) Start(ctx context.Context, dir string) error {
 	ports, err := procs.FreePorts(2 * nodes)
 	if err != nil {
 		return err
@@ -68,9 +58,6 @@ func (j *jetStream) start(ctx context.Context, dir string, mqtt []string) error 
 		}
 		config += fmt.Sprintf("}\ncluster {\n  name: compare\n  listen: %q\n  routes: [ nats://%s ]\n}\n",
 			routes[i], strings.Join(routes, ", nats://"))
-		if mqtt != nil {
-			config += fmt.Sprintf("mqtt {\n  listen: %q\n  stream_replicas: %d\n}\n", mqtt[i], nodes)
-		}
 		file := filepath.Join(dir, fmt.Sprintf("n%d.conf", i))
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			return err
@@ -246,9 +233,13 @@ func (j *jetStream) Subscribe(
 	if !all { // push consumers are faster for new messages, and pull consumers are faster for old messages
 		push, err := conn.JetStream()
 		if err == nil {
-			_, err = push.Subscribe(subject(filter), func(m *nats.Msg) {
-				receive(m.Data)
-			}, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))
+			// A new cluster sometimes doesn't answer the request that creates the consumer.
+			err = await(ctx, func(context.Context) error {
+				_, err := push.Subscribe(subject(filter), func(m *nats.Msg) {
+					receive(m.Data)
+				}, nats.OrderedConsumer(), nats.DeliverNew(), nats.BindStream(stream))
+				return err
+			})
 		}
 		return conn.Close, err
 	}

@@ -69,24 +69,25 @@ func (j *jetStreamArchive) Stop() {
 	j.conns, j.server = nil, nil
 }
 
-func (j *jetStreamArchive) Load(ctx context.Context, s *laps.Stream, messages uint64) error {
+func (j *jetStreamArchive) Load(ctx context.Context, s *laps.Stream, messages span) (span, error) {
 	defer shutDown(j.server) // writes the index of the stream
 	js, err := j.connect()
 	if err != nil {
-		return err
+		return messages, err
 	}
 	_, err = js.CreateStream(ctx, jetstream.StreamConfig{
 		Name: stream, Subjects: []string{"bank.>"}, Storage: jetstream.FileStorage, AllowBatchPublish: true,
+		FirstSeq: messages.after + 1,
 	})
 
 	p := &natsPublisher{conn: js.Conn(), js: js, inBatches: true}
 	var topic string
 	var payload []byte
-	for seq := uint64(1); seq <= messages && err == nil; seq++ {
+	for seq := messages.after + 1; seq <= messages.last && err == nil; seq++ {
 		topic, payload = s.Message(payload[:0], seq)
 		err = p.Publish(topic, payload, nil)
 	}
-	return errors.Join(err, p.Close())
+	return messages, errors.Join(err, p.Close())
 }
 
 // Publisher waits only for the first acknowledgement, which shows that the stream takes the messages. A server that is

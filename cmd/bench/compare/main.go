@@ -1,229 +1,294 @@
-// Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians
-// and ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream
-// does that only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on
-// the other systems.
-// The scenario mqtt also measures Mosquitto, which is one node and doesn't sync.
+// Command compare runs the same workload on Chorale and on other systems, and reports medians and ratios. It is a
+// separate module, so that Chorale doesn't depend on the other systems. Run it in its own directory, on Linux.
+//
+// Most scenarios compare three-node clusters of Chorale and NATS JetStream. Chorale always syncs a message on a
+// majority of the nodes before it acknowledges it. JetStream does that only with "sync_interval: always".
 // The scenario crowd compares single servers of Chorale, JetStream and PostgreSQL.
 // The scenarios catch-up and fan-out compare single servers of Chorale, JetStream and core NATS, which stores nothing.
-// The scenario entities compares three nodes of Chorale with one server of PostgreSQL.
+// The scenario entities compares three nodes and one node of Chorale with one server of PostgreSQL.
+//
+// `compare figures` runs all comparisons whose results are published: see figures.go.
 package main
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 )
+
+// repository is the root of the checkout, as seen from this module.
+const repository = "../../.."
 
 // scenarioTimeout limits one scenario on one system. The time for its load phases (at most six) is added to this limit.
 const scenarioTimeout = 10 * time.Minute
 
+// clusters are the systems that implement the interface system, with their usual publishers.
+var clusters = []string{"chorale", "js-fsync", "js"}
+
+// systemsOf lists the systems that can take part in each scenario.
+var systemsOf = map[string][]string{
+	"publish":  {"chorale", "js-fsync", "js", "js-batch"}, // js-batch differs from js only in how it publishes
+	"live":     clusters,
+	"recover":  clusters,
+	"groups":   clusters,
+	"failover": clusters,
+	"silence":  clusters,
+	"idle":     clusters,
+	"crowd":    slices.Collect(maps.Keys(crowdSystems)),
+	"catch-up": slices.Collect(maps.Keys(busySystems)),
+	"fan-out":  slices.Collect(maps.Keys(busySystems)),
+	"entities": {"chorale", "chorale-single", "postgres"},
+	"tip":      {"chorale"},
+	"split":    {"chorale"},
+}
+
 func main() {
 	log.SetFlags(log.Ltime)
+
+	var err error
 	if description := os.Getenv(publisherVariable); description != "" {
-		if err := runPublisher(description); err != nil {
-			log.Fatal(err)
-		}
-		return
+		err = runPublisher(description)
+	} else if len(os.Args) > 1 && os.Args[1] == "figures" {
+		err = runFigures(os.Args[2:])
+	} else {
+		err = runComparison(os.Args[1:])
 	}
-
-	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
-		"what to compare, separated by commas; there are also silence, crowd, catch-up, fan-out and entities")
-	systems := flag.String("systems", "chorale,nats,js-fsync,js,js-batch,js-republish,mosquitto,postgres",
-		"systems to compare, separated by commas")
-	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
-	busy := flag.Duration("for", 5*time.Second, "duration of each load")
-	total := flag.Int("messages", 3_000_000, "messages to store in recover, crowd and entities")
-	backlog := flag.Int("backlog", 500_000, "messages for each group")
-	scale := flag.Float64("scale", 1, "in catch-up and fan-out, multiply the clients and the rate by this")
-	only := flag.String("only", "",
-		"in publish, live, recover, groups, mqtt and entities, run only the loads whose name contains this")
-	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
-	var c crowd
-	c.flags()
-	flag.Parse()
-
-	if c.loadOnly && c.work == "" {
-		log.Fatal("-load-only would keep nothing: add -work DIR")
-	}
-	if *backlog < 1 {
-		log.Fatal("-backlog must be at least 1")
-	}
-
-	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary,
-		run{busy: *busy, total: *total, backlog: *backlog, scale: *scale, seed: 1, only: *only}, c); err != nil {
+	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-// compare runs the scenarios and prints the table. The systems take turns within each round, so that other load on the
-// machine affects them equally.
-func compare(scenarios, systems []string, rounds int, binary string, r run, c crowd) error {
-	if _, err := os.Stat(binary); err != nil {
-		return fmt.Errorf("%w (run make build first)", err)
+// comparison is one invocation of the command.
+type comparison struct {
+	scenarios, systems []string
+	rounds             int
+	json, plot         string // files for the results
+	programs           programs
+	run                run
+	crowd              crowd
+}
+
+// programs has the paths of the servers.
+type programs struct{ chorale, nats string }
+
+func parseComparison(args []string) (*comparison, error) {
+	c := &comparison{run: run{seed: 1}}
+	f := flag.NewFlagSet("compare", flag.ExitOnError)
+	scenarios := f.String("scenarios", "publish,live,recover,groups,failover,idle",
+		"what to compare, separated by commas: "+strings.Join(slices.Sorted(maps.Keys(systemsOf)), ", "))
+	systems := f.String("systems", "chorale,chorale-single,nats,js-fsync,js,js-batch,js-republish,postgres",
+		"systems to compare, separated by commas")
+	f.IntVar(&c.rounds, "rounds", 3, "number of rounds; the report shows the medians")
+	f.DurationVar(&c.run.busy, "for", 5*time.Second, "duration of each load, and of the pause before recoveries")
+	f.IntVar(&c.run.total, "messages", 3_000_000, "messages to publish in recover, crowd and entities")
+	f.IntVar(&c.run.backlog, "backlog", 500_000, "messages for each group")
+	f.Float64Var(&c.run.scale, "scale", 1,
+		"multiply by this the clients and the rate of catch-up and fan-out, and the data of tip and split")
+	f.IntVar(&c.run.warmUpMiB, "warm-up", 300, "in publish, the `MiB` that a new cluster receives before the measurement")
+	f.StringVar(&c.run.only, "only", "",
+		"in publish, live, recover, groups and entities, run only the loads whose name contains this")
+	f.StringVar(&c.programs.chorale, "chorale", repository+"/bin/chorale", "the binary to compare")
+	f.StringVar(&c.json, "json", "", "write the values of all rounds to this `file`, instead of printing a table")
+	f.StringVar(&c.plot, "plot", "", "draw the result of crowd in this SVG `file`")
+	c.crowd.flags(f)
+	_ = f.Parse(args) // it exits after an error
+
+	if c.run.backlog < 1 {
+		return nil, errors.New("-backlog must be at least 1")
+	}
+	c.scenarios = strings.Split(*scenarios, ",")
+	for _, name := range c.scenarios {
+		if systemsOf[name] == nil {
+			return nil, fmt.Errorf("unknown scenario %q", name)
+		}
 	}
 
-	dir, err := os.MkdirTemp("", "compare")
+	known := slices.Concat(slices.Collect(maps.Values(systemsOf))...)
+	for name := range strings.SplitSeq(*systems, ",") {
+		takesPart := func(scenario string) bool { return slices.Contains(systemsOf[scenario], name) }
+		if !slices.Contains(known, name) {
+			return nil, fmt.Errorf("unknown system %q", name)
+		} else if slices.ContainsFunc(c.scenarios, takesPart) {
+			c.systems = append(c.systems, name)
+		}
+	}
+	if slices.Contains(c.scenarios, "crowd") && slices.Index(c.systems, "chorale") > 0 {
+		return nil, errors.New("in crowd, the other systems get the messages that Chorale has kept: name chorale first")
+	}
+	return c, nil
+}
+
+// runComparison runs the scenarios and reports the results. The systems take turns within each round, so that other
+// load on the machine affects them equally.
+func runComparison(args []string) error {
+	c, err := parseComparison(args)
+	if err != nil {
+		return err
+	}
+
+	dir, err := newTempDir()
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	if err := os.Chmod(dir, 0o711); err != nil { // PostgreSQL may run as another user
+	if err := c.prepare(dir); err != nil {
 		return err
 	}
 
-	c.work = cmp.Or(c.work, dir)
-	c.tools = dir
-	c.binary = binary
-	c.messages = uint64(r.total)
-	if err := os.MkdirAll(c.work, 0o755); err != nil {
-		return err
-	}
-
-	all := brokers(dir, binary)
-	for _, name := range systems {
-		if all[name] == nil && crowdSystems[name] == "" && busySystems[name] == "" {
-			return fmt.Errorf("unknown system %q", name)
-		}
-	}
-	systems = slices.DeleteFunc(systems, func(name string) bool {
-		return !slices.ContainsFunc(scenarios, func(scenario string) bool { return takesPart(name, scenario) })
-	})
-
-	if err := build(dir, slices.Concat(systems, scenarios)); err != nil {
-		return err
-	}
-	if i := slices.Index(systems, "mosquitto"); i >= 0 && findMosquitto() == "" {
-		log.Print("SKIPPED mosquitto, because it isn't installed")
-		systems = slices.Delete(systems, i, i+1)
-	}
-
-	results := newResults(systems)
+	results := newResults(c.systems)
 	var failures []error // a system that gives up under a load doesn't end the comparison
-	for _, scenario := range scenarios {
-		for round := range rounds {
-			for _, name := range systems {
-				if !takesPart(name, scenario) {
+	for _, scenario := range c.scenarios {
+		for round := range c.rounds {
+			for _, name := range c.systems {
+				if !slices.Contains(systemsOf[scenario], name) {
 					continue
 				}
 
-				r.broker = all[name]
-				r.system, _ = r.broker.(system)
-				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
-				r.add = func(what string, value float64) {
+				log.Printf("%s, round %d of %d: %s", scenario, round+1, c.rounds, name)
+				c.run.add = func(what string, value float64) {
 					log.Printf("  %s = %s", what, format(value))
 					results.add(name, what, value)
 				}
-
-				switch scenario {
-				case "crowd":
-					err = c.run(context.Background(), name, r.add)
-				case "catch-up", "fan-out":
-					err = r.busyCrowd(scenario, name, binary, dir)
-				case "entities":
-					err = r.entities(name, binary, filepath.Join(dir, "orders"))
-				default:
-					err = r.scenario(scenario, filepath.Join(dir, "cluster"))
-				}
-				if err != nil {
+				if err := c.measure(scenario, name, filepath.Join(dir, "servers")); err != nil {
 					log.Printf("  FAILED: %v", err)
 					failures = append(failures, fmt.Errorf("%s, %s: %w", scenario, name, err))
 				}
 			}
 		}
 	}
-
-	if c.plot != "" {
-		failures = append(failures, c.writePlot(results))
-	}
-	failures = append(failures, results.writeTable(os.Stdout))
-	if slices.ContainsFunc(scenarios, isBusy) {
-		printBusyNotes(systems)
-	}
-	return errors.Join(failures...)
+	return errors.Join(append(failures, c.report(results))...)
 }
 
-// takesPart reports whether a system is measured in a scenario.
-func takesPart(system, scenario string) bool {
-	if scenario == "crowd" {
-		return crowdSystems[system] != ""
+// newTempDir returns a directory through which the user of PostgreSQL can pass.
+func newTempDir() (string, error) {
+	dir, err := os.MkdirTemp("", "compare")
+	if err != nil {
+		return "", err
 	}
-	if isBusy(scenario) {
-		return busySystems[system] != ""
-	}
-	if scenario == "entities" {
-		return system == "chorale" || system == "postgres"
-	}
-	switch system {
-	case "postgres", "nats", "js-republish":
-		return false
-	case "js-batch":
-		return scenario == "publish" // js-batch differs from js only in how it publishes
-	case "mosquitto":
-		return scenario == "mqtt"
-	}
-	return true
+	return dir, os.Chmod(dir, 0o711)
 }
 
-// build builds the programs that the named systems and scenarios need.
-func build(dir string, names []string) error {
-	for _, p := range []struct{ prefix, file, pkg string }{
-		{"js", "nats-server", "github.com/nats-io/nats-server/v2"},
-		{"nats", "nats-server", "github.com/nats-io/nats-server/v2"},
-		{"crowd", "history", "chorale/cmd/bench/history"},
-	} {
-		if !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, p.prefix) }) {
-			continue
+// prepare finds the programs, and builds the server of NATS if a system needs it.
+func (c *comparison) prepare(dir string) (err error) {
+	if _, err := os.Stat(c.programs.chorale); err != nil {
+		return fmt.Errorf("%w (run make build first)", err)
+	}
+
+	isNATS := func(name string) bool { return name == "nats" || strings.HasPrefix(name, "js") }
+	if slices.ContainsFunc(c.systems, isNATS) {
+		// This builds the tool in Go's cache, and prints its path.
+		c.programs.nats, err = output(exec.Command("go", "tool", "-n", "nats-server"))
+		if err != nil {
+			return err
 		}
-		if out, err := exec.Command("go", "build", "-o", filepath.Join(dir, p.file), p.pkg).CombinedOutput(); err != nil {
-			return fmt.Errorf("build %s: %w\n%s", p.pkg, err, out)
-		}
+	}
+
+	if slices.Contains(c.scenarios, "crowd") {
+		return c.crowd.prepare(c.programs, dir, c.run.total)
 	}
 	return nil
 }
 
-// brokers returns the systems by name. dir has the programs that build makes.
-func brokers(dir, binary string) map[string]broker {
-	natsServer := filepath.Join(dir, "nats-server")
-	return map[string]broker{
-		"chorale":   &chorale{binary: binary},
-		"js-fsync":  &jetStream{binary: natsServer, fsync: true},
-		"js":        &jetStream{binary: natsServer},
-		"js-batch":  &jetStream{binary: natsServer, batch: true},
-		"mosquitto": &mosquitto{},
+// output runs a command, and returns what it has printed.
+func output(cmd *exec.Cmd) (string, error) {
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", cmd, err)
 	}
+	return strings.TrimSpace(string(out)), nil
 }
 
-// scenario runs a scenario on a new cluster.
-func (r run) scenario(name, dir string) error {
-	work := map[string]func(context.Context) error{
-		"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle,
-		"silence": r.silence, "groups": r.groups, "mqtt": func(ctx context.Context) error { return r.mqtt(ctx, dir) },
+// measure runs one round of a scenario on one system. dir must not exist.
+func (c *comparison) measure(scenario, name, dir string) error {
+	r := c.run
+	r.system = map[string]system{
+		"chorale":  &chorale{binary: c.programs.chorale},
+		"js-fsync": &jetStream{binary: c.programs.nats, fsync: true},
+		"js":       &jetStream{binary: c.programs.nats},
+		"js-batch": &jetStream{binary: c.programs.nats, batch: true},
 	}[name]
-	if work == nil {
-		return fmt.Errorf("unknown scenario %q", name)
-	}
 
-	if err := os.Mkdir(dir, 0o700); err != nil {
+	switch scenario {
+	case "crowd":
+		return c.crowd.run(context.Background(), name, r.add)
+	case "catch-up", "fan-out":
+		return inNewDir(dir, func() error { return r.busyCrowd(scenario, name, c.programs, dir) })
+	case "entities":
+		return inNewDir(dir, func() error { return r.entities(name, c.programs.chorale, dir) })
+	case "tip":
+		return r.tip(c.programs.chorale)
+	case "split":
+		return r.split(c.programs.chorale)
+	case "publish":
+		return r.publish(dir)
+	}
+	return r.onNewCluster(dir, map[string]func(context.Context) error{
+		"live": r.live, "recover": r.recover, "groups": r.groups,
+		"failover": r.failover, "silence": r.silence, "idle": r.idle,
+	}[scenario])
+}
+
+// onNewCluster starts the system in dir, and calls work.
+func (r *run) onNewCluster(dir string, work func(context.Context) error) error {
+	return inNewDir(dir, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
+		defer cancel()
+		defer r.Stop()
+		if err := r.Start(ctx, dir); err != nil {
+			return err
+		}
+		return work(ctx)
+	})
+}
+
+// inNewDir calls work while a directory exists.
+func inNewDir(dir string, work func() error) error {
+	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
 
-	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
-	defer cancel()
-	defer r.broker.Stop()
-	if name != "mqtt" { // only that scenario turns on MQTT
-		if err := r.Start(ctx, dir); err != nil {
-			return err
+	syscall.Sync() // otherwise, the kernel would finish the writes of the previous system during this measurement
+	return work()
+}
+
+func (c *comparison) report(r *results) error {
+	var err error
+	if c.json != "" {
+		err = writeJSON(c.json, r)
+	} else {
+		err = r.writeTable(os.Stdout)
+		if slices.ContainsFunc(c.scenarios, isBusy) {
+			printBusyNotes(c.systems)
 		}
 	}
-	return work(ctx)
+	if err != nil || c.plot == "" {
+		return err
+	}
+
+	svg, err := drawCrowd(r, c.crowd.iops)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(c.plot, svg, 0o644)
+}
+
+func writeJSON(file string, v any) error {
+	text, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(file, text, 0o644)
 }

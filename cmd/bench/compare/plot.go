@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
-	"os"
 	"slices"
 
 	"chorale/internal/plot"
@@ -35,10 +33,10 @@ func crowdBars(r *results, prefix, disk string) (bars []bar) {
 			continue
 		}
 
-		label := format(times.Median(s)) + " s"
-		// The time limit has stopped this system, so its bar is only a lower bound. Rounding down keeps it below 100 %.
-		if percent := delivered.Median(s); percent < 100 {
-			label = fmt.Sprintf("stopped after %s, %g %% done", label, math.Floor(10*percent)/10)
+		label := seconds(times.Median(s))
+		// The time limit has stopped this system, so its bar is only a lower bound.
+		if done := delivered.Median(s); done < 100 {
+			label = fmt.Sprintf("stopped after %s, %s done", label, percent(done))
 		}
 		bars = append(bars, bar{s, label + disk, times.Median(s)})
 	}
@@ -48,14 +46,16 @@ func crowdBars(r *results, prefix, disk string) (bars []bar) {
 
 func bySeconds(a, b bar) int { return cmp.Compare(a.seconds, b.seconds) }
 
-// writePlot draws a bar for the time of each system on each disk, as SVG.
-func (c crowd) writePlot(r *results) error {
-	bars := append(crowdBars(r, "", ""), crowdBars(r, limitedDisk, fmt.Sprintf(" with %d IOPS", c.iops))...)
+// drawCrowd draws a bar for the time of each system on each disk, as SVG.
+func drawCrowd(r *results, iops int) ([]byte, error) {
+	limit := " at " + count(float64(iops)) + " reads per second"
+	bars := append(crowdBars(r, "", ""), crowdBars(r, limitedDisk, limit)...)
 	if len(bars) == 0 {
-		return errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
+		return nil, errors.New("nothing to plot: -plot needs a result of -scenarios crowd")
 	}
 
-	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
+	stored := r.row(crowdStored).Median(bars[0].system)
+	title := "1,000 clients recover one account each from " + millions(stored) + " messages"
 	p := plot.New(title, plotWidth, plotTop+len(bars)*barStep+10)
 	p.Text(20, 32, plot.Title, title)
 	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, while publishing goes on.")
@@ -73,5 +73,5 @@ func (c crowd) writePlot(r *results) error {
 		p.Bar(barLeft, y, width, barHeight, color)
 		p.Text(barLeft+width+8, y+16, plot.Title, b.label)
 	}
-	return os.WriteFile(c.plot, p.SVG(), 0o644)
+	return p.SVG(), nil
 }

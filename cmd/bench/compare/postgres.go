@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"chorale/jepsen/procs"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/errgroup"
 )
 
 // This file is PostgreSQL's side of the scenario crowd, in which many clients each recover one account at once. The
@@ -31,19 +34,20 @@ var postgresSettings = []string{
 	// For the readers.
 	"shared_buffers=256MB", "effective_io_concurrency=200", "jit=off",
 	"max_parallel_workers_per_gather=0", "autovacuum=off",
-	// For the load, which isn't measured.
-	"maintenance_work_mem=2GB", "wal_level=minimal", "max_wal_senders=0",
+	// For the load, which isn't measured. Load keeps the cores busy with one partition each.
+	"maintenance_work_mem=32MB", "max_parallel_maintenance_workers=0", "wal_level=minimal", "max_wal_senders=0",
 	"unix_socket_directories=", "log_min_messages=panic",
 }
 
 // postgres is a table in the order of arrival, with a covering index on (topic, seq). The index includes the payload,
 // so a reader finds the messages of an account side by side, and never visits the table.
 type postgres struct {
-	synced bool // commits wait for the disk
-	url    string
-	server *exec.Cmd
-	pool   chan *pgconn.PgConn
-	writer *pgconn.PgConn // of Publisher
+	synced     bool // commits wait for the disk
+	partitions int  // into which Load divides the messages
+	url        string
+	server     *exec.Cmd
+	pool       chan *pgconn.PgConn
+	writer     *pgconn.PgConn // of Publisher
 }
 
 // postgresCommand returns a command for a program of PostgreSQL. Those refuse to run as root.
@@ -114,55 +118,122 @@ func (p *postgres) PID() int { return p.server.Process.Pid }
 func (p *postgres) Stop() {
 	if p.writer != nil {
 		_ = p.writer.Close(context.Background())
+		p.writer = nil
 	}
 	for len(p.pool) > 0 {
 		_ = (<-p.pool).Close(context.Background())
 	}
 	shutDown(p.server)
+	p.server = nil
 }
 
-func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages uint64) error {
-	return p.createTable(ctx, func(w io.Writer) error { return writeRows(w, s, messages) })
+// Load divides the messages equally among the partitions of the table m. With retention by age, PostgreSQL's manual
+// recommends a partition for each period, because dropping a partition is much cheaper than deleting its rows. Each
+// partition is in the state after a nightly REINDEX. One more partition, which is empty, takes the new messages.
+func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages span) (span, error) {
+	if err := p.exec(ctx, "create table m "+columns+" partition by range (seq)"); err != nil {
+		return messages, err
+	}
+
+	// A COPY uses only one core, so several partitions are filled at once.
+	group, running := errgroup.WithContext(ctx)
+	group.SetLimit(runtime.NumCPU())
+	for i := range p.partitions {
+		group.Go(func() error {
+			if err := p.growPool(running); err != nil {
+				return err
+			}
+			return p.loadPartition(running, fmt.Sprint("m", i+1), s, messages.part(i, p.partitions))
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return messages, err
+	}
+
+	return messages, p.exec(ctx, fmt.Sprintf("create table today partition of m for values from (%d) to (maxvalue); "+
+		"create unique index on today (topic, seq) include (payload)", messages.last+1))
 }
 
-// createTable creates the table and its index. The function write supplies the rows, in the text format of COPY.
-func (p *postgres) createTable(ctx context.Context, write func(io.Writer) error) error {
+func (p *postgres) loadPartition(ctx context.Context, name string, s *laps.Stream, messages span) error {
+	// A partition that gets no more rows needs no free space in its index.
+	err := p.createTable(ctx, table{name: name, fillFactor: 100}, func(rows *copyWriter) {
+		var topic string
+		var payload []byte
+		for seq := messages.after + 1; seq <= messages.last; seq++ {
+			topic, payload = s.Message(payload[:0], seq)
+			rows.add(seq, topic, payload)
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	log.Printf("  loaded partition %s", name)
+	return p.exec(ctx, fmt.Sprintf("alter table m attach partition %s for values from (%d) to (%d)",
+		name, messages.after+1, messages.last+1))
+}
+
+// exec runs statements that return no rows.
+func (p *postgres) exec(ctx context.Context, sql string) error {
+	conn := <-p.pool
+	defer func() { p.pool <- conn }()
+	return conn.Exec(ctx, sql).Close()
+}
+
+const columns = "(seq bigint, topic text, payload text)"
+
+// table describes a table with a covering index.
+type table struct {
+	name       string
+	fillFactor int // how full the pages of the index are, in percent; PostgreSQL's default is 90
+}
+
+// createTable creates a table and its index. The function write supplies the rows.
+func (p *postgres) createTable(ctx context.Context, t table, write func(*copyWriter)) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 
-	if err := conn.Exec(ctx, "begin; create table m (seq bigint, topic text, payload text)").Close(); err != nil {
+	// With wal_level=minimal, filling a table in the transaction that has created it writes no log.
+	if err := conn.Exec(ctx, "begin; create table "+t.name+" "+columns).Close(); err != nil {
 		return err
 	}
 
 	rows, w := io.Pipe()
 	defer rows.Close()
-	go func() { w.CloseWithError(write(w)) }()
+	go func() { w.CloseWithError(writeCopy(w, write)) }()
 	// Without freeze, the first reader of each page would have to write it.
-	if _, err := conn.CopyFrom(ctx, rows, "copy m from stdin (freeze)"); err != nil {
+	if _, err := conn.CopyFrom(ctx, rows, "copy "+t.name+" from stdin (format binary, freeze)"); err != nil {
 		return err
 	}
-	if err := conn.Exec(ctx, "create unique index on m (topic, seq) include (payload); commit").Close(); err != nil {
+
+	const index = "create unique index on %s (topic, seq) include (payload) with (fillfactor = %d); commit"
+	if err := conn.Exec(ctx, fmt.Sprintf(index, t.name, t.fillFactor)).Close(); err != nil {
 		return err
 	}
 
 	// An index-only scan needs a current visibility map.
-	return conn.Exec(ctx, "vacuum analyze m").Close()
+	return conn.Exec(ctx, "vacuum analyze "+t.name).Close()
 }
 
-func writeRows(out io.Writer, s *laps.Stream, messages uint64) error {
+// copyWriter writes rows in the binary format of COPY. Its bufio.Writer remembers the first error until it is flushed.
+type copyWriter struct{ out *bufio.Writer }
+
+func writeCopy(out io.Writer, write func(*copyWriter)) error {
+	const header, trailer = "PGCOPY\n\xff\r\n\x00" + "\x00\x00\x00\x00\x00\x00\x00\x00", "\xff\xff"
 	w := bufio.NewWriterSize(out, 1<<20)
-	var topic string
-	var row, payload []byte
-	for seq := uint64(1); seq <= messages; seq++ {
-		topic, payload = s.Message(payload[:0], seq)
-		row = append(strconv.AppendUint(row[:0], seq, 10), '\t')
-		row = append(append(row, topic...), '\t')
-		row = append(append(row, payload...), '\n')
-		if _, err := w.Write(row); err != nil {
-			return err
-		}
-	}
+	_, _ = w.WriteString(header)
+	write(&copyWriter{w})
+	_, _ = w.WriteString(trailer)
 	return w.Flush()
+}
+
+// add writes the number of fields, and then the length and the value of each.
+func (w *copyWriter) add(seq uint64, topic string, payload []byte) {
+	row := binary.BigEndian.AppendUint16(w.out.AvailableBuffer(), 3)
+	row = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(row, 8), seq)
+	row = append(binary.BigEndian.AppendUint32(row, uint32(len(topic))), topic...)
+	row = append(binary.BigEndian.AppendUint32(row, uint32(len(payload))), payload...)
+	_, _ = w.out.Write(row)
 }
 
 // Publisher uses the time as the seq, so that its rows differ from those of earlier runs.

@@ -1,12 +1,9 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
 	"strconv"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -33,12 +30,10 @@ func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error
 	}
 
 	// The table is m (seq, topic, payload), with a unique index on (topic, seq) that includes the payload.
-	err := p.createTable(ctx, func(out io.Writer) error {
-		w := bufio.NewWriterSize(out, 1<<20)
+	err := p.createTable(ctx, table{name: "m", fillFactor: 90}, func(rows *copyWriter) {
 		for order, event := range orderEvents(orders) {
-			fmt.Fprintf(w, "%d\t%s\t%s\n", event+1, orderTopic(order), orderEvent(order, event))
+			rows.add(uint64(event+1), orderTopic(order), orderEvent(order, event))
 		}
-		return w.Flush()
 	})
 	for err == nil && len(p.pool) <= orderWorkers { // one more for the new orders
 		err = p.growPool(ctx)

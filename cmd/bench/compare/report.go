@@ -20,7 +20,7 @@ type results struct {
 // row is one measured quantity, with the values of all systems and rounds.
 type row struct {
 	What   string               // ends with the unit
-	values map[string][]float64 // by system
+	Values map[string][]float64 // by system
 }
 
 func newResults(systems []string) *results { return &results{Systems: systems} }
@@ -37,19 +37,28 @@ func (r *results) row(what string) *row {
 
 func (r *results) add(system, what string, value float64) {
 	if r.row(what) == nil {
-		r.Rows = append(r.Rows, &row{What: what, values: map[string][]float64{}})
+		r.Rows = append(r.Rows, &row{What: what, Values: map[string][]float64{}})
 	}
-	values := r.row(what).values
+	values := r.row(what).Values
 	values[system] = append(values[system], value)
 }
 
 // Median returns the median of a system, or 0 if it has no values.
 func (r *row) Median(system string) float64 {
-	v := slices.Sorted(slices.Values(r.values[system]))
+	v := slices.Sorted(slices.Values(r.Values[system]))
 	if len(v) == 0 {
 		return 0
 	}
 	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
+}
+
+// median reports whether a system has a value for a quantity, and returns the median.
+func (r *results) median(system, what string) (float64, bool) {
+	row := r.row(what)
+	if row == nil || len(row.Values[system]) == 0 {
+		return 0, false
+	}
+	return row.Median(system), true
 }
 
 func format(v float64) string {

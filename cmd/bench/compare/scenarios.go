@@ -20,8 +20,7 @@ import (
 
 // run is one measurement of one system.
 type run struct {
-	system // nil if the broker speaks only MQTT
-	broker broker
+	system // nil in the scenarios that don't use three nodes of Chorale or JetStream
 
 	only  string // most scenarios skip each load whose label doesn't contain this
 	label string // prefix of the result names
@@ -30,8 +29,9 @@ type run struct {
 	seed  uint64
 	total int // messages to recover
 
-	backlog int     // messages for each group
-	scale   float64 // of the clients and the rate of a busy crowd
+	backlog   int     // messages for each group
+	scale     float64 // of the clients and the rate of a busy crowd; of the data in tip and split
+	warmUpMiB int     // before the rate of publishing is measured
 }
 
 // begin sets the label of the next results, and reports whether they are wanted.
@@ -70,32 +70,24 @@ func (r *run) recordLatencies(l *latencies) {
 	r.record("p99, ms", l.percentile(99))
 }
 
-// warmUpBytes is how much a new cluster receives before its throughput is measured. That fills Chorale's tip. Using a
-// page of memory for the first time is slow, and happens only once.
-const warmUpBytes = 300 << 20
+// warmUpSize is the size of the messages that a new cluster receives before its throughput is measured. They fill
+// Chorale's tip: using a page of memory for the first time is slow, and happens only once.
+const warmUpSize = 16 << 10
 
-// publish measures how fast messages become durable.
-func (r *run) publish(ctx context.Context) error {
-	if err := r.oneAtATime(ctx, "one at a time"); err != nil {
-		return err
-	}
-
-	if _, err := r.send(ctx, r.seed, 16<<10, func(sent int) bool { return sent < warmUpBytes/(16<<10) }); err != nil {
-		return err
-	}
-
+// publish measures how fast messages become durable. Each size gets a new cluster, because it would otherwise pay for
+// the merges that an earlier load has left.
+func (r *run) publish(dir string) (err error) {
 	for _, size := range []int{128, 1024} {
-		for _, publishers := range []int{1, 4} {
-			if err := r.flood(ctx, size, publishers); err != nil {
-				return err
-			}
+		if r.begin("publish %d B", size) {
+			err = errors.Join(err, r.onNewCluster(dir, func(ctx context.Context) error { return r.flood(ctx, size) }))
 		}
 	}
-	return r.oneAtATime(ctx, "one at a time after a load")
+	return err
 }
 
-func (r *run) oneAtATime(ctx context.Context, label string) error {
-	if !r.begin("%s", label) {
+// oneAtATime measures the time from a publish to its acknowledgement, with only one message in flight.
+func (r *run) oneAtATime(ctx context.Context) error {
+	if !r.begin("one at a time") {
 		return nil
 	}
 	p, err := r.Publisher(ctx)
@@ -125,10 +117,11 @@ func (r *run) oneAtATime(ctx context.Context, label string) error {
 	return p.Close()
 }
 
-// flood publishes as fast as possible.
-func (r *run) flood(ctx context.Context, size, publishers int) error {
-	if !r.begin("%d B, publishers: %d", size, publishers) {
-		return nil
+// flood warms up a new cluster, and then publishes as fast as possible.
+func (r *run) flood(ctx context.Context, size int) error {
+	warmUp := r.warmUpMiB << 20 / warmUpSize
+	if _, err := r.send(ctx, r.seed, warmUpSize, func(sent int) bool { return sent < warmUp }); err != nil {
+		return err
 	}
 
 	before, err := measure(r)
@@ -137,23 +130,14 @@ func (r *run) flood(ctx context.Context, size, publishers int) error {
 	}
 
 	begun := time.Now()
-	var g errgroup.Group
-	var sent atomic.Int64
-	for i := range publishers {
-		g.Go(func() error {
-			n, err := r.send(ctx, r.seed+uint64(i), size, func(int) bool { return time.Since(begun) < r.busy })
-			sent.Add(int64(n))
-			return err
-		})
-	}
-	err = g.Wait()
+	sent, err := r.send(ctx, r.seed, size, func(int) bool { return time.Since(begun) < r.busy })
 	took := time.Since(begun).Seconds()
 	if err != nil {
 		return err
 	}
 
 	after, err := measure(r)
-	n := float64(sent.Load())
+	n := float64(sent)
 	r.record("messages/s", n/took)
 	r.record("CPU s per million", (after.cpu-before.cpu)/n*1e6)
 	r.record("bytes per payload byte", (after.written-before.written)/n/float64(size)/nodes)
@@ -179,8 +163,15 @@ func (r *run) send(ctx context.Context, seed uint64, size int, more func(sent in
 	return sent, p.Close()
 }
 
+// liveRates are the messages per second at which live delivery is measured.
+var liveRates = []int{500, 5000, 20_000}
+
 // live measures the time from a publish to the delivery to 50 subscribers, which are spread over the nodes.
 func (r *run) live(ctx context.Context) error {
+	if err := r.oneAtATime(ctx); err != nil {
+		return err
+	}
+
 	const subscribers = 50
 	delivered := newLatencies()
 	var measuring atomic.Bool
@@ -196,7 +187,7 @@ func (r *run) live(ctx context.Context) error {
 		defer stop()
 	}
 
-	for _, rate := range []int{500, 5000, 20_000} {
+	for _, rate := range liveRates {
 		if !r.begin("deliver %d/s live", rate) {
 			continue
 		}
@@ -260,9 +251,9 @@ func (r *run) recover(ctx context.Context) error {
 	if _, err := r.send(ctx, r.seed, 128, func(sent int) bool { return sent < r.total }); err != nil {
 		return err
 	}
-	time.Sleep(10 * time.Second) // until the servers are idle
+	time.Sleep(r.busy) // lets the servers finish their writes and merges
 
-	trees, rare := parts(r.seed, r.total)
+	trees, rare := selections(r.seed, r.total)
 	onePercent := trees[0]
 	for _, t := range trees {
 		if t.messages >= r.total/100 {
@@ -272,11 +263,11 @@ func (r *run) recover(ctx context.Context) error {
 
 	for _, one := range []struct {
 		label string
-		parts []part
+		parts []selection
 	}{
-		{"all", []part{{"app/**", r.total}}},
-		{"1 %", []part{onePercent}},
-		{"0.01 %", []part{rare}},
+		{"all", []selection{{"app/**", r.total}}},
+		{"1 %", []selection{onePercent}},
+		{"0.01 %", []selection{rare}},
 		{"32 subtrees at once", trees[:32]},
 	} {
 		if !r.begin("recover %s", one.label) {
@@ -290,7 +281,7 @@ func (r *run) recover(ctx context.Context) error {
 }
 
 // catchUpLive is like catchUp, while new messages arrive for other topics.
-func (r *run) catchUpLive(ctx context.Context, parts []part) error {
+func (r *run) catchUpLive(ctx context.Context, parts []selection) error {
 	p, err := r.Publisher(ctx)
 	if err != nil {
 		return err
@@ -301,8 +292,8 @@ func (r *run) catchUpLive(ctx context.Context, parts []part) error {
 	return errors.Join(err, p.Close())
 }
 
-// catchUp starts one client per part and measures how long the clients take to read their parts from the beginning.
-func (r *run) catchUp(ctx context.Context, parts []part) error {
+// catchUp starts one client per selection, and measures how long the clients take to read them from the beginning.
+func (r *run) catchUp(ctx context.Context, parts []selection) error {
 	before, err := measure(r)
 	if err != nil {
 		return err
@@ -342,7 +333,7 @@ func (r *run) catchUp(ctx context.Context, parts []part) error {
 }
 
 // mixed measures publishers and recoveries at the same time.
-func (r *run) mixed(ctx context.Context, trees []part) error {
+func (r *run) mixed(ctx context.Context, trees []selection) error {
 	const rate = 5000
 	if !r.begin("publish %d/s", rate) {
 		return nil

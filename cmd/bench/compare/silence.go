@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"syscall"
 	"time"
@@ -20,7 +19,6 @@ import (
 
 // failoverClient is a publisher that begins at one node, and can move to the others.
 type failoverClient struct {
-	settings string // "" for the recommended ones
 	// publish stores one message, and waits for the acknowledgement.
 	publish func(context.Context) error
 	close   func()
@@ -39,21 +37,18 @@ func (r *run) silence(ctx context.Context) error {
 		return err
 	}
 
+	roles := []string{"the leader", "a follower"}
 	var clients []failoverClient
-	var names []string
-	for i, role := range []string{"the leader", "a follower"} {
-		connected, err := r.FailoverClients((leader + i) % nodes)
+	for i := range roles {
+		c, err := r.FailoverClient((leader + i) % nodes)
 		if err != nil {
 			return err
 		}
-		for _, c := range connected {
-			defer c.close()
-			if err := await(ctx, c.publish); err != nil {
-				return err
-			}
-			clients = append(clients, c)
-			names = append(names, fmt.Sprintf("client of %s%s, s", role, c.settings))
+		defer c.close()
+		if err := await(ctx, c.publish); err != nil {
+			return err
 		}
+		clients = append(clients, c)
 	}
 	time.Sleep(time.Second) // the clients learn of the other nodes
 
@@ -78,8 +73,8 @@ func (r *run) silence(ctx context.Context) error {
 		return err
 	}
 
-	for i, name := range names {
-		r.record(name, pauses[i].Seconds())
+	for i, role := range roles {
+		r.record("client of "+role+", s", pauses[i].Seconds())
 	}
 	return nil
 }
@@ -89,53 +84,39 @@ func (c *chorale) LeaderIndex(ctx context.Context) (int, error) {
 	return slices.Index(c.Nodes, leader), err
 }
 
-// FailoverClients returns one client with the default timeouts.
-func (c *chorale) FailoverClients(node int) ([]failoverClient, error) {
+// FailoverClient returns a client with the default timeouts.
+func (c *chorale) FailoverClient(node int) (failoverClient, error) {
 	conn, err := client.Dial([]string{c.Nodes[node].API}, client.Options{Nodes: client.GivenFirst})
 	if err != nil {
-		return nil, err
+		return failoverClient{}, err
 	}
 	p, err := conn.Publisher(client.PublisherOptions{})
 	if err != nil {
-		return nil, err
+		return failoverClient{}, err
 	}
 
 	publish := func(ctx context.Context) error {
 		_, err := p.Publish(ctx, client.Message{Topic: silenceTopic}).Wait(ctx)
 		return err
 	}
-	return []failoverClient{{publish: publish, close: func() { conn.Close() }}}, nil
+	return failoverClient{publish: publish, close: func() { conn.Close() }}, nil
 }
 
 func (j *jetStream) LeaderIndex(ctx context.Context) (int, error) { return j.leader(ctx, stream) }
 
-// FailoverClients returns two clients. NATS notices a silent server by unanswered pings, which it sends every two
-// minutes by default. The first client has the settings from "Ping/Pong Protocol" in the documentation of NATS. The
-// second shows what much more frequent pings achieve.
-func (j *jetStream) FailoverClients(node int) (clients []failoverClient, err error) {
-	for _, pings := range []struct {
-		settings    string
-		every       time.Duration
-		outstanding int
-	}{
-		{"", 20 * time.Second, 5},
-		{" that pings each second", time.Second, 2},
-	} {
-		conn, err := nats.Connect(j.urls[node], nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond),
-			nats.PingInterval(pings.every), nats.MaxPingsOutstanding(pings.outstanding))
-		if err != nil {
-			return nil, err
-		}
-		js, err := jetstream.New(conn)
-		if err != nil {
-			return nil, err
-		}
-
-		publish := func(ctx context.Context) error {
-			_, err := js.Publish(ctx, subject(silenceTopic), nil)
-			return err
-		}
-		clients = append(clients, failoverClient{settings: pings.settings, publish: publish, close: conn.Close})
+// FailoverClient returns a client that pings every second. NATS notices a silent server by unanswered pings, which it
+// sends every two minutes by default. With that default, the scenario would only measure a timeout.
+func (j *jetStream) FailoverClient(node int) (failoverClient, error) {
+	conn, err := nats.Connect(j.urls[node], nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond),
+		nats.PingInterval(time.Second), nats.MaxPingsOutstanding(2))
+	if err != nil {
+		return failoverClient{}, err
 	}
-	return clients, nil
+
+	js, err := jetstream.New(conn)
+	publish := func(ctx context.Context) error {
+		_, err := js.Publish(ctx, subject(silenceTopic), nil)
+		return err
+	}
+	return failoverClient{publish: publish, close: conn.Close}, err
 }

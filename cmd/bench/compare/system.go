@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// This file has the interfaces through which the scenarios drive Chorale, JetStream and Mosquitto.
+// This file has the interfaces through which the scenarios drive Chorale and JetStream.
 
 const nodes = 3
 
@@ -18,17 +18,10 @@ type processes interface {
 	PIDs() []int
 }
 
-// broker is a server or a cluster on loopback that can speak MQTT.
-type broker interface {
-	processes
-	// StartMQTT starts the nodes without data, and returns their MQTT addresses. They may still refuse clients.
-	StartMQTT(ctx context.Context, dir string) (addresses []string, err error)
-}
-
 // system is a cluster of three nodes on loopback.
 type system interface {
-	broker
-	// Start starts a cluster without data, and without MQTT.
+	processes
+	// Start starts a cluster without data.
 	Start(ctx context.Context, dir string) error
 	// Publisher connects to the leader.
 	Publisher(ctx context.Context) (publisher, error)
@@ -41,8 +34,8 @@ type system interface {
 	KillLeader(ctx context.Context) error
 	// LeaderIndex returns the leader's index in PIDs, while all nodes run.
 	LeaderIndex(ctx context.Context) (int, error)
-	// FailoverClients connects one client to a node for each of the settings that are compared.
-	FailoverClients(node int) ([]failoverClient, error)
+	// FailoverClient connects to a node.
+	FailoverClient(node int) (failoverClient, error)
 	// PrepareGroups configures a cluster without messages for Join.
 	PrepareGroups(ctx context.Context) error
 	// Join creates a group for app/**, and connects its members. It returns errors.ErrUnsupported if the system has no

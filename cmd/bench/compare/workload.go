@@ -62,17 +62,17 @@ func age(payload []byte) time.Duration {
 	return time.Since(time.Unix(0, int64(binary.LittleEndian.Uint64(payload))))
 }
 
-// part is a filter and the number of messages that match it.
-type part struct {
+// selection is a filter and the number of messages that match it.
+type selection struct {
 	filter   string
 	messages int
 }
 
 func subtreeFilter(i int) string { return fmt.Sprintf("app/%02d/**", i) }
 
-// parts counts the first n messages by subtree. It also returns the topic whose share is closest to 0.01 %. It replays
-// the publisher's seed, so that a recovering reader knows after how many messages it is done.
-func parts(seed uint64, n int) (trees []part, rare part) {
+// selections counts the first n messages by subtree. It also returns the topic whose share is closest to 0.01 %. It
+// replays the publisher's seed, so that a recovering reader knows after how many messages it is done.
+func selections(seed uint64, n int) (trees []selection, rare selection) {
 	w := newWorkload(seed)
 	counts := map[string]int{}
 	for range n {
@@ -81,11 +81,11 @@ func parts(seed uint64, n int) (trees []part, rare part) {
 
 	distance := n
 	for s := range subtrees {
-		tree := part{filter: subtreeFilter(s)}
+		tree := selection{filter: subtreeFilter(s)}
 		for _, name := range w.names[s*topicsPerSubtree : (s+1)*topicsPerSubtree] {
 			tree.messages += counts[name]
 			if d := max(counts[name]-n/10_000, n/10_000-counts[name]); d < distance {
-				rare, distance = part{name, counts[name]}, d
+				rare, distance = selection{name, counts[name]}, d
 			}
 		}
 		trees = append(trees, tree)

@@ -1,0 +1,345 @@
+package main
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"time"
+)
+
+// This file says which figures are published: how each is measured, and where it appears in a table.
+// docs/reference/benchmarks.md describes these set-ups in words, so keep the two in step.
+
+// limitedReads is how many reads per second the limited disk allows.
+const limitedReads = 3000
+
+// part is one comparison, with its table in benchmarks.md.
+type part struct {
+	name  string
+	args  string        // of the comparison
+	small string        // further arguments for -small, which override the others
+	takes time.Duration // roughly, on two cores
+	table func(*record) string
+}
+
+var parts = []part{
+	{
+		name: "crowd", takes: 11 * time.Minute, table: crowdTable,
+		args: "-scenarios crowd -systems chorale,postgres -messages 47000000 -week 40000000 -pace 100000 " +
+			fmt.Sprint("-iops ", limitedReads, " -rounds 3"),
+		small: "-messages 1400000 -week 1200000 -pace 50000",
+	},
+	{
+		name: "burst", takes: time.Minute, table: publishTable,
+		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 300 -for 3s -rounds 1",
+		small: "-for 300ms -warm-up 5",
+	},
+	{
+		name: "lasting", takes: 5 * time.Minute, table: publishTable,
+		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 0 -for 45s -rounds 1",
+		small: "-for 600ms",
+	},
+	{
+		name: "live", takes: time.Minute, table: liveTable,
+		args:  "-scenarios live -systems chorale,js-fsync,js -for 2s -rounds 1",
+		small: "-for 300ms",
+	},
+	{
+		name: "recover", takes: 90 * time.Second, table: recoverTable,
+		args:  "-scenarios recover -systems chorale,js -only recover -messages 3000000 -for 6s -rounds 1",
+		small: "-messages 50000 -for 300ms",
+	},
+	{
+		name: "busy", takes: time.Minute, table: busyTable,
+		args:  "-scenarios catch-up,fan-out -systems chorale,nats -for 5s -rounds 1",
+		small: "-scale 0.02 -for 500ms",
+	},
+	{
+		name: "loads", takes: time.Minute, table: loadsTable,
+		args:  "-scenarios entities -systems chorale,chorale-single,postgres -messages 1000000 -for 2s -rounds 1",
+		small: "-messages 50000 -for 200ms",
+	},
+	{
+		name: "failover", takes: 80 * time.Second, table: failoverTable,
+		args:  "-scenarios failover,silence -systems chorale,js-fsync -for 1s -rounds 3",
+		small: "-for 300ms",
+	},
+	{
+		name: "groups", takes: time.Minute, table: groupsTable,
+		args:  "-scenarios groups -systems chorale,js-fsync -backlog 500000 -rounds 1",
+		small: "-backlog 10000",
+	},
+	{name: "tip", takes: 10 * time.Second, table: tipTable, args: "-scenarios tip -rounds 1", small: "-scale 0.1"},
+	{name: "split", takes: 20 * time.Second, table: splitTable, args: "-scenarios split -rounds 1", small: "-scale 0.02"},
+}
+
+func (p part) arguments(small bool) string {
+	if small {
+		return p.args + " " + p.small + " -rounds 1"
+	}
+	return p.args
+}
+
+// The blocks of text that don't belong to one part.
+const (
+	setupBlock   = "setup"
+	summaryBlock = "summary"
+)
+
+// blocks returns the generated texts by name. A part's block has the part's name.
+func (f figures) blocks() map[string]string {
+	blocks := map[string]string{setupBlock: f.setup().String(), summaryBlock: f.summary()}
+	for _, p := range parts {
+		if r := f[p.name]; r != nil {
+			blocks[p.name] = p.table(r) + "\n\n" + r.caption()
+		}
+	}
+	return blocks
+}
+
+func (s setup) String() string {
+	text := fmt.Sprintf("All figures are from commit %s, on one machine with %d cores. "+
+		"The peers are NATS %s and PostgreSQL %s.", s.Commit, s.Cores, s.NATS, s.Postgres)
+	if s.Small {
+		text += " **This is only a test with -small: the figures mean nothing, and the sizes in the titles don't apply.**"
+	}
+	return text
+}
+
+func (r *record) caption() string {
+	text := "One round"
+	if r.Rounds > 1 {
+		text = fmt.Sprintf("Medians of %d rounds", r.Rounds)
+	}
+	text += " of `make bench NAME=compare ARGS='" + r.Args + "'`."
+	if r.Failure != "" {
+		text += " **This part has FAILED, so some rounds may be missing.**"
+	}
+	return text
+}
+
+// value returns the median of a system, or NaN if it wasn't measured. r may be nil.
+func (r *record) value(system, what string) float64 {
+	if r != nil {
+		if median, ok := r.Results.median(system, what); ok {
+			return median
+		}
+	}
+	return math.NaN()
+}
+
+// column is a system, and what the reader calls it.
+type column struct{ system, title string }
+
+var (
+	choraleColumn    = column{"chorale", "Chorale"}
+	threeNodesColumn = column{"chorale", "Chorale, three nodes"}
+	oneNodeColumn    = column{"chorale-single", "Chorale, one node"}
+	postgresColumn   = column{"postgres", "PostgreSQL, one server"}
+	syncedColumn     = column{"js-fsync", "JetStream, synced"}
+	defaultColumn    = column{"js", "JetStream, not synced"}
+	batchColumn      = column{"js-batch", "JetStream, not synced, batch client"}
+	coreColumn       = column{"nats", "core NATS, which stores nothing"}
+)
+
+// cells formats one result of several systems.
+func (r *record) cells(what string, q quantity, columns ...column) []string {
+	var values []float64
+	for _, c := range columns {
+		values = append(values, r.value(c.system, what))
+	}
+	return q.cells(values...)
+}
+
+// systemsTable has a column for each system, and a row for each result.
+type systemsTable struct {
+	markdownTable
+	record  *record
+	columns []column
+}
+
+func newSystemsTable(r *record, corner string, columns ...column) *systemsTable {
+	titles := []string{corner}
+	for _, c := range columns {
+		titles = append(titles, c.title)
+	}
+	return &systemsTable{markdownTable{titles}, r, columns}
+}
+
+func (t *systemsTable) row(title, what string, q quantity) {
+	t.add(title, t.record.cells(what, q, t.columns...)...)
+}
+
+// firstOnly adds a row for something that only the first system can do.
+func (t *systemsTable) firstOnly(title, what string, q quantity) {
+	t.add(title, t.record.cells(what, q, t.columns[0])...)
+}
+
+func crowdTable(r *record) string {
+	limited := "on a disk with " + count(limitedReads) + " reads per second"
+	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
+	t.row("time until the last client is done, on this machine's disk", crowdTime, lowerWins(seconds))
+	t.row("time until the last client is done, "+limited, limitedDisk+crowdTime, lowerWins(seconds))
+	t.row("disk reads of the crowd, on the limited disk", limitedDisk+crowdReads, lowerWins(count))
+	t.row("the crowd's messages that arrived and were verified", limitedDisk+crowdDelivered, noWinner(percent))
+	t.row("messages in the history", crowdStored, noWinner(count))
+	t.row("size of the data directory, with the write-ahead log", crowdSize, lowerWins(gigabytes))
+	return t.String() + "\n\n![A bar chart of the times in the table above.](../img/crowd.svg)"
+}
+
+var publishSizes = []struct{ title, label string }{{"128 B", "publish 128 B: "}, {"1 KiB", "publish 1024 B: "}}
+
+func publishTable(r *record) string {
+	t := newSystemsTable(r, "", choraleColumn, syncedColumn, batchColumn)
+	for _, size := range publishSizes {
+		t.row(size.title+": messages per second", size.label+"messages/s", higherWins(rounded))
+		t.row(size.title+": bytes that a node writes per byte of payload", size.label+"bytes per payload byte",
+			lowerWins(rounded))
+		t.row(size.title+": memory of the largest node", size.label+"memory of a node, MiB", lowerWins(mebibytes))
+	}
+	return t.String()
+}
+
+func liveTable(r *record) string {
+	t := newSystemsTable(r, "", choraleColumn, syncedColumn, defaultColumn)
+	t.row("one message at a time: median time to the acknowledgement", "one at a time: p50, ms", lowerWins(milliseconds))
+	for _, rate := range liveRates {
+		title, label := count(float64(rate))+" messages per second: ", fmt.Sprintf("deliver %d/s live: ", rate)
+		t.row(title+"median delay", label+"p50, ms", lowerWins(milliseconds))
+		t.row(title+"99th percentile of the delay", label+"p99, ms", lowerWins(milliseconds))
+		t.row(title+"cores that the three nodes use", label+"server cores", lowerWins(rounded))
+	}
+	return t.String()
+}
+
+func recoverTable(r *record) string {
+	t := newSystemsTable(r, "time to read", choraleColumn, defaultColumn)
+	t.row("all messages", "recover all: s", lowerWins(seconds))
+	t.row("one subtree with about 1 % of the messages", "recover 1 %: s", lowerWins(seconds))
+	t.row("one topic with about 0.01 % of the messages", "recover 0.01 %: s", lowerWins(seconds))
+	t.row("the 32 largest subtrees, by 32 clients at once", "recover 32 subtrees at once: s", lowerWins(seconds))
+	return t.String()
+}
+
+func busyTable(r *record) string {
+	t := newSystemsTable(r, "", choraleColumn, coreColumn)
+	for _, shape := range []string{"catch-up", "fan-out"} {
+		title, label := "`"+shape+"`: ", shape+": "
+		t.row(title+"subscribers", label+"clients", noWinner(count))
+		t.row(title+"messages published per second", label+"published per second", noWinner(count))
+		t.row(title+"median delay", label+"median delay, ms", lowerWins(milliseconds))
+		t.row(title+"CPU time of the server per delivery", label+"server's CPU per delivery, µs", lowerWins(microseconds))
+		t.row(title+"deliveries that arrived in time", label+"delivered, %", noWinner(percent))
+	}
+	return t.String()
+}
+
+func loadsTable(r *record) string {
+	t := newSystemsTable(r, "operations per second", threeNodesColumn, oneNodeColumn, postgresColumn)
+	t.row("load an order", "load: per second", higherWins(rounded))
+	t.row("load an order, with only one worker", "load with one worker: per second", higherWins(rounded))
+	t.firstOnly("load an order from a follower", "load from a follower: per second", higherWins(rounded))
+	t.firstOnly("load an order over HTTP instead of gRPC", "load over HTTP: per second", higherWins(rounded))
+	t.row("read the last message of an order", "last message: per second", higherWins(rounded))
+	t.row("load an order, and append with the expected version", "load, then append: per second", higherWins(rounded))
+	return t.String()
+}
+
+const (
+	killedPause = "leader killed: s to the next acknowledgement"
+	silentPause = "leader silent: client of the leader, s"
+)
+
+func failoverTable(r *record) string {
+	t := newSystemsTable(r, "time until the next acknowledgement", choraleColumn, syncedColumn)
+	t.row("the leader is killed", killedPause, lowerWins(seconds))
+	t.row("the leader is silent, and the publisher was connected to the leader", silentPause, lowerWins(seconds))
+	t.row("the leader is silent, and the publisher was connected to a follower",
+		"leader silent: client of a follower, s", lowerWins(seconds))
+	return t.String()
+}
+
+func groupsTable(r *record) string {
+	t := newSystemsTable(r, "messages per second", choraleColumn, syncedColumn)
+	t.row("one consumer", "one consumer: messages/s", higherWins(rounded))
+	t.firstOnly("one consumer with 32 slots", "one consumer with 32 slots: messages/s", higherWins(rounded))
+	for _, job := range []string{
+		"four consumers, in order per topic", "four consumers, in any order", "consume, transform, publish",
+	} {
+		t.row(job, job+": messages/s", higherWins(rounded))
+	}
+	return t.String()
+}
+
+func splitTable(r *record) string {
+	t := markdownTable{{"the reader decodes", "split", "stores", "waste of all readers together", "waste of the worst"}}
+	for i, titles := range [][2]string{ // in the order of splitLabels
+		{"whole stores", "by three levels"},
+		{"whole stores", "adaptive, with as many stores as a node makes"},
+		{"whole stores", "adaptive, with as many stores as three levels make"},
+		{"only blocks with its topic", "adaptive, with as many stores as a node makes"},
+		{"only blocks with its topic", "none"},
+	} {
+		value := func(what string) float64 { return r.value("chorale", splitLabels[i]+": "+what) }
+		t.add(titles[0], titles[1], cell(count, value("stores")),
+			cell(byteSize, value("sum of waste, bytes")), cell(byteSize, value("most waste, bytes")))
+	}
+	return fmt.Sprintf("%s\n\nThe sample has %s topics and %s before compression.", t,
+		cell(count, r.value("chorale", "sample: topics")), cell(byteSize, r.value("chorale", "sample: bytes")))
+}
+
+func tipTable(r *record) string {
+	t := markdownTable{{"share of the messages that the client wants", "linear pass", "indexes"}}
+	for _, share := range []float64{0.001, 0.01, 0.1, 1} {
+		value := func(what string) float64 { return r.value("chorale", tipLabel(share)+": "+what) }
+		t.add(percent(100*share), lowerWins(nanoseconds).cells(value("linear pass, ns"), value("indexes, ns"))...)
+	}
+	return t.String()
+}
+
+// summary returns the README's table. Its rows are fixed, whoever wins them.
+func (f figures) summary() string {
+	t := markdownTable{{"", "nodes", "Chorale", "peers", "rounds"}}
+	// A title links to its section with the words in brackets. The first column is Chorale's.
+	row := func(title, section, nodes, part, what string, q quantity, columns ...column) {
+		cells := f[part].cells(what, q, columns...)
+		var peers []string
+		for i := 1; i < len(columns); i++ {
+			peers = append(peers, columns[i].title+": "+cells[i])
+		}
+		rounds := ""
+		if f[part] != nil {
+			rounds = fmt.Sprint(f[part].Rounds)
+		}
+		title = strings.Replace(title, "]", "]("+benchmarksPage+"#"+section+")", 1)
+		t.add(title, nodes, cells[0], strings.Join(peers, "<br>"), rounds)
+	}
+
+	stored := cell(millions, f["crowd"].value("chorale", crowdStored))
+	partitioned := column{"postgres", "PostgreSQL, a partition per day"}
+	row("[1,000 clients recover] one account each, from "+stored+" messages of a steady stream with retention",
+		"recovery-of-a-crowd", "1", "crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+	row("the same [on a disk] with "+count(limitedReads)+" reads per second",
+		"recovery-of-a-crowd", "1", "crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+	row("[32 clients recover] one subtree each, from 3 million messages", "recovery-of-subtrees", "3",
+		"recover", "recover 32 subtrees at once: s", lowerWins(seconds), choraleColumn, defaultColumn)
+
+	for _, size := range publishSizes {
+		for _, load := range []struct{ part, title string }{{"burst", "in a burst"}, {"lasting", "under a lasting load"}} {
+			row("[publish] messages of "+size.title+" "+load.title+", per second", "publishing", "3",
+				load.part, size.label+"messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
+		}
+	}
+
+	row("[deliver live] at 5,000 messages per second, median delay", "live-delivery", "3",
+		"live", "deliver 5000/s live: p50, ms", lowerWins(milliseconds), choraleColumn, syncedColumn, defaultColumn)
+	row("[2,000 subscribers] get 200 messages per second each, median delay", "busy-crowds", "1",
+		"busy", "fan-out: median delay, ms", lowerWins(milliseconds), choraleColumn, coreColumn)
+	row("[load] a topic of five messages, per second", "loads", "3",
+		"loads", "load: per second", higherWins(rounded), threeNodesColumn, postgresColumn)
+	row("the same [on one node]", "loads", "1",
+		"loads", "load: per second", higherWins(rounded), oneNodeColumn, postgresColumn)
+	row("[failover]: how long a publisher waits when the leader stops answering", "failover", "3",
+		"failover", silentPause, lowerWins(seconds), choraleColumn, column{"js-fsync", "JetStream, synced, frequent pings"})
+	return t.String() + "\n\n" + f.setup().String()
+}
