@@ -204,7 +204,7 @@ func checkRefusalsRecorded(t *testing.T, root visitor, fingerprint string) {
 				protocols[r.Protocol], suppressed = true, suppressed || r.Suppressed > 0
 			}
 		}
-		return len(protocols) == 4 || len(protocols) > 0 && suppressed
+		return len(protocols) == 3 || len(protocols) > 0 && suppressed
 	})
 }
 

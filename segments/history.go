@@ -75,7 +75,8 @@ type Options struct {
 	// CacheBytes limits the block cache. The index cache has its own limit of the same size. 0 means DefaultCacheBytes.
 	CacheBytes int64
 
-	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled.
+	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled, and
+	// a file doesn't stay open between its readers.
 	AfterFunc func(time.Duration, func()) *time.Timer
 	// NewYield, if not nil, is called for each memtable that is written. The writer calls yield between its steps, to let
 	// more urgent work go first. yield must not block after ctx has ended.
@@ -155,7 +156,7 @@ func Open(o Options) (*History, error) {
 
 	h := &History{
 		o:           o,
-		dir:         files.NewDirectory(o.FS),
+		dir:         files.NewDirectory(o.FS, o.AfterFunc),
 		sortBytes:   sortBytes,
 		next:        1,
 		changed:     make(chan struct{}),

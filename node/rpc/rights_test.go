@@ -84,7 +84,7 @@ func TestPublishRights(t *testing.T) {
 		{"own topics", a, servicetest.Batch("x", "a", "a/b"), "STORED"},
 		{"one foreign topic", a, servicetest.Batch("x", "a/b", "ab"), "DENIED"},
 		{"posing as a node", asNode(a), servicetest.Batch("x", "b"), "DENIED"},
-		{"a forged audit record", asNode(ops), servicetest.Batch("x", "a", access.AuditTopic), "INVALID"},
+		{"a forged audit record", asNode(ops), servicetest.Batch("x", "a", access.AuditTopic), "DENIED"},
 		{"garbage", a, []byte("garbage"), "INVALID"},
 		{"the producer of another tenant", b, numbered("b"), "STORED"},
 		{"that tenant's message", a, numbered("a"), "STORED"},

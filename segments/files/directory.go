@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"sync"
+	"time"
 
 	"chorale/internal/disk"
 	"chorale/segments/format"
@@ -17,16 +18,18 @@ import (
 //
 // A file is dropped when the history no longer needs it. Its last reader then deletes it, which can be much later.
 type Directory struct {
-	fs       disk.FS
-	removing disk.IOLock // held while a file is deleted; taken before mu
+	fs        disk.FS
+	afterFunc func(time.Duration, func()) *time.Timer // may be nil
+	removing  disk.IOLock                             // held while a file is deleted; taken before mu
 
 	mu     sync.Mutex
 	owners map[string]*File // by path
 }
 
-// NewDirectory returns a Directory without files.
-func NewDirectory(fsys disk.FS) *Directory {
-	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
+// NewDirectory returns a Directory without files. afterFunc is time.AfterFunc. If it is nil, a file is closed as soon
+// as it has no reader.
+func NewDirectory(fsys disk.FS, afterFunc func(time.Duration, func()) *time.Timer) *Directory {
+	return &Directory{fs: fsys, afterFunc: afterFunc, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
 // Disown takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call

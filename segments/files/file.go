@@ -143,7 +143,8 @@ func (f *File) Release() error {
 	}
 
 	// An open file keeps its bytes on the disk, even after it is deleted. So an erasure needs it closed at once.
-	if mayStayOpen := f.Remote == nil && !f.dropped && !f.damaged; mayStayOpen {
+	unwanted := f.dropped || f.damaged
+	if f.Remote == nil && f.dir.afterFunc != nil && !unwanted {
 		f.closeLater()
 	} else {
 		f.closeUnused()
@@ -158,7 +159,7 @@ func (f *File) closeLater() {
 	}
 
 	f.closing = true
-	time.AfterFunc(keepOpen, func() {
+	f.dir.afterFunc(keepOpen, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.closing = false

@@ -11,33 +11,33 @@ import (
 	"chorale/segments/manifest"
 )
 
-// countingFS counts the handles that were opened, and those that are still open.
-type countingFS struct {
+// handleCounter counts the handles that were opened, and those that are still open.
+type handleCounter struct {
 	disk.FS
 	opened, open int
 }
 
-func (c *countingFS) Open(name string) (disk.File, error) {
+func (c *handleCounter) Open(name string) (disk.File, error) {
 	c.opened++
 	c.open++
-	return countedFile{must.Get(c.FS.Open(name)), c}, nil
+	return countedHandle{must.Get(c.FS.Open(name)), c}, nil
 }
 
-type countedFile struct {
+type countedHandle struct {
 	disk.File
-	fs *countingFS
+	fs *handleCounter
 }
 
-func (f countedFile) Close() error {
+func (f countedHandle) Close() error {
 	f.fs.open--
 	return f.File.Close()
 }
 
-func withFile(t *testing.T, test func(*testing.T, *File, *countingFS)) {
+func withFile(t *testing.T, test func(*testing.T, *File, *handleCounter)) {
 	synctest.Test(t, func(t *testing.T) {
-		fsys := &countingFS{FS: disk.OS(t.TempDir())}
+		fsys := &handleCounter{FS: disk.OS(t.TempDir())}
 		must.OK(t, disk.WriteBytes(fsys, ".", "a.seg", []byte("bytes")))
-		test(t, NewDirectory(fsys).New(&format.File{Path: "a.seg"}, manifest.FileMeta{}), fsys)
+		test(t, NewDirectory(fsys, time.AfterFunc).New(&format.File{Path: "a.seg"}, manifest.FileMeta{}), fsys)
 	})
 }
 
@@ -48,7 +48,7 @@ func pass(d time.Duration) {
 }
 
 func TestShortReadsShareAHandle(t *testing.T) {
-	withFile(t, func(t *testing.T, f *File, fsys *countingFS) {
+	withFile(t, func(t *testing.T, f *File, fsys *handleCounter) {
 		for range 100 {
 			must.Get(f.Acquire())
 			must.OK(t, f.Release())
@@ -73,7 +73,7 @@ func TestUnwantedFileIsClosedAtOnce(t *testing.T) {
 		"damaged": func(f *File) { f.MarkDamaged() },
 	} {
 		t.Run(name+" after its last read", func(t *testing.T) {
-			withFile(t, func(t *testing.T, f *File, fsys *countingFS) {
+			withFile(t, func(t *testing.T, f *File, fsys *handleCounter) {
 				must.Get(f.Acquire())
 				must.OK(t, f.Release())
 				discard(f)
@@ -82,7 +82,7 @@ func TestUnwantedFileIsClosedAtOnce(t *testing.T) {
 		})
 
 		t.Run(name+" during a read", func(t *testing.T) {
-			withFile(t, func(t *testing.T, f *File, fsys *countingFS) {
+			withFile(t, func(t *testing.T, f *File, fsys *handleCounter) {
 				must.Get(f.Acquire())
 				discard(f)
 				must.Equal(t, fsys.open, 1)

@@ -81,7 +81,7 @@ func (f *fixture) writeFile(header format.Header, records [][]byte) *files.File 
 	summary := must.Get(format.NewWriter(&content, header).WriteSorted(records, f.topics.Name, func() {}))
 	meta := manifest.Describe(summary, 1)
 	must.OK(f.t, disk.WriteBytes(f.fs, "data", meta.Name(), content.Bytes()))
-	return must.Get(files.NewDirectory(f.fs).Adopt("data/"+meta.Name(), meta))
+	return must.Get(files.NewDirectory(f.fs, nil).Adopt("data/"+meta.Name(), meta))
 }
 
 func (f *fixture) query(filters ...string) *Query {

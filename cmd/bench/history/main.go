@@ -3,7 +3,7 @@
 // with a cold page cache, on a live stream. It compares each delivered message with the published one.
 // It needs Linux.
 //
-// Use `make bench NAME=history`. docs/reference/benchmarks.md explains the results.
+// Use `make bench NAME=history`.
 package main
 
 import (

@@ -2,7 +2,7 @@
 // with three splits: the adaptive one, one store for each subtree of three levels, and one store per run. Then it reads
 // the same topics and subtrees from each, through an object store with latency. It checks each message.
 //
-// Use `make bench NAME=splits`. docs/reference/benchmarks.md explains the results.
+// Use `make bench NAME=splits`.
 package main
 
 import (
