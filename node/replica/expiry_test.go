@@ -111,7 +111,14 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 			t.Errorf("%d ranges became %d", len(before.Ranges()), len(rewritten.Ranges()))
 		}
 		for i, f := range rewritten.Files {
-			if was := before.Files[i]; f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes {
+			// The ranges depend on when the merges ran. The odd seqs have expired, so a range that begins and ends with an
+			// even one has lost less than half, and may stay as it is.
+			was := before.Files[i]
+			if lessThanHalf := f.First%2 == 0 && f.Last%2 == 0; lessThanHalf && f == was {
+				continue
+			}
+
+			if f.Messages > was.Messages/2+1 || f.Bytes >= was.Bytes {
 				t.Errorf("%d messages, %d bytes of tier %d became %d, %d of tier %d",
 					was.Messages, was.Bytes, was.Tier, f.Messages, f.Bytes, f.Tier)
 			}
