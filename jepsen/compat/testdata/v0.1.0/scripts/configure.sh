@@ -22,7 +22,6 @@ EOF
 {
   addresses "$PORT" "$PORT_HTTP" "$PORT_RAFT" "$PORT_GOSSIP"
   secured
-  echo "mqtt-addr = 127.0.0.1:$PORT_MQTT"
   echo "tls-cert = certs/n1.crt"
   echo "tls-key = certs/n1.key"
   echo "local-history = 40KiB"
