@@ -27,7 +27,8 @@ import (
 var kept = []string{":!deploy/release/setmodule/*_test.go", ":!jepsen/compat/testdata/v*"}
 
 // unpublished is a sentence in the docs that a public path makes obsolete.
-const unpublished = "Until the module is published, your module must point at a checkout."
+const unpublished = "Chorale's Go module isn't published yet, " +
+	"so your `go.mod` must refer to a checkout of the source."
 
 func main() {
 	log.SetFlags(0)
