@@ -49,7 +49,8 @@ func checkAtomicBatch(entries []message.Entry, payloadLimit int) (size int, err 
 			return 0, err
 		}
 		if e.Expected != nil && *e.Expected == math.MaxUint64 {
-			return 0, fmt.Errorf("expected last seq %d: no stream is that long", *e.Expected)
+			return 0, fmt.Errorf("ExpectedLastSeq is %d, which no message can have: set it to the seq of the topic's "+
+				"last message", *e.Expected)
 		}
 		size += e.Draft.EncodedBytes() + len(e.Topic) + message.Align
 	}
@@ -192,7 +193,8 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 		case api.Outcome_FENCED:
 			return &undecided{text: "the producer is fenced", nothing: true, final: ErrFenced}
 		case api.Outcome_NUMBER_REUSED:
-			err := fmt.Errorf("%w: it is number %d. Start at number %d, or leave out the first number",
+			err := fmt.Errorf("%w: it is number %d. Start at number %d, or leave out the first number (FirstNumber, "+
+				"--first-number)",
 				ErrNumberReused, b.first+uint64(o.Index), o.Seq)
 			return &undecided{text: "a number was reused", nothing: true, final: err}
 		default:

@@ -136,9 +136,10 @@ func (c *consumer) failed(in Input, err error) {
 		return
 	}
 
-	text := "a slot is blocked: fix the cause, or use chorale groups skip"
+	text := "a slot is blocked, so this partition of the group gets no more messages: fix the cause, " +
+		"or use chorale groups skip"
 	if c.givesUp(in) {
-		text = "a message becomes a dead letter: see chorale groups dead-letters"
+		text = "a message becomes a dead letter, because its handler keeps failing: see chorale groups dead-letters"
 	} else if c.DeadLetter != "" && in.Topic != "" && c.Attempts > 0 {
 		text = "a message has failed, and is tried again"
 	}

@@ -75,7 +75,7 @@ func (source TokenSource) get(ctx context.Context) (string, error) {
 func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
 	token, err = source.get(ctx)
 	if err == nil && token == "" { // without a token, a call might get the rights of an anonymous caller
-		err = errors.New("the source returned an empty token")
+		err = errors.New("the TokenSource returned an empty token")
 	}
 	if err == nil {
 		err = checkToken(token)

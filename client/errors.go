@@ -28,8 +28,8 @@ var (
 	ErrUncertain = errors.New("outcome unknown")
 	// ErrForgotten is an ErrUncertain: the producer used the number so long ago that the cluster no longer knows the
 	// result. The publisher continues with the next message.
-	ErrForgotten = fmt.Errorf("%w: the cluster has forgotten the result for this number: "+
-		"read the topic to see whether the message is stored", ErrUncertain)
+	ErrForgotten = fmt.Errorf("%w: the cluster has forgotten the result for this number (the producer's deduplication "+
+		"number): read the topic to see whether the message is stored", ErrUncertain)
 	// ErrUnpublished: the publisher ended before it could store the message. If PublisherOptions.Producer is set, an
 	// earlier publisher may have stored the message under the same number. If Producer isn't set, the message is
 	// certainly not stored.
@@ -55,7 +55,7 @@ var (
 	ErrNotReady = fmt.Errorf("%w", ErrUnavailable)
 	// ErrOutOfRange: the start of a subscription is after the end of the stream, or the cluster has lost messages before
 	// the resume position.
-	ErrOutOfRange = errors.New("the start is not in the stream")
+	ErrOutOfRange = errors.New("the start position is not in the stream")
 	// ErrExpired: retention has deleted messages that the subscription asked for, before they could be
 	// delivered. A *GapError says which. To continue without them, see SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")

@@ -76,7 +76,7 @@ func (o GroupOptions) config() (*api.GroupConfig, error) {
 
 func checkGroupName(name string) error {
 	if err := topic.Validate(name); err != nil {
-		return invalid{fmt.Errorf("a group's name has the form of a topic, such as shop/billing: %w", err)}
+		return invalid{fmt.Errorf("a group's name must have the form of a topic, such as shop/billing: %w", err)}
 	}
 	return nil
 }

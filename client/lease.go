@@ -53,7 +53,7 @@ func (c *Lease) Releasing() <-chan struct{} { return c.releasing }
 // options. The default Name is that of the group. It leaves out what was skipped, or handled with a former layout.
 func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	if o.Where != "" {
-		return nil, fmt.Errorf("%w: a group can't have a condition: skip the messages in your handler", ErrInvalid)
+		return nil, fmt.Errorf("%w: a group can't have a condition (Where): skip the messages in your handler", ErrInvalid)
 	}
 
 	o.Filters, o.AddFilters = c.Filters, nil

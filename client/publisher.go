@@ -103,10 +103,11 @@ type Publisher struct {
 // Publisher returns a new publisher. Close it when you are done.
 func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	if o.FirstNumber > 1 && o.Producer == (ProducerID{}) {
-		return nil, fmt.Errorf("%w: a first number of %d needs the producer that it belongs to", ErrInvalid, o.FirstNumber)
+		return nil, fmt.Errorf("%w: FirstNumber is %d, but Producer isn't set: set PublisherOptions.Producer, "+
+			"or leave out FirstNumber", ErrInvalid, o.FirstNumber)
 	}
 	if o.MaxMessages < 0 || o.MaxMessages > maxMessages {
-		return nil, fmt.Errorf("%w: max messages %d: 0 to %d are allowed", ErrInvalid, o.MaxMessages, maxMessages)
+		return nil, fmt.Errorf("%w: MaxMessages is %d: 0 to %d are allowed", ErrInvalid, o.MaxMessages, maxMessages)
 	}
 
 	if o.MaxMessages == 0 {

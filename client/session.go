@@ -378,7 +378,8 @@ func (p *Publisher) handle(n *node, err error) {
 		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain",
 			ErrProducer, b.first))
 	case u.forgotten && p.given():
-		p.fail(fmt.Errorf("%w: the cluster does not know the producer, so number %d cannot follow", ErrProducer, b.first))
+		p.fail(fmt.Errorf("%w: the cluster does not know the producer, so its messages must be numbered from 1, not from %d",
+			ErrProducer, b.first))
 	case u.forgotten: // the producer was idle for too long
 		p.renew()
 	case (errors.Is(e, ErrDenied) || errors.Is(e, ErrOtherCluster)) && !e.retry:

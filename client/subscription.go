@@ -301,7 +301,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		return nil, nil, fmt.Errorf("%w: position: the cluster %q is not valid UTF-8", ErrInvalid, position.Cluster)
 	}
 	if o.BatchBytes < 0 || o.BatchBytes > api.MaxMessageBytes {
-		return nil, nil, fmt.Errorf("%w: batch bytes %d: 0 to %s are allowed",
+		return nil, nil, fmt.Errorf("%w: BatchBytes is %d: 0 to %s are allowed",
 			ErrInvalid, o.BatchBytes, message.Size(api.MaxMessageBytes))
 	}
 

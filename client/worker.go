@@ -387,8 +387,8 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 // setOutputs checks and copies what the handler has returned, and marks each output with its input.
 func (s *step) setOutputs(outputs []Message) (err error) {
 	if slices.ContainsFunc(outputs, Message.conditional) {
-		return fmt.Errorf("%w: an output has a condition, which would apply to the outputs of other inputs too: "+
-			"use JoinGroup and Lease.Commit", ErrInvalid)
+		return fmt.Errorf("%w: an output has a condition (such as ExpectedLastSeq), which would apply to the outputs of "+
+			"other inputs too: use JoinGroup and Lease.Commit", ErrInvalid)
 	}
 
 	s.outputs, s.size, err = encodeOutputs(outputs)
@@ -397,7 +397,8 @@ func (s *step) setOutputs(outputs []Message) (err error) {
 		s.size += len(s.Topic)
 	}
 	if s.size > api.MaxMessageBytes-commitBytes {
-		return fmt.Errorf("%w: %d outputs are too many for an input with such a long name", ErrInvalid, len(outputs))
+		return fmt.Errorf("%w: %d outputs are too many for one commit, because each also carries the input's long topic "+
+			"name: return fewer outputs", ErrInvalid, len(outputs))
 	}
 	return err
 }

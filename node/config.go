@@ -262,7 +262,8 @@ func (c Config) checkStore() error {
 	if c.ObjectStore == nil && c.LocalHistory != (repair.LocalHistory{}) {
 		return &ConfigError{
 			"object-store", "",
-			"local-history needs an object store for the older files; to delete them instead, use chorale retention set",
+			"local-history needs an object store for the older files: set --object-store; to delete them instead, " +
+				"use chorale retention set",
 		}
 	}
 	return nil

@@ -71,7 +71,8 @@ func (l *countingListener) Accept() (net.Conn, error) {
 		conn, err := l.Listener.Accept()
 		if disk.TooManyOpen(err) {
 			l.warn.Do(func() {
-				l.log.Warn("no file descriptor is free: new connections wait", "address", l.Addr(), "error", err)
+				l.log.Warn("no file descriptor is free: new connections wait until others close. Raise the open file limit "+
+					"(ulimit -n, LimitNOFILE)", "address", l.Addr(), "error", err)
 			})
 		}
 		if err != nil {

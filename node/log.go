@@ -64,7 +64,8 @@ func (p *process) reload() {
 		err = &ConfigError{"log-level", level, "want one of " + strings.Join(logLevels, ", ")}
 	}
 	if err != nil {
-		p.log.Warn("SIGHUP: can't read the settings again, so nothing changes", "error", err)
+		p.log.Warn("SIGHUP: can't read the settings again, so nothing changes: correct the --config file, "+
+			"and send SIGHUP again", "error", err)
 		return
 	}
 

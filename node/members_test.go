@@ -427,5 +427,5 @@ func TestBootstrapNonVoter(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
 	c.NonVoter = true
-	wants(t, refused(t, c), `non-voter = "true"`, "leave out bootstrap-expect")
+	wants(t, refused(t, c), `non-voter = "true"`, "leave out --bootstrap-expect")
 }

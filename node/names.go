@@ -59,7 +59,8 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 			p.guessedIP = true
 			return anyOwnIP, nil
 		case err != nil:
-			p.log.Warn("this node's name doesn't resolve: using its last address", "name", host, "address", saved.IP,
+			p.log.Warn("this node's name doesn't resolve: using its last address. Check --advertise and DNS",
+				"name", host, "address", saved.IP,
 				"error", err)
 			return saved.IP, nil
 		}
@@ -112,7 +113,7 @@ func (p *process) lookUp(host string, limit time.Duration) (string, error) {
 	defer cancel()
 	ips, err := lookup(ctx, host)
 	if len(ips) == 0 {
-		return "", cmp.Or(err, errors.New("the name has no address"))
+		return "", cmp.Or(err, errors.New("the host name has no IP address"))
 	}
 
 	firstIPv4 := slices.IndexFunc(ips, func(ip string) bool { return !strings.Contains(ip, ":") })

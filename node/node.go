@@ -308,7 +308,7 @@ func (p *process) announceStop() {
 	p.stopStep.Store("gossip to reach the other nodes")
 	if p.graceful.Load() {
 		if err := p.gossip.Update(p.meta()); err != nil {
-			p.log.Debug("other nodes will consider this one dead", "error", err)
+			p.log.Debug("can't announce the shutdown by gossip, so other nodes will consider this one dead", "error", err)
 		}
 	}
 }

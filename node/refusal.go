@@ -30,7 +30,8 @@ func (p *process) saveRefusal(cause error) {
 	}
 
 	if err := p.dir.SaveRefusal(r); err != nil {
-		p.log.Error("can't save why this node must not run: don't restart it", "error", err)
+		p.log.Error("can't save why this node must not run: don't restart it, because it could then use its data "+
+			"directory again", "error", err)
 		return
 	}
 	p.savedRefusal.Store(true)

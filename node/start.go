@@ -68,7 +68,8 @@ func (p *process) open() error {
 		p.log.Warn("waiting for a free file descriptor: raise the open file limit if this happens again", "error", err)
 	})
 	if foreign := p.dir.Foreign(); len(foreign) > 0 {
-		p.log.Warn("ignoring files that don't belong to Chorale", "directory", p.config.Dir, "files", foreign)
+		p.log.Warn("ignoring files that don't belong to Chorale in the data directory",
+			"directory", p.config.Dir, "files", foreign)
 	}
 	p.savedRevocations, err = datadir.Revocations(p.config.Dir)
 	if err != nil { // not fatal: the log has them too
@@ -116,7 +117,8 @@ func (p *process) open() error {
 
 	p.knownPeers, err = datadir.Peers(p.config.Dir)
 	if err != nil { // not fatal: gossip will write a new list
-		p.log.Warn("ignoring the list of known nodes", "directory", p.config.Dir, "error", err)
+		p.log.Warn("ignoring the list of known nodes, because its file can't be read: the node will write a new list",
+			"directory", p.config.Dir, "error", err)
 	}
 	if err := p.checkIdentity(hasData); err != nil {
 		return err
@@ -376,7 +378,8 @@ func (p *process) checkIdentity(hasData bool) error {
 			"data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
 	case !hasData && c.NonVoter && c.BootstrapExpect > 0:
 		return unusable("non-voter", "true",
-			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a non-voter")
+			"a node that bootstraps a cluster must vote: leave out --non-voter, or leave out --bootstrap-expect to join an "+
+				"existing cluster as a non-voter")
 	case id.Node != c.ID && (hasData || id.Bootstrapping()):
 		return unusable("id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node))
 	case id.NeedsLog() && !hasData:

@@ -35,7 +35,8 @@ func (c Config) validateTLS() error {
 		return &ConfigError{"tls-mode", string(c.TLSMode), "want one of allow, prefer, require"}
 	}
 	if c.TLS.CA == certs.SystemRoots {
-		return &ConfigError{"tls-ca", c.TLS.CA, "want a file: a node must trust only the CA of its cluster"}
+		return &ConfigError{"tls-ca", c.TLS.CA,
+			"want a file: a node must trust only the CA of its cluster, not the system's CAs"}
 	}
 
 	for _, f := range []struct{ key, path string }{

@@ -190,12 +190,14 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 
 		if former := p.dir.Identity().Former; former != (raftfsm.ClusterID{}) && former == m.Cluster {
 			p.log.Warn("ignoring a node of the cluster from which this one was recovered: if this cluster replaces that one, "+
-				"stop the node, run chorale reset, and let it join. In a drill, leave it alone, and correct --join here",
+				"stop the node, run chorale reset, and let it join. If this recovery is only a test, leave that node alone, "+
+				"and correct --join on this node",
 				"node", m.ID, "address", m.Gossip, "cluster", hclog.Fmt("%x", former))
 			continue
 		}
 
-		p.log.Warn("ignoring a node of another cluster", "node", m.ID, "address", m.Gossip, "cluster",
+		p.log.Warn("ignoring a node of another cluster: check --join on both nodes",
+			"node", m.ID, "address", m.Gossip, "cluster",
 			hclog.Fmt("%x", m.Cluster))
 		if seed := p.seedOf(m); starting && alone && seed != "" && len(p.directory.others()) == 0 {
 			return unusable("join", seed, fmt.Sprintf(wrongCluster, m.ID, m.Cluster, p.config.Dir, p.cluster()))

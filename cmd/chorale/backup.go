@@ -58,9 +58,10 @@ skips aren't encrypted.
 
 To use a backup, see chorale restore.`
 
-const verifyBackupLong = `Read all files of a backup and compare them with their checksums. No node is needed.
-Files that the backup has left in an object store are read from that store.
-An encrypted backup needs --identity.
+const verifyBackupLong = `Read all files of a backup and compare them with their checksums. No node is needed. A backup
+that was taken with --leave-in doesn't contain the data files that are in the cluster's object
+store (tiered storage), so the command reads those files from the object store. An encrypted
+backup needs --identity.
 
 The exit code is 1 if a file is missing or damaged. Run chorale backup with --repair to copy that
 file from the cluster again. However, --repair also updates the backup to the cluster's current
@@ -84,14 +85,18 @@ the change.
 ` + jumpLong + `
 
 After the restore, start the first node with the same --id and --data as in this command. Start
-the other nodes with --join and an empty data directory. Don't run "chorale init". Backups of the
-new cluster need a new directory or URL.
+each other node with an empty data directory and "chorale serve --join ADDRESS", where ADDRESS is
+the gossip address of the first node. Don't run "chorale init". Backups of the new cluster need a
+new directory or URL.
 
-An encrypted backup needs --identity. The data directory isn't encrypted.
+For an encrypted backup, give the file with the secret key in --identity. The data directory
+isn't encrypted.
 
-If the backup was taken with --leave-in, start all nodes with --object-store, because the old
-data files are only in that store. The nodes read them from there, and the leader copies them to
-the new cluster's own directory in the store.
+A backup that was taken with "chorale backup --leave-in URL" doesn't contain the data files that
+the old cluster had already uploaded to its object store (tiered storage, such as an S3 bucket).
+After you have restored such a backup, start every node with "chorale serve --object-store URL",
+with the URL of that object store. The nodes then read the old files from there, and the leader
+copies them to the new cluster's own directory in the object store.
 
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. You can also run it as root if the directory already belongs to that user. If the restore
@@ -131,10 +136,10 @@ func newBackupCmd() *cobra.Command {
 	v.addFlags(verify)
 	b.keys.addRecipientFlags(cmd)
 	v.keys.addIdentityFlag(verify)
-	cmd.Flags().BoolVar(&b.repair, "repair", false, "read the earlier backup, and replace its damaged files")
+	cmd.Flags().BoolVar(&b.repair, "repair", false, "check the existing backup's files, and copy damaged ones again")
 
 	// If this flag were called object-store, a node's config file or environment could set it by accident.
-	cmd.Flags().StringVar(&b.objectStore, "leave-in", "", "skip files that are in the object store at this `URL`")
+	cmd.Flags().StringVar(&b.objectStore, "leave-in", "", "don't copy data files that the object store at this `URL` has")
 	verify.Flags().StringVar(&v.objectStore, "object-store", "", movedObjectStore)
 	cli.ExperimentalFlags(cmd, "leave-in")
 	cli.ExperimentalFlags(verify, "object-store")
@@ -171,8 +176,8 @@ const movedObjectStore = "`URL` of the object store, if it has changed since the
 func (b *backupCmd) objectStoreOf(name string) backup.OpenObjectStore {
 	return func(recorded string) (objects.Store, error) {
 		if endpoint := endpointOf(recorded); b.objectStore == "" && endpoint != "" && endpoint != endpointOf(name) {
-			return nil, fmt.Errorf("the backup needs files from %q, and your credentials would go to that server: "+
-				"if you trust it, give the URL with --object-store", recorded)
+			return nil, fmt.Errorf("the backup needs files from %q, and your object store credentials would go to that "+
+				"server: if you trust it, give the URL with --object-store", recorded)
 		}
 
 		b.objectStore = cmp.Or(b.objectStore, recorded)
@@ -221,9 +226,9 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	// A full backup that replaces one with --leave-in needs no objects, so the cluster may stop keeping them.
 	if taken.OldPin != "" {
 		if _, err := a.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
-			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed, "+
-				"so the cluster keeps objects that the backup no longer needs: %v\n"+
-				"To remove the pin, use chorale objects --unpin.\n", taken.OldPin, err)
+			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s (a marker that protects objects from "+
+				"deletion) wasn't removed, so the cluster keeps objects that the backup no longer needs: %v\nTo remove the pin, "+
+				"use chorale objects --unpin.\n", taken.OldPin, err)
 		}
 	}
 

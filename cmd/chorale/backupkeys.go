@@ -63,7 +63,7 @@ func (k *backupKeys) recipients(cmd *cobra.Command) (list []age.Recipient, _ err
 	}
 
 	if len(list) == len(k.publicKeys) {
-		return nil, fmt.Errorf("%s has no public key: add the output of age-keygen -y", k.recipientsFile)
+		return nil, fmt.Errorf("%s has no public key: add the output of age-keygen -y to that file", k.recipientsFile)
 	}
 	return list, nil
 }

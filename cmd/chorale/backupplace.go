@@ -78,7 +78,7 @@ func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p b
 
 	if err = backup.Fit(files); err == nil {
 		if local, err = os.MkdirTemp("", "chorale-backup-"); err != nil {
-			err = fmt.Errorf("%w: set TMPDIR to a directory with room for the state and one data file", err)
+			err = fmt.Errorf("%w: set TMPDIR to a directory with room for the cluster's state snapshot and one data file", err)
 		} else {
 			err = files.Lock(disk.OS(local))
 		}

@@ -31,9 +31,9 @@ const certExample = `  chorale certs ca
   chorale certs client billing
   chorale certs revoke chorale-certs/billing.crt`
 
-const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate is valid for localhost, 127.0.0.1
-and ::1. Use --host to add the node's --advertise address and any other names or addresses that
-clients use.
+const certNodeLong = `Create NAME.crt and NAME.key for a node. The certificate is valid for localhost, 127.0.0.1 and
+::1. Use --host to add the address under which others reach the node (--advertise in "chorale
+serve"), and any other names or addresses that clients use.
 
 A node's certificate has all rights in the cluster. To renew it, repeat the command with
 --overwrite and copy both files to the node. The new certificate is valid for the same hosts,

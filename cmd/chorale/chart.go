@@ -56,7 +56,7 @@ type memberAdmin interface {
 func newChartCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "chart", Short: "Hooks of the Helm chart", Long: chartLong, Hidden: true}
 	var id, dir string
-	shrink := newHookCmd("shrink SERVICE VOTERS READERS", "Remove the members whose pods aren't wanted",
+	shrink := newHookCmd("shrink SERVICE VOTERS READERS", "Remove the nodes whose pods a scale-down will delete",
 		func(ctx context.Context, r *release) error { return r.shrink(ctx) })
 
 	prepare := newHookCmd("prepare SERVICE VOTERS READERS", "Empty the volume of a new pod if its node was removed",

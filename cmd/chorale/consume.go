@@ -23,9 +23,9 @@ cluster assigns to this member. The command commits its position (offset) in the
 next run continues where this one has stopped, on any machine. If several commands use the same
 group, they share its slots. A command that gets no slot waits as a standby.
 
-If you give filters, the command creates the group if it doesn't exist. --from applies only to
-such a new group. See "chorale groups create --help" for the settings. The command never changes
-the settings of an existing group.
+If you give filters, the command creates the group if it doesn't exist. --from, --slots and
+--key-levels are the settings of such a new group, and "chorale groups create --help" explains
+them. The command never changes the settings of an existing group.
 
 Delivery is at-least-once: the command writes messages first, and commits their position
 afterwards. After a crash or a broken pipe, the next member may repeat messages. A message counts
@@ -80,9 +80,9 @@ func newConsumeCmd() *cobra.Command {
 	s.AddFlags(cmd)
 	s.groupFlags.add(cmd)
 	f := cmd.Flags()
-	f.StringVar(&s.member, "member", "", "show this member under this `name` (default HOST:PID)")
-	f.BoolVar(&s.untilTip, "until-tip", false, "stop when the group has reached the current end")
-	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	f.StringVar(&s.member, "member", "", "`name` of this member in chorale groups show (default HOST:PID)")
+	f.BoolVar(&s.untilTip, "until-tip", false, "exit when the group has handled all existing messages")
+	f.BoolVar(&s.allowGaps, "allow-gaps", false, "warn and continue if retention has deleted unread messages")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
 	f.BoolVar(&s.json, "json", false, "same as --output json")
@@ -95,7 +95,8 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 		s.output.Value = formatJSON
 	}
 	if len(args) == 1 && s.from.IsSet() {
-		return cli.Usagef("--from only applies to a new group, which needs filters. To move a group, use chorale groups seek")
+		return cli.Usagef("--from only applies to a new group, so add filters to create one. To move a group, " +
+			"use chorale groups seek")
 	}
 
 	ctx, errs := cmd.Context(), cmd.ErrOrStderr()
@@ -172,7 +173,7 @@ func (s *consumeCmd) explainSilence(ctx context.Context, c *client.Client, w io.
 	s.mu.Unlock()
 
 	if standby {
-		fmt.Fprintf(w, "chorale: standing by: other members have all slots of %s, "+
+		fmt.Fprintf(w, "chorale: standing by: other members have all slots (partitions) of %s, "+
 			"so this one gets no messages until a slot is free\n", group.Name)
 	} else if silent {
 		hintFilters(ctx, c, w, group.Filters)
@@ -330,7 +331,8 @@ func commitWritten(ctx context.Context, lease *client.Lease, p client.Position) 
 
 	err := lease.Commit(patient, p)
 	if errors.Is(err, context.Canceled) {
-		return fmt.Errorf("the last commit got no answer: the next member may repeat messages of slot %d", lease.Slot)
+		return fmt.Errorf("the last commit got no answer: the next member may repeat messages of slot %d, "+
+			"because its position (offset) may not have been saved", lease.Slot)
 	}
 	return err
 }

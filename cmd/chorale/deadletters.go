@@ -54,7 +54,7 @@ func newDeadLettersCmd() *cobra.Command {
 			"which you can pass to \"retry\" or \"drop\". --json adds their headers and payloads.",
 		Example: prefix + "list shop/billing",
 	}
-	list.Flags().UintVarP(&d.limit, "limit", "n", 100, "list at most `N` letters; 0 means all")
+	list.Flags().UintVarP(&d.limit, "limit", "n", 100, "list at most `N` dead letters; 0 means all")
 
 	retry := &cobra.Command{
 		Use: "retry NAME", Short: "Have a group handle its dead letters again", Long: retryLettersLong,
@@ -67,8 +67,8 @@ func newDeadLettersCmd() *cobra.Command {
 	}
 
 	for _, c := range []*cobra.Command{retry, drop} {
-		c.Flags().Uint64Var(&d.which.ID, "id", 0, "select only the letter with this `ID`")
-		c.Flags().Uint64Var(&d.which.Through, "through", 0, "select only the letters up to this `ID`")
+		c.Flags().Uint64Var(&d.which.ID, "id", 0, "select only the dead letter with this `ID`")
+		c.Flags().Uint64Var(&d.which.Through, "through", 0, "select only the dead letters up to and including this `ID`")
 		cli.AddYes(c)
 	}
 

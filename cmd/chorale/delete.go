@@ -47,7 +47,7 @@ func newDeleteCmd() *cobra.Command {
 	}
 	cmd.SuggestFor = []string{"erase", "purge"}
 	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
-	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the bytes and the names from all disks")
+	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the messages and topic names from all disks (GDPR)")
 	cli.AddYes(cmd)
 	return d.command(cmd, d.run)
 }

@@ -28,8 +28,8 @@ before, use chorale get TOPIC --at A.
 
 Deleted topics are left out, and the command lists the deletions between A and B on stderr. It
 can't compare a topic if retention has removed the message that it needs, either by expiry or by
---keep-last. It names such topics on stderr, too. If a needed message has expired, the command
-exits with 1 unless you pass --allow-gaps.`
+log compaction (chorale retention set --keep-last). It names such topics on stderr, too. If a
+needed message has expired, the command exits with 1 unless you pass --allow-gaps.`
 
 const diffExample = `  chorale diff 'app/config/**' 1h
   chorale diff 'app/prices/**' '2026-01-31 09:00' '2026-01-31 17:00'
@@ -54,7 +54,7 @@ func newDiffCmd() *cobra.Command {
 	}, d.run)
 
 	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
-	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages have expired")
+	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "exit with 0 even if retention has deleted a needed message")
 	addStopFlag(cmd, &d.stopAtDeleted)
 	cmd.Flags().StringVar(&d.where, "where", "", "list only the topics whose message at B meets this `condition`")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&d.Connection)

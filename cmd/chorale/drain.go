@@ -40,7 +40,7 @@ func newDrainCmd() *cobra.Command {
 		Example: "  chorale drain n2\n  chorale drain n2 --wait 1m",
 	}
 	var m drainCmd
-	cmd.Flags().Var(cli.DurationOrZero(&m.wait), "wait", "if the cluster refuses, keep trying for this long")
+	cmd.Flags().Var(cli.DurationOrZero(&m.wait), "wait", "keep trying this long if the cluster would lose its quorum")
 	return m.nodeCommand(cmd, m.drain)
 }
 

@@ -38,8 +38,9 @@ but at most as long as the setting erase-wait.
 
 A batch can't finish while a node is down, because that node's disk still has the bytes. Start
 the node, or remove it and destroy its disk. A batch is also delayed while the cluster must not
-delete objects from its object store, because the cluster is fenced or a backup has pinned the
-objects: see "chorale objects --help".`
+delete objects from its object store, because another copy of the cluster may use them (the
+cluster is "fenced"), or because a backup still needs them (a "pin"): see "chorale objects
+--help".`
 
 const beginErasuresLong = `Start all waiting erasures now, instead of at the end of the erase-interval. The command
 then shows their progress, or only that of the erasure NUMBER.
@@ -48,11 +49,12 @@ With --wait, the command returns when the nodes are finished. It gives consumer 
 seconds to remove their own copies, and then lists the groups that still have copies. The exit
 code is 0 even then, so a script must check that "groups" is empty in the output of --json.`
 
-const forgetBackupLong = `Tell the cluster that a backup no longer exists. A backup still contains erased messages
-until you run "chorale backup" to the same place again, so "chorale erasures list" warns about
-it. If you have destroyed the backup instead, use this command to end the warning. PLACE is the
-directory or URL as that list shows it. If the backup was taken with --leave-in, the command also
-removes its pin, so that the cluster can delete the objects that it kept for the backup.`
+const forgetBackupLong = `Tell the cluster that a backup no longer exists. A backup still contains erased messages until
+you run "chorale backup" to the same place again, so "chorale erasures list" warns about it. If
+you have destroyed the backup instead, use this command to end the warning. PLACE is the
+directory or URL as that list shows it. A backup that was taken with "chorale backup --leave-in"
+relies on files in the cluster's object store, and protects them from deletion with a marker (a
+pin). The command also removes that pin, so that the cluster can delete those files.`
 
 const (
 	// erasurePoll is how often --wait asks the cluster.
@@ -112,7 +114,7 @@ func newErasuresCmd() *cobra.Command {
 		Example: "  chorale erasures list 17 --wait", ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	begin := &cobra.Command{
-		Use: "begin [NUMBER]", Short: "Begin the waiting erasures at once", Long: beginErasuresLong, Args: e.parseNumber,
+		Use: "begin [NUMBER]", Short: "Start the pending erasures now", Long: beginErasuresLong, Args: e.parseNumber,
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	forget := &cobra.Command{
@@ -259,15 +261,15 @@ func describeErasures(batches []*api.ErasureBatch) (text string) {
 				continue
 			}
 			if named = append(named, x); len(named) == 1 {
-				text += "\nThese backups may still have the bytes:\n"
+				text += "\nThese backups may still have the erased messages:\n"
 			}
 			text += fmt.Sprintf("  %s: from erasure %d on\n", describeBackup(x), b.First)
 		}
 	}
 
 	if len(named) > 0 {
-		text += "When an erasure is purging or done, run chorale backup to the same places again, or destroy them.\n" +
-			"If one no longer exists, run chorale erasures forget-backup PLACE.\n"
+		text += "When an erasure is purging or done, run chorale backup to the same directories or URLs again, " +
+			"or destroy them.\nIf one no longer exists, run chorale erasures forget-backup PLACE.\n"
 	}
 	return text
 }
@@ -307,7 +309,7 @@ func describeBatch(b *api.ErasureBatch) string {
 	}
 	for _, n := range b.Nodes {
 		if n.Down {
-			lines = append(lines, fmt.Sprintf("node %s is down and may still have the bytes: "+
+			lines = append(lines, fmt.Sprintf("node %s is down and may still have the erased messages: "+
 				"it removes them before it is ready again", n.NodeId))
 		} else {
 			lines = append(lines, strings.TrimSuffix(fmt.Sprintf("node %s is still purging: %s", n.NodeId, n.Reason), ": "))
@@ -321,10 +323,11 @@ func describeBatch(b *api.ErasureBatch) string {
 }
 
 func describeCopies(g *api.ErasureGroup) string {
-	text := "keeps its copies, because a skip or a seek has moved it past the erasure: erase them yourself"
+	text := "keeps its copies, because chorale groups skip or seek has moved it past the erasure: erase them yourself"
 	switch g.State {
 	case api.ErasureGroup_AWAITED:
-		text = "may have copies; the cluster waits for the group to remove them until " + localTime(g.DeadlineTime.AsTime())
+		text = "may have copies of the erased messages; the cluster waits for the group to " +
+			"remove them until " + localTime(g.DeadlineTime.AsTime())
 	case api.ErasureGroup_LATE:
 		text = "has missed the deadline (erase-wait): it erases its copies when its members reach the erasure"
 	}

@@ -76,11 +76,11 @@ func newExplainCmd() *cobra.Command {
 
 	x.AddFlags(cmd)
 	cmd.Flags().Var(&x.from, "from", "where to start: first, tip, SEQ, TIME or -AGE")
-	cmd.Flags().StringVar(&x.resume.path, "resume", "", "start at the position in this `file`")
+	cmd.Flags().StringVar(&x.resume.path, "resume", "", "start at the position that subscribe --resume saved in `file`")
 	cmd.Flags().BoolVar(&x.json, "json", false, "print everything as a JSON object")
-	cmd.Flags().BoolVar(&x.stores, "stores", false, "list the files that the filters overlap")
-	cmd.Flags().BoolVar(&x.layout, "layout", false, "show the node's files, and the waste of a sample of readers")
-	cmd.Flags().Uint64Var(&x.runSeq, "run", 0, "with --layout, show the run that has this `seq`")
+	cmd.Flags().BoolVar(&x.stores, "stores", false, "list the data files that may contain matching topics")
+	cmd.Flags().BoolVar(&x.layout, "layout", false, "show the node's data files and their read amplification")
+	cmd.Flags().Uint64Var(&x.runSeq, "run", 0, "with --layout, show the run (set of merged files) with this `seq`")
 
 	cmd.MarkFlagsMutuallyExclusive("layout", "from", "resume")
 	cmd.MarkFlagsMutuallyExclusive("layout", "stores")
@@ -92,11 +92,12 @@ func newExplainCmd() *cobra.Command {
 func (x *explainCmd) checkArgs(cmd *cobra.Command, filters []string) error {
 	switch {
 	case x.layout && len(filters) > 0:
-		return cli.Usagef("--layout covers all topics: leave out the filters, or use --stores")
+		return cli.Usagef("--layout can't be combined with filters, because it covers all topics: leave out the filters, " +
+			"or use --stores")
 	case x.layout:
 		return nil
 	case x.runSeq != 0:
-		return cli.Usagef("--run chooses a run of the layout: add --layout")
+		return cli.Usagef("--run can only be used with --layout: add --layout")
 	}
 	return cli.Filters(1)(cmd, filters)
 }

@@ -37,8 +37,10 @@ only when it is complete, and replaces an earlier one.
 Deleted topics are left out. The command lists on stderr the deletions that happened within the
 exported part of the stream.
 
---from, --until and --where work as in chorale subscribe. With --from latest, you get the last
-message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`
+--from and --until choose a part of the stream by sequence number (seq), time or age, and --where
+selects messages by their content. "chorale subscribe --help" explains all three. With --from
+latest, you get the last message of each topic. To copy a whole cluster with its seqs and times,
+use chorale backup.`
 
 const exportExample = `  chorale export 'orders/**' --file orders.parquet
   chorale export 'orders/**' --from -1d --where 'json.total > 100' --file large.jsonl.zst
@@ -77,7 +79,7 @@ func newExportCmd() *cobra.Command {
 	f.Var(&e.from, "from", "start at first, latest, SEQ, TIME or -AGE")
 	f.Var(&e.until, "until", "stop at SEQ, TIME or -AGE")
 	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
-	f.BoolVar(&e.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	f.BoolVar(&e.allowGaps, "allow-gaps", false, "warn and continue if retention has deleted unread messages")
 	addStopFlag(cmd, &e.stopAtDeleted)
 	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.BoolVar(&e.json, "json", false, "print what was written as a JSON object; needs --file")

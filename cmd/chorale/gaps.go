@@ -17,7 +17,7 @@ import (
 const mostReports = 10
 
 func addStopFlag(cmd *cobra.Command, stop *bool) {
-	cmd.Flags().BoolVar(stop, "stop-at-deleted", false, "fail instead of leaving out messages of deleted topics")
+	cmd.Flags().BoolVar(stop, "stop-at-deleted", false, "fail if requested messages were removed by chorale delete")
 }
 
 // adviseGaps gives a *client.GapError the advice for the command line.
@@ -47,7 +47,8 @@ func printDeleted(w io.Writer) func(client.Deletion) {
 		if d.Exact || len(inexact) <= mostReports {
 			fmt.Fprintln(w, "chorale:", d)
 		} else {
-			fmt.Fprintln(w, "chorale: more deletions follow whose topic names the cluster no longer knows; they are not listed")
+			fmt.Fprintln(w,
+				"chorale: more topics were deleted, but can't be listed, because the cluster no longer knows their names")
 		}
 	}
 }
@@ -60,7 +61,7 @@ func printExpired(w io.Writer) func(client.Gap) {
 		case topics <= mostReports:
 			fmt.Fprintln(w, "chorale:", e)
 		case topics == mostReports+1:
-			fmt.Fprintln(w, "chorale: more gaps follow, and are not listed")
+			fmt.Fprintln(w, "chorale: more gaps (ranges of missing messages) follow, and are not listed")
 		}
 	}
 }

@@ -23,8 +23,9 @@ has no messages, or if all of them have expired.
 
 If retention has removed a topic's message of that moment, the command names the topic on stderr,
 and prints the other topics. If the message has expired by age or size, the command also exits
-with 1, unless you pass --allow-gaps. A message that --keep-last has replaced with a newer one is
-no error. Deleted topics are left out, even if they were deleted after that moment.
+with 1, unless you pass --allow-gaps. It is no error if log compaction (chorale retention set
+--keep-last) has replaced the message with a newer one. Deleted topics are left out, even if they
+were deleted after that moment.
 
 The output formats and the conditions of --where are those of chorale subscribe. For one topic,
 --output raw adds no newline, except on a terminal.`
@@ -55,8 +56,8 @@ func newGetCmd() *cobra.Command {
 	}, g.run)
 
 	cmd.Flags().VarP(&g.output, "output", "o", "output format")
-	cmd.Flags().Var(&g.at, "at", "print the state at SEQ, TIME or -AGE")
-	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages have expired")
+	cmd.Flags().Var(&g.at, "at", "print the last messages as of SEQ, TIME or -AGE")
+	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, exit with 0 even if a needed message has expired")
 	addStopFlag(cmd, &g.stopAtDeleted)
 	cmd.Flags().StringVar(&g.where, "where", "", "print only the last messages for which this `condition` is true")
 	cli.ExperimentalFlags(cmd, "where")
@@ -103,7 +104,8 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	case err != nil:
 		return adviseGaps(err)
 	case printed == 0 && lost.replaced > 0 && oneTopic && !g.allowGaps:
-		return fmt.Errorf("topic %q keeps only its last messages: choose a later moment", filters[0])
+		return fmt.Errorf("topic %q keeps only its last messages: choose a later moment with --at, "+
+			"because retention (--keep-last) has removed the message of that moment", filters[0])
 	case printed == 0 && lost.none() && oneTopic:
 		return fmt.Errorf("topic %q had no message at %s, or was deleted", filters[0], &g.at)
 	case printed == 0 && lost.none() && !g.at.IsZero() && g.where == "":

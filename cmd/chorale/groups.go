@@ -60,7 +60,11 @@ default, the key is the topic's whole name. With --key-levels 3, it is the first
 shop/orders/42/created and shop/orders/42/paid both have the key shop/orders/42.
 
 To change the filters, slots or key levels later, set the new values in the program that consumes
-the group, and deploy it. The group adopts them when that program joins.`
+the group, and deploy it. The group adopts them when that program joins.
+
+--from says where a new group starts: at the oldest message (first), with the last message of
+each topic (latest), at the next new message (tip), at a sequence number (SEQ), at a TIME, or at
+an age such as -2h.`
 
 const seekGroupLong = `Reset the position (offset) of all slots of a group, or replace the group's filters, or both.
 You don't have to stop the members: they continue at the new position at once. To get past only
@@ -145,7 +149,8 @@ func newGroupsCmd() *cobra.Command {
 	}
 	seek.Flags().Var(&g.from, "from", "continue at first, latest, tip, SEQ, TIME or -AGE")
 	seek.Flags().Lookup("from").DefValue = ""
-	seek.Flags().StringArrayVar(&g.filters, "filter", nil, "read this `filter` instead of the old ones; can be repeated")
+	seek.Flags().StringArrayVar(&g.filters, "filter", nil,
+		"replace the group's filters with this `filter`; can be repeated")
 	seek.Flags().BoolVar(&g.dryRun, "dry-run", false, "show what would be skipped or repeated, and change nothing")
 	cli.CompleteFlag(seek, "from", "first", "latest", "tip")
 	_ = seek.RegisterFlagCompletionFunc("filter", cli.CompleteTopics(&g.Connection)) // the flag exists
@@ -356,7 +361,8 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 		fmt.Fprintf(&b, "%s would skip %s that it hasn't handled.\n", g.Name, messagesText(effect.Skipped))
 	}
 	if effect.Repeated.High > 0 {
-		fmt.Fprintf(&b, "%s would go back by %s, handle them again, and publish any outputs again.\n", g.Name,
+		fmt.Fprintf(&b,
+			"%s would go back by %s, handle them again, and publish any messages derived from them again.\n", g.Name,
 			messagesText(effect.Repeated))
 	}
 
@@ -364,9 +370,11 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 		b.WriteString("To skip only the messages that block the group, use chorale groups skip instead.\n")
 	}
 	if !moves {
-		b.WriteString("It keeps its position. It gets no more messages of removed topics, and no older ones of new topics.\n")
+		b.WriteString("It keeps its position. It gets no more messages of the topics that the new filters drop, " +
+			"and only future messages of the topics that they add.\n")
 	} else if len(filters) > 0 {
-		b.WriteString("It gets no more messages of removed topics, even those that it hasn't handled.\n")
+		b.WriteString("It gets no more messages of the topics that the new filters drop, " +
+			"even those that it hasn't handled.\n")
 	} else if effect.Skipped.High == 0 && effect.Repeated.High == 0 {
 		fmt.Fprintf(&b, "%s would neither skip nor repeat a message.\n", g.Name)
 	}

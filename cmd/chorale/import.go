@@ -62,9 +62,9 @@ the first record that it can't store unchanged. An empty input is an error, beca
 failed.
 
 With --kafka, the command saves the Kafka offsets that it has imported in a checkpoint topic
-below --checkpoints, so a second run stores only newer records. It gives that topic the retention
-policy --keep-last 1. Make sure that no other policy, such as an age limit for **, deletes the
-last checkpoint.
+below --checkpoints, so a second run stores only newer records. It gives that topic a retention
+policy that keeps only the newest checkpoint (chorale retention set --keep-last 1). Make sure
+that no other policy, such as an age limit for **, deletes the last checkpoint.
 
 --sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 
@@ -108,10 +108,10 @@ func newImportCmd() *cobra.Command {
 	p.AddFlags(cmd)
 	f := cmd.Flags()
 	f.StringVar(&p.name, "name", "", "use a new `name` to import the same input a second time")
-	f.BoolVar(&p.sample, "sample", false, "read a sample stream, and generate its payloads")
+	f.BoolVar(&p.sample, "sample", false, "make test data from a TSV file of times, topics and sizes")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
-	f.StringVar(&p.kafka, "kafka", "", "read kcat -J, and name the topics by this `template`")
-	f.StringVar(&p.checkpoints, "checkpoints", "imports/kafka", "with --kafka, keep offsets below this `topic`")
+	f.StringVar(&p.kafka, "kafka", "", "import Kafka records from kcat -J; `template` names the topics")
+	f.StringVar(&p.checkpoints, "checkpoints", "imports/kafka", "save --kafka's offsets below this `topic`")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	p.Connection.Timeout = &p.timeout
@@ -520,7 +520,8 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			cli.Plural(r.timesKept, "message"), originalTimeHeader)
 	}
 	if r.timesDropped > 0 {
-		text += fmt.Sprintf("\nThe headers of %s had no room for the original time.", cli.Plural(r.timesDropped, "message"))
+		text += fmt.Sprintf("\nThe original time of %s wasn't kept, because the size limit for headers left "+
+			"no room for it.", cli.Plural(r.timesDropped, "message"))
 	}
 	if r.missing > 0 {
 		text += fmt.Sprintf("\nThe import has no record for %s. That is normal with compaction, transactions or "+

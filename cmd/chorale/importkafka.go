@@ -254,7 +254,7 @@ func (k *kafkaImport) entryOf(line kafkaLine) (e entry, err error) {
 	switch {
 	case strings.HasPrefix(e.Topic, k.checkpoints+"/"):
 		return e, fmt.Errorf("the topic %s is among the checkpoints, which store the Kafka offsets: "+
-			"choose another template or other --checkpoints", e.Topic)
+			"change the template of --kafka, or choose other --checkpoints", e.Topic)
 	case len(e.Payload) > k.payloadLimit:
 		return e, fmt.Errorf("the payload has %s, but the limit is %s: raise it with chorale settings set payload-limit",
 			message.Size(len(e.Payload)), message.Size(k.payloadLimit))

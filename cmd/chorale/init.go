@@ -18,12 +18,13 @@ import (
 )
 
 const initLong = `Create a cluster from running nodes with empty data directories. First start the nodes with
-"chorale serve", and give each the addresses of the others in --join. A single node needs no
---join.
+"chorale serve", and give each the gossip addresses of the others in its flag --join. A single
+node needs no --join.
 
 The command waits until exactly --nodes nodes have found each other, and returns when all of them
-are voters. Nodes with --non-voter don't count: they join afterwards. If one of the nodes has
-data, the command fails and changes nothing.
+are voters, which means that they count toward the quorum. Nodes that were started with "chorale
+serve --non-voter" (learners) don't count: they join afterwards. If one of the nodes has data,
+the command fails and changes nothing.
 
 With TLS, connect with a node's certificate, because no tokens exist yet.
 
@@ -48,8 +49,8 @@ func newInitCmd() *cobra.Command {
 	}
 
 	m := initCmd{wait: time.Minute}
-	cmd.Flags().Int32Var(&m.nodes, "nodes", 0, "the `number` of voters, usually 3")
-	cmd.Flags().Var(cli.PositiveDuration(&m.wait), "wait", "wait this long for the nodes")
+	cmd.Flags().Int32Var(&m.nodes, "nodes", 0, "the `number` of voting nodes in the new cluster, usually 3")
+	cmd.Flags().Var(cli.PositiveDuration(&m.wait), "wait", "wait this long for the nodes to find each other")
 	m.command(cmd, nil)
 	cmd.RunE = m.run // it connects by itself, because the nodes may not listen yet
 	return cmd

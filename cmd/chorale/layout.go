@@ -24,7 +24,7 @@ func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
 	case err != nil:
 		return err
 	case x.runSeq != 0 && (x.runSeq < l.Run.GetFirstSeq() || x.runSeq > l.Run.GetLastSeq()):
-		return fmt.Errorf("no file has seq %d: leave out --run to see the files", x.runSeq)
+		return fmt.Errorf("no data file has seq %d: leave out --run to see the files", x.runSeq)
 	case x.json:
 		return printObject(cmd, l)
 	}
@@ -68,7 +68,8 @@ func printLayout(w io.Writer, l *api.Layout, now time.Time) error {
 	}
 
 	if l.Waste == nil {
-		fmt.Fprintln(t, "\nThe node couldn't measure the waste. Its log says why. Run chorale verify to check its files.")
+		fmt.Fprintln(t, "\nThe node couldn't measure the waste (read amplification). Its log says why. "+
+			"Run chorale verify to check its files.")
 		return t.Flush()
 	}
 	fmt.Fprintf(t, "\nThe samples were measured %v ago. They assume that clients read only from files, not from memory.\n",

@@ -50,10 +50,10 @@ func newLoginCmd() *cobra.Command {
 	})
 	f := cmd.Flags()
 	f.StringVar(&l.given.Issuer, "oidc-issuer", "", "`URL` of the provider")
-	f.StringVar(&l.given.ClientID, "oidc-client-id", "", "`ID` of a public client at the provider")
+	f.StringVar(&l.given.ClientID, "oidc-client-id", "", "`ID` of a public OAuth client at the OIDC provider")
 	f.StringSliceVar(&l.given.Scopes, "oidc-scopes", []string{"profile", "email", "offline_access"}, "`scopes` to ask for")
-	f.StringVar(&l.given.CAFile, "oidc-ca", "", "`file` with the provider's CAs, instead of the system's")
-	f.BoolVar(&l.print, "print", false, "only print a current JWT")
+	f.StringVar(&l.given.CAFile, "oidc-ca", "", "`file` with the OIDC provider's CAs, instead of the system's")
+	f.BoolVar(&l.print, "print", false, "print a valid JWT of the existing login, and don't log in again")
 	return cmd
 }
 
@@ -73,7 +73,8 @@ func (l *loginCmd) command(cmd *cobra.Command) *cobra.Command {
 func (l *loginCmd) open(cmd *cobra.Command) (err error) {
 	l.name = cmd.Flag("context").Value.String()
 	if l.name == cli.NoContext {
-		return cli.Usagef("a login belongs to a context: create one with chorale contexts create, and name it with --context")
+		return cli.Usagef("can't log in without a context (a saved connection): create one with chorale contexts create, " +
+			"and name it with --context")
 	}
 
 	l.contexts, err = cli.UserContexts()

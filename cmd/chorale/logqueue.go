@@ -80,7 +80,7 @@ func (q *logQueue) run() {
 		q.missed += e.dropped
 		if q.missed > 0 {
 			q.text.Reset()
-			q.notice.Warn("lines are missing here, because the output was too slow", "lines", q.missed)
+			q.notice.Warn("log lines are missing here, because the output was too slow", "lines", q.missed)
 			if _, err := q.out.Write(q.text.Bytes()); err == nil {
 				q.missed = 0
 			}

@@ -27,13 +27,14 @@ of nodes is the replication factor. A voter is a node that counts toward the quo
 of the voters elects the leader and acknowledges each message. A non-voter (a learner, in Raft's
 terms) has the data and serves clients, but doesn't count toward the quorum.
 
-To add a node, start it with an empty data directory and --join. It normally becomes a voter
-within seconds, and copies the old data files in the background. It must finish that copy first
-if the voters that have all files would otherwise no longer be a majority. With --non-voter, the
+To add a node, start it with an empty data directory and "chorale serve --join ADDRESS", where
+ADDRESS is the gossip address of an existing node. It normally becomes a voter within seconds,
+and copies the old data files in the background. It must finish that copy first if the voters
+that have all files would otherwise no longer be a majority. If you also give it --non-voter, the
 node stays a non-voter.
 
-The cluster doesn't remove unresponsive nodes, unless the leader was started with
---remove-dead-after. The cluster refuses changes that would leave it without a majority
+The cluster doesn't remove unresponsive nodes, unless the leader was started with "chorale serve
+--remove-dead-after DURATION". The cluster refuses changes that would leave it without a majority
 of healthy voters.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
@@ -82,7 +83,8 @@ func newMembersCmd() *cobra.Command {
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	remove.Flags().BoolVar(&m.revoke, "revoke", false, "also revoke the node's certificate")
 	cli.ExperimentalFlags(remove, "revoke")
-	remove.Flags().BoolVar(&m.force, "force", false, "remove a stopped node that may have the last copy of a file")
+	remove.Flags().BoolVar(&m.force, "force", false,
+		"remove a stopped node even if messages that only it stores would be lost")
 	cli.AddYes(remove)
 
 	add(&cobra.Command{

@@ -74,9 +74,9 @@ func newMirrorCmd() *cobra.Command {
 	m.ends.addFlags(cmd)
 
 	f := cmd.Flags()
-	f.BoolVar(&m.options.UntilTip, "until-tip", false, "stop at the source's current end")
-	f.BoolVar(&m.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
-	f.BoolVar(&m.allowSplit, "allow-split", true, "split atomic batches too large for one write")
+	f.BoolVar(&m.options.UntilTip, "until-tip", false, "exit after copying the source's existing messages")
+	f.BoolVar(&m.allowGaps, "allow-gaps", false, "warn and continue if messages expired before being copied")
+	f.BoolVar(&m.allowSplit, "allow-split", true, "copy oversized atomic batches in parts")
 	f.BoolVar(&m.options.Compress, "compress", false, "compress the messages on their way from the source")
 	f.StringVar(&m.metricsAddr, "metrics-addr", "", "serve /metrics for Prometheus at this `host:port`")
 	f.BoolVar(&m.json, "json", false, "print the progress as one JSON object per line")

@@ -24,6 +24,10 @@ the mirror, delete the topic.
 Create a mirror once, and not in a script that runs at every start. If the checkpoint had expired
 or was deleted, that script would create the mirror anew, and copy all messages a second time.
 
+--from says where a new mirror starts: at the oldest message (first), with the last message of
+each topic (latest), at the next new message (tip), at a sequence number (SEQ), at a TIME, or at
+an age such as -2h.
+
 ` + mirrorEndsHelp
 
 const mirrorEndsHelp = `--source and --target each take the name of a context, or a list of addresses. Give the
@@ -73,7 +77,7 @@ func newCreateMirrorCmd() *cobra.Command {
 	m.ends.addFlags(cmd)
 
 	f := cmd.Flags()
-	f.StringVar(&m.config.Prefix, "prefix", "", "put these `levels` before each topic")
+	f.StringVar(&m.config.Prefix, "prefix", "", "prepend these `levels` to each topic name in the target")
 	f.Var(&m.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
 	f.BoolVar(&m.config.LocalOnly, "local-only", false, "skip messages that other mirrors have copied into the source")
 	f.BoolVar(&m.json, "json", false, "print the result as JSON")

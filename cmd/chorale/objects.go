@@ -56,8 +56,9 @@ func newObjectsCmd() *cobra.Command {
 		Example: "  chorale objects\n  chorale objects --delete-orphans", Args: cobra.NoArgs,
 	}, o.run)
 	cmd.Flags().BoolVar(&o.deleteOrphans, "delete-orphans", false, "delete the objects that this cluster will never use")
-	cmd.Flags().BoolVar(&o.takeOver, "take-over", false, "let this cluster delete objects, and fence its other copies")
-	cmd.Flags().StringVar(&o.unpin, "unpin", "", "remove the pin with this `name`")
+	cmd.Flags().BoolVar(&o.takeOver, "take-over", false,
+		"resume deleting objects; clones of this cluster can then delete none")
+	cmd.Flags().StringVar(&o.unpin, "unpin", "", "remove the pin `name`, which protects a backup's objects from deletion")
 	cli.AddYes(cmd)
 	return cmd
 }
@@ -91,8 +92,8 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		err = o.print(cmd.OutOrStdout(), r)
 	}
 	if err == nil && len(r.Lost) > 0 {
-		err = fmt.Errorf("the store has lost %s. Nodes that still have the files upload them again within 10 minutes. "+
-			"Otherwise, copy them back from a full backup or an older version of the bucket",
+		err = fmt.Errorf("the object store has lost %s. Nodes that still have the files upload them again within 10 "+
+			"minutes. Otherwise, copy them back from a full backup or an older version of the bucket",
 			cli.Plural(len(r.Lost), "object"))
 	}
 	return err
@@ -221,7 +222,7 @@ func openObjectStore(address string) (objects.Store, error) {
 func addObjectStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error) {
 	f := cmd.Flags()
 	address := f.String("object-store", "", "tiered storage: `URL` for old files (s3://, gs://, file://)")
-	f.Var((*localHistory)(&c.LocalHistory), "local-history", "size or age of local history: 500GiB, 30d")
+	f.Var((*localHistory)(&c.LocalHistory), "local-history", "history to keep on disk: 500GiB, 30d")
 	f.Var((*cli.Size)(&c.ObjectCacheBytes), "object-cache-size", "disk space for caching the object store")
 	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects",
 		"keep deleted files in the object store this long")

@@ -110,8 +110,8 @@ func newPublishCmd() *cobra.Command {
 	f := cmd.Flags()
 	p.AddFlags(cmd)
 	f.StringArrayVarP(&p.header, "header", "H", nil, "add the header `key=value` to each message; can be repeated")
-	f.Uint64Var(&p.expect, "expect", 0, "store the message only if its topic ends at this `seq`")
-	f.StringArrayVar(&p.unchanged, "unchanged", nil, "store only if nothing new matches this `filter`; can be repeated")
+	f.Uint64Var(&p.expect, "expect", 0, "publish only if the topic's last message has this `seq`")
+	f.StringArrayVar(&p.unchanged, "unchanged", nil, "require that no message after --since matches `filter`; repeatable")
 	f.Uint64Var(&p.since, "since", 0, "for --unchanged: the `seq` up to which you have read")
 	f.BoolVar(&p.atomic, "atomic", false, "store all messages together or none")
 	f.BoolVarP(&p.quiet, "quiet", "q", false, "don't print sequence numbers")
@@ -121,7 +121,7 @@ func newPublishCmd() *cobra.Command {
 	f.IntVar(&p.count, "count", 0, "publish the payload this `number` of times")
 	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")
 	f.StringVar(&p.producer, "producer", "", "publish as the idempotent producer `name`; fence its earlier runs")
-	f.Uint64Var(&p.firstNumber, "first-number", 0, "for deduplication: the producer's `number` of the first message")
+	f.Uint64Var(&p.firstNumber, "first-number", 0, "deduplication `number` of the first message, to retry a run")
 
 	cmd.MarkFlagsMutuallyExclusive("quiet", "json")
 	cmd.MarkFlagsMutuallyExclusive("interval", "atomic")
@@ -182,10 +182,10 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 		return nil, cli.Usagef(
 			"--count needs a number above 0, a topic and one payload. Usage: chorale publish TOPIC PAYLOAD --count N")
 	case cmd.Flags().Changed("first-number") && (p.firstNumber == 0 || p.producer == ""):
-		return nil, cli.Usagef("--first-number needs a number above 0, and --producer")
+		return nil, cli.Usagef("--first-number needs a number above 0, and --producer: set both flags")
 	case cmd.Flags().Changed("unchanged") != cmd.Flags().Changed("since"):
-		return nil, cli.Usagef("--unchanged and --since belong together: give the filters, " +
-			"and the seq up to which you have read them")
+		return nil, cli.Usagef("--unchanged and --since must be used together: give --unchanged the filters, " +
+			"and --since the seq up to which you have read them")
 	case len(args) > 0:
 		if err := topic.CheckPublishable(args[0]); err != nil {
 			return nil, &cli.UsageError{Err: err}
@@ -440,7 +440,8 @@ func (p *publishCmd) publishAtomic(
 		}
 	}
 	if len(messages) > 1 && !p.atomic {
-		return cli.Usagef("--expect and --unchanged are for one message, or for several with --atomic")
+		return cli.Usagef("can't use --expect or --unchanged with several separate messages: publish one message, " +
+			"or add --atomic to store all of them as one transaction")
 	}
 	if len(messages) == 0 {
 		return nil

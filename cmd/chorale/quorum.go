@@ -39,8 +39,8 @@ All other nodes are removed from the cluster. Empty their data directories with 
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
 never gets (split brain). To add the removed nodes to the new cluster, start them with empty
-directories and --join. Don't run "chorale init". Backups of the new cluster need a new directory
-or URL.
+directories and "chorale serve --join ADDRESS", where ADDRESS is the gossip address of the chosen
+node. Don't run "chorale init". Backups of the new cluster need a new directory or URL.
 
 If you practice on a copy of a data directory, use a network that can't reach the real cluster,
 because the copy contains the addresses of the real nodes.
@@ -64,7 +64,8 @@ func newRecoverQuorumCmd() *cobra.Command {
 		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
 	}
 
-	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
+	cmd.Flags().BoolVar(&c.inspect, "inspect", false,
+		"only show what each data directory contains, to choose the best one")
 	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object")
 	cmd.Flags().Uint64Var(&c.firstSeq, "first-seq", 0, firstSeqUsage)
 	cmd.MarkFlagsMutuallyExclusive("inspect", "first-seq")
@@ -268,7 +269,8 @@ func consequences(r datadir.Report) string {
 			"  copy those files from another surviving node before you empty that node's directory.")
 	}
 
-	lines = append(lines, "- Sequence numbers and the groups' lease numbers jump ahead, so that none is used twice.")
+	lines = append(lines,
+		"- Sequence numbers and the groups' lease numbers (fencing tokens) jump ahead, so that none is used twice.")
 	return strings.Join(append(lines,
 		"- The cluster gets a new id. It refuses the old nodes, and positions that subscribers have saved."),
 		"\n")

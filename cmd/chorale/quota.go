@@ -63,10 +63,10 @@ func newQuotaCmd() *cobra.Command {
 	f := set.Flags()
 	f.Uint64Var(&q.messages, "messages-per-second", 0, "`number` of messages published per second")
 	f.Var(&q.bytes, "bytes-per-second", "bytes published per second")
-	f.Var(&q.readBytes, "read-bytes-per-second", "bytes read per second, including those filtered out")
+	f.Var(&q.readBytes, "read-bytes-per-second", "bytes that nodes read per second, before filtering")
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
-	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
+	f.Var(&q.stored, "stored-bytes", "total size of the stored messages, before compression")
 	set.MarkFlagsOneRequired("messages-per-second", "bytes-per-second", "read-bytes-per-second", "max-subscriptions",
 		"max-topics", "stored-bytes")
 
@@ -76,7 +76,7 @@ func newQuotaCmd() *cobra.Command {
 	}
 
 	for _, c := range []*cobra.Command{set, unset} {
-		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota for new tenants, instead of an existing one")
+		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota that new top-level tokens get")
 	}
 	cmd.AddCommand(q.command(list, q.list), q.command(set, q.set), q.command(unset, q.clear))
 	return cmd
@@ -84,7 +84,8 @@ func newQuotaCmd() *cobra.Command {
 
 func (q *quotaCmd) checkArgs(cmd *cobra.Command, args []string) error {
 	if q.isDefault && len(args) > 0 {
-		return cli.Usagef("--default is for all new tenants: leave out %q, or --default", args[0])
+		return cli.Usagef("can't combine --default with %q, because --default changes the quota for all new tenants: "+
+			"leave out one of them", args[0])
 	} else if q.isDefault {
 		return nil
 	}

@@ -48,8 +48,8 @@ func newResetCmd() *cobra.Command {
 	}
 
 	f := cmd.Flags()
-	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it")
-	f.BoolVar(&c.old, "old", false, "delete only the old data that an earlier reset has set aside")
+	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it to DIR/old-data")
+	f.BoolVar(&c.old, "old", false, "delete only DIR/old-data, where an earlier reset has moved the data")
 	f.BoolVar(&c.json, "json", false, "print a JSON object")
 	cli.AddYes(cmd)
 	cmd.MarkFlagsMutuallyExclusive("old", "delete")

@@ -105,8 +105,8 @@ func newRetentionCmd() *cobra.Command {
 			"  chorale retention set 'app/prices/**' --keep-last 1",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&r.Connection)),
 	}
-	set.Flags().Var(cli.PositiveDuration(&r.age), "age", "delete messages older than this")
-	set.Flags().Var(&r.bytes, "bytes", "delete the oldest messages beyond this size")
+	set.Flags().Var(cli.PositiveDuration(&r.age), "age", "delete messages older than this `duration` (a TTL)")
+	set.Flags().Var(&r.bytes, "bytes", "delete the oldest messages when the total exceeds this `size`")
 	set.Flags().Uint64Var(&r.keepLast, "keep-last", 0, "keep only the newest `N` messages of each topic")
 	set.Flags().BoolVar(&r.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
 	cli.AddYes(set)

@@ -62,15 +62,16 @@ func newRevokeCmds() []*cobra.Command {
 	}
 	f := revoke.Flags()
 	f.StringVar(&r.revocation.Node, "node", "", "revoke all certificates that the node with this `ID` has used")
-	f.BoolVar(&r.revocation.Force, "force", false, "revoke a certificate even if a member or this command uses it")
+	f.BoolVar(&r.revocation.Force, "force", false, "revoke a certificate even if a cluster node or this command uses it")
 	f.BoolVar(&r.revocation.DryRun, "dry-run", false, "show what would be revoked, and change nothing")
 	cli.AddYes(revoke)
 
 	list := &cobra.Command{
 		Use: "list", Short: "Show the certificates that the cluster knows", Long: certListLong, Args: cobra.NoArgs,
 	}
-	list.Flags().StringVar(&r.search, "search", "", "show only names, fingerprints and nodes that contain this `text`")
-	list.Flags().IntVarP(&r.limit, "limit", "n", 100, "show at most this `number` of clients that aren't revoked")
+	list.Flags().StringVar(&r.search, "search", "",
+		"show only certificates whose name, fingerprint or node contains `text`")
+	list.Flags().IntVarP(&r.limit, "limit", "n", 100, "`number` of client certificates to list, besides revoked ones")
 
 	reinstate := &cobra.Command{
 		Use: "reinstate FINGERPRINT", Short: "Undo the revocation of a certificate", Long: certReinstateLong,

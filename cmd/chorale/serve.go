@@ -24,7 +24,8 @@ const serveLong = `Run one node until it is interrupted.
 To create a cluster, start its nodes with --join, and run "chorale init --nodes N" once. For a
 test cluster, --bootstrap-expect N replaces that command. Don't use it in production, because it
 creates a new cluster whenever all data directories are empty. --payload-limit and --segment-size
-only apply to a new cluster; change them later with "chorale settings".
+only apply to a new cluster; change them later with "chorale settings". A segment is a data file
+with new messages, before compaction merges it with others.
 
 To add a node, start it with an empty data directory and --join. It becomes a voter, which counts
 toward the quorum, and is ready when it has copied the data. With --non-voter, it is a learner
@@ -106,12 +107,12 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.API, "api-addr", c.API, "private `host:port` for clients")
 	f.StringVar(&c.HTTP, "http-addr", c.HTTP, "private `host:port` for HTTP, metrics")
 	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API (CORS)")
-	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more host `names` to accept over HTTP, such as a proxy's")
-	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
+	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "extra `names` to accept in the HTTP Host header, e.g. a proxy's")
+	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this URL `path`, for a reverse proxy")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
-	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
+	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes, to find the cluster")
 	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "for tests: form a cluster once this `number` of nodes runs")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a learner, which serves clients but doesn't vote")
 
@@ -119,28 +120,28 @@ func newServeCmd() *cobra.Command {
 	addSignInFlags(cmd, &c)
 	openObjectStore = addObjectStoreFlags(cmd, &c)
 
-	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "uncompressed segment size, for a new cluster")
+	f.Var((*cli.Size)(&c.SegmentBytes), "segment-size", "size of new data files, for a new cluster")
 	f.Var((*cli.Size)(&c.SnapshotBytes), "snapshot-size", "take a snapshot after this much Raft log")
 	f.Var(&payload, "payload-limit", "largest payload, for a new cluster only")
 	f.Var(cli.PositiveDuration(&c.ForgetProducers), "producer-expiry", "TTL of deduplication state, for a new cluster")
-	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free space to keep; 0 means 10 % of the disk, up to 1 GiB")
+	f.Var((*cli.Size)(&c.DiskReserve), "disk-reserve", "free disk space to keep; 0 means 10 %, at most 1 GiB")
 
 	f.BoolVar(&c.Compact, "compact", c.Compact, "as the leader, schedule merges of data files")
 	f.Var((*cli.Size)(&c.CompactRate), "compact-rate", "limit compaction to this many bytes/s")
 	f.Var((*cli.Size)(&c.StoreBytes), "store-size", "target size of compacted files")
 	f.Var((*cli.Size)(&c.RunBytes), "run-size", "max size of a set of merged files (a run)")
-	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "merge when this many segments or runs have piled up")
+	f.IntVar(&c.FanOut, "compact-fan-out", c.FanOut, "merge data files when this many pile up")
 
-	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "read and check each file this often; 0 means never")
-	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for checking files; 0 derives it from --scrub-every")
-	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
+	f.Var(cli.DurationOrZero(&c.ScrubEvery), "scrub-every", "verify each data file this often; 0 is never")
+	f.Var((*cli.Size)(&c.ScrubRate), "scrub-rate", "bytes/s for verifying data files; 0 follows --scrub-every")
+	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s to copy from other nodes; 0: no limit")
 
 	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory", "memory for clients' connections; 0 means automatic")
-	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy tenant while others publish")
+	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "throttle a busy tenant while others publish")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after",
 		"permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
-	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "stop within this time, even if something hangs")
+	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "exit within this time, even if shutdown hangs")
 
 	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give all rights to clients that have no token")
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to this `URL`; OTEL_* variables work too")
@@ -165,20 +166,21 @@ func addTLSFlags(cmd *cobra.Command, c *node.Config) {
 	f.StringVar(&c.TLS.Key, "tls-key", "", "`file` with the private key of --tls-cert")
 	f.StringVar(&c.TLS.GossipKeys, "gossip-key-file", "", "`file` with gossip keys, one per line; the first encrypts")
 	f.StringVar((*string)(&c.TLSMode), "tls-mode", "", "TLS `mode`: allow, prefer or require (default require)")
-	f.BoolVar(&c.Insecure, "insecure", false, "accept plain text on addresses other than loopback")
+	f.BoolVar(&c.Insecure, "insecure", false, "allow connections without TLS on non-loopback addresses")
 	cli.CompleteFlag(cmd, "tls-mode", "allow", "prefer", "require")
 }
 
 func addSignInFlags(cmd *cobra.Command, c *node.Config) {
 	f, o := cmd.Flags(), &c.OIDC
 	f.StringVar(&o.Issuer, "oidc-issuer", "", "accept JWTs of the OpenID Connect provider at this `URL`")
-	f.StringVar(&o.ClientID, "oidc-client-id", "", "`ID` of the cluster at the provider")
-	f.StringVar(&o.ClientSecretFile, "oidc-secret-file", "", "`file` with the client secret, if there is one")
-	f.StringSliceVar(&o.Audiences, "oidc-audiences", nil, "`audiences` to accept besides the client ID")
-	f.StringVar(&o.GroupsClaim, "oidc-groups-claim", o.GroupsClaim, "`claim` with the caller's groups")
+	f.StringVar(&o.ClientID, "oidc-client-id", "", "the cluster's OAuth client `ID` at the OIDC provider")
+	f.StringVar(&o.ClientSecretFile, "oidc-secret-file", "", "`file` with the OAuth client secret, if there is one")
+	f.StringSliceVar(&o.Audiences, "oidc-audiences", nil, "JWT `audiences` to accept besides --oidc-client-id")
+	f.StringVar(&o.GroupsClaim, "oidc-groups-claim", o.GroupsClaim, "JWT `claim` with the user's groups")
 	f.StringSliceVar(&o.Scopes, "oidc-scopes", o.Scopes, "`scopes` for the console's login")
-	f.StringVar(&o.CAFile, "oidc-ca", "", "`file` with the provider's CAs, instead of the system's")
-	f.Var(cli.PositiveDuration(&c.SessionLifetime), "session-lifetime", "sign browsers out after this time")
+	f.StringVar(&o.CAFile, "oidc-ca", "", "`file` with the OIDC provider's CAs (default: the system's)")
+	f.Var(cli.PositiveDuration(&c.SessionLifetime), "session-lifetime",
+		"sign users out of the web console after this time")
 }
 
 // queueLog replaces the command's stderr by a queue that never blocks the node, and returns it.
@@ -224,7 +226,7 @@ func rereadLogLevel() (string, error) {
 // addNodeFlags adds the flags that serve and dev have in common.
 func addNodeFlags(cmd *cobra.Command, tipBytes *int64, logLevel *string, logJSON *bool) {
 	f := cmd.Flags()
-	f.Var((*cli.Size)(tipBytes), "tip-size", "memory for the newest messages")
+	f.Var((*cli.Size)(tipBytes), "tip-size", "memory to cache the newest messages")
 	cli.Tuning(cmd, "tip-size")
 	f.StringVar(logLevel, "log-level", "info", "log `level`: trace, debug, info, warn or error")
 	f.BoolVar(logJSON, "log-json", false, "log one JSON object per line")
@@ -278,7 +280,7 @@ func newDevCmd() *cobra.Command {
 	f.StringVar(&d.Dir, "dir", "chorale-dev", "`directory` for the data of all nodes")
 	f.IntVar(&d.Port, "port", 7070, "API `port` of the first node")
 	f.StringSliceVar(&d.HTTPOrigins, "http-origins", nil, "`origins` of web pages besides localhost that may use the API")
-	f.StringSliceVar(&d.HTTPHosts, "http-hosts", nil, "more host `names` to accept over HTTP, such as a proxy's")
+	f.StringSliceVar(&d.HTTPHosts, "http-hosts", nil, "extra `names` to accept in the HTTP Host header, e.g. a proxy's")
 	addNodeFlags(cmd, &d.TipBytes, &d.LogLevel, &d.LogJSON)
 	cmd.Flag("log-level").DefValue = "warn"
 	d.LogLevel = "warn"

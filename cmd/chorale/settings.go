@@ -22,7 +22,7 @@ effect on all nodes at once and survives restarts.
                     1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  if "on", each new message names who published it; off in a new cluster
-  segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
+  segment-size      the uncompressed size of each new data file (a segment), 64KiB to 4GiB
   topic-limit       the maximum number of topics; at first, what fits into memory
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.

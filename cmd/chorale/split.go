@@ -78,14 +78,14 @@ func newSplitCmd() *cobra.Command {
 
 	p.AddFlags(cmd)
 	f := cmd.Flags()
-	f.BoolVar(&p.article, "article", false, "use the topic tree of the article about Aria")
+	f.BoolVar(&p.article, "article", false, "use a built-in example: the topic tree of the article about Aria")
 	f.BoolVar(&p.live, "live", false, "use the files of the node at --addr")
 	f.Var(&p.cap, "cap", "with a sample stream, pad payloads up to this size")
 	f.Var(&p.segmentBytes, "segment-size", "uncompressed segment size")
 	f.Var((*cli.Size)(&p.settings.StoreBytes), "store-size", "with FILE, target size of compacted files")
-	f.IntVar(&p.stores, "stores", 0, "let the adaptive split make up to `n` stores, of any size")
+	f.IntVar(&p.stores, "stores", 0, "let the adaptive split make up to `n` data files, of any size")
 	f.BoolVar(&p.json, "json", false, "print JSON")
-	f.StringVar(&p.html, "html", "", "draw both splits and their waste in this HTML `file`")
+	f.StringVar(&p.html, "html", "", "draw both splits and their read amplification in this HTML `file`")
 	return cmd
 }
 

@@ -82,7 +82,8 @@ func newTokenCmd() *cobra.Command {
 	f := create.Flags()
 	f.StringArrayVar(&rights.Publish, "publish", nil, "allow publishing to this `filter`; can be repeated")
 	f.StringArrayVar(&rights.Subscribe, "subscribe", nil, "allow subscribing to this `filter`; can be repeated")
-	f.StringArrayVar(&rights.Admin, "admin", nil, "allow administering this `filter`; can be repeated")
+	f.StringArrayVar(&rights.Admin, "admin", nil,
+		"allow publishing, subscribing and administration in `filter`; repeatable")
 	f.BoolVar(&rights.Operate, "operate", false, "allow operating the cluster, but not reading or deleting messages")
 	f.Var(cli.PositiveDuration(&t.options.TTL), "ttl", "make the token expire after this time")
 	f.BoolVar(&t.options.Certificate, "certificate", false,

@@ -15,9 +15,9 @@ topics that your own token may read. The cluster stores nothing about user token
 be any number of users.
 
 Run the command with the secret of an ordinary token, which is called the issuer. The issuer
-needs no admin right. A user token can't publish or search (--where), and counts toward the
-quotas of its issuer. You can't revoke a single user token. If you rotate or revoke the issuer,
-all its user tokens stop working.`
+needs no admin right. A user token can't publish, can't select messages by their content (chorale
+subscribe --where), and counts toward the quotas of its issuer. You can't revoke a single user
+token. If you rotate or revoke the issuer, all its user tokens stop working.`
 
 type issueCmd struct {
 	adminCmd

@@ -27,8 +27,9 @@ ones. Each node also checks its own files regularly (see --scrub-every in "chora
 newest messages, which aren't in a data file yet, are not compared.
 
 Even with --deep, the command doesn't read files that are only in the object store, and counts
-them as intact. To check those files, take a backup with --leave-in and run "chorale backup
-verify".`
+them as intact. To check those files, run "chorale backup --leave-in URL", which takes a backup
+that only refers to the files in the object store at URL. Then run "chorale backup verify", which
+reads them.`
 
 type verifyCmd struct {
 	statusCmd
@@ -47,7 +48,7 @@ func newVerifyCmd() *cobra.Command {
 	}
 	v.AddFlags(cmd)
 	cmd.Flags().BoolVar(&v.json, "json", false, "print a JSON object")
-	cmd.Flags().BoolVar(&v.deep, "deep", false, "make every node read all its files first")
+	cmd.Flags().BoolVar(&v.deep, "deep", false, "make every node first read all its data files, and repair damaged ones")
 	return cmd
 }
 
@@ -320,7 +321,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	}
 
 	if out.UpTo == 0 {
-		fmt.Fprintln(t, "\nNothing was compared: the messages are not in files yet.")
+		fmt.Fprintln(t, "\nNothing was compared: the messages are not in data files yet.")
 	} else {
 		fmt.Fprintf(t, "\nCompared up to message %s. Newer ones are not yet in files on every node.\n", cli.Count(out.UpTo))
 	}

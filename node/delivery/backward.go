@@ -102,13 +102,14 @@ func checkBackward(q *api.SubscribeRequest) error {
 	_, resumes := q.Start.(*api.SubscribeRequest_Position)
 	switch {
 	case resumes || len(q.AddFilters) > 0:
-		return errors.New("a backward read has no position: to continue, set until to the last scanned seq")
+		return errors.New("a backward read has no position to resume from: leave out position and add_filters. " +
+			"To continue, set until to the last scanned seq")
 	case q.GetFromLatest() || q.Since != nil:
 		return errors.New("the latest values can't be read backwards: read them forwards, or choose another start")
 	case q.ReportLive || q.ReportHandled:
 		return errors.New("a backward read never reaches new messages: leave out report_live and report_handled")
 	case q.UntilSeq > 0:
-		return errors.New("a backward read has an exact end: set until instead of until_seq")
+		return errors.New("a backward read can't use until_seq: set until instead of until_seq")
 	}
 	return nil
 }

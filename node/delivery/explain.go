@@ -35,7 +35,7 @@ func (n *Node) Explain(
 		return fmt.Errorf("%w: explain can't estimate a read of the latest values: choose another start", replica.ErrInvalid)
 	}
 	if q.Where != "" {
-		return fmt.Errorf("%w: explain can't estimate a condition: leave it out to see what the search must read",
+		return fmt.Errorf("%w: explain can't estimate a condition (where): leave it out to see what the search must read",
 			replica.ErrInvalid)
 	}
 

@@ -44,7 +44,7 @@ func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 		return nil, nil
 	}
 	if q.GetFromLast() > 0 {
-		return nil, &WhereError{"a condition can't be combined with the last N messages: " +
+		return nil, &WhereError{"a condition (where) can't be combined with the last N messages: " +
 			"read backward with a limit, or start at a time"}
 	}
 

@@ -21,7 +21,7 @@ var (
 	// ErrLeaseLost means that the lease has ended.
 	ErrLeaseLost = errors.New("the lease has ended")
 	// ErrPositionDiffers means that the slot isn't where Commit.After says.
-	ErrPositionDiffers = errors.New("the slot has another position")
+	ErrPositionDiffers = errors.New("the slot's committed position (offset) isn't the one that the commit expects")
 )
 
 // Commit moves the position of a slot, and stores messages. See api.CommitRequest.
@@ -143,10 +143,12 @@ func (c Commit) check() error {
 	case len(c.Messages) == 0:
 		return nil
 	case c.Position == nil || c.After == nil:
-		return fmt.Errorf("%w: a commit with messages needs a position and after_seq, so that a retry can be detected",
+		return fmt.Errorf("%w: a commit with messages needs a position and after_seq, so that a retry can be detected: "+
+			"set both fields",
 			failure.ErrInvalid)
 	case c.Position.Seq <= *c.After:
-		return fmt.Errorf("%w: a commit with messages must move the position, but seq %d isn't after %d",
+		return fmt.Errorf("%w: a commit with messages must move the position, but seq %d isn't after %d: "+
+			"commit the position after the last handled message",
 			failure.ErrInvalid, c.Position.Seq, *c.After)
 	}
 	return nil

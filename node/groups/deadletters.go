@@ -137,8 +137,8 @@ func (gs *Groups) changeLetters(ctx context.Context, write Write, group string, 
 			return registers.Change{}, err
 		}
 		if len(l.Closed)+len(l.Due) > maxSingles {
-			return registers.Change{}, fmt.Errorf("%w: %d dead letters were retried or dropped ahead of older ones: "+
-				"retry or drop the oldest ones first", ErrFull, maxSingles)
+			return registers.Change{}, fmt.Errorf("%w: %d dead letters were retried or dropped ahead of older ones, "+
+				"which is the most that the cluster can track: retry or drop the oldest ones first", ErrFull, maxSingles)
 		}
 		return registers.Change{Writes: []message.Write{l.write(group), g.unchanged()}}, nil
 	})
@@ -156,7 +156,8 @@ func (l *Letters) addRoot(root string, end uint64) error {
 	}
 	if len(l.Roots) == maxRoots {
 		if l.Waiting > 0 {
-			return fmt.Errorf("%w: the group has had %d dead-letter topics: retry or drop its dead letters first",
+			return fmt.Errorf("%w: the group has had %d dead-letter topics, which is the limit: "+
+				"retry or drop its dead letters before you change the topic again",
 				ErrFull, maxRoots)
 		}
 		l.Roots = l.Roots[1:]
@@ -186,7 +187,8 @@ func (gs *Groups) TakeLetterPermit(ctx context.Context, group string) (done func
 // commitRetry closes a letter that is due, and stores its outputs in the same atomic batch.
 func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed, c Commit) (Committed, error) {
 	if c.Position != nil || c.Release || c.Failure != nil {
-		return Committed{}, fmt.Errorf("%w: the commit of a retried dead letter can have only messages", failure.ErrInvalid)
+		return Committed{}, fmt.Errorf("%w: the commit of a retried dead letter can have only messages: "+
+			"leave out position, release and failure", failure.ErrInvalid)
 	}
 
 	var at uint64
@@ -196,7 +198,8 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 			return next, err
 		}
 		if !g.honors(slot, c.Lease) {
-			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrLeaseLost, c.Slot)
+			return next, fmt.Errorf("%w: this member no longer owns slot %d (a partition of the group), "+
+				"so the next owner retries the dead letter", ErrLeaseLost, c.Slot)
 		}
 
 		at = slot.committed

@@ -62,7 +62,7 @@ func CheckRoot(root string, filters []string) error {
 		return fmt.Errorf("%w: the dead-letter topic: %w", failure.ErrInvalid, err)
 	}
 	if len(root) > MaxNameBytes || topic.Reserved(root) {
-		return fmt.Errorf("%w: the dead-letter topic must have at most %d bytes, and must not begin with _",
+		return fmt.Errorf("%w: the name of the dead-letter topic must be at most %d bytes long, and must not begin with _",
 			failure.ErrInvalid, MaxNameBytes)
 	}
 

@@ -106,7 +106,8 @@ func CheckName(name string) error {
 		return fmt.Errorf("%w: names that begin with '_' are reserved: choose another one than %q", failure.ErrInvalid, name)
 	}
 	if err := topic.Validate(name); err != nil {
-		return fmt.Errorf("%w: a group's name has the form of a topic, such as shop/billing: %w", failure.ErrInvalid, err)
+		return fmt.Errorf("%w: a group's name must have the form of a topic, such as shop/billing: %w",
+			failure.ErrInvalid, err)
 	}
 	return nil
 }
@@ -118,7 +119,7 @@ func Canonical(filters []string) ([]string, error) {
 		size += len(registers.Encode(f))
 	}
 	if size > MaxFiltersBytes {
-		return nil, fmt.Errorf("%w: the filters of a group can have at most %s in total: use wider filters",
+		return nil, fmt.Errorf("%w: the filters of a group can have at most %s in total: use fewer, wider filters",
 			failure.ErrInvalid, message.Size(MaxFiltersBytes))
 	}
 

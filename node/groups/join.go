@@ -61,9 +61,9 @@ type Join struct {
 func (j Join) Check() error {
 	switch {
 	case !memberID.MatchString(j.ID):
-		return fmt.Errorf("%w: a member's ID has at most 32 letters and digits", failure.ErrInvalid)
+		return fmt.Errorf("%w: invalid member ID: use at most 32 letters and digits", failure.ErrInvalid)
 	case len(registers.Encode(j.Name)) > maxMemberNameBytes+len(`""`) || strings.ContainsFunc(j.Name, unicode.IsControl):
-		return fmt.Errorf("%w: a member's name has at most %d bytes, and no control characters",
+		return fmt.Errorf("%w: invalid member name: use at most %d bytes, and no control characters",
 			failure.ErrInvalid, maxMemberNameBytes)
 	case j.Timeout < MinTimeout || j.Timeout > MaxTimeout:
 		return fmt.Errorf("%w: timeout of %v: %v to %v are allowed", failure.ErrInvalid, j.Timeout, MinTimeout, MaxTimeout)

@@ -13,8 +13,8 @@ import (
 // ErrReadAgain ends a lease if only an inexact tombstone says that outputs must be left out. Their inputs may not have
 // been deleted at all, so dropping them could lose data. The next lease reads exactly the inputs that are left.
 // A tombstone is inexact once it was merged with others, or an erasure has replaced its names with hashes.
-var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: discard the uncommitted work, "+
-	"and continue from the committed position", ErrLeaseLost)
+var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted, so the messages derived from them "+
+	"weren't stored: discard the uncommitted work, and continue from the committed position", ErrLeaseLost)
 
 // Outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
 // message. So it is the commit that keeps erased data from coming back.

@@ -141,7 +141,7 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	}
 
 	if len(kept) >= maxSkips {
-		return fmt.Errorf("%w: %s has %d skips, and more aren't allowed: "+
+		return fmt.Errorf("%w: %s has %d skips (from chorale groups skip), and more aren't allowed: "+
 			"change its program so that it handles the failing messages", ErrFull, g.Name, maxSkips)
 	}
 	g.Skips = append(kept, skip)
@@ -151,7 +151,8 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 // ParseFailure returns a member's report in a form that is safe to store and to print.
 func ParseFailure(f *api.Failure) (Failure, error) {
 	if f.Part != "" && f.Part != api.PartBatch {
-		return Failure{}, fmt.Errorf("%w: a failure's part must be empty or %q", failure.ErrInvalid, api.PartBatch)
+		return Failure{}, fmt.Errorf("%w: the field part of a failure report must be empty or %q",
+			failure.ErrInvalid, api.PartBatch)
 	}
 	return Failure{
 		Seq: f.Seq, Topic: oneLine(f.Topic, topic.MaxBytes), Reason: oneLine(f.Reason, api.MaxReasonBytes), Gap: f.Gap,

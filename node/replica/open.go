@@ -183,7 +183,9 @@ func (r *Replica) createState() {
 		Published:      r.share.Note,
 		Mismatch: func(err error) {
 			r.mismatches.Add(1)
-			r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)
+			r.log.Error("a data file that this node wrote differs from the checksum that the cluster has recorded, "+
+				"so the node replaces it with another node's copy. The cause is a bug or a hardware fault: "+
+				"check this node's memory and disk", "error", err)
 		},
 	})
 	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}

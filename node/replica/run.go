@@ -111,7 +111,8 @@ func (r *Replica) stopRaft(failed bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), leaveWait)
 		defer cancel()
 		if err := r.voters.Leave(ctx); err != nil {
-			r.log.Warn("the other nodes may need this one to elect a leader: restart it if they have none",
+			r.log.Warn("this node is stopping, but the other nodes may need this one to elect a leader: "+
+				"restart it if they have none",
 				"error", err)
 		}
 	}

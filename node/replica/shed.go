@@ -47,7 +47,7 @@ func (r *Replica) shed(l *segments.Listing, index uint64) {
 			return
 		}
 		if err := r.files.Shed(*l); err != nil {
-			r.log.Warn("obsolete data files could not be deleted", "error", err)
+			r.log.Warn("obsolete data files could not be deleted, and still take disk space", "error", err)
 		}
 	})
 }

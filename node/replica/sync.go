@@ -54,7 +54,8 @@ func (r *Replica) askLeader(ctx context.Context, closeTime int64) (end, index ui
 	}
 	answer, err := requests.ask(ctx, leader, closeTime)
 	if err != nil {
-		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
+		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends, so this node can't tell whether it has "+
+			"the newest messages: %w", ErrUnavailable, err)
 	}
 	if answer.lastDeletion > r.fsm.End() && r.tip.Wait(ctx, answer.lastDeletion-1) != nil {
 		return 0, 0, fmt.Errorf("%w: this node is behind: it hasn't applied the latest deletion of topics", ErrUnavailable)
@@ -88,7 +89,8 @@ func (r *Replica) Sync(ctx context.Context) error { return r.sync(ctx, 0) }
 func (r *Replica) CloseTime(ctx context.Context, t int64) error {
 	// Wait here, because the request to the leader has a short timeout, and other reads share it.
 	if early := time.Unix(0, t).Sub(r.clock.Time()) - closeEarly; early > 0 && !wait.Sleep(ctx, early) {
-		return fmt.Errorf("%w: the time of the read has not come yet: %w", ErrUnavailable, ctx.Err())
+		return fmt.Errorf("%w: the read ends at a time in the future, and the call ended before that time: %w",
+			ErrUnavailable, ctx.Err())
 	}
 	return r.sync(ctx, t)
 }

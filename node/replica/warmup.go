@@ -86,7 +86,8 @@ func (w *warmUp) run(ctx context.Context) error {
 			if err == nil {
 				break
 			}
-			w.log.Debug("warming up the tip failed and will be retried", "error", err)
+			w.log.Debug("warming up the tip (the in-memory buffer of the newest messages) failed and will be retried",
+				"error", err)
 			wait.Sleep(ctx, warmUpRetry)
 		}
 	}

@@ -114,7 +114,8 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 	case isKind(err, Unauthenticated):
 		return err
 	case s.drainsItself(request): // a node that is cut off must be able to stop
-		s.log.Warn("the audit log may lack a call", "action", r.Action, "by", r.By, "from", r.From, "error", err)
+		s.log.Warn("the audit log may lack a call: the request to drain this node couldn't be recorded, "+
+			"but the node drains anyway", "action", r.Action, "by", r.By, "from", r.From, "error", err)
 	case missedLeader(err):
 		return err
 	default:
@@ -152,7 +153,7 @@ func (s *core) recordResult(ctx context.Context, r auditRecord, result error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()
 	if err := s.asNode().record(ctx, r); err != nil { // the call may have revoked the caller's token
-		s.log.Warn("the audit log may lack the result of a call",
+		s.log.Warn("the audit log may lack the result of a call: the call has ended, but writing its result failed",
 			"id", r.ID, "action", r.Action, "result", r.Result, "error", err)
 	}
 }

@@ -152,11 +152,12 @@ func (s *Caller) revokeCertificates(
 func (s *Caller) checkRevocation(q *api.RevokeCertificatesRequest) error {
 	switch n := len(q.Certificates); {
 	case n == 0 && q.NodeId == "":
-		return fmt.Errorf("%w: name a certificate or a node", replica.ErrInvalid)
+		return fmt.Errorf("%w: nothing to revoke: name a certificate or a node (certificates or node_id)", replica.ErrInvalid)
 	case n > maxRevokedAtOnce:
 		return fmt.Errorf("%w: %d certificates: revoke at most %d at once", replica.ErrInvalid, n, maxRevokedAtOnce)
 	case q.Force && !s.token.Operator():
-		return fmt.Errorf("%w: only an administrator of ** may force a revocation", access.ErrDenied)
+		return fmt.Errorf("%w: only an administrator of ** may force a revocation: use a token with --admin '**', "+
+			"or leave out --force", access.ErrDenied)
 	}
 
 	for _, key := range namedKeys(s.policy(), q) {

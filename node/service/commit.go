@@ -163,7 +163,8 @@ func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox,
 
 func (b *outbox) letter(m *api.Message) (message.Entry, error) {
 	if topic.Validate(m.Topic) != nil || !b.reads.Match(m.Topic) || m.InputSeq == 0 {
-		return message.Entry{}, fmt.Errorf("a report of a failed message needs input_seq, and a topic that %s reads", b.group)
+		return message.Entry{}, fmt.Errorf("a report of a failed message needs input_seq, and a topic that %s reads: "+
+			"set both to those of the failed message", b.group)
 	}
 
 	// The input's own topic may be one to which nobody can publish.
@@ -180,8 +181,8 @@ func (s *core) checkPosition(ctx context.Context, text string) (verify.Position,
 	p, err := delivery.ParsePosition(text)
 	var cluster raftfsm.ClusterID
 	if p.WhereSum != "" {
-		err = errors.New("the position belongs to a search (where), but a group can't have a condition: " +
-			"subscribe without the condition")
+		err = errors.New("can't commit the position, because it comes from a subscription with a condition (where), " +
+			"and a group can't have a condition: subscribe without the condition")
 	} else if err == nil {
 		err = cluster.UnmarshalText([]byte(p.Cluster))
 	}
@@ -211,7 +212,8 @@ func refusedOutputs(o raftfsm.Outcome) error {
 	case raftfsm.TooManyTopics:
 		why = "a message has a new topic, and the cluster or the subtree has reached its topic limit"
 	case raftfsm.StorageFull:
-		why = "the quota for stored bytes is used up"
+		why = "the quota for stored bytes is used up: delete messages, or ask an operator to raise the quota (chorale " +
+			"quotas list)"
 	default:
 		why = "a message was refused: " + o.Kind.String()
 	}

@@ -170,7 +170,8 @@ func (s *core) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Lay
 		l.NodeId = own.NodeId
 		l.History = own.History
 		if r.Err != nil {
-			s.log.Warn("can't measure the waste of the layout", "error", r.Err)
+			s.log.Warn("can't measure the read amplification (waste) of the data files for chorale explain --layout",
+				"error", r.Err)
 		} else {
 			l.Waste = r.Val.(*api.Waste)
 		}

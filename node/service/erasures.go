@@ -110,11 +110,13 @@ func (s *Caller) beginErasures(ctx context.Context, _ *api.BeginErasuresRequest)
 // keeps the backup's objects in the object store.
 func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*api.RecordBackupResponse, error) {
 	if q.Place == "" || len(q.Place) > maxPlaceBytes || strings.ContainsFunc(q.Place, unicode.IsControl) {
-		return nil, fmt.Errorf("%w: the place of a backup must have 1 to %d bytes, and no control characters",
+		return nil, fmt.Errorf("%w: can't record the backup: its directory or URL (field place) must be 1 to %d bytes "+
+			"long, without control characters",
 			replica.ErrInvalid, maxPlaceBytes)
 	}
 	if q.Pin != "" && !fence.IsPinName(q.Pin) {
-		return nil, fmt.Errorf("%w: %.80q isn't the name of a pin", replica.ErrInvalid, q.Pin)
+		return nil, fmt.Errorf("%w: %.80q isn't the name of a pin: use a name that chorale objects lists under \"pin\"",
+			replica.ErrInvalid, q.Pin)
 	}
 
 	all, err := s.replica.AsLeader().Erasures(ctx)
@@ -124,7 +126,8 @@ func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*a
 	i := slices.IndexFunc(all.Backups, func(b raftfsm.Backup) bool { return b.Place == q.Place })
 	if q.Index == 0 && i < 0 {
 		return nil, newError(NotFound, "NOT_FOUND",
-			fmt.Sprintf("the cluster knows no backup at %q: give the place as chorale erasures list shows it", q.Place), nil)
+			fmt.Sprintf("the cluster knows no backup at %q: give the backup's directory or URL as chorale erasures "+
+				"list shows it", q.Place), nil)
 	}
 	if q.Index == 0 && all.Backups[i].Pin != "" {
 		err := s.replica.Repairer().Unpin(ctx, all.Backups[i].Pin)

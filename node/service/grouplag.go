@@ -77,7 +77,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 		return nil, err
 	}
 	if q.Start == nil {
-		return nil, fmt.Errorf("%w: give a new start", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: missing start: give a new start position for the group", replica.ErrInvalid)
 	}
 	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {

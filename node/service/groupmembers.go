@@ -44,7 +44,8 @@ func (s *Caller) joinGroup(
 		return err
 	}
 	if q.Deliver && len(q.Leases) > 0 {
-		return fmt.Errorf("%w: leases can't be kept if the call delivers the messages: leave out the leases when you join",
+		return fmt.Errorf("%w: a member that joins with deliver can't keep its earlier leases of slots (partitions): "+
+			"leave out the field leases",
 			replica.ErrInvalid)
 	}
 	for slot, lease := range q.Leases {
@@ -63,7 +64,7 @@ func (s *Caller) joinGroup(
 
 	g, err := s.groups.State().Group(join.Group)
 	if err != nil {
-		return s.unavailable("this node hasn't applied the new group yet")
+		return s.unavailable("this node hasn't applied the new group yet, because it lags behind the leader: try again")
 	}
 	if config.Filters != nil {
 		g.Filters = config.Filters

@@ -96,7 +96,8 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 		return nil, err
 	}
 	if q.Start == nil && len(q.Filters) == 0 {
-		return nil, fmt.Errorf("%w: give a new start, new filters, or both", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: the request changes nothing in the group: give a new start, new filters, or both",
+			replica.ErrInvalid)
 	}
 	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {

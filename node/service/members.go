@@ -30,7 +30,8 @@ const leaderTimeout = 2 * time.Second
 // call isn't audited, because there is no audit log before it.
 func (s *Caller) initCluster(ctx context.Context, q *api.InitRequest) (*api.InitResponse, error) {
 	if q.Nodes < 1 || q.Nodes > membership.MaxFounders {
-		return nil, fmt.Errorf("%w: %d nodes: want 1 to %d", replica.ErrInvalid, q.Nodes, membership.MaxFounders)
+		return nil, fmt.Errorf("%w: can't create a cluster of %d nodes: want 1 to %d",
+			replica.ErrInvalid, q.Nodes, membership.MaxFounders)
 	}
 
 	d, err := s.options.Init(ctx, int(q.Nodes))
@@ -56,7 +57,8 @@ func (s *core) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*a
 		return nil, fmt.Errorf("%w: node ID %q: want 1 to 63 letters, digits, dots, dashes and underscores",
 			replica.ErrInvalid, q.NodeId)
 	case q.DryRun && q.Change != api.ChangeMemberRequest_REMOVE:
-		return nil, fmt.Errorf("%w: dry_run is for removals, not for %v", replica.ErrInvalid, q.Change)
+		return nil, fmt.Errorf("%w: dry_run can only be used to remove a node, not with the change %v: leave out dry_run",
+			replica.ErrInvalid, q.Change)
 	}
 
 	if err := s.applyMemberChange(ctx, q); err != nil {

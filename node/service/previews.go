@@ -49,7 +49,8 @@ func (s *Caller) previewRemoval(
 	ctx context.Context, q *api.PreviewRemovalRequest,
 ) (*api.PreviewRemovalResponse, error) {
 	if (q.Group == "") == (q.Pin == "") {
-		return nil, fmt.Errorf("%w: name either a group or a pin", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: set exactly one of the fields group and pin, to say whose removal to preview",
+			replica.ErrInvalid)
 	}
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err

@@ -39,7 +39,8 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	case err != nil:
 		return nil, err
 	case id == message.ProducerID{} || q.Instance > api.MaxInstance:
-		return nil, fmt.Errorf("%w: want a producer and an instance of at most %d",
+		return nil, fmt.Errorf("%w: can't open the producer: set producer or producer_id, and an instance (the producer's "+
+			"epoch) of at most %d",
 			replica.ErrInvalid, uint64(api.MaxInstance))
 	case !publishes(s.token):
 		return nil, fmt.Errorf("%w: token %s can't open a producer, because it may not publish",
@@ -75,7 +76,8 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 }
 
 var errFenced = newError(Refused, api.Outcome_FENCED.String(),
-	"another instance of the producer has taken over: stop publishing, or open the producer again to fence that instance",
+	"another instance of the producer has taken over, because a process has opened the same producer since: "+
+		"stop publishing, or open the producer again to fence that instance",
 	nil)
 
 // producerID returns the ID under which the cluster knows the producer in a request.
@@ -87,7 +89,8 @@ func producerID(t *access.Token, id []byte, name string) (message.ProducerID, er
 	}
 
 	if name != "" {
-		return message.ProducerID{}, fmt.Errorf("%w: the request has a producer's ID and a name: set one", replica.ErrInvalid)
+		return message.ProducerID{}, fmt.Errorf("%w: the request has a producer's ID and a name: "+
+			"set only one of producer_id and producer", replica.ErrInvalid)
 	}
 	if want := len(message.ProducerID{}); len(id) != want {
 		return message.ProducerID{}, fmt.Errorf("%w: producer ID of %d bytes: want %d", replica.ErrInvalid, len(id), want)

@@ -170,7 +170,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 	// Wait for the tenant's fair share.
 	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare)
 	if err != nil {
-		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for a permit: %w",
+		traced(nil, fmt.Errorf("%w: the call ended while the batch was throttled to give other tenants their fair share: %w",
 			replica.ErrUnavailable, err))
 		return false
 	}

@@ -16,8 +16,8 @@ import (
 
 // whyRegistersFull explains the outcome raftfsm.RegistersFull.
 const whyRegistersFull = "groups and sign-ins have used up their part of the cluster's memory: " +
-	"remove unused groups with chorale groups delete. " +
-	"After small nodes have got more memory, raise the setting topic-limit, which that part follows"
+	"remove unused groups with chorale groups delete. That part grows with the setting topic-limit, " +
+	"so you can also raise topic-limit if all nodes have enough memory"
 
 // registers returns this node's access to the registers.
 func (s *core) registers() registers.Table {

@@ -193,7 +193,8 @@ func retentionRule(p *api.RetentionPolicy) (retention.Rule, error) {
 			replica.ErrInvalid, p.Filter, keep, retention.MaxKeepLast)
 	case keep > 0 && p.Filter == retention.WholeStream:
 		return retention.Rule{}, fmt.Errorf(
-			"%w: a policy for ** can't keep the last messages per topic: use a subtree such as a/**", replica.ErrInvalid)
+			"%w: a policy for ** can't keep the last messages per topic (--keep-last): use a subtree such as a/**",
+			replica.ErrInvalid)
 	}
 
 	return retention.Rule{

@@ -70,10 +70,12 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 	onlyOneGiven := (q.Producer == "") != (q.Number == 0)
 	overflows := q.Number+uint64(len(q.Messages)) < q.Number
 	if onlyOneGiven || overflows {
-		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither: "+
+			"deduplication needs both fields", replica.ErrInvalid)
 	}
 	if q.Producer == "" && q.Instance != 0 {
-		return nil, fmt.Errorf("%w: an instance needs the producer that it belongs to", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: instance (the producer's epoch, from OpenProducer) is set, but producer is empty: "+
+			"set producer too, or leave out instance", replica.ErrInvalid)
 	}
 
 	var producer message.ProducerID
@@ -88,7 +90,8 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 	entries := make([]message.Entry, len(q.Messages))
 	for i, m := range q.Messages {
 		if m.InputTopic != "" || m.InputSeq != 0 || m.Failure != "" {
-			return nil, fmt.Errorf("%w: message %d: only a commit can have an input or a failure", replica.ErrInvalid, i)
+			return nil, fmt.Errorf("%w: message %d: input_topic, input_seq and failure can only be set in the commit of a "+
+				"consumer group: leave them out", replica.ErrInvalid, i)
 		}
 		entries[i], err = batchEntry(m)
 		if err != nil {
@@ -178,7 +181,8 @@ func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse
 				ack.Index = uint32(len(out.Acks)) + o.Index
 				ack.LastSeq = o.Seq
 			case api.Outcome_NUMBER_GAP:
-				return nil, wrongNumber(o.Kind, "the producer has skipped a number", o.Seq)
+				return nil, wrongNumber(o.Kind,
+					"the producer has skipped a number, but must number its messages without gaps", o.Seq)
 			case api.Outcome_PRODUCER_UNKNOWN:
 				return nil, wrongNumber(o.Kind,
 					"the producer is new, or the cluster has forgotten it and its deduplication state", 1)

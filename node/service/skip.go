@@ -34,7 +34,8 @@ func (s *Caller) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.Skip
 		return nil, err
 	}
 	if q.Seq == 0 {
-		return nil, fmt.Errorf("%w: missing seq: take it from the preview", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: missing seq: give the sequence number of the message to skip, which PreviewSkip returns",
+			replica.ErrInvalid)
 	}
 
 	if err := s.groups.Sync(ctx); err != nil { // a gap must be passed in all slots that have reported it

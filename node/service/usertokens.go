@@ -23,7 +23,8 @@ import (
 // A user token can't be revoked on its own, so its lifetime is short.
 const defaultUserTTL, maxUserTTL = 15 * time.Minute, 24 * time.Hour
 
-const issuerEnded = "the issuer of the user token is unknown, has expired, or was rotated or revoked: get a new token"
+const issuerEnded = "the issuer of the user token (the token that signed it) is unknown, has expired, " +
+	"or was rotated or revoked: get a new token"
 
 // issueUserToken signs with the secret that the caller has presented. So it needs no leader, and writes nothing.
 func (s *Caller) issueUserToken(_ context.Context, q *api.IssueUserTokenRequest) (*api.UserToken, error) {
@@ -132,7 +133,7 @@ func (s *Caller) restrictUserRead(q *api.SubscribeRequest) error {
 	case !s.endUser:
 		return nil
 	case q.Where != "":
-		return fmt.Errorf("%w: a user token can't search: leave out the condition, or search in your backend",
+		return fmt.Errorf("%w: a user token can't search: leave out the condition (where), or search in your backend",
 			access.ErrDenied)
 	case q.Slot != nil:
 		return fmt.Errorf("%w: a user token can't read a slot of a group: use an ordinary token", access.ErrDenied)

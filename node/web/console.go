@@ -79,7 +79,7 @@ func (x *exchange) changeMember() error {
 	id := strings.ToValidUTF8(x.name, "?")
 	switch change := x.query.Get("change"); {
 	case dryRun && change != "remove":
-		return invalid("dry_run is only for change=remove")
+		return invalid("dry_run can only be used with change=remove: leave out dry_run")
 	case change == "drain":
 		return x.done(unary(x, service.Drain, &api.DrainRequest{NodeId: id}))
 	case change == "lead" && id != "":

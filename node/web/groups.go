@@ -173,7 +173,8 @@ func (x *exchange) slot() (*api.Slot, error) {
 		return nil, nil
 	}
 	if !x.query.Has("slot") || !x.query.Has("slots") {
-		return nil, invalid("the slot is incomplete: give both slot and slots, as in the event leased")
+		return nil, invalid("the slot is incomplete: give both slot and slots, as in the \"leased\" event that you got " +
+			"after joining the group")
 	}
 
 	number, numberErr := x.number("slot", 0, math.MaxUint32)
@@ -194,7 +195,8 @@ func (x *exchange) slot() (*api.Slot, error) {
 func (x *exchange) failure() (*api.Failure, error) {
 	if !x.query.Has("failed") {
 		if slices.ContainsFunc([]string{"topic", "reason", "gap", "part"}, x.query.Has) {
-			return nil, invalid("topic, reason, gap and part describe a failure: add failed=SEQ")
+			return nil, invalid("topic, reason, gap and part can only be used to report a failed message: add failed=SEQ, " +
+				"or leave them out")
 		}
 		return nil, nil
 	}
@@ -207,7 +209,7 @@ func (x *exchange) failure() (*api.Failure, error) {
 
 func (x *exchange) commit() error {
 	if !x.query.Has("slot") || !x.query.Has("lease") {
-		return invalid("missing slot or lease: copy both from the event leased")
+		return invalid("missing slot or lease: copy both from the \"leased\" event that you got after joining the group")
 	}
 
 	slot, slotErr := x.number("slot", 0, math.MaxUint32)

@@ -29,7 +29,8 @@ func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
 	case q.Backward && x.query.Has("wait"):
 		return invalid("a backward read never waits for messages: leave out wait")
 	case q.Since != nil && otherStart:
-		return invalid("diff delivers the latest values: leave out from, after and last")
+		return invalid("diff can't be combined with from, after or last, because it delivers the latest values: " +
+			"leave out from, after and last")
 	case extend && !q.UntilTip:
 		q.UntilSeq, err = parseNumber("until", x.query.Get("until"), 1, unlimited)
 		return err

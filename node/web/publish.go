@@ -80,8 +80,8 @@ func unchanged(filters []string, since *uint64) (*api.Unchanged, error) {
 	case filters == nil && since == nil:
 		return nil, nil
 	case filters == nil || since == nil:
-		return nil, errors.New("unchanged and since belong together: give the filters, " +
-			"and the seq up to which you have read them")
+		return nil, errors.New("unchanged and since must be used together: set unchanged to the filters, " +
+			"and since to the seq up to which you have read them")
 	}
 	return &api.Unchanged{Filters: filters, SinceSeq: *since}, nil
 }
@@ -161,8 +161,8 @@ func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true}
 	case api.Outcome_OUTCOME_FORGOTTEN:
 		p = refuse(http.StatusGone, a.Outcome.String(),
-			"the message may or may not be stored: the cluster has forgotten the outcome of its number, "+
-				"so it can't deduplicate the retry; read the topic to find out")
+			"the message may or may not be stored: the cluster has forgotten the outcome of its number (the producer's "+
+				"deduplication number), so it can't deduplicate the retry; read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
 		// A reused number gets the outcome of an earlier atomic batch, which can be longer.
 		m := messages[min(int(a.Index), len(messages)-1)]

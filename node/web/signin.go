@@ -115,7 +115,7 @@ func (x *exchange) login() error {
 	if ok, err := x.decodeSecrets(&in); err != nil {
 		return err
 	} else if !ok || in.RedirectURI == "" {
-		return invalid(`the body names no page: send {"redirect_uri":"URL"}, and later also "code" and "state"`)
+		return invalid(`the body has no redirect_uri: send {"redirect_uri":"URL"}, and later also "code" and "state"`)
 	}
 	if in.Code == "" {
 		return x.beginLogin(in.RedirectURI)

@@ -40,7 +40,7 @@ type Connection struct {
 
 // AddStaleFlag adds --stale.
 func (n *Connection) AddStaleFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&n.Stale, "stale", false, "also read from a node that can't reach the leader")
+	cmd.Flags().BoolVar(&n.Stale, "stale", false, "allow stale reads from a node that can't reach the leader")
 }
 
 // AddFlags adds --addr and the flags for credentials.

@@ -215,7 +215,7 @@ func CompleteContexts(*cobra.Command, []string, string) (names []string, _ cobra
 }
 
 func addContextFlag(cmd *cobra.Command) *string {
-	name := cmd.Flags().String("context", "", "connect with the context of this `name`")
+	name := cmd.Flags().String("context", "", "use the saved connection (context) with this `name`")
 	if err := cmd.RegisterFlagCompletionFunc("context", CompleteContexts); err != nil {
 		panic(err) // there is no such flag
 	}

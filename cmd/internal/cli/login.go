@@ -114,7 +114,7 @@ func (l *Login) take(t *oauth2.Token) error {
 	l.RefreshToken = t.RefreshToken
 	idToken, _ := t.Extra("id_token").(string)
 	if idToken == "" {
-		return errors.New("the provider sent no ID token")
+		return errors.New("the provider sent no ID token: check the client's OpenID Connect settings at the provider")
 	}
 	l.IDToken = idToken
 	return nil
@@ -172,7 +172,7 @@ func (l *Login) Revoke(ctx context.Context) error {
 		return err
 	}
 	if p.revocation == "" {
-		return errors.New("the provider offers no revocation")
+		return errors.New("the provider offers no revocation of tokens")
 	}
 
 	r, err := p.client.PostForm(p.revocation,

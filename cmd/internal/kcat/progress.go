@@ -78,9 +78,10 @@ func mergeClosest(ranges []offsetRange) []offsetRange {
 
 // The errors of Progress.Has.
 var (
-	ErrOutOfOrder = errors.New("the checkpoints have later records of its partition, but not this one")
+	ErrOutOfOrder = errors.New("an earlier import has stored later records of the same Kafka partition, " +
+		"but not this record")
 	ErrLeftOut    = errors.New("an earlier run has left out a record")
-	ErrOtherTopic = errors.New("another record was stored for this offset")
+	ErrOtherTopic = errors.New("another record was stored for this offset by an earlier import")
 )
 
 // NewProgress returns the progress of an import that has stored nothing.
