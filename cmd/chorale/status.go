@@ -464,7 +464,7 @@ func printQuorum(t io.Writer, q *api.Quorum) {
 		fmt.Fprintf(t, ", %d copying", q.CopyingVoters)
 	}
 	fmt.Fprintf(t, ", can lose %s\n", cli.Plural(uint64(q.SpareVoters), "voter"))
-	fmt.Fprintf(t, "copies\t%d of the data file with the fewest copies\n", q.Copies)
+	fmt.Fprintf(t, "copies\t%d or more of each data file\n", q.Copies)
 }
 
 // filesOf fills the column FILES.

@@ -63,7 +63,7 @@ func TestPrintStatus(t *testing.T) {
 	const want = `cluster  c1
 leader   none
 voters   1 of 1 healthy, can lose 0 voters
-copies   1 of the data file with the fewest copies
+copies   1 or more of each data file
 stream   seq 0 to 100, the last at 1970-01-01 00:00:00 UTC
 topics   0
 

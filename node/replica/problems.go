@@ -106,8 +106,8 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	for _, id := range q.Silent {
 		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
-				"the node is still a member of the cluster. Start it, or if it won't come back, "+
-					"run chorale members delete "+string(id))
+				"the node is still a member of the cluster. Start it again, with an empty data directory "+
+					"if its disk is lost. To remove it for good, run chorale members delete "+string(id))
 		}
 	}
 

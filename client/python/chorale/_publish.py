@@ -60,7 +60,7 @@ class Publisher:
         if producer is not None and not (WORD.fullmatch(producer) and len(producer) <= 255):
             raise errors.InvalidError("a producer's name must have 1 to 255 printable ASCII characters, and no spaces")
         if first_number is not None and (first_number < 1 or first_number > 1 and not producer):
-            raise errors.InvalidError("first_number must be 1, or higher if a producer is given")
+            raise errors.InvalidError("first_number must be at least 1, and a value above 1 needs a producer")
         self.cluster, self._named = cluster, producer is not None
         self._first_number = first_number if producer else None
         self._state = _State(producer, is_open=False) if producer else _anonymous()
