@@ -37,9 +37,9 @@
 // on what you have read: no message must have matched some filters since a seq.
 //
 // To continue after a crash, set Producer in PublisherOptions. The new publisher fences the earlier ones, and
-// Publisher.Open returns the number of the last message that they have sent to the cluster. To repeat messages, also
-// set FirstNumber: the cluster then returns the original seq of each message that it already has. Producer IDs are
-// separate for each token, so use the same token after the crash.
+// Publisher.Open returns the number of the last message or atomic batch that they have sent to the cluster. To repeat
+// messages, also set FirstNumber: the cluster then returns the original seq of each message that it already has.
+// Producer IDs are separate for each token, so use the same token after the crash.
 //
 // # A topic per entity
 //

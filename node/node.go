@@ -162,9 +162,10 @@ type process struct {
 	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context
 	stop     context.CancelFunc
-	graceful atomic.Bool  // stopping on request, not because of an error
-	drained  atomic.Bool  // stopping because an operator drains the node
-	stopStep atomic.Value // string: what the shutdown is waiting for
+	graceful atomic.Bool           // stopping on request, not because of an error
+	drained  atomic.Bool           // stopping because an operator drains the node
+	stopStep atomic.Value          // string: what the shutdown is waiting for
+	failure  atomic.Pointer[error] // why the replica has stopped, or nil
 }
 
 func (p *process) onClose(f func() error) { p.closers = append(p.closers, f) }
@@ -215,6 +216,9 @@ func (p *process) await(ended <-chan error) error {
 	case <-time.After(p.config.ShutdownTimeout):
 		err := fmt.Errorf("the node did not stop within %v (--shutdown-timeout) and was cut off while waiting for %s; "+
 			"no acknowledged message is lost", p.config.ShutdownTimeout, p.stopStep.Load())
+		if failure := p.failure.Load(); failure != nil {
+			err = fmt.Errorf("%s; then %w", *failure, err)
+		}
 		p.log.Error(stoppedByError, "error", err)
 		return err
 	}
@@ -251,6 +255,12 @@ func (p *process) run() error {
 		if errors.Is(failed, context.Canceled) {
 			failed = nil
 		}
+		if failed != nil {
+			p.failure.Store(&failed)
+		}
+
+		// This starts the time limit of the shutdown. closeServers waits for all calls, and one may hang on the disk.
+		p.stop()
 		return failed
 	})
 

@@ -2,9 +2,15 @@ package node
 
 import (
 	"context"
+	"errors"
 	"net"
+	"slices"
 	"testing"
 	"time"
+
+	"chorale/api"
+
+	"google.golang.org/grpc"
 )
 
 // TestStopDespiteClients checks that silent connections and unfinished handshakes don't delay the shutdown.
@@ -47,5 +53,41 @@ func TestShutdownTimeout(t *testing.T) {
 		t.Error("no error")
 	} else {
 		wants(t, err.Error(), "within 10ms", "--shutdown-timeout", "a disk that hangs")
+	}
+}
+
+// TestFailedNodeExitsDespiteHangingCall has a gRPC handler that never returns, like one that reads from a hanging disk.
+// The node must end all the same, so that its supervisor restarts it, and must say why.
+func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	c.ShutdownTimeout, c.ConnectionBytes = time.Second, 64<<20
+	p := newProcess(c)
+
+	hanging, release, closed := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	hang := func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
+		close(hanging)
+		<-release
+		return nil, errors.New("released")
+	}
+	p.config.Listening = func() {
+		methods := []grpc.MethodDesc{{MethodName: "Hang", Handler: hang}}
+		p.server.RegisterService(&grpc.ServiceDesc{ServiceName: "Test", Methods: methods}, nil)
+		p.closers = slices.Insert(p.closers, 0, func() error { close(closed); return nil }) // it runs last
+	}
+	defer func() { close(release); p.stop(); <-closed }()
+
+	ready, ended := make(chan Addresses, 1), make(chan error, 1)
+	p.config.Ready = func(a Addresses) { ready <- a }
+	go func() { ended <- p.live(t.Context(), p.openAndRun) }()
+	go conn(t, (<-ready).API).Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
+	<-hanging
+
+	p.replica.Fail(errors.New("the disk hangs"))
+	select {
+	case err := <-ended:
+		wants(t, err.Error(), "--shutdown-timeout", "the disk hangs")
+	case <-time.After(patience):
+		t.Error("the node keeps running")
 	}
 }
