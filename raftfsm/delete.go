@@ -21,6 +21,9 @@ const MaxAwaitedBytes = 16 << 20
 var ErrDeletionsFull = errors.New("the cluster has too many recent deletions: " +
 	"try again in a minute, and delete many topics with one filter if you can")
 
+// ErrOutdatedCopies is the refusal of a Delete whose CopiesFrom has changed. Nothing was deleted.
+var ErrOutdatedCopies = errors.New("the places that can have copies of the messages have changed: try again")
+
 // Delete is the command that deletes all matching topics, with their messages. If one of the names is used again, it
 // counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
 //
@@ -33,6 +36,10 @@ type Delete struct {
 	Filter string            `json:"filter,omitzero"`
 	// Copies are filters for copies of the messages, such as dead letters. They are deleted too, whatever rights By has.
 	Copies []string `json:"copies,omitempty"`
+	// CopiesFrom names the registers from which the leader has derived Copies. The command is refused if one of them was
+	// written since, because it could miss a copy. For example, a group stores its first dead letter after the leader has
+	// looked for dead-letter topics, and before this command is applied.
+	CopiesFrom RegistersAsOf `json:"copies_from,omitzero"`
 	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
 	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
 	// With Erase, it does nothing only if the filter was also erased since AsOf.
@@ -156,7 +163,7 @@ func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
 }
 
 // delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
-// errors wrap topic.ErrFilter, access.ErrDenied, ErrDeletionsFull or ErrErasuresFull.
+// errors wrap topic.ErrFilter, access.ErrDenied, ErrOutdatedCopies, ErrDeletionsFull or ErrErasuresFull.
 // It leaves its result in f.scratch.removed, where Apply takes it.
 func (f *FSM) delete(_ uint64, c Delete) error {
 	s := &f.state
@@ -171,6 +178,9 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	}
 	if err := by.CheckAdmin(c.Filter); err != nil {
 		return err
+	}
+	if s.registers.writtenSince(c.CopiesFrom) {
+		return ErrOutdatedCopies
 	}
 
 	var parts []removal

@@ -77,6 +77,27 @@ func (r Registers) Below(prefix string) iter.Seq2[string, Register] {
 	}
 }
 
+// RegistersAsOf stands for the registers whose keys begin with Prefix, as they were at a Registers.Version. The zero
+// value stands for none.
+type RegistersAsOf struct {
+	Prefix  string `json:"prefix,omitzero"`
+	Version uint64 `json:"version,omitzero"`
+}
+
+// writtenSince reports whether one of some registers was created or changed after their version.
+func (r Registers) writtenSince(some RegistersAsOf) bool {
+	if some.Prefix == "" {
+		return false
+	}
+
+	for _, register := range r.Below(some.Prefix) {
+		if register.Version > some.Version {
+			return true
+		}
+	}
+	return false
+}
+
 // Registers returns the current registers. It takes no lock.
 func (f *FSM) Registers() Registers { return f.registers.Load().Registers }
 

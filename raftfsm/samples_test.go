@@ -105,7 +105,8 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"delete": Delete{
 		By: sampleCredential, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
-		Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
+		CopiesFrom: RegistersAsOf{Prefix: "letterroots/", Version: 5},
+		Announce:   true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},

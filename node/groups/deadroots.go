@@ -13,6 +13,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/node/replica/registers"
 	"chorale/node/status/failure"
+	"chorale/raftfsm"
 )
 
 // A dead letter is a copy of a failed message, so deleting a topic must also delete its letters. A group stores them
@@ -161,6 +162,11 @@ func (s State) LettersOf(filter string) ([]string, error) {
 		}
 	}
 	return all[1:], nil
+}
+
+// RootsAsOf returns the registers on which LettersOf depends.
+func (s State) RootsAsOf() raftfsm.RegistersAsOf {
+	return raftfsm.RegistersAsOf{Prefix: registers.DeadRoots, Version: s.registers.Version()}
 }
 
 // lettersOf returns one filter for the letters of a filter's topics, or "" if there can be none.

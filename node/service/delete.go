@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -104,15 +105,11 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		defer s.deleting.Release(1)
 	}
 
-	c.Copies, err = s.groups.State().LettersOf(c.Filter)
-	if err != nil {
-		return nil, err
-	}
 	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
 		c.Announce = len(s.groups.State().HandlersOf(c.Filter)) > 0
 	}
 
-	removed, err := s.replica.AsLeader().Delete(ctx, c)
+	removed, err := s.deleteWithLetters(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -122,6 +119,24 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		_ = s.groups.ForgetRoots(ctx, c.Filter) // this only frees capacity, so the erasure doesn't depend on it
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
+}
+
+// deleteWithLetters deletes topics together with their dead letters. It begins again if a group has meanwhile started
+// to use a dead-letter topic for more filters, which is rare.
+func (s *core) deleteWithLetters(ctx context.Context, c raftfsm.Delete) (removed raftfsm.Removed, err error) {
+	for {
+		state := s.groups.State()
+		c.CopiesFrom = state.RootsAsOf()
+		c.Copies, err = state.LettersOf(c.Filter)
+		if err != nil {
+			return removed, err
+		}
+
+		removed, err = s.replica.AsLeader().Delete(ctx, c)
+		if !errors.Is(err, raftfsm.ErrOutdatedCopies) {
+			return removed, err
+		}
+	}
 }
 
 // repeats reports whether the filter of a deletion has been deleted after its AsOf.

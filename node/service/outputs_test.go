@@ -2,13 +2,16 @@ package service
 
 import (
 	"context"
+	"sync"
 	"testing"
+	"testing/synctest"
 
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/must"
 	"chorale/internal/verify"
 	"chorale/node/groups"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 
@@ -41,6 +44,35 @@ func TestErasureOvertakesACommit(t *testing.T) {
 			t.Errorf("%s is stored: %v", name, stored)
 		}
 	}
+}
+
+// TestFirstDeadLetterOvertakesAnErasure stores the first letter of a dead-letter topic after the leader has looked for
+// such topics, and before it erases.
+func TestFirstDeadLetterOvertakesAnErasure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r, ctx := newRig(t, true), t.Context()
+		r.Publish("", "in/42")
+		letter := message.Letters("dead") + "/in/42"
+		root := message.Write{Key: registers.DeadRoots + "dead", Value: []byte(`{"root":"dead","filters":["in/*"]}`)}
+
+		// Both requests queue for the log, so the erasure can't see the letter yet.
+		resume := make(chan struct{})
+		r.BeforeWrite.Store(new(func() { <-resume }))
+		var requests sync.WaitGroup
+		requests.Go(func() { must.Get(r.root.writeAtomic(ctx, []message.Entry{{Topic: letter}, root.Entry()})) })
+		synctest.Wait()
+		requests.Go(func() { must.Get(r.root.delete(ctx, &api.DeleteRequest{Filter: "in/42", Erase: true})) })
+		synctest.Wait()
+		close(resume)
+		requests.Wait()
+
+		for _, name := range []string{"in/42", letter} {
+			if r.State().LastSeqOf(name) != 0 {
+				t.Errorf("%s has outlasted the erasure", name)
+			}
+		}
+	})
 }
 
 // TestInexactTombstoneDropsNothing uses two names with the same mask.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"iter"
 	"slices"
+	"strings"
 
 	"chorale/jepsen/history"
 )
@@ -83,11 +84,21 @@ type Request struct {
 	AsOf     uint64
 	Announce bool // it also happens if no topic matches
 	Clock    Clock
+
+	// Nothing happens either if a register whose key begins with CopiesFrom has a higher version than CopiesVersion.
+	CopiesFrom    string
+	CopiesVersion uint64
 }
 
 // Delete deletes all matching topics, and gives that a seq.
 func (s *State) Delete(q Request) {
 	s.init()
+	for name, version := range s.registers {
+		if q.CopiesFrom != "" && strings.HasPrefix(name, "_registers/"+q.CopiesFrom) && version > q.CopiesVersion {
+			return
+		}
+	}
+
 	d := &history.Deletion{Filters: q.Filters, Erase: q.Erase}
 	victims := slices.DeleteFunc(slices.Clone(s.ids), func(t string) bool { return !s.exists(t) || !Match(d.Filters, t) })
 	if s.needless(q, victims) {

@@ -187,7 +187,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 func requestOf(c raftfsm.Delete) model.Request {
 	return model.Request{
 		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Announce: c.Announce,
-		Clock: model.Clock(c.Clock),
+		Clock: model.Clock(c.Clock), CopiesFrom: c.CopiesFrom.Prefix, CopiesVersion: c.CopiesFrom.Version,
 	}
 }
 

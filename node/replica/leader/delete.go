@@ -26,7 +26,7 @@ func (c *Calls) PreviewDeletion(ctx context.Context, command raftfsm.Delete) (ex
 }
 
 // Delete deletes topics. It works even if the disks are nearly full. A refusal wraps failure.ErrInvalid,
-// access.ErrDenied, raftfsm.ErrDeletionsFull or raftfsm.ErrErasuresFull.
+// access.ErrDenied, raftfsm.ErrOutdatedCopies, raftfsm.ErrDeletionsFull or raftfsm.ErrErasuresFull.
 func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Removed, error) {
 	if err := c.raft.CheckLeader(); err != nil {
 		return raftfsm.Removed{}, err
@@ -49,7 +49,8 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 		return raftfsm.Removed{}, err
 	case errors.Is(result.Err, topic.ErrFilter):
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrInvalid, result.Err)
-	case errors.Is(result.Err, raftfsm.ErrDeletionsFull), errors.Is(result.Err, raftfsm.ErrErasuresFull):
+	case errors.Is(result.Err, raftfsm.ErrDeletionsFull), errors.Is(result.Err, raftfsm.ErrErasuresFull),
+		errors.Is(result.Err, raftfsm.ErrOutdatedCopies):
 		return raftfsm.Removed{}, result.Err
 	case result.Err != nil && !errors.Is(result.Err, access.ErrDenied):
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err)
