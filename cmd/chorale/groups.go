@@ -361,9 +361,8 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 		fmt.Fprintf(&b, "%s would skip %s that it hasn't handled.\n", g.Name, messagesText(effect.Skipped))
 	}
 	if effect.Repeated.High > 0 {
-		fmt.Fprintf(&b,
-			"%s would go back by %s, handle them again, and publish any messages derived from them again.\n", g.Name,
-			messagesText(effect.Repeated))
+		fmt.Fprintf(&b, "%s would go back by %s, and handle them again.\n", g.Name, messagesText(effect.Repeated))
+		fmt.Fprintln(&b, "If its handler publishes results, it would publish those again too.")
 	}
 
 	if moves && blockedSlots(g) > 0 {
