@@ -34,6 +34,10 @@ const (
 	Rangeless   Fault = "rangeless"   // Get always begins at the start of the object
 )
 
+// The bits that Garbling and Damaged flip, both in the middle byte. They differ, because the two faults would otherwise
+// cancel out: a garbled object would pass its checksum while reads are damaged, and fail it ever after.
+const garbledBit, damagedBit = 1, 2
+
 // Faults lists all faults except None.
 var Faults = []Fault{
 	Unreachable, Hanging, Slow, Throttling, Full, Forgetful, Garbling, Damaged, Swapped, Empty, Rangeless,
@@ -87,7 +91,7 @@ func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 	case f == Forgetful:
 		return nil
 	default:
-		b[size/2] ^= 1
+		b[size/2] ^= garbledBit
 	}
 	return s.Store.Put(ctx, key, bytes.NewReader(b), size)
 }
@@ -118,7 +122,7 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 
 	b, err := io.ReadAll(body)
 	if len(b) > 0 {
-		b[len(b)/2] ^= 1
+		b[len(b)/2] ^= damagedBit
 	}
 	return io.NopCloser(bytes.NewReader(b)), err
 }
