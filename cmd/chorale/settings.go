@@ -88,18 +88,19 @@ func settingChange(args []string) (admin.Settings, error) {
 		return admin.Settings{RecordPublisher: admin.Switch(args[1])}, nil
 	}
 
-	var size cli.Size
-	if err := size.Set(args[1]); err != nil {
-		return admin.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
+	sizes := map[string]*uint64{"payload-limit": &change.PayloadLimit, "segment-size": &change.SegmentSize}
+	if field := sizes[args[0]]; field != nil {
+		var size cli.Size
+		if err := size.Set(args[1]); err != nil {
+			return admin.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
+		}
+		if size == 0 {
+			return admin.Settings{}, cli.Usagef("%s can't be 0", args[0])
+		}
+		*field = uint64(size)
+		return change, nil
 	}
-	switch {
-	case size == 0:
-		return admin.Settings{}, cli.Usagef("%s can't be 0", args[0])
-	case args[0] == "payload-limit":
-		return admin.Settings{PayloadLimit: uint64(size)}, nil
-	case args[0] == "segment-size":
-		return admin.Settings{SegmentSize: uint64(size)}, nil
-	}
+
 	return admin.Settings{}, cli.Usagef("unknown setting %q: want erase-interval, erase-wait, "+
 		"payload-limit, record-publisher, segment-size or topic-limit", args[0])
 }
