@@ -233,6 +233,9 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	if !ok || topic.Validate(root) != nil {
 		return nil, fmt.Errorf("%w: quota for %.200q: want a subtree such as app/orders/**", ErrInvalid, l.Subtree)
 	}
+	if _, err := topic.ParseFilters(l.Subtree); err != nil { // such as _foo/**, which can never have a topic
+		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
 
 	if err := by.CheckAdmin(l.Subtree); err != nil {
 		return nil, err

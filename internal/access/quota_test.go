@@ -35,6 +35,9 @@ func TestQuotaChanges(t *testing.T) {
 		child: append(slices.Clone(steps),
 			step{"stored bytes of a child", ops, Quota{StoredBytes: 1}, Quota{}, Quota{}, ErrInvalid}),
 		below: steps,
+		{Subtree: "_unknown/**"}: {
+			{"a reserved name that has no topics", ops, Quota{Bytes: 1}, Quota{}, Quota{}, ErrInvalid},
+		},
 		defaults: {
 			{"a tenant sets the default", tenant, Quota{Bytes: 1}, Quota{}, Quota{}, ErrDenied},
 			{"topics", ops, Quota{Topics: 1}, Quota{}, Quota{}, ErrInvalid},
