@@ -2,10 +2,13 @@ package delivery
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/api"
@@ -98,6 +101,37 @@ func TestRecoveryWaitsAndHearsFromItsNode(t *testing.T) {
 	})
 	if got != published {
 		t.Errorf("got %d messages, want %d", got, published)
+	}
+}
+
+// watchedProcessors are never idle, and note whether a task has waited for one.
+type watchedProcessors struct {
+	busyProcessors
+	awaited atomic.Bool
+}
+
+func (p *watchedProcessors) AwaitIdle() { p.awaited.Store(true) }
+
+// A few loads run at once on a busy node. A crowd of them waits for permits, so that it doesn't slow down publishers.
+func TestOnlyFewLoadsSkipTheQueue(t *testing.T) {
+	few := int64(fewTopicReads * runtime.GOMAXPROCS(0))
+	for _, c := range []struct {
+		otherLoads int64
+		wantWait   bool
+	}{{0, false}, {few - 1, false}, {few, true}} {
+		synctest.Test(t, func(t *testing.T) { // in virtual time, the load's first permit never expires
+			r, processors := newRig(t), new(watchedProcessors)
+			r.Publish("x", "a")
+			r.node.Admission = admission.NewQueue(processors)
+			r.node.topicReads.Add(c.otherLoads)
+
+			if _, err := r.node.Load(t.Context(), root{}, &api.LoadRequest{Topic: "a"}); err != nil {
+				t.Fatal(err)
+			}
+			if waited := processors.awaited.Load(); waited != c.wantWait {
+				t.Errorf("beside %d other loads: waited is %v, want %v", c.otherLoads, waited, c.wantWait)
+			}
+		})
 	}
 }
 
