@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -34,6 +35,14 @@ var seeds = flag.Uint64("seeds", 30, "histories of the property tests")
 
 func TestMain(m *testing.M) {
 	api.Buffers = spoiled{api.Buffers}
+
+	// With the race detector, Go 1.26 can crash if two processors fire timers of one synctest bubble at once
+	// (go.dev/issue/78156). That needs timers that are already due, and bufconn starts four of them for each connection.
+	// One processor still shows data races, because the detector looks for missing synchronization. The tests in
+	// client/integration run the client on all processors.
+	if raceEnabled {
+		runtime.GOMAXPROCS(1)
+	}
 	goleak.VerifyTestMain(m)
 }
 
