@@ -26,6 +26,13 @@ import (
 // Concurrent calls can exceed it by one each.
 const maxClusterRoots = 1000
 
+// Groups can read each other's dead letters in a circle, so there can be no end to the letters of letters. These limits
+// end the search of LettersOf, which finds the more direct copies first.
+const (
+	maxReturns       = 4                   // how often it returns to a root by a path that has already passed it
+	maxLetterFilters = 4 * maxClusterRoots // how many filters it finds in all
+)
+
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
 type deadRoot struct {
 	Root    string   `json:"root"`
@@ -149,15 +156,24 @@ func (s State) LettersOf(filter string) ([]string, error) {
 		roots = append(roots, root)
 	}
 
-	const maxPerRoot = 4 // groups can read each other's letters in a circle
 	all := []string{filter}
-	found := make([]int, len(roots))
+	returns := make([]int, len(roots))
 	for next := 0; next < len(all); next++ {
 		for i, root := range roots {
 			f := root.lettersOf(all[next])
-			if f != "" && found[i] < maxPerRoot && !topic.Covers(filter, f) && !slices.Contains(all, f) {
-				all = append(all, f)
-				found[i]++
+			if f == "" || topic.Covers(filter, f) || slices.Contains(all, f) {
+				continue
+			}
+			if root.isPartOf(all[next]) {
+				returns[i]++
+				if returns[i] > maxReturns {
+					continue
+				}
+			}
+
+			all = append(all, f)
+			if len(all[1:]) == maxLetterFilters {
+				return all[1:], nil
 			}
 		}
 	}
@@ -181,6 +197,11 @@ func (r deadRoot) lettersOf(filter string) (letters string) {
 		}
 	}
 	return letters
+}
+
+// isPartOf reports whether a filter is for the letters below this root, or for letters of those.
+func (r deadRoot) isPartOf(filter string) bool {
+	return strings.Contains("/"+filter, "/"+message.Letters(r.Root)+"/")
 }
 
 // ForgetRoots deletes the records of the dead-letter topics that an erasure has emptied, unless a group has them.
