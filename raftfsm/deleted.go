@@ -58,9 +58,22 @@ func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 		return false
 	}
 
-	for _, name := range names {
-		for range retention.Matching(later, string(name)) {
+	deleted := func(name string) bool {
+		for range retention.Matching(later, name) {
 			return true
+		}
+		return false
+	}
+	for _, name := range names {
+		if deleted(string(name)) {
+			return true
+		}
+
+		// The first dead letter of a topic has a new name, for which the deletion of that topic has left no tombstone.
+		for input := range message.InputsOf(string(name)) {
+			if deleted(input) {
+				return true
+			}
 		}
 	}
 

@@ -78,7 +78,7 @@ func (r Registers) Below(prefix string) iter.Seq2[string, Register] {
 }
 
 // RegistersAsOf stands for the registers whose keys begin with Prefix, as they were at a Registers.Version. The zero
-// value stands for none.
+// value stands for none. It doesn't show whether one of them was deleted since.
 type RegistersAsOf struct {
 	Prefix  string `json:"prefix,omitzero"`
 	Version uint64 `json:"version,omitzero"`

@@ -192,6 +192,10 @@ func TestRefusedMessagesWriteNoRegister(t *testing.T) {
 		want        OutcomeKind
 	}{
 		{"a deletion matches the topic", "deleted/new", before, ConditionFailed},
+		{"it matches the input of a dead letter", "failed/_dead/deleted/a", before, ConditionFailed},
+		{"or that of an earlier letter", "triage/_dead/failed/_dead/deleted/a", before, ConditionFailed},
+		{"even if the dead-letter topic ends in _dead", "failed/_dead/_dead/deleted/a", before, ConditionFailed},
+		{"a dead letter of another topic", "failed/_dead/other", before, Stored},
 		{"without messages, any deletion counts", "", before, ConditionFailed},
 		{"the topic limit", "few/b", after, TooManyTopics},
 		{"the quota for stored bytes", "small/a", after, StorageFull},

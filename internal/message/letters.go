@@ -3,6 +3,7 @@ package message
 import (
 	"bytes"
 	"encoding/binary"
+	"iter"
 	"slices"
 	"strings"
 )
@@ -29,6 +30,24 @@ func Letters(root string) string { return root + "/" + lettersLevel }
 // hasLetters reports whether a topic lies in a result of Letters.
 func hasLetters(name string) bool {
 	return strings.HasSuffix(name, "/"+lettersLevel) || strings.Contains(name, "/"+lettersLevel+"/")
+}
+
+// InputsOf ranges over the topics whose dead letters a topic can have. A letter of a letter gives several:
+// b/_dead/a/_dead/orders/7 gives a/_dead/orders/7, and then orders/7.
+func InputsOf(name string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for rest := name; ; {
+			i := strings.Index(rest, "/"+lettersLevel+"/")
+			if i < 0 {
+				return
+			}
+
+			rest = rest[i+len("/"+lettersLevel):] // it keeps its slash, because the next level can be _dead too
+			if !yield(rest[1:]) {
+				return
+			}
+		}
+	}
 }
 
 // IsLetter reports whether a stored message is the dead letter of a group.

@@ -29,7 +29,8 @@ type Write struct {
 }
 
 // UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the atomic
-// batch's messages. For an atomic batch without messages, there must be no such deletion at all.
+// batch's messages, or one of its InputsOf. For an atomic batch without messages, there must be no such deletion at
+// all.
 //
 // A group's commit uses it, so that it doesn't bring back data that was deleted in the meantime.
 func (w Write) UnlessDeleted(since uint64) Write {

@@ -31,8 +31,8 @@ func admitRoot(t *access.Token, root string, filters []string) error {
 	return nil
 }
 
-// useRoot admits a dead-letter topic, and records it. A join does that early, so that a deletion which runs at the same
-// time as the first commit of a letter knows the topic.
+// useRoot admits a dead-letter topic, and records it, so that deletions find its letters. A join does that early, so
+// that a member learns of a refusal before it has a message that fails.
 func (s *Caller) useRoot(ctx context.Context, group, root string, filters []string) error {
 	if err := admitRoot(s.token, root, filters); err != nil {
 		return err

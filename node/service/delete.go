@@ -105,7 +105,8 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		defer s.deleting.Release(1)
 	}
 
-	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
+	isRetry := s.repeats(c)
+	if v.Topics == 0 && !c.Erase && !isRetry {
 		c.Announce = len(s.groups.State().HandlersOf(c.Filter)) > 0
 	}
 
@@ -115,7 +116,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 	}
 
 	s.asNode().recountLetters(ctx, removed.End)
-	if c.Erase {
+	if c.Erase && !isRetry { // a retry spares the letters that came after the first attempt
 		_ = s.groups.ForgetRoots(ctx, c.Filter) // this only frees capacity, so the erasure doesn't depend on it
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil

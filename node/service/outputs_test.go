@@ -46,6 +46,61 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	}
 }
 
+// TestDeletionOvertakesADeadLetter deletes an input after the node has checked its dead letter, and before it stores
+// the letter. The letter's own topic doesn't exist yet, so a plain deletion leaves no tombstone for that topic.
+func TestDeletionOvertakesADeadLetter(t *testing.T) {
+	t.Parallel()
+	for _, erase := range []bool{false, true} {
+		r, ctx := newRig(t, true), t.Context()
+		r.Publish("", "in/42")
+		lease, inputs := r.leased(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+		in := inputs[0]
+		outputs := must.Get(r.root.readOutputs(ctx, &api.CommitRequest{
+			Group: "g", Lease: lease.Lease, DeadLetter: "dead",
+			Messages: []*api.Message{{Topic: in.Topic, InputSeq: in.Seq, Failure: "no"}},
+		}))
+		outputs.Through = in.Seq
+
+		deleteInput := sync.OnceFunc(func() { r.remove(in.Topic, erase) })
+		write := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
+			deleteInput()
+			return r.root.writeAtomic(ctx, entries)
+		}
+		committed := must.Get(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
+			Group: "g", Lease: lease.Lease, Position: new(must.Get(verify.ParsePosition(in.Position))), After: &lease.Seq,
+			Messages: outputs.Entries, Sift: outputs.Sift,
+		}))
+
+		if committed.Seq != in.Seq {
+			t.Errorf("erase %v: the slot is at %d, want %d", erase, committed.Seq, in.Seq)
+		}
+		if r.State().LastSeqOf(message.Letters("dead")+"/in/42") != 0 {
+			t.Errorf("erase %v: the dead letter has outlasted its input", erase)
+		}
+	}
+}
+
+// An erasure of a dead-letter topic makes the cluster forget that topic. A late retry of the request erases nothing, so
+// the cluster must go on to remember the topic for the letters that it has got since.
+func TestRepeatedErasureForgetsNoDeadLetterTopic(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	r.Publish("", "in/42")
+	request := &api.DeleteRequest{Filter: "dead/**", Erase: true, UnlessDeletedSince: new(r.State().End())}
+	must.Get(Delete.Do(ctx, r.root, request))
+
+	// This is what a group leaves behind if it stores a letter, and is then deleted.
+	letter := message.Letters("dead") + "/in/42"
+	root := message.Write{Key: registers.DeadRoots + "dead", Value: []byte(`{"root":"dead","filters":["in/*"]}`)}
+	must.Get(r.root.writeAtomic(ctx, []message.Entry{{Topic: letter}, root.Entry()}))
+
+	must.Get(Delete.Do(ctx, r.root, request))
+	r.remove("in/42", true)
+	if r.State().LastSeqOf(letter) != 0 {
+		t.Error("the dead letter has outlasted the erasure of its input")
+	}
+}
+
 // TestFirstDeadLetterOvertakesAnErasure stores the first letter of a dead-letter topic after the leader has looked for
 // such topics, and before it erases.
 func TestFirstDeadLetterOvertakesAnErasure(t *testing.T) {

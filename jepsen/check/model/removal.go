@@ -156,14 +156,25 @@ func (s *State) needless(q Request, victims []string) bool {
 }
 
 // overtaken reports whether the check of a register names a seq after which a deletion has matched one of the atomic
-// batch's messages. Without messages, any deletion counts.
+// batch's messages, or the input of a dead letter among them. Without messages, any deletion counts.
 func (s *State) overtaken(check history.Draft, messages []history.Draft) bool {
 	since, n := binary.Uvarint([]byte(history.Message{Body: check.Body}.Header("check")))
 	return n > 0 && slices.ContainsFunc(Between(s.Stream, since, s.End), func(m history.Message) bool {
 		return m.Deletion != nil && (len(messages) == 0 || slices.ContainsFunc(messages, func(d history.Draft) bool {
-			return Match(m.Deletion.Announced, d.Topic)
+			return takes(m.Deletion, d.Topic)
 		}))
 	})
+}
+
+// takes reports whether a deletion matches a topic, or what follows one of its levels "_dead".
+func takes(d *history.Deletion, topic string) bool {
+	levels := strings.Split(topic, "/")
+	for i := 2; i < len(levels); i++ {
+		if levels[i-1] == "_dead" && Match(d.Announced, strings.Join(levels[i:], "/")) {
+			return true
+		}
+	}
+	return Match(d.Announced, topic)
 }
 
 // DropNames forgets that the expired topics of some erasures have ever existed. Erasures count from 1.
