@@ -217,6 +217,7 @@ func (p *process) await(ended <-chan error) error {
 		err := fmt.Errorf("the node did not stop within %v (--shutdown-timeout) and was cut off while waiting for %s; "+
 			"no acknowledged message is lost", p.config.ShutdownTimeout, p.stopStep.Load())
 		if failure := p.failure.Load(); failure != nil {
+			// Don't wrap the failure. For a refusal, Config.StayUp would begin while parts of this node still run.
 			err = fmt.Errorf("%s; then %w", *failure, err)
 		}
 		p.log.Error(stoppedByError, "error", err)
@@ -248,7 +249,7 @@ func (p *process) run() error {
 		defer stopRest()
 		defer p.announceStop()
 		defer p.closeServers()
-		defer context.AfterFunc(p.ctx, func() { p.stopStep.Store("open publishes, the leadership transfer, and Raft") })()
+		p.stopStep.Store("open publishes, the leadership transfer, and Raft")
 		if wait.For(p.ctx, p.joiner.Formed()) {
 			failed = p.replica.Run(p.ctx)
 		}
@@ -260,7 +261,9 @@ func (p *process) run() error {
 		}
 
 		// This starts the time limit of the shutdown. closeServers waits for all calls, and one may hang on the disk.
+		// The limit can then cut the shutdown off, so a reason not to run again must be saved first.
 		p.stop()
+		p.saveRefusal(failed)
 		return failed
 	})
 

@@ -24,6 +24,10 @@ import (
 
 // saveRefusal saves the error with which the node ends, if a restart could otherwise harm data.
 func (p *process) saveRefusal(cause error) {
+	if p.savedRefusal.Load() {
+		return
+	}
+
 	r := datadir.RefusalOf(cause)
 	if r == nil || !r.Reason.MustSave() || errors.As(cause, new(*datadir.Refusal)) { // the last one was read from disk
 		return

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/consensus/raftlog"
+	"chorale/node/replica/datadir"
 
 	"google.golang.org/grpc"
 )
@@ -57,7 +59,8 @@ func TestShutdownTimeout(t *testing.T) {
 }
 
 // TestFailedNodeExitsDespiteHangingCall has a gRPC handler that never returns, like one that reads from a hanging disk.
-// The node must end all the same, so that its supervisor restarts it, and must say why.
+// The node must end all the same, so that its supervisor restarts it, and must say why. If the failure forbids it to
+// run again, it must have saved that.
 func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -83,11 +86,14 @@ func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	go conn(t, (<-ready).API).Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
 	<-hanging
 
-	p.replica.Fail(errors.New("the disk hangs"))
+	p.replica.Fail(raftlog.ErrForked)
 	select {
 	case err := <-ended:
-		wants(t, err.Error(), "--shutdown-timeout", "the disk hangs")
+		wants(t, err.Error(), "--shutdown-timeout", raftlog.ErrForked.Error(), "clients to receive their last responses")
 	case <-time.After(patience):
 		t.Error("the node keeps running")
+	}
+	if datadir.CheckRefusal(c.Dir) == nil {
+		t.Error("the node would run again after a restart, although its log has forked")
 	}
 }
