@@ -27,10 +27,11 @@ import (
 const maxClusterRoots = 1000
 
 // Groups can read each other's dead letters in a circle, so there can be no end to the letters of letters. These limits
-// end the search of LettersOf, which finds the more direct copies first.
+// end the search for them, and keep a deletion small.
 const (
-	maxReturns       = 4                   // how often it returns to a root by a path that has already passed it
-	maxLetterFilters = 4 * maxClusterRoots // how many filters it finds in all
+	maxReturns       = 4                   // how often the search follows letters that return to the same root
+	lettersPerRoot   = 16                  // how many filters it finds, on average over all roots
+	maxLetterFilters = 4 * maxClusterRoots // how many it finds in all
 )
 
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
@@ -155,29 +156,42 @@ func (s State) LettersOf(filter string) ([]string, error) {
 		}
 		roots = append(roots, root)
 	}
+	return followLetters(filter, roots), nil
+}
 
-	all := []string{filter}
+// followLetters searches breadth first, so it has found the more direct copies when it reaches a limit.
+func followLetters(filter string, roots []deadRoot) (found []string) {
+	// A step has a filter for copies, and the indexes of the roots through which those copies have gone.
+	type step struct {
+		filter string
+		path   []int
+	}
 	returns := make([]int, len(roots))
-	for next := 0; next < len(all); next++ {
+	limit := min(lettersPerRoot*len(roots), maxLetterFilters)
+
+	for queue := []step{{filter: filter}}; len(queue) > 0; queue = queue[1:] {
+		from := queue[0]
 		for i, root := range roots {
-			f := root.lettersOf(all[next])
-			if f == "" || topic.Covers(filter, f) || slices.Contains(all, f) {
+			letters := root.lettersOf(from.filter)
+			if letters == "" || topic.Covers(filter, letters) || slices.Contains(found, letters) {
 				continue
 			}
-			if root.isPartOf(all[next]) {
+
+			if isCircle := slices.Contains(from.path, i); isCircle {
 				returns[i]++
 				if returns[i] > maxReturns {
 					continue
 				}
 			}
 
-			all = append(all, f)
-			if len(all[1:]) == maxLetterFilters {
-				return all[1:], nil
+			found = append(found, letters)
+			if len(found) == limit {
+				return found
 			}
+			queue = append(queue, step{letters, append(slices.Clone(from.path), i)})
 		}
 	}
-	return all[1:], nil
+	return found
 }
 
 // RootsAsOf returns the registers on which LettersOf depends.
@@ -197,11 +211,6 @@ func (r deadRoot) lettersOf(filter string) (letters string) {
 		}
 	}
 	return letters
-}
-
-// isPartOf reports whether a filter is for the letters below this root, or for letters of those.
-func (r deadRoot) isPartOf(filter string) bool {
-	return strings.Contains("/"+filter, "/"+message.Letters(r.Root)+"/")
 }
 
 // ForgetRoots deletes the records of the dead-letter topics that an erasure has emptied, unless a group has them.

@@ -36,14 +36,14 @@ func TestDeletionFindsAllLettersOfLetters(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		const teams = 10
 		for i := range teams {
-			c.recordRoot(fmt.Sprint("failed/", i), "orders/**")
+			c.recordRoot(fmt.Sprintf("team%d/failed", i), "orders/**")
 		}
-		c.recordRoot("triage", "failed/**")
+		c.recordRoot("failed", "*/failed/**") // its name is the end of the others', but this is no circle
 
 		filters, err := c.leader.State().LettersOf("orders/7")
 		c.must(err)
 		for i := range teams {
-			if want := fmt.Sprintf("triage/_dead/failed/%d/_dead/orders/7", i); !slices.Contains(filters, want) {
+			if want := fmt.Sprintf("failed/_dead/team%d/failed/_dead/orders/7", i); !slices.Contains(filters, want) {
 				t.Errorf("%s is missing from %q", want, filters)
 			}
 		}
@@ -52,7 +52,7 @@ func TestDeletionFindsAllLettersOfLetters(t *testing.T) {
 
 // If groups read each other's dead letters, there is no end to the letters of letters.
 func TestSearchForLettersEndsInCircles(t *testing.T) {
-	for groups, most := range map[int]int{2: 12, 10: maxLetterFilters} {
+	for groups, most := range map[int]int{2: 12, 10: 10 * lettersPerRoot} {
 		inCluster(t, 1, func(c *cluster) {
 			for i := range groups {
 				filters := []string{"orders/**"}
