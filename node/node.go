@@ -261,7 +261,7 @@ func (p *process) run() error {
 		}
 
 		// This starts the time limit of the shutdown. closeServers waits for all calls, and one may hang on the disk.
-		// The limit can then cut the shutdown off, so a reason not to run again must be saved first.
+		// So a reason not to run again is saved before closeServers, but within the limit, because saving can hang too.
 		p.stop()
 		p.saveRefusal(failed)
 		return failed

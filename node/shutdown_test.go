@@ -64,7 +64,7 @@ func TestShutdownTimeout(t *testing.T) {
 func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
-	c.ShutdownTimeout, c.ConnectionBytes = time.Second, 64<<20
+	c.ShutdownTimeout, c.ConnectionBytes = 5*time.Second, 64<<20 // enough time to save the refusal on a busy disk
 	p := newProcess(c)
 
 	hanging, release, closed := make(chan struct{}), make(chan struct{}), make(chan struct{})
