@@ -573,7 +573,7 @@ type Failure struct {
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// The topic and the reason are shown only to callers that may subscribe to the group's filters.
 	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	// The node keeps the first 300 bytes.
+	// The node keeps the first 300 bytes. An erasure of the message removes them only if the topic is set.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Gap    bool   `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
 	// Empty, or "batch" if a call with several messages hangs, of which `seq` is the first. A skip with that part skips

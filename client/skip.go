@@ -16,7 +16,7 @@ type Failure struct {
 	// subscription has stopped.
 	Seq uint64
 	// Topic and Reason are shown only to tokens that may subscribe to the group's filters. The cluster keeps the first
-	// 300 bytes of Reason.
+	// 300 bytes of Reason. If Reason quotes the message, set Topic: only then does an erasure of the message remove it.
 	Topic, Reason string
 	Gap           bool
 	// Part is empty, or "batch" if a call of ConsumeBatches hangs. The bad message is then unknown, so a Skip with that

@@ -42,9 +42,9 @@ Other programs can write such a file, too. Each line or row needs a topic and a 
 
 An import is idempotent: you can interrupt and repeat it, and each message is stored once, even
 if you continue on another machine or compress the file differently. For this deduplication, the
-cluster identifies the input by its hash, and remembers how many of its messages are stored. To
-store the same messages a second time on purpose, choose a new --name. Input from stdin ("-") is
-read completely before the import starts.
+cluster identifies the input by its hash, and remembers for each token how many of its messages
+are stored. So continue with the same token. To store the same messages a second time on purpose,
+choose a new --name. Input from stdin ("-") is read completely before the import starts.
 
 If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out. The import
 still fails if all lines are malformed.
