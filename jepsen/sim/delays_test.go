@@ -137,11 +137,16 @@ func TestSubscribersLeaveANodeThatIsBehind(t *testing.T) {
 				d.append(leader)
 			}
 		})
-		background.Go(func() {
-			for ctx.Err() == nil {
-				follower.replica.Raft().Pause(func() { time.Sleep(200 * time.Millisecond) })
-			}
-		})
+
+		// The follower applies one entry per 200 ms. Two goroutines take turns, so that one of them always waits for the
+		// lock. With only one, the follower could apply its whole queue between two pauses, which takes no virtual time.
+		for range 2 {
+			background.Go(func() {
+				for ctx.Err() == nil {
+					follower.replica.Raft().Pause(func() { time.Sleep(100 * time.Millisecond) })
+				}
+			})
+		}
 
 		caller := must.Get(follower.service.Authenticate(ctx, service.Credentials{}, service.Subscribe))
 		q := &api.SubscribeRequest{Filters: []string{drillTopic}}
