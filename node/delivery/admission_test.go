@@ -131,6 +131,9 @@ func TestOnlyFewLoadsSkipTheQueue(t *testing.T) {
 			if waited := processors.awaited.Load(); waited != c.wantWait {
 				t.Errorf("beside %d other loads: waited is %v, want %v", c.otherLoads, waited, c.wantWait)
 			}
+			if running := r.node.topicReads.Load(); running != c.otherLoads {
+				t.Errorf("%d loads count as running after this one has ended, want %d", running, c.otherLoads)
+			}
 		})
 	}
 }
