@@ -219,6 +219,9 @@ const mergedMark = "~"
 // PositionPrefix is the version of the text form.
 const PositionPrefix = "chorale1:"
 
+// seqKey and sumKey precede the seq and the checksum in the text form.
+const seqKey, sumKey = "&seq=", "&sum="
+
 // String returns the position as a line without spaces: a version, fields as in the query of a URL and sorted
 // by key, and a checksum.
 func (p Position) String() string {
@@ -275,7 +278,7 @@ func (p Position) String() string {
 // ParsePosition reads the result of Position.String. It returns an error if the text was modified or truncated.
 // Anybody can compute the checksum, so it also checks the subtrees. The caller must check Position.Filters.
 func ParsePosition(whole string) (Position, error) {
-	text, sum, _ := strings.Cut(whole, "&sum=")
+	text, sum, _ := strings.Cut(whole, sumKey)
 	query, ok := strings.CutPrefix(text, PositionPrefix)
 	if !ok {
 		return Position{}, fmt.Errorf("a resume position begins with %q", PositionPrefix)
@@ -329,6 +332,10 @@ func ParsePosition(whole string) (Position, error) {
 		p.Spans = append(p.Spans, s)
 		err = cmp.Or(err, bad)
 	}
+
+	// The text of a Template has the spans of a whole batch. Cutting them also defuses a forged position with thousands
+	// of spans after its seq, each of which the verifier would compare with each filter, for each frame.
+	p.Spans = before(p.Spans, p.Seq)
 
 	lacksFilters := p.Filters == nil && p.FiltersSum == ""
 	if p.Cluster == "" || lacksFilters {

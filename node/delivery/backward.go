@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/jump"
+	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/node/admission/budget"
 	"chorale/node/delivery/where"
@@ -42,7 +43,7 @@ var (
 // readBackward handles a Read with the field backward. It divides the stream into pages, newest first. It reads each
 // page as an ordinary subscription, and sends the messages in reverse order.
 func (n *Node) readBackward(
-	ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.ReadResponse) error,
+	ctx context.Context, c Client, q *api.SubscribeRequest, send func(*Response) error,
 ) error {
 	if err := checkBackward(q); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -119,7 +120,7 @@ type backward struct {
 	node    *Node
 	allowed *ReadQuota
 	request *api.SubscribeRequest
-	out     func(*api.ReadResponse) error
+	out     func(*Response) error
 	call    *budget.Call
 	// jumps lets a page count only the seqs that can have messages. A restore skips many seqs.
 	jumps jump.List
@@ -129,20 +130,15 @@ type backward struct {
 	newest     *api.ReadResponse // the last response of a page's subscription
 	sent       time.Time         // when the last response was sent
 	reported   map[reportedGap]bool
-	finished   bool // a response has reached the seq "after"
+	finished   bool   // a response has reached the seq "after"
+	table      uint64 // the last value of Batch.table
 
 	// The current page.
-	batches []batch
+	batches []Batch
 	gaps    []*api.Expired
 	events  []*api.Deletion
 	charged int64 // its size, which the call counts
 	names   int64 // bytes of the tables of its topics, which the call counts too
-}
-
-// batch is verified records, with the names of their topics.
-type batch struct {
-	records []byte
-	topics  verify.Topics
 }
 
 // reportedGap identifies a gap that names a filter. Such a gap can reach into many pages, but is sent only once.
@@ -159,8 +155,8 @@ func (b *backward) subscribe(ctx context.Context, q *api.SubscribeRequest, send 
 func (b *backward) open(ctx context.Context) error {
 	q := proto.CloneOf(b.request)
 	q.Until = cmp.Or(q.Until, &api.Moment{})
-	r := reader{node: b.node, client: b.allowed.client, send: func(first *api.ReadResponse) error {
-		b.opened, b.newest = first, first
+	r := reader{node: b.node, client: b.allowed.client, send: func(first *Response) error {
+		b.opened, b.newest = first.ReadResponse, first.ReadResponse
 		return errOpened
 	}}
 	if err := r.run(ctx, b.subscribe, q, readBatchBytes); !errors.Is(err, errOpened) {
@@ -187,13 +183,14 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 
 	var size int64
 	r := reader{
-		node: b.node, client: b.allowed.client,
-		keep: func(records []byte, topics verify.Topics) {
-			b.batches = append(b.batches, batch{slices.Clone(records), topics})
-			size += int64(len(records))
-		},
-		send: func(part *api.ReadResponse) error {
-			b.newest = part
+		node: b.node, client: b.allowed.client, table: b.table + 1,
+		send: func(part *Response) error {
+			b.newest = part.ReadResponse
+			for _, batch := range part.Batches {
+				b.batches = append(b.batches, batch.reversed())
+				b.table = batch.table
+				size += int64(len(batch.records))
+			}
 			for _, g := range part.Expired {
 				if b.wants(g) {
 					b.gaps = append(b.gaps, g)
@@ -259,9 +256,7 @@ func (b *backward) sendPage(after uint64) error {
 	slices.SortStableFunc(b.gaps, func(x, y *api.Expired) int { return cmp.Compare(y.Last, x.Last) })
 
 	for _, batch := range slices.Backward(b.batches) {
-		messages := decodeRecords(batch.records, batch.topics, b.request.Text)
-		slices.Reverse(messages)
-		if err := b.call.While(budget.Size(messages), func() error { return b.sendMessages(messages) }); err != nil {
+		if err := b.sendBatch(batch); err != nil {
 			return err
 		}
 	}
@@ -276,25 +271,36 @@ func (b *backward) sendPage(after uint64) error {
 	return nil
 }
 
-// sendMessages sends messages, newest first, and the reports that come before each.
-func (b *backward) sendMessages(messages []*api.Delivery) error {
-	for len(messages) > 0 {
-		if err := b.sendReports(messages[0].Seq); err != nil {
+// reversed returns a copy of the batch with the newest message first, and without positions.
+func (b *Batch) reversed() Batch {
+	records := make([]byte, len(b.records))
+	end := len(records)
+	for r := range message.Records(b.records) {
+		end -= message.Stride(len(r))
+		copy(records[end:], r)
+	}
+	return Batch{Count: b.Count, First: b.Last, Last: b.First, records: records, topics: b.topics, table: b.table}
+}
+
+// sendBatch sends the messages of a reversed batch, and the reports that come before each.
+func (b *backward) sendBatch(batch Batch) error {
+	for rest := batch.records; len(rest) > 0; {
+		first := message.Record(rest).Seq()
+		if err := b.sendReports(first); err != nil {
 			return err
 		}
 
 		// One response takes all messages down to the next gap or deletion.
-		n := 1
-		for n < len(messages) && (len(b.gaps) == 0 || messages[n].Seq > b.gaps[0].Last) &&
-			(len(b.events) == 0 || messages[n].Seq > b.events[0].Seq) {
-			n++
-		}
+		rest = batch.take(rest, func(seq uint64) bool {
+			afterGap := len(b.gaps) == 0 || seq > b.gaps[0].Last
+			afterDeletion := len(b.events) == 0 || seq > b.events[0].Seq
+			return afterGap && afterDeletion
+		})
 
-		b.pos = messages[n-1].Seq - 1
-		if err := b.send(&api.ReadResponse{Messages: messages[:n]}); err != nil {
+		b.pos = batch.Last - 1
+		if err := b.send(&api.ReadResponse{}, batch); err != nil {
 			return err
 		}
-		messages = messages[n:]
 	}
 	return nil
 }
@@ -345,7 +351,7 @@ func (b *backward) sendGaps(seq uint64) error {
 }
 
 // send adds the position and the state of the node to a response, and sends it.
-func (b *backward) send(r *api.ReadResponse) error {
+func (b *backward) send(r *api.ReadResponse, batches ...Batch) error {
 	if err := b.node.Life.Err(); err != nil {
 		return err
 	}
@@ -361,5 +367,5 @@ func (b *backward) send(r *api.ReadResponse) error {
 	}
 
 	b.sent = time.Now()
-	return b.out(r)
+	return b.out(&Response{ReadResponse: r, Batches: batches})
 }

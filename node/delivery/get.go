@@ -58,7 +58,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 	var opened *api.ReadResponse
 	var value *api.Delivery
 	var gap *api.Expired
-	err := n.readInBatches(ctx, c, request, MinBatchBytes, func(r *api.ReadResponse) error {
+	err := n.read(ctx, c, request, MinBatchBytes, decoding(ctx, q.Text, func(r *api.ReadResponse) error {
 		if r.Opened != nil {
 			opened = r
 		}
@@ -69,7 +69,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 			gap = r.Expired[0]
 		}
 		return nil
-	})
+	}))
 
 	switch {
 	case err != nil:

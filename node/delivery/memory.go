@@ -19,6 +19,8 @@ const (
 	topicNameBytes = 80
 	// decodedFactor is the memory for a byte of a payload that the node decodes: a copy, and up to six bytes of JSON.
 	decodedFactor = 7
+	// encodedFactor is the memory for a byte of a record that the node passes on: a copy, and its compressed form.
+	encodedFactor = 2
 )
 
 // FiltersBytes estimates the memory of a set of filters.

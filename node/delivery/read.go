@@ -1,14 +1,11 @@
 package delivery
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"math"
 	"slices"
-	"time"
-	"unicode/utf8"
 
 	"chorale/api"
 	"chorale/internal/message"
@@ -17,8 +14,6 @@ import (
 	"chorale/node/admission/budget"
 	"chorale/node/recovery"
 	"chorale/node/replica"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // Each message and each gap in a ReadResponse carries the name of its topic, and each message carries a position. Even
@@ -33,16 +28,17 @@ const maxPositionBytes = 64 << 10
 
 // Read is like Subscribe, but verifies and decodes the messages for a client that can't.
 func (n *Node) Read(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
+	return n.read(ctx, c, q, readBatchBytes, decoding(ctx, q.Text, send))
+}
+
+// read sends verified records. If it reads forwards, a response has about the given number of bytes of them.
+func (n *Node) read(
+	ctx context.Context, c Client, q *api.SubscribeRequest, bytes int, send func(*Response) error,
+) (err error) {
 	if q.Backward {
 		return n.readBackward(ctx, c, q, send)
 	}
-	return n.readInBatches(ctx, c, q, readBatchBytes, send)
-}
 
-// readInBatches reads forwards, in batches of the given size.
-func (n *Node) readInBatches(
-	ctx context.Context, c Client, q *api.SubscribeRequest, bytes int, send func(*api.ReadResponse) error,
-) (err error) {
 	if q.Where != "" {
 		sparse := &sparseSender{out: send}
 		send = sparse.send
@@ -63,7 +59,6 @@ type subscribeFunc func(context.Context, *api.SubscribeRequest, func(*api.Frame)
 func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.SubscribeRequest, bytes int) error {
 	request := q.ShallowCopy()
 	request.MaxBatchBytes = uint32(bytes)
-	r.text = q.Text
 	r.call = budget.From(ctx)
 	r.source = r.node.Replica.Stream().Source()
 	defer func() { r.call.Release(r.charged) }()
@@ -80,13 +75,15 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 
 	var id string
 	return subscribe(ctx, request, func(f *api.Frame) error {
+		if f.TopicsReset > 0 {
+			r.table++
+		}
 		if f.Opened != nil {
 			id = f.Opened.GetSubscriptionId()
 			return r.open(request, f, q.AllowGaps)
 		}
 
-		r.call.Expect(int64(len(f.RecordBytes())) * decodedFactor)
-		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.decode(f) })
+		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.accept(f) })
 		if id != "" && r.position.NotBefore != 0 { // the client won't report messages that were too early for it
 			r.client.ReportHandled(ctx, &api.ReportHandledRequest{SubscriptionId: id, Seq: r.position.Seq})
 		}
@@ -99,20 +96,17 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 type reader struct {
 	node   *Node
 	client Client
-	text   bool // valid UTF-8 is delivered as text instead of bytes
-	send   func(*api.ReadResponse) error
+	send   func(*Response) error
 
 	verifier   *verify.Verifier
 	position   verify.Position
-	awaitsLive bool // ReadResponse.live is wanted, and wasn't sent yet
+	awaitsLive bool   // ReadResponse.live is wanted, and wasn't sent yet
+	table      uint64 // counts the resets of the verifier's topics; see Batch.table
 
 	call    *budget.Call
 	charged int64 // bytes of the verifier's topics that the call counts
 	source  recovery.Source
 	since   *uint64 // the seq of the earlier moment, if the read asks for the values that have changed
-
-	// keep, if not nil, gets the verified records, and the responses have no messages. It must copy the records.
-	keep func(records []byte, topics verify.Topics)
 }
 
 // resume makes q start at a position.
@@ -121,10 +115,6 @@ func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
 	if err != nil {
 		return err
 	}
-
-	// Only a forged position has spans after its seq. For each frame, the verifier would compare each of them with each
-	// filter, which can take a second and can't be interrupted.
-	r.position.Spans = r.position.At(r.position.Seq).Spans
 
 	r.position.Resume(q)
 	if len(q.Filters) == 0 {
@@ -196,20 +186,20 @@ func (r *reader) reachedLive() bool {
 }
 
 // response returns a response that stays at the current position.
-func (r *reader) response(f *api.Frame) *api.ReadResponse {
+func (r *reader) response(f *api.Frame) *Response {
 	p := r.position.At(r.position.Seq)
-	return &api.ReadResponse{
+	return &Response{ReadResponse: &api.ReadResponse{
 		ScannedSeq: p.Seq,
 		TipSeq:     f.TipSeq,
 		Stale:      f.Stale,
 		Throttled:  f.Throttled,
 		Epoch:      f.Epoch,
 		Position:   p.Short().String(),
-	}
+	}}
 }
 
-// decode verifies a frame, and sends its gaps and then its messages.
-func (r *reader) decode(f *api.Frame) error {
+// accept verifies a frame, and sends its gaps and then its messages.
+func (r *reader) accept(f *api.Frame) error {
 	v := r.verifier
 	records, _, bad := v.Accept(f)
 	if bad != nil {
@@ -268,14 +258,16 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 		})
 	}
 
-	messages := r.messages(records)
-	deletions := r.deletions(seq, messages)
+	_, deletions := verify.SplitDeletions(r.verifier.Deletions(), r.position.Seq)
+	deletions, _ = verify.SplitDeletions(deletions, seq)
+	batches := r.batches(records, reportSeqs(gaps, deletions), seq)
+	r.addPositions(deletions, batches)
 	r.position.Seq = seq
 
 	out := r.response(f)
 	out.Trimmed = trimmed
 	out.Expired = expired
-	out.Messages = messages
+	out.Batches = batches
 	out.Deletions = deletions
 	out.Warning = f.Warning
 	f.Warning = "" // a frame can become several responses
@@ -283,85 +275,92 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 	return r.send(out)
 }
 
-// deletions returns the frame's events from the position up to seq, and gives each its position.
-func (r *reader) deletions(seq uint64, messages []*api.Delivery) []*api.Deletion {
-	_, list := verify.SplitDeletions(r.verifier.Deletions(), r.position.Seq)
-	if list, _ = verify.SplitDeletions(list, seq); len(list) == 0 {
+// reportSeqs returns the seqs of the messages before which gaps or deletions are reported, in increasing order.
+func reportSeqs(gaps []verify.Gap, deletions []*api.Deletion) (seqs []uint64) {
+	for _, g := range gaps {
+		seqs = append(seqs, g.At)
+	}
+	for _, d := range deletions {
+		seqs = append(seqs, d.Seq)
+	}
+	slices.Sort(seqs)
+	return seqs
+}
+
+// batches divides verified records, whose seqs end at or before last. A batch ends before each seq in reports, and
+// where its messages can no longer share the template of their positions.
+func (r *reader) batches(records []byte, reports []uint64, last uint64) (out []Batch) {
+	if len(records) == 0 {
 		return nil
+	}
+	r.position.NotBefore = 0 // the start time only selects the first message
+	short := r.position.Short()
+
+	var positions verify.Template
+	var covered uint64 // the last seq of the template
+	for len(records) > 0 {
+		first := message.Record(records).Seq()
+		if first > covered {
+			positions, covered = short.Template(first, last)
+		}
+
+		end := covered
+		if next, _ := slices.BinarySearch(reports, first+1); next < len(reports) {
+			end = min(end, reports[next]-1)
+		}
+
+		b := Batch{positions: positions, topics: r.verifier.Topics(), table: r.table}
+		records = b.take(records, func(seq uint64) bool { return seq <= end })
+		b.Appeared = r.appeared(&b)
+		out = append(out, b)
+	}
+	return out
+}
+
+// addPositions gives each deletion its position. The batches are those of the same response.
+func (r *reader) addPositions(deletions []*api.Deletion, batches []Batch) {
+	if len(deletions) == 0 {
+		return
 	}
 
 	short := r.position.Short()
-	for i, d := range list {
-		after := verify.AfterFirst(list[i:])
+	for i, d := range deletions {
+		after := verify.AfterFirst(deletions[i:])
 		// If a message has the same seq, a client that resumes after this event must still get that message.
-		if slices.ContainsFunc(messages, func(m *api.Delivery) bool { return m.Seq == d.Seq }) {
+		if slices.ContainsFunc(batches, func(b Batch) bool { return b.First == d.Seq }) {
 			after = d.Seq - 1
 		}
 		d.Position = short.At(after).String()
 		d.More = after < d.Seq
 	}
-	return list
 }
 
-// messages decodes verified records, and gives each its position.
-func (r *reader) messages(records []byte) (out []*api.Delivery) {
-	if len(records) == 0 {
-		return nil
-	}
-	r.position.NotBefore = 0 // the start time only selects the first message
-	if r.keep != nil {
-		r.keep(records, r.verifier.Topics())
+// appeared returns the value of Batch.Appeared.
+func (r *reader) appeared(b *Batch) []byte {
+	if r.since == nil {
 		return nil
 	}
 
-	out = decodeRecords(records, r.verifier.Topics(), r.text)
-	short := r.position.Short()
-	for _, d := range out {
-		d.Position = short.At(d.Seq).String()
-		d.Appeared = r.since != nil && r.firstSeq(d) > *r.since
-	}
-	return out
-}
-
-// decodeRecords calls decodeRecord for each of the padded records.
-func decodeRecords(records []byte, topics verify.Topics, text bool) (out []*api.Delivery) {
-	for record := range message.Records(records) {
-		out = append(out, decodeRecord(record, topics.Name(record.Topic()), text))
-	}
-	return out
-}
-
-// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the
-// Text field instead of the bytes field.
-func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
-	split := func(b []byte, text bool) (string, []byte) {
-		if text && utf8.Valid(b) {
-			return string(b), nil
+	flags := make([]byte, 0, b.Count)
+	for record := range message.Records(b.records) {
+		var flag byte
+		if r.firstSeq(record, b.TopicName(record.Topic())) > *r.since {
+			flag = 1
 		}
-		return "", bytes.Clone(b)
+		flags = append(flags, flag)
 	}
-
-	d := &api.Delivery{Seq: r.Seq(), Prev: r.Prev(), Time: timestamppb.New(time.Unix(0, r.Time())), Topic: name}
-	d.Text, d.Payload = split(r.Payload(), text)
-	r.EachHeader(func(key string, value []byte) bool {
-		h := &api.Header{}
-		h.Key, h.BinaryKey = split([]byte(key), true)
-		h.Text, h.Value = split(value, text)
-		d.Headers = append(d.Headers, h)
-		return true
-	})
-	return d
+	return flags
 }
 
 // firstSeq returns the seq of the first message in a message's topic. It returns 0 if the topic was forgotten after the
 // message was read.
-func (r *reader) firstSeq(d *api.Delivery) uint64 {
-	if d.Prev == 0 {
-		return d.Seq
+func (r *reader) firstSeq(m message.Record, name string) uint64 {
+	if m.Prev() == 0 {
+		return m.Seq()
 	}
 
 	names := r.source.Topics.View()
-	if id, ok := names.Lookup(d.Topic); ok && names.First(id) <= d.Seq {
+	if id, ok := names.Lookup(name); ok && names.First(id) <= m.Seq() {
 		// If the name was deleted and used again before it was forgotten, the deletion takes the place of the first message.
 		return max(names.First(id), r.source.TrimPoints().Deletions().Of(id))
 	}

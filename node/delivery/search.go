@@ -199,14 +199,14 @@ func (d *stream) addSkippedNames(frame *api.Frame, room *int) (err error) {
 // sparseSender passes on the responses of a Read with a predicate. Of those that only report progress, it sends a few
 // per second. Otherwise each message that doesn't match could cause a response.
 type sparseSender struct {
-	out     func(*api.ReadResponse) error
+	out     func(*Response) error
 	last    *api.ReadResponse // has Stale and Throttled of the last response that was sent
 	due     time.Time
-	pending *api.ReadResponse
+	pending *Response
 }
 
-func (s *sparseSender) send(r *api.ReadResponse) error {
-	news := s.last == nil || r.Live || len(r.Messages)+len(r.Trimmed)+len(r.Expired)+len(r.Deletions) > 0 ||
+func (s *sparseSender) send(r *Response) error {
+	news := s.last == nil || r.Live || len(r.Batches)+len(r.Trimmed)+len(r.Expired)+len(r.Deletions) > 0 ||
 		r.Stale != s.last.Stale || r.Throttled != s.last.Throttled || r.Warning != ""
 	s.pending = r
 	if !news && time.Now().Before(s.due) {

@@ -37,7 +37,7 @@ func (n *Node) ReadSlot(
 		return allowed.subscribe(ctx, q, send)
 	}
 
-	r := reader{node: n, client: c, send: send}
+	r := reader{node: n, client: c, send: decoding(ctx, q.Text, send)}
 	return r.run(ctx, subscribe, q, min(max(memberBatchBytes/int(q.Slot.Count), MinBatchBytes), readBatchBytes))
 }
 

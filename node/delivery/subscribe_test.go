@@ -56,11 +56,11 @@ func TestManyGaps(t *testing.T) {
 	}
 	all, _ := topic.ParseFilters("**")
 	var got string
-	r := reader{verifier: verify.New(all, 0, math.MaxUint64), send: func(r *api.ReadResponse) error {
+	r := reader{verifier: verify.New(all, 0, math.MaxUint64), send: func(r *Response) error {
 		got += fmt.Sprintln(len(r.Trimmed), len(r.Expired), r.ScannedSeq)
 		return nil
 	}}
-	if err := r.decode(f); err != nil || got != "1 500 0\n0 1 501\n" {
+	if err := r.accept(f); err != nil || got != "1 500 0\n0 1 501\n" {
 		t.Error(got, err)
 	}
 }

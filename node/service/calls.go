@@ -3,7 +3,9 @@ package service
 import (
 	"fmt"
 
+	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/delivery"
 )
 
 // This table has all calls, and says who may make them. A call has the name of its method in package api, where the
@@ -20,6 +22,9 @@ var (
 	Read      = streaming("Read", users, allowsStale|allowsUserTokens, (*Caller).read)
 	Get       = unary("Get", users, allowsStale|allowsUserTokens, (*Caller).get)
 	Load      = unary("Load", users, allowsStale|allowsUserTokens, (*Caller).load)
+
+	// ReadBatches is Read for an adapter that passes the records on without decoding them. gRPC has no such method.
+	ReadBatches = &Streaming[api.SubscribeRequest, delivery.Response]{Read.rule, (*Caller).readBatches}
 
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 

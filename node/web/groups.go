@@ -245,7 +245,7 @@ func (x *exchange) join() error {
 		return err
 	}
 
-	f := &feed{x: x, sse: x.wantsEvents()}
+	f := &feed{x: x, format: x.streamType()}
 	f.gzip, err = x.compressor()
 	if err != nil {
 		return err
@@ -321,7 +321,7 @@ func (c ofLease) with(fields map[string]any) map[string]any {
 }
 
 // takeJoined writes a response of JoinGroup, and reports whether the call continues.
-// A feed writes events as lines of JSON, or as server-sent events. An empty response only shows that the node is alive.
+// An empty response only shows that the node is alive.
 func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	switch {
 	case r.Joined != nil:

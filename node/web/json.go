@@ -7,11 +7,13 @@ import (
 	"chorale/api"
 )
 
-// The content types of responses. A stream has one JSON object per line (NDJSON), or server-sent events for browsers.
+// The content types of responses. A stream has one JSON object per line (NDJSON), server-sent events for browsers,
+// or binary frames for the client libraries.
 const (
 	jsonType   = "application/json"
 	ndjsonType = "application/x-ndjson"
 	sseType    = "text/event-stream"
+	framesType = "application/vnd.chorale.frames"
 )
 
 // appendJSON appends v as one line.

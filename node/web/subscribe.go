@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/node/delivery"
 	"chorale/node/service"
 	"chorale/node/transport/compression"
 
@@ -20,8 +21,10 @@ import (
 )
 
 // This file serves GET /v1/messages and POST /v1/read. It turns the responses of service.Read into events, and writes
-// them as lines of JSON (NDJSON) or as server-sent events. The ID of a server-sent event is the position after it. A
-// browser sends the last ID back when it reconnects, so the subscription resumes without any code in the page.
+// them as lines of JSON (NDJSON), as server-sent events, or as binary frames (frames.go).
+//
+// The ID of a server-sent event is the position after it. A browser sends the last ID back when it reconnects, so the
+// subscription resumes without any code in the page.
 
 // endID is the ID of the last server-sent event. A browser's EventSource reconnects even after a subscription has ended
 // normally. If it reconnects with this ID, the node replies with status 204, which stops further attempts.
@@ -42,8 +45,16 @@ func (x *exchange) lastEventID() string {
 	return cmp.Or(x.r.Header.Get("Last-Event-ID"), ids[len(ids)-1])
 }
 
-// wantsEvents reports whether the client asks for server-sent events.
-func (x *exchange) wantsEvents() bool { return strings.Contains(x.r.Header.Get("Accept"), sseType) }
+// streamType returns the content type in which the client wants a stream.
+func (x *exchange) streamType() string {
+	accepted := strings.Join(x.r.Header.Values("Accept"), ",")
+	for _, contentType := range []string{framesType, sseType} {
+		if strings.Contains(accepted, contentType) {
+			return contentType
+		}
+	}
+	return ndjsonType
+}
 
 func (x *exchange) subscribe() error {
 	q, err := x.readRequest()
@@ -56,7 +67,7 @@ func (x *exchange) subscribe() error {
 		return invalid("%v", err)
 	}
 
-	f := &feed{x: x, sse: x.wantsEvents(), backward: q.Backward}
+	f := &feed{x: x, format: x.streamType(), backward: q.Backward}
 	f.id = x.lastEventID()
 	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
 	f.limit, err = x.number("limit", 1, unlimited)
@@ -98,7 +109,10 @@ func (x *exchange) subscribe() error {
 		q.Start = &api.SubscribeRequest_Position{Position: f.id}
 	}
 
-	return f.finish(stream(x, service.Read, q, f.take))
+	if f.format == framesType {
+		return f.finish(stream(x, service.ReadBatches, q, f.takeBatches))
+	}
+	return f.finish(stream(x, service.Read, q, f.takeMessages))
 }
 
 func (x *exchange) reportHandled() error {
@@ -214,10 +228,10 @@ func parseDuration(text string) time.Duration {
 	return d
 }
 
-// feed writes a subscription as NDJSON or as server-sent events.
+// feed writes a subscription as NDJSON, as server-sent events, or as frames.
 type feed struct {
-	x   *exchange
-	sse bool
+	x      *exchange
+	format string // the content type
 	// backward is api.SubscribeRequest.Backward. The ID of an event is then the seq at which the read would continue.
 	backward bool
 	padded   bool          // the events begin with a long comment
@@ -252,10 +266,16 @@ type progress struct {
 	Warning   string  `json:"warning,omitempty"`
 }
 
-// take writes a response, and reports whether the subscription continues.
-func (f *feed) take(r *api.ReadResponse) bool {
+// takeMessages writes a response, and reports whether the subscription continues.
+func (f *feed) takeMessages(r *api.ReadResponse) bool { return f.take(r, nil) }
+
+// takeBatches is like takeMessages, for a response whose messages aren't decoded.
+func (f *feed) takeBatches(r *delivery.Response) bool { return f.take(r.ReadResponse, r.Batches) }
+
+// take writes a response, whose messages are either in r or in batches.
+func (f *feed) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 	// Growing a new buffer for each response took a fifth of the time of a delivery.
-	pooled := api.Buffers.Get(estimateEventBytes(r.Messages))
+	pooled := api.Buffers.Get(estimateEventBytes(r.Messages, batches))
 	f.buffer = (*pooled)[:0]
 	defer func() {
 		f.buffer = slices.Clone(f.buffer) // at the limit, finish writes the last events
@@ -289,13 +309,14 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	pending := reports{gaps: r.Expired, deletions: r.Deletions}
 	for _, m := range r.Messages {
 		f.addReports(&pending, m.Seq)
-		f.count++
-		if f.backward {
-			f.moveTo(m.Seq-1, "")
-		} else {
-			f.moveTo(m.Seq, m.Position)
+		f.addMessage(m)
+		if f.count == f.limit {
+			return false
 		}
-		f.add("message", messageEvent{"message", m.JSON()})
+	}
+	for i := range batches {
+		f.addReports(&pending, batches[i].First)
+		f.addBatch(&batches[i])
 		if f.count == f.limit {
 			return false
 		}
@@ -318,7 +339,7 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	}
 	f.flush(false)
 
-	if r.Opened != nil || len(r.Messages) > 0 {
+	if r.Opened != nil || len(r.Messages)+len(batches) > 0 {
 		f.active = time.Now()
 		f.tip = r.TipSeq
 		return !f.broken
@@ -327,12 +348,34 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	return !f.broken && (f.wait == 0 || behind || time.Since(f.active) < f.wait)
 }
 
+// addMessage adds the event of a message.
+func (f *feed) addMessage(m *api.Delivery) {
+	f.count++
+	f.moveBeyond(m.Seq, m.Position)
+	f.add("message", messageEvent{"message", m.JSON()})
+}
+
+// addBatch adds the frame of a batch, with as many of its messages as the limit allows.
+func (f *feed) addBatch(b *delivery.Batch) {
+	if f.limit > 0 && f.limit-f.count < uint64(b.Count) {
+		b.Truncate(int(f.limit - f.count))
+	}
+
+	position := b.Position()
+	f.count += uint64(b.Count)
+	f.moveBeyond(b.Last, position)
+	f.buffer = appendBatchFrame(f.buffer, b, position)
+}
+
 // estimateEventBytes returns about how long the events of a response with these messages are.
-func estimateEventBytes(messages []*api.Delivery) int {
+func estimateEventBytes(messages []*api.Delivery, batches []delivery.Batch) int {
 	const progressBytes, fieldBytes = 512, 160
 	n := progressBytes
 	for _, m := range messages {
 		n += fieldBytes + len(m.Topic) + len(m.Position) + (len(m.Text)+len(m.Payload))*4/3
+	}
+	for i := range batches {
+		n += estimateBatchBytes(&batches[i])
 	}
 	return n
 }
@@ -343,6 +386,14 @@ func (f *feed) moveTo(seq uint64, position string) {
 	if f.backward {
 		f.id = strconv.FormatUint(seq, 10)
 	}
+}
+
+// moveBeyond sets the position after the message or the deletion with this seq, in the direction of the read.
+func (f *feed) moveBeyond(seq uint64, position string) {
+	if f.backward {
+		seq--
+	}
+	f.moveTo(seq, position)
 }
 
 // reports holds the gaps and deletions of a response that aren't written yet.
@@ -375,12 +426,8 @@ func (r *reports) next(seq uint64) (event string, fields map[string]any, d *api.
 // addReports adds the gaps and deletions that come before the message with this seq.
 func (f *feed) addReports(r *reports, seq uint64) {
 	for event, fields, d := r.next(seq); fields != nil; event, fields, d = r.next(seq) {
-		switch {
-		case d == nil || d.More:
-		case f.backward:
-			f.moveTo(d.Seq-1, "")
-		default:
-			f.moveTo(d.Seq, d.Position)
+		if d != nil && !d.More {
+			f.moveBeyond(d.Seq, d.Position)
 		}
 		f.addObject(event, fields)
 	}
@@ -406,7 +453,7 @@ func (f *feed) finish(err error) error {
 
 	// On any status but 200, EventSource gives up and hides the reason from the page.
 	p := toProblem(err)
-	if !f.started && (!f.sse || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
+	if !f.started && (f.format != sseType || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
 		return err
 	}
 
@@ -425,11 +472,17 @@ func (f *feed) addObject(event string, fields map[string]any) {
 }
 
 func (f *feed) add(event string, body any) {
-	if !f.sse {
+	switch f.format {
+	case framesType:
+		f.buffer = appendEventFrame(f.buffer, body)
+	case sseType:
+		f.addServerSent(event, body)
+	default:
 		f.buffer = appendJSON(f.buffer, body)
-		return
 	}
+}
 
+func (f *feed) addServerSent(event string, body any) {
 	if !f.started && len(f.buffer) == 0 {
 		if f.padded {
 			f.buffer = fmt.Appendf(f.buffer, ":%*s\n", paddingBytes, "")
@@ -452,10 +505,7 @@ func (f *feed) flush(last bool) {
 		f.started = true
 		w.Header().Set("X-Accel-Buffering", "no")                 // for nginx
 		w.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses the events would hold them back
-		w.Header().Set("Content-Type", ndjsonType)
-		if f.sse {
-			w.Header().Set("Content-Type", sseType)
-		}
+		w.Header().Set("Content-Type", f.format)
 		if f.gzip != nil {
 			w.Header().Set("Content-Encoding", compression.Name)
 			w.Header().Add("Vary", "Accept-Encoding")

@@ -274,11 +274,11 @@ func (x *exchange) serve(r route, placeholder, name string) error {
 // but 200, so it would never return to a node that isn't ready yet.
 func (x *exchange) refuseCaller(r route, err error) error {
 	streams := r.call == service.Read || r.call == service.JoinGroup
-	if !streams || !x.wantsEvents() || !toProblem(err).Retry {
+	if !streams || x.streamType() != sseType || !toProblem(err).Retry {
 		return err
 	}
 
-	f := &feed{x: x, sse: true, id: x.r.Header.Get("Last-Event-ID")}
+	f := &feed{x: x, format: sseType, id: x.r.Header.Get("Last-Event-ID")}
 	return f.finish(err)
 }
 

@@ -1,0 +1,85 @@
+package web
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+
+	"chorale/node/delivery"
+)
+
+// This file encodes the binary frames in which the client libraries receive events and batches of messages.
+// "Subscribe in batches" in docs/reference/http.md describes the bytes.
+
+const (
+	frameHeadBytes = 16
+	batchHeadBytes = 20
+
+	// The kinds of frames.
+	eventFrame, batchFrame = 1, 2
+	// The flags of a batch.
+	resetsTopics, hasAppeared = 1, 2
+)
+
+// appendEventFrame appends a frame with an event as JSON.
+func appendEventFrame(dst []byte, event any) []byte {
+	start := len(dst)
+	dst = append(dst, make([]byte, frameHeadBytes)...)
+	dst = appendJSON(dst, event)
+	finishFrame(dst[start:], eventFrame)
+	return dst
+}
+
+// appendBatchFrame appends a frame with a batch, whose last message has the given position.
+func appendBatchFrame(dst []byte, b *delivery.Batch, position string) []byte {
+	flags := 0
+	if b.ResetTopics {
+		flags |= resetsTopics
+	}
+	if b.Appeared != nil {
+		flags |= hasAppeared
+	}
+
+	start := len(dst)
+	dst = append(dst, make([]byte, frameHeadBytes)...)
+	for _, n := range [...]int{flags, b.Count, len(position), len(b.NewTopics), namesBytes(b)} {
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(n))
+	}
+	dst = append(dst, position...)
+
+	for _, id := range b.NewTopics {
+		dst = binary.LittleEndian.AppendUint32(dst, id)
+	}
+	for _, id := range b.NewTopics {
+		dst = append(append(dst, b.TopicName(id)...), '\n') // a name has no control characters
+	}
+
+	dst = append(dst, b.Appeared...)
+	dst = append(dst, b.Records()...)
+	finishFrame(dst[start:], batchFrame)
+	return dst
+}
+
+// namesBytes returns the length of the text with the names of a batch's new topics.
+func namesBytes(b *delivery.Batch) (n int) {
+	for _, id := range b.NewTopics {
+		n += len(b.TopicName(id)) + 1
+	}
+	return n
+}
+
+// estimateBatchBytes returns about how long the frame of a batch is.
+func estimateBatchBytes(b *delivery.Batch) int {
+	const idBytes, positionBytes = 4, 256
+	names := idBytes*len(b.NewTopics) + namesBytes(b)
+	return frameHeadBytes + batchHeadBytes + positionBytes + names + len(b.Appeared) + len(b.Records())
+}
+
+// finishFrame fills in the head of a frame whose body is complete. The head has a checksum of its own. Without it, a
+// client would trust a damaged length, and wait for bytes that never come.
+func finishFrame(frame []byte, kind uint32) {
+	body := frame[frameHeadBytes:]
+	binary.LittleEndian.PutUint32(frame, uint32(len(body)))
+	binary.LittleEndian.PutUint32(frame[4:], kind)
+	binary.LittleEndian.PutUint32(frame[8:], crc32.ChecksumIEEE(body))
+	binary.LittleEndian.PutUint32(frame[12:], crc32.ChecksumIEEE(frame[:12]))
+}

@@ -1,0 +1,226 @@
+package web
+
+import (
+	"bytes"
+	"compress/gzip"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/must"
+)
+
+const framesAccepted = "Accept: " + framesType
+
+// seenEvent has the fields of an event that don't differ between two reads.
+type seenEvent struct {
+	Event, Topic, Payload, Filter, Position string
+	Seq, Prev                               uint64
+	Time                                    time.Time
+	Appeared, More                          bool
+}
+
+// frameReader decodes frames as docs/reference/http.md says, without the node's code.
+type frameReader struct {
+	t         *testing.T
+	body      io.Reader
+	names     map[uint32]string
+	mostNames int // the largest size that names has had
+	batches   int
+}
+
+// next returns the events of the next frame, or nil at the end.
+func (r *frameReader) next() []seenEvent {
+	head := make([]byte, 16)
+	if _, err := io.ReadFull(r.body, head); err == io.EOF {
+		return nil
+	}
+	must.Equal(r.t, number(head, 3), crc32.ChecksumIEEE(head[:12]))
+
+	body := make([]byte, number(head, 0))
+	_, err := io.ReadFull(r.body, body)
+	must.OK(r.t, err)
+	must.Equal(r.t, number(head, 2), crc32.ChecksumIEEE(body))
+
+	if number(head, 1) == 2 {
+		return r.messages(body)
+	}
+	var e seenEvent
+	must.OK(r.t, json.Unmarshal(body, &e))
+	return []seenEvent{e}
+}
+
+func (r *frameReader) messages(body []byte) (events []seenEvent) {
+	r.batches++
+	flags, count := number(body, 0), int(number(body, 1))
+	rest := bytes.NewBuffer(body[20:])
+	position := string(rest.Next(int(number(body, 2))))
+	ids := rest.Next(4 * int(number(body, 3)))
+	names := strings.Split(string(rest.Next(int(number(body, 4)))), "\n")
+	var appeared []byte
+	if flags&2 != 0 {
+		appeared = rest.Next(count)
+	}
+
+	if flags&1 != 0 || r.names == nil {
+		r.names = map[uint32]string{}
+	}
+	for i, name := range names[:len(names)-1] {
+		r.names[number(ids, i)] = name
+	}
+	r.mostNames = max(r.mostNames, len(r.names))
+
+	for m := range message.Records(rest.Bytes()) {
+		must.OK(r.t, m.Check())
+		events = append(events, seenEvent{
+			Event:    "message",
+			Seq:      m.Seq(),
+			Prev:     m.Prev(),
+			Time:     time.Unix(0, m.Time()).UTC(),
+			Topic:    r.names[m.Topic()],
+			Payload:  string(m.Payload()),
+			Position: positionAt(position, m.Seq()),
+			Appeared: appeared != nil && appeared[len(events)] == 1,
+		})
+	}
+	must.Equal(r.t, len(events), count)
+	must.Equal(r.t, events[count-1].Position, position)
+	return events
+}
+
+// number returns the integer of 4 bytes with this index.
+func number(b []byte, index int) uint32 { return binary.LittleEndian.Uint32(b[4*index:]) }
+
+var seqField = regexp.MustCompile(`&seq=\d+`)
+
+func positionAt(position string, seq uint64) string {
+	if position == "" {
+		return ""
+	}
+	text, _, _ := strings.Cut(position, "&sum=")
+	text = seqField.ReplaceAllString(text, fmt.Sprint("&seq=", seq))
+	return fmt.Sprintf("%s&sum=%08x", text, crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
+}
+
+// readFrames returns all events of a response in frames, except those that only report progress.
+func (s site) readFrames(request string) (events []seenEvent, _ *frameReader) {
+	response := s.open(request, framesAccepted)
+	defer response.Body.Close()
+	must.Equal(s.t, response.Header.Get("Content-Type"), framesType)
+
+	r := &frameReader{t: s.t, body: response.Body}
+	for more := r.next(); more != nil; more = r.next() {
+		if more[0].Event != "progress" {
+			events = append(events, more...)
+		}
+	}
+	return events, r
+}
+
+// readLines is like readFrames, for JSON lines.
+func (s site) readLines(request string) (events []seenEvent) {
+	for line := range strings.Lines(s.want(request, "200")) {
+		var e seenEvent
+		must.OK(s.t, json.Unmarshal([]byte(line), &e))
+		if e.Event != "progress" {
+			events = append(events, e)
+		}
+	}
+	return events
+}
+
+// publishNumbered publishes one message to each of the topics PREFIX/0 to PREFIX/n-1.
+func (s site) publishNumbered(prefix string, n int) {
+	var lines strings.Builder
+	for i := range n {
+		fmt.Fprintf(&lines, `{"topic":"%s/%d","payload":"%d"}`, prefix, i, i)
+	}
+	s.want("POST /v1/messages?atomic=true "+lines.String(), "201")
+}
+
+func TestFramesHaveTheSameEventsAsLines(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.publishNumbered("a/old", 5)
+	s.publishNumbered("a/gone", 2)
+	s.publishNumbered("b/gone", 2)
+	s.want("POST /v1/deletions?filter=*/gone/**", "200") // two events with one seq
+	s.publishNumbered("a/old", 3)
+	s.publishNumbered("b/new", 4)
+
+	for _, query := range []string{
+		"until=tip", "until=tip&from=3", "until=tip&from=latest", "until=tip&last=4", "until=tip&report_live=true",
+		"until=tip&where=seq%252==0", "diff=4", "backward=true", "backward=true&limit=3",
+		"limit=1", "limit=5", "limit=7", "diff=4&limit=4",
+	} {
+		query = "filter=a/**&filter=b/**&" + query
+		want := s.readLines("GET /v1/messages?" + query)
+		for _, request := range []string{"GET /v1/messages?" + query, "POST /v1/read " + query} {
+			got, r := s.readFrames(request)
+			if fmt.Sprint(got) != fmt.Sprint(want) {
+				t.Errorf("%s:\ngot  %+v\nwant %+v", request, got, want)
+			}
+			if r.batches == 0 || r.batches > 3 {
+				t.Errorf("%s: got %d batches", request, r.batches)
+			}
+		}
+	}
+	s.want("GET /v1/messages?filter=a&after=99", "416...BEYOND_END", framesAccepted)
+}
+
+func TestFramesBoundTheTopicNames(t *testing.T) {
+	const topics = 20_000
+	s := newSite(t, newNode(t), false)
+	s.publishNumbered("a", topics)
+
+	for _, query := range []string{"until=tip", "backward=true"} {
+		events, r := s.readFrames("GET /v1/messages?filter=a/**&" + query)
+		messages := slices.DeleteFunc(events, func(e seenEvent) bool { return e.Event != "message" })
+		must.Equal(t, len(messages), topics)
+		for _, m := range messages {
+			must.Equal(t, m.Topic, "a/"+m.Payload)
+		}
+		if r.mostNames > topics/2 {
+			t.Errorf("%s: the client had to keep %d names", query, r.mostNames)
+		}
+	}
+}
+
+// Each message must arrive before the next one exists, also through gzip.
+func TestLiveMessageDoesntWaitForABatch(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	for _, compress := range []bool{false, true} {
+		request := fmt.Sprint("GET /v1/messages?filter=a&from=tip&compress=", compress)
+		response := s.open(request, framesAccepted, gzipAccepted)
+		defer response.Body.Close()
+		r := &frameReader{t: t, body: response.Body}
+		if compress {
+			r.body = must.Get(gzip.NewReader(response.Body))
+		}
+
+		for _, payload := range []string{"first", "second"} {
+			s.want("POST /v1/messages/a "+payload, "201")
+			for r.next()[0].Payload != payload {
+			}
+		}
+	}
+}
+
+func TestJoinInFrames(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	s.want("POST /v1/messages/a/1 order", "201")
+	response := s.open("POST /v1/join/a/group?filter=a/**", framesAccepted)
+	defer response.Body.Close()
+
+	r := &frameReader{t: t, body: response.Body}
+	must.Equal(t, r.next()[0].Event, "joined")
+	for r.next()[0].Payload != "order" {
+	}
+}
