@@ -1,6 +1,10 @@
 package disk
 
-import "golang.org/x/sys/unix"
+import (
+	"os"
+
+	"golang.org/x/sys/unix"
+)
 
 // These methods implement Forget and ReadAhead for real files. A check for damage needs Forget, or it would verify the
 // cached copy instead of the device. Both are only hints to the kernel, so errors are ignored.
@@ -9,4 +13,46 @@ import "golang.org/x/sys/unix"
 func (o osFile) Forget() { _ = unix.Fadvise(int(o.Fd()), 0, 0, unix.FADV_DONTNEED) }
 
 // ReadAhead starts loading n bytes into the page cache without waiting, so that a later read needn't wait as long.
-func (o osFile) ReadAhead(off, n int64) { _ = unix.Fadvise(int(o.Fd()), off, n, unix.FADV_WILLNEED) }
+func (o osFile) ReadAhead(off, n int64) {
+	eachHint(off, n, func(off, n int64) { _ = unix.Fadvise(int(o.Fd()), off, n, unix.FADV_WILLNEED) })
+}
+
+// safeHint is the largest hint that Linux follows in full on any device with default settings. It is the default of
+// read_ahead_kb.
+const safeHint = 128 << 10
+
+// eachHint calls hint with ranges of a file that together make Linux read all n bytes at an offset.
+//
+// One hint isn't enough. Linux silently cuts it to the device's max_sectors_kb or read_ahead_kb, whichever is larger
+// (see force_page_cache_ra in mm/readahead.c). The rest is read only on demand, so a reader of small blocks waits for
+// the disk once per block. Asking for the limit is unreliable: overlay and network file systems have no device in /sys.
+//
+// So every piece of safeHint bytes has a hint that begins with it. But if those came in the file's order, even a device
+// that takes large requests would get small ones, and cloud volumes limit the requests per second. So the first hint
+// has the whole range, the next one its second half, then come the second and fourth quarters, and so on. Linux skips
+// the pages that an earlier hint has requested. For 1 MiB, on a device that takes 256 KiB:
+//
+//	hints, in KiB                          Linux reads
+//	0-1024                                 0-256
+//	512-1024                               512-768
+//	256-512, 768-1024                      256-512, 768-1024
+//	128-256, 384-512, 640-768, 896-1024    nothing
+func eachHint(off, n int64, hint func(off, n int64)) {
+	if n <= 0 {
+		return // a hint of 0 bytes would mean the rest of the file
+	}
+
+	// Linux counts whole pages, so a piece that began inside a page would be one page too long.
+	begin, end := off-off%int64(os.Getpagesize()), off+n
+	hint(begin, end-begin)
+
+	whole := int64(safeHint)
+	for whole < end-begin {
+		whole *= 2
+	}
+	for size := whole / 2; size >= safeHint; size /= 2 {
+		for at := begin + size; at < end; at += 2 * size {
+			hint(at, min(size, end-at))
+		}
+	}
+}
