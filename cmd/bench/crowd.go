@@ -3,6 +3,7 @@ package bench
 import (
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"chorale/client"
@@ -19,7 +20,8 @@ const crowdLong = `Rehearse a mass restart. Many clients start at once, each wit
 one topic of a history, and stays subscribed while new messages keep coming for it. Every
 message is checked. The exit code is 1 if a client fails or gets a wrong message.
 
-With another --shape than "restart", there is no history, and the clients' own topics are busy:
+With --shape everything, one client recovers all topics of the same history. With the following
+shapes, there is no history, and the clients' own topics are busy:
 
   catch-up  3,000 clients each read 0.1 % of 50,000 messages per second, in 100,000 topics
   fan-out   2,000 clients start 5 ms apart, and all read the same 200 messages per second
@@ -40,8 +42,13 @@ can slow down other clients, and its messages count towards quotas and retention
 Later runs with the same --messages, --topics and --size reuse the history. To remove
 everything, run "chorale delete 'bench/crowd/**'".`
 
-// restartShape is the crowd that recovers a history. The other shapes are in crowd.Shapes.
-const restartShape = "restart"
+// These shapes recover a history. The other shapes are in crowd.Shapes.
+const (
+	restartShape    = "restart"    // each client reads one topic
+	everythingShape = "everything" // each client reads all topics
+)
+
+const shapeNames = "restart, everything, catch-up, fan-out or shared"
 
 // crowdCmd is "chorale bench crowd". It starts its own program a second time, with asProbe set. That process, the
 // probe, publishes the new messages and measures their latencies.
@@ -74,7 +81,7 @@ func newCrowdCmd() *cobra.Command {
 	c.AddFlags(cmd)
 
 	f := cmd.Flags()
-	f.StringVar(&c.shape, "shape", restartShape, "restart, catch-up, fan-out or shared")
+	f.StringVar(&c.shape, "shape", restartShape, shapeNames)
 	f.IntVar(&c.clients, "clients", 1000, "number of clients")
 	f.IntVar(&c.history.Messages, "messages", 1_000_000, "number of messages in the history")
 	f.IntVar(&c.history.Topics, "topics", 10_000, "number of topics")
@@ -136,6 +143,9 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 			return fmt.Errorf("prepare the history: %w", err)
 		}
 		o.Parts = c.history.Parts(c.clients)
+		if c.shape == everythingShape {
+			o.Parts = slices.Repeat([]crowd.Part{c.history.Whole()}, c.clients)
+		}
 	}
 
 	fmt.Fprintf(stderr, "Measuring the usual latencies, and then starting %s.\n", cli.Plural(c.clients, "client"))
@@ -148,17 +158,21 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 	return report.Err()
 }
 
-// applyShape combines the numbers of a busy shape with the flags that the user has set.
+// applyShape combines the numbers of a shape with the flags that the user has set.
 func (c *crowdCmd) applyShape(cmd *cobra.Command) error {
-	if c.shape == restartShape {
+	given := cmd.Flags().Changed
+	if c.shape == everythingShape && !given("clients") {
+		c.clients = 1
+	}
+	if c.shape == restartShape || c.shape == everythingShape {
 		return nil
 	}
+
 	shape, ok := crowd.Shapes[c.shape]
 	if !ok {
-		return cli.Usagef("unknown --shape %q: want restart, catch-up, fan-out or shared", c.shape)
+		return cli.Usagef("unknown --shape %q: want %s", c.shape, shapeNames)
 	}
 
-	given := cmd.Flags().Changed
 	if given("clients") {
 		shape.Clients = c.clients
 	}

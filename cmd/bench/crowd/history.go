@@ -34,7 +34,7 @@ func appendPayload(buf []byte, n, size int) []byte {
 	return append(buf, text()[n*stride%textBytes:][:end-len(buf)]...)
 }
 
-// History is a generated history, whose messages go to its topics in turn. Call Find or Publish before Parts.
+// History is a generated history, whose messages go to its topics in turn. Call Find or Publish first.
 type History struct {
 	Prefix                 string
 	Messages, Topics, Size int
@@ -48,6 +48,14 @@ func (h *History) marker() string {
 }
 
 func (h *History) topic(i int) string { return fmt.Sprintf("%s/history/%s/%06d", h.Prefix, h.id, i) }
+
+func (h *History) allTopics() []string {
+	topics := make([]string, h.Topics)
+	for i := range topics {
+		topics[i] = h.topic(i)
+	}
+	return topics
+}
 
 // Find reports whether an earlier drill has left this history in the cluster.
 func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
@@ -77,12 +85,7 @@ func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
 // Publish writes the history to new topics. It calls progress with the number of messages since the last call.
 func (h *History) Publish(ctx context.Context, c *client.Client, progress func(messages int)) error {
 	h.id = randomID()
-	topics := make([]string, h.Topics)
-	for i := range topics {
-		topics[i] = h.topic(i)
-	}
-
-	if _, err := publishInTurn(ctx, c, topics, h.Messages, h.Size, progress); err != nil {
+	if _, err := publishInTurn(ctx, c, h.allTopics(), h.Messages, h.Size, progress); err != nil {
 		return err
 	}
 
@@ -150,6 +153,18 @@ func (h *History) Parts(clients int) []Part {
 		}
 	}
 	return parts
+}
+
+// Whole returns the part that has all messages of the history. Several clients can share it.
+func (h *History) Whole() Part {
+	topics := h.allTopics()
+	return Part{
+		Filter:   fmt.Sprintf("%s/history/%s/**", h.Prefix, h.id),
+		Messages: h.Messages,
+		Message: func(n int, buf []byte) (string, []byte) {
+			return topics[n%len(topics)], appendPayload(buf, n, h.Size)
+		},
+	}
 }
 
 // share returns how many messages the topic with this index gets, if the messages go to the topics in turn.
