@@ -99,7 +99,7 @@ func (c *choraleArchive) Load(ctx context.Context, s *laps.Stream, messages span
 			return span{}, err
 		}
 	}
-	if err := c.publish(ctx, s, messages.last); err != nil {
+	if err := c.publish(ctx, s.Message, messages.last); err != nil {
 		return span{}, err
 	}
 
@@ -119,8 +119,11 @@ func (c *choraleArchive) timeFor(messages uint64) time.Duration {
 	return time.Duration(messages) * time.Second / time.Duration(c.pace)
 }
 
+// generator returns the message that has a seq. It appends the payload to buf.
+type generator func(buf []byte, seq uint64) (topic string, payload []byte)
+
 // publish returns when the node has acknowledged the messages up to a seq.
-func (c *choraleArchive) publish(ctx context.Context, s *laps.Stream, last uint64) error {
+func (c *choraleArchive) publish(ctx context.Context, message generator, last uint64) error {
 	// The node refuses messages while compaction is far behind, and a large merge takes minutes.
 	p, err := c.control.Publisher(client.PublisherOptions{GiveUpAfter: time.Hour})
 	if err != nil {
@@ -152,7 +155,7 @@ func (c *choraleArchive) publish(ctx context.Context, s *laps.Stream, last uint6
 				count(float64(seq)), count(float64(last)), rounded(rate))
 		}
 
-		m.Topic, m.Payload = s.Message(m.Payload[:0], seq)
+		m.Topic, m.Payload = message(m.Payload[:0], seq)
 		if err := p.PublishFunc(ctx, m, done); err != nil {
 			fail(err)
 		}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,7 +24,7 @@ import (
 // tables.go as a comparison in a process of its own, so that a crash or a hang costs only that part.
 //
 // The results of a part are saved in bin/figures/COMMIT/PART.json. The tables are made from one such directory, so they
-// can't mix commits.
+// can't mix commits. Only -write-alone puts figures of another commit into the pages, and it names that commit there.
 
 // The files that -write changes, from the root of the repository.
 const (
@@ -58,10 +59,11 @@ func runFigures(args []string) error {
 	names := f.String("parts", strings.Join(partNames(), ","), "measure these parts, and keep the results of the others")
 	small := f.Bool("small", false, "test the command with little data and short loads; the results mean nothing")
 	write := f.Bool("write", false, "write the tables into "+readmePage+" and "+benchmarksPage+", and draw the crowd")
+	writeAlone := f.Bool("write-alone", false, "write only the figures of -parts, and name their commit beside them")
 	show := f.String("show", "", "measure nothing, and use the saved results of this `commit`")
 	_ = f.Parse(args) // it exits after an error
 
-	if *small && *write {
+	if *small && (*write || *writeAlone) {
 		return errors.New("the results of -small must not be published: remove -small or -write")
 	}
 	selected, err := selectParts(*names)
@@ -96,8 +98,11 @@ func runFigures(args []string) error {
 		return errors.Join(failures, err)
 	}
 	fmt.Print(all.markdown())
-	if *write {
+	switch {
+	case *write:
 		return errors.Join(failures, all.publish(repository))
+	case *writeAlone:
+		return errors.Join(failures, all.publishAlone(repository, strings.Split(*names, ",")))
 	}
 	return failures
 }
@@ -268,38 +273,99 @@ func (f figures) markdown() string {
 // publish writes the tables into the pages of a repository, and draws the crowd. It changes nothing unless all parts
 // have succeeded at full scale.
 func (f figures) publish(root string) error {
+	if err := f.checkComplete(partNames()); err != nil {
+		return err
+	}
+	files, err := f.filesToChange(root, partNames())
+	if err != nil {
+		return err
+	}
+
+	blocks := f.blocks()
+	for page, names := range blocksOfPages() {
+		for _, name := range names {
+			files[page], err = replaceBlock(files[page], name, blocks[name])
+			if err != nil {
+				return fmt.Errorf("%s: %w", page, err)
+			}
+		}
+	}
+	return writeFiles(root, files)
+}
+
+// publishAlone is like publish, but writes only the tables of some parts, and their rows in the README. The other
+// figures stay, although they are from another commit. So each new table and row names its own.
+func (f figures) publishAlone(root string, names []string) error {
+	if err := f.checkComplete(names); err != nil {
+		return err
+	}
+	files, err := f.filesToChange(root, names)
+	if err != nil {
+		return err
+	}
+
+	blocks, commit := f.blocks(), f.setup().Commit
+	for _, name := range names {
+		block := blocks[name] + " These figures are from commit " + commit + "."
+		files[benchmarksPage], err = replaceBlock(files[benchmarksPage], name, block)
+		if err != nil {
+			return fmt.Errorf("%s: %w", benchmarksPage, err)
+		}
+	}
+
+	for _, row := range f.summaryRows() {
+		if !slices.Contains(names, row.part) {
+			continue
+		}
+		files[readmePage], err = replaceRow(files[readmePage], row, commit)
+		if err != nil {
+			return fmt.Errorf("%s: %w", readmePage, err)
+		}
+	}
+
+	for page := range blocksOfPages() {
+		files[page] = bytes.Replace(files[page], []byte(allFromOneCommit), []byte(mostFromOneCommit), 1)
+	}
+	return writeFiles(root, files)
+}
+
+// checkComplete fails unless the named parts have succeeded at full scale.
+func (f figures) checkComplete(names []string) error {
 	blocks := f.blocks()
 	var incomplete []string
-	for _, name := range partNames() {
+	for _, name := range names {
 		if f[name] == nil || f[name].Failure != "" || strings.Contains(blocks[name], notMeasured) {
 			incomplete = append(incomplete, name)
 		}
 	}
+
 	if f.setup().Small {
 		return errors.New("the pages are unchanged, because these results are from -small")
 	} else if len(incomplete) > 0 {
-		return fmt.Errorf("the pages are unchanged, because commit %s lacks some results: use -write -parts %s",
+		return fmt.Errorf("the pages are unchanged, because commit %s lacks some results: measure them with -parts %s",
 			f.setup().Commit, strings.Join(incomplete, ","))
 	}
+	return nil
+}
 
-	svg, err := drawCrowd(&f["crowd"].Results, limitedReads)
-	if err != nil {
-		return err
-	}
-	files := map[string][]byte{crowdPicture: svg}
-	for page, names := range blocksOfPages() {
-		text, err := os.ReadFile(filepath.Join(root, page))
+// filesToChange returns the present text of the pages, by their path. If the crowd is among the named parts, it adds
+// the new picture.
+func (f figures) filesToChange(root string, names []string) (files map[string][]byte, err error) {
+	files = map[string][]byte{}
+	for page := range blocksOfPages() {
+		files[page], err = os.ReadFile(filepath.Join(root, page))
 		if err != nil {
-			return err
+			return nil, err
 		}
-		for _, name := range names {
-			if text, err = replaceBlock(text, name, blocks[name]); err != nil {
-				return fmt.Errorf("%s: %w", page, err)
-			}
-		}
-		files[page] = text
 	}
 
+	if slices.Contains(names, "crowd") {
+		files[crowdPicture], err = drawCrowd(&f["crowd"].Results, limitedReads)
+	}
+	return files, err
+}
+
+func writeFiles(root string, files map[string][]byte) error {
 	for name, content := range files {
 		if err := os.WriteFile(filepath.Join(root, name), content, 0o644); err != nil {
 			return err
@@ -325,4 +391,16 @@ func replaceBlock(page []byte, name, block string) ([]byte, error) {
 		return nil, fmt.Errorf("the lines %q and %q are missing", begin, end)
 	}
 	return []byte(before + begin + "\n" + block + "\n\n" + end + after), nil
+}
+
+// replaceRow replaces the row of the README's table that has the same title, and adds the commit to the title.
+func replaceRow(page []byte, row summaryRow, commit string) ([]byte, error) {
+	before, rest, found := strings.Cut(string(page), "| "+row.title+" ")
+	if !found {
+		return nil, fmt.Errorf("no row has the title %q: add one, or use -write", row.title)
+	}
+
+	_, after, _ := strings.Cut(rest, "\n")
+	title := row.title + " (commit " + commit + ")"
+	return []byte(before + markdownRow(append([]string{title}, row.cells...)...) + "\n" + after), nil
 }

@@ -90,6 +90,45 @@ func TestPublish(t *testing.T) {
 	}
 }
 
+func TestPublishAlone(t *testing.T) {
+	root, only := copyPages(t), figures{"large": exampleFigures(t)["large"]}
+	if err := only.publishAlone(root, []string{"large", "live"}); err == nil {
+		t.Error("no error for a part without results")
+	}
+	for _, commit := range []string{"earlier", "later"} {
+		only["large"].Setup.Commit = commit
+		if err := only.publishAlone(root, []string{"large"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	// withoutLarge returns the lines of a page that must stay as they are.
+	withoutLarge := func(page string) []string {
+		page = strings.Replace(page, allFromOneCommit, mostFromOneCommit, 1)
+		if emptied, err := replaceBlock([]byte(page), "large", ""); err == nil {
+			page = string(emptied)
+		}
+		isRowOfLarge := func(line string) bool { return strings.Contains(line, "#one-large-recovery)") }
+		return slices.DeleteFunc(strings.Split(page, "\n"), isRowOfLarge)
+	}
+
+	for page, want := range map[string]string{
+		readmePage:     "(commit later) | 1 | 0.32 s | PostgreSQL, an index for this query: **0.039 s** | 1 |\n",
+		benchmarksPage: only.blocks()["large"] + " These figures are from commit later.\n",
+	} {
+		got := read(t, root, page)
+		if !strings.Contains(got, want) {
+			t.Errorf("%s lacks %q", page, want)
+		}
+		if strings.Contains(got, "commit earlier") || strings.Contains(got, allFromOneCommit) {
+			t.Errorf("%s names a wrong commit:\n%s", page, got)
+		}
+		if !slices.Equal(withoutLarge(got), withoutLarge(read(t, repository, page))) {
+			t.Errorf("%s has changed beyond the part:\n%s", page, got)
+		}
+	}
+}
+
 func TestPublishRefuses(t *testing.T) {
 	for name, spoil := range map[string]func(figures){
 		"a missing part":  func(f figures) { delete(f, "tip") },

@@ -6,6 +6,7 @@
 // The scenario crowd compares single servers of Chorale, JetStream and PostgreSQL.
 // The scenarios catch-up and fan-out compare single servers of Chorale, JetStream and core NATS, which stores nothing.
 // The scenario entities compares three nodes and one node of Chorale with one server of PostgreSQL.
+// The scenario large compares single servers of Chorale and PostgreSQL, each with a reader in Go and one in Python.
 //
 // `compare figures` runs all comparisons whose results are published: see figures.go.
 package main
@@ -49,6 +50,7 @@ var systemsOf = map[string][]string{
 	"catch-up": slices.Collect(maps.Keys(busySystems)),
 	"fan-out":  slices.Collect(maps.Keys(busySystems)),
 	"entities": {"chorale", "chorale-single", "postgres"},
+	"large":    {"chorale", "postgres"},
 	"tip":      {"chorale"},
 	"split":    {"chorale"},
 }
@@ -77,6 +79,7 @@ type comparison struct {
 	programs           programs
 	run                run
 	crowd              crowd
+	large              largeRecovery
 }
 
 // programs has the paths of the servers.
@@ -91,7 +94,7 @@ func parseComparison(args []string) (*comparison, error) {
 		"systems to compare, separated by commas")
 	f.IntVar(&c.rounds, "rounds", 3, "number of rounds; the report shows the medians")
 	f.DurationVar(&c.run.busy, "for", 5*time.Second, "duration of each load, and of the pause before recoveries")
-	f.IntVar(&c.run.total, "messages", 3_000_000, "messages to publish in recover, crowd and entities")
+	f.IntVar(&c.run.total, "messages", 3_000_000, "messages to publish in recover, crowd, large and entities")
 	f.IntVar(&c.run.backlog, "backlog", 500_000, "messages for each group")
 	f.Float64Var(&c.run.scale, "scale", 1,
 		"multiply by this the clients and the rate of catch-up and fan-out, and the data of tip and split")
@@ -142,6 +145,7 @@ func runComparison(args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+	defer c.large.stop()
 	if err := c.prepare(dir); err != nil {
 		return err
 	}
@@ -194,6 +198,11 @@ func (c *comparison) prepare(dir string) (err error) {
 		}
 	}
 
+	if slices.Contains(c.scenarios, "large") {
+		if err := c.large.prepare(c.programs, dir, c.run.total); err != nil {
+			return err
+		}
+	}
 	if slices.Contains(c.scenarios, "crowd") {
 		return c.crowd.prepare(c.programs, dir, c.run.total)
 	}
@@ -223,6 +232,8 @@ func (c *comparison) measure(scenario, name, dir string) error {
 	switch scenario {
 	case "crowd":
 		return c.crowd.run(context.Background(), name, r.add)
+	case "large":
+		return c.large.run(name, r.add)
 	case "catch-up", "fan-out":
 		return inNewDir(dir, func() error { return r.busyCrowd(scenario, name, c.programs, dir) })
 	case "entities":

@@ -55,13 +55,17 @@ func (t markdownTable) String() string {
 	columns := len(t[0])
 	var lines []string
 	for _, row := range slices.Insert(slices.Clone(t), 1, slices.Repeat([]string{"---"}, columns)) {
-		line := "|"
-		for _, cell := range slices.Concat(row, make([]string, columns-len(row))) {
-			line += strings.TrimRight(" "+cell, " ") + " |"
-		}
-		lines = append(lines, line)
+		lines = append(lines, markdownRow(slices.Concat(row, make([]string, columns-len(row)))...))
 	}
 	return strings.Join(lines, "\n")
+}
+
+func markdownRow(cells ...string) string {
+	line := "|"
+	for _, cell := range cells {
+		line += strings.TrimRight(" "+cell, " ") + " |"
+	}
+	return line
 }
 
 // count prints a whole number with all its digits, such as 12,345.

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -25,7 +26,7 @@ import (
 )
 
 // This file is PostgreSQL's side of the scenario crowd, in which many clients each recover one account at once. The
-// scenario entities uses the same kind of server and table.
+// scenarios entities and large use the same kind of server and table.
 
 // poolSize is the number of connections that the clients share. PostgreSQL needs a process for each.
 const poolSize = 50
@@ -42,8 +43,9 @@ var postgresSettings = []string{
 // postgres is a table in the order of arrival, with a covering index on (topic, seq). The index includes the payload,
 // so a reader finds the messages of an account side by side, and never visits the table.
 type postgres struct {
-	synced     bool // commits wait for the disk
-	partitions int  // into which Load divides the messages
+	synced     bool     // commits wait for the disk
+	partitions int      // into which Load divides the messages
+	settings   []string // override postgresSettings
 	url        string
 	server     *exec.Cmd
 	pool       chan *pgconn.PgConn
@@ -90,7 +92,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	p.pool = make(chan *pgconn.PgConn, poolSize)
 
 	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port, "-c", fmt.Sprint("fsync=", p.synced))
-	for _, setting := range postgresSettings {
+	for _, setting := range slices.Concat(postgresSettings, p.settings) {
 		p.server.Args = append(p.server.Args, "-c", setting)
 	}
 	if err := p.server.Start(); err != nil {
@@ -156,7 +158,7 @@ func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages span) (spa
 
 func (p *postgres) loadPartition(ctx context.Context, name string, s *laps.Stream, messages span) error {
 	// A partition that gets no more rows needs no free space in its index.
-	err := p.createTable(ctx, table{name: name, fillFactor: 100}, func(rows *copyWriter) {
+	err := p.createTable(ctx, table{name: name, index: byTopic, fillFactor: 100}, func(rows *copyWriter) {
 		var topic string
 		var payload []byte
 		for seq := messages.after + 1; seq <= messages.last; seq++ {
@@ -182,10 +184,14 @@ func (p *postgres) exec(ctx context.Context, sql string) error {
 
 const columns = "(seq bigint, topic text, payload text)"
 
+// byTopic is the index for readers of single topics.
+const byTopic = "(topic, seq) include (payload)"
+
 // table describes a table with a covering index.
 type table struct {
 	name       string
-	fillFactor int // how full the pages of the index are, in percent; PostgreSQL's default is 90
+	index      string // its columns, such as byTopic
+	fillFactor int    // how full the pages of the index are, in percent; PostgreSQL's default is 90
 }
 
 // createTable creates a table and its index. The function write supplies the rows.
@@ -206,8 +212,8 @@ func (p *postgres) createTable(ctx context.Context, t table, write func(*copyWri
 		return err
 	}
 
-	const index = "create unique index on %s (topic, seq) include (payload) with (fillfactor = %d); commit"
-	if err := conn.Exec(ctx, fmt.Sprintf(index, t.name, t.fillFactor)).Close(); err != nil {
+	const index = "create unique index on %s %s with (fillfactor = %d); commit"
+	if err := conn.Exec(ctx, fmt.Sprintf(index, t.name, t.index, t.fillFactor)).Close(); err != nil {
 		return err
 	}
 

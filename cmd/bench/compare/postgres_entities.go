@@ -30,7 +30,7 @@ func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error
 	}
 
 	// The table is m (seq, topic, payload), with a unique index on (topic, seq) that includes the payload.
-	err := p.createTable(ctx, table{name: "m", fillFactor: 90}, func(rows *copyWriter) {
+	err := p.createTable(ctx, table{name: "m", index: byTopic, fillFactor: 90}, func(rows *copyWriter) {
 		for order, event := range orderEvents(orders) {
 			rows.add(uint64(event+1), orderTopic(order), orderEvent(order, event))
 		}

@@ -50,6 +50,11 @@ var parts = []part{
 		small: "-messages 50000 -for 300ms",
 	},
 	{
+		name: "large", takes: 2 * time.Minute, table: largeTable,
+		args:  "-scenarios large -systems chorale,postgres -messages 16000000 -rounds 3",
+		small: "-messages 200000",
+	},
+	{
 		name: "busy", takes: time.Minute, table: busyTable,
 		args:  "-scenarios catch-up,fan-out -systems chorale,nats -for 5s -rounds 1",
 		small: "-scale 0.02 -for 500ms",
@@ -97,8 +102,14 @@ func (f figures) blocks() map[string]string {
 	return blocks
 }
 
+// The text of the setup begins with one of these. The second is for pages that have a part from another commit.
+const (
+	allFromOneCommit  = "All figures are from commit"
+	mostFromOneCommit = "Unless they name another commit, the figures are from commit"
+)
+
 func (s setup) String() string {
-	text := fmt.Sprintf("All figures are from commit %s, on one machine with %d cores. "+
+	text := fmt.Sprintf(allFromOneCommit+" %s, on one machine with %d cores. "+
 		"The peers are NATS %s and PostgreSQL %s.", s.Commit, s.Cores, s.NATS, s.Postgres)
 	if s.Small {
 		text += " **This is only a test with -small: the figures mean nothing, and the sizes in the titles don't apply.**"
@@ -221,6 +232,16 @@ func recoverTable(r *record) string {
 	return t.String()
 }
 
+func largeTable(r *record) string {
+	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
+	for _, language := range []string{"Go", "Python"} {
+		t.row(language+": time to read the subtree", largeLabel(language)+largeTime, lowerWins(seconds))
+		t.row(language+": CPU time of the client", largeLabel(language)+largeClientCPU, lowerWins(seconds))
+	}
+	t.row("messages that each client read and verified", largeMessages, noWinner(count))
+	return t.String()
+}
+
 func busyTable(r *record) string {
 	t := newSystemsTable(r, "", choraleColumn, coreColumn)
 	for _, shape := range []string{"catch-up", "fan-out"} {
@@ -297,9 +318,24 @@ func tipTable(r *record) string {
 	return t.String()
 }
 
-// summary returns the README's table. Its rows are fixed, whoever wins them.
+// summary returns the README's table.
 func (f figures) summary() string {
 	t := markdownTable{{"", "nodes", "Chorale", "peers", "rounds"}}
+	for _, row := range f.summaryRows() {
+		t.add(row.title, row.cells...)
+	}
+	return t.String() + "\n\n" + f.setup().String()
+}
+
+// summaryRow is a row of the README's table.
+type summaryRow struct {
+	part  string // that has measured it
+	title string
+	cells []string
+}
+
+// summaryRows returns the same rows, whoever wins them.
+func (f figures) summaryRows() (rows []summaryRow) {
 	// A title links to its section with the words in brackets. The first column is Chorale's.
 	row := func(title, section, nodes, part, what string, q quantity, columns ...column) {
 		cells := f[part].cells(what, q, columns...)
@@ -312,7 +348,7 @@ func (f figures) summary() string {
 			rounds = fmt.Sprint(f[part].Rounds)
 		}
 		title = strings.Replace(title, "]", "]("+benchmarksPage+"#"+section+")", 1)
-		t.add(title, nodes, cells[0], strings.Join(peers, "<br>"), rounds)
+		rows = append(rows, summaryRow{part, title, []string{nodes, cells[0], strings.Join(peers, "<br>"), rounds}})
 	}
 
 	stored := cell(millions, f["crowd"].value("chorale", crowdStored))
@@ -323,6 +359,11 @@ func (f figures) summary() string {
 		"recovery-of-a-crowd", "1", "crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
 	row("[32 clients recover] one subtree each, from 3 million messages", "recovery-of-subtrees", "3",
 		"recover", "recover 32 subtrees at once: s", lowerWins(seconds), choraleColumn, defaultColumn)
+	indexed := column{"postgres", "PostgreSQL, an index for this query"}
+	row("[one client recovers] a subtree of 4 million small messages, in Go", "one-large-recovery", "1",
+		"large", largeLabel("Go")+largeTime, lowerWins(seconds), choraleColumn, indexed)
+	row("the same [in Python]", "one-large-recovery", "1",
+		"large", largeLabel("Python")+largeTime, lowerWins(seconds), choraleColumn, indexed)
 
 	for _, size := range publishSizes {
 		for _, load := range []struct{ part, title string }{{"burst", "in a burst"}, {"lasting", "under a lasting load"}} {
@@ -341,5 +382,5 @@ func (f figures) summary() string {
 		"loads", "load: per second", higherWins(rounded), oneNodeColumn, postgresColumn)
 	row("[failover]: how long a publisher waits when the leader stops answering", "failover", "3",
 		"failover", silentPause, lowerWins(seconds), choraleColumn, column{"js-fsync", "JetStream, synced, frequent pings"})
-	return t.String() + "\n\n" + f.setup().String()
+	return rows
 }

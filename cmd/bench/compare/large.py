@@ -1,0 +1,67 @@
+"""The Python reader of the scenario large, which large.go describes.
+
+Usage: large.py chorale|postgres ADDRESS MESSAGES
+
+It checks each message of the first desk, and prints the seconds and the CPU seconds that it has needed.
+"""
+
+import hashlib
+import itertools
+import sys
+import time
+
+import chorale
+import psycopg2
+
+DESKS = 4
+ACCOUNTS_PER_DESK = 2500
+DISTINCT_PAYLOADS = 65_521
+PAYLOAD_SIZE = 32
+
+# Fetching this many rows is at least as fast as iterating over the cursor, with an itersize from 2,000 to 50,000.
+ROWS_PER_FETCH = 10_000
+
+# The desk's topics and payloads, in the order in which they repeat. The desk has every fourth message.
+TOPICS = [f"bank/desks/0/{account}" for account in range(ACCOUNTS_PER_DESK)]
+PAYLOADS = [
+    hashlib.sha256(b"%d" % (i * DESKS % DISTINCT_PAYLOADS)).hexdigest()[:PAYLOAD_SIZE] for i in range(DISTINCT_PAYLOADS)
+]
+
+
+def beside_expected(received, payloads: list, total: int):
+    """Yield each received message with the seq, topic and payload that it must have. Fail if the counts differ."""
+    seqs = range(1, total + 1, DESKS)
+    topics = itertools.islice(itertools.cycle(TOPICS), len(seqs))
+    payloads = itertools.islice(itertools.cycle(payloads), len(seqs))
+    return zip(received, seqs, topics, payloads, strict=True)
+
+
+def read_chorale(address: str, total: int) -> None:
+    payloads = [text.encode() for text in PAYLOADS]
+    with chorale.dial(address) as client, client.subscribe("bank/desks/0/**", until_tip=True) as subscription:
+        for m, seq, topic, payload in beside_expected(subscription, payloads, total):
+            if m.seq != seq or m.topic != topic or m.payload != payload:
+                raise ValueError(f"got {m}, want {seq} {topic} {payload}")
+
+
+def read_postgres(address: str, total: int) -> None:
+    # A cursor with a name is a server-side cursor. Without one, psycopg2 would keep the whole result in memory.
+    with psycopg2.connect(address) as connection, connection.cursor("recovery") as cursor:
+        cursor.execute("select seq, topic, payload from desk0 order by seq")
+        rows = itertools.chain.from_iterable(iter(lambda: cursor.fetchmany(ROWS_PER_FETCH), []))
+        for row, seq, topic, payload in beside_expected(rows, PAYLOADS, total):
+            if row[0] != seq or row[1] != topic or row[2] != payload:
+                raise ValueError(f"got {row}, want {seq} {topic} {payload}")
+
+
+def main() -> None:
+    system, address, total = sys.argv[1:]
+    read = {"chorale": read_chorale, "postgres": read_postgres}[system]
+
+    begun, cpu_before = time.perf_counter(), time.process_time()
+    read(address, int(total))
+    print(time.perf_counter() - begun, time.process_time() - cpu_before)
+
+
+if __name__ == "__main__":
+    main()
