@@ -414,18 +414,14 @@ func copyFrom(r io.Reader) func(io.Writer) error {
 	}
 }
 
-// removeData removes the data files in dir that m doesn't list or that have another encryption, and their checksums.
+// removeData removes the data files in dir that the callback doesn't keep, their checksums, and temporary files.
 // An encrypted file has its checksum in a second file, which the result doesn't count.
-func removeData(fsys disk.FS, dir string, m segments.Manifest, e *Encryption) (removed int, err error) {
-	named := make(map[string]bool, len(m.Files))
-	for _, f := range m.Files {
-		named[e.fileName(f.Name())] = true
-	}
-
+func removeData(fsys disk.FS, dir string, keep func(name string) bool) (removed int, err error) {
 	sums := 0
 	removed, err = remove(fsys, dir, func(name string) bool {
-		data, isSum := strings.CutSuffix(strings.TrimSuffix(name, disk.TempSuffix), sumSuffix)
-		useless := !named[strings.TrimSuffix(name, sumSuffix)] && dataName.MatchString(data)
+		name, temporary := strings.CutSuffix(name, disk.TempSuffix)
+		data, isSum := strings.CutSuffix(name, sumSuffix)
+		useless := dataName.MatchString(data) && (temporary || !keep(data))
 		if useless && isSum {
 			sums++
 		}

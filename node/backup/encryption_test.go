@@ -108,11 +108,12 @@ func TestEncryptedIncremental(t *testing.T) {
 		}
 		files := contents(t, open())
 		delete(files, LockFile)
-		if len(files) != 2*second.Files+2 {
+		if len(files) != 2*second.Files+3 {
 			t.Errorf("%s: %d data files, but %v", name, second.Files, slices.Sorted(maps.Keys(files)))
 		}
 		for file, b := range files {
-			if file != descriptionFile && path.Ext(file) != sumSuffix && !bytes.HasPrefix(b, []byte("age-encryption.org/")) {
+			clearText := file == descriptionFile || path.Ext(file) == sumSuffix || path.Ext(file) == listSuffix
+			if !clearText && !bytes.HasPrefix(b, []byte("age-encryption.org/")) {
 				t.Errorf("%s: %s isn't encrypted", name, file)
 			}
 		}
@@ -138,7 +139,7 @@ func TestChangeOfRecipients(t *testing.T) {
 		t.Error("a classic key has weakened a post-quantum one")
 	}
 	took := c.mustTakeFor(m, next.Recipient())
-	if files := contents(t, m); took.Kept != 0 || len(files) != 2*took.Files+2 || checkIntactWith(t, m, next) != 30 {
+	if files := contents(t, m); took.Kept != 0 || len(files) != 2*took.Files+3 || checkIntactWith(t, m, next) != 30 {
 		t.Errorf("%+v: %v", took, slices.Sorted(maps.Keys(files)))
 	}
 	for _, keys := range [][]age.Identity{nil, {old}} {
@@ -232,7 +233,7 @@ func TestEncryptedInterrupted(t *testing.T) {
 			checkIntactWith(t, m.Mount(), next)
 		}
 		took := c.mustTakeFor(m.Mount(), next.Recipient())
-		if files := contents(t, m.Mount()); checkIntactWith(t, m.Mount(), next) != 20 || len(files) != 2*took.Files+2 {
+		if files := contents(t, m.Mount()); checkIntactWith(t, m.Mount(), next) != 20 || len(files) != 2*took.Files+3 {
 			t.Fatalf("after %d calls: %v", calls, slices.Sorted(maps.Keys(files)))
 		}
 	}

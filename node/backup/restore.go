@@ -121,7 +121,7 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, 
 	if err := errors.Join(ctx.Err(), r.Space.check(want), to.Files().MkdirAll(to.Dir())); err != nil {
 		return err
 	}
-	if _, err := removeData(to.Files(), to.Dir(), m, nil); err != nil { // left over from an earlier restore
+	if _, err := removeData(to.Files(), to.Dir(), namesOf(m, nil).has); err != nil { // left over from an earlier restore
 		return err
 	}
 

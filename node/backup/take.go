@@ -101,6 +101,8 @@ type takeRun struct {
 	pinName    string          // "" without an ObjectStore
 	fenced     bool            // the cluster doesn't own its objects; see narrowPin
 	done       map[string]bool // data files that this run has kept or copied
+	// neededByOld calls readNeededByOld at most once. A run that only adds files doesn't need it.
+	neededByOld func() (nameSet, error)
 }
 
 // Run brings the backup in a directory up to date. If it fails, the last complete backup stays usable. The next run
@@ -108,6 +110,7 @@ type takeRun struct {
 func (t Take) Run(ctx context.Context) (Taken, error) {
 	t.Pause = cmp.Or(t.Pause, time.Second)
 	x := &takeRun{Take: t, done: make(map[string]bool)}
+	x.neededByOld = sync.OnceValues(x.readNeededByOld)
 	if err := x.prepare(); err != nil {
 		return Taken{}, err
 	}
@@ -151,14 +154,22 @@ func (x *takeRun) prepare() (err error) {
 	x.choosePin()
 	if x.old != nil {
 		x.out.Before = x.old.Seq
-	} else if err = x.To.MkdirAll("."); err == nil {
-		err = disk.WriteBytes(x.To, ".", unfinishedFile,
-			[]byte("This backup is incomplete. Run chorale backup again to continue it.\n"))
-	}
-	if err != nil {
+	} else if err := x.markUnfinished(); err != nil {
 		return err
 	}
 	return x.To.MkdirAll(dataDir)
+}
+
+// markUnfinished writes the marker file, unless it exists: the disk may be full of leftovers, or the marker may be a
+// renamed description.
+func (x *takeRun) markUnfinished() error {
+	if _, err := readAtMost(x.To, unfinishedFile, 1); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := x.To.MkdirAll("."); err != nil {
+		return err
+	}
+	return disk.WriteBytes(x.To, ".", unfinishedFile, []byte(unfinishedText))
 }
 
 // checkClearText returns an error if the directory has an encrypted backup, even an unfinished one.
@@ -203,6 +214,9 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 }
 
 func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
+	if err := x.removeLeftovers(namesOf(m, x.encryption)); err != nil {
+		return err
+	}
 	sizes, err := x.listSizes()
 	if err != nil {
 		return err
@@ -214,7 +228,8 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 	// Go on after a file that the cluster has deleted, so that the next attempt has little left to copy.
 	var missing error
 	for f, p := range eachFile(ctx, m, x.Progress) {
-		if x.done[f.Name()] {
+		// A file that was a leftover for the previous state can be needed again, if this state is from a node that lags.
+		if _, here := sizes[x.encryption.fileName(f.Name())]; here && x.done[f.Name()] {
 			continue
 		}
 		if !x.Repair && x.looksComplete(f, sizes) {
@@ -278,6 +293,12 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	}
 
 	from, saved, file, err := x.receiveState(ctx)
+	if x.filledDestination(err) { // only the state could tell which leftovers are useful, so all must go
+		if err := x.removeLeftovers(nil); err != nil {
+			return nil, err
+		}
+		from, saved, file, err = x.receiveState(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -400,6 +421,13 @@ func (x *takeRun) receiveFile(f segments.FileMeta, p *progress, read func(io.Wri
 // finish replaces the description, and then removes the files that only the previous backup needed.
 func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	d := &x.out.Description
+	needed := namesOf(d.copiedFiles(saved.Manifest), x.encryption)
+	if x.encryption != nil {
+		if err := writeList(x.To, *d, needed); err != nil {
+			return Taken{}, err
+		}
+	}
+
 	err := x.To.Rename(newStateFile, d.State.Name)
 	if err == nil {
 		err = x.To.SyncDir(".")
@@ -412,14 +440,9 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 		return Taken{}, err
 	}
 
-	x.out.Removed, err = removeData(x.To, dataDir, d.copiedFiles(saved.Manifest), x.encryption)
-	_, other := remove(x.To, ".", func(name string) bool {
-		switch name {
-		case unfinishedFile, newStateFile, descriptionFile + disk.TempSuffix, unfinishedFile + disk.TempSuffix:
-			return true
-		}
-		return stateName.MatchString(name) && name != d.State.Name
-	})
+	needed[d.State.Name] = true
+	err = x.removeAllBut(needed.has)
+	_, other := remove(x.To, ".", func(name string) bool { return name == unfinishedFile || name == newStateFile })
 	if err = errors.Join(err, other); err != nil {
 		return x.out, fmt.Errorf(
 			"the backup is complete, but files that it no longer needs could not be removed; the next backup tries again: %w",
