@@ -232,6 +232,8 @@ type GetEndRequest struct {
 	WitnessRun uint64 `protobuf:"varint,4,opt,name=witness_run,json=witnessRun,proto3" json:"witness_run,omitempty"`
 	// The leader commits an empty entry first. Reads don't need that.
 	Barrier bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
+	// An erasure needs that entry, so it may use the disk reserve.
+	ForPurge bool `protobuf:"varint,6,opt,name=for_purge,json=forPurge,proto3" json:"for_purge,omitempty"`
 	// If set, the leader first makes sure that no further message gets a time before this one.
 	CloseTime     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=close_time,json=closeTime,proto3" json:"close_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -292,6 +294,13 @@ func (x *GetEndRequest) GetWitnessRun() uint64 {
 func (x *GetEndRequest) GetBarrier() bool {
 	if x != nil {
 		return x.Barrier
+	}
+	return false
+}
+
+func (x *GetEndRequest) GetForPurge() bool {
+	if x != nil {
+		return x.ForPurge
 	}
 	return false
 }
@@ -494,14 +503,15 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"\xc7\x01\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"\xe4\x01\n" +
 	"\rGetEndRequest\x12\x1d\n" +
 	"\n" +
 	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
 	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x1f\n" +
 	"\vwitness_run\x18\x04 \x01(\x04R\n" +
 	"witnessRun\x12\x18\n" +
-	"\abarrier\x18\x03 \x01(\bR\abarrier\x129\n" +
+	"\abarrier\x18\x03 \x01(\bR\abarrier\x12\x1b\n" +
+	"\tfor_purge\x18\x06 \x01(\bR\bforPurge\x129\n" +
 	"\n" +
 	"close_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcloseTime\"\x8a\x01\n" +
 	"\x0eGetEndResponse\x12\x10\n" +

@@ -35,48 +35,50 @@ const (
 )
 
 // commands is indexed by kind. The kinds are stored in the log, so they must not change.
-// kindPublish is handled separately.
+// kindPublish is handled separately. The second argument says whether a command may use the disk reserve; see Purpose.
 var commands = [...]command{
-	1:  jsonCommand((*FSM).applyGenesis),
-	3:  jsonCommand((*FSM).applyEdit),
-	4:  jsonCommand((*FSM).startJob),
-	5:  jsonCommand((*FSM).cancelJob),
-	6:  jsonCommand((*FSM).setRetention),
-	7:  jsonCommand((*FSM).expire),
-	8:  jsonCommand((*FSM).changeMember),
-	9:  jsonCommand((*FSM).raiseFeatures),
-	10: jsonCommand((*FSM).setRules),
-	11: jsonCommand((*FSM).trim),
-	12: jsonCommand((*FSM).dropFiles),
-	13: jsonCommand((*FSM).changeSettings),
-	14: jsonCommand((*FSM).changeAccess),
-	15: jsonCommand((*FSM).forget),
-	16: jsonCommand((*FSM).trimTopics),
-	17: jsonCommand((*FSM).editObjects),
-	18: jsonCommand((*FSM).openProducer),
-	19: jsonCommand((*FSM).recount),
-	20: jsonCommand((*FSM).release),
-	21: jsonCommand((*FSM).delete),
-	22: jsonCommand((*FSM).beginErasures),
-	23: jsonCommand((*FSM).endRewrite),
-	24: jsonCommand((*FSM).finishErasures),
-	25: jsonCommand((*FSM).recordBackup),
-	26: jsonCommand((*FSM).applySurvey),
+	1:  jsonCommand((*FSM).applyGenesis, KeepsAlive),
+	3:  jsonCommand((*FSM).applyEdit, FreesSpace), // a new segment lets the log be truncated
+	4:  jsonCommand((*FSM).startJob, FreesSpace),
+	5:  jsonCommand((*FSM).cancelJob, FreesSpace),
+	6:  jsonCommand((*FSM).setRetention, FreesSpace),
+	7:  jsonCommand((*FSM).expire, FreesSpace),
+	8:  jsonCommand((*FSM).changeMember, KeepsAlive),
+	9:  jsonCommand((*FSM).raiseFeatures, KeepsAlive), // once per level
+	10: jsonCommand((*FSM).setRules, FreesSpace),
+	11: jsonCommand((*FSM).trim, FreesSpace),
+	12: jsonCommand((*FSM).dropFiles, FreesSpace),
+	13: jsonCommand((*FSM).changeSettings, Ordinary),
+	14: jsonCommand((*FSM).changeAccess, Protects), // except for new tokens; see PurposeOf
+	15: jsonCommand((*FSM).forget, FreesSpace),
+	16: jsonCommand((*FSM).trimTopics, FreesSpace),
+	17: jsonCommand((*FSM).editObjects, FreesSpace),
+	18: jsonCommand((*FSM).openProducer, Ordinary),
+	19: jsonCommand((*FSM).recount, FreesSpace), // returns the freed space to the quotas
+	20: jsonCommand((*FSM).release, FreesSpace),
+	21: jsonCommand((*FSM).delete, FreesSpace),
+	22: jsonCommand((*FSM).beginErasures, FreesSpace),
+	23: jsonCommand((*FSM).endRewrite, FreesSpace),
+	24: jsonCommand((*FSM).finishErasures, FreesSpace),
+	25: jsonCommand((*FSM).recordBackup, Protects),
+	26: jsonCommand((*FSM).applySurvey, FreesSpace),
 }
 
 // command holds the functions that decode and apply one kind of command. An error from apply is a refusal, which
 // must be the same on all nodes. Only ErrNewer and a call of FSM.stop halt the state machine.
 type command struct {
-	of     reflect.Type
-	decode func([]byte) (any, error)
-	apply  func(f *FSM, index uint64, c any) error
+	of      reflect.Type
+	purpose Purpose
+	decode  func([]byte) (any, error)
+	apply   func(f *FSM, index uint64, c any) error
 }
 
 // jsonCommand returns the command whose body is a C in JSON. Decoding is strict: a node that ignored a newer version's
 // field would reach another state than the nodes that know it.
-func jsonCommand[C any](apply func(*FSM, uint64, C) error) command {
+func jsonCommand[C any](apply func(*FSM, uint64, C) error, purpose Purpose) command {
 	return command{
-		of: reflect.TypeFor[C](),
+		of:      reflect.TypeFor[C](),
+		purpose: purpose,
 		decode: func(b []byte) (any, error) {
 			var c C
 			err := strictjson.Unmarshal(b, &c)

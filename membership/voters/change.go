@@ -215,8 +215,8 @@ func (vs *Voters) begin(ctx context.Context) (unlock func(), err error) {
 		return unlock, err
 	}
 
-	// A nil entry is a barrier: it returns after all earlier entries.
-	if _, err := vs.Raft.Commit(ctx, nil); err != nil {
+	// The barrier returns after all earlier entries.
+	if err := vs.Raft.CommitBarrier(ctx, raftfsm.ForMembership); err != nil {
 		unlock()
 		return nil, err
 	}

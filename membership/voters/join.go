@@ -65,7 +65,7 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 	}
 
 	// A final refusal stops the node, so it must not come from a deposed leader's outdated list.
-	if err := vs.Raft.CommitBarrier(ctx); err != nil {
+	if err := vs.Raft.CommitBarrier(ctx, raftfsm.ForMembership); err != nil {
 		return 0, err
 	}
 	return vs.admit(ctx, q) // the confirmation may have brought this node up to date
@@ -173,7 +173,7 @@ func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
 	}
 
 	// Without a majority, the removal would stay in the log, and take effect just when the member's disk is back.
-	if err := vs.Raft.CommitBarrier(ctx); err != nil {
+	if err := vs.Raft.CommitBarrier(ctx, raftfsm.ForMembership); err != nil {
 		return err
 	}
 	vs.Log.Warn("a member has come back with an empty data directory: it joins as a new member", "node", q.ID)

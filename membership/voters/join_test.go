@@ -22,12 +22,12 @@ type delayed struct {
 	index   uint64
 }
 
-func (d *delayed) Servers() []raft.Server                   { return nil }
-func (d *delayed) StoredIndex(members.Run) uint64           { return 0 }
-func (d *delayed) CheckLeader() error                       { return nil }
-func (d *delayed) CommitBarrier(context.Context) error      { return nil }
-func (d *delayed) View() raftfsm.View                       { return raftfsm.View{} }
-func (d *delayed) Members() (members.List, <-chan struct{}) { return d.list, nil }
+func (d *delayed) Servers() []raft.Server                               { return nil }
+func (d *delayed) StoredIndex(members.Run) uint64                       { return 0 }
+func (d *delayed) CheckLeader() error                                   { return nil }
+func (d *delayed) CommitBarrier(context.Context, raftfsm.Purpose) error { return nil }
+func (d *delayed) View() raftfsm.View                                   { return raftfsm.View{} }
+func (d *delayed) Members() (members.List, <-chan struct{})             { return d.list, nil }
 func (d *delayed) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
 	return Health{}, errors.New("not reachable")
 }
@@ -133,7 +133,7 @@ func TestJoinWhileOriginalRuns(t *testing.T) {
 // deposed is a node that doesn't know yet that another one leads.
 type deposed struct{ answering }
 
-func (*deposed) CommitBarrier(context.Context) error { return raft.ErrLeadershipLost }
+func (*deposed) CommitBarrier(context.Context, raftfsm.Purpose) error { return raft.ErrLeadershipLost }
 
 // TestDeposedLeaderRefusesNobody checks that a node doesn't stop because of an outdated member list.
 func TestDeposedLeaderRefusesNobody(t *testing.T) {

@@ -64,8 +64,8 @@ type Raft interface {
 	// CheckLeader returns an error if this node isn't the leader or doesn't take commands yet.
 	CheckLeader() error
 	// CommitBarrier returns an error unless this node leads, and a majority stores its entries.
-	CommitBarrier(context.Context) error
-	// Commit commits an entry after all earlier ones, and returns its result. A nil entry is a barrier.
+	CommitBarrier(context.Context, raftfsm.Purpose) error
+	// Commit commits a command after all earlier ones, and returns its result.
 	Commit(ctx context.Context, entry []byte) (raftfsm.Result, error)
 
 	AddNonvoter(context.Context, raft.ServerID, raft.ServerAddress) error

@@ -92,10 +92,11 @@ func newNodes(t *testing.T, count int, adjust ...func(*Options)) (nodes []*testN
 		o := Options{
 			ID: id, Config: DefaultConfig(), Logs: logs, Stable: logs, Snapshots: n.snapshots, Transport: n.network,
 			State: n.state, StateBytes: func() int64 { return 0 }, SnapshotBytes: testSnapshotBytes,
-			Run:   members.Run(i + 1),
-			Space: func() disk.SpaceStatus { return disk.SpaceStatus{} },
-			Now:   func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
-			Fail:  func(err error) { t.Error(err) }, Log: hclog.NewNullLogger(),
+			Run:        members.Run(i + 1),
+			Space:      func() disk.SpaceStatus { return disk.SpaceStatus{} },
+			CheckDisks: func(int) error { return nil },
+			Now:        func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
+			Fail:       func(err error) { t.Error(err) }, Log: hclog.NewNullLogger(),
 		}
 		for _, f := range adjust {
 			f(&o)
@@ -159,7 +160,8 @@ func (n *testNode) publish(payloadBytes int) {
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: "a/b/c", Draft: message.Draft{Payload: make([]byte, payloadBytes)}})
 	result := make(chan error, 1)
-	n.Submit(b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) { result <- err })
+	batch := b.Encode(nil, message.ProducerID{})
+	n.Submit(batch, raftfsm.ForMessages, func(_ []raftfsm.Outcome, err error) { result <- err })
 	if err := <-result; err != nil {
 		n.t.Fatal(err)
 	}

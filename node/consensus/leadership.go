@@ -2,12 +2,14 @@ package consensus
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
 	"chorale/internal/wait"
 	"chorale/node/status/failure"
+	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
 )
@@ -111,17 +113,19 @@ func (n *Node) CheckLeader() error {
 	return nil
 }
 
-// CommitBarrier returns nil if this node leads, and has committed and applied a barrier. Unlike ConfirmRead, it costs
-// each node a sync. In return, all earlier proposals have their results, and a majority is known to store entries.
-// Errors wrap failure.ErrUnavailable.
-func (n *Node) CommitBarrier(ctx context.Context) error {
+// CommitBarrier returns nil if this node leads, and has committed and applied a barrier: an empty entry. Unlike
+// ConfirmRead, it costs each node a sync. In return, all earlier proposals have their results, and a majority is known
+// to store entries. Errors wrap failure.ErrUnavailable.
+func (n *Node) CommitBarrier(ctx context.Context, purpose raftfsm.Purpose) error {
 	if err := n.CheckLeader(); err != nil {
 		return err
 	}
-	if _, err := n.Commit(ctx, nil); err != nil {
-		return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", failure.ErrUnavailable, err)
+
+	_, err := n.commit(ctx, proposal{purpose: purpose})
+	if err == nil || errors.Is(err, ErrDisksFull) {
+		return err
 	}
-	return nil
+	return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", failure.ErrUnavailable, err)
 }
 
 // Term is what a node does in each term in which it leads. The context of both functions ends with the term.
@@ -200,7 +204,7 @@ func (n *Node) beginTerm(ctx context.Context, term Term) (end func()) {
 // ctx ends first.
 func (n *Node) applyEarlierTerms(ctx context.Context) bool {
 	for {
-		if _, err := n.Commit(ctx, nil); err == nil {
+		if _, err := n.commit(ctx, proposal{purpose: raftfsm.ForElection}); err == nil {
 			return true
 		}
 		if !wait.Sleep(ctx, barrierRetry) {

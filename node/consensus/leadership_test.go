@@ -58,7 +58,7 @@ func TestLeaderThatCannotCommitStepsDown(t *testing.T) {
 			}
 			return send()
 		})
-		go leader.Commit(t.Context(), nil)
+		go leader.commit(t.Context(), proposal{})
 
 		time.Sleep(stepDownAfter / 2)
 		leader.must(leader.CheckLeader())
@@ -95,7 +95,7 @@ func TestStuckTransferStopsTheNode(t *testing.T) {
 		}
 
 		for start := time.Now(); time.Since(start) < 2*transferWait; time.Sleep(time.Second) {
-			if _, err := leader.Commit(t.Context(), nil); !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
+			if _, err := leader.commit(t.Context(), proposal{}); !errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 				t.Errorf("got %v: if Raft now ends such a transfer, delete checkTransfer", err)
 			}
 		}

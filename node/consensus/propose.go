@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"errors"
 
 	"chorale/internal/wait"
 	"chorale/node/status/failure"
@@ -11,18 +12,38 @@ import (
 // This file has the ways into the Raft log. They share one queue (the committer), which makes entries of them and
 // answers in order. Nothing is forwarded: on a node that doesn't lead, they fail with failure.ErrUnavailable.
 
-// Submit queues an encoded batch of messages for the next group commit. It doesn't block, so the caller must apply
-// backpressure to bound the queue.
+// ErrDisksFull marks the refusal of an entry that may not use the disk reserve.
+var ErrDisksFull = errors.New("its disks are nearly full")
+
+// enqueue is the only way into the committer's queue. While the disks are nearly full, it refuses a proposal unless its
+// purpose may use the reserve; raftfsm/reserve.go has the rule. After an error, p.done isn't called.
+func (n *Node) enqueue(p proposal) error {
+	if !p.purpose.MayUseReserve() {
+		if err := n.options.CheckDisks(len(p.batch) + len(p.command)); err != nil {
+			return err
+		}
+	}
+
+	if !n.committer.put(p) {
+		return errShuttingDown
+	}
+	return nil
+}
+
+// Submit queues an encoded batch of messages for the next group commit. It doesn't wait for room in the queue, so the
+// caller must apply backpressure.
 //
 // The callback is called exactly once and must not block. It gets the outcomes after a majority has stored the batch
 // and this node has applied it. The caller must not change the batch until then. Errors wrap failure.ErrUnavailable or
 // failure.ErrUnknown.
-func (n *Node) Submit(batch []byte, done func([]raftfsm.Outcome, error)) {
-	ok := n.committer.put(proposal{batch: batch, done: func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) {
-		done(outcomes, err)
-	}})
-	if !ok {
-		done(nil, errShuttingDown)
+func (n *Node) Submit(batch []byte, purpose raftfsm.Purpose, done func([]raftfsm.Outcome, error)) {
+	err := n.enqueue(proposal{
+		batch:   batch,
+		purpose: purpose,
+		done:    func(outcomes []raftfsm.Outcome, _ raftfsm.Result, err error) { done(outcomes, err) },
+	})
+	if err != nil {
+		done(nil, err)
 	}
 }
 
@@ -36,19 +57,18 @@ func (n *Node) Propose(ctx context.Context, command any) error {
 	return err
 }
 
-// Commit commits an encoded command after all earlier proposals, and returns its result. If the command is nil, it
-// commits a barrier: an empty entry that is applied after all earlier ones.
+// Commit commits an encoded command after all earlier proposals, and returns its result.
 //
 // An error that wraps failure.ErrUnavailable means that nothing was stored. After failure.ErrUnknown or the error of
 // ctx, the command may still be applied.
 func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, error) {
-	return n.commit(ctx, proposal{command: command})
+	return n.commit(ctx, proposal{command: command, purpose: raftfsm.PurposeOf(command)})
 }
 
 // CloseTime commits an entry that has the leader's time from after the call began. It shares the entry with concurrent
 // calls and with batches. If there are no batches, it is a publish entry without any. The errors are those of Commit.
 func (n *Node) CloseTime(ctx context.Context) error {
-	_, err := n.commit(ctx, proposal{closesTime: true})
+	_, err := n.commit(ctx, proposal{closesTime: true, purpose: raftfsm.ForClosingTime})
 	return err
 }
 
@@ -61,8 +81,8 @@ func (n *Node) commit(ctx context.Context, p proposal) (raftfsm.Result, error) {
 
 	answered := make(chan answer, 1)
 	p.done = func(_ []raftfsm.Outcome, result raftfsm.Result, err error) { answered <- answer{result, err} }
-	if !n.committer.put(p) {
-		return raftfsm.Result{}, errShuttingDown
+	if err := n.enqueue(p); err != nil {
+		return raftfsm.Result{}, err
 	}
 
 	select {

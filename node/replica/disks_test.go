@@ -79,6 +79,65 @@ func TestFullDisks(t *testing.T) {
 	})
 }
 
+// TestClientsWriteNothingOnFullDisks tries each way in which a client can cause an entry, on each node.
+func TestClientsWriteNothingOnFullDisks(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		ctx := c.t.Context()
+		c.leader().mustPublish("a", "one")
+		for _, n := range c.nodes {
+			n.full(true)
+		}
+		pass(time.Minute)
+		leader := c.leader().replica
+		before := leader.raft.CommitIndex()
+
+		refused := func(err error, advice string) {
+			t.Helper()
+			if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), advice) {
+				t.Errorf("got %v, want a refusal with %q", err, advice)
+			}
+		}
+		const full = "disks are nearly full"
+
+		readTime := time.Now().UnixNano()
+		for _, n := range c.nodes {
+			_, err := n.publish(batchOf(message.ProducerID{}, 0, "a", "x"))
+			refused(err, full)
+			refused(n.replica.CloseTime(ctx, readTime), "use an earlier time or a seq")
+			refused(n.replica.CommitBarrier(ctx), full)
+		}
+		_, err := leader.AsLeader().OpenProducer(ctx, message.ProducerID{1}, 0, 1)
+		refused(err, full)
+		_, err = leader.AsLeader().ChangeSettings(ctx, raftfsm.Settings{PayloadLimit: 1000})
+		refused(err, full)
+
+		// These reads need no entry.
+		must.Get(leader.AsLeader().Producer(ctx, message.ProducerID{1}))
+		pass(time.Minute)
+		for _, n := range c.nodes {
+			must.OK(t, n.replica.CloseTime(ctx, readTime))
+		}
+		must.Equal(t, leader.raft.CommitIndex(), before)
+	})
+}
+
+// TestClusterLivesOnFullDisks checks the barriers that may use the reserve: those of purges, elections and membership.
+func TestClusterLivesOnFullDisks(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		old := c.leader()
+		for _, n := range c.nodes {
+			n.full(true)
+		}
+		pass(5 * time.Second)
+		for _, n := range c.nodes {
+			must.OK(t, n.replica.purger.Barrier(c.t.Context()))
+		}
+
+		c.succeeds(old.stop())
+		must.OK(t, c.leader().replica.raft.CommitBarrier(c.t.Context(), raftfsm.ForMembership))
+	})
+}
+
 // TestFollowerWithoutSpace checks that retention frees the disk of a follower that can't store the change, and that the
 // follower keeps its files until then.
 func TestFollowerWithoutSpace(t *testing.T) {
@@ -189,14 +248,14 @@ func TestFullLeaderTriesAll(t *testing.T) {
 	}
 }
 
-// TestBarriersOnFullDisk checks that a node truncates its log before the barriers of clients use up its reserve.
+// TestBarriersOnFullDisk checks that a node truncates its log before barriers use up its reserve.
 func TestBarriersOnFullDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.full(true)
 		for range n.free.Load() / consensus.EntryPadding {
 			pass(100 * time.Millisecond)
-			if err := n.replica.Raft().CommitBarrier(context.Background()); err != nil {
+			if err := n.replica.Raft().CommitBarrier(context.Background(), raftfsm.ForPurge); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -208,17 +267,18 @@ func TestBarriersOnFullDisk(t *testing.T) {
 }
 
 // TestReadsUntilNowOnFullDisk checks that reads which close the time aren't taken for publishes. Frequent ones must not
-// delay the snapshot that frees the log, and rare ones must not each cause another snapshot.
+// delay the snapshot that frees the log, and rare ones must not each cause another snapshot. Only a
+// follower gets such entries while its disk is full.
 func TestReadsUntilNowOnFullDisk(t *testing.T) {
 	for _, pause := range []time.Duration{200 * time.Millisecond, 3 * time.Second} {
-		inBubble(t, 1, nil, func(c *cluster) {
-			n := c.leader()
-			n.mustPublish("a", "1")
+		inBubble(t, 3, nil, func(c *cluster) {
+			leader, n := c.leader(), c.follower()
+			leader.mustPublish("a", "1")
 			n.full(true)
 			snapshotAfterReads := func() (index uint64) {
 				for range 6 * time.Second / pause {
 					pass(pause)
-					must.Equal(t, n.seqAt(time.Now()), 1)
+					must.Equal(t, leader.seqAt(time.Now()), 1)
 				}
 				if list, _ := n.snaps.List(); len(list) > 0 {
 					return list[0].Index

@@ -203,6 +203,7 @@ func (r *Replica) createState() {
 		SnapshotBytes:  s.SnapshotBytes,
 		UnappliedBytes: s.HeapBytes / logShare,
 		Space:          r.space.Status,
+		CheckDisks:     func(bytes int) error { return r.duties.CheckDisks(bytes) },
 		Now:            r.clock.Now,
 		Committed:      env.Committed,
 		CommitIndex:    env.CommitIndex,
@@ -290,7 +291,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 		Raft:     r.raft,
 		Root:     r.watchdog.Files(r.env.Files),
 		PurgeTip: r.warmUp.purge,
-		Barrier:  r.CommitBarrier,
+		Barrier:  r.commitPurgeBarrier,
 		CaughtUp: r.caughtUp.Done(),
 		Log:      r.log,
 	}

@@ -198,7 +198,8 @@ func (r *Replica) propose(
 		return
 	}
 
-	if err := r.duties.CheckDisks(len(batch)); err != nil {
+	// Raft would refuse the batch, too. But full disks also stall merges and memtables, and the client needs the cause.
+	if err := r.duties.FullDisks(); err != nil {
 		done(nil, err)
 		return
 	}
@@ -221,7 +222,7 @@ func (r *Replica) propose(
 		done(nil, err)
 		return
 	}
-	r.raft.Submit(batch, done)
+	r.raft.Submit(batch, raftfsm.ForMessages, done)
 }
 
 // memtablesFull reports whether this node has more memtables than a leader may have.

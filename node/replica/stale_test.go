@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/node/recovery/subscription"
+	"chorale/raftfsm"
 )
 
 // TestStaleAfterRestart starts one of three nodes. It must serve what was committed but not the rest of its log, and
@@ -69,7 +70,7 @@ func TestStaleAfterBarriers(t *testing.T) {
 	inBubble(t, 2, nil, func(c *cluster) {
 		n := c.leader()
 		for range 3 {
-			if err := n.replica.Raft().CommitBarrier(context.Background()); err != nil {
+			if err := n.replica.Raft().CommitBarrier(context.Background(), raftfsm.ForPurge); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -63,9 +63,19 @@ func (r *Replica) askLeader(ctx context.Context, closeTime int64) (end, index ui
 	return answer.end, answer.index, nil
 }
 
-// CommitBarrier makes the leader commit an entry. Unlike a read, that shows that the cluster can store entries. The
-// purge of the log after an erasure can also need one more applied entry, which an idle cluster would never produce.
+// CommitBarrier makes the leader commit an entry. Unlike a read, that shows that the cluster can store entries. So it
+// fails while the disks are nearly full.
 func (r *Replica) CommitBarrier(ctx context.Context) error {
+	return r.askForBarrier(ctx, EndRequest{Barrier: true})
+}
+
+// commitPurgeBarrier is like CommitBarrier, but may use the disk reserve. The purge of the log after an erasure can
+// need one more applied entry, which an idle cluster would never produce.
+func (r *Replica) commitPurgeBarrier(ctx context.Context) error {
+	return r.askForBarrier(ctx, EndRequest{Barrier: true, ForPurge: true})
+}
+
+func (r *Replica) askForBarrier(ctx context.Context, q EndRequest) error {
 	leader, local := r.raft.Leader()
 	if leader == "" {
 		return errNoLeader
@@ -74,9 +84,10 @@ func (r *Replica) CommitBarrier(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
 	if local {
-		return r.raft.CommitBarrier(ctx)
+		_, err := r.calls.End(ctx, q)
+		return err
 	}
-	_, _, _, err := r.env.Peers.LeaderEnd(ctx, leader, EndRequest{Barrier: true})
+	_, _, _, err := r.env.Peers.LeaderEnd(ctx, leader, q)
 	return err
 }
 

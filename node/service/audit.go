@@ -15,6 +15,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/replica"
+	"chorale/raftfsm"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -61,6 +62,9 @@ type auditRecord struct {
 	Suppressed uint64    `json:"suppressed,omitempty"` // further refusals that have no record
 
 	erases bool // the record must not show the filter, not even in the text of an error
+	// mayUseReserve lets the leader store the record while the disks are nearly full. No quota limits the records, so a
+	// client that repeats any other call would fill the disk reserve.
+	mayUseReserve bool
 }
 
 type auditToken struct {
@@ -99,16 +103,17 @@ func (s *Caller) newRecord(action string) auditRecord {
 // withAudit makes a call, and records it in the audit log. The request is stored first, so no call takes effect without
 // a record. The exception is a Drain of this node, which runs even if its record can't be stored. This node may have
 // missed a revocation, so the leader checks the caller's credentials again before storing the request.
-func (s *Caller) withAudit(ctx context.Context, action string, request any, call func(context.Context) error) error {
+func (s *Caller) withAudit(ctx context.Context, rule *rule, request any, call func(context.Context) error) error {
 	request, erases := withoutErasedFilter(request)
 	encoded, err := encodeRequest(request)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 
-	r := s.newRecord(action)
+	r := s.newRecord(rule.name)
 	r.Request = encoded
 	r.erases = erases
+	r.mayUseReserve = rule.has(onFullDisks) && s.token.Operates()
 	switch err := s.record(ctx, r); {
 	case err == nil:
 	case isKind(err, Unauthenticated):
@@ -142,6 +147,7 @@ func withoutErasedFilter(request any) (_ any, erases bool) {
 
 // recordResult stores the second record of a call, even if the caller has given up. The result is nil or an *Error.
 func (s *core) recordResult(ctx context.Context, r auditRecord, result error) {
+	r.mayUseReserve = true // a call whose request is in the log also gets its result there
 	r.Result = "OK"
 	if e, ok := errors.AsType[*Error](result); ok {
 		r.Result = string(e.Kind)
@@ -191,10 +197,8 @@ func (s *Caller) record(ctx context.Context, r auditRecord) error {
 		return err
 	}
 
-	// No quota limits the records, so a client that repeats a call would otherwise fill the disk reserve.
-	mayUseReserve := s.token.Operates() && !r.Refused
 	q := &api.AuditRequest{
-		Record: bytes.TrimSpace(b.Bytes()), Fingerprint: s.key.Fingerprint, Dispensable: !mayUseReserve,
+		Record: bytes.TrimSpace(b.Bytes()), Fingerprint: s.key.Fingerprint, Dispensable: !r.mayUseReserve,
 	}
 	for deadline := s.electionDeadline(); ; {
 		_, err := s.audit(ctx, q)
@@ -215,11 +219,10 @@ func (s *core) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditRespon
 	if s.isRevoked(q.Fingerprint) {
 		return nil, newError(Unauthenticated, api.ReasonRevoked, "your certificate was revoked", nil)
 	}
-	if q.Dispensable {
-		if err := s.replica.AsLeader().CheckDisks(len(q.Record)); err != nil {
-			return nil, err
-		}
-	}
 
-	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, q.Record)
+	purpose := raftfsm.ForEmergencyAudit
+	if q.Dispensable {
+		purpose = raftfsm.ForMessages
+	}
+	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, q.Record, purpose)
 }

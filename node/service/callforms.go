@@ -176,7 +176,7 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 		defer s.stopIfDrained()
 	}
 	if s.audits(r) {
-		return s.withAudit(ctx, r.name, request, func(ctx context.Context) error {
+		return s.withAudit(ctx, r, request, func(ctx context.Context) error {
 			recorded = true
 			return handle(ctx)
 		})

@@ -60,39 +60,39 @@ var (
 var (
 	GetRetention     = unary("GetRetention", users, onLeader, (*Caller).getRetention)
 	PreviewRetention = unary("PreviewRetention", admins, onLeader, (*Caller).previewRetention)
-	SetRetention     = unary("SetRetention", admins, onLeader|audited, (*Caller).setRetention)
+	SetRetention     = unary("SetRetention", admins, onLeader|audited|onFullDisks, (*Caller).setRetention)
 	PreviewDeletion  = unary("PreviewDeletion", admins, onLeader, (*Caller).previewDeletion)
 	PreviewRemoval   = unary("PreviewRemoval", users, 0, (*Caller).previewRemoval)
-	Delete           = unary("Delete", admins, onLeader|audited, (*Caller).delete)
+	Delete           = unary("Delete", admins, onLeader|audited|onFullDisks, (*Caller).delete)
 
 	ListErasures  = unary("ListErasures", overseers, onLeader, (*Caller).listErasures)
-	BeginErasures = unary("BeginErasures", operating, onLeader|audited, (*Caller).beginErasures)
-	RecordBackup  = unary("RecordBackup", operators, onLeader|audited, (*Caller).recordBackup)
+	BeginErasures = unary("BeginErasures", operating, onLeader|audited|onFullDisks, (*Caller).beginErasures)
+	RecordBackup  = unary("RecordBackup", operators, onLeader|audited|onFullDisks, (*Caller).recordBackup)
 
 	GetCaller   = unary("GetCaller", users, 0, (*Caller).getCaller)
 	ListTokens  = unary("ListTokens", users, onLeader, (*Caller).listTokens)
 	CreateToken = unary("CreateToken", admins, onLeader|audited|changesAccess, (*Caller).createToken)
-	RotateToken = unary("RotateToken", admins, onLeader|audited|changesAccess, (*Caller).rotateToken)
-	RevokeToken = unary("RevokeToken", admins, onLeader|audited|changesAccess, (*Caller).revokeToken)
+	RotateToken = unary("RotateToken", admins, onLeader|audited|changesAccess|onFullDisks, (*Caller).rotateToken)
+	RevokeToken = unary("RevokeToken", admins, onLeader|audited|changesAccess|onFullDisks, (*Caller).revokeToken)
 	ListQuotas  = unary("ListQuotas", users, onLeader, (*Caller).listQuotas)
-	SetQuota    = unary("SetQuota", admins, onLeader|audited|changesAccess, (*Caller).setQuota)
+	SetQuota    = unary("SetQuota", admins, onLeader|audited|changesAccess|onFullDisks, (*Caller).setQuota)
 
-	RevokeCertificates = unary("RevokeCertificates", operating, onLeader|audited|changesAccess,
+	RevokeCertificates = unary("RevokeCertificates", operating, onLeader|audited|changesAccess|onFullDisks,
 		(*Caller).revokeCertificates)
-	ReinstateCertificate = unary("ReinstateCertificate", operators, onLeader|audited|changesAccess,
+	ReinstateCertificate = unary("ReinstateCertificate", operators, onLeader|audited|changesAccess|onFullDisks,
 		(*Caller).reinstateCertificate)
 	ListCertificates = unary("ListCertificates", operating, 0, (*Caller).listCertificates)
 
 	Init               = unary("Init", operators, 0, (*Caller).initCluster)
 	ListMembers        = unary("ListMembers", users, 0, (*Caller).listMembers)
-	ChangeMember       = unary("ChangeMember", operating, onLeader|audited, (*Caller).changeMember)
-	TransferLeadership = unary("TransferLeadership", operating, onLeader|audited, (*Caller).transferLeadership)
-	Drain              = unary("Drain", operating, audited, (*Caller).drain)
+	ChangeMember       = unary("ChangeMember", operating, onLeader|audited|onFullDisks, (*Caller).changeMember)
+	TransferLeadership = unary("TransferLeadership", operating, onLeader|audited|onFullDisks, (*Caller).transferLeadership)
+	Drain              = unary("Drain", operating, audited|onFullDisks, (*Caller).drain)
 	ChangeSettings     = unary("ChangeSettings", operating, onLeader|audited, (*Caller).changeSettings)
 
 	VerifyFiles  = unary("VerifyFiles", operating, 0, (*Caller).verifyFiles)
-	CheckObjects = unary("CheckObjects", operating, audited, (*Caller).checkObjects)
-	ReadState    = streaming("ReadState", operators, audited, (*Caller).readState)
+	CheckObjects = unary("CheckObjects", operating, audited|onFullDisks, (*Caller).checkObjects)
+	ReadState    = streaming("ReadState", operators, audited|onFullDisks, (*Caller).readState)
 	ReadFile     = streaming("ReadFile", operators, 0, (*Caller).fetchFile)
 
 	GetOverview       = unary("GetOverview", users, 0, (*Caller).getOverview)
@@ -160,6 +160,9 @@ const (
 	audited
 	// changesAccess records an audited call even if the cluster has no audit log yet, as for its first token.
 	changesAccess
+	// onFullDisks lets an operator make an audited call while the disks are nearly full: its audit record may then use the
+	// disk reserve. It is for the calls whose own entries may do so; see raftfsm.Purpose.
+	onFullDisks
 	// allowsStale says that the request can allow a stale read. The handler checks that the node is ready for it.
 	allowsStale
 	// monitorsNode says that the call only describes this node. Operators need such calls most while it isn't ready.

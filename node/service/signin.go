@@ -94,8 +94,11 @@ func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Ca
 	return caller, nil
 }
 
-// auditedSignIn records a sign-in in the audit log.
-var auditedSignIn = rule{"SignIn", users, audited}
+// These rules record a sign-in and a sign-out in the audit log.
+var (
+	auditedSignIn  = rule{"SignIn", users, audited}
+	auditedSignOut = rule{"SignOut", users, audited}
+)
 
 func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error) {
 	if s.token == access.Root {
@@ -162,7 +165,7 @@ func (s *Caller) signOut(ctx context.Context, _ *struct{}) (*struct{}, error) {
 		return &struct{}{}, nil
 	}
 
-	err := s.withAudit(ctx, "SignOut", nil, func(ctx context.Context) error {
+	err := s.withAudit(ctx, &auditedSignOut, nil, func(ctx context.Context) error {
 		return s.asNode().writeSignIns(ctx, message.Write{Key: s.validity.signIn})
 	})
 	if err == nil {

@@ -24,7 +24,12 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 	}
 
 	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Run: members.Run(q.WitnessRun), Term: q.WitnessTerm}
-	request := replica.EndRequest{Witness: witness, Barrier: q.Barrier, CloseTime: api.Nanos(q.CloseTime)}
+	request := replica.EndRequest{
+		Witness:   witness,
+		Barrier:   q.Barrier,
+		ForPurge:  q.ForPurge,
+		CloseTime: api.Nanos(q.CloseTime),
+	}
 	end, err := s.replica.AsLeader().End(ctx, request)
 	if err != nil {
 		return nil, err

@@ -5,12 +5,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/must"
 	"chorale/internal/retention"
@@ -34,31 +32,6 @@ func TestAuditRecordsAreBounded(t *testing.T) {
 	}
 	if n := len(slices.MaxFunc(r.auditLog(), func(a, b []byte) int { return len(a) - len(b) })); n < 16_000 || n > 17_000 {
 		t.Errorf("the largest record has %d bytes, want that of the first request", n)
-	}
-}
-
-func TestOnlyOperatorsAuditIntoTheDiskReserve(t *testing.T) {
-	t.Parallel()
-	var free atomic.Int64
-	free.Store(50 << 20)
-	r := newRigOn(t, servicetest.WithSpace(t, func() (disk.Space, error) {
-		return disk.Space{Free: free.Load(), Total: 100 << 20}, nil
-	}))
-	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}})
-	operator := r.token(r.root, "operator", adminOf("**"))
-
-	free.Store(8 << 20)
-	r.Until("the disk is nearly full", func() bool { return r.AsLeader().CheckDisks(0) != nil })
-	before := len(r.auditLog())
-
-	_, err := DeleteGroup.Do(t.Context(), worker, &api.DeleteGroupRequest{Name: "a/missing"})
-	if added := len(r.auditLog()) - before; kindOf(err) != Unavailable || added != 0 {
-		t.Errorf("got %v and %d records, want a refusal and none", err, added)
-	}
-
-	must.Get(RevokeToken.Do(t.Context(), operator, &api.TokenName{Name: "worker"}))
-	if added := len(r.auditLog()) - before; added != 2 {
-		t.Errorf("the operator's call has %d records, want 2", added)
 	}
 }
 

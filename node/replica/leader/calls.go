@@ -121,7 +121,7 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 // cancellation then arrives right after it. Committing a barrier first leaves time for that, so the old change is
 // dropped. A change of retention with a version doesn't depend on that.
 func (c *Calls) configure(ctx context.Context, command any) error {
-	if err := c.raft.CommitBarrier(ctx); err != nil {
+	if err := c.raft.CommitBarrier(ctx, raftfsm.PurposeOf(raftfsm.Encode(command))); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
@@ -142,11 +142,19 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 }
 
 // Producer describes a producer. The result is zero if the producer is unknown. Producer first waits for batches in
-// flight.
+// flight. It writes nothing, because every client may call it.
 func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Producer, error) {
-	if err := c.raft.CommitBarrier(ctx); err != nil {
+	if err := c.raft.CheckLeader(); err != nil {
 		return raftfsm.Producer{}, err
 	}
+	if err := c.raft.AwaitProposals(ctx); err != nil {
+		return raftfsm.Producer{}, fmt.Errorf("%w: the leader has batches that aren't committed yet: %w",
+			failure.ErrUnavailable, err)
+	}
+	if err := c.raft.ConfirmRead(ctx); err != nil {
+		return raftfsm.Producer{}, err
+	}
+
 	p, _ := c.state.Producer(id)
 	return p, nil
 }
@@ -162,10 +170,6 @@ func (c *Calls) OpenProducer(
 
 	uptime := c.duties.Clock.Now().Uptime
 	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Tenant: tenant, Instance: instance, Uptime: uptime})
-	if err := c.duties.CheckDisks(len(command)); err != nil {
-		return 0, err
-	}
-
 	result, err := c.raft.Commit(ctx, command)
 	switch p, known := c.state.Producer(id); {
 	case err != nil:
@@ -189,9 +193,9 @@ func (c *Calls) ChangeAccess(ctx context.Context, change access.Change) error {
 	return c.raft.Propose(ctx, change)
 }
 
-// Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when
-// the disks or the queues are full.
-func (c *Calls) Audit(ctx context.Context, record []byte) error {
+// Audit appends a record to the audit log. It bypasses the backpressure on other messages, so that an operator can act
+// when the queues are full. The purpose decides whether that also holds for full disks.
+func (c *Calls) Audit(ctx context.Context, record []byte, purpose raftfsm.Purpose) error {
 	if err := c.raft.CheckLeader(); err != nil {
 		return err
 	}
@@ -204,7 +208,7 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	}
 
 	result := make(chan error, 1)
-	c.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
+	c.raft.Submit(batch, purpose, func(_ []raftfsm.Outcome, err error) { result <- err })
 	select {
 	case err := <-result:
 		return err
@@ -213,20 +217,14 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	}
 }
 
-// CheckDisks returns an error if the cluster has no room for a batch of this size, apart from the disk reserve.
-func (c *Calls) CheckDisks(bytes int) error {
-	if err := c.raft.CheckLeader(); err != nil {
-		return err
-	}
-	return c.duties.CheckDisks(bytes)
-}
-
 // EndRequest is how another node asks for the end of the stream.
 type EndRequest struct {
 	// Witness can save the leader a round trip.
 	Witness consensus.Witness
 	// Barrier makes the leader commit an entry first. Reads don't need that.
 	Barrier bool
+	// ForPurge says that an erasure needs the barrier, which may then use the disk reserve.
+	ForPurge bool
 	// CloseTime, if not 0, asks for an end that has all messages that will ever have an earlier time, in ns.
 	CloseTime int64
 }
@@ -240,8 +238,10 @@ func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
 	}
 
 	switch {
+	case q.Barrier && q.ForPurge:
+		err = c.raft.CommitBarrier(ctx, raftfsm.ForPurge)
 	case q.Barrier:
-		err = c.raft.CommitBarrier(ctx)
+		err = c.raft.CommitBarrier(ctx, raftfsm.ForEviction)
 	case q.CloseTime != 0:
 		err = c.closeTime(ctx, q.CloseTime, q.Witness)
 	default:

@@ -52,6 +52,7 @@ func startVoter(t *testing.T, network consensus.Transport, run members.Run) *Cal
 		StateBytes:    func() int64 { return 0 },
 		SnapshotBytes: 1 << 30,
 		Space:         d.Space.Status,
+		CheckDisks:    d.CheckDisks,
 		Now:           d.Clock.Now,
 		Fail:          func(err error) { t.Error(err) },
 		Log:           d.Log,
@@ -142,9 +143,9 @@ func TestOperatorActsOnFullDisks(t *testing.T) {
 		leader, _, _ := startPair(t)
 		full := errors.New("full")
 		leader.duties.full.Store(&full)
-		must.Fail(t, leader.CheckDisks(1), full)
+		must.Fail(t, leader.Audit(t.Context(), []byte("{}"), raftfsm.ForMessages), full)
 
-		must.OK(t, leader.Audit(t.Context(), []byte("{}")))
+		must.OK(t, leader.Audit(t.Context(), []byte("{}"), raftfsm.ForEmergencyAudit))
 		must.OK(t, errorOf(leader.Delete(t.Context(), raftfsm.Delete{Filter: "a", Announce: true})))
 		must.Equal(t, must.Get(leader.End(t.Context(), EndRequest{})), 2)
 	})

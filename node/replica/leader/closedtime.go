@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 //  2. If t is more than maxSetBack ago, no leader's clock will show it again. Only an entry that is already on its way
 //     can have an earlier time, so the leader waits for those. It writes nothing.
 //  3. Otherwise the leader waits until its clock has reached t, and commits an entry. Then the first case applies.
+//     Full disks refuse that entry, so the read fails until the second case applies.
 //
 // So the rule fails only if the cluster's time goes back by more than maxSetBack, which takes a wrong clock that a
 // majority doesn't outvote. docs/decisions/closed-time.md has the costs and the rejected alternatives.
@@ -68,6 +70,11 @@ func (c *Calls) closeTime(ctx context.Context, t int64, w consensus.Witness) err
 
 // notClosed doesn't wrap its cause, which can be failure.ErrUnknown: it is always safe to repeat a read.
 func notClosed(cause error) error {
+	if errors.Is(cause, consensus.ErrDisksFull) {
+		return fmt.Errorf("%w: a read that starts or ends at a time in the last %v needs a write to the disks: "+
+			"use an earlier time or a seq, or read up to the newest message (--until-tip). The write was refused: %v",
+			failure.ErrUnavailable, maxSetBack, cause)
+	}
 	return fmt.Errorf("%w: the leader could not guarantee that the read is complete up to its end time: %v",
 		failure.ErrUnavailable, cause)
 }

@@ -15,7 +15,8 @@ import (
 )
 
 // This file is the backpressure of full disks. The leader refuses messages while the disks still have a reserve,
-// because freeing space needs space too: retention works through entries of the log.
+// because freeing space needs space too: retention works through entries of the log. This file finds out whether the
+// disks are full, and raftfsm/reserve.go says which entries are then refused.
 
 const (
 	diskCheck = 500 * time.Millisecond
@@ -25,20 +26,20 @@ const (
 
 // fullError returns the error for batches that are refused because these nodes are low on space.
 func fullError(nodes []string) error {
-	return fmt.Errorf("%w: the cluster takes no new messages because its disks are nearly full (%s): "+
+	return fmt.Errorf("%w: the cluster takes no new messages because %w (%s): "+
 		"free space there, or delete old messages with chorale retention set",
-		failure.ErrUnavailable, strings.Join(nodes, "; "))
+		failure.ErrUnavailable, consensus.ErrDisksFull, strings.Join(nodes, "; "))
 }
 
 func describe(id raft.ServerID, s disk.SpaceStatus) string { return fmt.Sprintf("node %s: %v", id, s) }
 
-// CheckDisks refuses a batch if this leader or too many other voters have no space for it. The error wraps
-// failure.ErrUnavailable.
+// CheckDisks refuses an entry if this leader or too many other voters have no space for it. It is the function for
+// consensus.Options.CheckDisks.
 func (d *Duties) CheckDisks(bytes int) error {
 	return d.checkDisks(d.Space.Admit(int64(bytes) + consensus.EntryPadding))
 }
 
-// FullDisks returns the error that CheckDisks has for any batch, or nil.
+// FullDisks returns the error that CheckDisks has for any entry, or nil.
 func (d *Duties) FullDisks() error { return d.checkDisks(d.Space.Status()) }
 
 func (d *Duties) checkDisks(own disk.SpaceStatus) error {
@@ -51,7 +52,7 @@ func (d *Duties) checkDisks(own disk.SpaceStatus) error {
 	return nil
 }
 
-// watchDisks makes CheckDisks refuse batches if the voters with free space are not a majority. If a
+// watchDisks makes CheckDisks refuse entries if the voters with free space are not a majority. If a
 // majority has space but the leader's disk is full, watchDisks transfers leadership.
 func (d *Duties) watchDisks(ctx context.Context) {
 	defer d.full.Store(nil)

@@ -297,7 +297,7 @@ func (p *Peers) LeaderEnd(
 
 	request := &api.GetEndRequest{
 		WitnessId: string(q.Witness.ID), WitnessRun: uint64(q.Witness.Run), WitnessTerm: q.Witness.Term,
-		Barrier: q.Barrier, CloseTime: api.Timestamp(q.CloseTime),
+		Barrier: q.Barrier, ForPurge: q.ForPurge, CloseTime: api.Timestamp(q.CloseTime),
 	}
 	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, request)
 	return r.GetSeq(), r.GetLastDeletion(), r.GetIndex(), err
