@@ -31,12 +31,12 @@ const (
 	// Ordinary entries are refused while the disks are nearly full. Clients can cause them without limit, or they can wait
 	// until there is space again.
 	Ordinary Purpose = iota + 1
-	// FreesSpace is the purpose of retention, deletions, erasures, compaction and uploads, and of all steps that these need
-	// to finish. The leader writes them as far as there is something to free. Otherwise only an operator can cause them,
-	// because the calls of other administrators fail at their audit record.
+	// FreesSpace is the purpose of retention, deletions, erasures, compaction and uploads, and of all their steps. The
+	// leader writes these entries only while there is something to free. Apart from that, only an operator can cause
+	// them, because the calls of other administrators fail at their audit record.
 	FreesSpace
-	// KeepsAlive is the purpose of the entries that a cluster needs to have a leader, and to replace its nodes, for example
-	// by nodes with larger disks.
+	// KeepsAlive is the purpose of the entries that a cluster needs to have a leader, and to replace its nodes, for
+	// example by nodes with larger disks.
 	KeepsAlive
 	// Protects is the purpose of what an operator can't postpone: locking out a client that fills the disks or has a
 	// leaked token, and making a backup before deleting messages.
@@ -53,8 +53,8 @@ const (
 	ForMessages = Ordinary
 	// ForClosingTime covers the entry of a read at a recent time, which even an end user can make.
 	ForClosingTime = Ordinary
-	// ForEmergencyAudit covers the audit records of the calls that an operator can make on full disks. No call takes effect
-	// without its record. All other records are ForMessages.
+	// ForEmergencyAudit covers the audit records of the calls that an operator can make on full disks. No call takes
+	// effect without its record. All other records are ForMessages.
 	ForEmergencyAudit = Protects
 )
 

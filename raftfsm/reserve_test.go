@@ -49,7 +49,8 @@ func TestReserveIsRefusedByDefault(t *testing.T) {
 	must.Equal(t, undecided.MayUseReserve(), false)
 
 	unknownKind := appendEntryHead(nil, byte(len(commands)))
-	for _, entry := range [][]byte{nil, unknownKind, EncodePublish(Clock{}, nil), EncodePublish(Clock{}, sampleBatches())} {
+	closesTime := EncodePublish(Clock{}, nil)
+	for _, entry := range [][]byte{nil, unknownKind, closesTime, EncodePublish(Clock{}, sampleBatches())} {
 		must.Equal(t, PurposeOf(entry), Ordinary)
 	}
 }

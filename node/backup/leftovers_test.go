@@ -236,16 +236,16 @@ func TestLeftoversLeaveNoRoomForTheState(t *testing.T) {
 	})
 }
 
-// TestRemovedLeftoverIsNeededAgain lets one run read three states. The second makes a copied file useless, and the third
-// comes from a node that is behind, and still has that file.
+// TestRemovedLeftoverIsNeededAgain lets one run read three states. The second makes a copied file useless, and the
+// third comes from a node that is behind, and still has that file.
 func TestRemovedLeftoverIsNeededAgain(t *testing.T) {
 	ahead, behind, to := newCluster(t, 1), newCluster(t, 1), disk.NewMem(1)
 	ahead.publish(40)
 	behind.publish(40)
 	ahead.expire()
 
-	must.Get(Take{To: to, Source: &alternating{nodes: []*cluster{behind, ahead, behind}}, Outage: errInterrupted, Pause: 1}.
-		Run(t.Context()))
+	source := &alternating{nodes: []*cluster{behind, ahead, behind}}
+	must.Get(Take{To: to, Source: source, Outage: errInterrupted, Pause: 1}.Run(t.Context()))
 	checkIntact(t, to)
 }
 
