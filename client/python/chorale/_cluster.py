@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from . import _errors as errors
-from . import _http, _settings
+from . import _frames, _http, _settings
 from ._http import Response
 from ._io import Background, BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection
 from ._io import Overdue, process, sleep, within
@@ -63,7 +63,7 @@ class Request:
     target: str
     body: bytes | None = None  # None for GET
     headers: dict[str, str] = field(default_factory=dict)
-    stream: Scope | None = None  # if set, the call returns after the first line
+    stream: Scope | None = None  # if set, the call returns after the first event
     ends: bool = False  # the stream ends by itself, so it borrows an idle connection
     key: int | None = None  # ranks the nodes, instead of the client's key
     probe: bool = False  # no caller waits for it
@@ -357,6 +357,8 @@ class Cluster:
         headers = node.headers() | request.headers | {"Prefer": "wait=0"}
         if self._id:
             headers["Chorale-Cluster"] = self._id
+        if request.stream:
+            headers["Accept"] = _frames.CONTENT_TYPE
         tls = node.tls.context() if node.tls else None
         watcher = Listener(self.silence, node) if request.probe else Expectation(self.silence, node, on_late)
         connection = yield from self._connect(node, tls, request, watcher)
@@ -365,7 +367,7 @@ class Cluster:
         try:
             target = node.prefix + request.target
             r = yield from _http.send(connection, method, target, headers, request.body or b"")
-            while not (r.done or request.stream and r.status == 200 and r.lines):
+            while not (r.done or _has_begun(request, r)):
                 yield from r.receive()
         except BadCertificate:
             request.unanswered -= 1
@@ -388,7 +390,11 @@ class Cluster:
             if self._id and not r.cluster_id and _failure(r).code == "OTHER_CLUSTER":
                 raise self._other_cluster(node, r)
             raise _failure(r)  # in a variable, it would form a cycle that keeps the socket open
-        if len(r.lines) < request.lines or not r.lines[0].startswith(b"{"):
+        if request.stream:
+            is_usable = r.frames.peek() is not None
+        else:
+            is_usable = len(r.lines) >= request.lines and r.lines[0].startswith(b"{")
+        if not is_usable:
             raise Broken("the response is incomplete, or doesn't come from Chorale")
         return r
 
@@ -429,6 +435,11 @@ class Cluster:
             if "next" not in page:
                 return out
             query["after"] = page["next"]
+
+
+def _has_begun(request: Request, r: Response) -> bool:
+    """Whether the first event of a stream has arrived. Other content may never end, so it isn't awaited."""
+    return bool(request.stream) and r.status == 200 and (not r.is_stream or r.frames.peek() is not None)
 
 
 def _next_refresh() -> float:

@@ -1,6 +1,7 @@
 """Tells the cluster how far the program has handled a subscription, so that its lag is true."""
 
 import json
+import math
 import time
 from contextlib import suppress
 from typing import Any
@@ -24,6 +25,13 @@ class Reporter:
         self._steps: Steps[None] | None = None
         self._reported = opened["after_seq"]
         self.received = 0  # the seq of the last message
+
+    @property
+    def due_at(self) -> float:
+        """The time (time.monotonic) before which `step` does nothing."""
+        if not self._id:
+            return math.inf
+        return -math.inf if self._steps else float(self._began + self._interval)
 
     def step(self, handled: int, until: float) -> Step | None:
         """Begin or continue a report, if one is due. Return what to wait for, if anything."""

@@ -4,6 +4,7 @@ import re
 import zlib
 from collections import deque
 
+from ._frames import CONTENT_TYPE, Frames
 from ._io import Broken, Connection, Steps
 
 # The client asks the node before it sends a larger body. If the node refused the body halfway, it
@@ -12,13 +13,15 @@ _SMALL_BODY = 128 << 10
 
 
 class Parser:
-    """Turns the bytes of a response into a status and the lines of the body."""
+    """Turns the bytes of a response into a status and the lines or the frames of the body."""
 
     def __init__(self) -> None:
         self.status = 0
         self.cluster_id = ""
         self.used_numbers = False  # it answers a publish that has used up numbers of its producer
         self.lines: deque[bytearray] = deque()
+        self.frames = Frames()  # it gets the body instead of `lines`, if the response is a stream
+        self.is_stream = False
         self.done = self.reusable = self._chunked = False
         self._length: int | None = None
         self._gzip: "zlib._Decompress | None" = None
@@ -45,6 +48,7 @@ class Parser:
             raise Broken("the response isn't HTTP: use the node's HTTP address")
         self.status = int(status[1])
         self._chunked = bool(re.search(r"\ntransfer-encoding:.*chunked", head))
+        self.is_stream = bool(re.search(rf"\ncontent-type:\s*{CONTENT_TYPE}", head))
         if re.search(r"\ncontent-encoding:\s*gzip", head):
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         if cluster := re.search(r"\nchorale-cluster: *([0-9a-f]+)", head):
@@ -71,6 +75,13 @@ class Parser:
                 data = self._gzip.decompress(data)
             except zlib.error as e:
                 raise Broken(f"the compressed response is damaged: {e}") from e
+        if self.is_stream:
+            self.frames.feed(data)
+        else:
+            self._add_lines(data, last)
+        self.done = last
+
+    def _add_lines(self, data: bytes | bytearray, last: bool) -> None:
         self._line += data
         if b"\n" in data:
             *lines, self._line = self._line.split(b"\n")
@@ -79,7 +90,6 @@ class Parser:
             if self.status < 300:  # a proxy can end a truncated response as if it were complete
                 raise Broken("the response ended in the middle of a line")
             self.lines.append(self._line)
-        self.done = last
 
 
 class Response(Parser):

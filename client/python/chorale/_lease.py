@@ -18,8 +18,8 @@ from ._calls import Call, Handler
 from ._cluster import Backoff, Cluster
 from ._groups import Input, Query
 from ._io import Steps, process
-from ._subscribe import Event, OnDeleted, OnExpired, Source, SubscribeOptions
-from ._types import Delivery, decode_delivery, resume
+from ._subscribe import Event, OnDeleted, OnExpired, SlotSource, Source, SubscribeOptions
+from ._types import Delivery, decode_delivery, position_at, resume
 
 T = TypeVar("T")
 OnFailure: TypeAlias = Callable[[Input, BaseException], object]
@@ -86,7 +86,7 @@ class Settings:
 
 class _Handled(NamedTuple):
     seq: int
-    position: str
+    position: str  # of the whole batch
     outputs: list[bytes]
     size: int
     input: Input | None  # kept for outputs, and for a dead letter
@@ -166,8 +166,8 @@ class Lease:
                 limit = 1
             inputs, events = [], []
             while event and len(events) < limit and not (event.gaps or event.deletion):
-                if event.message:
-                    inputs.append(self._input(event.message))
+                if event.messages:  # there is only one; see SlotSource
+                    inputs.append(self._input(event.messages[0]))
                     events.append(event)
                 event = event.next
         return Call(handler.function, inputs[:] if handler.max_batch else inputs[0], inputs, events)
@@ -184,7 +184,7 @@ class Lease:
         return None
 
     def _needs_call(self, event: Event) -> bool:
-        return bool(event.message or event.deletion and self._settings.on_deleted)
+        return bool(event.messages or event.deletion and self._settings.on_deleted)
 
     def _input(self, d: Delivery) -> Input:
         message = {name: getattr(d, name) for name in _DELIVERY_FIELDS}
@@ -293,7 +293,7 @@ class Lease:
         slot = tuple((key, str(leased[key])) for key in ("slot", "slots", "key_levels"))
         slot += ("group", s.group), ("lease", str(self.token))
         options = SubscribeOptions(name=s.group, on_expired=s.on_expired, on_deleted=s.on_deleted)
-        source = Source(s.cluster, tuple(leased["filters"]), options, slot=slot)
+        source = SlotSource(s.cluster, tuple(leased["filters"]), options, slot=slot)
 
         async def subscribe() -> None:
             try:
@@ -477,7 +477,7 @@ class Lease:
             if last.input and last.input.letter:
                 await self._send(query | {"letter": last.input.letter}, outputs)
             else:
-                query |= {"position": last.position, "after": self._committed}
+                query |= {"position": position_at(last.position, last.seq), "after": self._committed}
                 await self._send(query, outputs)
                 self._committed = last.seq
         except (errors.InvalidError, errors.DeniedError, errors.RefusedError) as e:

@@ -17,7 +17,7 @@ from ._io import Broken, Scope, Steps
 from ._lease import DEFAULT_ATTEMPTS, Lease, OnFailure, Settings, TakeTurn
 from ._nodes import chance
 from ._settings import Node
-from ._subscribe import OnDeleted, OnExpired, parse_event
+from ._subscribe import OnDeleted, OnExpired
 from ._types import Start
 
 
@@ -203,8 +203,8 @@ class Member:
                 while True:
                     cluster.log()
                     self._check_flags()
-                    while response.lines:
-                        self._follow(parse_event(response.lines.popleft()), turn)
+                    while event := response.frames.pop():
+                        self._follow(event, turn)
                         worked_at = time.monotonic()
                     if response.done:
                         raise Broken("the stream has ended")

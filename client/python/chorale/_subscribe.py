@@ -1,13 +1,12 @@
 """A subscription that continues across nodes. The nodes find gaps and compute positions."""
 
 import inspect
-import json
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Any, TypedDict
 from urllib.parse import quote, urlencode
 
@@ -26,7 +25,6 @@ from ._types import (
     Position,
     Start,
     decode_deletion,
-    decode_delivery,
     decode_gap,
     encode_moment,
     latest,
@@ -37,7 +35,7 @@ OnDeleted = Callable[[Deletion], object]
 OnLive = Callable[[], object]
 Query = list[tuple[str, str]]
 
-_WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
+_WITH_POSITION = "opened", "batch", "deleted", "progress", "live", "end"
 _NO_WAIT = Wait(0)  # lets other tasks run
 _SEARCH_SECONDS = 60, 180  # the range of the pauses between two searches for a better node
 _STALE_SEARCH_SECONDS = 2  # the pause while the subscription is stale
@@ -154,16 +152,21 @@ class Event:
     """All that a subscription knows at one position. The events form a linked list."""
 
     seq: int
-    position: str
+    position: str  # after the last message
     until: int  # where a subscription ends, if it has an end
     stale: bool
-    gaps: tuple[Gap, ...] = ()  # they come before the message
-    message: Delivery | None = None
-    deletion: Deletion | None = None  # instead of a message
+    gaps: tuple[Gap, ...] = ()  # they come before the messages
+    messages: Sequence[Delivery] = ()
+    deletion: Deletion | None = None  # instead of messages
     live: bool = False  # the subscription has caught up, here or earlier
     warning: str = ""  # about the search
     last: bool = False
     next: "Event | None" = None
+
+    # How far a Subscription has got within the messages: 0 <= handled <= returned <= len(messages).
+    returned: int = 0
+    handled: int = 0
+    before: tuple[int, str] = 0, ""  # the seq and the position of the previous event
 
 
 class _Search:
@@ -247,7 +250,7 @@ class Source:
     def open(self, start: Start, retrying_since: float | None = None) -> Steps[tuple[Event, Steps[None]]]:
         """Return the first event, and the steps that append the following ones."""
         node, response = yield from self.cluster.call(self._request([start._parameter], self._until), retrying_since)
-        opened = json.loads(response.lines.popleft())
+        opened = response.frames.pop() or {}
         self.cluster_id, self.filters = opened["cluster_id"], tuple(opened["filters"])
         self._added, self.reporter = (), Reporter(self.cluster, node, opened)
         stale = opened.get("stale", False)
@@ -270,10 +273,11 @@ class Source:
     def _advance(self, e: dict[str, Any], old: int) -> int:
         """Return the position after an event, given the one before it."""
         kind = e["event"]
-        seq: int = e["after_seq" if kind == "opened" else "seq"]
-        if seq < old + (kind in _WITH_SEQ) or kind == "opened" and seq != old:
-            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
-        return seq - 1 if e.get("more") else seq
+        first, last = _seqs(e, "after_seq")
+        must_move = kind in ("batch", "deleted")
+        if first < old + must_move or last < first or (kind == "opened" and first != old):
+            raise errors.ViolationError(f"{kind} has seq {first}, but the position is {old}")
+        return last - 1 if e.get("more") else last
 
     def _request(self, start: Query, until: str) -> Request:
         query = [("filter", f) for f in self.filters] + [*start, *self._parameters.items()]
@@ -310,13 +314,13 @@ class Source:
                 continue
             node, response = stream
             try:
-                while not response.lines:
+                while not response.frames.peek():
                     if response.done:
                         raise Broken("the stream has ended")
                     yield from response.receive()
                     self.cluster.release(node, response, self.scope)
-                while response.lines:
-                    e = parse_event(response.lines.popleft())
+                while event := response.frames.pop():
+                    e = event
                     if e["event"] == "error":
                         yield _NO_WAIT  # the events before the error come first
                         raise _error(e)
@@ -326,14 +330,14 @@ class Source:
                         until = max(until, e["until"])  # only then are all gaps known
                     elif e.get("more"):
                         same_seq.append(e)
-                    elif e["event"] in ("opened", "progress", "live", "end", *_WITH_SEQ):
-                        if e["event"] == "message":
-                            self.reporter.received = e["seq"]
+                    elif e["event"] in _WITH_POSITION:
+                        if e["event"] == "batch":
+                            self.reporter.received = e["messages"][-1].seq
                         elif e["event"] == "opened":
                             self.reporter = Reporter(self.cluster, node, e)
                         for one in (*same_seq, e):
-                            tail.next = self._event(one, tail, until, tuple(gaps))
-                            tail, gaps = tail.next, []
+                            tail = self._append(tail, self._event(one, tail, until, tuple(gaps)))
+                            gaps = []
                         same_seq.clear()
                         if quota := e.get("throttled"):
                             self._throttled_until = time.monotonic() + _THROTTLED_SECONDS
@@ -356,11 +360,16 @@ class Source:
                     del response
                     yield from sleep(chance.uniform(0.05, 0.2))
 
+    def _append(self, tail: Event, event: Event) -> Event:
+        """Add an event to the list, and return the new tail."""
+        tail.next = event
+        return event
+
     def _try_move(self, node: Node, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
         """Continue on another node. If that refuses for any reason, such as a quota, the old stream goes on."""
         with suppress(Broken, errors.Error):
             response = yield from self.cluster.attempt(node, self._request_after(tail, until))
-            if not parse_event(response.lines[0]).get("stale"):
+            if not (response.frames.peek() or {}).get("stale"):
                 return node, response
         return None
 
@@ -392,15 +401,34 @@ class Source:
             raise errors.ViolationError(f"the node ended the subscription early, at seq {seq}")
         event = Event(seq, e.get("position", ""), until, old.stale, gaps, last=kind == "end")
         event.live = old.live or kind == "live"
-        after = (self.cluster_id, seq, self.filters, event.position) if event.position else None
-        if kind == "message":
-            event.message = decode_delivery(e, after)
+        if kind == "batch":
+            event.messages = e["messages"]
+            event.before = old.seq, old.position
         elif kind == "deleted":
+            after = (self.cluster_id, self.filters, event.position) if event.position else None
             event.deletion = decode_deletion(e, after)
         elif kind != "end":
             event.warning = e.get("warning", "")
             event.stale = self._stale_end or e.get("stale", False)
         return event
+
+
+class SlotSource(Source):
+    """Reads a slot of a group. Each message gets its own event, because a member handles and retries them singly.
+
+    The position of such an event is still that of its batch; see `position_at`.
+    """
+
+    def _append(self, tail: Event, event: Event) -> Event:
+        if len(event.messages) <= 1:
+            return super()._append(tail, event)
+
+        events = [Event(m.seq, event.position, event.until, event.stale, messages=(m,)) for m in event.messages]
+        events[0].gaps = event.gaps
+        for earlier, later in pairwise(events):
+            earlier.next = later
+        tail.next = events[0]  # last, because the handler's thread reads the list
+        return events[-1]
 
 
 class BackwardSource(Source):
@@ -422,18 +450,18 @@ class BackwardSource(Source):
 
     def _advance(self, e: dict[str, Any], old: int) -> int:
         kind = e["event"]
-        seq: int = e["until_seq" if kind == "opened" else "seq"]
-        if seq > old or kind == "opened" and seq != old:
-            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
-        return seq - 1 if kind in _WITH_SEQ and not e.get("more") else seq
+        first, last = _seqs(e, "until_seq")
+        if first > old or last > first or (kind == "opened" and first != old):
+            raise errors.ViolationError(f"{kind} has seq {first}, but the position is {old}")
+        return last - 1 if kind in ("batch", "deleted") and not e.get("more") else last
 
 
-def parse_event(line: bytearray) -> dict[str, Any]:
-    try:
-        event: dict[str, Any] = json.loads(line.decode())
-    except (json.JSONDecodeError, UnicodeDecodeError) as e:
-        raise Broken(f"an event is damaged: {e}") from None
-    return event
+def _seqs(e: dict[str, Any], start_field: str) -> tuple[int, int]:
+    """Return the first and the last seq of an event. Only those of a batch can differ."""
+    if e["event"] == "batch":
+        return e["messages"][0].seq, e["messages"][-1].seq
+    seq = e[start_field if e["event"] == "opened" else "seq"]
+    return seq, seq
 
 
 def _error(event: dict[str, Any]) -> Exception:
@@ -458,9 +486,10 @@ def _error(event: dict[str, Any]) -> Exception:
 class Subscription:
     """What the blocking and the asyncio subscription have in common.
 
-    `_current` is the event that the program has seen last. Assigning it is the only change that
-    matters, so an exception at any other point can at most cost the connection. `_handled` follows
-    it when the program asks for the next message.
+    `_current` is the event that the program has reached, and its field `returned` counts the messages
+    that the program has got from it. Assigning these two are the only changes that matter, so an
+    exception at any other point can at most cost the connection. The field `handled` follows
+    `returned` when the program asks for the next message.
     """
 
     def __init__(self, source: Source, first: Event, steps: Steps[None], options: Mapping[str, Any]) -> None:
@@ -469,7 +498,8 @@ class Subscription:
         self._on_replaced = options.get("on_replaced") or options.get("on_expired")
         self._on_warning = options.get("on_warning") or source.cluster.warn_of_search
         self._steps: Steps[None] | None = steps
-        self._handled = first
+        self._scope, self._client_scope = source.scope, source.cluster.scope
+        self._report_at = -math.inf  # see Reporter.due_at
 
     @property
     def position(self) -> Position:
@@ -483,10 +513,18 @@ class Subscription:
         It also moves past the messages of other topics. So save it while you are idle, too. A position
         that retention has passed can cause a false gap.
         """
-        source, event = self._source, self._handled
-        if not event.position:
+        seq, text = self._handled()
+        if not text:
             raise errors.InvalidError("a backward read has no position: continue with until=seq")
-        return Position(source.cluster_id, event.seq, source.filters, event.position)
+        return Position(self._source.cluster_id, seq, self._source.filters, text)
+
+    def _handled(self) -> tuple[int, str]:
+        """Return the seq of `position`, and the text of the position of its batch or event."""
+        event = self._current
+        handled = event.handled  # read once, because another thread may iterate
+        if handled == len(event.messages):
+            return event.seq, event.position
+        return (event.messages[handled - 1].seq, event.position) if handled else event.before
 
     @property
     def stale(self) -> bool:
@@ -498,18 +536,35 @@ class Subscription:
         self._source.scope.close()
         self._steps = None
 
+    def _take_ready(self) -> Delivery | None:
+        """Return the next message of the current batch, or None if `_peek` has something to do first.
+
+        Nearly all messages of a recovery take only this way, so it does as little as it can.
+        """
+        event = self._current
+        index = event.handled = event.returned
+        if index == len(event.messages) or time.monotonic() >= self._report_at:
+            return None
+        if self._scope.closed or self._client_scope.closed:
+            return None
+        event.returned = index + 1  # Python runs no signal handler between this line and the caller's return
+        return event.messages[index]
+
     def _peek(self, until: float) -> Event | Step | None:
         """Return the event with the next message, or what to wait for, or None at the end.
 
         Raise TimeoutError instead of waiting after the time `until`.
         """
-        self._handled = self._current
+        self._current.handled = self._current.returned
         while not self._source.closed:
             if self._current.live and self._on_live:
                 self._go_live()
                 continue
-            if waits := self._source.reporter.step(self._current.seq, until):
+            if waits := self._source.reporter.step(self._handled()[0], until):
                 return waits
+            if self._current.returned < len(self._current.messages):
+                self._report_at = self._source.reporter.due_at
+                return self._current
             if event := self._current.next:
                 while event.gaps:
                     gap = event.gaps[0]
@@ -517,13 +572,11 @@ class Subscription:
                     if report := self._on_replaced if gap.cause == "replaced" else self._on_expired:
                         report(gap)
                     event.gaps = event.gaps[1:]
-                if event.message:
-                    return event
                 if event.deletion and self._on_deleted:
                     self._on_deleted(event.deletion)
                 if event.warning:
                     self._on_warning(event.warning)
-                self._current = self._handled = event
+                self._current = event
                 continue
             steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
             steps = steps or self._source.follow(self._current)
@@ -542,6 +595,12 @@ class Subscription:
             return step
         self._steps = None
         return None
+
+    @staticmethod
+    def _take(event: Event) -> Delivery:
+        """Return the next message of the event that `_peek` has returned."""
+        event.returned += 1  # Python runs no signal handler between this line and the caller's return
+        return event.messages[event.returned - 1]
 
     def _go_live(self) -> None:
         on_live, self._on_live = self._on_live, None

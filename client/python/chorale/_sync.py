@@ -16,7 +16,7 @@ from ._io import Lookup, Step, Steps
 from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._settings import Options
-from ._subscribe import BackwardOptions, DiffOptions, Event, SubscribeOptions
+from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._types import (
     Ack,
     Delivery,
@@ -117,23 +117,18 @@ class Subscription(_subscribe.Subscription):
 
         Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
         """
-        event = self._await(math.inf if timeout is None else time.monotonic() + timeout)
-        if event is None:
-            return None
-        self._current = event
-        return event.message
+        return self._take_ready() or self._await(math.inf if timeout is None else time.monotonic() + timeout)
 
     def __next__(self) -> Delivery:
-        event = self._await(math.inf)
-        if event is None or event.message is None:
+        message = self._take_ready() or self._await(math.inf)
+        if message is None:
             raise StopIteration
-        self._current = event  # Python runs no signal handler between this line and the return
-        return event.message
+        return message
 
-    def _await(self, until: float) -> Event | None:
+    def _await(self, until: float) -> Delivery | None:
         while isinstance(found := self._peek(until), Step):
             _wait(found, until)
-        return found
+        return None if found is None else self._take(found)
 
     def __iter__(self) -> Self:
         return self

@@ -4,7 +4,7 @@ import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qs, urlencode
 
@@ -80,14 +80,16 @@ class Ack:
     duplicate: bool = False
 
 
-# The arguments of a Position. Few programs ask each message for its position, so it is built on demand.
-_After = tuple[str, int, tuple[str, ...], str]
+# The cluster, the filters and a node's text of a position. Few programs ask each message for its position, so all
+# messages of a batch share this value, and a Position is built on demand.
+After = tuple[str, tuple[str, ...], str]
 
 
-def _position(after: _After | None) -> "Position":
+def _position(after: After | None, seq: int) -> "Position":
     if after is None:
         raise InvalidError("only the messages and deletions of a forward subscription have a position")
-    return Position(*after)
+    cluster, filters, text = after
+    return Position(cluster, seq, filters, text)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +106,7 @@ class Delivery:
     headers: Headers
     payload: bytes
     appeared: bool = field(default=False, kw_only=True, compare=False)
-    _after: _After | None = field(default=None, kw_only=True, compare=False, repr=False)
+    _after: After | None = field(default=None, kw_only=True, compare=False, repr=False)
 
     @property
     def position(self) -> "Position":
@@ -114,7 +116,7 @@ class Delivery:
         other threads or tasks handle the messages. It covers all earlier messages and deletions, so save
         it only when those are done too.
         """
-        return _position(self._after)
+        return _position(self._after, self.seq)
 
     @property
     def publisher(self) -> str | None:
@@ -125,6 +127,20 @@ class Delivery:
         if self.headers and self.headers[-1].key == "chorale-publisher":
             return self.headers[-1].value.decode()
         return None
+
+
+# A datetime costs about as much as the rest of a message. So the slot of `time` may hold the nanoseconds since 1970
+# instead, and this property converts them when a program asks.
+_time_slot = vars(Delivery)["time"]
+_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def _time_of(message: Delivery) -> datetime:
+    time: datetime | int = _time_slot.__get__(message)
+    return _UNIX_EPOCH + timedelta(0, 0, time // 1000) if isinstance(time, int) else time
+
+
+setattr(Delivery, "time", property(_time_of, _time_slot.__set__))
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,12 +175,13 @@ class Deletion:
     filter: str
     erased: bool = False
     exact: bool = True
-    _after: _After | None = field(default=None, kw_only=True, compare=False, repr=False)
+    _after: After | None = field(default=None, kw_only=True, compare=False, repr=False)
+    _more: bool = field(default=False, kw_only=True, compare=False, repr=False)
 
     @property
     def position(self) -> "Position":
         """Where a new subscription continues after this event. It is before `seq` if more follows with that seq."""
-        return _position(self._after)
+        return _position(self._after, self.seq - 1 if self._more else self.seq)
 
     def matches(self, topic: str) -> bool:
         """Whether `filter` matches a topic."""
@@ -204,18 +221,19 @@ class Position:
     cluster: str
     seq: int
     filters: tuple[str, ...]
-    _text: str = field(repr=False)  # in a node's text, a checksum takes the place of the filters
+    # In a node's text, a checksum takes the place of the filters. Its seq can be that of a later message in the batch.
+    _text: str = field(repr=False)
 
     def __str__(self) -> str:
         if not self.filters:
             return self._text
-        return _text(_fields(self._text) | {"filter": list(self.filters), "filters": []})
+        return _text(_fields(self._text) | {"seq": [str(self.seq)], "filter": list(self.filters), "filters": []})
 
     def _short(self) -> str:
         """Return the text with a checksum in place of the filters. A URL would encode those a second time."""
-        fields = _fields(self._text)
+        fields = _fields(self._text) | {"seq": [str(self.seq)]}
         if "filter" not in fields:
-            return self._text
+            return _text(fields)
         return _text(fields | {"filter": [], "filters": [_crc32c("\n".join(self.filters))]})
 
     def __eq__(self, other: object) -> bool:
@@ -239,6 +257,11 @@ class Position:
 
 
 _VERSION = "chorale1:"
+
+
+def position_at(text: str, seq: int) -> str:
+    """Return the text of the position after a message, given that of its batch."""
+    return _text(_fields(text) | {"seq": [str(seq)]})
 
 
 def _fields(position: str) -> dict[str, list[str]]:
@@ -387,13 +410,12 @@ def _conditions(m: Message) -> dict[str, Any]:
     raise InvalidError('a condition is invalid: pass unchanged=Unchanged(["a/**"], since=seq)')
 
 
-def decode_delivery(m: dict[str, Any], after: _After | None = None) -> Delivery:
+def decode_delivery(m: dict[str, Any]) -> Delivery:
     headers = Headers(
         Header(_bytes(h, "key").decode(errors="surrogateescape"), _bytes(h, "value")) for h in m.get("headers", ())
     )
     time = datetime.fromisoformat(m["time"])
-    payload, appeared = _bytes(m, "payload"), "appeared" in m
-    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, payload, appeared=appeared, _after=after)
+    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, _bytes(m, "payload"))
 
 
 def decode_gap(e: dict[str, Any]) -> Gap:
@@ -401,9 +423,9 @@ def decode_gap(e: dict[str, Any]) -> Gap:
     return Gap(e["topic"], e["after"], e["last"], cause, certain)
 
 
-def decode_deletion(e: dict[str, Any], after: _After | None = None) -> Deletion:
+def decode_deletion(e: dict[str, Any], after: After | None = None) -> Deletion:
     time = datetime.fromisoformat(e["time"])
-    return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"], _after=after)
+    return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"], _after=after, _more=e.get("more", False))
 
 
 def _base64(data: bytes | str) -> str:

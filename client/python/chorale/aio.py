@@ -133,19 +133,18 @@ class Subscription(_subscribe.Subscription):
 
         Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
         """
-        until = math.inf if timeout is None else time.monotonic() + timeout
-        while isinstance(found := self._peek(until), Step):
-            await _loop.wait(found, until)
-        if found is None:
-            return None
-        self._current = found
-        return found.message
+        return self._take_ready() or await self._await(math.inf if timeout is None else time.monotonic() + timeout)
 
     async def __anext__(self) -> Delivery:
-        message = await self.next()
+        message = self._take_ready() or await self._await(math.inf)
         if message is None:
             raise StopAsyncIteration
         return message
+
+    async def _await(self, until: float) -> Delivery | None:
+        while isinstance(found := self._peek(until), Step):
+            await _loop.wait(found, until)
+        return None if found is None else self._take(found)
 
     def __aiter__(self) -> Self:
         return self

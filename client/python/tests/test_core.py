@@ -8,17 +8,22 @@ import json
 import logging
 import math
 import os
+import pickle
+import random
 import re
 import socket
+import struct
 import threading
+import time
 import unittest
-from datetime import date
+import zlib
+from datetime import UTC, date, datetime
 from contextlib import suppress
 from unittest import mock
 
 import chorale
 import chorale.aio
-from chorale import Gap, Message, _http
+from chorale import Gap, Message, _frames, _http
 from chorale._io import Broken
 from chorale._subscribe import _read_request
 
@@ -45,9 +50,43 @@ def outcome(next_number, *args, **fields):
     return error(*args, **fields).replace(b"\r\n", b"\r\nChorale-Next-Number: %d\r\n" % next_number, 1)
 
 
+def frame(kind, body, length=None):
+    head = struct.pack("<III", len(body) if length is None else length, kind, zlib.crc32(body))
+    return head + struct.pack("<I", zlib.crc32(head)) + body
+
+
+def record(seq, topic=7, body=b"\0"):
+    unpadded = struct.pack("<IIQQq8x", 40 + len(body), topic, seq, 0, 1767225600_123456789) + body
+    return unpadded + bytes(-len(unpadded) % 8)
+
+
+def batch(*records, position="", names={7: "a"}, flags=0, appeared=b""):
+    """Return the body of a batch's frame."""
+    ids = struct.pack(f"<{len(names)}I", *names)
+    text = "".join(name + "\n" for name in names.values()).encode()
+    head = struct.pack("<5I", flags, len(records), len(position), len(names), len(text))
+    return head + position.encode() + ids + text + appeared + b"".join(records)
+
+
+def encode(event):
+    """Return the frame of an event. A message becomes a batch of its own, and bytes are the body of a batch."""
+    if isinstance(event, bytes):
+        return frame(2, event)
+    if event["event"] == "message":
+        return frame(2, batch(record(event["seq"]), position=event["position"]))
+    return frame(1, json.dumps(event).encode())
+
+
+def frames(*events):
+    """Return a response that stays incomplete."""
+    head = b"HTTP/1.1 200 X\r\nContent-Type: application/vnd.chorale.frames\r\nTransfer-Encoding: chunked\r\n"
+    chunks = (b"%x\r\n%s\r\n" % (len(data), data) for data in map(encode, events))
+    return head + b"Connection: close\r\n\r\n" + b"".join(chunks)
+
+
 def stream(*events, after=0):
     opened = dict(event="opened", cluster_id="c", filters=["**"], after_seq=after, until_seq=9)
-    return answer(opened | dict(position=f"p{after}"), *events, complete=False)
+    return frames(opened | dict(position=f"p{after}"), *events)
 
 
 def message(seq):
@@ -106,6 +145,57 @@ class DeliveryTest(unittest.TestCase):
         real = chorale.Header("chorale-publisher", b"token:7:shop")
         for headers, want in ((), None), ((claimed,), None), ((claimed, real), "token:7:shop"):
             self.assertEqual(chorale.Delivery(1, 0, None, "a", headers, b"").publisher, want)
+
+
+class FramesTest(unittest.TestCase):
+    def decode(self, data):
+        decoder = _frames.Frames()
+        decoder.feed(data)
+        return list(iter(decoder.pop, None))
+
+    def test_fields(self):
+        headers = b"\x01k\x01v" + b"\x01\xff\x82\x01" + bytes(130)
+        records = record(3, body=b"\0plain"), record(4, topic=8, body=b"\x8a\x01" + headers + b"payload")
+        (event,) = self.decode(encode(batch(*records, names={7: "a", 8: "ü"}, flags=2, appeared=b"\0\1")))
+
+        moment = datetime(2026, 1, 1, 0, 0, 0, 123456, UTC)
+        first = chorale.Delivery(3, 0, moment, "a", (), b"plain")
+        second = chorale.Delivery(4, 0, moment, "ü", (("k", b"v"), ("\udcff", bytes(130))), b"payload")
+        self.assertEqual(event["messages"], [first, second])
+        self.assertEqual([m.appeared for m in event["messages"]], [False, True])
+
+        decoded = event["messages"][0]
+        self.assertEqual((pickle.loads(pickle.dumps(decoded)), hash(decoded)), (first, hash(first)))
+        self.assertRaises(AttributeError, setattr, decoded, "time", moment)
+
+    def test_names_last_until_a_reset(self):
+        named, unnamed = encode(batch(record(1))), encode(batch(record(2), names={}))
+        self.assertEqual(self.decode(named + unnamed)[1]["messages"][0].topic, "a")
+        self.assertRaises(Broken, self.decode, named + encode(batch(record(2), names={}, flags=1)))
+
+    def test_each_cut_and_each_flipped_bit(self):
+        whole = encode(batch(record(1), record(2), position="p2"))
+        for length in range(len(whole)):
+            self.assertEqual(self.decode(whole[:length]), [])
+        for bit in range(8 * len(whole)):
+            damaged = bytearray(whole)
+            damaged[bit // 8] ^= 1 << bit % 8
+            self.assertRaises(Broken, self.decode, damaged)
+
+    def test_malformed_frames(self):
+        for data in frame(3, b"{}"), frame(1, b"[]"), frame(2, b""), frame(2, b"", 1 << 26), encode(batch()):
+            self.assertRaises(Broken, self.decode, data)
+
+    def test_fuzz(self):
+        """Any body with a right checksum is decoded, or raises Broken."""
+        chance = random.Random(1)
+        valid = batch(record(1), record(2, body=b"\x04\x01k\x01v"), position="p2", flags=2, appeared=b"\0\1")
+        for _ in range(5000):
+            body = bytearray(valid)
+            for _ in range(chance.randint(1, 3)):
+                body[chance.randrange(len(body))] = chance.choice((0, 255, chance.randrange(256)))
+            with suppress(Broken):
+                self.decode(frame(2, bytes(body)))
 
 
 class EntityTest(unittest.TestCase):
@@ -198,6 +288,7 @@ class SubscriptionTest(unittest.TestCase):
         one = message(1)
         for name, responses in {
             "repeated": [stream(one, one)] * 2,
+            "repeated in a batch": [stream(one, batch(record(1), record(2), position="p2"))] * 2,
             "resumed too late": [stream(one), stream(after=2)],
             "ended early": [stream(one, dict(event="end", seq=1))] * 2,
         }.items():
@@ -243,7 +334,7 @@ class SubscriptionTest(unittest.TestCase):
     def test_backward_continues_on_another_node(self):
         def part(until, *events):
             opened = dict(event="opened", cluster_id="c", filters=["**"], epoch=7, position="")
-            return answer(opened | dict(after_seq=2, until_seq=until), *events, complete=False)
+            return frames(opened | dict(after_seq=2, until_seq=until), *events)
 
         nine, four = (message(seq) | dict(position="") for seq in (9, 4))
         script = Script(self, [part(9, nine), part(8, four, dict(event="end", seq=2))])
@@ -255,6 +346,34 @@ class SubscriptionTest(unittest.TestCase):
     def test_proxy_hides_a_broken_stream(self):
         cut = stream(message(1)) + b'2\r\n{"\r\n0\r\n\r\n'
         self.assertEqual([m.seq for m in self.read(cut, answer(), rest, rest)], [1, 5, 9])
+
+    def test_page_of_a_proxy_is_no_stream(self):
+        page = (answer(dict(event="opened"), complete=False), SILENCE)
+        self.assertEqual([m.seq for m in self.read(page, rest)], [1, 5, 9])
+
+    def test_position_within_a_batch(self):
+        s = self.read(rest)
+        seqs = [(m.seq, m.position.seq, s.position.seq) for m in s]
+        self.assertEqual((seqs, s.position.seq), ([(1, 1, 0), (5, 5, 1), (9, 9, 5)], 9))
+
+    def test_close_within_a_batch(self):
+        for close in lambda: s.close(), lambda: self.script.client.close():
+            s = self.read(rest)
+            next(s)
+            close()
+            self.assertEqual((list(s), s.position.seq), ([], 1))
+
+    def test_report_within_a_batch(self):
+        opened = dict(event="opened", cluster_id="c", filters=["**"], after_seq=0, until_seq=9, position="p0")
+        opened |= dict(subscription_id="s", report_every_seconds=3600)
+        messages = batch(record(1), record(5), record(9), position="p9")
+        s = self.read((frames(opened, messages), SILENCE), answer(dict(report_every_seconds=3600)))
+        self.assertEqual([next(s).seq, next(s).seq, len(self.script.requests)], [1, 5, 1])
+
+        with mock.patch("time.monotonic", lambda now=time.monotonic: now() + 3600):
+            with mock.patch("chorale._handled._WAIT_SECONDS", 600):
+                self.assertEqual(next(s).seq, 9)
+        self.assertIn("/handled/s?seq=5 ", self.script.requests[1])
 
     def test_revoked(self):
         revoked = dict(event="error", code="X", message="revoked")
@@ -398,7 +517,9 @@ def rest(request):
     """Answer with the messages after the request's position."""
     after = int((re.search(r"position=p(\d)", request) or "00")[1])
     end = dict(event="end", seq=9, position="p9")
-    return stream(*(message(seq) for seq in (1, 5, 9) if seq > after), end, after=after)
+    records = [record(seq) for seq in (1, 5, 9) if seq > after]
+    batches = [batch(*records, position="p9")] if records else []
+    return stream(*batches, end, after=after)
 
 
 class PublisherTest(unittest.TestCase):
