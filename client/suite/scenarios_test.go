@@ -27,6 +27,8 @@ var scenarios = []struct {
 	{name: "restore", run: restore, alone: true, slow: true},
 	{name: "gaps", run: gaps, slow: true},
 	{name: "replacements", run: replacements, slow: true},
+	{name: "frames", run: frames, libraries: true, calm: true, slow: true},
+	{name: "proxies", run: proxies, libraries: true, slow: true},
 	{name: "deletions", run: deletions, calm: true},
 	{name: "retries", run: retries},
 	{name: "fencing", run: fencing},

@@ -197,12 +197,13 @@ func TestClients(t *testing.T) {
 }
 
 const (
-	patience  = 3 * time.Minute // for one scenario
-	pollEvery = 50 * time.Millisecond
+	patience   = 3 * time.Minute // for one scenario
+	pollEvery  = 50 * time.Millisecond
+	httpPrefix = "/chorale" // the shipped proxies use it; a node also answers without it
 )
 
 func startCluster(t *testing.T, binary string, nodes int) *procs.Cluster {
-	flags := []string{"--election-timeout", "1s", "--tip-size", "16MiB"}
+	flags := []string{"--election-timeout", "1s", "--tip-size", "16MiB", "--http-prefix", httpPrefix}
 	return procstest.Start(t, procstest.Options{Binary: binary, Nodes: nodes, Secure: true, Flags: flags})
 }
 
