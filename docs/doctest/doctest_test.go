@@ -146,17 +146,18 @@ func TestMentions(t *testing.T) {
 	}
 }
 
-// TestExcerpts checks that the code in the longer tutorials is tested. A block is either a file that a script
+// TestExcerpts checks that the code in the longer tutorials and guides is tested. A block is either a file that a script
 // builds, or an excerpt from a file of the repository.
 func TestExcerpts(t *testing.T) {
 	compact := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	pages := files(t, ".md")
+	tested := []string{"docs/tutorials/first-service.md", "docs/tutorials/snapshot.md", "docs/how-to/deleting.md"}
 	for language, extension := range map[string]string{"go": ".go", "python": ".py"} {
 		var code strings.Builder
 		for _, text := range files(t, extension) {
 			code.WriteString(compact(text))
 		}
-		for _, page := range []string{"docs/tutorials/first-service.md", "docs/tutorials/snapshot.md"} {
+		for _, page := range tested {
 			for _, b := range blocks(pages[page]) {
 				if b.language == language && b.file == "" && !strings.Contains(code.String(), compact(b.text)) {
 					t.Errorf("%s, %q: no %s file has this code:\n%s", page, b.heading, extension, b.text)

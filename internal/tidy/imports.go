@@ -52,7 +52,7 @@ var layers = [][]string{
 	{"node/replica/joining", "node/service", "node/service/servicetest"},
 	{"node/rpc", "node/web", "node/web/console"},
 	{"node"},
-	{"docs/examples/snapshot", "node/choraletest"},
+	{"docs/examples/deletions", "docs/examples/snapshot", "node/choraletest"},
 
 	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
 	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/procstest"},

@@ -11,10 +11,7 @@ import chorale
 
 PATH, TRADES, BALANCES = "bank.json", "bank/trades/*", "bank/balances/*"
 SAVE_SECONDS = 1
-
-
-class UnknownDeletion(Exception):
-    """The state may have deleted accounts, and the cluster no longer knows which ones."""
+FIRST_MONDAY = datetime(1970, 1, 5, tzinfo=UTC)
 
 
 def main():
@@ -22,57 +19,43 @@ def main():
         try:
             with open(PATH) as file:
                 state = json.load(file)
-            follow(client, state, chorale.resume(state["position"]), 0)
-        except (FileNotFoundError, chorale.ExpiredError, UnknownDeletion) as e:
+            follow(client, state, chorale.resume(state["position"]))
+        except (FileNotFoundError, chorale.ExpiredError) as e:
             logging.warning("rebuilding the state: %r", e)
-
-        while True:
-            try:
-                rebuild(client)  # a gap in this week's trades is final
-            except UnknownDeletion as e:
-                logging.warning("rebuilding the state: %r", e)
+        rebuild(client)  # a gap in this week's trades is final
 
 
 def rebuild(client):
     """Read the current balances, and then follow the stream from Monday."""
-    start = chorale.from_time(monday(datetime.now(UTC)) - timedelta(minutes=1))  # this machine's clock may be ahead
-    state = {"week": "", "turnover": {}, "balances": {}}
+    monday = FIRST_MONDAY + timedelta(weeks=week_of(datetime.now(UTC)))
+    start = chorale.from_time(monday - timedelta(minutes=1))  # this machine's clock may be ahead
+    state = {"week": 0, "turnover": {}, "balances": {}}
     with client.subscribe(BALANCES, start=chorale.latest(), until_tip=True) as subscription:
         for m in subscription:
             apply(state, m)
-    follow(client, state, start, subscription.position.seq)
+    follow(client, state, start)
 
 
-def follow(client, state, start, rebuilt_at):
-    """Apply the old messages, and then the new ones as they arrive.
-
-    A state that was just rebuilt has nothing that was deleted up to the seq `rebuilt_at`.
-    """
+def follow(client, state, start):
+    """Apply the old messages, and then the new ones as they arrive."""
     live, save_at = False, 0
 
     def on_live():
         nonlocal live
         live = True
 
-    def on_deleted(deletion):
-        if deletion.exact:
-            for key in "turnover", "balances":
-                state[key] = {topic: n for topic, n in state[key].items() if not deletion.matches(topic)}
-        elif deletion.seq > rebuilt_at:
-            raise UnknownDeletion
-
-    options = dict(start=start, name="turnover", on_live=on_live, on_deleted=on_deleted)
-    with client.subscribe(TRADES, BALANCES, **options) as subscription:
+    with client.subscribe(TRADES, BALANCES, start=start, name="turnover", on_live=on_live) as subscription:
         while True:
             try:
                 m = subscription.next(timeout=SAVE_SECONDS)
             except TimeoutError:
-                position = subscription.position  # it has moved past the messages of other topics
+                m = None
             else:
                 apply(state, m)
-                position = m.position
 
             if live and time.monotonic() >= save_at:
+                # A position costs more than a message, so ask for it only here.
+                position = m.position if m else subscription.position
                 save(state | {"position": str(position)})
                 report(state)
                 save_at = time.monotonic() + SAVE_SECONDS
@@ -89,7 +72,7 @@ def apply(state, m):
         state["balances"][m.topic] = amount
         return
 
-    week = str(monday(m.time).date())
+    week = week_of(m.time)
     if week != state["week"]:
         state["week"], state["turnover"] = week, {}
     state["turnover"][m.topic] = state["turnover"].get(m.topic, 0) + amount
@@ -97,15 +80,14 @@ def apply(state, m):
 
 def report(state):
     """It stands for whatever your service does with its state."""
-    has_trades_this_week = state["week"] == str(monday(datetime.now(UTC)).date())
+    has_trades_this_week = state["week"] == week_of(datetime.now(UTC))
     line = {"balances": state["balances"], "turnover": state["turnover"] if has_trades_this_week else {}}
     print(json.dumps(line, sort_keys=True, separators=(",", ":")), flush=True)
 
 
-def monday(t):
-    """Return the beginning of the week of t, in UTC."""
-    t = t.astimezone(UTC)
-    return datetime(t.year, t.month, t.day, tzinfo=UTC) - timedelta(days=t.weekday())
+def week_of(t):
+    """Return the number of the week of t. Weeks begin on Monday at 00:00 UTC."""
+    return (t - FIRST_MONDAY).days // 7
 
 
 def save(state):

@@ -10,7 +10,6 @@ import (
 	"io"
 	"io/fs"
 	"log"
-	"maps"
 	"os"
 	"strconv"
 	"strings"
@@ -21,11 +20,13 @@ import (
 
 const path, trades, balances = "bank.json", "bank/trades/*", "bank/balances/*"
 
-var errUnknownDeletion = errors.New("unknown accounts were deleted")
+const week = 7 * 24 * time.Hour
+
+var firstMonday = time.Date(1970, time.January, 5, 0, 0, 0, 0, time.UTC)
 
 // state is the result of all messages up to Position. Both are in one file, so they can never disagree.
 type state struct {
-	Week     string          `json:"week"`     // the Monday of the newest trade
+	Week     int             `json:"week"`     // of the newest trade; see weekOf
 	Turnover map[string]int  `json:"turnover"` // of that week, by topic
 	Balances map[string]int  `json:"balances"` // by topic
 	Position client.Position `json:"position"`
@@ -49,22 +50,19 @@ type service struct {
 func (v service) run(ctx context.Context) error {
 	s, err := load()
 	if err == nil {
-		err = v.follow(ctx, s, client.Resume(s.Position), 0)
+		err = v.follow(ctx, s, client.Resume(s.Position))
 	}
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, client.ErrExpired) {
 		log.Printf("rebuilding the state: %v", err)
 		err = v.rebuild(ctx) // a gap in this week's trades is final
-	}
-	for errors.Is(err, errUnknownDeletion) {
-		log.Printf("rebuilding the state: %v", err)
-		err = v.rebuild(ctx)
 	}
 	return err
 }
 
 // rebuild reads the current balances, and then follows the stream from Monday.
 func (v service) rebuild(ctx context.Context) error {
-	from := client.FromTime(monday(time.Now()).Add(-time.Minute)) // this machine's clock may be ahead
+	monday := firstMonday.Add(time.Duration(weekOf(time.Now())) * week)
+	from := client.FromTime(monday.Add(-time.Minute)) // this machine's clock may be ahead
 	sub, err := v.client.Subscribe(ctx, client.SubscribeOptions{
 		Filters: []string{balances}, From: client.Latest(), Until: client.AtTip(),
 	})
@@ -77,7 +75,7 @@ func (v service) rebuild(ctx context.Context) error {
 	for {
 		m, err := sub.Next(ctx)
 		if err == io.EOF {
-			return v.follow(ctx, s, from, sub.Position().Seq())
+			return v.follow(ctx, s, from)
 		} else if err != nil {
 			return err
 		}
@@ -85,28 +83,14 @@ func (v service) rebuild(ctx context.Context) error {
 	}
 }
 
-// follow applies the old messages, and then the new ones as they arrive. A state that was just rebuilt has nothing that
-// was deleted up to the seq rebuiltAt.
-func (v service) follow(ctx context.Context, s *state, from client.Start, rebuiltAt uint64) error {
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-
-	// The callbacks run in this goroutine, between two messages, so they need no lock.
+// follow applies the old messages, and then the new ones as they arrive.
+func (v service) follow(ctx context.Context, s *state, from client.Start) error {
 	live := false
 	sub, err := v.client.Subscribe(ctx, client.SubscribeOptions{
 		Filters: []string{trades, balances},
 		From:    from,
 		Name:    "turnover",
-		OnLive:  func() { live = true },
-		OnDeleted: func(d client.Deletion) {
-			if d.Exact {
-				deleted := func(topic string, _ int) bool { return d.Matches(topic) }
-				maps.DeleteFunc(s.Turnover, deleted)
-				maps.DeleteFunc(s.Balances, deleted)
-			} else if d.Seq > rebuiltAt {
-				stop(errUnknownDeletion)
-			}
-		},
+		OnLive:  func() { live = true }, // it runs in this goroutine, so it needs no lock
 	})
 	if err != nil {
 		return err
@@ -114,16 +98,20 @@ func (v service) follow(ctx context.Context, s *state, from client.Start, rebuil
 	defer sub.Close()
 
 	for saveAt := time.Now(); ; {
+		// A timeout for each message would cost more than the message, so the loop reads batches.
 		brief, cancel := context.WithTimeout(ctx, v.saveEvery)
-		m, err := sub.Next(brief)
+		batch, err := sub.NextBatch(brief)
 		cancel()
 
 		switch {
 		case ctx.Err() != nil:
-			return context.Cause(ctx)
+			return ctx.Err()
 		case err == nil:
-			v.handle(s, m)
-			s.Position = m.Position()
+			for m := range batch.All() {
+				v.handle(s, m)
+			}
+			s.Position = batch.Position()
+			batch.Release()
 		case errors.Is(err, context.DeadlineExceeded):
 			s.Position = sub.Position() // it has moved past the messages of other topics
 		default:
@@ -152,8 +140,8 @@ func (s *state) apply(m client.Delivery) {
 		return
 	}
 
-	if week := monday(m.Time).Format(time.DateOnly); week != s.Week {
-		s.Week, s.Turnover = week, map[string]int{}
+	if n := weekOf(m.Time); n != s.Week {
+		s.Week, s.Turnover = n, map[string]int{}
 	}
 	s.Turnover[m.Topic] += amount
 }
@@ -161,18 +149,15 @@ func (s *state) apply(m client.Delivery) {
 // report stands for whatever your service does with its state.
 func (s *state) report() {
 	turnover := s.Turnover
-	if s.Week != monday(time.Now()).Format(time.DateOnly) { // this week has had no trade yet
+	if s.Week != weekOf(time.Now()) { // this week has had no trade yet
 		turnover = map[string]int{}
 	}
 	line, _ := json.Marshal(map[string]any{"balances": s.Balances, "turnover": turnover})
 	fmt.Println(string(line))
 }
 
-// monday returns the beginning of the week of t, in UTC.
-func monday(t time.Time) time.Time {
-	t = t.UTC()
-	return time.Date(t.Year(), t.Month(), t.Day()-(int(t.Weekday())+6)%7, 0, 0, 0, 0, time.UTC)
-}
+// weekOf returns the number of the week of t. Weeks begin on Monday at 00:00 UTC.
+func weekOf(t time.Time) int { return int(t.Sub(firstMonday) / week) }
 
 func load() (s *state, _ error) {
 	data, err := os.ReadFile(path)

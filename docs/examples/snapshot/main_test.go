@@ -67,12 +67,12 @@ func TestPageHasBothPrograms(t *testing.T) {
 func TestWeeks(t *testing.T) {
 	s := &state{}
 	for _, step := range []struct {
-		time, week string
-		turnover   int
+		time           string
+		week, turnover int
 	}{
-		{"2026-12-28T00:00:00Z", "2026-12-28", 1},
-		{"2027-01-04T00:59:59+01:00", "2026-12-28", 2},
-		{"2027-01-04T00:00:00Z", "2027-01-04", 1},
+		{"2026-12-28T00:00:00Z", 2973, 1},
+		{"2027-01-04T00:59:59+01:00", 2973, 2},
+		{"2027-01-04T00:00:00Z", 2974, 1},
 	} {
 		at := must.Get(time.Parse(time.RFC3339, step.time))
 		s.apply(client.Delivery{Topic: "bank/trades/a", Time: at, Payload: []byte("1")})
@@ -110,30 +110,6 @@ func TestKills(t *testing.T) {
 		f.publish("bank/trades/account0", "not an amount")
 		f.checkRestart()
 		must.OK(f.t, os.Remove(filepath.Join(f.dir, path)))
-		f.checkRestart()
-	})
-}
-
-func TestDeletions(t *testing.T) {
-	inBothLanguages(t, func(f *fixture) {
-		for _, account := range []string{"alice", "bob", "carol"} {
-			f.trade(account, 10)
-			f.balance(account, 100)
-		}
-		p := f.start("never")
-		p.awaitReport(f.want)
-
-		must.Get(f.admin.Delete(f.ctx, "bank/*/alice"))
-		f.forget("alice")
-		f.trade("alice", 1)
-		p.awaitReport(f.want)
-		p.stop()
-
-		erased := must.Get(f.admin.Erase(f.ctx, "bank/*/bob"))
-		f.forget("bob")
-		f.waitUntil(func() bool { // from then on, the cluster can't name the account
-			return must.Get(f.admin.Erasure(f.ctx, erased.Erasure)).State == api.ErasureBatch_DONE
-		})
 		f.checkRestart()
 	})
 }
@@ -197,7 +173,7 @@ func inBothLanguages(t *testing.T, test func(*fixture)) {
 
 func newFixture(t *testing.T, language string, command []string) *fixture {
 	const patience = 3 * time.Minute
-	if !monday(time.Now().Add(patience)).Equal(monday(time.Now())) {
+	if weekOf(time.Now().Add(patience)) != weekOf(time.Now()) {
 		t.Skip("the week is about to end, and the model has only one")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -233,11 +209,6 @@ func (f *fixture) trade(account string, amount int) (seq uint64) {
 func (f *fixture) balance(account string, amount int) (seq uint64) {
 	f.want.Balances["bank/balances/"+account] = amount
 	return f.publish("bank/balances/"+account, strconv.Itoa(amount))
-}
-
-func (f *fixture) forget(account string) {
-	delete(f.want.Turnover, "bank/trades/"+account)
-	delete(f.want.Balances, "bank/balances/"+account)
 }
 
 // remove sets a policy, and waits until it has removed a message.
@@ -307,11 +278,5 @@ func (p *process) checkFirstReport(want totals) {
 	p.t.Helper()
 	if got := p.nextReport(); !got.equal(want) {
 		p.t.Fatalf("got %v, want %v", got, want)
-	}
-}
-
-func (p *process) awaitReport(want totals) {
-	p.t.Helper()
-	for !p.nextReport().equal(want) {
 	}
 }
