@@ -146,8 +146,8 @@ func TestMentions(t *testing.T) {
 	}
 }
 
-// TestExcerpts checks that the code in the longer tutorials and guides is tested. A block is either a file that a script
-// builds, or an excerpt from a file of the repository.
+// TestExcerpts checks that the code in the longer tutorials and guides is tested. A block is either a file that a
+// script builds, or an excerpt from a file of the repository.
 func TestExcerpts(t *testing.T) {
 	compact := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	pages := files(t, ".md")
