@@ -200,6 +200,9 @@ final class Call {
         if (request.method.equals("POST")) {
             http.POST(HttpRequest.BodyPublishers.ofByteArray(request.body));
         }
+        if (request.stream) {
+            http.header("Accept", FrameDecoder.CONTENT_TYPE);
+        }
 
         request.headers.forEach((name, value) -> http.header(name, value.toString()));
         if (token != null) {

@@ -13,9 +13,6 @@ final class Commits {
     /** For this long after a commit, a position without outputs waits for later ones. */
     private static final long POSITION_NANOS = TimeUnit.SECONDS.toNanos(1);
 
-    /** A position and its seq. */
-    record Mark(String position, long seq) {}
-
     /**
      * The result of handling an event.
      *

@@ -113,7 +113,7 @@ final class GroupMember implements GroupConsumer {
                 while (!event.text("event").equals("error")) {
                     workedAt = System.nanoTime();
                     follow(event, handler, scope);
-                    event = stream.next(Cluster.never());
+                    event = stream.nextEvent(Cluster.never());
                 }
                 cluster.streamFailed(stream, event, workedAt);
             } catch (IOException e) {

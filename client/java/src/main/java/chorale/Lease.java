@@ -204,7 +204,7 @@ final class Lease {
     }
 
     /** Reports a gap, and waits. A skip ends the lease. */
-    private void stayAtGap(Commits.Mark before, ExpiredException error) throws Stopped {
+    private void stayAtGap(Mark before, ExpiredException error) throws Stopped {
         commits.add(Commits.Step.upTo(before));
         commit();
         options.onFailure.accept(error.gap(), error);
@@ -222,7 +222,7 @@ final class Lease {
      * Tries an event until it succeeds, becomes a dead letter, or the lease stops. An event from the subscription has
      * the position after it. A dead letter has its ID instead.
      */
-    private void handle(Event event, Commits.Mark after, long letter) throws Stopped {
+    private void handle(Event event, Mark after, long letter) throws Stopped {
         for (int attempt = 1;; attempt++) {
             Input input = event instanceof Delivery message ? new Input(message, slot, token, attempt, letter) : null;
             boolean first = attempt == 1 && letter == 0;
@@ -256,7 +256,7 @@ final class Lease {
     }
 
     /** Calls the program, and adds the result to the next commit. Returns what the program has thrown, or null. */
-    private Throwable attempt(Event event, Input input, Commits.Mark after, boolean first) {
+    private Throwable attempt(Event event, Input input, Mark after, boolean first) {
         byte[] outputs;
         try {
             running = new RunningCall(event, first, System.nanoTime());

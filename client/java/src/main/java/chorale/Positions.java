@@ -4,10 +4,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.net.URLDecoder;
 import java.util.Arrays;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.zip.CRC32C;
 
-/** Makes sure that a subscription that opens can also resume. */
+/** Changes the text of positions, and makes sure that a subscription that opens can also resume. */
 final class Positions {
     // All clients have these limits.
     private static final int MAX_FILTERS = 10_000;
@@ -34,6 +35,19 @@ final class Positions {
         return new Split(withChecksum(rest + "&filters=" + crc32c(String.join("\n", filters))), filters);
     }
 
+    /** Reports whether {@link #withSeq} can change a position. */
+    static boolean hasSeq(String position) {
+        int field = position.indexOf("&seq=");
+        return field >= 0 && field < position.lastIndexOf("&sum=");
+    }
+
+    /** Returns the position after a message, given that of its batch. They differ only in the seq and the checksum. */
+    static String withSeq(String position, long seq) {
+        int digits = position.indexOf("&seq=") + "&seq=".length();
+        String laterFields = position.substring(position.indexOf('&', digits), position.lastIndexOf("&sum="));
+        return withChecksum(position.substring(0, digits) + seq + laterFields);
+    }
+
     /** Refuses filters that are too large for a subscription. */
     static void checkSize(List<?> filters) {
         long size = filters.stream().mapToLong(filter -> filter.toString().getBytes(UTF_8).length).sum();
@@ -51,6 +65,6 @@ final class Positions {
     private static String crc32c(String text) {
         var crc = new CRC32C();
         crc.update(text.getBytes(UTF_8));
-        return "%08x".formatted(crc.getValue());
+        return HexFormat.of().toHexDigits((int) crc.getValue());
     }
 }

@@ -20,9 +20,12 @@ final class Reporter {
 
     // Guarded by this.
     private Duration interval;
-    private long handled;
     private long reported;
-    private boolean scheduled;
+
+    // The program writes handled and then reads scheduled. A report clears scheduled and then reads handled. So one of
+    // them always sees that another report is needed, and the program needs no lock while one is scheduled.
+    private volatile long handled;
+    private volatile boolean scheduled;
 
     Reporter(Cluster cluster, Response stream) {
         this.cluster = cluster;
@@ -36,13 +39,15 @@ final class Reporter {
     }
 
     /** Notes that the program has handled the messages up to a seq. It doesn't wait for the report. */
-    synchronized void handled(long seq) {
+    void handled(long seq) {
         handled = seq;
-        scheduleIfBehind();
+        if (!scheduled && !id.isEmpty()) {
+            scheduleIfBehind();
+        }
     }
 
-    private void scheduleIfBehind() {
-        if (scheduled || handled <= reported || id.isEmpty() || scope.isClosed()) {
+    private synchronized void scheduleIfBehind() {
+        if (scheduled || handled <= reported || scope.isClosed()) {
             return;
         }
 
@@ -58,11 +63,7 @@ final class Reporter {
 
     /** Makes one attempt. A failure does no harm, because the next report repeats it. */
     private void report() {
-        long seq;
-        synchronized (this) {
-            seq = handled;
-        }
-
+        long seq = handled;
         var request = new Request("POST", "handled/" + Request.escape(id)).with("seq", seq);
         Response response = new Call(cluster, request, scope).tryOnce(node);
 

@@ -25,7 +25,7 @@ final class Request {
     private char separator = '?';
     byte[] body = {};
 
-    /** If set, the call returns after the first line, and the caller reads and closes the response. */
+    /** If set, the call asks for frames and returns after the first one. The caller reads and closes the response. */
     boolean stream;
     /** No caller waits for it, so a missing answer causes no pings. */
     boolean probe;

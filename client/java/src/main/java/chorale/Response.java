@@ -9,9 +9,11 @@ import java.net.http.HttpResponse;
 import java.net.http.HttpTimeoutException;
 import java.nio.ByteBuffer;
 import java.time.Duration;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -20,7 +22,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
 /**
- * A node's response, as lines of JSON. One thread at a time reads it.
+ * A node's response: frames if it is a stream, and otherwise lines of JSON. One thread at a time reads it.
  *
  * <p>The JDK's own body handlers don't fit: their reads have no timeout, and ignore interrupts in Java 17.
  */
@@ -34,7 +36,7 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     final int status;
     final HttpHeaders headers;
     final Scope scope;
-    /** The lines that the call has read: the first one of a stream, or all of any other response. */
+    /** What the call has read: the first event of a stream, or all lines of any other response. */
     final List<Json> lines = new ArrayList<>();
 
     private final Duration timeout;
@@ -43,11 +45,9 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     private volatile Flow.Subscription flow;
     private volatile boolean complete;
 
-    // The reader owns these. The unread bytes are buffer[start..end), and have no line break before scanned.
-    private byte[] buffer = {};
-    private int start;
-    private int scanned;
-    private int end;
+    // The reader owns these.
+    private final Queue<ByteBuffer> unread = new ArrayDeque<>();
+    private final FrameDecoder decoder = new FrameDecoder();
     private boolean ended;
     /** When the reader last made room for a chunk. An empty queue means that the node has been silent since then. */
     private long requestedAt = System.nanoTime();
@@ -70,13 +70,16 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
         return lines.get(0);
     }
 
-    /** Returns the next line, or null at the deadline, which is a value of {@link System#nanoTime}. */
-    Json next(long deadline) throws IOException {
+    /** Returns the next frame of a stream, or null at the deadline, which is a value of {@link System#nanoTime}. */
+    Frame next(long deadline) throws IOException {
         while (true) {
-            Json line = bufferedLine();
-            if (line != null) {
-                return line;
+            for (; !unread.isEmpty(); unread.remove()) {
+                Frame frame = decoder.next(unread.element());
+                if (frame != null) {
+                    return frame;
+                }
             }
+
             if (ended) {
                 throw new IOException("the response has ended early");
             }
@@ -86,58 +89,73 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
         }
     }
 
-    /** Reads the first line of a stream into {@link #lines}. */
-    void readFirst(long deadline) throws IOException {
-        Json line = next(deadline);
-        if (line == null) {
+    /** Returns the next frame of a stream, which must be an event and arrive before the deadline. */
+    Json nextEvent(long deadline) throws IOException {
+        Frame frame = next(deadline);
+        if (frame == null) {
             throw new HttpTimeoutException("the response has timed out");
         }
-        lines.add(line);
+        if (frame instanceof Frame.Notice notice) {
+            return notice.json();
+        }
+        throw new IOException("the response has messages where an event is due: report this as a bug");
     }
 
-    /** Reads the rest into {@link #lines}. The JDK then uses the connection again. */
+    /** Reads the first event of a stream into {@link #lines}. */
+    void readFirst(long deadline) throws IOException {
+        String type = headers.firstValue("Content-Type").orElse("none");
+        if (!type.startsWith(FrameDecoder.CONTENT_TYPE)) {
+            throw new IOException("the response has the Content-Type " + type + " instead of "
+                    + FrameDecoder.CONTENT_TYPE + ": check the address, and that proxies pass on the header Accept");
+        }
+        lines.add(nextEvent(deadline));
+    }
+
+    /** Reads a response that is no stream into {@link #lines}. */
     void readAll(long deadline) throws IOException {
+        byte[] body = readRest(deadline);
+        if (status >= 300) {
+            lines.add(error(body));
+            return;
+        }
+
+        int start = 0;
+        for (int i = 0; i < body.length; i++) {
+            if (body[i] == '\n') {
+                lines.add(Json.parse(body, start, i - start));
+                start = i + 1;
+            }
+        }
+    }
+
+    /** Waits for the end, and returns the unread bytes. The JDK then uses the connection again. */
+    byte[] readRest(long deadline) throws IOException {
         while (!ended) {
             if (!receive(deadline)) {
                 throw new HttpTimeoutException("the response has timed out");
             }
         }
-        if (status >= 300) {
-            lines.add(error());
-            return;
-        }
-        for (Json line = bufferedLine(); line != null; line = bufferedLine()) {
-            lines.add(line);
-        }
+
+        var rest = ByteBuffer.allocate(unread.stream().mapToInt(ByteBuffer::remaining).sum());
+        unread.forEach(rest::put);
+        unread.clear();
+        return rest.array();
     }
 
-    private Json error() {
+    private Json error(byte[] body) {
         try {
-            Json error = Json.parse(buffer, start, end - start);
+            Json error = Json.parse(body, 0, body.length);
             if (!error.text("code").isEmpty()) {
                 return error;
             }
         } catch (IOException e) {
             // It comes from a proxy, for example.
         }
-        String text = new String(buffer, start, Math.min(end - start, 200), UTF_8).strip();
+        String text = new String(body, 0, Math.min(body.length, 200), UTF_8).strip();
         return new Json(Map.of("message", "HTTP " + status + " from " + node + ": " + text));
     }
 
-    private Json bufferedLine() throws IOException {
-        for (int i = scanned; i < end; i++) {
-            if (buffer[i] == '\n') {
-                Json line = Json.parse(buffer, start, i - start);
-                start = i + 1;
-                scanned = start;
-                return line;
-            }
-        }
-        scanned = end;
-        return null;
-    }
-
-    /** Appends a chunk to the buffer. Returns false at the deadline. */
+    /** Adds a chunk to the unread bytes. Returns false at the deadline. */
     private boolean receive(long deadline) throws IOException {
         long now = System.nanoTime();
         long untilStall = requestedAt + timeout.toNanos() - now;
@@ -156,28 +174,13 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
             throw new IOException("the connection broke", chunk.failure());
         }
 
-        chunk.buffers().forEach(this::append);
+        unread.addAll(chunk.buffers());
         ended = chunk.last();
         requestedAt = System.nanoTime();
         if (!complete) {
             flow.request(1);
         }
         return true;
-    }
-
-    private void append(ByteBuffer bytes) {
-        int count = bytes.remaining();
-        if (end + count > buffer.length) {
-            int unread = end - start;
-            byte[] target = unread + count > buffer.length ? new byte[2 * (unread + count)] : buffer;
-            System.arraycopy(buffer, start, target, 0, unread);
-            buffer = target;
-            scanned -= start;
-            start = 0;
-            end = unread;
-        }
-        bytes.get(buffer, end, count);
-        end += count;
     }
 
     @Override

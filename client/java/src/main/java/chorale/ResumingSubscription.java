@@ -25,7 +25,7 @@ final class ResumingSubscription implements Subscription {
     private static final long THROTTLED_NANOS = TimeUnit.SECONDS.toNanos(5);
 
     /** An event, a new position, or both. The missing part is null. */
-    private record Step(Event event, String position, long seq) {}
+    private record Step(Event event, Mark after) {}
 
     private final Cluster cluster;
     private final Scope scope;
@@ -37,12 +37,11 @@ final class ResumingSubscription implements Subscription {
     private long untilSeq;
     private boolean wantsLive;
 
-    // How far the program has got. Lines are read only while ready is empty, so a new connection continues here, too.
-    private String position;
-    private long seq;
+    // How far the program has got. Frames are read only while ready is empty, so a new connection continues here.
+    private Mark returned;
     private long lastMessageSeq;
-    /** It follows the position when the program asks for the next event, so another thread can save it at any time. */
-    private volatile Commits.Mark handled;
+    /** It follows returned when the program asks for the next event, so another thread can save it at any time. */
+    private volatile Mark handled;
     private final Deque<Step> ready = new ArrayDeque<>();
     /** Events without a position. They wait for the next position, because a failover would repeat them. */
     private final List<Step> held = new ArrayList<>();
@@ -106,15 +105,14 @@ final class ResumingSubscription implements Subscription {
 
     /** Sets the position. The first read connects if necessary. */
     ResumingSubscription resume(String position, long seq) {
-        this.position = position;
-        this.seq = seq;
-        handled = returned();
+        returned = new Mark(position, seq);
+        handled = returned;
         return this;
     }
 
     /** Returns the position after all events that the program has got, whether or not it has handled them. */
-    Commits.Mark returned() {
-        return new Commits.Mark(position, seq);
+    Mark returned() {
+        return returned;
     }
 
     @Override
@@ -159,10 +157,11 @@ final class ResumingSubscription implements Subscription {
     }
 
     private <T> Iterator<T> iterator(Class<T> type) {
+        long never = Cluster.never();
         return new Iterator<>() {
             @Override
             public boolean hasNext() {
-                for (Event event = peek(Cluster.never()); event != null; event = peek(Cluster.never())) {
+                for (Event event = peek(never); event != null; event = peek(never)) {
                     if (type.isInstance(event)) {
                         return true;
                     }
@@ -191,9 +190,8 @@ final class ResumingSubscription implements Subscription {
         }
 
         ready.remove();
-        if (step.position() != null) {
-            position = step.position();
-            seq = step.seq();
+        if (step.after() != null) {
+            returned = step.after();
         }
         return step.event();
     }
@@ -203,14 +201,14 @@ final class ResumingSubscription implements Subscription {
         if (reporter != null) {
             reporter.handled(lastMessageSeq); // the program has come back for more
         }
-        handled = returned();
+        handled = returned;
 
         while (!scope.isClosed()) {
             if (!ready.isEmpty() && ready.peek().event() != null) {
                 return ready.peek().event();
             } else if (!ready.isEmpty()) {
                 take();
-                handled = returned(); // the step had no event
+                handled = returned; // the step had no event
             } else if (ended) {
                 close();
             } else if (!read(deadline)) {
@@ -224,18 +222,21 @@ final class ResumingSubscription implements Subscription {
         return null;
     }
 
-    /** Reads one line, or connects. Returns false at the deadline. */
+    /** Reads one frame, or connects. Returns false at the deadline. */
     private boolean read(long deadline) {
         try {
             considerMoving();
             if (stream == null || connecting != null) {
                 return connect(deadline);
             }
-            Json line = stream.next(deadline);
-            if (line == null) {
+            Frame frame = stream.next(deadline);
+            if (frame instanceof Frame.Batch batch) {
+                accept(batch.messages());
+            } else if (frame instanceof Frame.Notice notice) {
+                accept(notice.json());
+            } else {
                 return false;
             }
-            accept(line);
         } catch (IOException e) {
             if (!scope.isClosed()) {
                 cluster.leave(stream.node, e, waitingSince());
@@ -261,7 +262,7 @@ final class ResumingSubscription implements Subscription {
 
         URI better = search.poll();
         if (better != null) {
-            var call = new Call(cluster, request(Start.resume(position), null, false), scope);
+            var call = new Call(cluster, request(Start.resume(returned.position()), null, false), scope);
             connecting = CompletableFuture.supplyAsync(() -> {
                 Response response = call.tryOnce(better);
                 return response != null && response.status == 200 ? response : null;
@@ -269,42 +270,59 @@ final class ResumingSubscription implements Subscription {
         }
     }
 
-    private void accept(Json line) throws IOException {
-        switch (line.text("event")) {
-            case "message" -> advance(Delivery.from(line), line, seq + 1);
-            case "expired" -> held.add(new Step(Gap.from(line), null, 0));
+    /** Accepts all messages of a batch, or none if one has a seq that is too low. */
+    private void accept(List<Delivery> batch) {
+        long last = returned.seq();
+        for (Delivery message : batch) {
+            if (message.seq() <= last) {
+                throw violation("message", message.seq(), last);
+            }
+            last = message.seq();
+        }
+
+        noteProgress(false);
+        for (Delivery message : batch) {
+            ready.add(new Step(message, message.mark()));
+        }
+    }
+
+    private void accept(Json json) throws IOException {
+        long seq = returned.seq();
+        switch (json.text("event")) {
+            case "message" -> throw violation("message", json.number("seq"), seq); // ignoring it would lose it
+            case "expired" -> held.add(new Step(Gap.from(json), null));
             case "deleted" -> {
-                if (line.flag("more")) {
-                    held.add(new Step(Deletion.from(line), null, 0));
+                if (json.flag("more")) {
+                    held.add(new Step(Deletion.from(json), null));
                 } else {
-                    advance(Deletion.from(line), line, seq + 1);
+                    advance(Deletion.from(json), json, seq + 1);
                 }
             }
             case "progress" -> {
-                advance(null, line, seq);
-                if (line.has("throttled")) {
-                    cluster.report(new QuotaException("QUOTA_EXCEEDED", line.text("throttled")), waitingSince());
+                advance(null, json, seq);
+                if (json.has("throttled")) {
+                    cluster.report(new QuotaException("QUOTA_EXCEEDED", json.text("throttled")), waitingSince());
                 }
-                if (line.has("warning")) {
-                    onWarning.accept(line.text("warning"));
+                if (json.has("warning")) {
+                    onWarning.accept(json.text("warning"));
                 }
             }
             case "live" -> {
-                advance(new Live(), line, seq);
+                advance(new Live(), json, seq);
                 wantsLive = false;
             }
             case "trimmed" -> {
                 if (untilTip) { // the node reads on to this seq, because only then are all gaps known
-                    untilSeq = Math.max(untilSeq, line.number("until"));
+                    untilSeq = Math.max(untilSeq, json.number("until"));
                 }
             }
             case "end" -> {
-                advance(null, line, hasEnd ? Math.max(seq, untilSeq) : Long.MAX_VALUE);
+                advance(null, json, hasEnd ? Math.max(seq, untilSeq) : Long.MAX_VALUE);
                 end();
-                stream.readAll(Cluster.never());
+                stream.readRest(Cluster.never());
             }
             case "error" -> {
-                cluster.streamFailed(stream, line, waitingSince());
+                cluster.streamFailed(stream, json, waitingSince());
                 disconnect();
             }
             default -> {
@@ -313,20 +331,24 @@ final class ResumingSubscription implements Subscription {
         }
     }
 
-    /** Accepts a line that has a position, unless its seq is too low. */
-    private void advance(Event event, Json line, long lowestSeq) {
-        long next = line.number("seq");
+    /** Accepts an event that has a position, unless its seq is too low. */
+    private void advance(Event event, Json json, long lowestSeq) {
+        long next = json.number("seq");
         if (next < lowestSeq) {
-            throw violation(line.text("event"), next);
+            throw violation(json.text("event"), next, returned.seq());
         }
-        if (!held.isEmpty()) {
-            ready.addAll(held);
-            held.clear();
-        }
-        ready.add(new Step(event, line.text("position"), next));
+
+        noteProgress(json.has("throttled"));
+        ready.add(new Step(event, new Mark(json.text("position"), next)));
+    }
+
+    /** Releases the held events, and ends the current wait, because a new position has arrived. */
+    private void noteProgress(boolean throttled) {
+        ready.addAll(held);
+        held.clear();
 
         backoff = null;
-        if (line.has("throttled")) {
+        if (throttled) {
             throttledUntil = System.nanoTime() + THROTTLED_NANOS;
         } else if (waitingSince != null && System.nanoTime() - throttledUntil >= 0) {
             waitingSince = null;
@@ -341,15 +363,15 @@ final class ResumingSubscription implements Subscription {
         return waitingSince;
     }
 
-    private ViolationException violation(String event, long at) {
+    private ViolationException violation(String event, long at, long after) {
         return new ViolationException("node %s sent an unexpected \"%s\" with seq %d after seq %d: report this as a bug"
-                .formatted(stream.node.getAuthority(), event, at, seq));
+                .formatted(stream.node.getAuthority(), event, at, after));
     }
 
     private void end() {
         ended = true;
         if (wantsLive) {
-            ready.add(new Step(new Live(), null, 0));
+            ready.add(new Step(new Live(), null));
         }
     }
 
@@ -371,7 +393,7 @@ final class ResumingSubscription implements Subscription {
 
     /** Connects at the position. Returns false at the deadline. */
     private boolean connect(long deadline) {
-        if (hasEnd && seq >= untilSeq) {
+        if (hasEnd && returned.seq() >= untilSeq) {
             end();
             return true;
         }
@@ -398,8 +420,8 @@ final class ResumingSubscription implements Subscription {
 
         replaceStream(next);
         long after = stream.result().number("after_seq");
-        if (after != seq) {
-            throw violation("opened", after);
+        if (after != returned.seq()) {
+            throw violation("opened", after, returned.seq());
         }
         reporter = new Reporter(cluster, stream);
         return true;
@@ -407,7 +429,7 @@ final class ResumingSubscription implements Subscription {
 
     /** Uses another thread, so that the attempts continue across polls with short timeouts. */
     private CompletableFuture<Response> startConnecting() {
-        Request request = request(Start.resume(position), hasEnd ? untilSeq : null, untilTip);
+        Request request = request(Start.resume(returned.position()), hasEnd ? untilSeq : null, untilTip);
         if (!hasEnd) {
             request.giveUpAfter = () -> Cluster.FOREVER;
         }

@@ -5,7 +5,7 @@ import java.util.Iterator;
 
 /**
  * Delivers each matching message once and in order, together with gaps and deletions. If its node fails, it continues
- * on another one. It reads less than 1 MiB and one message ahead, so a slow program only slows the node down.
+ * on another one. It reads less than 1 MiB and one batch ahead, so a slow program only slows the node down.
  *
  * <p>One thread at a time may read it. Any thread can close it, which ends the iteration. An exception loses no event:
  * the next read continues at the same position.

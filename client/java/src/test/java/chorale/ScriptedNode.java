@@ -9,6 +9,7 @@ import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.stream.IntStream;
@@ -25,21 +26,23 @@ final class ScriptedNode implements AutoCloseable {
             return http.getRequestHeaders().getFirst(name);
         }
 
-        /** Sends lines, and leaves the response open. */
-        Exchange stream(String... lines) throws IOException {
+        /** Sends frames, and leaves the response open. */
+        Exchange stream(byte[]... frames) throws IOException {
             if (http.getResponseCode() < 0) {
+                http.getResponseHeaders().set("Content-Type", Objects.toString(header("Accept"), "text/plain"));
                 http.sendResponseHeaders(200, 0);
             }
-            for (String line : lines) {
-                http.getResponseBody().write((line.replace('\'', '"') + "\n").getBytes(UTF_8));
-            }
+            http.getResponseBody().write(Frames.join(frames));
             http.getResponseBody().flush();
             return this;
         }
 
         void reply(int status, String... lines) throws IOException {
             http.sendResponseHeaders(status, 0);
-            stream(lines).http.close();
+            for (String line : lines) {
+                http.getResponseBody().write((line.replace('\'', '"') + "\n").getBytes(UTF_8));
+            }
+            http.close();
         }
 
         /** Accepts a publish. Each message gets its number as its seq. */

@@ -1,6 +1,7 @@
 package chorale;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
+import static chorale.Frames.messages;
+import static chorale.Frames.position;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNull;
@@ -14,6 +15,7 @@ import java.net.http.HttpResponse;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.Iterator;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -25,7 +27,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 
-/** Tests subscriptions against a scripted node. The position after seq 7 is p7. */
+/** Tests subscriptions against a scripted node. */
 @Timeout(180)
 class SubscriptionTest {
     private final ScriptedNode node = new ScriptedNode();
@@ -38,12 +40,17 @@ class SubscriptionTest {
         node.close();
     }
 
-    private static String opened(long after) {
-        return "{'event':'opened','filters':['t'],'until_seq':9,'after_seq':" + after + ",'position':'p" + after + "'}";
+    private static byte[] opened(long after) {
+        return Frames.event("{'event':'opened','filters':['t'],'until_seq':9,'after_seq':%d,'position':'%s'}"
+                .formatted(after, position(after)));
     }
 
-    private static String event(String kind, long seq) {
-        return "{'event':'" + kind + "','time':'2026-01-31T09:00:00Z','seq':" + seq + ",'position':'p" + seq + "'}";
+    private static byte[] event(String kind, long seq) {
+        return Frames.event("{'event':'%s','seq':%d,'position':'%s'}".formatted(kind, seq, position(seq)));
+    }
+
+    private static String resumeAfter(long seq) {
+        return "position=" + Request.escape(position(seq));
     }
 
     private Subscription open(SubscribeOptions options) throws Exception {
@@ -61,11 +68,11 @@ class SubscriptionTest {
             requests.add(exchange.header("Host") + exchange.http().getRequestURI().getPath());
             switch (requests.size()) {
                 case 1 -> exchange.reply(503, "{'code':'UNAVAILABLE'}");
-                case 3 -> exchange.stream(opened(0), event("message", 1));
+                case 3 -> exchange.stream(opened(0), messages(1));
                 case 4 -> exchange.reply(200, "{'not_ready':'starting'}");
                 case 2, 5, 7 -> exchange.reply(200, "{'not_ready':''}");
                 case 6 -> exchange.reply(429, "{'code':'QUOTA_EXCEEDED'}");
-                default -> exchange.stream(opened(1), event("message", 2));
+                default -> exchange.stream(opened(1), messages(2));
             }
         };
 
@@ -98,55 +105,88 @@ class SubscriptionTest {
     void thePositionCoversOnlyWhatWasHandled() throws Exception {
         long large = (1L << 53) + 1;
         Subscription subscription = open(new SubscribeOptions("t"));
-        stream.stream(event("message", large), "{'event':'unknown'}", event("message", large + 1));
+        stream.stream(Frames.event("{'event':'unknown'}"), messages(large, large + 1));
 
         Iterator<Delivery> messages = subscription.messages().iterator();
         assertEquals(large, messages.next().seq());
         assertEquals(0, subscription.seq());
         assertTrue(messages.hasNext());
-        assertEquals("p" + large, subscription.position());
+        assertEquals(position(large), subscription.position());
     }
 
     @Test
     void aFailoverKeepsTheEndAndRepeatsNoEvent() throws Exception {
-        String gap = "{'event':'expired','topic':'t','after':1,'last':2}";
-        String deletion = "{'event':'deleted','seq':3,'more':true}";
+        byte[] gap = Frames.event("{'event':'expired','topic':'t','after':1,'last':2}");
+        byte[] deletion = Frames.event("{'event':'deleted','seq':3,'more':true}");
         Subscription subscription = open(new SubscribeOptions("t").start(Start.last(5)).untilTip().reportLive());
         var reader = Background.start(() -> {
             List<Class<?>> kinds = new ArrayList<>();
             subscription.forEach(event -> kinds.add(event.getClass()));
             return kinds;
         });
-        stream.stream(event("message", 1), "{'event':'trimmed','until':12}", gap, deletion).http().close();
+        stream.stream(messages(1), Frames.event("{'event':'trimmed','until':12}"), gap, deletion).http().close();
 
         var second = node.take();
-        String query = "filter=t&report_handled=true&position=p1&report_live=true&until=12&extend=true";
+        String query = "filter=t&report_handled=true&" + resumeAfter(1) + "&report_live=true&until=12&extend=true";
         assertEquals("/v1/messages?" + query, second.target());
-        second.reply(200, opened(1), gap, deletion, event("deleted", 3), event("progress", 12));
+        second.stream(opened(1), gap, deletion, event("deleted", 3), event("progress", 12)).http().close();
         assertEquals(List.of(Delivery.class, Gap.class, Deletion.class, Deletion.class, Live.class), reader.get());
     }
 
     @Test
-    void refusesARepeatedSeqAnEarlyEndAndAWrongStart() throws Exception {
+    void refusesARepeatedSeqAMessageOutsideABatchAnEarlyEndAndAWrongStart() throws Exception {
         Subscription subscription = open(new SubscribeOptions("t").untilTip());
-        stream.stream(event("message", 2), event("message", 2));
+        stream.stream(messages(2), messages(2));
         subscription.next();
         assertThrows(ViolationException.class, subscription::next);
 
-        for (String lines : List.of(opened(2) + "\n" + event("end", 8), opened(3))) {
+        List<byte[]> violations = List.of(Frames.join(opened(2), messages(3, 3)),
+                Frames.join(opened(2), event("message", 3)), Frames.join(opened(2), event("end", 8)), opened(3));
+        for (byte[] frames : violations) {
             var next = Background.start(subscription::next);
-            node.take().stream(lines);
+            node.take().stream(frames);
             Background.assertFails(ViolationException.class, next.future());
         }
-        assertEquals("p2", subscription.position());
+        assertEquals(position(2), subscription.position());
+    }
+
+    @Test
+    void resumesBeforeATruncatedOrDamagedBatch() throws Exception {
+        byte[] batch = messages(3, 4);
+        byte[] damaged = batch.clone();
+        damaged[batch.length - 1]++;
+
+        for (byte[] broken : List.of(Arrays.copyOf(batch, batch.length - 1), Frames.join(damaged, messages(5)))) {
+            Subscription subscription = open(new SubscribeOptions("t").untilTip());
+            var reader = Background.start(() -> {
+                List<Long> seqs = new ArrayList<>();
+                subscription.messages().forEach(message -> seqs.add(message.seq()));
+                return seqs;
+            });
+            stream.stream(messages(1, 2), broken).http().close();
+
+            var second = node.take();
+            assertTrue(second.target().contains(resumeAfter(2)), second.target());
+            second.stream(opened(2), batch, messages(5), event("end", 9)).http().close();
+            assertEquals(List.of(1L, 2L, 3L, 4L, 5L), reader.get());
+        }
+    }
+
+    @Test
+    void explainsAResponseWithoutFrames() {
+        node.serve(request -> request.reply(200, "<html>Please log in</html>"));
+        try (Client impatient = Client.dial(node.options().connectTimeout(Duration.ofMillis(1)))) {
+            var error = assertThrows(UnavailableException.class, () -> impatient.subscribe("t"));
+            assertTrue(error.getMessage().contains("Content-Type"), error.getMessage());
+        }
     }
 
     @Test
     void pollsWithoutATimeoutStillLeaveASilentNode() throws Exception {
         node.serve(request -> {
             request.stream(opened(0));
-            if (request.target().contains("position=p0")) {
-                request.stream(event("message", 1));
+            if (request.target().contains(resumeAfter(0))) {
+                request.stream(messages(1));
             }
         });
         try (Client watchful = Client.dial(node.options().stallTimeout(Duration.ofMillis(300)))) {
@@ -159,10 +199,10 @@ class SubscriptionTest {
     void aSlowProgramIsNotASilentNode() throws Exception {
         HttpResponse.ResponseInfo info = new Info(200, null, null);
         try (var response = new Response(null, info, new Scope("closed"), Duration.ofMillis(1), () -> {})) {
-            response.onNext(List.of(ByteBuffer.wrap("{\"seq\":1}\n".getBytes(UTF_8))));
+            response.onNext(List.of(ByteBuffer.wrap(event("progress", 1))));
             response.onComplete();
             Thread.sleep(10);
-            assertEquals(1, response.next(Cluster.never()).number("seq"));
+            assertEquals(1, response.nextEvent(Cluster.never()).number("seq"));
         }
     }
 
@@ -180,7 +220,7 @@ class SubscriptionTest {
     void anUnreadSubscriptionHoldsUpTheNodeUntilItIsClosed() throws Exception {
         Subscription subscription = open(new SubscribeOptions("t"));
         var flood = Background.start(() -> {
-            String mebibyte = "x".repeat(1 << 20);
+            byte[] mebibyte = new byte[1 << 20];
             for (int i = 0; i < 64; i++) { // more than the kernel buffers
                 stream.stream(mebibyte);
             }
@@ -199,7 +239,7 @@ class SubscriptionTest {
         interrupted.thread().interrupt();
         Background.assertFails(InterruptException.class, interrupted.future());
 
-        node.serve(request -> request.stream(opened(0), event("message", 1)));
+        node.serve(request -> request.stream(opened(0), messages(1)));
         assertInstanceOf(Delivery.class, subscription.next());
 
         var closed = Background.start(subscription::next).awaitBlocked();
