@@ -45,13 +45,18 @@ func run(t *testing.T, dir string, env []string, program string, args ...string)
 	return string(out)
 }
 
+func TestFrames(t *testing.T) {
+	dir := slowProject(t, "test/helpers.mjs", "test/encode.mjs", "test/frames.mjs")
+	t.Log(run(t, dir, nil, "node", "frames.mjs"))
+}
+
 func TestScriptedNodes(t *testing.T) {
-	dir := slowProject(t, "test/helpers.mjs", "test/scripted.mjs")
+	dir := slowProject(t, "test/helpers.mjs", "test/encode.mjs", "test/scripted.mjs")
 	t.Log(run(t, dir, nil, "node", "scripted.mjs"))
 }
 
 func TestRealNode(t *testing.T) {
-	dir := slowProject(t, "test/helpers.mjs", "test/real.mjs")
+	dir := slowProject(t, "test/helpers.mjs", "test/encode.mjs", "test/real.mjs")
 	env := []string{"TEST_NODE=" + choraletest.Start(t).HTTPAddresses()[0]}
 	t.Log(run(t, dir, env, "node", "real.mjs"))
 }

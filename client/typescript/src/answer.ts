@@ -1,7 +1,8 @@
 import {onAbort, type Signals, unlessStalled} from "./async.js";
 import type {ChoraleError} from "./errors.js";
+import {FrameDecoder, framesType} from "./frames.js";
 import type {Exchange, Head} from "./transport.js";
-import {decodeError, type Json, parseLines} from "./wire.js";
+import {concat, decodeError, decodeLines, decodeLossily, type Json} from "./wire.js";
 
 /** Waits for a part of an answer, and tells Silence about it. */
 export type Watch = <T>(part: Promise<T>) => Promise<T>;
@@ -10,15 +11,16 @@ export type Watch = <T>(part: Promise<T>) => Promise<T>;
 export class Answer {
   // `receive` sets these.
   head!: Head;
+  /** The lines of JSON, or the first events of a stream. */
   lines: Json[] = [];
   error?: ChoraleError;
 
-  #partialLine = "";
+  #frames?: FrameDecoder; // only a stream has it
   #stopListening = () => {};
 
   constructor(readonly node: URL, readonly token: string, readonly exchange: Exchange, private readonly watch: Watch) {}
 
-  /** Reads the whole answer, or the first lines of a stream. The signals apply until `close`. */
+  /** Reads the whole answer, or the first events of a stream. The signals apply until `close`. */
   async receive(isStream: boolean, timeoutMs: number, signals: Signals): Promise<void> {
     this.#stopListening = onAbort(signals, () => this.close());
     this.head = await unlessStalled(this.watch(this.exchange.head()), timeoutMs);
@@ -26,37 +28,39 @@ export class Answer {
     const {status} = this.head;
     const ok = status >= 200 && status < 300;
     if (ok && isStream) {
-      this.lines = await this.nextLines(timeoutMs);
+      const type = this.head.header("content-type") ?? "no content type";
+      if (!type.startsWith(framesType)) {
+        throw new Error(`the answer has ${type} instead of ${framesType}: check that no proxy answers for the node`);
+      }
+      this.lines = await this.nextEvents(timeoutMs);
       return;
     }
 
-    let body = "";
-    for (let text; (text = await this.#read(timeoutMs)) !== undefined;) {
-      body += text;
-    }
+    const chunks = [];
+    for (let more; (more = await this.#read(timeoutMs));) chunks.push(...more);
     this.close();
 
     if (ok) {
-      this.lines = parseLines(body.trimEnd());
+      this.lines = decodeLines(concat(chunks));
     } else {
-      this.error = decodeError(parseProblem(status, body), status);
+      this.error = decodeError(parseProblem(status, concat(chunks)), status);
     }
   }
 
-  /** Returns at least one more line of a stream. A stream ends with an event, so the end of the body is a failure. */
-  async nextLines(timeoutMs: number): Promise<Json[]> {
-    while (true) {
-      const text = await this.#read(timeoutMs);
-      if (text === undefined) throw new Error("the stream has ended early");
+  /**
+   * Returns at least one more event of a stream. A stream ends with an event, so the end of the body is a failure. So
+   * is a damaged frame, but the events before it are returned first.
+   */
+  async nextEvents(timeoutMs: number): Promise<Json[]> {
+    const frames = (this.#frames ??= new FrameDecoder());
+    while (!frames.damage) {
+      const chunks = await this.#read(timeoutMs);
+      if (!chunks) throw new Error("the stream has ended early");
 
-      const end = text.lastIndexOf("\n");
-      if (end >= 0) {
-        const complete = this.#partialLine + text.slice(0, end);
-        this.#partialLine = text.slice(end + 1);
-        return parseLines(complete);
-      }
-      this.#partialLine += text;
+      const events = chunks.flatMap((chunk) => frames.decode(chunk));
+      if (events.length > 0) return events;
     }
+    throw frames.damage;
   }
 
   close(): void {
@@ -65,15 +69,16 @@ export class Answer {
   }
 
   #read(timeoutMs: number): ReturnType<Exchange["read"]> {
-    const text = this.exchange.read();
-    if (typeof text !== "object") return text; // what has arrived needs no timer
-    return unlessStalled(this.watch(text), timeoutMs);
+    const chunks = this.exchange.read();
+    if (!chunks || Array.isArray(chunks)) return chunks; // what has arrived needs no timer
+    return unlessStalled(this.watch(chunks), timeoutMs);
   }
 }
 
 /** Parses the body of an error. One from a proxy, which is often HTML, gets an empty code. */
-function parseProblem(status: number, body: string): Json {
-  if (body.startsWith('{"code":')) return parseLines(body.trimEnd())[0];
+function parseProblem(status: number, bytes: Uint8Array): Json {
+  const body = decodeLossily(bytes);
+  if (body.startsWith('{"code":')) return decodeLines(bytes)[0];
 
   const text = body.slice(0, 4096).replace(/(<[^>]*>|\s)+/g, " ").trim();
   return {code: "", message: `HTTP ${status}: ${text.slice(0, 200)}`};

@@ -5,7 +5,7 @@ import {Cluster} from "./cluster.js";
 import {InvalidError} from "./errors.js";
 import type {ConsumeOptions, Handler} from "./group.js";
 import {Member} from "./member.js";
-import {type Ack, type Data, Delivery, type Filters, isDelivery, type Message} from "./message.js";
+import {type Ack, type Data, decodeMessage, type Delivery, type Filters, isDelivery, type Message} from "./message.js";
 import type {Options} from "./options.js";
 import {Publisher, type PublisherOptions, signalOf} from "./publisher.js";
 import {type SubscribeOptions, Subscription} from "./subscription.js";
@@ -133,7 +133,7 @@ export class Client {
     const {lines, error} = await this.#cluster.call({path: "messages/", query: {topic, at}, signal});
     if (error?.code === "NO_MESSAGE") return undefined;
     if (error) throw error;
-    return new Delivery(lines[0]);
+    return decodeMessage(lines[0]);
   }
 
   /** Returns the messages of one topic, and its version. It sees all that was acknowledged before the call. */
@@ -153,7 +153,7 @@ export class Client {
       const [page] = lines;
       const earlierPagesExpired = BigInt(page.messages[0]?.prev ?? page.version) !== version;
       if (earlierPagesExpired) messages = [];
-      for (const message of page.messages) messages.push(new Delivery(message));
+      for (const message of page.messages) messages.push(decodeMessage(message));
 
       version = BigInt(page.version);
       if (!page.more) return {messages, version};

@@ -5,6 +5,7 @@ import {
   abortable, backgroundTimer, Backoff, type Signals, sleep, Stalled, throwIfAborted, TimedOut, unlessStalled,
 } from "./async.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
+import {framesType} from "./frames.js";
 import {Nodes, type Ranking, Search} from "./nodes.js";
 import {Notices} from "./notices.js";
 import {type Options, parseAddress} from "./options.js";
@@ -255,7 +256,7 @@ export class Cluster {
         const moved = better && (await this.tryOnce(better, request));
         if (moved && !moved.error) return moved;
 
-        events = await answer.nextLines(this.#silence.streamTimeoutMs);
+        events = await answer.nextEvents(this.#silence.streamTimeoutMs);
       }
     } catch (error) {
       return left.aborted ? "" : describe(error);
@@ -358,12 +359,13 @@ export class Cluster {
     return {kind: "no connection", reason: `the browser seems to have no connection left. ${connectionsHint}`};
   }
 
-  #send(node: URL, token: string, {path, query, headers, body, isProbe}: Request): Answer {
+  #send(node: URL, token: string, {path, query, headers, body, isProbe, isStream}: Request): Answer {
     if (body && body.length > maxBodyLength) {
       throw new InvalidError("the messages have more than 32 MiB as JSON: send smaller ones");
     }
 
     headers = {Prefer: "wait=0", ...headers}; // a node that held the request for a quota wouldn't say so
+    if (isStream) headers["Accept"] = framesType;
     if (token) headers["Authorization"] = "Bearer " + token;
     if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
 

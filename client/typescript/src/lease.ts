@@ -5,7 +5,7 @@ import {abortable, onAbort, sleep, yieldIfBusy} from "./async.js";
 import type {Cluster} from "./cluster.js";
 import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
 import type {Failure, Group, Outputs} from "./group.js";
-import {Delivery, encodeMessage} from "./message.js";
+import {copyMessage, type Delivery, encodeMessage} from "./message.js";
 import {Reader, type Step} from "./reader.js";
 import {describe, type Json, type Query} from "./wire.js";
 
@@ -14,7 +14,7 @@ interface Task {
   seq: bigint;
   position?: string;
   letter?: bigint;
-  message?: Json;
+  message?: Delivery;
   /** The lines to commit, once the task is handled. */
   outputs: string;
 }
@@ -83,10 +83,10 @@ export class Lease {
     void this.#guard(this.#send({})).then(() => (this.#isRenewing = false));
   }
 
-  retryLetter(letter: bigint, message: Json): void {
+  retryLetter(letter: bigint, message: Delivery): void {
     if (letter === this.#lastLetter) return; // the node offers it until it is committed
     this.#lastLetter = letter;
-    void this.#inTurn(() => this.#handleMessage({seq: BigInt(message.seq), letter, message, outputs: ""}));
+    void this.#inTurn(() => this.#handleMessage({seq: message.seq, letter, message, outputs: ""}));
   }
 
   async #run(leased: Json): Promise<void> {
@@ -155,14 +155,16 @@ export class Lease {
   async #handleSteps(steps: Step[]): Promise<void> {
     const {onExpired, onDeleted} = this.group.options;
 
-    for (const {seq, position, gaps, deletions, message} of steps) {
-      const task = {seq, position, outputs: ""};
+    for (const {seq, position, gaps, deletions, batch} of steps) {
+      const task = {seq: batch?.firstSeq ?? seq, position, outputs: ""};
       for (const gap of gaps) await this.#call(task, () => onExpired?.(gap));
       for (const deletion of deletions) await this.#call(task, () => onDeleted?.(deletion));
 
-      if (message) {
-        await this.#handleMessage({seq, position, message, outputs: ""});
-      } else if (gaps.length > 0 || deletions.length > 0) {
+      while (batch?.hasMore()) {
+        const message = batch.take();
+        await this.#handleMessage({seq: message.seq, position: message.position, message, outputs: ""});
+      }
+      if (!batch && (gaps.length > 0 || deletions.length > 0)) {
         await this.#commitLater(task); // mere progress isn't committed, so an idle group writes nothing
       }
     }
@@ -171,7 +173,9 @@ export class Lease {
   async #handleMessage(task: Task): Promise<void> {
     await this.#call(task, async (attempt) => {
       const context = {slot: this.slot, lease: this.token, attempt, letter: task.letter, signal: this.#canceled.signal};
-      const input = Object.assign(new Delivery(task.message!), context);
+
+      // If the handler changes its input, the next attempt and the dead letter must still have the stored message.
+      const input = Object.assign(copyMessage(task.message!), context);
       task.outputs = encodeOutputs(await this.group.handler(input), task.message!);
     });
     await this.#commitLater(task);
@@ -269,7 +273,6 @@ export class Lease {
   /** Queues a handled task. It waits only if too much is uncommitted. */
   async #commitLater(task: Task): Promise<void> {
     if (!task.outputs) task.message = undefined; // it is kept only in case that its outputs are refused
-    const payload: string = task.message?.payload ?? task.message?.payload_base64 ?? "";
 
     // A dead letter has no position, so it needs a commit of its own.
     if (task.letter) await this.#flush();
@@ -279,7 +282,7 @@ export class Lease {
     if (previous && isOnlyPosition(previous) && isOnlyPosition(task)) this.#uncommitted.pop();
 
     this.#uncommitted.push(task);
-    this.#uncommittedBytes += task.outputs.length + payload.length;
+    this.#uncommittedBytes += task.outputs.length + (task.message?.payload.length ?? 0);
     if (!isOnlyPosition(task)) this.#commitSoon();
     this.#committing ??= this.#guard(this.#commitAll());
 
@@ -386,7 +389,7 @@ function logFailure(group: string, {attempt, seq, error}: Failure): void {
 }
 
 /** Returns a line for each output. Each names its input, so that it can't undo an erasure of that input. */
-function encodeOutputs(outputs: Outputs, input: Json): string {
+function encodeOutputs(outputs: Outputs, input: Delivery): string {
   let lines = "";
   for (const output of outputs ? [outputs].flat() : []) {
     if (typeof output?.topic !== "string" || output.expectedLastSeq !== undefined || output.unchanged) {
@@ -399,7 +402,7 @@ function encodeOutputs(outputs: Outputs, input: Json): string {
 
 /** Returns the output that asks the node to store the task's message as a dead letter. */
 function encodeDeadLetter({seq, message}: Task, error: unknown): string {
-  return encodeMessage(new Delivery(message!), `,"input_seq":${seq},"failure":${JSON.stringify(encodeReason(error))}`);
+  return encodeMessage(message!, `,"input_seq":${seq},"failure":${JSON.stringify(encodeReason(error))}`);
 }
 
 /** Returns a text that nodes accept: short, not empty, and without a lone surrogate. */

@@ -7,7 +7,7 @@ import type {Cluster} from "./cluster.js";
 import {InvalidError, UncertainError} from "./errors.js";
 import {consumeOptionNames, type Group} from "./group.js";
 import {Lease} from "./lease.js";
-import type {Filters} from "./message.js";
+import {decodeMessage, type Filters} from "./message.js";
 import {encodeStart} from "./reader.js";
 import {type Json, type Query, randomId} from "./wire.js";
 
@@ -99,7 +99,7 @@ export class Member {
       case "release":
         return lease.release();
       case "retry":
-        return lease.retryLetter(BigInt(event.letter), event.input);
+        return lease.retryLetter(BigInt(event.letter), decodeMessage(event.input));
       case "lost":
         return lease.cancel();
     }

@@ -1,6 +1,6 @@
 import {checkedInteger, checkFields} from "./check.js";
 import {InvalidError} from "./errors.js";
-import {decodeBytes, decodeText, decodeTime, encodeData, type Json} from "./wire.js";
+import {decodeBytes, decodeText, encodeData, type Json} from "./wire.js";
 
 /** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
 export type Data = string | Uint8Array;
@@ -72,15 +72,15 @@ export class Delivery {
   readonly position?: string;
 
   /** @internal */
-  constructor(json: Json) {
-    this.seq = BigInt(json.seq);
-    this.topic = json.topic;
-    this.prev = BigInt(json.prev ?? 0);
-    this.time = decodeTime(json.time);
-    this.publisher = json.publisher;
-    this.headers = json.headers?.map(decodeHeader) ?? [];
-    this.payload = decodeBytes(json.payload, json.payload_base64);
-    this.position = json.position;
+  constructor(fields: Omit<Delivery, "header" | "text" | "json">) {
+    this.seq = fields.seq;
+    this.topic = fields.topic;
+    this.prev = fields.prev;
+    this.time = fields.time;
+    this.publisher = fields.publisher;
+    this.headers = fields.headers;
+    this.payload = fields.payload;
+    this.position = fields.position;
   }
 
   /** Returns the first header with this key as text. It throws InvalidError if the value isn't UTF-8. */
@@ -103,8 +103,29 @@ export class Delivery {
   }
 }
 
+/** Converts a message that isn't part of a batch: one from `get` or `load`, or a dead letter. */
+export function decodeMessage(json: Json): Delivery {
+  return new Delivery({
+    seq: BigInt(json.seq),
+    topic: json.topic,
+    prev: BigInt(json.prev ?? 0),
+    time: new Date(json.time),
+    publisher: json.publisher,
+    headers: json.headers?.map(decodeHeader) ?? [],
+    payload: decodeBytes(json.payload, json.payload_base64),
+  });
+}
+
 function decodeHeader({key, key_base64, value, value_base64}: Json): [Data, Uint8Array] {
   return [key ?? decodeBytes(key, key_base64), decodeBytes(value, value_base64)];
+}
+
+/** Returns a copy that shares nothing with the message, so that changing one leaves the other as it is. */
+export function copyMessage(message: Delivery): Delivery {
+  const {seq, topic, prev, publisher, position} = message;
+  const time = new Date(message.time.getTime());
+  const headers = message.headers.map(([key, value]): [Data, Uint8Array] => [key.slice(), value.slice()]);
+  return new Delivery({seq, topic, prev, time, publisher, headers, payload: message.payload.slice(), position});
 }
 
 /** Reports whether a value is a Delivery, or a copy of one. */

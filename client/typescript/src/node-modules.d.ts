@@ -12,10 +12,9 @@ declare module "node:http" {
   export interface IncomingMessage {
     statusCode: number;
     headers: Record<string, string | undefined>;
-    setEncoding(encoding: "utf8"): void;
     pause(): void;
     resume(): void;
-    on(event: "data", listener: (text: string) => void): void;
+    on(event: "data", listener: (chunk: Uint8Array) => void): void;
     on(event: "end", listener: () => void): void;
     on(event: "error", listener: (error: Error) => void): void;
   }

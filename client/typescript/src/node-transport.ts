@@ -80,14 +80,15 @@ class TlsAgent extends HttpsAgent {
   }
 }
 
-const maxUnreadLength = 64 << 10;
+const maxUnreadBytes = 64 << 10;
 
 class NodeExchange implements Exchange {
   connected: boolean;
 
   // Events change these fields, and then wake the call that waits for them.
   #response?: IncomingMessage;
-  #unread = "";
+  #unread: Uint8Array[] = [];
+  #unreadBytes = 0;
   #ended = false;
   #failure?: Error;
   #wake = () => {};
@@ -112,12 +113,11 @@ class NodeExchange implements Exchange {
   }
 
   read(): ReturnType<Exchange["read"]> {
-    if (!this.#unread && !this.#ended) return this.#nextEvent().then(() => this.read());
+    if (this.#unreadBytes === 0) return this.#ended ? undefined : this.#nextEvent().then(() => this.read());
 
-    const text = this.#unread;
-    this.#unread = "";
+    this.#unreadBytes = 0;
     this.#response?.resume();
-    return text || undefined;
+    return this.#unread.splice(0);
   }
 
   close(): void {
@@ -128,10 +128,10 @@ class NodeExchange implements Exchange {
   }
 
   #receive(response: IncomingMessage): void {
-    response.setEncoding("utf8");
-    response.on("data", (text) => {
-      this.#unread += text;
-      if (this.#unread.length > maxUnreadLength) response.pause();
+    response.on("data", (chunk) => {
+      this.#unread.push(chunk);
+      this.#unreadBytes += chunk.length;
+      if (this.#unreadBytes > maxUnreadBytes) response.pause();
       this.#wake();
     });
     response.on("end", () => {

@@ -1,6 +1,7 @@
-// Reads messages across failovers, for subscriptions and for the slots of a group. The nodes find gaps and compute
+// Reads messages across failovers, for subscriptions and for the slots of a group. The nodes find gaps and send
 // positions, so the client checks only that seqs increase, and that each connection continues the last one.
 
+import type {Batch} from "./batch.js";
 import {checkFields} from "./check.js";
 import type {Cluster, Request} from "./cluster.js";
 import {InvalidError, ViolationError} from "./errors.js";
@@ -29,11 +30,11 @@ export function encodeStart(start: Start | undefined): Query {
   return {last, after: afterSeq, from: time, position: position && shorten(position)};
 }
 
-/** All that lies between two positions: first the gaps, then the deletions, and then the message. */
+/** All that lies between two positions: first the gaps, then the deletions, and then the messages. */
 export interface Step {
   gaps: Gap[];
   deletions: Deletion[];
-  message?: Json;
+  batch?: Batch;
   /** The event with which a connection begins. */
   opened?: Json;
   warning?: string;
@@ -45,7 +46,7 @@ export interface Step {
 
 type ReadOptions = Pick<Request, "signal" | "retryForever" | "onConnected">;
 
-const eventsWithPosition = new Set(["opened", "message", "deleted", "progress", "live", "end"]);
+const eventsWithPosition = new Set(["opened", "batch", "deleted", "progress", "live", "end"]);
 
 export class Reader {
   #last?: Step;
@@ -92,6 +93,8 @@ export class Reader {
       case "trimmed": // a read up to the tip continues until all its gaps are known
         if (this.query.until === "tip" && BigInt(event.until) > this.#until!) this.#until = BigInt(event.until);
         break;
+      case "message": // ignoring it like an unknown event would skip it
+        throw new ViolationError(`a node sent the message with seq ${event.seq} outside of a batch`);
       case "expired":
         this.#gaps.push(decodeGap(event));
         break;
@@ -101,7 +104,8 @@ export class Reader {
     }
     if (!eventsWithPosition.has(kind) || event.more) return undefined;
 
-    const seq = BigInt(kind === "opened" ? event.after_seq : event.seq);
+    const batch: Batch | undefined = event.batch;
+    const seq = batch?.firstSeq ?? BigInt(kind === "opened" ? event.after_seq : event.seq);
     if (!this.#isInOrder(kind, seq)) {
       throw new ViolationError(`a node sent the event ${kind} with seq ${seq} after seq ${this.#last?.seq}`);
     }
@@ -109,12 +113,12 @@ export class Reader {
     this.#last = {
       gaps: this.#gaps,
       deletions: this.#deletions,
-      message: kind === "message" ? event : undefined,
+      batch,
       opened: kind === "opened" ? event : undefined,
       warning: event.warning,
       live: kind === "live" || kind === "end",
-      seq,
-      position: event.position,
+      seq: batch?.lastSeq ?? seq,
+      position: batch?.position ?? event.position,
     };
     this.#gaps = [];
     this.#deletions = [];
@@ -127,7 +131,7 @@ export class Reader {
     switch (kind) {
       case "opened":
         return seq === this.#last.seq;
-      case "message":
+      case "batch":
       case "deleted":
         return seq > this.#last.seq;
       case "end":

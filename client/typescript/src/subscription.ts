@@ -1,8 +1,9 @@
 import {type Abortable, onAbort} from "./async.js";
+import type {Batch} from "./batch.js";
 import {checkFields, checkFiltersSize} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {ClosedError} from "./errors.js";
-import {type Deletion, Delivery, type Filters, type Gap} from "./message.js";
+import type {Deletion, Delivery, Filters, Gap} from "./message.js";
 import {Reader, type Start, type Step} from "./reader.js";
 import {Reporter} from "./reporter.js";
 import type {Json} from "./wire.js";
@@ -31,6 +32,8 @@ export interface SubscribeOptions extends Abortable {
   stopAtDeleted?: boolean;
 }
 
+type Place = Pick<Step, "seq" | "position">;
+
 const optionNames: (keyof SubscribeOptions)[] = [
   "start", "until", "where", "name", "stopAtDeleted", "signal",
   "onWarning", "onLive", "onExpired", "onReplaced", "onDeleted",
@@ -47,9 +50,13 @@ export class Subscription implements AsyncIterable<Delivery> {
 
   // `open` sets these.
   #messages!: AsyncGenerator<Delivery, void>;
-  #current!: Step; // the last one that the application has handled
+  #current!: Place; // after all that the application has handled
   #node!: URL; // of the current connection
   #reporter?: Reporter;
+
+  #batch?: Batch; // the one that is being delivered
+  #inHand!: Place; // after the message that the application has received last
+  #pendingCalls = 0; // how many calls of `next` wait for #messages
 
   /** @internal */
   constructor(private readonly cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
@@ -115,12 +122,36 @@ export class Subscription implements AsyncIterable<Delivery> {
 
   [Symbol.asyncIterator](): AsyncIterator<Delivery, void> {
     return {
-      next: () => this.#messages.next(),
+      next: () => this.#next(),
       return: () => {
         this.close(); // the generator alone would first wait for a pending call of next
         return this.#messages.return();
       },
     };
+  }
+
+  /** Only the first message of a batch goes through the generator, because resuming a generator is slow. */
+  #next(): Promise<IteratorResult<Delivery, void>> {
+    const batch = this.#batch;
+    if (batch?.hasMore() && this.#pendingCalls === 0 && !this.#closing.signal.aborted) {
+      this.#finishMessage();
+      return Promise.resolve({value: this.#takeMessage(batch), done: false});
+    }
+
+    this.#pendingCalls++;
+    return this.#messages.next().finally(() => this.#pendingCalls--);
+  }
+
+  #takeMessage(batch: Batch): Delivery {
+    const message = batch.take();
+    this.#inHand = {seq: message.seq, position: message.position!}; // the application may change the message
+    return message;
+  }
+
+  /** Moves the position past the last message. That waits for the next call, because a timer may save the position. */
+  #finishMessage(): void {
+    this.#current = this.#inHand;
+    this.#reporter?.handled(this.#inHand.seq);
   }
 
   #startReports(opened: Json): void {
@@ -143,11 +174,14 @@ export class Subscription implements AsyncIterable<Delivery> {
           for (const gap of step.gaps) await (gap.cause === "replaced" ? onReplaced : onExpired)?.(gap);
           for (const deletion of step.deletions) await onDeleted?.(deletion);
 
-          if (step.message) {
-            yield new Delivery(step.message);
-            this.#reporter?.handled(step.seq);
+          this.#batch = step.batch;
+          while (step.batch?.hasMore()) {
+            signal.throwIfAborted();
+            yield this.#takeMessage(step.batch); // meanwhile, #next may take more of the batch
+            this.#finishMessage();
           }
-          this.#current = step; // only now, because a timer may save the position while the loop's body awaits
+
+          this.#current = {seq: step.seq, position: step.position};
           if (step.live) {
             await onLive?.();
             onLive = undefined;

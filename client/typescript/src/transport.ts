@@ -17,8 +17,8 @@ export interface Exchange {
   readonly connected: boolean;
   /** Waits for the start of the response. Call it once, right after `send`. */
   head(): Promise<Head>;
-  /** Returns more of the body, or undefined at its end. While nobody reads, the node gets backpressure. */
-  read(): string | undefined | Promise<string | undefined>;
+  /** Returns more chunks of the body, or undefined at its end. While nobody reads, the node gets backpressure. */
+  read(): Uint8Array[] | undefined | Promise<Uint8Array[] | undefined>;
   /** Ends the exchange. A call that is waiting rejects. */
   close(): void;
 }
@@ -39,7 +39,6 @@ export const fetchTransport: Transport = {
 
   send(node, path, headers, body) {
     const controller = new AbortController();
-    const decoder = new TextDecoder();
     let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
 
     return {
@@ -52,8 +51,8 @@ export const fetchTransport: Transport = {
         return {status: response.status, header: (name) => response.headers.get(name) ?? undefined};
       },
       async read() {
-        const bytes = (await reader?.read())?.value;
-        return bytes && decoder.decode(bytes, {stream: true});
+        const chunk = (await reader?.read())?.value;
+        return chunk && [chunk];
       },
       close: () => controller.abort(),
     };

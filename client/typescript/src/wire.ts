@@ -1,4 +1,4 @@
-// The formats of the HTTP API: queries, lines of JSON, bytes and errors. message.ts has the format of messages.
+// The formats of the HTTP API: queries, lines of JSON, bytes and errors. frames.ts has the format of streams.
 
 import * as errors from "./errors.js";
 import type {Data, Gap} from "./message.js";
@@ -45,7 +45,8 @@ export function fitsIntoUrl(query: string): boolean {
  * JSON.parse rounds integers above 2^53, so those with 16 digits or more become strings first. That can't change a
  * payload such as {"id":9007199254740993}: inside a string, a quote follows a backslash, and never a letter.
  */
-export function parseLines(text: string): Json[] {
+export function decodeLines(bytes: Uint8Array): Json[] {
+  let text = decodeLossily(bytes).trimEnd();
   if (/":\d{16}/.test(text)) {
     text = text.replace(/([a-z]":)(\d{16,})(?=[,}])/g, '$1"$2"');
   }
@@ -54,6 +55,7 @@ export function parseLines(text: string): Json[] {
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", {fatal: true, ignoreBOM: true}); // ignoreBOM keeps a byte order mark
+const lossyDecoder = new TextDecoder();
 const NodeBuffer = (globalThis as Json).Buffer; // in Node.js, it is much faster than atob and btoa
 
 /** Returns the JSON field `name` for text, or `name_base64` for bytes. Nodes refuse text with a lone surrogate. */
@@ -83,12 +85,31 @@ export function decodeBytes(text = "", base64?: string): Uint8Array {
   return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 }
 
-// Parsing a time is slow, and the messages of a batch have the same one.
-let lastTime = {text: "", ms: NaN};
+/** Joins chunks. A single chunk isn't copied. */
+export function concat(chunks: Uint8Array[]): Uint8Array {
+  if (chunks.length === 1) return chunks[0];
 
-export function decodeTime(text: string): Date {
-  if (text !== lastTime.text) lastTime = {text, ms: Date.parse(text)};
-  return new Date(lastTime.ms);
+  const all = new Uint8Array(chunks.reduce((sum, {length}) => sum + length, 0));
+  let offset = 0;
+  for (const chunk of chunks) {
+    all.set(chunk, offset);
+    offset += chunk.length;
+  }
+  return all;
+}
+
+/** Returns bytes as text, in which it replaces those that aren't UTF-8. */
+export function decodeLossily(bytes: Uint8Array): string {
+  return lossyDecoder.decode(bytes);
+}
+
+/** Returns bytes as text if they are UTF-8, and otherwise a copy of them. */
+export function textOrBytes(bytes: Uint8Array): Data {
+  try {
+    return decoder.decode(bytes);
+  } catch {
+    return bytes.slice();
+  }
 }
 
 /** Returns bytes as text. `name` says what they are, for the error. */

@@ -5,7 +5,9 @@ import {describe, it} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {format} from "node:util";
 import {ConditionError, dial, InvalidError, UncertainError} from "chorale";
+import {batchFrame} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
+import {FrameDecoder} from "./node_modules/chorale/dist/frames.js";
 
 const address = process.env.TEST_NODE;
 
@@ -29,6 +31,13 @@ for (const [root, dial] of transports) {
       const got = await client.get("..", {at: seq});
       assert.deepEqual([got.payload, got.headers, got.header("k")], [payload, headers, "a"]);
       assert.throws(() => got.text(), InvalidError);
+
+      // A batch has the same content and position as JSON.
+      const lines =
+        await (await fetch(`http://${address}/v1/messages?filter=..&after=${seq - 1n}&until=${seq}`)).text();
+      const {position} = JSON.parse(lines.split("\n").find((line) => line.includes('"event":"message"')));
+      const [delivered] = await collect(client.subscribe("..", {start: {afterSeq: seq - 1n}, until: "tip"}));
+      assert.deepEqual({...delivered}, {...got, position});
     });
 
     it("fails only the bad messages among concurrent ones", async () => {
@@ -104,6 +113,20 @@ for (const [root, dial] of transports) {
   });
 }
 
+// Ends a stream after its first message, as if that message had had a batch of its own.
+function cutAfterFirstMessage(stream) {
+  const decoder = new FrameDecoder();
+  for (let start = 0, end; start < stream.length; start = end) {
+    end = start + 16 + stream.readUInt32LE(start);
+    const [{batch}] = decoder.decode(stream.subarray(start, end));
+    if (!batch) continue;
+
+    const {seq, topic, payload, position} = batch.take();
+    return Buffer.concat([stream.subarray(0, start), batchFrame([{seq, payload}], {names: {1: topic}, position})]);
+  }
+  return stream;
+}
+
 it("resumes each kind of start and end after every message", async (t) => {
   const [, dialWithFetch] = transports[1];
   const client = dialWithFetch(address);
@@ -113,7 +136,7 @@ it("resumes each kind of start and end after every message", async (t) => {
   const {fetch} = global;
   t.mock.method(global, "fetch", async (...request) => {
     const response = await fetch(...request);
-    return new Response((await response.text()).replace(/("event":"message".*\n)[^]*/, "$1"), response);
+    return new Response(cutAfterFirstMessage(Buffer.from(await response.arrayBuffer())), response);
   });
   const read = async (options) => texts(await collect(client.subscribe("starts/*", options))).join(" ");
 
@@ -216,7 +239,10 @@ describe("groups", {concurrency: true}, () => {
     const group = newGroup("letters");
     await group.put("a", "failing", "b", "refused", "c");
     const handler = (input) => {
-      if (!input.letter && input.text() === "failing") throw new Error();
+      if (!input.letter && input.text() === "failing") {
+        input.payload.fill(0); // neither the next attempt nor the letter may see this
+        throw new Error();
+      }
       return !input.letter && input.text() === "refused" ? {topic: "a//b"} : [group.copy(input)];
     };
     const attempts = [];

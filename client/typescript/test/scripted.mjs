@@ -9,6 +9,7 @@ import {test} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {inspect} from "node:util";
 import * as chorale from "chorale";
+import {batchFrame, eventFrame, framesType, positionAt as at, toFrames} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
 import {Nodes} from "./node_modules/chorale/dist/nodes.js";
@@ -24,6 +25,7 @@ async function startNode(t, ...script) {
     response.on("close", () => request.closed = true);
     request.lines = (await text(incoming).catch(() => "")).split("\n").filter(Boolean);
     requests.push(request);
+    if (incoming.headers.accept === framesType) response.setHeader("Content-Type", framesType);
     script[Math.min(requests.length, script.length) - 1](response, request);
   });
   server.keepAliveTimeout = 0; // on a slow machine, a timeout would add a retry
@@ -38,13 +40,16 @@ async function startNode(t, ...script) {
 
 // Lines of a response.
 const line = (fields) => JSON.stringify(fields) + "\n";
-const event = (kind, seq, fields) => `{"seq":${seq},` + line({event: kind, position: `p${seq}`, ...fields}).slice(1);
-const opened = (seq, end = 0) => `{"event":"opened","after_seq":${seq},"until_seq":${end},"position":"p${seq}"}\n`;
+const event = (kind, seq, fields) => `{"seq":${seq},` + line({event: kind, position: at(seq), ...fields}).slice(1);
+const opened = (seq, end = 0) => `{"event":"opened","after_seq":${seq},"until_seq":${end},"position":"${at(seq)}"}\n`;
 const message = (seq, payload = "") => event("message", seq, {topic: "t", payload});
 
+// Returns lines in the format that the request has asked for.
+const encode = (response, lines) => response.hasHeader("Content-Type") ? toFrames(lines.join("")) : lines.join("");
+
 // Steps of a script.
-const send = (...lines) => (response) => response.setHeader("Chorale-Cluster", "c1").end(lines.join(""));
-const sendAndHang = (...lines) => (response) => response.write(lines.join(""));
+const send = (...lines) => (response) => response.setHeader("Chorale-Cluster", "c1").end(encode(response, lines));
+const sendAndHang = (...lines) => (response) => response.write(encode(response, lines));
 const refuse = (status, code, fields) => (response) => response.writeHead(status).end(line({code, ...fields}));
 const hang = () => {};
 const cut = (response) => response.destroy();
@@ -67,7 +72,7 @@ testBoth("seqs above 2^53 and characters survive any split into chunks", async (
   const payload = `\ufeff🎵é{"seq":${seq},"a":1}`;
   const node = await startNode(t, async (response) => {
     const lines = opened(seq - 1n, seq) + line({event: "unknown"}) + message(seq, payload) + event("end", seq);
-    for (const byte of Buffer.from(lines)) {
+    for (const byte of toFrames(lines)) {
       response.write(Uint8Array.of(byte));
       await sleep(1);
     }
@@ -87,15 +92,70 @@ testBoth("numbers and conditions above 2^53 are exact", async (t, dial) => {
 });
 
 testBoth("a subscription leaves a silent node, and says that it waits", async (t, dial) => {
-  const first = sendAndHang(opened(0, 2), message(1, "a"), message(2, "b").slice(0, 20));
+  const first = (response) =>
+    response.write(toFrames(opened(0, 2) + message(1, "a") + message(2, "b")).subarray(0, -1));
   const resumed = send(opened(1, 2), message(2, "b"), event("end", 2));
-  const node = await startNode(t, (response, {query}) => (query.position === "p1" ? resumed : first)(response));
+  const node = await startNode(t, (response, {query}) => (query.position === at(1) ? resumed : first)(response));
   const waits = [];
   const client = dial(node.address, {stallTimeoutMs: 200, onWait: (wait) => waits.push(wait && wait.reason)});
 
   assert.deepEqual(texts(await collect(client.subscribe("t", {until: "tip"}))), ["a", "b"]);
   assert.deepEqual(waits.slice(-2), ["outage", undefined]);
   await until(() => node.requests[0].closed);
+});
+
+testBoth("a subscription resumes before a damaged frame, and says why", async (t, dial) => {
+  const damaged = batchFrame([{seq: 2, payload: "b"}, {seq: 3, payload: "c"}]);
+  damaged[damaged.length - 7] ^= 1; // the last payload
+  const first = Buffer.concat([toFrames(opened(0, 4) + message(1, "a")), damaged, toFrames(message(4, "d"))]);
+  const resumed = send(opened(1, 4), message(2, "b"), message(3, "c"), message(4, "d"), event("end", 4));
+  const node = await startNode(t, (response) => response.write(first), resumed);
+  const waits = [];
+  const client = dial(node.address, {stallTimeoutMs: Infinity, onWait: (wait) => waits.push(wait)});
+
+  assert.deepEqual(texts(await collect(client.subscribe("t", {until: 4n}))), ["a", "b", "c", "d"]);
+  assert.equal(node.requests[1].query.position, at(1));
+  assert.match(waits[0].error.message, /a frame of the stream is damaged/);
+});
+
+testBoth("a page of a proxy isn't taken for a stream", async (t, dial) => {
+  const node = await startNode(t, (response) => response.setHeader("Content-Type", "text/html").end("<html>"));
+  const subscribing = dial(node.address, {connectTimeoutMs: 1}).subscribe("t");
+  await assert.rejects(subscribing, {name: "UnavailableError", message: /text\/html instead of/});
+});
+
+testBoth("a message outside of a batch isn't skipped", async (t, dial) => {
+  const frames = [opened(0, 1), message(1), event("end", 1)].map(eventFrame);
+  const node = await startNode(t, (response) => response.end(Buffer.concat(frames)));
+  await assert.rejects(collect(dial(node.address).subscribe("t", {until: 1n})), chorale.ViolationError);
+});
+
+testBoth("a gap belongs to the first message of a batch, and each message moves the position", async (t, dial) => {
+  const before = toFrames(opened(0, 4) + line({event: "expired", topic: "t", last: 1}));
+  const frames = [before, batchFrame([{seq: 2}, {seq: 3}, {seq: 4}]), toFrames(event("end", 4))];
+  const node = await startNode(t, (response) => response.end(Buffer.concat(frames)));
+
+  const seen = [];
+  const subscription = await dial(node.address).subscribe("t", {until: 4n, onExpired: () => seen.push("gap")});
+  for await (const got of subscription) {
+    seen.push([subscription.position, got.position]);
+    Object.assign(got, {seq: "changed", position: "changed"}); // as a program may do before JSON.stringify
+  }
+  assert.deepEqual(seen, ["gap", [at(0), at(2)], [at(2), at(3)], [at(3), at(4)]]);
+});
+
+testBoth("calls of next that don't wait for each other get the messages in order", async (t, dial) => {
+  const batches = [[1, 2, 3], [4, 5, 6]].map((seqs) => batchFrame(seqs.map((seq) => ({seq}))));
+  const frames = Buffer.concat([toFrames(opened(0)), ...batches]);
+  const node = await startNode(t, (response) => response.write(frames));
+  const subscription = await dial(node.address).subscribe("t");
+  t.after(() => subscription.close());
+
+  // Several calls are pending at any time, so new calls meet those that still wait for a batch.
+  const messages = subscription[Symbol.asyncIterator]();
+  const calls = [messages.next(), messages.next(), messages.next()];
+  for (const i of range(3)) calls.push(calls[i].then(() => messages.next()));
+  assert.deepEqual((await Promise.all(calls)).map(({value}) => value.seq), [1n, 2n, 3n, 4n, 5n, 6n]);
 });
 
 // Starts two nodes that share a script, and returns their addresses and the URLs of their requests.
@@ -129,8 +189,8 @@ testBoth("a subscription returns to its best node once that accepts it", async (
   const advance = stopClock(t);
   let left = false;
   const quiet = (response) => {
-    response.write(opened(0) + message(1, "a"));
-    const timer = setInterval(() => response.write(event("progress", 1)), 2);
+    response.write(toFrames(opened(0) + message(1, "a")));
+    const timer = setInterval(() => response.write(toFrames(event("progress", 1))), 2);
     response.on("close", () => clearInterval(timer)).on("close", () => left = true);
   };
   const ready = send(line({not_ready: ""}));
@@ -247,7 +307,7 @@ testBoth("a failover keeps the end, and repeats no gap, deletion or live", async
   await collect(dial(node.address).subscribe("t", options));
   assert.deepEqual(seen, ["live", "t", "a", "b"]);
   const {query} = node.requests[1];
-  assert.deepEqual([query.last, query.position, query.until, query.extend], [undefined, "p1", "5", "true"]);
+  assert.deepEqual([query.last, query.position, query.until, query.extend], [undefined, at(1), "5", "true"]);
   assert.deepEqual(header(node, "chorale-cluster"), [undefined, "c1"]);
 });
 
@@ -256,7 +316,7 @@ testBoth("a repeated seq, a jump and an early end are violations", async (t, dia
     const node = await startNode(t, send(opened(0, 3), message(1)), send(wrong));
     const subscription = await dial(node.address).subscribe("t", {until: 3n});
     await assert.rejects(collect(subscription), chorale.ViolationError);
-    assert.equal(subscription.position, "p1");
+    assert.equal(subscription.position, at(1));
   }
 });
 
@@ -269,9 +329,9 @@ testBoth("an open subscription never gives up", async (t, dial) => {
 testBoth("a subscription that isn't read stops receiving", async (t, dial) => {
   let sentMiB = 0;
   const node = await startNode(t, async (response) => {
-    response.write(opened(0));
+    response.write(toFrames(opened(0)));
     while (sentMiB < 64) {
-      if (!response.write(message(++sentMiB, "x".repeat(1 << 20)))) await once(response, "drain");
+      if (!response.write(toFrames(message(++sentMiB, "x".repeat(1 << 20))))) await once(response, "drain");
     }
   });
   const subscription = await dial(node.address).subscribe("t");
@@ -281,8 +341,9 @@ testBoth("a subscription that isn't read stops receiving", async (t, dial) => {
 });
 
 testBoth("each way to end a subscription closes its connection, and keeps its position", async (t, dial) => {
+  const frames = Buffer.concat([toFrames(opened(0)), batchFrame([{seq: 1}, {seq: 2}])]);
   for (const way of ["break", "close", "close the client", "abort"]) {
-    const node = await startNode(t, sendAndHang(opened(0), message(1), message(2)));
+    const node = await startNode(t, (response) => response.write(frames));
     const client = dial(node.address);
     const stop = new AbortController();
     const subscription = await client.subscribe("t", {signal: stop.signal});
@@ -297,7 +358,7 @@ testBoth("each way to end a subscription closes its connection, and keeps its po
       }
     };
     assert.equal(await read().catch((error) => error), stop.signal.reason);
-    assert.equal(subscription.position, way === "break" ? "p0" : "p1"); // only break doesn't ask for the next message
+    assert.equal(subscription.position, way === "break" ? at(0) : at(1)); // only break doesn't ask for the next message
     assert.deepEqual(getEventListeners(stop.signal, "abort"), []);
     await until(() => node.requests[0].closed);
   }
@@ -399,7 +460,7 @@ testBoth("a subscription continues with a new token, until a fresh one is refuse
   const subscription = await dial(node.address, {token: () => `t${++calls}`, onWait: assert.fail}).subscribe("t");
 
   await assert.rejects(collect(subscription), chorale.DeniedError);
-  assert.equal(subscription.position, "p2");
+  assert.equal(subscription.position, at(2));
   assert.deepEqual(header(node, "authorization"), ["Bearer t1", "Bearer t2", "Bearer t3", "Bearer t4"]);
 });
 
@@ -523,7 +584,7 @@ test("handlers that block let the event loop run, however many slots they have",
   const leased = slots.map((slot) => event("leased", 0, {slot, lease: 1, filters: ["t"]}));
   const readers = [];
   const node = await startNode(t, (response, {path}) => {
-    if (path === "/v1/join/") return response.write(leased.join(""));
+    if (path === "/v1/join/") return sendAndHang(...leased)(response);
     if (path === "/v1/commit/") return response.end("{}");
     readers.push(response);
     if (readers.length === slots.length) readers.forEach(sendAndHang(opened(0), message(1)));
@@ -548,10 +609,10 @@ test("a backlog, outputs, a failure and a release don't wait for the interval of
   const node = await startNode(t, (response, {path}) => {
     if (path === "/v1/commit/") return response.end("{}");
     streams[path] = response;
-    response.write(path === "/v1/join/" ? event("leased", 0, {slot: 0, lease: 1, filters: ["t"]}) : opened(0));
+    sendAndHang(path === "/v1/join/" ? event("leased", 0, {slot: 0, lease: 1, filters: ["t"]}) : opened(0))(response);
   });
   const commit = (key, value) => until(() => node.requests.some(({query}) => query[key] === value));
-  const deliver = (...lines) => streams["/v1/messages"].write(lines.join(""));
+  const deliver = (...lines) => sendAndHang(...lines)(streams["/v1/messages"]);
 
   let handled;
   function handler(input) {
@@ -570,11 +631,11 @@ test("a backlog, outputs, a failure and a release don't wait for the interval of
   Object.defineProperty(global.performance, "now", {value: () => now, configurable: true});
   t.after(() => delete global.performance.now);
   deliver(message(1));
-  await commit("position", "p1");
+  await commit("position", at(1));
 
   now -= 3600e3;
   deliver(...range(11000).map((i) => message(i + 2)), message(20000, "output"));
-  await commit("position", "p20000");
+  await commit("position", at(20000));
 
   now -= 3600e3;
   deliver(message(20001), message(20002, "bad"));
@@ -582,11 +643,11 @@ test("a backlog, outputs, a failure and a release don't wait for the interval of
 
   now -= 3600e3;
   await until(() => handled === 20002n);
-  streams["/v1/join/"].write(line({event: "release", slot: 0, lease: 1}));
+  sendAndHang(line({event: "release", slot: 0, lease: 1}))(streams["/v1/join/"]);
   await commit("release", "true");
 
   const positions = node.requests.filter(({query}) => query.after).map(({query}) => query.position);
-  assert.deepEqual(positions, ["p1", "p20000", "p20001", "p20002"]);
+  assert.deepEqual(positions, [at(1), at(20000), at(20001), at(20002)]);
   stop.abort();
   await running;
 });
@@ -602,20 +663,27 @@ test("credentials of the wrong kind fail at once, and stay out of the error", as
   await assert.rejects(client.get("t"), isDiscreet(chorale.DeniedError));
 });
 
-test("a message is plain data", async (t) => {
+test("a message is plain data, whether it comes from a batch or from JSON", async (t) => {
   const time = "2030-01-02T03:04:05.678Z";
-  const fields = {topic: "t", prev: 1, time, publisher: "p", payload: "7", headers: [{key: "k", value: "v"}]};
-  const node = await startNode(t, send(event("message", 2, fields)));
-  const got = await chorale.dial(node.address).get("t");
+  const headers = [["k", "v"], ["chorale-publisher", "p"]];
+  const common = {seq: 2, prev: 1, payload: "7"};
+  const json = {...common, topic: "t", time, publisher: "p", headers: headers.map(([key, value]) => ({key, value}))};
+  const batch = batchFrame([{...common, headers, nanoseconds: BigInt(Date.parse(time)) * 1_000_000n}]);
+  const frames = Buffer.concat([toFrames(opened(0, 2)), batch, toFrames(event("end", 2))]);
+  const node = await startNode(t, send(line(json)), (response) => response.end(frames));
+  const client = chorale.dial(node.address);
 
-  const decoded = {seq: 2n, prev: 1n, time: new Date(time), payload: Uint8Array.of(55), position: "p2"};
-  for (const copy of [got, new Proxy(got, {}), global.structuredClone(got)]) {
-    assert.deepEqual({...copy}, {...fields, ...decoded, headers: [["k", Uint8Array.of(118)]]});
+  const want = {...json, seq: 2n, prev: 1n, time: new Date(time), payload: Uint8Array.of(55)};
+  want.headers = headers.map(([key, value]) => [key, new TextEncoder().encode(value)]);
+  for (const [got, position] of [[await client.get("t"), undefined], [(await client.page("t"))[0], at(2)]]) {
+    for (const copy of [got, new Proxy(got, {}), global.structuredClone(got)]) {
+      assert.deepEqual({...copy}, {...want, position});
+    }
+    assert.equal(got.payload.buffer.byteLength, 1, "a clone would include the bytes of other messages");
+
+    const reactive = new Proxy(got, {});
+    assert.deepEqual([reactive.text(), reactive.json(), reactive.header("k")], ["7", 7, "v"]);
   }
-  assert.equal(got.payload.buffer.byteLength, 1, "a clone would include the bytes of other messages");
-
-  const reactive = new Proxy(got, {});
-  assert.deepEqual([reactive.text(), reactive.json(), reactive.header("k")], ["7", 7, "v"]);
 });
 
 // Returns "stored" or the name of the error, for each call.

@@ -1,0 +1,61 @@
+// Writes frames as a node does. It shares no code with the client.
+
+export const framesType = "application/vnd.chorale.frames";
+
+function crc(polynomial, bytes) {
+  let sum = ~0;
+  for (const byte of bytes) {
+    sum ^= byte;
+    for (let bit = 0; bit < 8; bit++) sum = (sum >>> 1) ^ (sum & 1 ? polynomial : 0);
+  }
+  return ~sum >>> 0;
+}
+
+// Returns the position after a seq. `later` has the fields that follow the seq.
+export function positionAt(seq, later = "") {
+  const text = `chorale1:cluster=c1&seq=${seq}${later}`;
+  return `${text}&sum=${crc(0x82f63b78, Buffer.from(text)).toString(16).padStart(8, "0")}`;
+}
+
+const uint32s = (...values) => Buffer.from(Uint32Array.from(values).buffer);
+const uint64s = (...values) => Buffer.from(BigUint64Array.from(values, BigInt).buffer);
+const join = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
+const uvarint = (value) => value < 128 ? [value] : [128 | (value & 127), ...uvarint(value >>> 7)];
+const withLength = (data) => join(uvarint(Buffer.from(data).length), data);
+
+export function frame(kind, body, length = body.length) {
+  const head = uint32s(length, kind, crc(0xedb88320, body));
+  return join(head, uint32s(crc(0xedb88320, head)), body);
+}
+
+export const eventFrame = (json) => frame(1, Buffer.from(json));
+
+function record({seq, topicId = 1, prev = 0, nanoseconds = 0, headers = [], payload = ""}) {
+  const body = join(withLength(join(...headers.flat().map(withLength))), payload);
+  const size = 40 + body.length;
+  return join(uint32s(size, topicId), uint64s(seq, prev, nanoseconds, 0), body, Buffer.alloc(-size & 7));
+}
+
+// Returns the body of a batch. `names` has the topics by their IDs.
+export function batchBody(messages, {
+  names = {
+    1: "t"
+  },
+  flags = 0,
+  position = positionAt(messages.at(-1).seq)
+} = {}) {
+  const ids = Object.keys(names);
+  const text = join(...Object.values(names).map((name) => name + "\n"));
+  const head = uint32s(flags, messages.length, position.length, ids.length, text.length);
+  return join(head, position, uint32s(...ids), text, ...messages.map(record));
+}
+
+export const batchFrame = (messages, options) => frame(2, batchBody(messages, options));
+
+// Converts lines of JSON. Each message becomes a batch.
+export function toFrames(lines) {
+  return Buffer.concat(lines.split("\n").filter(Boolean).map((line) => {
+    const {event, payload} = JSON.parse(line);
+    return event === "message" ? batchFrame([{seq: /"seq":(\d+)/.exec(line)[1], payload}]) : eventFrame(line);
+  }));
+}
