@@ -95,8 +95,11 @@ final class Driver {
 
     private DialOptions options() {
         var options = new DialOptions(settings.list("Addresses", String.class).toArray(String[]::new))
-                .tlsCa(Path.of(settings.text("CA")))
                 .connectTimeout(Duration.ofNanos(settings.number("ConnectTimeout")));
+        if (!settings.text("CA").isEmpty()) {
+            options.tlsCa(Path.of(settings.text("CA")));
+        }
+
         Json tuning = settings.object("Tuning");
         if (tuning.number("Deadline") > 0) {
             options.giveUpAfter(Duration.ofNanos(tuning.number("Deadline")));
