@@ -25,24 +25,11 @@ type Pace func(ctx context.Context, bytes int64) error
 // NewJob returns the job for a task. It reads the topic indexes of the inputs, and splits the topics with unexpired
 // messages. It keeps the subtrees of retention rules apart, so that their stores can be dropped when they have expired.
 //
-// The rewrite of a sorted run keeps the split, so that the stores without expired messages stay as they are.
-//
 // The error is that of ctx or of History.Volumes.
 func NewJob(ctx context.Context, history *segments.History, ranges []Range, t Task, r Retention) (segments.Job, error) {
-	var job segments.Job
-	var inputs []segments.FileMeta
-	for _, x := range ranges[t.From:t.To] {
-		for _, f := range x.Files {
-			inputs = append(inputs, f)
-			job.Inputs = append(job.Inputs, f.Hash)
-		}
-	}
-
-	if rewritesRun := t.To-t.From == 1 && inputs[0].Tier > 0; rewritesRun {
-		for _, f := range inputs[1:] {
-			job.Cuts = append(job.Cuts, f.FirstTopic)
-		}
-		return job, nil
+	inputs := t.Files(ranges)
+	if rewritesRun := t.Len() == 1 && inputs[0].Tier > 0; rewritesRun {
+		return Rewrite(inputs, t.Only), nil
 	}
 
 	var apart []string
@@ -66,8 +53,24 @@ func NewJob(ctx context.Context, history *segments.History, ranges []Range, t Ta
 		}
 	}
 
-	job.Cuts = s.Cuts()
-	return job, nil
+	return segments.Job{Inputs: hashesOf(inputs), Cuts: s.Cuts()}, nil
+}
+
+// Rewrite returns the job that removes the expired and deleted messages from the files of one range. It keeps the
+// split, so that the other stores stay as they are. So do those that aren't listed in only, unless that is empty.
+func Rewrite(files []segments.FileMeta, only []segments.Hash) segments.Job {
+	job := segments.Job{Inputs: hashesOf(files), Only: only}
+	for _, f := range files[1:] {
+		job.Cuts = append(job.Cuts, f.FirstTopic)
+	}
+	return job
+}
+
+func hashesOf(files []segments.FileMeta) (hashes []segments.Hash) {
+	for _, f := range files {
+		hashes = append(hashes, f.Hash)
+	}
+	return hashes
 }
 
 // Retention is what NewJob needs to know about the retention of subtrees. The zero value means that there is none.

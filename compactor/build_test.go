@@ -159,7 +159,8 @@ func (h *history) same() {
 // plan returns a job for the ranges [from, from+n) of the manifest.
 func (h *history) plan(from, n, stores int) segments.Job {
 	h.t.Helper()
-	job, err := NewJob(context.Background(), h.log, Ranges(h.log.Manifest()), Task{from, from + n, stores}, Retention{})
+	task := Task{From: from, To: from + n, Stores: stores}
+	job, err := NewJob(context.Background(), h.log, Ranges(h.log.Manifest()), task, Retention{})
 	h.check(err)
 	return job
 }
@@ -265,7 +266,7 @@ func TestExpiredSubtree(t *testing.T) {
 		h.segment(rng, 200)
 	}
 	r := Retention{Rules: []retention.Rule{{Filter: "p1/**", Age: 1}}}
-	job, err := NewJob(t.Context(), h.log, Ranges(h.log.Manifest()), Task{0, 3, 1}, r)
+	job, err := NewJob(t.Context(), h.log, Ranges(h.log.Manifest()), Task{From: 0, To: 3, Stores: 1}, r)
 	h.check(err)
 	h.install(segments.Edit{Remove: job.Inputs, Add: h.build(job)})
 	before := h.log.Manifest().Files

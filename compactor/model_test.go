@@ -10,16 +10,18 @@ import (
 )
 
 // This file tests Plan against a model of a cluster that knows only sizes and times. A stream runs for weeks, jobs take
-// time and space, retention deletes old ranges, and faults happen.
+// time and space, retention deletes old ranges, and faults happen. subtrees_test.go adds the policies of subtrees.
 
 const (
-	mib, gib  = 1 << 20, 1 << 30
+	gib       = 1 << 30
 	day, week = 24 * time.Hour, 7 * 24 * time.Hour
 
 	// The messages are those of 100,000 accounts. A segment has this many.
 	segmentMessages = 123_000
 	// These are the bytes of a message: uncompressed, in a segment, in a row group, and also in a projection.
 	recordBytes, segmentedBytes, groupedBytes, projectedBytes = 136, 60, 45, 80
+	// reserve is the free space at which a node stops taking messages.
+	reserve = gib
 	// A run has a projection from three row groups on.
 	projectedMessages = 17 * segmentMessages
 )
@@ -42,13 +44,19 @@ type model struct {
 	projectedBytes int64
 	// fails, if not nil, says whether a job that ends now has failed.
 	fails func(inputs size) bool
+	// subtrees divide the stream.
+	subtrees []*subtree
 
+	contents    map[int64]content // of each range, by its FirstTime
+	marks       []mark            // the end of each segment
+	files       uint32            // how many were written
 	nextSegment time.Duration
 	jobs        []modelJob
 	failures    []modelFailure
 
 	decision          Decision
 	messages, written float64 // the messages published, and how often one was written to a data file
+	stopped           bool    // the disk is full, so that publishers wait
 }
 
 // modelFailure is the pause after a failed job.
@@ -57,8 +65,9 @@ type modelFailure struct{ until time.Duration }
 func (modelFailure) Error() string { return "the model lets it fail" }
 
 type modelJob struct {
-	firstTime int64 // of its first range; unlike an index, that stays valid
-	inputs    size
+	inputs    size // its firstTime identifies the first range; unlike an index, that stays valid
+	output    content
+	written   size // only the new files
 	took, end time.Duration
 }
 
@@ -66,7 +75,8 @@ func newModel(t *testing.T, perWeek float64) *model {
 	return &model{
 		State: State{Settings: DefaultSettings(), SegmentBytes: 16 * mib},
 		t:     t, rng: rand.New(rand.NewPCG(1, 1)),
-		perWeek: perWeek, mergeRate: 32 * mib, diskBytes: math.MaxInt64, projectedBytes: projectedBytes,
+		perWeek: perWeek, mergeRate: 32 * mib, diskBytes: math.MaxInt64 - reserve, projectedBytes: projectedBytes,
+		subtrees: []*subtree{{share: 1}}, contents: map[int64]content{},
 	}
 }
 
@@ -84,9 +94,10 @@ func (m *model) run(d time.Duration, check func()) {
 		m.clearFailures()
 		m.endJobs()
 		if m.now == m.nextSegment {
-			m.addSegment()
+			m.publish()
 		}
 		m.expire()
+		m.expireSubtrees()
 		m.plan()
 
 		if check != nil {
@@ -95,19 +106,42 @@ func (m *model) run(d time.Duration, check func()) {
 	}
 }
 
+// publish adds the next segment if the disk has space for it. Like a node, it first aborts the merges.
+func (m *model) publish() {
+	isFull := func() bool { return m.storedBytes()+segmentMessages*segmentedBytes > m.diskBytes }
+	if isFull() {
+		m.jobs = slices.DeleteFunc(m.jobs, func(j modelJob) bool {
+			isMerge := j.inputs.ranges > 1
+			if isMerge {
+				m.fail(j)
+			}
+			return isMerge
+		})
+	}
+
+	m.stopped = isFull()
+	if m.stopped {
+		m.nextSegment = m.now + time.Minute
+	} else {
+		m.addSegment()
+	}
+}
+
 func (m *model) addSegment() {
 	messages := segmentMessages + m.rng.Uint64N(1000)
-	r := Range{
-		Messages: messages, Bytes: int64(messages) * segmentedBytes, QuietBytes: int64(messages) * recordBytes,
-		LastTime: int64(m.now),
-	}
+	r := Range{Messages: messages, QuietBytes: int64(messages) * recordBytes, LastTime: int64(m.now)}
 	if len(m.Ranges) > 0 {
 		r.FirstTime = m.Ranges[len(m.Ranges)-1].LastTime + 1
 	}
 	r.LastTime = max(r.LastTime, r.FirstTime)
+
+	c := content{from: m.messages, to: m.messages + float64(messages), messageBytes: segmentedBytes}
+	c.stores = []store{{hash: m.newHash(), parts: slices.Repeat([]float64{1}, len(m.subtrees)), messages: c.to - c.from}}
+	m.setContent(&r, c)
 	m.Ranges = append(m.Ranges, r)
-	m.messages += float64(messages)
+	m.messages = c.to
 	m.written += float64(messages)
+	m.marks = append(m.marks, mark{m.now, m.messages})
 
 	takes := time.Duration(float64(week) * segmentMessages / m.perWeek)
 	if rate := m.decision.Pressure.PublishRate; rate > 0 {
@@ -138,6 +172,7 @@ func afterOfficeHours(now, hours time.Duration) time.Duration {
 
 func (m *model) plan() {
 	m.FreeBytes = max(m.diskBytes-m.storedBytes(), 0)
+	m.RewriteBytes = max(m.diskBytes+reserve/2-m.storedBytes(), 0)
 	m.ActiveJobs = len(m.jobs)
 	m.decision = Plan(m.State)
 
@@ -146,15 +181,30 @@ func (m *model) plan() {
 		return
 	}
 	for i := task.From; i < task.To; i++ {
-		if r := m.Ranges[i]; !isAvailable(r) || r.Failure != nil || r.Uploaded {
-			m.t.Fatalf("%v: a job uses %+v", m.now, r)
+		r := &m.Ranges[i]
+		if mustNotMerge := !isAvailable(*r) || r.MergeFailure != nil || r.Uploaded; task.Len() > 1 && mustNotMerge {
+			m.t.Fatalf("%v: a merge uses %+v", m.now, r)
 		}
-		m.Ranges[i].Active = true
+		r.Active = true
+	}
+	if len(m.jobs) == 0 {
+		m.RewroteLast = task.Len() == 1
 	}
 
-	inputs := sizeOf(m.Ranges[task.From:task.To])
-	takes := time.Duration(float64(inputs.bytes) / m.mergeRate * float64(time.Second))
-	m.jobs = append(m.jobs, modelJob{inputs.firstTime, inputs, takes, m.now + takes})
+	j := modelJob{inputs: sizeOf(m.Ranges[task.From:task.To])}
+	readBytes := j.inputs.bytes
+	if rewritesRun := task.Len() == 1 && m.Ranges[task.From].Tier > 0; rewritesRun {
+		j.output, j.written, readBytes = m.rewritten(task)
+	} else {
+		j.output, j.written = m.merged(task)
+	}
+	j.took = time.Duration(float64(readBytes) / m.mergeRate * float64(time.Second))
+	j.end = m.now + j.took
+	m.jobs = append(m.jobs, j)
+
+	if m.storedBytes() > m.diskBytes+reserve/2 && j.inputs.ranges == 1 {
+		m.t.Fatalf("%v: a rewrite uses more than half of the reserve", m.now)
+	}
 	m.plan() // another job may overtake it
 }
 
@@ -162,20 +212,15 @@ func (m *model) plan() {
 func (m *model) storedBytes() int64 {
 	bytes := sizeOf(m.Ranges).bytes
 	for _, j := range m.jobs {
-		bytes += m.merged(j.inputs).Bytes
+		bytes += j.written.bytes
 	}
 	return bytes
 }
 
-// merged returns the result of a merge.
-func (m *model) merged(inputs size) Range {
-	r := Range{Tier: 1, Messages: inputs.messages, FirstTime: inputs.firstTime, LastTime: inputs.lastTime}
-	if inputs.messages < projectedMessages {
-		r.Bytes, r.QuietBytes = int64(r.Messages)*groupedBytes, int64(r.Messages)*recordBytes
-	} else {
-		r.Tier, r.Bytes = 2, int64(r.Messages)*m.projectedBytes
-	}
-	return r
+// inputsOf returns the indexes of a job's ranges.
+func (m *model) inputsOf(j modelJob) (from, to int) {
+	from = slices.IndexFunc(m.Ranges, func(r Range) bool { return r.FirstTime == j.inputs.firstTime })
+	return from, from + j.inputs.ranges
 }
 
 func (m *model) endJobs() {
@@ -183,22 +228,32 @@ func (m *model) endJobs() {
 		if j.end > m.now {
 			return false
 		}
-
-		from := slices.IndexFunc(m.Ranges, func(r Range) bool { return r.FirstTime == j.firstTime })
-		to := from + j.inputs.ranges
 		if m.fails != nil && m.fails(j.inputs) {
-			failure := modelFailure{until: m.now + PauseAfterFailure(j.took)}
-			for i := from; i < to; i++ {
-				m.Ranges[i].Active, m.Ranges[i].Failure = false, failure
-			}
-			m.failures = append(m.failures, failure)
+			m.fail(j)
 			return true
 		}
 
-		m.Ranges = slices.Replace(m.Ranges, from, to, m.merged(j.inputs))
-		m.written += float64(j.inputs.messages)
+		r := Range{Tier: 2, Messages: j.inputs.messages, FirstTime: j.inputs.firstTime, LastTime: j.inputs.lastTime}
+		if j.output.messageBytes == groupedBytes {
+			r.Tier, r.QuietBytes = 1, int64(j.output.messages())*recordBytes
+		}
+		m.setContent(&r, j.output)
+
+		from, to := m.inputsOf(j)
+		m.Ranges = slices.Replace(m.Ranges, from, to, r)
+		m.written += float64(j.written.messages)
 		return true
 	})
+}
+
+// fail ends a merge without a result.
+func (m *model) fail(j modelJob) {
+	failure := modelFailure{until: m.now + PauseAfterFailure(j.took)}
+	from, to := m.inputsOf(j)
+	for i := from; i < to; i++ {
+		m.Ranges[i].Active, m.Ranges[i].MergeFailure = false, failure
+	}
+	m.failures = append(m.failures, failure)
 }
 
 func (m *model) clearFailures() {
@@ -209,8 +264,8 @@ func (m *model) clearFailures() {
 
 	m.failures = slices.DeleteFunc(m.failures, func(f modelFailure) bool { return f == over })
 	for i, r := range m.Ranges {
-		if r.Failure == over {
-			m.Ranges[i].Failure = nil
+		if r.MergeFailure == over {
+			m.Ranges[i].MergeFailure = nil
 		}
 	}
 }
@@ -392,7 +447,7 @@ func TestMergesThatWait(t *testing.T) {
 			m.fails = func(inputs size) bool { return blocked && inputs.messages >= projectedMessages }
 		},
 		"the disk is tight": func(m *model, blocked bool) {
-			m.diskBytes = math.MaxInt64
+			m.diskBytes = math.MaxInt64 - reserve
 			if blocked {
 				m.diskBytes = m.storedBytes() + 400*mib
 			}
@@ -434,7 +489,7 @@ func TestTightDisk(t *testing.T) {
 	m.KeepBytes, m.diskBytes = 20*gib, 26*gib
 	m.run(3*week, func() {
 		m.expectNoThrottling()
-		if m.storedBytes() > m.diskBytes || m.runs() > 30 {
+		if m.stopped || m.storedBytes() > m.diskBytes || m.runs() > 30 {
 			t.Fatalf("%v: %d runs take %d MiB", m.now, m.runs(), m.storedBytes()/mib)
 		}
 	})

@@ -1,7 +1,6 @@
 package compactor
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -25,9 +24,10 @@ import (
 //  3. Within the open window, eight neighbouring segments are due for their first merge. Neighbouring runs are merged
 //     if together they are much larger than the largest of them (mergeAt). That merge is due at a ratio of more than 7,
 //     and optional at a ratio of more than 1.75. This is the size ratio of RocksDB's universal compaction.
-//  4. The oldest due merge goes first, and takes turns with the rewrites that free expired messages. An optional merge
-//     starts only if compaction is idle, which means that no other job is active or could start (next). While a job is
-//     active, a due merge of later ranges with at most a quarter of its bytes may run beside it (overtaker).
+//  4. The oldest due merge goes first, and takes turns with the rewrites that free expired messages (rewrite.go). An
+//     optional merge starts only if compaction is idle, which means that no other job is active or could start (next).
+//     While a job is active, a due merge of later ranges with at most a quarter of its bytes may run beside it
+//     (overtaker).
 //  5. A merge waits if an input is unavailable, if it has just failed, or if it might touch the reserve of the disks
 //     (waitReason). Smaller merges beside it go on, and the backlog still counts it.
 //  6. If segments pile up, merges get more urgent, and then publishers are slowed down (pressure).
@@ -53,23 +53,21 @@ func Plan(s State) Decision {
 	p := planner{State: s, full: s.fullSize()}
 	p.windows = p.divide()
 
-	d := Decision{Next: p.next(), Pressure: p.pressure(), Settled: p.settled()}
+	d := Decision{Pressure: p.pressure(), Settled: p.settled()}
+	d.Next, d.RewriteWaitReason = p.next()
 
 	// The backlog ignores everything that can make a merge wait.
+	var waiting []Task
 	for _, t := range p.merges(p.dueRule(), anyRange, math.MaxInt64) {
 		d.Backlog += t.Len()
 		d.BacklogBytes += t.Bytes(s.Ranges)
-		if reason := p.waitReason(t); reason != "" {
-			d.Pressure.WaitReason = cmp.Or(d.Pressure.WaitReason, reason)
+		if p.waitReason(t) != "" {
+			waiting = append(waiting, t)
 			d.Pressure.WaitingRanges += t.Len()
 		}
 	}
 
-	for _, t := range p.merges(p.optionalRule(), anyRange, math.MaxInt64) {
-		if reason := p.waitReason(t); reason != "" && d.Pressure.WaitReason == "" {
-			d.Pressure.WaitReason = "only an optional merge is waiting, which would make recoveries faster: " + reason
-		}
-	}
+	d.Pressure.WaitReason = p.explain(waiting, d.Pressure.WaitingRanges)
 	return d
 }
 
@@ -254,7 +252,7 @@ func anyRange(Range) bool { return true }
 
 func isAvailable(r Range) bool { return !r.Active && !r.Missing && !r.BeingCopied }
 
-func mayStart(r Range) bool { return isAvailable(r) && r.Failure == nil }
+func mayStart(r Range) bool { return isAvailable(r) && r.MergeFailure == nil }
 
 // merges returns the merges of usable ranges that need no more than the free bytes, oldest first.
 func (p *planner) merges(rule ratioRule, usable func(Range) bool, freeBytes int64) (tasks []Task) {
@@ -309,34 +307,30 @@ func (p *planner) merge(from, to int) Task {
 
 // Rule 4: the next job.
 
-const (
-	// overtakingShare is how many times smaller than the active job a merge must be to run beside it.
-	overtakingShare = 4
-	// A rewrite must free at least 1/leastFreed of the size of a store.
-	leastFreed = 32
-	// Rewrites keep the expired bytes below 1/retainedPerExpired of the retained ones.
-	retainedPerExpired = 3
-)
+// overtakingShare is how many times smaller than the active job a merge must be to run beside it.
+const overtakingShare = 4
 
-func (p *planner) next() Task {
+// next returns Decision.Next and Decision.RewriteWaitReason.
+func (p *planner) next() (_ Task, rewriteWaitReason string) {
 	if p.ActiveJobs > 1 {
-		return Task{}
+		return Task{}, ""
 	}
 
 	possible := p.merges(p.dueRule(), mayStart, p.FreeBytes)
 	if p.ActiveJobs == 1 {
-		return p.overtaker(possible)
+		return p.overtaker(possible), ""
 	}
 
 	// Merges and rewrites take turns. One deletion can make hundreds of rewrites due, during which segments would pile up.
 	// And under a lasting load, a merge is always due, so the rewrites would wait until the disk is full.
-	merge := first(possible)
-	if mergesTurn := merge.Len() > 0 && p.RewroteLast; mergesTurn {
-		return merge
+	rewrite, reason := p.rewrite(possible)
+	switch mergesTurn := p.RewroteLast || rewrite.Len() == 0; {
+	case len(possible) > 0 && mergesTurn:
+		return possible[0], reason
+	case rewrite.Len() > 0:
+		return rewrite, reason
 	}
-
-	optional := p.merges(p.optionalRule(), mayStart, p.FreeBytes)
-	return cmp.Or(p.rewrite(merge.Len() > 0), merge, first(optional))
+	return first(p.merges(p.optionalRule(), mayStart, p.FreeBytes)), reason
 }
 
 func first(tasks []Task) Task {
@@ -365,49 +359,20 @@ func (p *planner) active() (sum size, end int) {
 	return sum, end
 }
 
-// rewrite returns the rewrite of the oldest range that is worth it. Retention for a subtree and deletions need
-// rewrites, because they leave other messages in the same files.
-//
-// Normally a rewrite must free half of the stores that it writes. All rewrites together then write each byte only once
-// more, on average. But while the expired bytes exceed a third of the others, freeing a quarter is enough.
-//
-// A merge leaves out expired messages too. So while merges are due, only the runs that they will never reach count.
-func (p *planner) rewrite(mergeDue bool) Task {
-	var expired int64
-	for _, r := range p.Ranges {
-		expired += r.AffectedBytes - r.LeftBytes
-	}
-	mostLeftPerFreed := int64(1)
-	if retained := sizeOf(p.Ranges).bytes - expired; expired > retained/retainedPerExpired {
-		mostLeftPerFreed = retainedPerExpired
-	}
-
-	for _, w := range p.windows {
-		if staysAsItIs := w.closed && w.to-w.from == 1; mergeDue && !staysAsItIs {
-			continue
-		}
-
-		for i := w.from; i < w.to; i++ {
-			r := p.Ranges[i]
-			freed := r.AffectedBytes - r.LeftBytes
-			worthIt := r.LeftBytes <= mostLeftPerFreed*freed && freed >= max(p.StoreBytes/leastFreed, 1)
-			if worthIt && r.LeftBytes < p.RewriteBytes && !r.Missing && r.Failure == nil {
-				return Task{From: i, To: i + 1, Stores: p.stores(r.LeftBytes)}
-			}
-		}
-	}
-	return Task{}
-}
-
 // Rule 5: merges that wait.
 
-// PauseAfterFailure returns for how long the ranges of a failed job have Range.Failure set, given how long the job ran.
+// PauseAfterFailure returns for how long the ranges of a failed job have their failure set, given how long the job ran.
 // The oldest merge goes first, so without a pause, a job that always fails would keep all others from running. With it,
 // that job gets at most a tenth of the time.
 func PauseAfterFailure(took time.Duration) time.Duration { return max(9*took, LeastPauseAfterFailure) }
 
 // LeastPauseAfterFailure is the pause after a job that has failed at once.
 const LeastPauseAfterFailure = 10 * time.Second
+
+const mib = 1 << 20
+
+const waitsForFile = "waits for a data file that the leader or too many voters lack: start all voters, " +
+	"and let them repair their files"
 
 // waitReason says why a merge can't start when it is its turn, or returns "".
 func (p *planner) waitReason(t Task) string {
@@ -419,20 +384,41 @@ func (p *planner) waitReason(t Task) string {
 	for _, r := range inputs {
 		switch {
 		case r.Missing:
-			return "a merge waits for a data file that the leader or too many voters lack: start all voters, " +
-				"and let them repair their files"
+			return "a merge " + waitsForFile
 		case r.BeingCopied:
 			return "a merge waits until a new member has copied its data files"
-		case r.Failure != nil:
-			return fmt.Sprintf("a merge has failed, and will be retried: %v", r.Failure)
+		case r.MergeFailure != nil:
+			return fmt.Sprintf("a merge has failed, and will be retried: %v", r.MergeFailure)
 		}
 	}
 
 	if p.lacksSpace(inputs) {
-		const mib = 1 << 20
-		return fmt.Sprintf("a merge needs %d MiB of disk space, but only %d MiB are available for merges: "+
-			"enlarge the disks, or lower the retention limits",
+		return fmt.Sprintf("a merge needs %d MiB of disk space, but only %d MiB are available for merges",
 			(sizeOf(inputs).neededBytes+mib-1)/mib, p.FreeBytes/mib)
+	}
+	return ""
+}
+
+// ManyWaitingRanges is how many ranges must wait for a due merge before that is a problem. Each costs a recovering
+// client a disk read. Fewer wait during an ordinary replacement of a node.
+const ManyWaitingRanges = 24
+
+// explain returns Pressure.WaitReason, given the due merges that wait and the number of their ranges.
+//
+// It asks for larger disks only if many ranges wait. A merge can take most of the history, and needs twice that much
+// free space. A disk of the advised size doesn't have that, and does well with a few more runs.
+func (p *planner) explain(waiting []Task, ranges int) string {
+	if ranges >= ManyWaitingRanges && p.lacksSpace(p.inputs(waiting[0])) {
+		return p.waitReason(waiting[0]) + ": enlarge the disks, or lower the retention limits"
+	}
+	if ranges > 0 {
+		return p.waitReason(waiting[0])
+	}
+
+	for _, t := range p.merges(p.optionalRule(), anyRange, math.MaxInt64) {
+		if reason := p.waitReason(t); reason != "" {
+			return "only an optional merge is waiting, which would make recoveries faster: " + reason
+		}
 	}
 	return ""
 }

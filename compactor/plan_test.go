@@ -27,8 +27,10 @@ import (
 //
 //	<  the clock went back before it     *  it is an input of the active job
 //	?  a file is missing                 ~  a member is copying it
-//	^  it is uploaded                    !  a job on it has just failed
+//	^  it is uploaded                    >  the rest of it expires soon
+//	!  its merge has just failed         #  its rewrite has just failed
 //	x  all its messages have expired     %  30 % of them have
+//	/  it has three stores, which a rewrite would shrink from 10, 50 and 40 % of the range to 5, 20 and 15 %
 func TestPlan(t *testing.T) {
 	datadriven.RunTest(t, "testdata/plan", func(t *testing.T, d *datadriven.TestData) string {
 		s := stateOf(parseRanges(t, d.Input), DefaultSettings())
@@ -66,6 +68,9 @@ func describe(d Decision) string {
 	text := "nothing"
 	if task := d.Next; task.Len() == 1 {
 		text = fmt.Sprintf("rewrite range %d", task.To)
+		for _, store := range task.Only {
+			text += fmt.Sprint(", store ", store[0])
+		}
 	} else if task.Len() > 1 {
 		text = fmt.Sprintf("merge ranges %d to %d into %d stores", task.From+1, task.To, task.Stores)
 	}
@@ -80,14 +85,19 @@ func describe(d Decision) string {
 	if settled != nil {
 		text += fmt.Sprint("; settled ", settled)
 	}
-	return strings.TrimSpace(text+"\n"+d.Pressure.WaitReason) + "\n"
+	for _, reason := range []string{d.Pressure.WaitReason, d.RewriteWaitReason} {
+		if reason != "" {
+			text += "\n" + reason
+		}
+	}
+	return text + "\n"
 }
 
 func parseRanges(t *testing.T, input string) (ranges []Range) {
 	now := int64(1000)
 	for _, word := range strings.Fields(input) {
 		numbers := []int64{0, 10, 0, 0, 0}
-		for j, f := range strings.Split(strings.TrimLeft(word, "<*?~^!x%"), ":") {
+		for j, f := range strings.Split(strings.TrimLeft(word, "<*?~^!#x%/>"), ":") {
 			n, err := strconv.ParseInt(f, 10, 64)
 			if err != nil {
 				t.Fatalf("%q: %v", word, err)
@@ -102,22 +112,52 @@ func parseRanges(t *testing.T, input string) (ranges []Range) {
 		r := Range{
 			Tier: int(numbers[0]), Bytes: numbers[1], Messages: uint64(cmp.Or(numbers[2], numbers[1])),
 			FirstTime: now, LastTime: now + numbers[3], QuietBytes: numbers[4],
-			Active: has("*"), Missing: has("?"), BeingCopied: has("~"), Uploaded: has("^"),
+			Active: has("*"), Missing: has("?"), BeingCopied: has("~"), Uploaded: has("^"), ExpiresSoon: has(">"),
 		}
 		if has("!") {
-			r.Failure = errors.New("the disk is broken")
+			r.MergeFailure = errors.New("the disk is broken")
 		}
-		if has("x") {
-			r.AffectedBytes = r.Bytes
+		if has("#") {
+			r.RewriteFailure = errors.New("the disk is broken")
 		}
-		if has("%") {
-			r.AffectedBytes, r.LeftBytes = r.Bytes, r.Bytes*7/10
+
+		store := func(n byte, percent, leftPercent int64) AffectedStore {
+			return AffectedStore{segments.Hash{n}, r.Bytes * percent / 100, r.Bytes * leftPercent / 100}
+		}
+		switch {
+		case has("x"):
+			r.SetAffected([]AffectedStore{store(1, 100, 0)})
+		case has("%"):
+			r.SetAffected([]AffectedStore{store(1, 100, 70)})
+		case has("/"):
+			r.SetAffected([]AffectedStore{store(1, 10, 5), store(2, 50, 20), store(3, 40, 15)})
 		}
 
 		ranges = append(ranges, r)
 		now = r.LastTime
 	}
 	return ranges
+}
+
+func TestReclaimable(t *testing.T) {
+	for _, c := range []struct {
+		name, ranges            string
+		freeBytes, rewriteBytes int64
+		wantBytes               int64
+		wantWait                bool
+	}{
+		{name: "only what is worth it", ranges: "x2:100 %2:100 2:1000", freeBytes: 999, rewriteBytes: 999, wantBytes: 100},
+		{name: "all on a full disk", ranges: "x2:100 %2:100 2:1000", rewriteBytes: 1, wantBytes: 130},
+		{name: "each store makes room for the next", ranges: "/2:1000", rewriteBytes: 160, wantBytes: 600},
+		{name: "the gain is too small for that", ranges: "/2:1000", rewriteBytes: 60, wantBytes: 50, wantWait: true},
+		{name: "nothing fits", ranges: "%2:100", rewriteBytes: 70, wantWait: true},
+	} {
+		s := State{Ranges: parseRanges(t, c.ranges), FreeBytes: c.freeBytes, RewriteBytes: c.rewriteBytes}
+		s.StoreBytes = 1
+		if freed, reason := Reclaimable(s); freed != c.wantBytes || (reason != "") != c.wantWait {
+			t.Errorf("%s: %d bytes are freed, and the reason is %q", c.name, freed, reason)
+		}
+	}
 }
 
 func TestPublishRate(t *testing.T) {

@@ -53,12 +53,32 @@ type Range struct {
 	Missing bool
 	// BeingCopied is true if a new member has yet to copy one of the files. The range may be rewritten, but not merged.
 	BeingCopied bool
-	// Failure says why a job on the range has failed recently, or is nil.
-	Failure error
+	// MergeFailure and RewriteFailure say why such a job on the range has failed recently, or are nil. Neither delays
+	// the other kind of job: a merge fails when the disk is nearly full, which is just when a rewrite is needed.
+	MergeFailure, RewriteFailure error
 
-	// AffectedBytes is the size of the stores that have expired or deleted messages. LeftBytes estimates how much of that
-	// a rewrite would leave.
+	// Affected lists the stores that have expired or deleted messages. AffectedBytes and LeftBytes are its sums. Use
+	// SetAffected to set all three.
+	Affected                 []AffectedStore
 	AffectedBytes, LeftBytes int64
+	// ExpiresSoon is true if retention is passing through the range, and will soon have emptied these stores. They are
+	// then deleted without a rewrite.
+	ExpiresSoon bool
+}
+
+// AffectedStore is a file that has expired or deleted messages. LeftBytes estimates its size after a rewrite.
+type AffectedStore struct {
+	Hash             segments.Hash
+	Bytes, LeftBytes int64
+}
+
+// SetAffected says which stores of the range a rewrite would shrink. The range keeps the slice, and doesn't change it.
+func (r *Range) SetAffected(stores []AffectedStore) {
+	r.Affected, r.AffectedBytes, r.LeftBytes = stores, 0, 0
+	for _, s := range stores {
+		r.AffectedBytes += s.Bytes
+		r.LeftBytes += s.LeftBytes
+	}
 }
 
 // Ranges returns the ranges of a manifest, with the fields that the manifest knows.
@@ -94,6 +114,9 @@ type Decision struct {
 	Backlog      int
 	BacklogBytes int64
 	Pressure     Pressure
+	// RewriteWaitReason is like Pressure.WaitReason, for a rewrite that is due. Pressure doesn't have it, because the
+	// leader keeps Pressure up to date without the slow estimates of expired bytes.
+	RewriteWaitReason string
 	// Settled says for each range whether compaction has finished with it. Only such a range may move to the object
 	// store, because a merge would replace its objects.
 	Settled []bool
@@ -101,13 +124,25 @@ type Decision struct {
 
 // Task is what a compaction job does: it replaces State.Ranges[From:To] with one sorted run of about Stores stores.
 // With several ranges, it is a merge. With one, it is a rewrite, which only removes expired and deleted messages.
-type Task struct{ From, To, Stores int }
+type Task struct {
+	From, To, Stores int
+	// Only, if not empty, limits a rewrite to these stores.
+	Only []segments.Hash
+}
 
 // Len returns the number of the task's ranges. It is 0 for the zero value.
 func (t Task) Len() int { return t.To - t.From }
 
 // Bytes returns the size of the task's inputs.
 func (t Task) Bytes(ranges []Range) int64 { return sizeOf(ranges[t.From:t.To]).bytes }
+
+// Files returns the task's inputs, in the order of the manifest.
+func (t Task) Files(ranges []Range) (files []segments.FileMeta) {
+	for _, r := range ranges[t.From:t.To] {
+		files = append(files, r.Files...)
+	}
+	return files
+}
 
 // Pressure is the part of a Decision that all nodes must know. The leader sends it with its health requests.
 type Pressure struct {
@@ -120,7 +155,7 @@ type Pressure struct {
 	// Stalled is true if the leader must refuse new messages.
 	Stalled bool `json:",omitzero"`
 
-	// WaitReason tells an operator why a merge can't start, in a sentence without a full stop. It is "" if no merge waits
+	// WaitReason tells an operator why a job can't start, in a sentence without a full stop. It is "" if no job waits
 	// for anything but its turn. WaitingRanges counts the ranges of the due merges that can't start.
 	WaitReason    string `json:",omitempty"`
 	WaitingRanges int    `json:",omitzero"`

@@ -210,8 +210,7 @@ func (j ActiveJob) checkEdit(e segments.Edit) error {
 	return nil
 }
 
-// applyEdit applies an edit that the leader has proposed. Job.Only limits a rewrite to some stores, and only erasures
-// set it. The new files of such a job count in the statistics of the erasure's batch.
+// applyEdit applies an edit that the leader has proposed.
 func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	job := f.state.jobs.find(e.Job)
 	if err := job.checkEdit(e); err != nil {
@@ -219,7 +218,7 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	}
 
 	err := f.changeFiles(e)
-	if erases := len(job.Only) > 0; err == nil && erases {
+	if err == nil && job.Erases {
 		f.countRewrite(e)
 	}
 	return err

@@ -179,7 +179,7 @@ func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 }
 
 // checkPoint returns why a trim point can't be raised. The manifest doesn't show whether a subtree exceeds its size
-// limit. So for a size limit, checkPoint trusts the leader. It checks only that the trim point is the start of a range.
+// limit. So for a size limit, checkPoint trusts the leader. It checks only that the stream has reached the trim point.
 func (f *FSM) checkPoint(p RulePoint) error {
 	s := f.state.subtrees
 	rule := p.Rule
@@ -193,8 +193,7 @@ func (f *FSM) checkPoint(p RulePoint) error {
 	if rule.Age > 0 && p.Seq <= f.Before(f.state.clock.uptime-rule.Age)+1 {
 		return nil
 	}
-	beginsAtPoint := func(file segments.FileMeta) bool { return file.First == p.Seq }
-	if rule.Bytes > 0 && slices.ContainsFunc(f.history.Manifest().Files, beginsAtPoint) {
+	if rule.Bytes > 0 && p.Seq <= f.state.seq {
 		return nil
 	}
 	return fmt.Errorf("%w: messages of %s before %d", ErrNotExpired, rule.Filter, p.Seq)

@@ -23,7 +23,7 @@ var (
 	sampleBackup  = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
 	sampleGenesis = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings, Capacity: 5}
 	sampleJob     = segments.Job{
-		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}},
+		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}}, Erases: true,
 		GroupBytes: 3, Overtakes: 4,
 	}
 	sampleObject = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}

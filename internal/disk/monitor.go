@@ -62,6 +62,14 @@ func (s SpaceStatus) AboveHalfReserve() int64 {
 	return max(s.Free-s.Reserve/2, 0)
 }
 
+// Missing returns how many bytes must be freed until the disk isn't low any more.
+func (s SpaceStatus) Missing() int64 {
+	if !s.Low {
+		return 0
+	}
+	return max(s.Reserve+s.Reserve/margin-s.Free, 0)
+}
+
 // String says how much is free.
 func (s SpaceStatus) String() string {
 	if files := s.reservedFiles(); s.FreeFiles < files+files/margin {

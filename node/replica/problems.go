@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"chorale/compactor"
 	"chorale/membership/voters"
 	"chorale/node/status"
 )
@@ -148,10 +149,6 @@ func growthAdvice(q voters.Quorum) string {
 	return "wait until the leader has promoted " + voters.Names(q.Joining)
 }
 
-// manyWaitingRanges is how many ranges must wait for a merge before that is a problem. Each costs a recovering client a
-// disk read. Fewer wait during an ordinary replacement of a node.
-const manyWaitingRanges = 24
-
 // publishProblems reports what stalls or slows down publishers, and the limits that they will soon reach.
 func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
@@ -166,7 +163,7 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	if text := r.pressure.Warning(); text != "" {
 		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers", text)
 	}
-	if merges := r.leaderHealthRequest().Compaction; merges.WaitingRanges >= manyWaitingRanges {
+	if merges := r.leaderHealthRequest().Compaction; merges.WaitingRanges >= compactor.ManyWaitingRanges {
 		add(status.KindMergesWait, status.Warning, "compaction is blocked, which slows down reads of old messages",
 			fmt.Sprintf("%d segments and runs (sets of data files) can't be merged, because %s",
 				merges.WaitingRanges, merges.WaitReason))

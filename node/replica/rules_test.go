@@ -148,7 +148,7 @@ func TestRuleByBytes(t *testing.T) {
 			}
 		}
 		got, bytes := c.leftEverywhere("part0/**")
-		if got[0] == 1 || bytes > 4*keep {
+		if got[0] == 1 || bytes > keep+keep/8 {
 			t.Errorf("got %d bytes from seq %d on", bytes, got[0])
 		}
 		if everything, _ := c.leftEverywhere("part1/**"); everything[0] > 3 {

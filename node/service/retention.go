@@ -116,15 +116,18 @@ func (s *Caller) previewRetention(
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
 	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
+	if warning := s.replica.AsLeader().SpaceWarning(rule, d); warning != "" {
+		out.Warning = also(out.Warning, &warning)
+	}
 	r := preview.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
 	out.Impacts, err = s.impactsOf(ctx, r)
 	return out, err
 }
 
-// preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's
+// preview returns what a rule would delete. Previewing KeepLast or a subtree's size reads messages, so the caller's
 // read quotas apply to it.
 func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
-	if rule.KeepLast == 0 {
+	if reads := rule.KeepLast > 0 || (rule.Bytes > 0 && rule.Filter != retention.WholeStream); !reads {
 		return s.replica.AsLeader().Preview(ctx, rule)
 	}
 

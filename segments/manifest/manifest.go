@@ -128,8 +128,10 @@ type Job struct {
 	// and there are fewer than MaxStores. The first store needs no cut, and a store without messages is left out.
 	Cuts []string `json:"cuts,omitempty"`
 	// Only, if not empty, lists the stores that the rewrite of a run must change. The others stay as they are, even if
-	// they have deleted messages. Erasures use it.
+	// they have deleted messages.
 	Only []Hash `json:"only,omitempty"`
+	// Erases is true if the job is part of an erasure. Its new files then count in that erasure's statistics.
+	Erases bool `json:"erases,omitzero"`
 	// GroupBytes limits the records that the job joins into one row group. 0 means segments.MaxGroupBytes.
 	GroupBytes int64 `json:"group_bytes,omitzero"`
 	// Overtakes is the log index of an active job beside which this one may run, or 0.

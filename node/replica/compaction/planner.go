@@ -40,9 +40,10 @@ type Planner struct {
 }
 
 type failedJob struct {
-	seqs  segments.Seqs
-	cause error
-	until time.Time
+	seqs    segments.Seqs
+	isMerge bool
+	cause   error
+	until   time.Time
 }
 
 // State returns the input of compactor.Plan for a manifest and its active jobs. It leaves out RewroteLast and the
@@ -77,8 +78,10 @@ func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State 
 		r.Missing = unusable[seqs.First] || members.PreventMajority(seqs)
 		r.BeingCopied = members.BeingCopied(seqs)
 		for _, f := range failures {
-			if f.seqs.Overlaps(seqs) {
-				r.Failure = f.cause
+			if overlaps := f.seqs.Overlaps(seqs); overlaps && f.isMerge {
+				r.MergeFailure = f.cause
+			} else if overlaps {
+				r.RewriteFailure = f.cause
 			}
 		}
 	}
@@ -116,9 +119,11 @@ func (p *Planner) Settled(m segments.Manifest) (out []segments.FileMeta) {
 	return out
 }
 
-// NoteFailed records that the leader has to cancel a job. No job uses its ranges for a while.
-func (p *Planner) NoteFailed(job segments.Job, cause error, took time.Duration) {
-	failed := failedJob{p.History.Manifest().SeqsOf(job), cause, time.Now().Add(compactor.PauseAfterFailure(took))}
+// NoteFailed records that the leader can't prepare a job, or has to cancel it. No job of the same kind uses these seqs
+// for a while, so that the others get their turn.
+func (p *Planner) NoteFailed(seqs segments.Seqs, cause error, took time.Duration) {
+	until := time.Now().Add(compactor.PauseAfterFailure(took))
+	failed := failedJob{seqs, isMerge(p.History.Manifest(), seqs), cause, until}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/compactor"
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
@@ -126,7 +127,7 @@ func (d *Director) rewrite(ctx context.Context, e raftfsm.Erasures) {
 	}
 }
 
-// advance has one range rewritten. If none is left, it ends the rewrite.
+// advance has the stores of one range rewritten, or some of them. If none is left, it ends the rewrite.
 func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *search) error {
 	// Jobs rewrite only files, so wait until the batch's messages have left the memtables.
 	if changed := d.History.Changed(); d.History.Manifest().End() < b.Seq {
@@ -134,11 +135,11 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 		return nil
 	}
 
-	job, err := s.next(ctx)
+	files, affected, err := s.next(ctx)
 	if err != nil {
 		return fmt.Errorf("searching the data files: %w", err)
 	}
-	if len(job.Inputs) == 0 {
+	if len(affected) == 0 {
 		// The files are clean, but the replicated state may still have erased names and payloads.
 		d.awaitFailures(ctx, s.erased)
 		if err := d.releaseBatch(ctx, b); err != nil {
@@ -151,8 +152,9 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 		return d.Propose(ctx, raftfsm.EndRewrite{Batch: b.Number})
 	}
 
-	// A job fits for as long as its inputs are in the manifest. job.Only lists the inputs that it rewrites.
+	// A job fits for as long as its inputs are in the manifest.
 	d.awaitNoJob(ctx)
+	job := d.newJob(files, affected)
 	if !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files
 	}
@@ -173,6 +175,18 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	}
 	d.yield(ctx)
 	return nil
+}
+
+// newJob returns a job that rewrites as many of a range's affected stores as the disks have space for.
+func (d *Director) newJob(files []segments.FileMeta, affected []compactor.AffectedStore) segments.Job {
+	only := d.Planner.State(d.History.Manifest(), nil).StoresThatFit(affected)
+	if len(only) == 0 { // the estimate is the worst case, so the store may fit after all
+		only = []segments.Hash{affected[0].Hash}
+	}
+
+	job := compactor.Rewrite(files, only)
+	job.Erases = true
+	return job
 }
 
 // awaitFailures waits until no consumer has a record of failing on an erased message, or ctx ends. Such a record has

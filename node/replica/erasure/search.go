@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"chorale/compactor"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -46,36 +47,30 @@ func newSearch(e raftfsm.Erasures, state *raftfsm.FSM, history *segments.History
 	return s
 }
 
-// next returns the job for the oldest range that has messages of the batch. The job has no inputs if there is no such
-// range. The error is that of ctx or of History.Volumes.
-func (s *search) next(ctx context.Context) (segments.Job, error) {
+// next returns the files of the oldest range that has messages of the batch, and those of them that have such messages.
+// Both are empty if there is no such range. The error is that of ctx or of History.Volumes.
+func (s *search) next(ctx context.Context) (files []segments.FileMeta, affected []compactor.AffectedStore, err error) {
 	for _, r := range s.history.Manifest().Ranges() {
 		if r.Last <= s.clean || r.First > s.seq {
 			continue
 		}
 
-		// The job names all files of the range as its inputs, but rewrites only those in job.Only.
-		var job segments.Job
-		for i, f := range r.Files {
+		for _, f := range r.Files {
 			found, err := s.finds(f)
 			if err != nil || ctx.Err() != nil {
-				return segments.Job{}, cmp.Or(err, ctx.Err())
+				return nil, nil, cmp.Or(err, ctx.Err())
 			}
-			job.Inputs = append(job.Inputs, f.Hash)
-			if found {
-				job.Only = append(job.Only, f.Hash)
-			}
-			if i > 0 { // keep the split
-				job.Cuts = append(job.Cuts, f.FirstTopic)
+			if found { // most erasures remove a tiny part of a store
+				affected = append(affected, compactor.AffectedStore{Hash: f.Hash, Bytes: f.Bytes, LeftBytes: f.Bytes})
 			}
 		}
 
-		if len(job.Only) > 0 {
-			return job, nil
+		if len(affected) > 0 {
+			return r.Files, affected, nil
 		}
 		s.clean = r.Last
 	}
-	return segments.Job{}, nil
+	return nil, nil, nil
 }
 
 // finds reports whether a file of the manifest has a message of the batch. That includes messages that were deleted or

@@ -82,6 +82,17 @@ func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Dele
 	return d, nil
 }
 
+// SpaceWarning warns if a policy would make the deletion d without freeing disk space, or without freeing as much as
+// a full disk needs. Otherwise it returns "". The text is a sentence without a full stop.
+func (c *Calls) SpaceWarning(policy retention.Rule, d expiry.Deletion) string {
+	s := c.duties.Planner.State(c.duties.History.Manifest(), nil)
+	relief, known := c.duties.expirer().PreviewRelief(policy, d, s)
+	if d.Before == 0 || !known {
+		return ""
+	}
+	return spaceWarning(relief, c.duties.missingBytes(), s.LeastFreedBytes())
+}
+
 // SetRetention replaces the retention of the whole stream.
 func (c *Calls) SetRetention(ctx context.Context, change raftfsm.SetRetention) error {
 	err := c.configure(ctx, change)

@@ -3,6 +3,8 @@ package leader
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"chorale/compactor"
@@ -22,20 +24,22 @@ import (
 const (
 	// majorityWait is how long the leader waits for a majority to build a job, before it looks for other work.
 	majorityWait = time.Second
-	// retryWaitingMerge is how often the leader looks whether a merge that has to wait can start.
-	retryWaitingMerge = time.Second
+	// retryWaitingJob is how often the leader looks whether a job that has to wait can start.
+	retryWaitingJob = time.Second
 )
 
 // compactionTerm is what directCompaction remembers during one term.
 type compactionTerm struct {
 	expired     *expiry.Estimator
 	rewroteLast bool // see compactor.State
-	mergeWaits  bool // the last decision had a reason why a merge can't start
+	jobWaits    bool // the last decision had a reason why a job can't start
 }
 
 // directCompaction drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
 // when a majority has built them. It also takes over a job that an earlier leader started.
 func (d *Duties) directCompaction(ctx context.Context) {
+	defer d.rewriteWaitReason.Store(nil)
+
 	term := &compactionTerm{expired: expiry.NewEstimator(d.State, d.History)}
 	for ctx.Err() == nil {
 		jobs, jobsChanged := d.State.Jobs()
@@ -48,8 +52,8 @@ func (d *Duties) directCompaction(ctx context.Context) {
 		if errors.Is(err, errNothingToDo) {
 			// Free space, the members' copies and the pause after a failure change without a notice.
 			pause := expiry.PollEvery
-			if term.mergeWaits {
-				pause = retryWaitingMerge
+			if term.jobWaits {
+				pause = retryWaitingJob
 			}
 			select {
 			case <-jobsChanged:
@@ -116,20 +120,15 @@ func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active ra
 	s.RewroteLast = term.rewroteLast
 	term.expired.Estimate(s.Ranges)
 	decision := compactor.Plan(s)
-	term.mergeWaits = decision.Pressure.WaitReason != ""
+	d.rewriteWaitReason.Store(&decision.RewriteWaitReason)
+	term.jobWaits = decision.Pressure.WaitReason != "" || decision.RewriteWaitReason != ""
 	if decision.Next.Len() == 0 {
 		return errNothingToDo
 	}
 
-	subtrees := d.State.Subtrees()
-	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: d.State.Topics()}
-	job, err := compactor.NewJob(ctx, d.History, s.Ranges, decision.Next, r)
+	job, err := d.prepareJob(ctx, s.Ranges, decision.Next)
 	if err != nil {
-		d.Log.Debug("a compaction job can't be prepared yet", "error", err)
-		return errNothingToDo
-	}
-	if d.Planner.CheckInputs(job) != nil { // different voters may lack different inputs
-		return errNothingToDo
+		return err
 	}
 
 	job.GroupBytes, job.Overtakes = s.GroupBytes, active.Newest().Index
@@ -141,6 +140,31 @@ func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active ra
 		term.rewroteLast = decision.Next.Len() == 1
 	}
 	return nil
+}
+
+// prepareJob returns the job for a task. After a failure, the planner passes over the task for a while, and reports
+// the cause. Otherwise it would choose the same task again and again, and never reach the others.
+func (d *Duties) prepareJob(ctx context.Context, ranges []compactor.Range, task compactor.Task) (segments.Job, error) {
+	begin, subtrees := time.Now(), d.State.Subtrees()
+	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: d.State.Topics()}
+	job, err := compactor.NewJob(ctx, d.History, ranges, task, r)
+	if err == nil {
+		err = d.Planner.CheckInputs(job) // different voters may lack different inputs
+	}
+	if err == nil || ctx.Err() != nil {
+		return job, err
+	}
+
+	// The planner sees by itself that an input is lost, or that retention has just deleted the oldest one.
+	inputs := task.Files(ranges)
+	seqs := segments.Seqs{First: inputs[0].First, Last: inputs[len(inputs)-1].Last}
+	isLost := slices.ContainsFunc(d.History.Unusable(), func(f segments.FileMeta) bool { return f.Seqs().Overlaps(seqs) })
+	isDeleted := d.History.Manifest().Index(inputs[0]) < 0
+	if !isLost && !isDeleted {
+		d.Log.Warn("a compaction job can't be prepared", "error", err)
+		d.Planner.NoteFailed(seqs, err, time.Since(begin))
+	}
+	return segments.Job{}, err
 }
 
 // finishJob puts the stores of a job into the manifest when a majority has built them. If that isn't possible,
@@ -173,7 +197,7 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		}
 	}
 
-	d.Planner.NoteFailed(job.Job, cause, built.Took)
+	d.Planner.NoteFailed(d.History.Manifest().SeqsOf(job.Job), cause, built.Took)
 	d.Log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
 	if err := d.Propose(ctx, raftfsm.CancelJob{Index: job.Index}); err != nil && !failure.IsRejection(err) {
 		return err
@@ -189,6 +213,10 @@ func (d *Duties) watchBacklog(ctx context.Context) {
 	d.Pressure.Set(compactor.Pressure{}) // drop the previous leader's decision
 	defer d.Pressure.Set(compactor.Pressure{})
 	for d.Planner.Enabled && wait.Sleep(ctx, backlogCheck) {
-		d.Pressure.Set(d.Planner.Decide().Pressure)
+		pressure := d.Planner.Decide().Pressure
+		if rewrite := d.rewriteWaitReason.Load(); rewrite != nil && *rewrite != "" {
+			pressure.WaitReason = strings.TrimPrefix(pressure.WaitReason+". Also, "+*rewrite, ". Also, ")
+		}
+		d.Pressure.Set(pressure)
 	}
 }

@@ -3,12 +3,14 @@ package leader
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
+	"chorale/node/replica/leader/expiry"
 	"chorale/node/status/failure"
 
 	"github.com/hashicorp/raft"
@@ -110,4 +112,44 @@ func (d *Duties) handOver(ctx context.Context, to raft.ServerID) {
 	if _, err := d.Voters.Transfer(ctx, to); err != nil && ctx.Err() == nil {
 		d.Log.Warn("handing over leadership failed", "to", to, "error", err)
 	}
+}
+
+// missingBytes returns how much space the nodes must free until publishing resumes, or 0 if it hasn't stopped. That is
+// the least amount with which a majority of the voters has enough.
+func (d *Duties) missingBytes() int64 {
+	var missing []int64
+	reports := d.Voters.Reports()
+	for _, s := range d.Voters.Raft.Servers() {
+		if s.ID == d.ID {
+			missing = append(missing, d.Space.Status().Missing())
+		} else if s.Suffrage == raft.Voter {
+			missing = append(missing, reports[s.ID].Disk.Missing())
+		}
+	}
+
+	if len(missing) == 0 {
+		return 0
+	}
+	slices.Sort(missing)
+	return missing[len(missing)/2]
+}
+
+// spaceWarning judges what a policy frees. Less than leastBytes is worth no warning, unless the disks are full.
+func spaceWarning(r expiry.Relief, missingBytes, leastBytes int64) string {
+	const mib = 1 << 20
+	switch {
+	case r.FreedBytes == 0 && r.WaitReason != "":
+		return "this limit deletes messages, but frees no disk space, because " + r.WaitReason
+	case r.FreedBytes < missingBytes:
+		remedy := "choose a lower limit, or another subtree"
+		if r.WaitReason != "" {
+			remedy = "then " + r.WaitReason
+		}
+		return fmt.Sprintf("this limit frees only about %.1f MiB of disk space, but publishing needs %.1f MiB to resume: %s",
+			float64(r.FreedBytes)/mib, float64(missingBytes)/mib, remedy)
+	case r.FreedBytes == 0 && r.HiddenBytes >= leastBytes:
+		return "this limit frees no disk space yet, because the deleted messages share their files with many others: " +
+			"the space is freed when more of them have expired, or when the disks get full"
+	}
+	return ""
 }

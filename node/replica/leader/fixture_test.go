@@ -188,3 +188,17 @@ func (c *cluster) buildSegments(n int) (hashes []segments.Hash) {
 	}
 	return hashes
 }
+
+// mergeAll merges all ranges into one store.
+func (c *cluster) mergeAll() {
+	job := segments.Job{}
+	for _, f := range c.History.Manifest().Files {
+		job.Inputs = append(job.Inputs, f.Hash)
+	}
+	must.OK(c.t, c.Propose(c.t.Context(), job))
+
+	active, _ := c.State.Job()
+	work := compactor.Work{Pace: func(context.Context, int64) error { return nil }}
+	stores := must.Get(compactor.Build(c.t.Context(), c.History, active.Index, job, active.TrimPoint(), work))
+	must.OK(c.t, c.Propose(c.t.Context(), c.History.Manifest().Replace(active.Index, job.Inputs, stores)))
+}

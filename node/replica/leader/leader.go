@@ -61,6 +61,8 @@ type Duties struct {
 	Log      hclog.Logger
 
 	full atomic.Pointer[error] // why this leader refuses batches; see watchDisks
+
+	rewriteWaitReason atomic.Pointer[string] // of the last decision of directCompaction
 }
 
 // all lists the duties of one term. Each runs in its own goroutine until its context ends.

@@ -10,8 +10,10 @@ import (
 	"chorale/compactor"
 	"chorale/internal/disk"
 	"chorale/internal/must"
+	"chorale/internal/retention"
 	"chorale/membership/voters"
 	"chorale/node/replica/compaction"
+	"chorale/node/replica/leader/expiry"
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -136,6 +138,87 @@ func TestFailedJobIsCanceled(t *testing.T) {
 				must.Equal(t, c.Planner.Decide().Next.Len(), 2)
 			})
 		})
+	}
+}
+
+// TestUnpreparedJobLetsOthersGo has a merge of which each input is on a majority, but no majority has both. The leader
+// notices that only when it prepares the job.
+func TestUnpreparedJobLetsOthersGo(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.buildSegments(4)
+		must.OK(t, c.Propose(t.Context(), segments.Edit{Add: c.History.Proposals()}))
+		files := c.History.Manifest().Files
+		c.health["b"] = voters.Health{MissingSeqs: []segments.Seqs{files[0].Seqs()}}
+		c.health["c"] = voters.Health{MissingSeqs: []segments.Seqs{files[1].Seqs()}}
+
+		defer c.start(c.watchBacklog)()
+		c.term(c.directCompaction)
+
+		job, _ := c.State.Job()
+		must.Equal(t, job.Inputs, []segments.Hash{files[2].Hash, files[3].Hash})
+		if reason := c.Pressure.Get().WaitReason; !strings.Contains(reason, "too few running voters have the files") {
+			t.Errorf("the reason is %q", reason)
+		}
+	})
+}
+
+// TestFullDiskAndLowerLimit lets a part of a run expire, while the disk has no space for the rest. The preview and the
+// status must both say so.
+func TestFullDiskAndLowerLimit(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.Planner.Settings.StoreBytes = 32
+		c.buildSegments(4)
+		must.OK(t, c.Propose(t.Context(), segments.Edit{Add: c.History.Proposals()}))
+		c.mergeAll()
+
+		rule := retention.Rule{Filter: "a", Bytes: 3 * segmentBytes}
+		warning := func() string {
+			calls := Calls{duties: c.Duties}
+			return calls.SpaceWarning(rule, must.Get(c.expirer().Preview(t.Context(), rule)))
+		}
+		expect := func(text, want string) {
+			t.Helper()
+			if !strings.Contains(text, want) {
+				t.Errorf("got %q, want %q", text, want)
+			}
+		}
+
+		c.setFree(50 << 20) // half of the reserve
+		expect(warning(), "frees no disk space, because a rewrite")
+
+		c.setFree(51 << 20)
+		c.health["b"] = voters.Health{Disk: c.Space.Status()}
+		c.pass(1)
+		expect(warning(), "but publishing needs 61.5 MiB to resume")
+
+		c.setFree(50 << 20)
+		must.OK(t, c.Propose(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{rule}}))
+		c.term(c.expirer().RunTenants)
+		defer c.start(c.watchBacklog)()
+		defer c.start(c.directCompaction)()
+		c.pass(1)
+		expect(c.Pressure.Get().WaitReason, "a rewrite that would free the space of expired messages needs")
+	})
+}
+
+func TestSpaceWarning(t *testing.T) {
+	const mib = 1 << 20
+	for _, c := range []struct {
+		relief  expiry.Relief
+		missing int64
+		want    string
+	}{
+		{expiry.Relief{FreedBytes: 2 * mib, HiddenBytes: 9 * mib}, 0, ""},
+		{expiry.Relief{FreedBytes: 2 * mib, HiddenBytes: 2 * mib}, mib, ""},
+		{expiry.Relief{HiddenBytes: 100}, 0, ""},
+		{expiry.Relief{HiddenBytes: mib}, 0, "frees no disk space yet"},
+		{expiry.Relief{HiddenBytes: 100}, mib, "only about 0.0 MiB of disk space, but publishing needs 1.0 MiB"},
+		{expiry.Relief{HiddenBytes: mib, WaitReason: "it waits"}, 0, "frees no disk space, because it waits"},
+		{expiry.Relief{FreedBytes: mib, WaitReason: "it waits"}, 2 * mib, "to resume: then it waits"},
+	} {
+		if got := spaceWarning(c.relief, c.missing, mib); !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%+v with %d bytes missing: got %q, want %q", c.relief, c.missing, got, c.want)
+		}
 	}
 }
 

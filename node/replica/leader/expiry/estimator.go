@@ -2,6 +2,7 @@ package expiry
 
 import (
 	"crypto/sha256"
+	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -28,9 +29,7 @@ const (
 	// maxListTime limits how long Estimator.update reads topic indexes, so that a slow object store
 	// doesn't hold up compaction.
 	maxListTime = time.Second
-	// A range is short if it has less than 1/shortRangeShare of the seqs that a rule keeps. Its expired messages don't
-	// count until the rule has deleted all messages of their topic. That happens soon, and the store can then be dropped
-	// without a rewrite.
+	// A range is short if it has less than 1/shortRangeShare of what a rule keeps; see expiresSoon.
 	shortRangeShare = 4
 )
 
@@ -54,9 +53,12 @@ type remains struct {
 	version
 	topicPoints uint64          // changes with the deletions, and the trim points of single topics, that affect the range
 	empty       []segments.Hash // stores whose messages have all expired
-	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how
-	// much of it would be left.
-	affected, left int64
+	// A rewrite would replace the other stores that have expired messages.
+	affected []compactor.AffectedStore
+	// expired is the size of the expired records in these stores. expiredAt has the part of it that each trim point of a
+	// subtree within the range has removed.
+	expired   uint64
+	expiredAt map[uint64]uint64
 }
 
 // version identifies the files and trim points of a range. If it changes, the range must be counted again.
@@ -100,11 +102,47 @@ func (e *Estimator) empty(ranges []segments.Range, active ...segments.Seqs) (out
 // Estimate sets the fields of the ranges that say what a rewrite would free. Call Empty first, because it refreshes the
 // counts.
 func (e *Estimator) Estimate(ranges []compactor.Range) {
+	rules := rulesByTrimPoint(rulesOf(e.state), e.state.TrimPoints())
 	for i, r := range ranges {
 		if x, known := e.ranges[r.Files[0].First]; known && x.files == filesOf(r.Files) {
-			ranges[i].AffectedBytes, ranges[i].LeftBytes = x.affected, x.left
+			ranges[i].SetAffected(x.affected)
+			ranges[i].ExpiresSoon = x.expiresSoon(r.Messages, rules, e.history.End())
 		}
 	}
+}
+
+// rulesOf returns all policies, including that of the whole stream.
+func rulesOf(state *raftfsm.FSM) []retention.Rule {
+	stream := retention.Rule{Filter: retention.WholeStream, Age: state.View().Retention.Age}
+	return append(state.Subtrees().PlainRules(), stream)
+}
+
+// rulesByTrimPoint returns a rule that moves each trim point. A point whose rule was removed has none.
+func rulesByTrimPoint(rules []retention.Rule, p *retention.TrimPoints) map[uint64]retention.Rule {
+	byPoint := map[uint64]retention.Rule{}
+	for _, rule := range rules {
+		if rule.Age > 0 || rule.Bytes > 0 {
+			byPoint[p.Of(rule.Filter)] = rule
+		}
+	}
+	return byPoint
+}
+
+// expiresSoon reports whether most of the expired bytes of a range belong to rules for which the range is short. Their
+// trim points soon pass the rest of it, and their stores can then be dropped without a rewrite. Until then, the expired
+// bytes are small beside what the rules keep. end is the last seq of the stream.
+func (x remains) expiresSoon(seqs uint64, rules map[uint64]retention.Rule, end uint64) bool {
+	var soon uint64
+	for point, expired := range x.expiredAt {
+		rule, moves := rules[point]
+		shortForAge := rule.Age == 0 || seqs <= (end-min(point, end))/shortRangeShare
+		shortForBytes := rule.Bytes == 0 || expired <= uint64(rule.Bytes)/shortRangeShare
+		sizedForRule := rule.Filter == retention.WholeStream // see the full size of runs in compactor.Plan
+		if moves && (sizedForRule || (shortForAge && shortForBytes)) {
+			soon += expired
+		}
+	}
+	return soon > x.expired/2
 }
 
 // update recounts the ranges whose files or trim points have changed since the last call.
@@ -130,9 +168,9 @@ func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
 			read = maxLists
 		}
 
-		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
+		now := version{filesOf(r.Files), trimPointsIn(r, p)}
 		x, known := before[r.First]
-		topicPoints := topicPointsIn(r, p, retention.WholeStream) + lastDeletionIn(r, p)
+		topicPoints := topicPointsIn(r.First, p, retention.WholeStream) + lastDeletionIn(r, p)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
 		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
 			e.turn = r.First
@@ -146,13 +184,33 @@ func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
 			}
 			read += len(r.Files)
 			var err error
-			if x, err = e.count(r, p, ranges[len(ranges)-1].Last); err != nil {
+			if x, err = e.count(r, p); err != nil {
 				continue // a file is missing and will be fetched
 			}
 			x.version, x.topicPoints = now, topicPoints
 		}
 		e.ranges[r.First] = x
 	}
+}
+
+// trimPointsIn builds a cache key from the trim points that affect a range.
+func trimPointsIn(r segments.Range, p *retention.TrimPoints) string {
+	var text []byte
+	for _, one := range p.List() {
+		if one.Seq > r.First {
+			text = fmt.Appendf(text, "%s %d\n", one.Filter, min(one.Seq, r.Last+1))
+		}
+	}
+	return string(text)
+}
+
+// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the
+// version of these trim points. It returns 0 if they delete no matching message from the given seq on.
+func topicPointsIn(first uint64, p *retention.TrimPoints, filter string) uint64 {
+	if !p.PerTopic().Bounds().DeletesAfter(first-1, []string{filter}) {
+		return 0
+	}
+	return p.PerTopic().Version()
 }
 
 // lastDeletionIn returns a number that changes with each deletion that may have removed messages from a range.
@@ -173,9 +231,10 @@ func newestOf(tombstones []*retention.Tombstone, wanted func(*retention.Tombston
 }
 
 // count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:
-// a range needs a file, so only a rewrite can replace that one by a placeholder. end is the last seq of all files.
-func (e *Estimator) count(r segments.Range, p *retention.TrimPoints, end uint64) (x remains, err error) {
+// a range needs a file, so only a rewrite can replace that one by a placeholder.
+func (e *Estimator) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
 	trimPoint := p.InFile(e.names)
+	x.expiredAt = map[uint64]uint64{}
 	for _, f := range r.Files {
 		if !trimsSome(f, p) {
 			continue
@@ -188,23 +247,23 @@ func (e *Estimator) count(r segments.Range, p *retention.TrimPoints, end uint64)
 				return x, err
 			}
 			trim := trimPoint(t.ID, t.Name)
-			from := max(p.PerTopic().Of(t.ID), p.Deletions().Of(t.ID))
-			if keptSeqs := end - min(trim, end); r.Last-r.First >= keptSeqs/shortRangeShare {
-				from = trim
-			}
+			kept := bytesFrom(t, trim)
 			all += t.Bytes
-			if trim <= t.Last {
-				left += unreplaced(t, from).Bytes
-			}
+			left += kept
 			empty = empty && trim > t.Last
 			affected = affected || trim > t.First
+
+			if isWithin := r.First < trim && trim <= r.Last; isWithin && trim == p.Of(t.Name) {
+				x.expiredAt[trim] += t.Bytes - kept
+			}
 		}
 
 		if empty && len(x.empty) < len(r.Files)-1 {
 			x.empty = append(x.empty, f.Hash)
 		} else if affected {
-			x.affected += f.Bytes
-			x.left += int64(float64(f.Bytes) * float64(left) / float64(max(all, 1)))
+			leftBytes := int64(float64(f.Bytes) * float64(left) / float64(max(all, 1)))
+			x.affected = append(x.affected, compactor.AffectedStore{Hash: f.Hash, Bytes: f.Bytes, LeftBytes: leftBytes})
+			x.expired += all - left
 		}
 	}
 	return x, nil
@@ -212,6 +271,10 @@ func (e *Estimator) count(r segments.Range, p *retention.TrimPoints, end uint64)
 
 // trimsSome reports whether a trim point may have deleted a message of a file. If not, its topics need not be read.
 func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
+	if p.Of(retention.WholeStream) > f.First {
+		return true
+	}
+
 	overlaps := func(t retention.TrimPoint) bool {
 		s := topic.SpanOf(t.Filter)
 		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
@@ -222,20 +285,20 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		return n.First <= f.Last && f.First <= n.Last &&
 			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}))
 	}
-	// The whole stream's trim point will drop the entire range, so a rewrite would be wasted.
-	ofSubtree := func(t retention.TrimPoint) bool { return t.Filter != retention.WholeStream && overlaps(t) }
 
-	return slices.ContainsFunc(p.List(), ofSubtree) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
+	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
 		slices.ContainsFunc(p.Deletions().Since(f.First), deletes)
 }
 
-// unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast
-// rules always need this estimate, because they never let a topic expire completely. The file with the topic's newest
-// messages would otherwise never be rewritten. For other rules, see shortRangeShare.
-func unreplaced(t format.TopicVolume, from uint64) format.TopicVolume {
-	if from > t.First {
-		n := max(uint64(float64(t.Messages)*float64(t.Last-from+1)/float64(t.Last-t.First+1)), 1)
-		t.Messages, t.Bytes = n, t.Bytes/t.Messages*n
+// bytesFrom estimates how many of a topic's bytes in one file are at or after a seq. It assumes that the topic's
+// messages are spread evenly.
+func bytesFrom(t format.TopicVolume, seq uint64) uint64 {
+	switch {
+	case seq <= t.First:
+		return t.Bytes
+	case seq > t.Last:
+		return 0
 	}
-	return t
+	messages := max(uint64(float64(t.Messages)*float64(t.Last-seq+1)/float64(t.Last-t.First+1)), 1)
+	return t.Bytes / t.Messages * messages
 }

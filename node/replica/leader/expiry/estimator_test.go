@@ -57,9 +57,10 @@ func (w *world) describe(f segments.FileMeta) segments.FileMeta {
 
 // due reports whether compactor.Plan would rewrite a range of a large history, however small the range is.
 func due(x remains) bool {
-	s := compactor.State{Settings: compactor.DefaultSettings(), RewriteBytes: math.MaxInt64}
+	s := compactor.State{Settings: compactor.DefaultSettings(), FreeBytes: math.MaxInt64, RewriteBytes: math.MaxInt64}
 	s.StoreBytes = 1
-	s.Ranges = []compactor.Range{{AffectedBytes: x.affected, LeftBytes: x.left}, {Bytes: 1 << 30}}
+	s.Ranges = []compactor.Range{{}, {Bytes: 1 << 30}}
+	s.Ranges[0].SetAffected(x.affected)
 	return compactor.Plan(s).Next.Len() == 1
 }
 
@@ -113,11 +114,6 @@ func (w *world) emptied(p *retention.TrimPoints) (out []segments.Hash) {
 	return out
 }
 
-// shortRanges returns the ranges, and a much later one, so that all are short compared with what a rule keeps.
-func (w *world) shortRanges() []segments.Range {
-	return append(w.m.Ranges(), segments.Range{First: 1 << 40, Last: 1 << 40})
-}
-
 // drop removes files from the manifest.
 func (w *world) drop(files []segments.Hash) {
 	w.m = segments.Manifest{
@@ -138,7 +134,9 @@ func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written, 
 		}
 		var table []format.TopicVolume
 		for _, v := range w.tables[f.Hash] {
-			if p.Of(v.Name) <= v.Last { // a trim point within a topic's messages may free some, or none
+			if trim := p.Of(v.Name); trim <= v.Last {
+				left := bytesFrom(v, trim)
+				v.First, v.Messages, v.Bytes = max(v.First, trim), max(v.Messages*left/max(v.Bytes, 1), 1), left
 				table = append(table, v)
 			}
 		}
@@ -178,10 +176,10 @@ func TestEstimator(t *testing.T) {
 			})
 			if rapid.Bool().Draw(t, "broken") {
 				w.broken = true
-				c.update(w.shortRanges(), p)
+				c.update(w.m.Ranges(), p)
 				w.broken = false
 			}
-			c.update(w.shortRanges(), p)
+			c.update(w.m.Ranges(), p)
 			if got, want := c.empty(w.m.Ranges()), w.emptied(p); !slices.Equal(got, want) {
 				t.Fatalf("files without messages: got %v, want %v with %v", got, want, p.List())
 			}
@@ -193,7 +191,7 @@ func TestEstimator(t *testing.T) {
 				}
 			}
 			w.drop(c.empty(ranges))
-			c.update(w.shortRanges(), p)
+			c.update(w.m.Ranges(), p)
 			for i, r := range w.m.Ranges() {
 				before := w.m
 				written, freed := w.rewrite(r.First, p, step)
@@ -206,9 +204,9 @@ func TestEstimator(t *testing.T) {
 					w.m = before
 				}
 			}
-			c.update(w.shortRanges(), p)
+			c.update(w.m.Ranges(), p)
 			clear(w.looked)
-			c.update(w.shortRanges(), p)
+			c.update(w.m.Ranges(), p)
 			if len(w.looked) > 0 {
 				t.Fatalf("%d topic lists were read again without a change", len(w.looked))
 			}
@@ -239,8 +237,8 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 			t.Errorf("the topic list of %v was read %d times, want once", h, n)
 		}
 	}
-	if x := c.ranges[1]; x.affected != 100 || x.left != 0 {
-		t.Errorf("the first range: %d of %d bytes are left; want 0 of 100", x.left, x.affected)
+	if x := c.ranges[1]; !slices.Equal(x.affected, []compactor.AffectedStore{{Bytes: 100}}) {
+		t.Errorf("the first range: %+v; want that 0 of 100 bytes are left", x.affected)
 	}
 }
 
@@ -271,19 +269,33 @@ func TestRewriteKeepsAStore(t *testing.T) {
 	}
 }
 
-// TestPartlyExpired checks that a store in which most of a topic has expired is rewritten only if the
-// rest won't expire soon.
-func TestPartlyExpired(t *testing.T) {
+// TestExpiresSoon has a range of 100 seqs, of which 79 have expired. It needn't be rewritten if the rest follows soon.
+func TestExpiresSoon(t *testing.T) {
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
 		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
 	}}
-	for end, want := range map[uint64]bool{1000: false, 200: true} {
-		c := &Estimator{topics: w.volumes}
-		f := w.describe(segments.FileMeta{First: 1, Last: 100})
-		c.update(segments.Manifest{Files: []segments.FileMeta{f, {First: 101, Last: end}}}.Ranges(),
-			retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: 80}}))
-		if got := due(c.ranges[1]); got != want {
-			t.Errorf("100 of %d seqs: due is %v", end, got)
+	ranges := segments.Manifest{Files: []segments.FileMeta{w.describe(segments.FileMeta{First: 1, Last: 100})}}.Ranges()
+
+	for _, c := range []struct {
+		name string
+		rule retention.Rule
+		end  uint64
+		want bool
+	}{
+		{"an age that keeps many such ranges", retention.Rule{Filter: "a", Age: 1}, 1000, true},
+		{"an age that keeps little more", retention.Rule{Filter: "a", Age: 1}, 200, false},
+		{"the age of the whole stream", retention.Rule{Filter: "**", Age: 1}, 200, true},
+		{"a large size", retention.Rule{Filter: "a", Bytes: 48_000}, 200, true},
+		{"a small size of a quiet subtree", retention.Rule{Filter: "a", Bytes: 1000}, 1000, false},
+		{"a removed policy", retention.Rule{Filter: "a"}, 1000, false},
+	} {
+		points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: c.rule.Filter, Seq: 80}})
+		e := &Estimator{topics: w.volumes}
+		e.update(ranges, points)
+
+		x, rules := e.ranges[1], rulesByTrimPoint([]retention.Rule{c.rule}, points)
+		if got := x.expiresSoon(100, rules, c.end); got != c.want || !due(x) {
+			t.Errorf("%s: expires soon: %t; the stores: %+v", c.name, got, x.affected)
 		}
 	}
 }

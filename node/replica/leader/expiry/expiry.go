@@ -33,7 +33,7 @@ type Options struct {
 	State   *raftfsm.FSM
 	History *segments.History
 	Topics  *topic.Table
-	// Source provides the messages that RunTenants and Preview count for KeepLast rules.
+	// Source provides the messages that RunTenants and Preview count for limits in bytes and in messages per topic.
 	Source recovery.Source
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
@@ -49,18 +49,7 @@ type Options struct {
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.
 type Expirer struct {
 	Options
-	// sizes caches the size of each subtree in each range during a check. e.previous holds the sizes from the check
-	// before, so that they can be reused.
-	sizes, previous map[subtreeRange]int64
-	forgetting      forgetting
-}
-
-// subtreeRange is the key of Expirer.sizes. It identifies the unexpired messages of one subtree in one range.
-type subtreeRange struct {
-	first, last uint64
-	filter      string
-	trimPoints  string // within the range
-	topicPoints uint64 // see topicPointsIn
+	forgetting forgetting
 }
 
 // New returns an Expirer for one term of a leader.
@@ -148,90 +137,10 @@ func (e *Expirer) put(ctx context.Context, command any) bool {
 	return err == nil
 }
 
-// trimPoint returns the seq before which a rule deletes everything.
-func (e *Expirer) trimPoint(
-	ctx context.Context, rule retention.Rule, p *retention.TrimPoints, now int64,
-) (uint64, error) {
-	seq, err := e.trimPointByBytes(ctx, rule, p)
-	if err != nil || rule.Age == 0 {
-		return seq, err
-	}
-	return max(seq, e.State.Before(now-rule.Age)+1), nil
-}
-
-// trimPointByBytes returns the trim point for a rule's size limit, or 0 if nothing expires. It adds up the subtree's
-// bytes range by range, newest first, until the sum reaches the limit. The subtree's messages in all older ranges
-// expire.
-func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *retention.TrimPoints) (uint64, error) {
-	if rule.Bytes == 0 {
-		return 0, nil
-	}
-
-	ranges := e.History.Manifest().Ranges()
-	oldest := p.Of(rule.Filter)
-	for i, newer := len(ranges)-1, int64(0); i >= 0 && ranges[i].Last >= oldest; i-- {
-		if newer >= rule.Bytes {
-			return ranges[i].Last + 1, nil
-		}
-		n, err := e.size(rule.Filter, ranges[i], p)
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return 0, err
-		}
-		newer += n
-	}
-	return 0, nil
-}
-
-// size returns a lower bound on the unexpired bytes of a subtree in a range.
-func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints) (int64, error) {
-	f, err := topic.ParseFilters(filter)
-	if err != nil {
-		return 0, err
-	}
-
-	key := subtreeRange{r.First, r.Last, filter, trimPointsIn(r, p, f), topicPointsIn(r, p, filter)}
-	n, known := e.previous[key]
-	if !known {
-		err = e.History.Explain(topic.NewSelection(e.Topics, f), e.byTopic(p, 0), r.First-1, r.Last,
-			func(p segments.Plan) error {
-				n += int64(p.Bytes.Low)
-				return nil
-			})
-	}
-	if err == nil {
-		e.sizes[key] = n
-	}
-	return n, err
-}
-
 // byTopic returns the trim points by topic ID. Each result is max(trim point, lowest).
 func (e *Expirer) byTopic(p *retention.TrimPoints, lowest uint64) segments.TrimPoints {
 	return segments.TrimPoints{
 		Highest: max(p.Highest(), lowest),
 		Of:      func(id uint32) uint64 { return max(p.OfID(e.Topics.View(), id), lowest) },
 	}
-}
-
-// trimPointsIn builds a cache key from the trim points that affect a range. If f is not nil, the key only includes the
-// trim points that match f.
-func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) string {
-	if p.Highest() <= r.First {
-		return ""
-	}
-	var text []byte
-	for _, one := range p.List() {
-		if one.Seq > r.First && (f == nil || one.Filter == retention.WholeStream || f.Match(one.Name())) {
-			text = fmt.Appendf(text, "%s %d\n", one.Filter, min(one.Seq, r.Last+1))
-		}
-	}
-	return string(text)
-}
-
-// topicPointsIn is like trimPointsIn, but for the trim points that KeepLast rules set for single topics. It returns the
-// version of these trim points. It returns 0 if they delete no matching message in the range or after it.
-func topicPointsIn(r segments.Range, p *retention.TrimPoints, filter string) uint64 {
-	if !p.PerTopic().Bounds().DeletesAfter(r.First-1, []string{filter}) {
-		return 0
-	}
-	return p.PerTopic().Version()
 }

@@ -20,8 +20,8 @@ import (
 // Each tenant has its own worker, which checks its rules once per checkEvery, so a slow count delays no other tenant.
 
 const (
-	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get
-	// every message, even across a failover.
+	// keepReplaced is how long a message stays after newer ones have replaced it, or have filled a limit in bytes. The
+	// delay lets a live subscriber get every message, even across a failover.
 	keepReplaced = 2 * time.Second
 	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
@@ -112,28 +112,8 @@ func newCounter(s recovery.Source, rule retention.Rule) *counter {
 // count reads and counts the messages after c.position, up to the seq given by end. It stops early after it has
 // examined about budget bytes, and has counted the messages in them.
 func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined int64, err error) {
-	cursor := recovery.NewCursor(c.source, c.filters, c.position)
-	defer cursor.Close()
-	cursor.EndAt(end)
-
-	var records []byte
-	for err == nil && c.position < end {
-		records, _, err = cursor.Next(ctx, records[:0], countBytes)
-		for r := range message.Records(records) {
-			if r.Seq() <= end {
-				c.add(r)
-			}
-		}
-
-		c.position = min(cursor.Position(), end)
-		err = cmp.Or(err, ctx.Err())
-		if cursor.BytesExamined() >= budget {
-			// Finish what the cursor has already decoded, or the next call would decode it again.
-			end = min(end, cursor.Loaded())
-			cursor.EndAt(end)
-		}
-	}
-	return cursor.BytesExamined(), err
+	c.position, examined, err = scan(ctx, c.source, c.filters, c.position, end, budget, c.add)
+	return examined, err
 }
 
 // dropForgotten frees the counter's state for topics that the cluster has forgotten. IDs are reused, so a list that

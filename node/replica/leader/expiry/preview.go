@@ -3,7 +3,11 @@ package expiry
 import (
 	"context"
 	"errors"
+	"maps"
+	"math"
+	"slices"
 
+	"chorale/compactor"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
@@ -21,70 +25,158 @@ type Deletion struct {
 	Messages, Bytes segments.Amount
 	// Examined is how many bytes of messages the preview has read.
 	Examined int64
+
+	// These are the trim points that the policy would set, for PreviewRelief. Both are unset if they are unknown.
+	trimPoint   uint64 // of the limits on age and size; an estimate if it is below Before, and KeepLast is 0
+	topicPoints []retention.TopicPoint
 }
 
 // Preview returns what a policy for a subtree or the whole stream would delete now.
 func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletion, err error) {
-	e.sizes = map[subtreeRange]int64{}
 	m := e.History.Manifest()
-	p := e.State.Subtrees().TrimPoints
-	if policy.Filter == retention.WholeStream {
-		d.Before = e.oldest(raftfsm.Retention{Age: policy.Age, Bytes: policy.Bytes}, m, e.Uptime())
-	} else {
-		d.Before, err = e.trimPoint(ctx, policy, p, e.Uptime())
-	}
-	if err != nil {
+	p := e.State.TrimPoints()
+	if d, err = e.previewTrimPoint(ctx, policy, m); err != nil {
 		return Deletion{}, err
 	}
 
 	if policy.KeepLast > 0 {
-		return e.previewKeepLast(ctx, policy, d.Before)
+		return e.previewKeepLast(ctx, policy, d)
 	}
+	nothing := Deletion{Examined: d.Examined}
 	if d.Before <= max(m.Oldest(), p.Of(policy.Filter), 1) {
-		return Deletion{}, nil
+		return nothing, nil
 	}
 
 	f, err := topic.ParseFilters(policy.Filter)
 	if err != nil {
-		return Deletion{}, err
+		return nothing, err
 	}
 	if policy.Filter == retention.WholeStream {
 		f = topic.EveryTopic()
 	}
-	all, err := e.count(ctx, topic.NewSelection(e.Topics, f), e.byTopic(p, 0), d.Before)
+	most, err := e.count(ctx, topic.NewSelection(e.Topics, f), e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return atMost(m, d.Before), nil // don't fail: the operator may need this policy to get rid of a lost file
 	}
-	if err != nil {
-		return Deletion{}, err
+	if err != nil || most.Messages.High == 0 {
+		return nothing, err
 	}
+	d.Messages, d.Bytes = most.Messages, most.Bytes
 
-	d.Messages, d.Bytes = all.Messages, all.Bytes
-	if d.Messages.High == 0 {
-		return Deletion{}, nil
+	if isEstimate := d.trimPoint < d.Before; isEstimate {
+		likely, err := e.count(ctx, topic.NewSelection(e.Topics, f), e.byTopic(p, 0), d.trimPoint)
+		d.Messages.Low, d.Messages.Estimate = 0, likely.Messages.Estimate
+		d.Bytes.Low, d.Bytes.Estimate = 0, likely.Bytes.Estimate
+		return d, err
 	}
 	return d, nil
 }
 
-// previewBudget limits the bytes that previewKeepLast examines, so that it answers before the client gives up.
+// previewTrimPoint finds the trim point of a policy's limits on age and size. If the size limit needs more reading than
+// previewBudget allows, Deletion.Before is the highest trim point that is possible.
+func (e *Expirer) previewTrimPoint(
+	ctx context.Context, policy retention.Rule, m segments.Manifest,
+) (d Deletion, err error) {
+	if policy.Filter == retention.WholeStream {
+		d.Before = e.oldest(raftfsm.Retention{Age: policy.Age, Bytes: policy.Bytes}, m, e.Uptime())
+		d.trimPoint = d.Before
+		return d, nil
+	}
+
+	if policy.Bytes > 0 {
+		t := newTally(e, policy)
+		if err = t.begin(ctx); err == nil {
+			d.Examined, err = t.refine(ctx, previewBudget)
+		}
+		d.trimPoint, d.Before = t.likelyTrimPoint()
+	}
+	if policy.Age > 0 {
+		byAge := e.State.Before(e.Uptime()-policy.Age) + 1
+		d.trimPoint, d.Before = max(d.trimPoint, byAge), max(d.Before, byAge)
+	}
+	return d, err
+}
+
+// Relief says how much disk space a policy frees.
+type Relief struct {
+	// FreedBytes estimates how much of the data files is deleted or rewritten away soon.
+	FreedBytes int64
+	// HiddenBytes estimates how much of the data files belongs to removed messages, including FreedBytes.
+	HiddenBytes int64
+	// WaitReason says why a rewrite that would free more can't start, or is "".
+	WaitReason string
+}
+
+// PreviewRelief returns what compaction would free after a policy has made the deletion d. It asks the same Estimator
+// and planner as the leader will, but with the trim points of the preview. known is false if the preview hasn't found
+// these, or if a file can't be read.
+func (e *Expirer) PreviewRelief(policy retention.Rule, d Deletion, s compactor.State) (relief Relief, known bool) {
+	if d.trimPoint == 0 && len(d.topicPoints) == 0 {
+		return Relief{}, false
+	}
+
+	p := e.State.TrimPoints().With(retention.TrimPoint{Filter: policy.Filter, Seq: d.trimPoint})
+	if len(d.topicPoints) > 0 {
+		p = p.WithPerTopic(p.PerTopic().With(policy.Filter, d.topicPoints))
+	}
+
+	rules := rulesByTrimPoint(append(rulesOf(e.State), policy), p)
+	estimator := NewEstimator(e.State, e.History)
+	estimator.names = e.State.Topics()
+	for i := range s.Ranges {
+		r := &s.Ranges[i]
+		files := segments.Range{First: r.Files[0].First, Last: r.Files[0].Last, Files: r.Files}
+		if isDropped := files.Last < p.Of(retention.WholeStream) && i < len(s.Ranges)-1; isDropped {
+			relief.FreedBytes += r.Bytes
+			r.Bytes = 0
+			continue
+		}
+
+		x, err := estimator.count(files, p)
+		if err != nil {
+			return Relief{}, false
+		}
+		r.SetAffected(x.affected)
+		r.ExpiresSoon = x.expiresSoon(r.Messages, rules, e.History.End())
+		relief.HiddenBytes += r.AffectedBytes - r.LeftBytes
+		for _, f := range r.Files {
+			if slices.Contains(x.empty, f.Hash) {
+				relief.FreedBytes += f.Bytes
+				r.Bytes -= f.Bytes
+			}
+		}
+	}
+
+	// The files that are deleted as a whole make room for the rewrites.
+	relief.HiddenBytes += relief.FreedBytes
+	s.RewriteBytes += min(relief.FreedBytes, math.MaxInt64-s.RewriteBytes)
+	rewritten, reason := compactor.Reclaimable(s)
+	relief.FreedBytes += rewritten
+	relief.WaitReason = reason
+	return relief, true
+}
+
+// previewBudget limits the bytes that a preview examines for one limit, so that it answers before the client gives up.
 const previewBudget = 256 << 20
 
 // previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches.
-// trimSeq is the trim point that the policy's age and size limits produce. If previewKeepLast can't read
-// all messages, it assumes that the policy deletes the unread ones.
-func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, trimSeq uint64) (d Deletion, err error) {
+// d is the result of previewTrimPoint. If previewKeepLast can't read all messages, it assumes that the policy deletes
+// the unread ones.
+func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d Deletion) (Deletion, error) {
 	// The counter reads up to c.position. It sums the messages that would go, and c.due gets each topic's new trim point.
 	c := newCounter(e.Source, policy)
 	end := e.History.End()
-	c.before = trimSeq
-	d.Examined, err = c.count(ctx, end, previewBudget)
-	for _, seq := range c.due {
-		d.Before = max(d.Before, seq)
+	c.before, d.Before = d.Before, 0
+	examined, err := c.count(ctx, end, previewBudget)
+	d.Examined += examined
+	for _, id := range slices.Sorted(maps.Keys(c.due)) {
+		d.Before = max(d.Before, c.due[id])
+		d.topicPoints = append(d.topicPoints, retention.TopicPoint{ID: id, Seq: c.due[id]})
 	}
 
 	var rest Deletion
 	if err == nil && c.position < end {
-		d.Before = end
+		d.Before, d.topicPoints, d.trimPoint = end, nil, 0
 		rest, err = e.count(ctx, topic.NewSelection(e.Topics, c.filters), e.byTopic(e.State.TrimPoints(), c.position+1),
 			end+1)
 	}

@@ -1,16 +1,15 @@
 package expiry
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/recovery"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -134,18 +133,8 @@ func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64)
 
 // readBytes adds up the matching records in the seqs (after, last].
 func (wk *worker) readBytes(ctx context.Context, f *topic.Filters, after, last uint64) (bytes uint64, err error) {
-	cursor := recovery.NewCursor(wk.Source, f, after)
-	defer cursor.Close()
-	cursor.EndAt(last)
-	var records []byte
-	for err == nil && cursor.Position() < last {
-		records, _, err = cursor.Next(ctx, records[:0], countBytes)
-		for r := range message.Records(records) {
-			if r.Seq() <= last {
-				bytes += uint64(message.Stride(len(r)))
-			}
-		}
-		err = cmp.Or(err, ctx.Err())
-	}
+	_, _, err = scan(ctx, wk.Source, f, after, last, math.MaxInt64, func(r message.Record) {
+		bytes += uint64(message.Stride(len(r)))
+	})
 	return bytes, err
 }

@@ -42,6 +42,7 @@ type worker struct {
 	reading  *semaphore.Weighted // shared by all workers
 	worked   time.Duration       // in all calls of read
 	counters map[retention.Rule]*counter
+	tallies  map[retention.Rule]*tally
 	recounts map[uint64]recount // by raftfsm.Usage.ID
 }
 
@@ -141,21 +142,4 @@ func (wk *worker) read(ctx context.Context, filter string, f func() error) (ok b
 		wk.Log.Debug("can't tell yet what has expired", "filter", filter, "error", err)
 	}
 	return err == nil
-}
-
-// trimByBytes raises the trim point of each subtree that exceeds its size limit.
-func (wk *worker) trimByBytes(ctx context.Context, rules []retention.Rule) {
-	// The cache of the subtrees' sizes keeps only what the previous check has used, so it doesn't grow.
-	wk.previous, wk.sizes = wk.sizes, map[subtreeRange]int64{}
-	var points []raftfsm.RulePoint
-	for _, r := range rules {
-		if r.Bytes > 0 {
-			wk.read(ctx, r.Filter, func() error {
-				seq, err := wk.trimPointByBytes(ctx, r, wk.State.TrimPoints())
-				points = append(points, raftfsm.RulePoint{Rule: r, Seq: seq})
-				return err
-			})
-		}
-	}
-	wk.trim(ctx, wk.Uptime(), points)
 }
