@@ -49,17 +49,22 @@ has set the policy, you can lower its limits, but not raise or remove them.
 
 Deleted messages cannot be restored. Retention also deletes messages that a consumer group hasn't
 handled yet. The command warns you if the new policy would do that now. Later, "chorale groups
-list" shows the groups whose unhandled messages will soon expire.
+list" shows the groups whose unhandled messages will soon expire. The command also warns you if
+the deletion would free no disk space, or less than a full disk needs.
 
---age is a time to live (TTL), such as 90m, 36h or 7d. --bytes is a size with its unit, such as
-10GiB. For the filter **, --bytes limits the size of the data files on disk (see chorale status).
-For a subtree or topic, it limits the size of the messages that are kept (see chorale explain).
+--age is a time to live (TTL), such as 90m, 36h or 7d. It hides messages from readers, but sets
+no deadline for their bytes, which can stay on the disks much longer. To remove those by a
+deadline, see "chorale delete --erase".
 
-Plan for disks of twice the size that the limits keep, or for about 56 GiB more if that is less.
-The extra space is needed because expired messages stay on disk until their whole files can be
-deleted, and because compaction writes merged files before it deletes the old ones. With --bytes
-for a subtree or a topic, or after you have lowered a limit, expired messages can take up to 16
-GiB more. docs/how-to/sizing.md has the details.
+--bytes is a size with its unit, such as 10GiB. For the filter **, it limits the size of the data
+files on disk (see chorale status). For a subtree or topic, it limits the size of the messages
+that are kept (see chorale explain). Their files can be twice as large, because the messages of
+low-volume topics, such as one topic per account, are stored twice.
+
+Plan for disks of twice the size of the files, or for about 56 GiB more if that is less. The
+extra space is needed because expired messages stay on disk until their files are deleted or
+rewritten, and because compaction writes new files before it deletes the old ones.
+docs/how-to/sizing.md has the details.
 
 --keep-last N deletes all but the newest N messages of each topic, like log compaction in Kafka.
 It works for a subtree or a topic, but not for **.`
