@@ -14,7 +14,7 @@ import type {Transport} from "./transport.js";
 export interface PublishOptions extends Abortable, Omit<Message, "topic" | "payload"> {}
 
 export interface GetOptions extends Abortable {
-  /** Returns the message that was the topic's last at this seq or time. */
+  /** Returns the message that was the topic's last at this seq or time. A Date includes its whole millisecond. */
   at?: bigint | Date;
 }
 

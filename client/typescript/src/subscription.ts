@@ -12,7 +12,10 @@ import type {Json} from "./wire.js";
 export interface SubscribeOptions extends Abortable {
   /** The default is "first". */
   start?: Start;
-  /** Ends the subscription at a seq or a time. "tip" ends it after all that was acknowledged before the call. */
+  /**
+   * Ends the subscription at a seq or a time, which it includes. A Date includes its whole millisecond. "tip" ends the
+   * subscription after all that was acknowledged before the call.
+   */
   until?: "tip" | bigint | Date;
   /** Experimental. Selects the messages for which a condition in CEL is true, such as `json.total > 100`. */
   where?: string;

@@ -20,14 +20,24 @@ export function encodeQuery(query: Query): string {
       }
 
       try {
+        const text = value.toISOString ? encodeTime(key, value) : value;
         // URLSearchParams would replace a lone surrogate, and so name another topic.
-        pairs.push(`${key}=${encodeURIComponent(value.toISOString?.() ?? value).replaceAll("%2F", "/")}`);
+        pairs.push(`${key}=${encodeURIComponent(text).replaceAll("%2F", "/")}`);
       } catch {
         throw new errors.InvalidError(`${key} is invalid: pass a valid date, or text without a lone surrogate`);
       }
     }
   }
   return pairs.length > 0 ? "?" + pairs.join("&") : "";
+}
+
+/**
+ * A Date stands for a whole millisecond, but nodes compare microseconds. So an end is sent as the last microsecond.
+ * Otherwise a read until the time of a message from 09:00:00.123456 would end at 09:00:00.123, before that message.
+ */
+function encodeTime(key: string, time: Date): string {
+  const isEnd = key === "at" || key === "until";
+  return isEnd ? time.toISOString().replace("Z", "999Z") : time.toISOString();
 }
 
 /**

@@ -113,6 +113,23 @@ for (const [root, dial] of transports) {
   });
 }
 
+it("includes a message at its own time, and joins ranges at the next millisecond", async () => {
+  const client = dial(address);
+  for (const payload of range(5)) await client.publish("times", String(payload));
+  const {messages} = await client.load("times");
+  const read = async (options) => texts(await collect(client.subscribe("times", {until: "tip", ...options})));
+
+  for (const message of messages) {
+    const {time} = message;
+    assert.ok((await client.get("times", {at: time})).seq >= message.seq); // a later one can share the millisecond
+    assert.ok((await read({start: {time}, until: time})).includes(message.text()));
+
+    const before = await read({until: time});
+    const after = await read({start: {time: new Date(time.getTime() + 1)}});
+    assert.deepEqual([...before, ...after], texts(messages));
+  }
+});
+
 // Ends a stream after its first message, as if that message had had a batch of its own.
 function cutAfterFirstMessage(stream) {
   const decoder = new FrameDecoder();
