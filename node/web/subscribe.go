@@ -275,7 +275,7 @@ func (f *feed) takeBatches(r *delivery.Response) bool { return f.take(r.ReadResp
 // take writes a response, whose messages are either in r or in batches.
 func (f *feed) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 	// Growing a new buffer for each response took a fifth of the time of a delivery.
-	pooled := api.Buffers.Get(estimateEventBytes(r.Messages, batches))
+	pooled := api.Buffers.Get(f.estimateEventBytes(r.Messages, batches))
 	f.buffer = (*pooled)[:0]
 	defer func() {
 		f.buffer = slices.Clone(f.buffer) // at the limit, finish writes the last events
@@ -352,7 +352,29 @@ func (f *feed) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 func (f *feed) addMessage(m *api.Delivery) {
 	f.count++
 	f.moveBeyond(m.Seq, m.Position)
-	f.add("message", messageEvent{"message", m.JSON()})
+
+	fields := m.JSON()
+	fields.Position = ""
+	f.add("message", messageEvent{"message", fields})
+	if m.Position != "" {
+		f.addPositionField(m.Position)
+	}
+}
+
+// addPositionField adds a position to the JSON object of the last event.
+//
+// With many retention policies, a position is three times as long as the rest of a small message. Package json would
+// examine each of its bytes, but a position is escaped as in a URL, so it can be copied.
+func (f *feed) addPositionField(position string) {
+	ending := "}\n"
+	if f.format == sseType {
+		ending = "}\n\n"
+	}
+
+	f.buffer = append(f.buffer[:len(f.buffer)-len(ending)], `,"position":"`...)
+	f.buffer = append(f.buffer, position...)
+	f.buffer = append(f.buffer, '"')
+	f.buffer = append(f.buffer, ending...)
 }
 
 // addBatch adds the frame of a batch, with as many of its messages as the limit allows.
@@ -368,11 +390,14 @@ func (f *feed) addBatch(b *delivery.Batch) {
 }
 
 // estimateEventBytes returns about how long the events of a response with these messages are.
-func estimateEventBytes(messages []*api.Delivery, batches []delivery.Batch) int {
+func (f *feed) estimateEventBytes(messages []*api.Delivery, batches []delivery.Batch) int {
 	const progressBytes, fieldBytes = 512, 160
 	n := progressBytes
 	for _, m := range messages {
 		n += fieldBytes + len(m.Topic) + len(m.Position) + (len(m.Text)+len(m.Payload))*4/3
+		if f.format == sseType {
+			n += len(m.Position) // it is also the ID
+		}
 	}
 	for i := range batches {
 		n += estimateBatchBytes(&batches[i])
