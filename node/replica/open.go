@@ -74,7 +74,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
 	r.closeRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
 
-	if log, ok := env.Logs.(*raftlog.Store); ok {
+	if log, ok := env.Logs.(diskSharer); ok {
 		log.ShareDisk(r.watchdog)
 	}
 	if err := r.openFiles(); err != nil {
@@ -85,6 +85,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.createErasure(env.Consumers)
 	return r, nil
 }
+
+// diskSharer is a log that can allow for the reads of data files on its disk: a raftlog.Store, or a wrapper of one.
+type diskSharer interface{ ShareDisk(*raftlog.Watchdog) }
 
 // openFiles opens the data files, and creates what watches over them.
 func (r *Replica) openFiles() (err error) {
