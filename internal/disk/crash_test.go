@@ -474,3 +474,28 @@ func TestWipe(t *testing.T) {
 		t.Errorf("the new disk holds %v, %v", infos, err)
 	}
 }
+
+func TestLimit(t *testing.T) {
+	m := NewMem(1)
+	must.OK(t, m.MkdirAll("data"))
+	m.Limit("data", 10)
+	write := func(name string, size int) (int, error) {
+		f, err := m.Create(name)
+		must.OK(t, err)
+		defer f.Close()
+		return f.Write(make([]byte, size))
+	}
+
+	for name, size := range map[string]int{"data/a": 6, "elsewhere": 100} {
+		_, err := write(name, size)
+		must.OK(t, err)
+	}
+	if n, err := write("data/b", 6); n != 4 || !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("a write that doesn't fit returned %d and %v, want 4 and ENOSPC", n, err)
+	}
+
+	must.OK(t, m.Remove("data/a"))
+	if got, want := m.Space(), (Space{Free: 6, Total: 10}); got != want {
+		t.Errorf("after a removal, the space is %+v, want %+v", got, want)
+	}
+}

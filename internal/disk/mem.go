@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -28,6 +29,9 @@ type Mem struct {
 	made    bool    // a MkdirAll has made the root durable; until then a crash loses everything
 	pending []*move // creations, renames and removals that are not durable yet, oldest first
 	faults  []*rule
+
+	limitedDir string // see Limit
+	capacity   int64
 }
 
 // inode is a file or a directory. Guarded by Mem.mu.
@@ -64,6 +68,33 @@ func (m *Mem) Mount() FS {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return &mount{m: m, life: m.life}
+}
+
+// Limit gives the files of one directory a capacity in bytes, as if a disk of that size were mounted there. A write
+// that doesn't fit writes what does, and fails with ENOSPC. Unlike on a real disk, a removed file frees its space even
+// while it is open. The limit survives crashes.
+func (m *Mem) Limit(dir string, capacity int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.limitedDir, m.capacity = dir, capacity
+}
+
+// Space returns the space of the directory that has a Limit. Without a limit, it is zero.
+func (m *Mem) Space() Space {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return Space{Free: m.free(), Total: m.capacity}
+}
+
+// free returns how many more bytes fit into the limited directory. The caller holds Mem.mu.
+func (m *Mem) free() int64 {
+	free := m.capacity
+	if dir, err := m.findDir("statfs", m.limitedDir); err == nil {
+		for _, n := range dir.names {
+			free -= int64(len(n.data))
+		}
+	}
+	return max(free, 0)
 }
 
 func (m *Mem) find(op, name string) (*inode, error) {
@@ -346,6 +377,12 @@ func (f *memFile) Write(p []byte) (int, error) {
 	}
 	if err != nil {
 		p = p[:v.pass]
+	}
+
+	if m := f.mount.m; m.capacity > 0 && path.Dir(f.name) == m.limitedDir {
+		if free := m.free(); int64(len(p)) > free {
+			p, err = p[:free], f.fail("write", syscall.ENOSPC)
+		}
 	}
 	f.put(p)
 	return len(p), err

@@ -441,6 +441,7 @@ func (m *machine) boot() (*process, error) {
 		Objects:      store,
 		Compressor:   m.compressor(),
 		Site:         m.c.site, // see runCopy
+		Space:        m.space(),
 		Wall:         func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil {
@@ -607,4 +608,9 @@ func (c *cluster) leader(rng *rand.Rand) int {
 		}
 	}
 	return rng.IntN(len(c.machines))
+}
+
+// anyNode reports whether a machine's process meets a condition. The process is nil if the machine is down.
+func (c *cluster) anyNode(meets func(*process) bool) bool {
+	return slices.ContainsFunc(c.machines, func(m *machine) bool { return meets(m.process()) })
 }

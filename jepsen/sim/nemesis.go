@@ -90,6 +90,14 @@ func (n *nemesis) strike() {
 	}
 }
 
+// harmOneNode crashes, restarts or isolates a node. It repairs the network within two seconds.
+func (n *nemesis) harmOneNode(ctx context.Context) {
+	victim := n.rng.IntN(nodes)
+	pick(n.rng, func() { n.crash(victim) }, func() { n.isolate(victim) }, n.restart)()
+	n.sleep(ctx, 2*time.Second)
+	n.c.calm()
+}
+
 func (n *nemesis) isolate(i int) {
 	n.c.fault("isolate %s", n.c.machines[i].name)
 	for j := range nodes {

@@ -62,7 +62,10 @@ type plan struct {
 	copied           bool // at the end, a process starts on a copy of a data directory
 	loadDrill        bool // at the end, another cluster runs a loadDrill
 	silenceDrill     bool // likewise for a silenceDrill
-	replacementDrill bool // and for a replacementDrill
+	replacementDrill bool // likewise for a replacementDrill
+	diskDrill        bool // and for a diskDrill
+
+	diskReserve int64 // if not 0, the disks are finite, and the nodes watch their free space
 
 	fetchDelay time.Duration // see cluster.fetchDelay; it applies during the storm
 
@@ -164,6 +167,7 @@ func newPlan(rng *rand.Rand) plan {
 	p.replacementDrill = rng.IntN(8) == 0
 	p.fetchDelay = pick(rng, 0, 0, 0, 0, 500*time.Millisecond, 3*time.Second)
 	p.steadyRetention = rng.IntN(4) == 0
+	p.diskDrill = rng.IntN(8) == 0
 	return p
 }
 
@@ -187,7 +191,7 @@ func (p plan) settings(name string) replica.Settings {
 	return replica.Settings{
 		Tuning: replica.Tuning{
 			TipBytes: p.tipBytes, SegmentBytes: p.segmentBytes, Compact: p.compact, CompactRate: p.compactRate,
-			ScrubEvery: 7 * 24 * time.Hour, FetchRate: 64 << 20,
+			ScrubEvery: 7 * 24 * time.Hour, FetchRate: 64 << 20, DiskReserve: p.diskReserve,
 		},
 		Builders: 1 + int(name[len(name)-1])%3, // differs between nodes, and must not depend on the machine's cores
 		ID:       serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,

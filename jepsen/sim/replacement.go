@@ -102,11 +102,8 @@ func (d *replacementDrill) publish(ctx context.Context, n int, pause time.Durati
 func (d *replacementDrill) injectFaults(ctx context.Context) {
 	n := &nemesis{d.c, d.c.rng("nemesis of the replacements", 0)}
 	for wait.Sleep(ctx, 2*time.Second+upTo(n.rng, 6*time.Second)) {
-		d.c.sawIf(d.anyNode(isCopyingVoter), "a fault hit while a voter was copying")
-		victim := n.rng.IntN(nodes)
-		pick(n.rng, func() { n.crash(victim) }, func() { n.isolate(victim) }, n.restart)()
-		n.sleep(ctx, 2*time.Second)
-		d.c.calm()
+		d.c.sawIf(d.c.anyNode(isCopyingVoter), "a fault hit while a voter was copying")
+		n.harmOneNode(ctx)
 	}
 }
 
@@ -124,7 +121,7 @@ func (d *replacementDrill) replaceAll() {
 		case turn == 1 && secondDiskFails:
 			// A cluster of two voters can't lose a disk, so this accident waits until all know of the third.
 			d.awaitAll(ctx, func(p *process) bool { return len(voters.Of(p.replica.Raft().Servers())) == nodes })
-			d.c.sawIf(d.anyNode(isCopyingVoter), "a second disk was lost during a copy")
+			d.c.sawIf(d.c.anyNode(isCopyingVoter), "a second disk was lost during a copy")
 			d.operator.wipe(m)
 		case byCommand:
 			d.operator.replace(ctx, m)
@@ -143,13 +140,8 @@ func (d *replacementDrill) replaceAll() {
 // awaitAll waits until all nodes run and meet a condition, or ctx ends.
 func (d *replacementDrill) awaitAll(ctx context.Context, meets func(*process) bool) {
 	wait.Until(ctx, operatorPause, func() bool {
-		return !d.anyNode(func(p *process) bool { return p == nil || !meets(p) })
+		return !d.c.anyNode(func(p *process) bool { return p == nil || !meets(p) })
 	})
-}
-
-// anyNode reports whether a machine's process meets a condition. The process is nil if the machine is down.
-func (d *replacementDrill) anyNode(meets func(*process) bool) bool {
-	return slices.ContainsFunc(d.c.machines, func(m *machine) bool { return meets(m.process()) })
 }
 
 func isCopyingVoter(p *process) bool {

@@ -57,6 +57,7 @@ var events = []string{
 	"erasures had a short deadline for groups", "a replaced leader got loads",
 	"clients lost a silent leader", "clients lost a silent follower",
 	"a fault hit while a voter was copying", "a second disk was lost during a copy",
+	"a disk filled up", "a subtree was trimmed by bytes inside a run",
 }
 
 // saw records an event.
@@ -110,6 +111,7 @@ func (c *cluster) lookAtHistory(h *history.History) {
 // lookAtLog records the events that the committed log shows.
 func (c *cluster) lookAtLog(t *ledger.Truth) {
 	c.sawIf(t.Trims > 0, "messages of a subtree expired")
+	c.sawIf(t.TrimsInsideRuns > 0, "a subtree was trimmed by bytes inside a run")
 	c.sawIf(t.Replaced > 0, "a topic kept only its last messages")
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
 	c.sawIf(t.Surveys.Published, "a client published during a survey")

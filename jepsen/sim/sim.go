@@ -103,6 +103,9 @@ func Run(o Options) Report {
 	if c.plan.replacementDrill {
 		c.drillReplacements()
 	}
+	if c.plan.diskDrill {
+		c.drillDisks()
+	}
 
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// After this sleep, synctest reports any remaining goroutine as a leak.

@@ -32,6 +32,8 @@ type Truth struct {
 
 	// Trims counts the trim points of subtrees.
 	Trims int
+	// TrimsInsideRuns counts those that only a limit on bytes allows, and that aren't the first seq of their sorted run.
+	TrimsInsideRuns int
 	// Replaced counts the trim points of topics that keep only their last messages.
 	Replaced int
 	// Drops counts the commands that deleted fully expired files.
@@ -49,6 +51,7 @@ type Truth struct {
 
 	topics    map[uint64]int             // number of topics after each command, by Raft index
 	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
+	runs      []segments.Seqs            // every sorted run that was ever added to the manifest
 	mergedEnd uint64                     // last seq of the newest run that was merged from other runs
 	rules     map[string]retention.Rule  // by filter
 	tenants   map[access.ID]string       // the subtree of each token
@@ -139,7 +142,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
 		c.Points = slices.DeleteFunc(c.Points, func(p raftfsm.RulePoint) bool { return refused(entry.Index, p.Rule.Filter) })
-		t.rise(c)
+		return t.rise(c)
 	case raftfsm.Forget:
 		for _, id := range c.Topics {
 			t.Forget(id)
@@ -163,6 +166,9 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 				t.Rewrites++
 			}
 			t.ranges[r] = true
+			if c.Add[0].Tier > 0 {
+				t.runs = append(t.runs, c.Add[0].Seqs())
+			}
 			if c.Add[0].Tier > 1 {
 				t.mergedEnd = max(t.mergedEnd, c.Add[0].Last)
 			}
@@ -225,17 +231,41 @@ func (t *Truth) expire(x raftfsm.Expire) {
 	t.Oldest = x.Oldest
 }
 
-// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores
-// points with outdated rules.
-func (t *Truth) rise(x raftfsm.Trim) {
-	for _, f := range x.Points {
-		rule, filters, young := f.Rule, []string{f.Rule.Filter}, false
-		t.Before(f.Seq, filters, func(m *history.Message) { young = young || (t.Age(m.Seq) <= rule.Age && !m.Removed()) })
-		if !t.rules[rule.Filter].Loosens(rule) && (!young || rule.Bytes > 0) {
-			t.Before(f.Seq, filters, t.Expire)
-			t.Trims++
+// rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores points with outdated
+// rules. It returns an error if a limit on bytes keeps too little, because the nodes trust the leader with that.
+func (t *Truth) rise(x raftfsm.Trim) error {
+	for _, p := range x.Points {
+		rule, filters := p.Rule, []string{p.Rule.Filter}
+		young := false
+		t.Before(p.Seq, filters, func(m *history.Message) { young = young || (t.Age(m.Seq) <= rule.Age && !m.Removed()) })
+		if t.rules[rule.Filter].Loosens(rule) || (young && rule.Bytes == 0) {
+			continue
+		}
+
+		if onlyByBytes := young || rule.Age == 0; onlyByBytes {
+			if kept := t.bytesFrom(p.Seq, filters); kept < uint64(rule.Bytes) {
+				return fmt.Errorf("%s keeps %d bytes from seq %d on, but its limit is %d", rule.Filter, kept, p.Seq, rule.Bytes)
+			}
+			if slices.ContainsFunc(t.runs, func(r segments.Seqs) bool { return r.First < p.Seq && p.Seq <= r.Last }) {
+				t.TrimsInsideRuns++
+			}
+		}
+
+		t.Before(p.Seq, filters, t.Expire)
+		t.Trims++
+	}
+	return nil
+}
+
+// bytesFrom returns the size of the matching messages from a seq on. It includes removed messages, because the log
+// doesn't show whether they were removed before the leader counted, or after.
+func (t *Truth) bytesFrom(seq uint64, filters []string) (bytes uint64) {
+	for _, m := range model.Between(t.Stream, seq-1, t.End) {
+		if model.Match(filters, m.Topic) {
+			bytes += StoredBytes(m.Body)
 		}
 	}
+	return bytes
 }
 
 // keepLast raises the trim points of topics that have enough newer messages. It finds each topic by the seq of its last
