@@ -91,6 +91,8 @@ case $name in
     run client/interop -v -run 'TestPythonSoak$' . -soak 30m "$@" ;;
   release) ## the files of a release, and go install after make set-module (skips what isn't installed)
     run deploy/release -timeout 20m -v ./... "$@" ;;
+  retention) ## six sets of policies run for five scaled-down weeks on small disks, which then fill up (Linux)
+    run jepsen/e2e -timeout 30m -parallel 6 -v -run 'TestRetention$' . -weeks "$@" ;;
   rolling) ## three nodes restart in turn under load, each at a new address (Linux); ARGS='-down 30s -kill'
     run jepsen/e2e -timeout 30m -v -run 'TestRolling$' . -down 30s -rate 2000 "$@" ;;
   upgrade) ## a cluster is upgraded from OLD=COMMIT to this tree under load

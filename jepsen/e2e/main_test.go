@@ -27,6 +27,7 @@ var (
 	kill     = flag.Bool("kill", false, "in TestRolling, switch the machines off instead of stopping the nodes")
 	seed     = flag.Uint64("seed", 1, "seed of all random choices")
 	onlyStep = flag.String("step", "", "run TestSteps with this step only")
+	weeks    = flag.Bool("weeks", false, "run TestRetention with all sets of policies, for five weeks of 28 s each")
 	old      = flag.String("old", "",
 		"`binary` of an earlier version from which TestUpgrade starts (default: this version)")
 )

@@ -22,6 +22,8 @@ type Options struct {
 	Hosts  []procs.Host // if not nil, one node runs on each of them instead
 	Secure bool         // the nodes require TLS, with a new CA
 	Flags  []string     // for chorale serve
+	// Prepare, if not nil, is called for each node before its first start. Its cleanups run after the nodes have stopped.
+	Prepare func(*procs.Node)
 }
 
 // Start starts a cluster, and waits until its nodes are ready and have a leader. Any error ends the test.
@@ -42,6 +44,12 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 		c, err = procs.New(o.Binary, t.TempDir(), cmp.Or(o.Nodes, 3), o.Flags...)
 	}
 	must.OK(t, err)
+
+	if o.Prepare != nil {
+		for _, n := range c.Nodes {
+			o.Prepare(n)
+		}
+	}
 
 	t.Cleanup(func() {
 		if t.Failed() {
