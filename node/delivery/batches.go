@@ -87,9 +87,8 @@ func (b *Batch) take(records []byte, wanted func(seq uint64) bool) (rest []byte)
 	return records[size:]
 }
 
-// ReadBatches is like Read, but doesn't decode the messages.
+// ReadBatches is like Read, but doesn't decode the messages. It changes q.
 func (n *Node) ReadBatches(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*Response) error) error {
-	q = q.ShallowCopy()
 	q.MaxTopics = max(batchTopics/max(q.Slot.GetCount(), 1), slotTopics)
 
 	call := budget.From(ctx)

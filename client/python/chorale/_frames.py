@@ -30,6 +30,8 @@ class Frames:
     An event is the node's JSON object. A batch becomes the event "batch", with the fields "messages" and "position".
     """
 
+    __slots__ = "_buffer", "_next", "_opened", "_topics"
+
     def __init__(self) -> None:
         self._buffer = bytearray()
         self._next: dict[str, Any] | None = None

@@ -2,7 +2,6 @@
 
 import re
 import zlib
-from collections import deque
 
 from ._frames import CONTENT_TYPE, Frames
 from ._io import Broken, Connection, Steps
@@ -19,7 +18,7 @@ class Parser:
         self.status = 0
         self.cluster_id = ""
         self.used_numbers = False  # it answers a publish that has used up numbers of its producer
-        self.lines: deque[bytearray] = deque()
+        self.lines: list[bytearray] = []
         self.frames = Frames()  # it gets the body instead of `lines`, if the response is a stream
         self.is_stream = False
         self.done = self.reusable = self._chunked = False
