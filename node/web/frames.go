@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
+	"chorale/api"
 	"chorale/node/delivery"
 )
 
@@ -18,6 +19,11 @@ const (
 	eventFrame, batchFrame = 1, 2
 	// The flags of a batch.
 	resetsTopics, hasAppeared = 1, 2
+
+	// maxFramedTextBytes is the longest payload that an event in a frame has as text. Clients refuse a frame of more
+	// than 32 MiB. As JSON text, a byte can become six (\u0000), so this payload takes up to 24 MiB. In base64, even
+	// message.MaxPayloadBytes take less than that. The rest is ample for the headers and the position.
+	maxFramedTextBytes = 4 << 20
 )
 
 // appendEventFrame appends a frame with an event as JSON.
@@ -27,6 +33,15 @@ func appendEventFrame(dst []byte, event any) []byte {
 	dst = appendJSON(dst, event)
 	finishFrame(dst[start:], eventFrame)
 	return dst
+}
+
+// messageJSON returns a message for an event of the feed. The event fits into a frame, if the feed has frames.
+func (f *feed) messageJSON(m *api.Delivery) *api.DeliveryJSON {
+	fields := m.JSON()
+	if f.format == framesType && len(m.Text) > maxFramedTextBytes {
+		fields.Payload, fields.PayloadBase64 = nil, []byte(m.Text)
+	}
+	return fields
 }
 
 // appendBatchFrame appends a frame with a batch, whose last message has the given position.

@@ -2,18 +2,21 @@ package web
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
 	"io"
+	"net/http/httptest"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/must"
 )
@@ -222,5 +225,44 @@ func TestJoinInFrames(t *testing.T) {
 	r := &frameReader{t: t, body: response.Body}
 	must.Equal(t, r.next()[0].Event, "joined")
 	for r.next()[0].Payload != "order" {
+	}
+}
+
+// A NUL takes six bytes as JSON text, which is the most that any byte takes.
+func TestEventsWithAMessageFitIntoAFrame(t *testing.T) {
+	const maxBodyBytes = 32 << 20 // the clients refuse more
+	const smallestHeaderBytes = 3
+	headers := slices.Repeat([]*api.Header{{Key: "\x00"}}, message.MaxHeaderBytes/smallestHeaderBytes)
+
+	for _, size := range []int{maxFramedTextBytes, message.MaxPayloadBytes} {
+		m := &api.Delivery{Seq: 1, Topic: "a", Headers: headers, Text: strings.Repeat("\x00", size)}
+		for name, r := range map[string]*api.JoinGroupResponse{
+			"retry":   {Retry: &api.Retry{Input: m}},
+			"message": {Delivered: &api.SlotMessages{Read: &api.ReadResponse{Messages: []*api.Delivery{m}}}},
+		} {
+			w := httptest.NewRecorder()
+			f := &feed{x: &exchange{w: w}, format: framesType}
+			f.takeJoined(r)
+
+			frame := w.Body.Bytes()
+			if length := number(frame, 0); length > maxBodyBytes {
+				t.Errorf("%s with %d bytes: the frame has %d bytes", name, size, length)
+				continue
+			}
+
+			var event struct {
+				api.DeliveryJSON
+				Input *api.DeliveryJSON
+			}
+			must.OK(t, json.Unmarshal(frame[frameHeadBytes:], &event))
+			got := cmp.Or(event.Input, &event.DeliveryJSON)
+			payload := string(got.PayloadBase64)
+			if got.Payload != nil {
+				payload += *got.Payload
+			}
+			if payload != m.Text {
+				t.Errorf("%s with %d bytes: the payload has changed", name, size)
+			}
+		}
 	}
 }

@@ -367,7 +367,7 @@ func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
 		f.add("message", struct {
 			messageEvent
 			ofLease
-		}{messageEvent{"message", m.JSON()}, c})
+		}{messageEvent{"message", f.messageJSON(m)}, c})
 	}
 	addEvents(math.MaxUint64)
 

@@ -353,7 +353,7 @@ func (f *feed) addMessage(m *api.Delivery) {
 	f.count++
 	f.moveBeyond(m.Seq, m.Position)
 
-	fields := m.JSON()
+	fields := f.messageJSON(m)
 	fields.Position = ""
 	f.add("message", messageEvent{"message", fields})
 	if m.Position != "" {
