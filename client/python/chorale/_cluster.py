@@ -390,6 +390,11 @@ class Cluster:
             if self._id and not r.cluster_id and _failure(r).code == "OTHER_CLUSTER":
                 raise self._other_cluster(node, r)
             raise _failure(r)  # in a variable, it would form a cycle that keeps the socket open
+        if request.stream and not r.is_stream:
+            raise Broken(
+                f"the response has the Content-Type {r.content_type} instead of {_frames.CONTENT_TYPE}: "
+                "check the address, and that proxies pass on the header Accept"
+            )
         if request.stream:
             is_usable = r.frames.peek() is not None
         else:

@@ -62,8 +62,10 @@ class Frames:
             return None
 
         length, kind, body_sum, head_sum = _FRAME_HEAD.unpack_from(buffer)
-        if crc32(buffer[:_CHECKED_HEAD_BYTES]) != head_sum or length > _MAX_BODY_BYTES:
+        if crc32(buffer[:_CHECKED_HEAD_BYTES]) != head_sum:
             raise Broken("the head of a frame is damaged")
+        if length > _MAX_BODY_BYTES:
+            raise Broken(f"a frame has {length} bytes, but the limit is 32 MiB")
         end = _FRAME_HEAD.size + length
         if len(buffer) < end:
             return None
@@ -87,6 +89,8 @@ class Frames:
 
     def _decode_batch(self, body: bytes) -> dict[str, Any]:
         flags, count, position_bytes, topic_count, names_bytes = _BATCH_HEAD.unpack_from(body)
+        if flags & ~(_RESETS_TOPICS | _HAS_APPEARED):
+            raise ValueError(f"it has unknown flags: {flags:#x}")
         if not 0 < count <= len(body) // _RECORD_START.size:
             raise ValueError(f"it can't have {count} messages")
 

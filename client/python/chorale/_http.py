@@ -17,6 +17,7 @@ class Parser:
     def __init__(self) -> None:
         self.status = 0
         self.cluster_id = ""
+        self.content_type = "none"
         self.used_numbers = False  # it answers a publish that has used up numbers of its producer
         self.lines: list[bytearray] = []
         self.frames = Frames()  # it gets the body instead of `lines`, if the response is a stream
@@ -47,7 +48,9 @@ class Parser:
             raise Broken("the response isn't HTTP: use the node's HTTP address")
         self.status = int(status[1])
         self._chunked = bool(re.search(r"\ntransfer-encoding:.*chunked", head))
-        self.is_stream = bool(re.search(rf"\ncontent-type:\s*{CONTENT_TYPE}", head))
+        if content_type := re.search(r"\ncontent-type:[ \t]*([^\s;]+)", head):
+            self.content_type = content_type[1]
+        self.is_stream = self.content_type == CONTENT_TYPE
         if re.search(r"\ncontent-encoding:\s*gzip", head):
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         if cluster := re.search(r"\nchorale-cluster: *([0-9a-f]+)", head):

@@ -324,6 +324,8 @@ class Source:
                     if e["event"] == "error":
                         yield _NO_WAIT  # the events before the error come first
                         raise _error(e)
+                    elif e["event"] == "message":  # ignoring it like an unknown event would skip it
+                        raise errors.ViolationError(f"the message with seq {e.get('seq')} came outside a batch")
                     elif e["event"] == "expired":
                         gaps.append(decode_gap(e))
                     elif e["event"] == "trimmed" and not self._exact:
@@ -353,6 +355,9 @@ class Source:
                 better = yield from search.poll(node, cut_off=idle and tail.stale)
                 if better and not (gaps or same_seq):  # the next node would repeat those
                     stream = (yield from self._try_move(better, tail, until)) or stream
+            except errors.ViolationError:
+                yield _NO_WAIT  # the events before it come first
+                raise
             except Broken as e:
                 stream = None
                 if not self.closed:

@@ -186,6 +186,12 @@ class FramesTest(unittest.TestCase):
         for data in frame(3, b"{}"), frame(1, b"[]"), frame(2, b""), frame(2, b"", 1 << 26), encode(batch()):
             self.assertRaises(Broken, self.decode, data)
 
+    def test_errors_name_their_cause(self):
+        self.assertEqual(self.decode(frame(1, b"", 32 << 20)), [])
+        self.assertRaisesRegex(Broken, "33554433 bytes.*32 MiB", self.decode, frame(1, b"", (32 << 20) + 1))
+        for bit in range(2, 32):
+            self.assertRaisesRegex(Broken, "unknown flags", self.decode, encode(batch(record(1), flags=1 << bit)))
+
     def test_fuzz(self):
         """Any body with a right checksum is decoded, or raises Broken."""
         chance = random.Random(1)
@@ -289,6 +295,7 @@ class SubscriptionTest(unittest.TestCase):
         for name, responses in {
             "repeated": [stream(one, one)] * 2,
             "repeated in a batch": [stream(one, batch(record(1), record(2), position="p2"))] * 2,
+            "repeated after a resume": [stream(one), stream(one, after=1), stream(message(9), after=1)],
             "resumed too late": [stream(one), stream(after=2)],
             "ended early": [stream(one, dict(event="end", seq=1))] * 2,
         }.items():
@@ -297,6 +304,19 @@ class SubscriptionTest(unittest.TestCase):
                 self.assertEqual(next(s).seq, 1)
                 self.assertRaises(chorale.ViolationError, next, s)
                 self.assertEqual(s.position.seq, 1)
+
+    def test_message_outside_a_batch(self):
+        data = frame(1, json.dumps(message(5)).encode())
+        s = self.read(stream(message(1)) + b"%x\r\n%s\r\n" % (len(data), data), stream(message(9), after=1))
+        self.assertEqual(next(s).seq, 1)
+        self.assertRaisesRegex(chorale.ViolationError, "seq 5", next, s)
+        self.assertEqual(s.position.seq, 1)
+
+    def test_wrong_content_type_is_named(self):
+        page = answer({}).replace(b"\r\n", b"\r\nContent-Type: text/html\r\n", 1)
+        waits = []
+        Script(self, [page, stream()], on_wait=waits.append).client.subscribe("**").close()
+        self.assertIn("Content-Type text/html", str(waits[0].error))
 
     def test_stale_subscription_moves_to_a_leader(self):
         idle = dict(event="progress", seq=0, tip_seq=0, position="p0", stale=True)

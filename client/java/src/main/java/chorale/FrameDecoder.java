@@ -109,6 +109,8 @@ final class FrameDecoder {
 
     private Frame readBatch(Fields in) throws IOException {
         int flags = in.readInt();
+        require((flags & ~(FLAG_CLEAR_TOPICS | FLAG_APPEARED)) == 0, "it has unknown flags");
+
         int messageCount = in.readInt();
         int positionBytes = in.readInt();
         int topicCount = in.readInt();

@@ -156,6 +156,14 @@ class FrameDecoderTest {
     }
 
     @Test
+    void refusesUnknownFlags() {
+        for (int bit = 2; bit < Integer.SIZE; bit++) {
+            byte[] body = batchBody(1 << bit, 1, Map.of(1, "t"), record(1, 1, NONE, ""));
+            assertDamaged("unknown flags", frame(BATCH, body));
+        }
+    }
+
+    @Test
     void forgetsTopicsWhenTheNodeSaysSo() {
         byte[] cleared = frame(BATCH, batchBody(CLEAR_TOPICS, 101, Map.of(), record(1, 101, NONE, "")));
         assertDamaged("unknown topic", frame(BATCH, FIRST_BODY), cleared);
