@@ -30,6 +30,14 @@ type Response struct {
 	Batches []Batch
 }
 
+// recordBytes returns the size of the records in all batches.
+func (r *Response) recordBytes() (n int64) {
+	for i := range r.Batches {
+		n += int64(len(r.Batches[i].records))
+	}
+	return n
+}
+
 // Batch is one or more consecutive messages of a read. No gap or deletion comes between them.
 type Batch struct {
 	Count       int
@@ -97,10 +105,10 @@ func (n *Node) ReadBatches(ctx context.Context, c Client, q *api.SubscribeReques
 	defer func() { call.Release(charged) }()
 
 	return n.read(ctx, c, q, readBatchBytes, func(r *Response) error {
+		call.Expect(r.recordBytes() * encodedFactor)
+
 		for i := range r.Batches {
-			b := &r.Batches[i]
-			known.addTopicsOf(b)
-			call.Expect(int64(len(b.records)) * encodedFactor)
+			known.addTopicsOf(&r.Batches[i])
 		}
 		if err := call.Resize(&charged, known.ids.Bytes()); err != nil {
 			return err
@@ -136,11 +144,7 @@ func (k *knownTopics) addTopicsOf(b *Batch) {
 func decoding(ctx context.Context, text bool, send func(*api.ReadResponse) error) func(*Response) error {
 	call := budget.From(ctx)
 	return func(r *Response) error {
-		size := 0
-		for i := range r.Batches {
-			size += len(r.Batches[i].records)
-		}
-		call.Expect(int64(size) * decodedFactor)
+		call.Expect(r.recordBytes() * decodedFactor)
 
 		for i := range r.Batches {
 			r.Messages = r.Batches[i].appendMessages(r.Messages, text)
