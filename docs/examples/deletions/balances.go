@@ -12,11 +12,11 @@ import (
 
 var errUnknownDeletion = errors.New("unknown accounts were deleted: rebuild the state")
 
-// catchUp applies the messages and deletions after a position to the balances. The balances were last rebuilt at the
-// seq rebuiltAt, so they have nothing that was deleted up to then.
+// catchUp applies the messages and deletions after a position to the balances, and returns the new position. The
+// balances were last rebuilt at the seq rebuiltAt, so they have nothing that was deleted up to then.
 func catchUp(
 	ctx context.Context, c *client.Client, balances map[string]string, from client.Position, rebuiltAt uint64,
-) error {
+) (client.Position, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
@@ -31,15 +31,15 @@ func catchUp(
 		From: client.Resume(from), Until: client.AtTip(), OnDeleted: onDeleted,
 	})
 	if err != nil {
-		return err
+		return client.Position{}, err
 	}
 	defer sub.Close()
 
 	for m, err := range sub.Messages(ctx) {
 		if err != nil {
-			return errors.Join(context.Cause(ctx), err)
+			return client.Position{}, errors.Join(context.Cause(ctx), err)
 		}
 		balances[m.Topic] = string(m.Payload)
 	}
-	return context.Cause(ctx)
+	return sub.Position(), context.Cause(ctx)
 }

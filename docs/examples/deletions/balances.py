@@ -8,7 +8,7 @@ class UnknownDeletion(Exception):
 
 
 def catch_up(client, balances, position, rebuilt_at):
-    """Apply the messages and deletions after a position to the balances.
+    """Apply the messages and deletions after a position to the balances, and return the new position.
 
     The balances were last rebuilt at the seq `rebuilt_at`, so they have nothing that was deleted up to then.
     """
@@ -23,3 +23,4 @@ def catch_up(client, balances, position, rebuilt_at):
     with client.subscribe(start=chorale.resume(position), until_tip=True, on_deleted=on_deleted) as subscription:
         for m in subscription:
             balances[m.topic] = m.payload.decode()
+        return subscription.position

@@ -21,16 +21,16 @@ import (
 	"chorale/node/choraletest"
 )
 
-// pythonProgram prints the new balances, or null if they must be rebuilt.
+// pythonProgram prints the new balances and their position. The balances are null if they must be rebuilt.
 const pythonProgram = `
 import json, sys, balances, chorale
 address, state, position, rebuilt_at = sys.argv[1:]
 state = json.loads(state)
 try:
-    balances.catch_up(chorale.dial(address), state, position, int(rebuilt_at))
+    position = balances.catch_up(chorale.dial(address), state, position, int(rebuilt_at))
 except balances.UnknownDeletion:
     state = None
-print(json.dumps(state))`
+print(json.dumps({"Balances": state, "Position": str(position)}))`
 
 // snapshot is what a stopped program has saved.
 type snapshot struct {
@@ -40,20 +40,25 @@ type snapshot struct {
 
 func savedBalances() map[string]string { return map[string]string{"bank/alice": "1", "bank/bob": "2"} }
 
-// A program continues from a snapshot. It returns the new balances, or nil if they must be rebuilt.
-type program func(*testing.T, *choraletest.Cluster, snapshot) map[string]string
+// A program continues from a snapshot.
+type program func(*testing.T, *choraletest.Cluster, snapshot) result
 
-func runGo(t *testing.T, cluster *choraletest.Cluster, s snapshot) map[string]string {
-	balances := savedBalances()
-	err := catchUp(t.Context(), cluster.Client(), balances, s.position, s.rebuiltAt)
-	if errors.Is(err, errUnknownDeletion) {
-		return nil
-	}
-	must.OK(t, err)
-	return balances
+type result struct {
+	Balances map[string]string // nil if they must be rebuilt
+	Position client.Position
 }
 
-func runPython(t *testing.T, cluster *choraletest.Cluster, s snapshot) (balances map[string]string) {
+func runGo(t *testing.T, cluster *choraletest.Cluster, s snapshot) result {
+	balances := savedBalances()
+	position, err := catchUp(t.Context(), cluster.Client(), balances, s.position, s.rebuiltAt)
+	if errors.Is(err, errUnknownDeletion) {
+		return result{}
+	}
+	must.OK(t, err)
+	return result{balances, position}
+}
+
+func runPython(t *testing.T, cluster *choraletest.Cluster, s snapshot) (r result) {
 	state := string(must.Get(json.Marshal(savedBalances())))
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-c", pythonProgram,
 		cluster.HTTPAddresses()[0], state, s.position.String(), fmt.Sprint(s.rebuiltAt))
@@ -63,8 +68,8 @@ func runPython(t *testing.T, cluster *choraletest.Cluster, s snapshot) (balances
 
 	out, err := cmd.Output()
 	must.OK(t, err)
-	must.OK(t, json.Unmarshal(out, &balances))
-	return balances
+	must.OK(t, json.Unmarshal(out, &r))
+	return r
 }
 
 func TestGo(t *testing.T) { testDeletions(t, runGo) }
@@ -92,18 +97,22 @@ func testDeletions(t *testing.T, run program) {
 	sub.Close()
 
 	must.Get(operator.Delete(ctx, "bank/alice"))
-	must.Equal(t, run(t, cluster, saved), map[string]string{"bank/bob": "2"})
+	must.Equal(t, run(t, cluster, saved).Balances, map[string]string{"bank/bob": "2"})
 	must.Get(c.Append(ctx, "bank/alice", 0, client.Message{Payload: []byte("3")}))
-	must.Equal(t, run(t, cluster, saved), map[string]string{"bank/alice": "3", "bank/bob": "2"})
+	caughtUp := run(t, cluster, saved)
+	must.Equal(t, caughtUp.Balances, map[string]string{"bank/alice": "3", "bank/bob": "2"})
+
+	// Nothing comes after the new position, so a run from there changes nothing.
+	must.Equal(t, run(t, cluster, snapshot{position: caughtUp.Position}).Balances, savedBalances())
 
 	erased := must.Get(operator.Erase(ctx, "bank/bob"))
 	wait.Until(ctx, 50*time.Millisecond, func() bool { // from then on, the cluster can't name the account
 		return must.Get(operator.Erasure(ctx, erased.Erasure)).State == api.ErasureBatch_DONE
 	})
-	must.Equal(t, run(t, cluster, saved), nil)
+	must.Equal(t, run(t, cluster, saved).Balances, nil)
 
 	saved.rebuiltAt = erased.Seq
-	if run(t, cluster, saved) == nil {
+	if run(t, cluster, saved).Balances == nil {
 		t.Error("the program would rebuild its state again and again")
 	}
 }
