@@ -120,6 +120,9 @@ func (s State) rewriteOf(i int) (_ Task, waitReason string) {
 		return Task{}, rewrite + " " + waitsForFile
 	case r.RewriteFailure != nil:
 		return Task{}, fmt.Sprintf("%s has failed, and will be retried: %v", rewrite, r.RewriteFailure)
+	case s.RewriteBytes == 0:
+		return Task{}, rewrite + " needs more than half of the disk's reserve to be free: " +
+			"remove other files from the disks, or restart the nodes with a smaller --disk-reserve"
 	case r.LeftBytes <= s.roomForStores() && r.LeftBytes < s.RewriteBytes:
 		return task, ""
 	}

@@ -183,7 +183,8 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 			}
 		}
 
-		c.setFree(50 << 20) // half of the reserve
+		const oneByteForRewrites = 50<<20 + 1 // they leave half of the reserve
+		c.setFree(oneByteForRewrites)
 		expect(warning(), "frees no disk space, because a rewrite")
 
 		c.setFree(51 << 20)
@@ -191,13 +192,13 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 		c.pass(1)
 		expect(warning(), "but publishing needs 61.5 MiB to resume")
 
-		c.setFree(50 << 20)
+		c.setFree(oneByteForRewrites)
 		must.OK(t, c.Propose(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{rule}}))
 		c.term(c.expirer().RunTenants)
 		defer c.start(c.watchBacklog)()
 		defer c.start(c.directCompaction)()
 		c.pass(1)
-		expect(c.Pressure.Get().WaitReason, "a rewrite that would free the space of expired messages needs")
+		expect(c.Pressure.Get().WaitReason, "a rewrite that would free the space of expired messages needs 1 MiB")
 	})
 }
 
