@@ -90,7 +90,58 @@ func (h *History) Shed(l Listing) error {
 	for _, f := range removed {
 		errs = append(errs, f.Drop())
 	}
-	for _, name := range orphans {
+	return errors.Join(append(errs, h.deleteOrphans(orphans))...)
+}
+
+// ShedReplaced deletes the files that a file of the manifest and the rest of its range have replaced, although this
+// node lacks some of the new ones. Readers of the range then get ErrNotHere until those have been fetched.
+//
+// Normally the old files stay until all new ones are here. But a node that has missed the rewrites on a full disk has
+// no space for both. Call it only if another node has the file, and the log is replayed: before that, an orphan can
+// belong to a later edit.
+func (h *History) ShedReplaced(m FileMeta) error {
+	h.installing.Lock()
+	defer h.installing.Unlock()
+
+	isWithin := func(first, last uint64) bool { return m.First <= first && last <= m.Last }
+	isReplaced := func(x fileRange) bool { return isWithin(x.first, x.last) }
+	var orphans []string
+
+	h.mu.Lock()
+	v := h.view.Load()
+	i := v.manifest.Index(m)
+	if i < 0 || !v.lacks(i) {
+		h.mu.Unlock()
+		return nil
+	}
+
+	if slices.ContainsFunc(v.superseded, isReplaced) {
+		h.change(func(v *view) {
+			for _, x := range v.superseded {
+				if isReplaced(x) {
+					h.remove(v, x.files)
+				}
+			}
+			v.superseded = slices.DeleteFunc(v.superseded, isReplaced)
+		})
+	}
+
+	listed := v.manifest.Files[v.manifest.Find(m.First):][:len(v.filesAt(m.First))]
+	for name := range h.orphans {
+		first, last, _ := format.RangeOf(name)
+		if isWithin(first, last) && !slices.ContainsFunc(listed, func(f FileMeta) bool { return f.Name() == name }) {
+			orphans = append(orphans, name)
+			delete(h.orphans, name)
+		}
+	}
+	h.mu.Unlock()
+
+	return errors.Join(h.deleteRemoved(), h.deleteOrphans(orphans))
+}
+
+func (h *History) deleteOrphans(names []string) error {
+	var errs []error
+	for _, name := range names {
 		if err := h.o.FS.Remove(h.path(name)); !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, err)
 		}

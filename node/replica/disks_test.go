@@ -18,6 +18,7 @@ import (
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
+	"chorale/segments/files"
 )
 
 // full makes the node's disk nearly full, or frees space again.
@@ -180,6 +181,40 @@ func TestFollowerWithoutSpace(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// TestFullFollowerMissesRewrites stops a follower while the others rewrite its runs. It then has no space for both the
+// old and the new stores. So the old ones must go first, but only if the disk is full.
+func TestFullFollowerMissesRewrites(t *testing.T) {
+	for _, isFull := range []bool{false, true} {
+		inBubble(t, 3, compacting, func(c *cluster) {
+			leader, n := c.leader(), c.follower()
+			for i := range 128 {
+				leader.mustPublish(fmt.Sprint("big/", i%8), strings.Repeat(rand.Text(), 21))
+			}
+			pass(20 * time.Second)
+			c.succeeds(n.stop())
+			before := n.used()
+
+			c.rule(retention.Rule{Filter: "big/**", KeepLast: 6}, retention.Rule{Filter: "big/0", Bytes: 1})
+			pass(time.Minute)
+
+			// No download can be written, as on a disk without any space.
+			c.succeeds(n.files.Fault(fmt.Sprintf("on write %q fail ENOSPC", files.DownloadsDir+"/*")))
+			n.full(isFull)
+			n.start()
+			pass(time.Minute)
+			if lacks := n.replica.history.Missing(); len(lacks) == 0 || (n.used() < leader.used()) != isFull {
+				t.Errorf("full: %t: it lacks %d files, had %d bytes, and has %d; the leader has %d",
+					isFull, len(lacks), before, n.used(), leader.used())
+			}
+
+			n.files.ClearFaults()
+			n.full(false)
+			c.untilWell()
+			c.leftEverywhere("**")
+		})
 	}
 }
 

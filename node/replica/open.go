@@ -133,6 +133,7 @@ func (r *Replica) openFiles() (err error) {
 		Peers:      r.env.Peers,
 		FetchRate:  s.FetchRate,
 		Spare:      r.space.Spare,
+		Fits:       func(bytes int64) bool { return bytes <= r.space.Status().AboveReserve() },
 		Current:    func() bool { return r.raft.AppliedAll() },
 		Root:       watched,
 		Dir:        Dir,

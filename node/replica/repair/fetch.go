@@ -84,6 +84,8 @@ type fetcher struct {
 	peers     Peers
 	downloads *files.Downloads
 	install   func(*files.Download) error
+	// receiving, if not nil, is called after each piece that a node has sent, even if it could not be written.
+	receiving func(segments.FileMeta)
 	limit     disk.Limiter
 	log       hclog.Logger
 
@@ -225,6 +227,9 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 			return cmp.Or(context.Cause(ctx), err)
 		}
 		failed := p.fetch(ctx, nodes[0])
+		if wasSent := failed == nil || p.diskErr != nil; wasSent && f.receiving != nil {
+			f.receiving(d.Meta)
+		}
 		if ctx.Err() != nil || p.diskErr != nil {
 			return errors.Join(context.Cause(ctx), p.diskErr)
 		}

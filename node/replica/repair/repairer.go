@@ -30,6 +30,8 @@ type Options struct {
 	FetchRate int64
 	// Spare returns an error if the disk has no room for compaction.
 	Spare func() error
+	// Fits reports whether a file of this size fits on the disk without touching the reserve.
+	Fits func(bytes int64) bool
 	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's
 	// manifest may name files that have been replaced.
 	Current func() bool
@@ -104,11 +106,24 @@ func New(o Options) (*Repairer, error) {
 	if o.Objects.Client != nil {
 		o.Peers = withObjects{o.Peers, o.History}
 	}
-	return &Repairer{
+	rp := &Repairer{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
 		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{},
 		requests: wait.NewSignal(),
-	}, nil
+	}
+	rp.fetcher.receiving = rp.makeRoomFor
+	return rp, nil
+}
+
+// makeRoomFor deletes what a file replaces, if the disk has no space for both. Another node is sending the file, so the
+// old ones aren't the last copy of its messages.
+func (rp *Repairer) makeRoomFor(m segments.FileMeta) {
+	if rp.o.Fits(m.Bytes) || !rp.o.Current() {
+		return
+	}
+	if err := rp.o.History.ShedReplaced(m); err != nil {
+		rp.o.Log.Warn("replaced data files could not be deleted, and still take disk space", "error", err)
+	}
 }
 
 // Lacking describes the messages that this node can't serve because files are missing, or returns "".

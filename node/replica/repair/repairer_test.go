@@ -138,6 +138,7 @@ func (w *fixture) repairer(every time.Duration, rate int64) *Repairer {
 		Log: hclog.NewNullLogger(), ScrubEvery: every, ScrubRate: rate, CaughtUp: caughtUp,
 		Peers: w, FetchRate: w.rate,
 		Current: func() bool { return true },
+		Fits:    func(int64) bool { return true },
 	})
 	w.must(err)
 	return rp
