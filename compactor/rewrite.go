@@ -50,6 +50,10 @@ func (r Range) freedShare() float64 {
 // LeastFreedBytes returns the size of expired messages below which a range is never rewritten.
 func (s Settings) LeastFreedBytes() int64 { return max(s.StoreBytes/leastFreed, 1) }
 
+// StaysOnDisk reports whether a range takes disk space until it expires. Otherwise the nodes delete their copies by
+// themselves, because the object store has it.
+func (s State) StaysOnDisk(r Range) bool { return !r.Uploaded || s.LocalBytes == 0 }
+
 // worthRewriting returns the indexes of the ranges that rule 1 wants rewritten, in the order of rule 2.
 func (s State) worthRewriting() (indexes []int) {
 	var stored, expired, lingering, local int64
@@ -59,7 +63,7 @@ func (s State) worthRewriting() (indexes []int) {
 		if !r.ExpiresSoon {
 			lingering += r.freedBytes()
 		}
-		if !r.Uploaded { // the disk needn't keep the others
+		if s.StaysOnDisk(r) {
 			local += r.freedBytes()
 		}
 	}
@@ -74,7 +78,7 @@ func (s State) worthRewriting() (indexes []int) {
 	spaceIsShort := local > s.FreeBytes
 
 	for i, r := range s.Ranges {
-		needed := spaceIsShort && !r.Uploaded
+		needed := spaceIsShort && s.StaysOnDisk(r)
 		cheap := r.freedShare() >= leastShare && !r.ExpiresSoon
 		if (needed || cheap) && r.freedBytes() >= s.LeastFreedBytes() {
 			indexes = append(indexes, i)
@@ -114,6 +118,9 @@ func (s State) rewriteOf(i int) (_ Task, waitReason string) {
 	const rewrite = "a rewrite that would free the space of expired messages"
 	r := s.Ranges[i]
 	task := Task{From: i, To: i + 1, Stores: s.stores(r.LeftBytes)}
+	if !s.StaysOnDisk(r) { // its rewrite makes no room on the disk, so it may not use the reserve
+		s.RewriteBytes = min(s.RewriteBytes, max(s.FreeBytes, 1))
+	}
 
 	switch {
 	case r.Missing:
@@ -127,13 +134,18 @@ func (s State) rewriteOf(i int) (_ Task, waitReason string) {
 		return task, ""
 	}
 
-	task.Only = s.StoresThatFit(r.Affected)
+	// A large store that doesn't fit must not cause endless rewrites of others, in which hardly anything has expired.
+	leastBytes := s.LeastFreedBytes() / int64(max(len(r.Affected), 1))
+	useful := slices.DeleteFunc(slices.Clone(r.Affected), func(store AffectedStore) bool {
+		return store.Bytes-store.LeftBytes < leastBytes
+	})
+	task.Only = s.StoresThatFit(useful)
 	if len(task.Only) > 0 {
 		return task, ""
 	}
 
 	neededBytes := r.LeftBytes
-	for _, store := range r.Affected {
+	for _, store := range useful {
 		neededBytes = min(neededBytes, store.LeftBytes)
 	}
 	return Task{}, fmt.Sprintf("%s needs %d MiB for the messages that stay, but only %d MiB are available: "+

@@ -26,7 +26,7 @@ type State struct {
 	// FreeBytes is how much a merge may write without touching the reserve of a disk. It holds for the leader, and for a
 	// majority of the voters.
 	FreeBytes int64
-	// RewriteBytes is how much a rewrite may write on the leader. It may use half of the reserve, because it frees space.
+	// RewriteBytes is the same for a rewrite. That may use half of the reserve, because it frees space.
 	RewriteBytes int64
 }
 

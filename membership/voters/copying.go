@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/disk"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -145,13 +146,13 @@ func (f Storage) BeingCopied(seqs segments.Seqs) bool {
 	})
 }
 
-// FreeOnMajority returns how many bytes a majority of the voters can write above their reserves. It returns
-// math.MaxInt64 if too few of them have reported that.
-func (f Storage) FreeOnMajority() int64 {
+// OnMajority returns how many bytes a majority of the voters can write, by one of the measures of disk.SpaceStatus. It
+// returns math.MaxInt64 if too few of them have reported their space.
+func (f Storage) OnMajority(writable func(disk.SpaceStatus) int64) int64 {
 	var free []int64
 	for _, s := range f.v.servers {
 		if s.Suffrage == raft.Voter && f.v.excluded(s) == "" {
-			free = append(free, f.v.reports[s.ID].Disk.AboveReserve())
+			free = append(free, writable(f.v.reports[s.ID].Disk))
 		}
 	}
 

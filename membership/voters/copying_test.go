@@ -42,11 +42,11 @@ func TestFreeOnMajority(t *testing.T) {
 		r.Disk.Space = disk.Space{Free: free, Total: 1000}
 		v.reports[id] = r
 	}
-	must.Equal(t, Storage{v}.FreeOnMajority(), 200)
+	must.Equal(t, Storage{v}.OnMajority(disk.SpaceStatus.AboveReserve), 200)
 
 	delete(v.reports, "n3")
-	must.Equal(t, Storage{v}.FreeOnMajority(), 100)
+	must.Equal(t, Storage{v}.OnMajority(disk.SpaceStatus.AboveReserve), 100)
 
 	delete(v.reports, "n2")
-	must.Equal(t, Storage{v}.FreeOnMajority(), math.MaxInt64)
+	must.Equal(t, Storage{v}.OnMajority(disk.SpaceStatus.AboveReserve), math.MaxInt64)
 }

@@ -60,8 +60,8 @@ func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State 
 		LocalBytes:   p.LocalHistory.Size(m, p.Now().UnixNano()),
 		LocalByAge:   p.LocalHistory.Age > 0,
 		SegmentBytes: p.FSM.Settings().SegmentBytes,
-		FreeBytes:    min(space.AboveReserve(), members.FreeOnMajority()),
-		RewriteBytes: space.AboveHalfReserve(),
+		FreeBytes:    min(space.AboveReserve(), members.OnMajority(disk.SpaceStatus.AboveReserve)),
+		RewriteBytes: min(space.AboveHalfReserve(), members.OnMajority(disk.SpaceStatus.AboveHalfReserve)),
 	}
 	s.GroupBytes = min(s.GroupBytes, segmentsPerGroup*s.SegmentBytes)
 

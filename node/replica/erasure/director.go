@@ -180,8 +180,9 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 // newJob returns a job that rewrites as many of a range's affected stores as the disks have space for.
 func (d *Director) newJob(files []segments.FileMeta, affected []compactor.AffectedStore) segments.Job {
 	only := d.Planner.State(d.History.Manifest(), nil).StoresThatFit(affected)
-	if len(only) == 0 { // the estimate is the worst case, so the store may fit after all
-		only = []segments.Hash{affected[0].Hash}
+	if len(only) == 0 { // the estimate is the worst case, so the smallest store may fit after all
+		smallest := slices.MinFunc(affected, func(a, b compactor.AffectedStore) int { return cmp.Compare(a.Bytes, b.Bytes) })
+		only = []segments.Hash{smallest.Hash}
 	}
 
 	job := compactor.Rewrite(files, only)

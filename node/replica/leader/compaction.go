@@ -120,7 +120,9 @@ func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active ra
 	s.RewroteLast = term.rewroteLast
 	term.expired.Estimate(s.Ranges)
 	decision := compactor.Plan(s)
-	d.rewriteWaitReason.Store(&decision.RewriteWaitReason)
+	if len(active) == 0 { // the planner considers rewrites only then
+		d.rewriteWaitReason.Store(&decision.RewriteWaitReason)
+	}
 	term.jobWaits = decision.Pressure.WaitReason != "" || decision.RewriteWaitReason != ""
 	if decision.Next.Len() == 0 {
 		return errNothingToDo
