@@ -116,7 +116,7 @@ func (s *Caller) previewRetention(
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
 	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
-	if warning := s.replica.AsLeader().SpaceWarning(rule, d); warning != "" {
+	if warning := s.replica.AsLeader().SpaceWarning(ctx, rule, d); warning != "" {
 		out.Warning = also(out.Warning, &warning)
 	}
 	r := preview.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}

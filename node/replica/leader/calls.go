@@ -84,13 +84,23 @@ func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Dele
 
 // SpaceWarning warns if a policy would make the deletion d without freeing disk space, or without freeing as much as
 // a full disk needs. Otherwise it returns "". The text is a sentence without a full stop.
-func (c *Calls) SpaceWarning(policy retention.Rule, d expiry.Deletion) string {
+func (c *Calls) SpaceWarning(ctx context.Context, policy retention.Rule, d expiry.Deletion) string {
+	missingBytes := c.duties.missingBytes()
 	s := c.duties.Planner.State(c.duties.History.Manifest(), nil)
-	relief, known := c.duties.expirer().PreviewRelief(policy, d, s)
-	if d.Before == 0 || !known {
-		return ""
+
+	if d.Before > 0 {
+		if relief, known := c.duties.expirer().PreviewRelief(ctx, policy, d, s); known {
+			return spaceWarning(relief, missingBytes, s.LeastFreedBytes())
+		}
 	}
-	return spaceWarning(relief, c.duties.missingBytes(), s.LeastFreedBytes())
+
+	switch {
+	case missingBytes == 0:
+		return ""
+	case d.Before == 0:
+		return "the disks are full, and this limit deletes nothing now: to free space, choose a lower limit"
+	}
+	return "the disks are full, and there was too much to read for an estimate of the space that this limit frees"
 }
 
 // SetRetention replaces the retention of the whole stream.

@@ -29,7 +29,8 @@ const (
 // fullError returns the error for batches that are refused because these nodes are low on space.
 func fullError(nodes []string) error {
 	return fmt.Errorf("%w: the cluster takes no new messages because %w (%s): "+
-		"free space there, or delete old messages with chorale retention set",
+		"free space there, or delete old messages with chorale retention set; "+
+		"see docs/how-to/runbooks/full-disk.md",
 		failure.ErrUnavailable, consensus.ErrDisksFull, strings.Join(nodes, "; "))
 }
 

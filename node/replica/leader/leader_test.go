@@ -174,7 +174,7 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 		rule := retention.Rule{Filter: "a", Bytes: 3 * segmentBytes}
 		warning := func() string {
 			calls := Calls{duties: c.Duties}
-			return calls.SpaceWarning(rule, must.Get(c.expirer().Preview(t.Context(), rule)))
+			return calls.SpaceWarning(t.Context(), rule, must.Get(c.expirer().Preview(t.Context(), rule)))
 		}
 		expect := func(text, want string) {
 			t.Helper()
@@ -192,6 +192,10 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 		c.pass(1)
 		expect(warning(), "but publishing needs 61.5 MiB to resume")
 
+		higher := retention.Rule{Filter: "a", Bytes: 100 * segmentBytes}
+		expect((&Calls{duties: c.Duties}).SpaceWarning(t.Context(), higher, expiry.Deletion{}), "deletes nothing now")
+
+		clear(c.health)
 		c.setFree(oneByteForRewrites)
 		must.OK(t, c.Propose(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{rule}}))
 		c.term(c.expirer().RunTenants)

@@ -31,7 +31,8 @@ import (
 //
 // The cost: a leader reads each message about once, and the new ones come from memory. It examines countBudget bytes
 // per check, and a long count goes on at the next one. A trim point always follows from lower bounds, so an unfinished
-// count deletes too little, never too much.
+// count deletes too little, never too much. Where another limit or a deletion removes messages, the pieces must be
+// read again. That takes at most a quarter of a worker's time.
 
 // piecesPerLimit is the precision of a limit in bytes. A subtree keeps up to 1/piecesPerLimit more, and one message.
 const piecesPerLimit = 64
@@ -57,6 +58,7 @@ type tally struct {
 	filters     *topic.Filters
 	limit, step uint64 // step is the size of a piece
 
+	end    uint64                // the last seq that counts
 	points *retention.TrimPoints // when the count began
 	pieces []piece               // oldest first, disjoint
 
@@ -79,30 +81,35 @@ func newTally(e *Expirer, rule retention.Rule) *tally {
 func (wk *worker) trimByBytes(ctx context.Context, rules []retention.Rule) {
 	rules = slices.DeleteFunc(slices.Clone(rules), func(r retention.Rule) bool { return r.Bytes == 0 })
 
-	// Messages that aren't in a file yet may still be on their way to live subscribers.
-	highest := max(wk.History.Manifest().End(), wk.State.Before(wk.Uptime()-int64(keepReplaced))) + 1
-
 	previous := wk.tallies
 	wk.tallies = map[retention.Rule]*tally{}
 	var points []raftfsm.RulePoint
 	for _, r := range rules {
-		t := previous[r]
+		t := previous[bytesOf(r)]
 		if t == nil {
 			t = newTally(&wk.Expirer, r)
 		}
-		wk.tallies[r] = t
+		wk.tallies[bytesOf(r)] = t
 
-		wk.read(ctx, r.Filter, func() error { return t.advance(ctx, countBudget/int64(len(rules))) })
-		points = append(points, raftfsm.RulePoint{Rule: r, Seq: min(t.trimPoint(), highest)})
+		end, budget := wk.countableThrough(r.Filter), countBudget/int64(len(rules))
+		if end > 0 && wk.read(ctx, r.Filter, func() error { return t.advance(ctx, end, budget) }) {
+			points = append(points, raftfsm.RulePoint{Rule: r, Seq: t.trimPoint()})
+		}
 	}
-	wk.trim(ctx, wk.Uptime(), points)
+	wk.trim(ctx, wk.Uptime(), slices.Clone(points))
+
+	for _, p := range points {
+		if t := wk.tallies[bytesOf(p.Rule)]; t.isFinished() && wk.hasExpired(t.filter, p.Seq) {
+			wk.enforced.set(bytesOf(p.Rule), t.end)
+		}
+	}
 }
 
-// advance continues the count, or begins the next one. It examines about budget bytes.
-func (t *tally) advance(ctx context.Context, budget int64) (err error) {
+// advance continues the count, or begins the next one, up to the seq end. It examines about budget bytes.
+func (t *tally) advance(ctx context.Context, end uint64, budget int64) (err error) {
 	start := time.Now()
-	if betweenCounts := t.took == 0; betweenCounts {
-		if err := t.begin(ctx); err != nil || start.Before(t.restUntil) {
+	if betweenCounts := t.took == 0; betweenCounts || end < t.end {
+		if err := t.begin(ctx, end); err != nil || start.Before(t.restUntil) {
 			return err
 		}
 	}
@@ -115,14 +122,14 @@ func (t *tally) advance(ctx context.Context, budget int64) (err error) {
 	return err
 }
 
-// begin brings the pieces up to date as far as that needs no reading. It goes back from the end of the stream until
-// the pieces certainly have the limit, and fills the gaps between them from the indexes.
-func (t *tally) begin(ctx context.Context) error {
-	end := t.History.End()
+// begin brings the pieces up to date as far as that needs no reading. It goes back from the seq end until the pieces
+// certainly have the limit, and fills the gaps between them from the indexes.
+func (t *tally) begin(ctx context.Context, end uint64) error {
 	points, m := t.State.TrimPoints(), t.History.Manifest()
 	oldest := max(points.Of(t.filter), m.Oldest(), 1)
 	known := slices.DeleteFunc(t.pieces, t.outdatedBy(points, m))
-	t.points = points
+	known = slices.DeleteFunc(known, func(x piece) bool { return x.last > end })
+	t.end, t.points = end, points
 
 	var newestFirst []piece
 	defer func() {

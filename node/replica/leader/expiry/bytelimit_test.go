@@ -2,6 +2,7 @@ package expiry
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -99,7 +100,7 @@ func TestTally(t *testing.T) {
 				// The first count has the least budget that there is, and so takes many checks.
 				for budget := int64(1); ; budget *= 2 {
 					time.Sleep(checkEvery)
-					must.OK(t, tally.advance(t.Context(), budget))
+					must.OK(t, tally.advance(t.Context(), l.History.End(), budget))
 					point := tally.trimPoint()
 					if kept := l.keptFrom(rule.Filter, point); point > 0 && kept < rule.Bytes {
 						t.Fatalf("seed %d: the trim point %d keeps %d of %d bytes", seed, point, kept, rule.Bytes)
@@ -141,7 +142,7 @@ func TestTallyReadsOnce(t *testing.T) {
 
 		var examined []int64
 		for range 30 {
-			must.OK(t, tally.begin(t.Context()))
+			must.OK(t, tally.begin(t.Context(), l.History.End()))
 			examined = append(examined, must.Get(tally.refine(t.Context(), math.MaxInt64)))
 			l.must(raftfsm.Trim{Points: []raftfsm.RulePoint{{Rule: rule, Seq: tally.trimPoint()}}})
 			for range 20 {
@@ -160,7 +161,7 @@ func TestUnfinishedCountIsEstimated(t *testing.T) {
 		l := newLeader(t)
 		l.fillRun()
 		tally := newTally(New(l.Options), retention.Rule{Filter: "a/**", Bytes: l.keptFrom("a/**", 701)})
-		must.OK(t, tally.begin(t.Context()))
+		must.OK(t, tally.begin(t.Context(), l.History.End()))
 
 		if likely, highest := tally.likelyTrimPoint(); likely < 695 || likely > 705 || highest != 1000 {
 			t.Errorf("the trim point is about %d, and at most %d; want 701 and 1000", likely, highest)
@@ -206,4 +207,62 @@ func TestByteLimitSparesLiveSubscribers(t *testing.T) {
 		time.Sleep(checkEvery)
 		must.Equal(t, l.State.TrimPoints().Of("a"), 3)
 	})
+}
+
+// TestByteLimitCountsWhatOthersKeep has dormant topics that fit into a limit, and newer messages that don't, but which
+// another limit removes. The dormant topics must stay, whether the rules or the messages come first.
+func TestByteLimitCountsWhatOthersKeep(t *testing.T) {
+	const limit = 30_000
+	size := retention.Rule{Filter: "a/**", Bytes: limit}
+	for name, rules := range map[string][]retention.Rule{
+		"keep-last in the same rule": {{Filter: "a/**", Bytes: limit, KeepLast: 1}},
+		"a narrower keep-last":       {size, {Filter: "a/busy", KeepLast: 1}},
+		"a narrower size":            {size, {Filter: "a/busy", Bytes: 1000}},
+		"a narrower age":             {size, {Filter: "a/busy", Age: int64(time.Second)}},
+	} {
+		for _, rulesFirst := range []bool{false, true} {
+			if rulesFirst && name == "a narrower age" {
+				continue // the messages exceed the size before they are old
+			}
+
+			synctest.Test(t, func(t *testing.T) {
+				l := newLeader(t)
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				go New(l.Options).RunTenants(ctx)
+				time.Sleep(checkEvery / 4)
+				go New(l.Options).Run(ctx)
+
+				if rulesFirst {
+					l.must(raftfsm.SetRules{Rules: rules})
+				}
+				for i := range 10 {
+					l.publish(fmt.Sprint("a/dormant/", i), 1000)
+				}
+				for range 100 {
+					l.publish("a/busy", 1000)
+				}
+				l.flush()
+				time.Sleep(10*checkEvery + checkEvery/4)
+
+				if d := must.Get(New(l.Options).Preview(ctx, rules[0])); len(rules) == 1 && d.Messages.High > 99 {
+					t.Errorf("%s: the preview counts %v messages", name, d.Messages)
+				}
+				l.must(raftfsm.SetRules{Rules: rules})
+				time.Sleep(10 * checkEvery)
+				if kept := l.keptFrom("a/dormant/**", 0); kept < 10_000 {
+					t.Errorf("%s, rules first: %t: the dormant topics have %d bytes", name, rulesFirst, kept)
+				}
+
+				// The limit must still work.
+				for i := range 100 {
+					l.publish(fmt.Sprint("a/new/", i), 1000)
+				}
+				time.Sleep(10 * checkEvery)
+				if kept := l.keptFrom("a/**", 0); kept < limit || kept > limit+2000 {
+					t.Errorf("%s, rules first: %t: the subtree has %d bytes", name, rulesFirst, kept)
+				}
+			})
+		}
+	}
 }

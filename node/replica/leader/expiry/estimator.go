@@ -275,10 +275,7 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		return true
 	}
 
-	overlaps := func(t retention.TrimPoint) bool {
-		s := topic.SpanOf(t.Filter)
-		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
-	}
+	overlaps := func(t retention.TrimPoint) bool { return t.Seq > f.First && mayHave(f, topic.SpanOf(t.Filter)) }
 
 	// An erasure has replaced the names in a masked tombstone by hashes, so that may match any file.
 	deletes := func(n *retention.Tombstone) bool {
@@ -288,6 +285,11 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 
 	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
 		slices.ContainsFunc(p.Deletions().Since(f.First), deletes)
+}
+
+// mayHave reports whether a file's part of the topic tree overlaps a span.
+func mayHave(f segments.FileMeta, s topic.Span) bool {
+	return topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
 }
 
 // bytesFrom estimates how many of a topic's bytes in one file are at or after a seq. It assumes that the topic's

@@ -102,9 +102,7 @@ func (e *Expirer) trimByAge(ctx context.Context, now int64) {
 
 // trim proposes those of the points that delete something new.
 func (e *Expirer) trim(ctx context.Context, now int64, points []raftfsm.RulePoint) {
-	points = slices.DeleteFunc(points, func(p raftfsm.RulePoint) bool {
-		return p.Seq <= max(e.State.TrimPoints().Of(p.Rule.Filter), e.History.Oldest())
-	})
+	points = slices.DeleteFunc(points, func(p raftfsm.RulePoint) bool { return e.hasExpired(p.Rule.Filter, p.Seq) })
 	if len(points) > 0 && e.put(ctx, raftfsm.Trim{Uptime: now, Points: points}) {
 		e.Log.Debug("messages of subtrees expired", "trim_points", len(points))
 	}

@@ -39,7 +39,7 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 	var counted []retention.Rule
 	for _, r := range rules {
 		if r.KeepLast > 0 { // a change of the other limits doesn't affect the count
-			counted = append(counted, retention.Rule{Filter: r.Filter, KeepLast: r.KeepLast})
+			counted = append(counted, keepLastOf(r))
 		}
 	}
 
@@ -63,6 +63,9 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 			return err
 		})
 		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.due)
+		if len(c.due) == 0 {
+			wk.enforced.set(r, c.position)
+		}
 	}
 }
 
@@ -87,7 +90,7 @@ type counter struct {
 	source  recovery.Source
 	filters *topic.Filters
 	keep    int
-	before  uint64 // only for previews: messages before this seq expire by the policy's other limits, so they count too
+	before  uint64 // only for previews: messages before this seq expire by the policy's age, so they count too
 
 	view            *topic.View              // as of the last call of dropForgotten
 	position        uint64                   // the last seq that was counted
@@ -149,4 +152,29 @@ func (c *counter) add(r message.Record) {
 		list = list[1:]
 	}
 	c.newest[id] = list
+}
+
+// limitBytes counts the kept messages that exceed a limit in bytes as removed too. Only previews need that.
+func (c *counter) limitBytes(limit uint64) {
+	type ofTopic struct {
+		id uint32
+		keptMessage
+	}
+	var kept []ofTopic
+	for id, list := range c.newest {
+		for _, m := range list {
+			kept = append(kept, ofTopic{id, m})
+		}
+	}
+	slices.SortFunc(kept, func(a, b ofTopic) int { return cmp.Compare(b.seq, a.seq) })
+
+	var newer uint64
+	for _, m := range kept {
+		if newer >= limit {
+			c.due[m.id] = max(c.due[m.id], m.seq+1)
+			c.messages++
+			c.bytes += m.bytes
+		}
+		newer += m.bytes
+	}
 }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
 	"slices"
 
-	"chorale/compactor"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
@@ -83,9 +81,9 @@ func (e *Expirer) previewTrimPoint(
 		return d, nil
 	}
 
-	if policy.Bytes > 0 {
+	if policy.Bytes > 0 && policy.KeepLast == 0 { // otherwise previewKeepLast applies the size to what is left
 		t := newTally(e, policy)
-		if err = t.begin(ctx); err == nil {
+		if err = t.begin(ctx, e.History.End()); err == nil {
 			d.Examined, err = t.refine(ctx, previewBudget)
 		}
 		d.trimPoint, d.Before = t.likelyTrimPoint()
@@ -95,65 +93,6 @@ func (e *Expirer) previewTrimPoint(
 		d.trimPoint, d.Before = max(d.trimPoint, byAge), max(d.Before, byAge)
 	}
 	return d, err
-}
-
-// Relief says how much disk space a policy frees.
-type Relief struct {
-	// FreedBytes estimates how much of the data files is deleted or rewritten away soon.
-	FreedBytes int64
-	// HiddenBytes estimates how much of the data files belongs to removed messages, including FreedBytes.
-	HiddenBytes int64
-	// WaitReason says why a rewrite that would free more can't start, or is "".
-	WaitReason string
-}
-
-// PreviewRelief returns what compaction would free after a policy has made the deletion d. It asks the same Estimator
-// and planner as the leader will, but with the trim points of the preview. known is false if the preview hasn't found
-// these, or if a file can't be read.
-func (e *Expirer) PreviewRelief(policy retention.Rule, d Deletion, s compactor.State) (relief Relief, known bool) {
-	if d.trimPoint == 0 && len(d.topicPoints) == 0 {
-		return Relief{}, false
-	}
-
-	p := e.State.TrimPoints().With(retention.TrimPoint{Filter: policy.Filter, Seq: d.trimPoint})
-	if len(d.topicPoints) > 0 {
-		p = p.WithPerTopic(p.PerTopic().With(policy.Filter, d.topicPoints))
-	}
-
-	rules := rulesByTrimPoint(append(rulesOf(e.State), policy), p)
-	estimator := NewEstimator(e.State, e.History)
-	estimator.names = e.State.Topics()
-	for i := range s.Ranges {
-		r := &s.Ranges[i]
-		files := segments.Range{First: r.Files[0].First, Last: r.Files[0].Last, Files: r.Files}
-		if isDropped := files.Last < p.Of(retention.WholeStream) && i < len(s.Ranges)-1; isDropped {
-			relief.FreedBytes += r.Bytes
-			r.Bytes = 0
-			continue
-		}
-
-		x, err := estimator.count(files, p)
-		if err != nil {
-			return Relief{}, false
-		}
-		r.SetAffected(x.affected)
-		r.ExpiresSoon = x.expiresSoon(r.Messages, rules, e.History.End())
-		relief.HiddenBytes += r.AffectedBytes - r.LeftBytes
-		for _, f := range r.Files {
-			if slices.Contains(x.empty, f.Hash) {
-				relief.FreedBytes += f.Bytes
-				r.Bytes -= f.Bytes
-			}
-		}
-	}
-
-	// The files that are deleted as a whole make room for the rewrites.
-	relief.HiddenBytes += relief.FreedBytes
-	s.RewriteBytes += min(relief.FreedBytes, math.MaxInt64-s.RewriteBytes)
-	rewritten, reason := compactor.Reclaimable(s)
-	relief.FreedBytes += rewritten
-	relief.WaitReason = reason
-	return relief, true
 }
 
 // previewBudget limits the bytes that a preview examines for one limit, so that it answers before the client gives up.
@@ -169,6 +108,9 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d 
 	c.before, d.Before = d.Before, 0
 	examined, err := c.count(ctx, end, previewBudget)
 	d.Examined += examined
+	if policy.Bytes > 0 {
+		c.limitBytes(uint64(policy.Bytes))
+	}
 	for _, id := range slices.Sorted(maps.Keys(c.due)) {
 		d.Before = max(d.Before, c.due[id])
 		d.topicPoints = append(d.topicPoints, retention.TopicPoint{ID: id, Seq: c.due[id]})

@@ -40,6 +40,7 @@ type worker struct {
 	Expirer
 	busy     atomic.Bool
 	reading  *semaphore.Weighted // shared by all workers
+	enforced *enforced           // shared by all workers
 	worked   time.Duration       // in all calls of read
 	counters map[retention.Rule]*counter
 	tallies  map[retention.Rule]*tally
@@ -53,7 +54,7 @@ func (e *Expirer) RunTenants(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	workers := map[workerKey]*worker{}
-	reading := semaphore.NewWeighted(readingWorkers)
+	reading, enforced := semaphore.NewWeighted(readingWorkers), newEnforced()
 	for tick, checks := time.Tick(checkEvery), int64(1); wait.For(ctx, tick); checks++ {
 		// With many topics, KeepLast runs less often, and gets the budget of the checks that it has skipped.
 		var budget int64 // for KeepLast; 0 skips it in this check
@@ -62,13 +63,16 @@ func (e *Expirer) RunTenants(ctx context.Context) {
 			checks = 0
 		}
 
+		enforced.keepOnly(e.State.Subtrees().Rules)
+
 		// A worker keeps its counts from check to check. One without work is dropped.
 		idle := workers
 		workers = map[workerKey]*worker{}
 		for _, w := range e.divideWork() {
 			wk := idle[w.key]
 			if wk == nil {
-				wk = &worker{Expirer: Expirer{Options: e.Options}, reading: reading, counters: map[retention.Rule]*counter{}}
+				wk = &worker{Expirer: Expirer{Options: e.Options}, reading: reading, enforced: enforced}
+				wk.counters = map[retention.Rule]*counter{}
 			}
 			workers[w.key] = wk
 			if wk.busy.CompareAndSwap(false, true) {
@@ -120,10 +124,10 @@ func (e *Expirer) divideWork() (all []*work) {
 }
 
 func (wk *worker) check(ctx context.Context, w *work, budget int64) {
-	wk.trimByBytes(ctx, w.rules)
 	if budget > 0 {
 		wk.keepLast(ctx, w.rules, budget)
 	}
+	wk.trimByBytes(ctx, w.rules)
 	wk.recountAll(ctx, w)
 }
 

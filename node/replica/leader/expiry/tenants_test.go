@@ -167,6 +167,7 @@ func TestMessageMovesBeforeCount(t *testing.T) {
 		l.publish("a/x", 1000)
 		wk := &worker{
 			Expirer: Expirer{Options: l.Options}, reading: semaphore.NewWeighted(1), counters: map[retention.Rule]*counter{},
+			enforced: newEnforced(),
 		}
 		late := wk.divideWork()[0]
 		l.publish("a/x", 1000)
