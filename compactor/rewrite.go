@@ -50,20 +50,33 @@ func (r Range) freedShare() float64 {
 // LeastFreedBytes returns the size of expired messages below which a range is never rewritten.
 func (s Settings) LeastFreedBytes() int64 { return max(s.StoreBytes/leastFreed, 1) }
 
-// StaysOnDisk reports whether a range takes disk space until it expires. Otherwise the nodes delete their copies by
-// themselves, because the object store has it.
-func (s State) StaysOnDisk(r Range) bool { return !r.Uploaded || s.LocalBytes == 0 }
+// FirstLocal returns the index of the oldest range in the local history. The nodes delete their copies of older ranges
+// by themselves, once the object store has them.
+func (s State) FirstLocal() int {
+	var newer int64
+	for i, r := range slices.Backward(s.Ranges) {
+		if s.LocalBytes > 0 && newer >= s.LocalBytes {
+			return i + 1
+		}
+		newer += r.Bytes
+	}
+	return 0
+}
+
+// StaysOnDisk reports whether the range with an index takes disk space, given the result of FirstLocal.
+func (s State) StaysOnDisk(i, firstLocal int) bool { return !s.Ranges[i].Uploaded || i >= firstLocal }
 
 // worthRewriting returns the indexes of the ranges that rule 1 wants rewritten, in the order of rule 2.
 func (s State) worthRewriting() (indexes []int) {
 	var stored, expired, lingering, local int64
-	for _, r := range s.Ranges {
+	firstLocal := s.FirstLocal()
+	for i, r := range s.Ranges {
 		stored += r.Bytes
 		expired += r.freedBytes()
 		if !r.ExpiresSoon {
 			lingering += r.freedBytes()
 		}
-		if s.StaysOnDisk(r) {
+		if s.StaysOnDisk(i, firstLocal) {
 			local += r.freedBytes()
 		}
 	}
@@ -78,7 +91,7 @@ func (s State) worthRewriting() (indexes []int) {
 	spaceIsShort := local > s.FreeBytes
 
 	for i, r := range s.Ranges {
-		needed := spaceIsShort && s.StaysOnDisk(r)
+		needed := spaceIsShort && s.StaysOnDisk(i, firstLocal)
 		cheap := r.freedShare() >= leastShare && !r.ExpiresSoon
 		if (needed || cheap) && r.freedBytes() >= s.LeastFreedBytes() {
 			indexes = append(indexes, i)
@@ -118,7 +131,7 @@ func (s State) rewriteOf(i int) (_ Task, waitReason string) {
 	const rewrite = "a rewrite that would free the space of expired messages"
 	r := s.Ranges[i]
 	task := Task{From: i, To: i + 1, Stores: s.stores(r.LeftBytes)}
-	if !s.StaysOnDisk(r) { // its rewrite makes no room on the disk, so it may not use the reserve
+	if !s.StaysOnDisk(i, s.FirstLocal()) { // its rewrite makes no room on the disk, so it may not use the reserve
 		s.RewriteBytes = min(s.RewriteBytes, max(s.FreeBytes, 1))
 	}
 

@@ -97,9 +97,9 @@ func (h *History) Shed(l Listing) error {
 // node lacks some of the new ones. Readers of the range then get ErrNotHere until those have been fetched.
 //
 // Normally the old files stay until all new ones are here. But a node that has missed the rewrites on a full disk has
-// no space for both. Call it only if another node has the file, and the log is replayed: before that, an orphan can
-// belong to a later edit.
-func (h *History) ShedReplaced(m FileMeta) error {
+// no space for both. Call it only if another node has the file, and this node has applied all committed entries. Before
+// that, an orphan can belong to a later edit. So can those of the active jobs, whose seqs the caller passes.
+func (h *History) ShedReplaced(m FileMeta, jobs ...Seqs) error {
 	h.installing.Lock()
 	defer h.installing.Unlock()
 
@@ -110,7 +110,7 @@ func (h *History) ShedReplaced(m FileMeta) error {
 	h.mu.Lock()
 	v := h.view.Load()
 	i := v.manifest.Index(m)
-	if i < 0 || !v.lacks(i) {
+	if i < 0 || !v.lacks(i) || h.replaying() {
 		h.mu.Unlock()
 		return nil
 	}
@@ -129,7 +129,9 @@ func (h *History) ShedReplaced(m FileMeta) error {
 	listed := v.manifest.Files[v.manifest.Find(m.First):][:len(v.filesAt(m.First))]
 	for name := range h.orphans {
 		first, last, _ := format.RangeOf(name)
-		if isWithin(first, last) && !slices.ContainsFunc(listed, func(f FileMeta) bool { return f.Name() == name }) {
+		isListed := slices.ContainsFunc(listed, func(f FileMeta) bool { return f.Name() == name })
+		ofActiveJob := slices.Contains(jobs, Seqs{First: first, Last: last})
+		if isWithin(first, last) && !isListed && !ofActiveJob {
 			orphans = append(orphans, name)
 			delete(h.orphans, name)
 		}

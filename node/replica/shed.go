@@ -51,3 +51,9 @@ func (r *Replica) shed(l *segments.Listing, index uint64) {
 		}
 	})
 }
+
+// jobSeqs returns the seqs of the active compaction jobs, whose stores must not be taken for leftovers.
+func (r *Replica) jobSeqs() []segments.Seqs {
+	jobs, _ := r.fsm.Jobs()
+	return jobs.Seqs(r.history.Manifest())
+}

@@ -85,7 +85,7 @@ type fetcher struct {
 	downloads *files.Downloads
 	install   func(*files.Download) error
 	// receiving, if not nil, is called after each piece that a node has sent, even if it could not be written.
-	receiving func(segments.FileMeta)
+	receiving func(m segments.FileMeta, leftBytes int64)
 	limit     disk.Limiter
 	log       hclog.Logger
 
@@ -228,7 +228,7 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 		}
 		failed := p.fetch(ctx, nodes[0])
 		if wasSent := failed == nil || p.diskErr != nil; wasSent && f.receiving != nil {
-			f.receiving(d.Meta)
+			f.receiving(d.Meta, d.Meta.Bytes-d.Offset())
 		}
 		if ctx.Err() != nil || p.diskErr != nil {
 			return errors.Join(context.Cause(ctx), p.diskErr)

@@ -30,8 +30,10 @@ type Options struct {
 	FetchRate int64
 	// Spare returns an error if the disk has no room for compaction.
 	Spare func() error
-	// Fits reports whether a file of this size fits on the disk without touching the reserve.
+	// Fits reports whether this many bytes fit on the disk without touching the reserve.
 	Fits func(bytes int64) bool
+	// Jobs returns the seqs of the active compaction jobs.
+	Jobs func() []segments.Seqs
 	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's
 	// manifest may name files that have been replaced.
 	Current func() bool
@@ -117,11 +119,11 @@ func New(o Options) (*Repairer, error) {
 
 // makeRoomFor deletes what a file replaces, if the disk has no space for both. Another node is sending the file, so the
 // old ones aren't the last copy of its messages.
-func (rp *Repairer) makeRoomFor(m segments.FileMeta) {
-	if rp.o.Fits(m.Bytes) || !rp.o.Current() {
+func (rp *Repairer) makeRoomFor(m segments.FileMeta, leftBytes int64) {
+	if rp.o.Fits(leftBytes) || !rp.o.Current() {
 		return
 	}
-	if err := rp.o.History.ShedReplaced(m); err != nil {
+	if err := rp.o.History.ShedReplaced(m, rp.o.Jobs()...); err != nil {
 		rp.o.Log.Warn("replaced data files could not be deleted, and still take disk space", "error", err)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // reliefWait limits how long an estimate reads indexes. The policy must be set even if the estimate fails.
 const reliefWait = 3 * time.Second
 
-// Relief says how much disk space a policy frees. It leaves out the files that are in the object store.
+// Relief says how much disk space a policy frees. It leaves out the files that are only in the object store.
 type Relief struct {
 	// FreedBytes estimates how much of the data files is deleted or rewritten away soon.
 	FreedBytes int64
@@ -47,10 +47,11 @@ func (e *Expirer) PreviewRelief(
 	estimator := NewEstimator(e.State, e.History)
 	estimator.names = e.State.Topics()
 
+	firstLocal := s.FirstLocal()
 	for i := range s.Ranges {
 		r := &s.Ranges[i]
 		files := segments.Range{First: r.Files[0].First, Last: r.Files[0].Last, Files: filesWith(policy.Filter, r.Files)}
-		if files.First >= d.Before || !s.StaysOnDisk(*r) {
+		if files.First >= d.Before || !s.StaysOnDisk(i, firstLocal) {
 			continue
 		}
 		if isDropped := files.Last < p.Of(retention.WholeStream) && i < len(s.Ranges)-1; isDropped {
