@@ -34,14 +34,12 @@ func (m *subtreesModel) of(t rapid.TB, name string) (seq uint64) {
 	return seq
 }
 
-// may reports whether the manifest allows a rule's trim point to rise to seq.
+// may reports whether the state allows a rule's trim point to rise to seq.
 func (m *subtreesModel) may(r retention.Rule, seq uint64, f *fixture) bool {
 	v := f.fsm.View()
-	byAge, starts := r.Age > 0 && seq <= f.fsm.Before(v.Uptime-r.Age)+1, false
-	for _, file := range f.history.Manifest().Files {
-		starts = starts || file.First == seq
-	}
-	return byAge || r.Bytes > 0 && starts
+	byAge := r.Age > 0 && seq <= f.fsm.Before(v.Uptime-r.Age)+1
+	byBytes := r.Bytes > 0 && seq <= v.LastSeq
+	return byAge || byBytes
 }
 
 func (m *subtreesModel) draw(rt *rapid.T) (c SetRules, good bool) {
