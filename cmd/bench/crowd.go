@@ -48,7 +48,7 @@ const (
 	everythingShape = "everything" // each client reads all topics
 )
 
-const shapeNames = "restart, everything, catch-up, fan-out or shared"
+const shapeNames = "restart, everything, catch-up, fan-out, shared"
 
 // crowdCmd is "chorale bench crowd". It starts its own program a second time, with asProbe set. That process, the
 // probe, publishes the new messages and measures their latencies.
@@ -170,7 +170,7 @@ func (c *crowdCmd) applyShape(cmd *cobra.Command) error {
 
 	shape, ok := crowd.Shapes[c.shape]
 	if !ok {
-		return cli.Usagef("unknown --shape %q: want %s", c.shape, shapeNames)
+		return cli.Usagef("unknown --shape %q: want one of %s", c.shape, shapeNames)
 	}
 
 	if given("clients") {
