@@ -198,7 +198,10 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 		clear(c.health)
 		c.setFree(oneByteForRewrites)
 		must.OK(t, c.Propose(t.Context(), raftfsm.SetRules{Rules: []retention.Rule{rule}}))
-		c.term(c.expirer().RunTenants)
+		point := raftfsm.RulePoint{Rule: rule, Seq: must.Get(c.expirer().Preview(t.Context(), rule)).Before}
+		must.OK(t, c.Propose(t.Context(), raftfsm.Trim{Points: []raftfsm.RulePoint{point}}))
+		c.pass(1) // the leader learns that the others have space
+
 		defer c.start(c.watchBacklog)()
 		defer c.start(c.directCompaction)()
 		c.pass(1)
