@@ -12,8 +12,8 @@ import (
 // This file lets a limit in bytes wait for the other limits in its subtree.
 //
 // The problem: a limit in bytes must count only the messages that the others keep. Suppose that an operator sets
-// --keep-last 1 --bytes 1MiB on 50 dormant balances of 100 KiB, and one busy balance with 2 MiB of history. If the size
-// were checked first, the busy balance would push out all dormant ones, although its history is about to be removed.
+// --keep-last 1 --bytes 1MiB on 50 dormant balances of 2 KiB each, and one busy balance with 2 MiB of history. If the
+// size were checked first, the busy balance would push out all dormant ones, although its history is about to go.
 //
 // The rule: a count of bytes ends at the seq up to which the other limits have been enforced. These are KeepLast in any
 // overlapping rule, and the age and the size in narrower rules. The remaining limits remove the subtree's oldest
