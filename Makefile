@@ -164,7 +164,7 @@ fuzz: ## run every fuzz target for FUZZTIME=2m
 	  done; \
 	done
 
-bench: $(if $(NAME),build) ## list the benchmarks; NAME=history ARGS='-steps 10M' runs one
+bench: $(if $(NAME),build) ## list the benchmarks; NAME=compare ARGS='-scenarios live' runs one
 	@cmd/bench/bench.sh $(NAME) $(ARGS)
 
 ##@ Release (see RELEASING.md)

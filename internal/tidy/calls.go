@@ -50,7 +50,7 @@ func (t *tree) checkCalls(f file) {
 	}
 
 	// With testing/synctest time is virtual, so Sleep costs nothing.
-	maySleep := !f.test || within(f.pkg, "jepsen", "cmd/bench/mirror") || f.imports("testing/synctest")
+	maySleep := !f.test || within(f.pkg, "jepsen") || f.imports("testing/synctest")
 	ast.Inspect(f.ast, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.GoStmt:

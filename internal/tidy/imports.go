@@ -65,9 +65,9 @@ var layers = [][]string{
 	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
-	{"cmd/bench/laps", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
+	{"cmd/bench/accounts", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
 	{"cmd/bench/crowd", "cmd/bench/volume", "cmd/internal/kcat"},
-	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
+	{"cmd/bench", "cmd/bench/compare"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 	{"deploy/release", "deploy/release/setlicense", "deploy/release/setmodule"},
 }

@@ -12,7 +12,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/accounts"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -92,7 +92,7 @@ func (c *choraleArchive) Stop() {
 
 // Load publishes the stream from its first message on, and freezes the files. It leaves the node stopped. On a steady
 // stream, retention keeps about as many messages as the span has.
-func (c *choraleArchive) Load(ctx context.Context, s *laps.Stream, messages span) (span, error) {
+func (c *choraleArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
 	if c.pace > 0 {
 		policy := admin.RetentionPolicy{Filter: "**", MaxAge: c.timeFor(messages.count())}
 		if _, err := admin.New(c.control).SetRetention(ctx, policy); err != nil {
@@ -243,8 +243,8 @@ func (c *choraleArchive) Publisher(ctx context.Context) (func(string, []byte) er
 // Connect returns a client with a connection of its own.
 func (c *choraleArchive) Connect(ctx context.Context) (recoverer, error) {
 	conn, err := c.dial(ctx)
-	return func(ctx context.Context, check *laps.Check) error {
-		history := client.SubscribeOptions{Filters: check.Filters(), From: client.First(), Until: client.AtTip()}
+	return func(ctx context.Context, check *accounts.Check) error {
+		history := client.SubscribeOptions{Filters: []string{check.Filter()}, From: client.First(), Until: client.AtTip()}
 		s, err := conn.Subscribe(ctx, history)
 		if err != nil {
 			return err

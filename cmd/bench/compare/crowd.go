@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/accounts"
 	"chorale/cmd/bench/live"
 	"chorale/cmd/bench/volume"
 	"chorale/internal/disk"
@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// This file has the scenario crowd, in which many clients read one account each from one server, with cold caches. It
-// has the stream of `make bench NAME=history ARGS='-shape accounts'`. The history comes about in one of two ways:
+// This file has the scenario crowd, in which many clients read one account each from one server, with cold caches. The
+// history comes about in one of two ways:
 //
 //   - A bulk load, after which Chorale finishes its merges, and PostgreSQL has one table. Both are at their best.
 //   - With -week, a steady stream with retention by age: a week, sped up. Chorale then has several sorted runs, and
@@ -50,7 +50,7 @@ type crowd struct {
 	limit            time.Duration
 
 	dir      string
-	stream   *laps.Stream
+	stream   *accounts.Stream
 	messages span // Chorale decides them, because its retention follows the clock
 	archives map[string]archive
 	loaded   map[string]error // by system; a load that has failed isn't repeated
@@ -80,7 +80,7 @@ type archive interface {
 	Start(ctx context.Context, dir string) error
 	// Load stores some messages of a stream, and returns those that the server has afterwards. Only Chorale's differ from
 	// the requested ones, and only on a steady stream.
-	Load(ctx context.Context, s *laps.Stream, messages span) (span, error)
+	Load(ctx context.Context, s *accounts.Stream, messages span) (span, error)
 	// Connect prepares a client, which lasts until Stop.
 	Connect(ctx context.Context) (recoverer, error)
 	// Publisher returns a function that adds a message to the history. It has its own connection, until Stop.
@@ -91,7 +91,7 @@ type archive interface {
 }
 
 // recoverer passes the messages of a subtree to its check, until it has all.
-type recoverer func(context.Context, *laps.Check) error
+type recoverer func(context.Context, *accounts.Check) error
 
 // outcome is what the clients have achieved.
 type outcome struct {
@@ -111,7 +111,7 @@ func (c *crowd) prepare(programs programs, dir string, total int) error {
 	}
 
 	c.dir = dir
-	c.stream = laps.Accounts(crowdAccounts, "middle")
+	c.stream = accounts.NewStream(crowdAccounts)
 	c.messages = span{last: uint64(total)}
 	pace, partitions := 0, 1
 	if c.week > 0 {
@@ -170,14 +170,14 @@ func (c *crowd) load(ctx context.Context, a archive, dir string, add func(what s
 
 // measure records one recovery of the crowd. iops is 0 for a disk without a limit.
 func (c *crowd) measure(
-	ctx context.Context, a archive, dir string, h *laps.History, iops int, add func(what string, value float64),
+	ctx context.Context, a archive, dir string, h *accounts.History, iops int, add func(what string, value float64),
 ) error {
-	var checks []*laps.Check
+	var checks []*accounts.Check
 	var want uint64
-	for _, key := range c.stream.Keys().Spread(crowdClients) {
-		part := c.stream.Keys().Part(key)
-		checks = append(checks, h.First(part))
-		want += h.Count(part)
+	for i := range crowdClients {
+		check := h.Check(i * (crowdAccounts / crowdClients))
+		checks = append(checks, check)
+		want += check.Want
 	}
 
 	o, err := c.recoverCold(ctx, a, dir, iops, checks)
@@ -206,7 +206,7 @@ func sizeOf(dir string) (bytes int64, err error) {
 
 // recoverCold starts the server, and lets the crowd recover. Connecting is not part of the measured time.
 func (c *crowd) recoverCold(
-	ctx context.Context, a archive, dir string, iops int, checks []*laps.Check,
+	ctx context.Context, a archive, dir string, iops int, checks []*accounts.Check,
 ) (o outcome, err error) {
 	defer a.Stop()
 	if err := a.Start(ctx, dir); err != nil {
@@ -244,7 +244,7 @@ func (c *crowd) recoverCold(
 }
 
 // recoverAll runs all clients at once.
-func (c *crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*laps.Check) (o outcome, err error) {
+func (c *crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*accounts.Check) (o outcome, err error) {
 	begin := time.Now()
 	limited, cancel := context.WithTimeout(ctx, c.limit)
 	defer cancel()
@@ -256,7 +256,7 @@ func (c *crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*l
 
 	o.seconds = min(time.Since(begin), c.limit).Seconds()
 	for _, check := range checks {
-		o.messages += check.Messages
+		o.messages += check.Received
 	}
 
 	if errors.Is(limited.Err(), context.DeadlineExceeded) { // the report shows how far the clients got

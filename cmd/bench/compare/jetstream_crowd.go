@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/accounts"
 	"chorale/jepsen/procs"
 
 	"github.com/nats-io/nats.go"
@@ -69,7 +69,7 @@ func (j *jetStreamArchive) Stop() {
 	j.conns, j.server = nil, nil
 }
 
-func (j *jetStreamArchive) Load(ctx context.Context, s *laps.Stream, messages span) (span, error) {
+func (j *jetStreamArchive) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
 	defer shutDown(j.server) // writes the index of the stream
 	js, err := j.connect()
 	if err != nil {
@@ -112,9 +112,9 @@ func (j *jetStreamArchive) Publisher(ctx context.Context) (func(string, []byte) 
 // consumer has the same settings, but it would start again whenever the busy server misses a heartbeat.
 func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {
 	js, err := j.connect()
-	return func(ctx context.Context, check *laps.Check) error {
+	return func(ctx context.Context, check *accounts.Check) error {
 		consumer, err := js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{
-			FilterSubject: subject(check.Filters()[0]), AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true,
+			FilterSubject: subject(check.Filter()), AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true,
 			InactiveThreshold: time.Hour,
 		})
 		if err != nil {

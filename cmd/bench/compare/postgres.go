@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/accounts"
 	"chorale/jepsen/procs"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -132,7 +132,7 @@ func (p *postgres) Stop() {
 // Load divides the messages equally among the partitions of the table m. With retention by age, PostgreSQL's manual
 // recommends a partition for each period, because dropping a partition is much cheaper than deleting its rows. Each
 // partition is in the state after a nightly REINDEX. One more partition, which is empty, takes the new messages.
-func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages span) (span, error) {
+func (p *postgres) Load(ctx context.Context, s *accounts.Stream, messages span) (span, error) {
 	if err := p.exec(ctx, "create table m "+columns+" partition by range (seq)"); err != nil {
 		return messages, err
 	}
@@ -156,7 +156,7 @@ func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages span) (spa
 		"create unique index on today (topic, seq) include (payload)", messages.last+1))
 }
 
-func (p *postgres) loadPartition(ctx context.Context, name string, s *laps.Stream, messages span) error {
+func (p *postgres) loadPartition(ctx context.Context, name string, s *accounts.Stream, messages span) error {
 	// A partition that gets no more rows needs no free space in its index.
 	err := p.createTable(ctx, table{name: name, index: byTopic, fillFactor: 100}, func(rows *copyWriter) {
 		var topic string
@@ -258,12 +258,12 @@ func (p *postgres) Publisher(ctx context.Context) (publish func(string, []byte) 
 
 func (p *postgres) Connect(ctx context.Context) (recoverer, error) { return p.recover, p.growPool(ctx) }
 
-func (p *postgres) recover(ctx context.Context, check *laps.Check) error {
+func (p *postgres) recover(ctx context.Context, check *accounts.Check) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 
 	const query = "select seq, topic, payload from m where topic like $1 order by seq"
-	pattern := strings.Replace(check.Filters()[0], "**", "%", 1)
+	pattern := strings.Replace(check.Filter(), "**", "%", 1)
 	inBinary := []int16{1}
 	rows := conn.ExecParams(ctx, query, [][]byte{[]byte(pattern)}, nil, nil, inBinary)
 

@@ -66,7 +66,7 @@ func BenchmarkClients(b *testing.B) {
 	}
 
 	cluster := startCluster(b, false, "--tip-size", "8MiB", "--segment-size", "4MiB")
-	t := newTenant(b, cluster, "", "")
+	t := newTenant(b, cluster, "")
 	t.fillForClients(b)
 	programs := startClientPrograms(b, must.Get(cluster.Leader(b.Context())).HTTP)
 

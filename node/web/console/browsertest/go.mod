@@ -7,13 +7,11 @@ replace chorale => ../../../..
 require (
 	chorale v0.0.0-00010101000000-000000000000
 	github.com/go-rod/rod v0.116.2
-	github.com/prometheus/procfs v0.22.0
 	github.com/zitadel/oidc/v3 v3.53.0
 	google.golang.org/protobuf v1.36.12
 )
 
 require (
-	github.com/HdrHistogram/hdrhistogram-go v1.4.0 // indirect
 	github.com/bmatcuk/doublestar/v4 v4.10.4 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/go-chi/chi/v5 v5.5.0 // indirect

@@ -1,0 +1,70 @@
+package accounts
+
+import (
+	"slices"
+	"testing"
+
+	"chorale/internal/topic"
+
+	"pgregory.net/rapid"
+)
+
+type delivery struct {
+	seq     uint64
+	topic   string
+	payload []byte
+}
+
+// selected is the model of a reader: it filters the messages (after, last].
+func selected(t *rapid.T, s *Stream, after, last uint64, filter string) (out []delivery) {
+	filters, err := topic.ParseFilters(filter)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for seq := after + 1; seq <= last; seq++ {
+		if name, payload := s.Message(nil, seq); filters.Match(name) {
+			out = append(out, delivery{seq, name, payload})
+		}
+	}
+	return out
+}
+
+func verdict(c *Check, received []delivery) error {
+	for _, d := range received {
+		if err := c.Next(d.seq, d.topic, d.payload); err != nil {
+			return err
+		}
+	}
+	return c.End()
+}
+
+// TestCheck requires that a check accepts the right messages, and nothing else.
+func TestCheck(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		const accounts = 12 // so that the name of account 1 is a prefix of other names
+		stream, account := NewStream(accounts), rapid.IntRange(0, accounts-1).Draw(t, "account")
+		last := rapid.Uint64Range(1, 50).Draw(t, "last")
+		after := rapid.Uint64Range(0, last).Draw(t, "after")
+		history := stream.Between(after, last)
+
+		want := selected(t, stream, after, last, history.Check(account).Filter())
+		if err := verdict(history.Check(account), want); err != nil {
+			t.Fatal(err)
+		}
+
+		// Each message in turn is dropped, repeated, changed, or replaced with any other message.
+		for i, d := range want {
+			replacements := [][]delivery{nil, {d, d}, {{d.seq, "other", d.payload}}, {{d.seq, d.topic, []byte("other")}}}
+			for _, other := range selected(t, stream, 0, last+20, "**") {
+				if other.seq != d.seq {
+					replacements = append(replacements, []delivery{other})
+				}
+			}
+			for _, wrong := range replacements {
+				if verdict(history.Check(account), slices.Concat(want[:i], wrong, want[i+1:])) == nil {
+					t.Fatalf("accepted %v instead of %v", wrong, d)
+				}
+			}
+		}
+	})
+}
