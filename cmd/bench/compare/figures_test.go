@@ -64,6 +64,15 @@ func TestArgumentsOfParts(t *testing.T) {
 	}
 }
 
+func TestReadmeHasMediansOfThreeRounds(t *testing.T) {
+	for _, row := range exampleFigures(t).summaryRows() {
+		p := parts[slices.Index(partNames(), row.part)]
+		if c, err := parseComparison(strings.Fields(p.args)); err != nil || c.rounds != 3 {
+			t.Errorf("the row %q is from the part %s, which needs -rounds 3 (error: %v)", row.title, p.name, err)
+		}
+	}
+}
+
 // TestPublish uses copies of the real pages, so it also finds a missing marker.
 func TestPublish(t *testing.T) {
 	root, all := copyPages(t), exampleFigures(t)
@@ -113,7 +122,7 @@ func TestPublishAlone(t *testing.T) {
 	}
 
 	for page, want := range map[string]string{
-		readmePage:     "(commit later) | 1 | 0.32 s | PostgreSQL, an index for this query: **0.039 s** | 1 |\n",
+		readmePage:     "(commit later) | 1 | 0.32 s | PostgreSQL, an index for this query: **0.039 s** |\n",
 		benchmarksPage: only.blocks()["large"] + " These figures are from commit later.\n",
 	} {
 		got := read(t, root, page)

@@ -35,13 +35,13 @@ var parts = []part{
 		small: "-for 300ms -warm-up 5",
 	},
 	{
-		name: "lasting", takes: 5 * time.Minute, table: publishTable,
-		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 0 -for 45s -rounds 1",
+		name: "lasting", takes: 15 * time.Minute, table: publishTable,
+		args:  "-scenarios publish -systems chorale,js-fsync,js-batch -warm-up 0 -for 45s -rounds 3",
 		small: "-for 600ms",
 	},
 	{
-		name: "live", takes: time.Minute, table: liveTable,
-		args:  "-scenarios live -systems chorale,js-fsync,js -for 2s -rounds 1",
+		name: "live", takes: 3 * time.Minute, table: liveTable,
+		args:  "-scenarios live -systems chorale,js-fsync,js -for 2s -rounds 3",
 		small: "-for 300ms",
 	},
 	{
@@ -60,8 +60,8 @@ var parts = []part{
 		small: "-scale 0.02 -for 500ms",
 	},
 	{
-		name: "loads", takes: time.Minute, table: loadsTable,
-		args:  "-scenarios entities -systems chorale,chorale-single,postgres -messages 1000000 -for 2s -rounds 1",
+		name: "loads", takes: 3 * time.Minute, table: loadsTable,
+		args:  "-scenarios entities -systems chorale,chorale-single,postgres -messages 1000000 -for 2s -rounds 3",
 		small: "-messages 50000 -for 200ms",
 	},
 	{
@@ -266,15 +266,11 @@ func loadsTable(r *record) string {
 	return t.String()
 }
 
-const (
-	killedPause = "leader killed: s to the next acknowledgement"
-	silentPause = "leader silent: client of the leader, s"
-)
-
 func failoverTable(r *record) string {
 	t := newSystemsTable(r, "time until the next acknowledgement", choraleColumn, syncedColumn)
-	t.row("the leader is killed", killedPause, lowerWins(seconds))
-	t.row("the leader is silent, and the publisher was connected to the leader", silentPause, lowerWins(seconds))
+	t.row("the leader is killed", "leader killed: s to the next acknowledgement", lowerWins(seconds))
+	t.row("the leader is silent, and the publisher was connected to the leader",
+		"leader silent: client of the leader, s", lowerWins(seconds))
 	t.row("the leader is silent, and the publisher was connected to a follower",
 		"leader silent: client of a follower, s", lowerWins(seconds))
 	return t.String()
@@ -320,7 +316,7 @@ func tipTable(r *record) string {
 
 // summary returns the README's table.
 func (f figures) summary() string {
-	t := markdownTable{{"", "nodes", "Chorale", "peers", "rounds"}}
+	t := markdownTable{{"", "nodes", "Chorale", "peers"}}
 	for _, row := range f.summaryRows() {
 		t.add(row.title, row.cells...)
 	}
@@ -334,7 +330,8 @@ type summaryRow struct {
 	cells []string
 }
 
-// summaryRows returns the same rows, whoever wins them.
+// summaryRows returns the same rows, whoever wins them: three for recovery, which Chorale is built for, and three for
+// the work at which its design is weakest. The README says that each figure is the median of three rounds.
 func (f figures) summaryRows() (rows []summaryRow) {
 	// A title links to its section with the words in brackets. The first column is Chorale's.
 	row := func(title, section, nodes, part, what string, q quantity, columns ...column) {
@@ -343,44 +340,27 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		for i := 1; i < len(columns); i++ {
 			peers = append(peers, columns[i].title+": "+cells[i])
 		}
-		rounds := ""
-		if f[part] != nil {
-			rounds = fmt.Sprint(f[part].Rounds)
-		}
 		title = strings.Replace(title, "]", "]("+benchmarksPage+"#"+section+")", 1)
-		rows = append(rows, summaryRow{part, title, []string{nodes, cells[0], strings.Join(peers, "<br>"), rounds}})
+		rows = append(rows, summaryRow{part, title, []string{nodes, cells[0], strings.Join(peers, "<br>")}})
 	}
 
 	stored := cell(millions, f["crowd"].value("chorale", crowdStored))
 	partitioned := column{"postgres", "PostgreSQL, a partition per day"}
-	row("[1,000 clients recover] one account each, from "+stored+" messages of a steady stream with retention",
-		"recovery-of-a-crowd", "1", "crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
-	row("the same [on a disk] with "+count(limitedReads)+" reads per second",
-		"recovery-of-a-crowd", "1", "crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
-	row("[32 clients recover] one subtree each, from 3 million messages", "recovery-of-subtrees", "3",
-		"recover", "recover 32 subtrees at once: s", lowerWins(seconds), choraleColumn, defaultColumn)
+	row("[1,000 clients recover] one account each, from "+stored+" messages on a disk with "+count(limitedReads)+
+		" reads per second", "recovery-of-a-crowd", "1",
+		"crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+
 	indexed := column{"postgres", "PostgreSQL, an index for this query"}
 	row("[one client recovers] a subtree of 4 million small messages, in Go", "one-large-recovery", "1",
 		"large", largeLabel("Go")+largeTime, lowerWins(seconds), choraleColumn, indexed)
 	row("the same [in Python]", "one-large-recovery", "1",
 		"large", largeLabel("Python")+largeTime, lowerWins(seconds), choraleColumn, indexed)
 
-	for _, size := range publishSizes {
-		for _, load := range []struct{ part, title string }{{"burst", "in a burst"}, {"lasting", "under a lasting load"}} {
-			row("[publish] messages of "+size.title+" "+load.title+", per second", "publishing", "3",
-				load.part, size.label+"messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
-		}
-	}
-
+	row("[publish] messages of 1 KiB under a lasting load, per second", "publishing", "3",
+		"lasting", "publish 1024 B: messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
 	row("[deliver live] at 5,000 messages per second, median delay", "live-delivery", "3",
 		"live", "deliver 5000/s live: p50, ms", lowerWins(milliseconds), choraleColumn, syncedColumn, defaultColumn)
-	row("[2,000 subscribers] get 200 messages per second each, median delay", "busy-crowds", "1",
-		"busy", "fan-out: median delay, ms", lowerWins(milliseconds), choraleColumn, coreColumn)
 	row("[load] a topic of five messages, per second", "loads", "3",
 		"loads", "load: per second", higherWins(rounded), threeNodesColumn, postgresColumn)
-	row("the same [on one node]", "loads", "1",
-		"loads", "load: per second", higherWins(rounded), oneNodeColumn, postgresColumn)
-	row("[failover]: how long a publisher waits when the leader stops answering", "failover", "3",
-		"failover", silentPause, lowerWins(seconds), choraleColumn, column{"js-fsync", "JetStream, synced, frequent pings"})
 	return rows
 }
