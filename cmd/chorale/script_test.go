@@ -87,12 +87,8 @@ func TestScripts(t *testing.T) {
 		"receiver": receiver,
 		"goenv":    goEnv,
 	})
-	scripts, _ := filepath.Glob("testdata/*.txtar")
-	if testing.Short() {
-		scripts = quickScripts
-	}
 	testscript.Run(t, testscript.Params{
-		Files: scripts,
+		Files: scriptsToRun(),
 		Setup: func(e *testscript.Env) error {
 			if err := doctest.Setup(e, "../.."); err != nil {
 				return err
@@ -120,11 +116,18 @@ func TestScripts(t *testing.T) {
 	})
 }
 
+func scriptsToRun() []string {
+	if testing.Short() {
+		return quickScripts
+	}
+	scripts, _ := filepath.Glob("testdata/*.txtar")
+	return scripts
+}
+
 // TestScriptPrograms names the programs without which the scripts leave out some of their commands.
 func TestScriptPrograms(t *testing.T) {
-	scripts, _ := filepath.Glob("testdata/*.txtar")
 	condition, programs := regexp.MustCompile(`\[!?exec:([^]]+)]`), map[string]bool{}
-	for _, script := range scripts {
+	for _, script := range scriptsToRun() {
 		text, err := os.ReadFile(script)
 		if err != nil {
 			t.Fatal(err)
