@@ -8,9 +8,10 @@ FUZZTIME  ?= 2m
 HISTORIES ?= 10000
 FROM      ?= 1
 RUNS      ?= 10
-# Only the command line sets these two. Some systems have a NAME in the environment.
+# Only the command line sets these three. Some systems have a NAME in the environment.
 NAME      :=
 FOR       :=
+PARTS     :=
 
 # All targets compile with the same flags, and so do the tests that build programs. They then share the build cache.
 # Nothing links with debug information, so the compiler need not produce any.
@@ -18,7 +19,7 @@ export GO
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath -gcflags=all=-dwarf=false
 
-.PHONY: help build demo chat image clean test test-all suite lint format generate sim chaos table siege fuzz bench
+.PHONY: help build demo chat image clean test test-all suite lint check-format vet format generate sim chaos table siege fuzz bench
 .PHONY: freeze release reproducible set-license set-module
 
 ##@ Build and try
@@ -66,8 +67,8 @@ test: ## run the quick tests, with three simulated histories and a failover of r
 	  '  - the console in a browser, a real S3 server and the alert rules' \
 	  'Only make suite runs the rest, such as compat, deploy and release.'
 
-test-all: demo ## run all tests, the race detector, and short versions of the suites whose programs are installed
-	@jepsen/all.sh
+test-all: build ## run all tests, the race detector, and short suites; PARTS='suites e2e race sim' selects some
+	@jepsen/all.sh $(PARTS)
 
 suite: $(if $(NAME),build) ## list the suites that need other programs or much time; NAME=alerts runs one
 	@jepsen/suite.sh $(NAME) $(ARGS)
@@ -83,21 +84,27 @@ JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
 typescript = --version && node client/typescript/format.mjs "$$(command -v tsc)" $(1) $$(git ls-files '*.ts')
 java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
 
-# Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
-# govulncheck analyses all code before it notices that it is offline, so a tiny package goes first.
-GOVULNCHECK := $(GO) run golang.org/x/vuln/cmd/govulncheck
+lint: check-format vet ## run check-format and vet
 
 # Debian's eslint needs this path if Node.js comes from elsewhere.
-lint: export NODE_PATH := /usr/share/nodejs
-lint: ## check the format of Go, Python, JavaScript, TypeScript and Java, and run linters (skips what isn't installed)
+check-format: export NODE_PATH := /usr/share/nodejs
+check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java in seconds (skips what isn't installed)
+	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
+	  if [ -n "$$unformatted" ]; then echo 'run make format, because gofmt would change:'; echo "$$unformatted"; exit 1; fi
 	$(call with,black,--line-length 120 --quiet --check --diff $(PYTHON))
 	$(call with,pyflakes3,$(PYTHON))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix $(JAVASCRIPT))
 	$(call with,tsc,$(call typescript,--check))
 	$(call with,javac,$(call java,--check))
-	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
-	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
+	$(TEST) ./internal/tidy
+
+# Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
+# govulncheck analyses all code before it notices that it is offline, so a tiny package goes first.
+GOVULNCHECK := $(GO) run golang.org/x/vuln/cmd/govulncheck
+
+vet: ## run go vet, staticcheck, govulncheck, and actionlint if it is installed
+	$(call with,actionlint)
 	$(GO) vet ./...
 	GOOS=darwin $(GO) list -deps -test ./... >/dev/null # only files for Linux may import packages for Linux
 	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done

@@ -1,9 +1,20 @@
 #!/usr/bin/env bash
 # Runs all tests, and the short versions of the suites. Use it through make test-all, which builds bin/chorale.
-# It continues after a failure, and prints the time of each part.
+# Arguments select parts. It continues after a failure, and prints the time of each step.
 set -u
 GO=${GO:-go}
-command -v "$($GO env CC | cut -d ' ' -f 1)" >/dev/null || { echo 'the race detector needs a C compiler'; exit 1; }
+
+all_parts='suites e2e race sim'
+parts=${*:-$all_parts}
+for name in $parts; do
+  [[ " $all_parts " = *" $name "* ]] || { echo "unknown part \"$name\": use some of $all_parts"; exit 2; }
+done
+wanted() { [[ " $parts " = *" $1 "* ]]; }
+
+if wanted race && ! command -v "$($GO env CC | cut -d ' ' -f 1)" >/dev/null; then
+  echo 'the race detector needs a C compiler'
+  exit 1
+fi
 
 # The race detector makes code several times slower. A package runs all its tests with it, unless it is listed here.
 #
@@ -34,9 +45,9 @@ export GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 ${GORACE-
 plain() { $GO test -vet=off -count=1 -p 3 -timeout 20m "$@"; }
 race() { CGO_ENABLED=1 plain "${race_flags[@]}" "$@"; }
 
-# part NAME COMMAND... runs a command, and says how long it took.
+# step NAME COMMAND... runs a command, and says how long it took.
 failed=
-part() {
+step() {
   local name=$1 began=$SECONDS
   shift
   if "$@"; then
@@ -48,24 +59,36 @@ part() {
   fi
 }
 
+# The demo's elections would suffer from other work, so it runs first.
+if wanted suites; then step demo make --no-print-directory demo; fi
+
 # Tests with real nodes wait most of the time. Meanwhile, work that no clock can disturb runs at a low priority:
 # first the compiler, and then the simulation, whose time is virtual.
-CGO_ENABLED=1 GOGC=400 part 'compiling for the race detector' nice -n 10 \
-  $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e ./jepsen/sim &
-compiler=$!
-part 'short suites' jepsen/suite.sh short
-wait $compiler
+if wanted race; then
+  CGO_ENABLED=1 GOGC=400 step 'compiling for the race detector' nice -n 10 \
+    $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e ./jepsen/sim &
+fi
+if wanted suites; then step 'short suites' jepsen/suite.sh short; fi
+wait
 
-part 'simulation and mutations' nice -n 10 $GO test -vet=off -count=1 -timeout 1h $simulated &
-simulation=$!
+if wanted sim; then
+  step 'simulation and mutations' nice -n 10 $GO test -vet=off -count=1 -timeout 1h $simulated &
+  simulation=$!
+fi
 
-part 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
-# The detector changes the size of allocations, so the tests that measure the heap are built only without it.
-part 'heap measurements' plain -run 'Charge|Costly' ./node
-part 'heap measurements of the budget' plain ./node/admission/budget
-part 'race detector, e2e' race -run "$e2e_with_race" $e2e
-part 'race detector, all other packages' race $others
-part 'race detector, -short' race -short ./jepsen/sim $large
-part 'waiting for the simulation' wait $simulation
+if wanted e2e; then
+  step 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
+  # The detector changes the size of allocations, so the tests that measure the heap are built only without it.
+  step 'heap measurements' plain -run 'Charge|Costly' ./node
+  step 'heap measurements of the budget' plain ./node/admission/budget
+fi
+
+if wanted race; then
+  step 'race detector, e2e' race -run "$e2e_with_race" $e2e
+  step 'race detector, all other packages' race $others
+  step 'race detector, -short' race -short ./jepsen/sim $large
+fi
+
+if wanted sim; then step 'waiting for the simulation' wait $simulation; fi
 
 [ -z "$failed" ] || { echo "FAILED: ${failed#, }"; exit 1; }

@@ -25,6 +25,7 @@ needs() {
 # tool installs a Go program in bin/tools. It does that outside the module, so that Chorale doesn't depend on the program.
 tool() {
   case $1 in
+    actionlint) package=github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
     grpcurl) package=github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3 ;;
     helm) package=helm.sh/helm/v4/cmd/helm@v4.3.2 ;;
     versitygw) package=github.com/versity/versitygw/cmd/versitygw@v1.8.0 ;;
@@ -113,7 +114,7 @@ case $name in
     done
     wait $! || failed="$failed planted"
     [ -z "$failed" ] || { echo "FAILED suites:$failed"; exit 1; } ;;
-  tools) ## no test: installs grpcurl and the S3 server versitygw in bin/tools
+  tools) ## no test: installs grpcurl and the S3 server versitygw in bin/tools; ARGS=actionlint installs that
     for program in ${*:-grpcurl versitygw}; do tool "$program"; done ;;
   *)
     echo "Usage: make suite NAME=... [ARGS='...']"

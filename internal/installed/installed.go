@@ -15,7 +15,7 @@ func Require(t testing.TB, program string, err error) {
 	switch {
 	case err == nil:
 	case os.Getenv("REQUIRE_PROGRAMS") != "":
-		t.Fatalf("this test needs %s: %v. REQUIRE_PROGRAMS is set, so install it in .ci/run", program, err)
+		t.Fatalf("this test needs %s: %v. REQUIRE_PROGRAMS is set, so install it in .ci/install", program, err)
 	default:
 		t.Skipf("this test needs %s: %v", program, err)
 	}
