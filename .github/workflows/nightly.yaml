@@ -1,0 +1,40 @@
+# Looks for new bugs each night, with inputs that no earlier run has tried.
+name: Nightly
+
+on:
+  schedule:
+    - cron: '17 2 * * *'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  sim:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      # Each run has its own million of seeds. A finding prints the command that repeats it.
+      - run: make sim HISTORIES=5000 FROM=${{ github.run_number }}000000
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - run: make fuzz FUZZTIME=3m
+      # To repeat a failure, unpack this artifact in a checkout, and run the tests of the package.
+      - if: failure()
+        run: git ls-files --others --exclude-standard '*/testdata/fuzz/*' | tar -cf fuzz-inputs.tar -T -
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-inputs
+          path: fuzz-inputs.tar
