@@ -337,6 +337,37 @@ func TestDeadLettersGoWithTheirTopic(t *testing.T) {
 	s.wantPayloads("dead/**", "foreign end")
 }
 
+// The group billing is a second stage: it reads the dead letters of another group, and fails on them too.
+func TestLettersOfLettersHaveOnlyASeq(t *testing.T) {
+	s := newShop(t)
+	down := func(context.Context, client.Input) ([]client.Message, error) { return nil, errors.New("down") }
+	first, second := quiet(1), quiet(1)
+	first.Group.Name, first.DeadLetter = "first", "dead"
+	second.Group.Filters, second.DeadLetter = []string{"dead/**"}, "again"
+
+	s.put("orders/1", "secret")
+	s.put("orders/2", "kept")
+	s.start(s.c, first, down)
+	stop := s.start(s.c, second, down)
+	if in := s.letters(2, 2)[0].Input; in.Topic != "dead/_dead/orders/1" || string(in.Payload) != "secret" {
+		t.Errorf("the list has %+v, want the first group's letter", in)
+	}
+	s.must(stop())
+
+	for _, d := range s.read("again/**", 2) {
+		if d.Topic != "again/_dead" || len(d.Payload) > 0 {
+			t.Errorf("the second group has stored %+v, want only a seq", d)
+		}
+	}
+
+	// A retry delivers the first group's letters, except for the one that was erased.
+	s.eraseNow("orders/1")
+	s.start(s.c, second, copyOrder)
+	_, err := s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
+	s.must(err)
+	s.wantPayloads("out", "kept")
+}
+
 func TestDeadLettersCannotBeForged(t *testing.T) {
 	s := newShop(t)
 	o := quiet(1)

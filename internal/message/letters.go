@@ -32,8 +32,19 @@ func hasLetters(name string) bool {
 	return strings.HasSuffix(name, "/"+lettersLevel) || strings.Contains(name, "/"+lettersLevel+"/")
 }
 
-// InputsOf ranges over the topics whose dead letters a topic can have. A letter of a letter gives several:
-// b/_dead/a/_dead/orders/7 gives a/_dead/orders/7, and then orders/7.
+// LetterDepth counts the levels _dead in a topic or a filter: 0 for orders/7, and 1 for failed/_dead/orders/7. All
+// topics of a filter have at least the filter's depth.
+func LetterDepth(name string) (depth int) {
+	for level := range strings.SplitSeq(name, "/") {
+		if level == lettersLevel {
+			depth++
+		}
+	}
+	return depth
+}
+
+// InputsOf ranges over the topics whose dead letters a topic can have. There can be several, because a dead-letter
+// topic can have the level _dead too: b/_dead/a/_dead/orders/7 gives a/_dead/orders/7, and then orders/7.
 func InputsOf(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for rest := name; ; {

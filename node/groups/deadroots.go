@@ -22,17 +22,16 @@ import (
 // This file keeps one register per root, with the filters of all groups that have used it. The registers outlive the
 // groups, because the letters do.
 
-// maxClusterRoots limits the dead-letter topics of a cluster, because LettersOf can compare each with all others.
+// maxClusterRoots limits the dead-letter topics of a cluster, because a deletion can need one filter for each.
 // Concurrent calls can exceed it by one each.
 const maxClusterRoots = 1000
 
-// Groups can read each other's dead letters in a circle, so there can be no end to the letters of letters. These limits
-// end the search for them, and keep a deletion small.
-const (
-	maxReturns       = 4                   // how often the search follows letters that return to the same root
-	lettersPerRoot   = 16                  // how many filters it finds, on average over all roots
-	maxLetterFilters = 4 * maxClusterRoots // how many it finds in all
-)
+// maxCopyDepth is how often a message can be copied from one dead letter into the next: only the first letter is a
+// copy. If a group fails on failed/_dead/orders/7, its own letter has nothing but the seq of that message.
+//
+// Groups can read each other's letters in a circle, so without a bound a deletion couldn't list all copies. Even a
+// depth of 2 is too much: if 1,000 groups read each other's letters, one deletion would need a million filters.
+const maxCopyDepth = 1
 
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
 type deadRoot struct {
@@ -40,8 +39,18 @@ type deadRoot struct {
 	Filters []string `json:"filters"`
 }
 
-// below returns the filter for the letters of a filter's topics, or "" if all their names would be too long.
+// mayCopy reports whether letters may be copies of the messages of a topic, or of any of a filter's topics.
+func mayCopy(filter string) bool { return message.LetterDepth(filter) < maxCopyDepth }
+
+// below returns where a root has the copies of a topic, or of a filter's topics. The result is "" if there can be none,
+// because mayCopy forbids them or all their names would be too long.
+//
+// NewLetter stores a copy where this function says, and LettersOf looks there. So a deletion can't miss a copy.
 func below(root, filter string) string {
+	if !mayCopy(filter) {
+		return ""
+	}
+
 	for _, f := range []string{filter, strings.TrimSuffix(filter, "/**")} {
 		if letters := message.Letters(root) + "/" + f; topic.CheckFilters(letters) == nil {
 			return letters
@@ -51,7 +60,7 @@ func below(root, filter string) string {
 }
 
 // LetterFilters returns the filters that match the dead letters of some filters' topics.
-// They include ROOT/_dead itself, which has the letters of topics whose names are too long to fit below it.
+// They include ROOT/_dead itself, which has the letters that are no copies; see NewLetter.
 func LetterFilters(filters []string, roots ...string) (all []string) {
 	for _, root := range roots {
 		all = append(all, message.Letters(root))
@@ -95,30 +104,50 @@ type RootUse struct {
 // UseRoot records a use. That must precede the first letter, or a deletion could miss it. UseRoot asks no other node
 // if the use is known.
 func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
-	if c, err := u.record(gs.State()); err != nil || len(c.Writes) > 0 {
-		if _, err := gs.update(ctx, write, u.record); err != nil {
-			return err
-		}
+	if c, err := u.change(gs.State()); err == nil && len(c.Writes) == 0 {
+		return nil
 	}
-
-	if l, err := gs.State().Letters(u.Group); err != nil || slices.Contains(l.Roots, u.Root) {
-		return err
-	}
-	return gs.changeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
+	_, err := gs.update(ctx, write, u.change)
+	return err
 }
 
-// record returns the change that adds the group's filters to the root's register. It is empty if they are there.
-func (u RootUse) record(s State) (none registers.Change, _ error) {
+// change returns the change that notes the use in the registers of the root and of the group.
+func (u RootUse) change(s State) (none registers.Change, _ error) {
+	g, groupErr := s.Group(u.Group)
+	l, err := s.Letters(u.Group)
+	if err = cmp.Or(groupErr, err); err != nil {
+		return none, err
+	}
+	record, hasNewFilters, err := u.record(s)
+	if err != nil {
+		return none, err
+	}
+
+	isNewToGroup := !slices.Contains(l.Roots, u.Root)
+	if !isNewToGroup && !hasNewFilters {
+		return none, nil
+	}
+	if err := l.addRoot(u.Root, u.End); err != nil {
+		return none, err
+	}
+
+	// The root's register is written even if it has the filters, because ForgetRoots must see that it has a new user.
+	return registers.Change{Writes: []message.Write{record, l.write(u.Group), g.unchanged()}}, nil
+}
+
+// record returns the write that adds the group's filters to the root's register, and whether any are missing there.
+func (u RootUse) record(s State) (none message.Write, hasNewFilters bool, _ error) {
 	key := registers.DeadRoots + url.PathEscape(u.Root)
 	known := deadRoot{Root: u.Root}
 	r, _ := s.registers.Get(key)
 	if r.Version != 0 {
 		if err := registers.Decode(r.Value, &known); err != nil {
-			return none, err
+			return none, false, err
 		}
 	} else if s.countRoots() >= maxClusterRoots {
-		return none, fmt.Errorf("%w: the cluster has %d dead-letter topics, which is the limit: let groups share one, "+
-			"or remove that of a deleted group with chorale delete 'TOPIC/**' --erase", ErrFull, maxClusterRoots)
+		return none, false, fmt.Errorf("%w: the cluster has %d dead-letter topics, which is the limit: "+
+			"let groups share one, or remove that of a deleted group with chorale delete 'TOPIC/**' --erase",
+			ErrFull, maxClusterRoots)
 	}
 
 	all := slices.Concat(known.Filters, u.Filters)
@@ -130,12 +159,12 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 		slices.Sort(all)
 		filters, err = Canonical(slices.Compact(all))
 	}
-	if err != nil || slices.Equal(filters, known.Filters) {
-		return none, err
+	if err != nil {
+		return none, false, err
 	}
 
-	known.Filters = filters
-	return registers.Change{Writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
+	value := registers.Encode(deadRoot{Root: u.Root, Filters: filters})
+	return message.Write{Key: key, Value: value, Expected: &r.Version}, !slices.Equal(filters, known.Filters), nil
 }
 
 func (s State) countRoots() (n int) {
@@ -145,8 +174,8 @@ func (s State) countRoots() (n int) {
 	return n
 }
 
-// LettersOf returns filters for the dead letters that any group may have made of a filter's topics, and for the dead
-// letters of those. It leaves out what the filter matches itself.
+// LettersOf returns filters for all copies that any group may have made of a filter's topics. It leaves out what the
+// filter matches itself.
 func (s State) LettersOf(filter string) ([]string, error) {
 	var roots []deadRoot
 	for key, r := range s.registers.Below(registers.DeadRoots) {
@@ -159,36 +188,17 @@ func (s State) LettersOf(filter string) ([]string, error) {
 	return followLetters(filter, roots), nil
 }
 
-// followLetters searches breadth first, so it has found the more direct copies when it reaches a limit.
+// followLetters returns filters for the copies of a filter's topics, and for the copies of those. It needs no limit of
+// its own, because each step adds a level _dead, and mayCopy counts those levels.
 func followLetters(filter string, roots []deadRoot) (found []string) {
-	// A step has a filter for copies, and the indexes of the roots through which those copies have gone.
-	type step struct {
-		filter string
-		path   []int
+	if !mayCopy(filter) {
+		return nil
 	}
-	returns := make([]int, len(roots))
-	limit := min(lettersPerRoot*len(roots), maxLetterFilters)
 
-	for queue := []step{{filter: filter}}; len(queue) > 0; queue = queue[1:] {
-		from := queue[0]
-		for i, root := range roots {
-			letters := root.lettersOf(from.filter)
-			if letters == "" || topic.Covers(filter, letters) || slices.Contains(found, letters) {
-				continue
-			}
-
-			if isCircle := slices.Contains(from.path, i); isCircle {
-				returns[i]++
-				if returns[i] > maxReturns {
-					continue
-				}
-			}
-
+	for _, root := range roots {
+		if letters := root.lettersOf(filter); letters != "" && !topic.Covers(filter, letters) {
 			found = append(found, letters)
-			if len(found) == limit {
-				return found
-			}
-			queue = append(queue, step{letters, append(slices.Clone(from.path), i)})
+			found = append(found, followLetters(letters, roots)...)
 		}
 	}
 	return found
@@ -214,11 +224,14 @@ func (r deadRoot) lettersOf(filter string) (letters string) {
 }
 
 // ForgetRoots deletes the records of the dead-letter topics that an erasure has emptied, unless a group has them.
-func (gs *Groups) ForgetRoots(ctx context.Context, erased string) error {
-	s := gs.State()
-	for key, r := range s.registers.Below(registers.DeadRoots) {
+//
+// The state must be from before the erasure. A group that has begun to use a root since then may have stored new
+// letters. It has also written the root's register, so the condition of the write fails, and the record stays.
+func (gs *Groups) ForgetRoots(ctx context.Context, before State, erased string) error {
+	for key, r := range before.registers.Below(registers.DeadRoots) {
 		var root deadRoot
-		if registers.Decode(r.Value, &root) != nil || !topic.Covers(erased, root.Root+"/**") || s.usesRoot(root.Root) {
+		isEmptied := registers.Decode(r.Value, &root) == nil && topic.Covers(erased, root.Root+"/**")
+		if !isEmptied || before.usesRoot(root.Root) {
 			continue
 		}
 		if _, err := gs.o.Write(ctx, []message.Entry{message.Write{Key: key, Expected: &r.Version}.Entry()}); err != nil {

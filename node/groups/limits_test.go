@@ -3,74 +3,21 @@ package groups
 import (
 	"context"
 	"fmt"
-	"slices"
 	"testing"
 )
 
 func TestDeadLetterTopicsAreLimited(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		use := func(root string, filters ...string) error {
-			_, err := c.leader.update(c.t.Context(), c.write, RootUse{Root: root, Filters: filters}.record)
-			return err
-		}
 		for i := range maxClusterRoots {
-			c.must(use(fmt.Sprint("dead/", i), "orders/**"))
+			c.must(c.tryRoot(fmt.Sprint("dead/", i), "orders/**"))
 		}
 
-		c.wantError("one too many", use("dead/new", "orders/**"), ErrFull)
-		c.must(use("dead/0", "payments/**"))
+		c.wantError("one too many", c.tryRoot("dead/new", "orders/**"), ErrFull)
+		c.must(c.tryRoot("dead/0", "payments/**"))
 
-		c.must(c.leader.ForgetRoots(c.t.Context(), "dead/0/**"))
-		c.must(use("dead/new", "orders/**"))
+		c.must(c.leader.ForgetRoots(c.t.Context(), c.leader.State(), "dead/0/**"))
+		c.must(c.tryRoot("dead/new", "orders/**"))
 	})
-}
-
-// recordRoot records a dead-letter topic of a group with these filters.
-func (c *cluster) recordRoot(root string, filters ...string) {
-	_, err := c.leader.update(c.t.Context(), c.write, RootUse{Root: root, Filters: filters}.record)
-	c.must(err)
-}
-
-// Many groups read the orders, and one more reads the dead letters of them all. It can fail on each of those.
-func TestDeletionFindsAllLettersOfLetters(t *testing.T) {
-	inCluster(t, 1, func(c *cluster) {
-		const teams = 10
-		for i := range teams {
-			c.recordRoot(fmt.Sprintf("team%d/failed", i), "orders/**")
-		}
-		c.recordRoot("failed", "*/failed/**") // its name is the end of the others', but this is no circle
-
-		filters, err := c.leader.State().LettersOf("orders/7")
-		c.must(err)
-		for i := range teams {
-			if want := fmt.Sprintf("failed/_dead/team%d/failed/_dead/orders/7", i); !slices.Contains(filters, want) {
-				t.Errorf("%s is missing from %q", want, filters)
-			}
-		}
-	})
-}
-
-// If groups read each other's dead letters, there is no end to the letters of letters.
-func TestSearchForLettersEndsInCircles(t *testing.T) {
-	for groups, most := range map[int]int{2: 12, 10: 10 * lettersPerRoot} {
-		inCluster(t, 1, func(c *cluster) {
-			for i := range groups {
-				filters := []string{"orders/**"}
-				for other := range groups {
-					if other != i {
-						filters = append(filters, fmt.Sprintf("failed%d/**", other))
-					}
-				}
-				c.recordRoot(fmt.Sprint("failed", i), filters...)
-			}
-
-			filters, err := c.leader.State().LettersOf("orders/7")
-			c.must(err)
-			if len(filters) > most || !slices.Contains(filters, "failed0/_dead/failed1/_dead/orders/7") {
-				t.Errorf("%d groups: got %d filters, want at most %d, with the shortest ones", groups, len(filters), most)
-			}
-		})
-	}
 }
 
 type allDeleted struct{ Deletions }

@@ -40,13 +40,17 @@ var letterHeaders = []string{api.HeaderError, api.HeaderGroup, api.HeaderTopic, 
 // NewLetter returns the dead letter for an input. If the input's headers don't fit after those of the letter, the last
 // ones are left out.
 //
-// If the input's name doesn't fit below the root, no deletion could find the letter. So it gets nothing of the input
-// but the seq.
+// The letter is a copy only if a deletion of the input's topic can find it. That isn't so if the input is a dead letter
+// itself, or if its name doesn't fit below the root. Such a letter gets nothing of the input but the seq. It doesn't
+// even get the reason, which may quote the payload.
 func NewLetter(root, group string, input message.Entry, seq uint64, reason string) message.Entry {
-	name := message.Letters(root) + "/" + input.Topic
-	if topic.Validate(name) != nil {
-		name, input = message.Letters(root), message.Entry{}
+	name := below(root, input.Topic)
+	if name == "" {
 		reason = "see the member's log: the topic's name is too long for a copy"
+		if !mayCopy(input.Topic) {
+			reason = "see the member's log: a message below _dead isn't copied again"
+		}
+		name, input = message.Letters(root), message.Entry{}
 	}
 
 	reason = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "")

@@ -110,6 +110,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		c.Announce = len(s.groups.State().HandlersOf(c.Filter)) > 0
 	}
 
+	before := s.groups.State()
 	removed, err := s.deleteWithLetters(ctx, c)
 	if err != nil {
 		return nil, err
@@ -117,7 +118,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 
 	s.asNode().recountLetters(ctx, removed.End)
 	if c.Erase && !isRetry { // a retry spares the letters that came after the first attempt
-		_ = s.groups.ForgetRoots(ctx, c.Filter) // this only frees capacity, so the erasure doesn't depend on it
+		_ = s.groups.ForgetRoots(ctx, before, c.Filter) // this only frees capacity, so the erasure doesn't depend on it
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
 }
