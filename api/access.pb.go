@@ -141,6 +141,7 @@ type CreateTokenRequest struct {
 	// Give the rights to the client certificates whose common name is `name`, instead of creating a secret. Only the
 	// administrator of ** may do that. A name that ends with a star, such as sensor-*, stands for all common names that
 	// begin like it. The level {name} in its rights then stands for the name of each certificate.
+	// Such a token for a fleet is experimental, but this field is stable.
 	Certificate bool `protobuf:"varint,4,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Give the rights to the callers whose JWT names this group of the OpenID Connect provider, instead of creating a
 	// secret. Only the administrator of ** may do that. The rights of a caller's groups add up. Experimental.

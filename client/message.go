@@ -100,7 +100,7 @@ const (
 // Publisher returns the authenticated caller that has published the message, or "" if the cluster didn't record it.
 // No client can forge it. It is "token:ID:NAME" for a token, "fleet:ID:NAME" for a certificate of a fleet,
 // "oidc:SUBJECT" for a user of an OpenID Connect provider, and "root" for a caller without a token. Compare the whole
-// text, because a new token can have the name of a revoked one.
+// text, because a new token can have the name of a revoked one. Fleets and OpenID Connect are experimental.
 func (d Delivery) Publisher() string {
 	// The cluster adds its header after all others.
 	if n := len(d.Headers); n > 0 && d.Headers[n-1].Key == HeaderPublisher {

@@ -27,6 +27,7 @@ type TokenOptions struct {
 	// Certificate gives the rights to the client certificates whose common name is the token's name, instead of
 	// creating a secret. It needs the admin right for **. A name that ends with a star, such as sensor-*, stands for all
 	// common names that begin like it. The level {name} in its rights then stands for the name of each certificate.
+	// Such a token for a fleet is experimental.
 	Certificate bool
 	// Group, if not empty, gives the rights to the callers whose JWT names this group of the cluster's OpenID Connect
 	// provider, instead of creating a secret. It needs the admin right for **. The rights of a caller's groups add up.
