@@ -60,10 +60,12 @@ func TestUserTokenMakesEveryCall(t *testing.T) {
 			check(request, func() (codes.Code, string) { return user.callHTTP(t, request) })
 		}
 
-		for count, limit := range map[int]string{8000: "64 KiB", 16_000: "128 KiB"} {
-			request := "POST /v1/read until=tip" + strings.Repeat("&filter=a/x", count)
-			if _, text := user.callHTTP(t, request); !strings.Contains(text, limit) {
-				t.Errorf("%d filters of a user at %s: want the limit of %s, got %.300s", count, id, limit, text)
+		for count, limit := range map[int]string{7000: "64 KiB", 16_000: "128 KiB"} {
+			for _, key := range []string{"filter", "%66ilter", "add%5Ffilter"} {
+				request := "POST /v1/read until=tip" + strings.Repeat("&"+key+"=a/x", count)
+				if _, text := user.callHTTP(t, request); !strings.Contains(text, limit) {
+					t.Errorf("%d times %s of a user at %s: want the limit of %s, got %.300s", count, key, id, limit, text)
+				}
 			}
 		}
 

@@ -38,7 +38,7 @@ func (x *exchange) parseForm() error {
 	form := string(body)
 	filterBytes := 0
 	for pair := range strings.SplitSeq(form, "&") {
-		key, _, _ := strings.Cut(pair, "=")
+		key := keyOf(pair)
 		if len(pair) > maxURLBytes {
 			return invalid("parameter %.16q is too long: at most %s are allowed", key, message.Size(maxURLBytes))
 		}

@@ -348,6 +348,14 @@ func (x *exchange) parseQuery(query string, known []string) error {
 	return checkPluses(query)
 }
 
+// keyOf returns the decoded key of a pair in a query, or "" if it is malformed. A check that compared the encoded key
+// would miss %66ilter, which parseQuery accepts as filter.
+func keyOf(pair string) string {
+	key, _, _ := strings.Cut(pair, "=")
+	key, _ = url.QueryUnescape(key)
+	return key
+}
+
 // withSpaces lists the parameters in which a + can't make a request miss its target: texts, and times.
 var withSpaces = []string{"search", "where", "reason", "member", "from", "until", "at", "diff"}
 
@@ -358,8 +366,11 @@ var formEncoded = regexp.MustCompile(`^[\w*.~%+-]*$`)
 // the request would concern another name. It is accepted in a value that an encoder has written.
 func checkPluses(query string) error {
 	for pair := range strings.SplitSeq(query, "&") {
-		key, value, _ := strings.Cut(pair, "=")
-		if strings.Contains(value, "+") && !formEncoded.MatchString(value) && !slices.Contains(withSpaces, key) {
+		_, value, _ := strings.Cut(pair, "=")
+		if !strings.Contains(value, "+") || formEncoded.MatchString(value) {
+			continue
+		}
+		if key := keyOf(pair); !slices.Contains(withSpaces, key) {
 			return invalid("%.16s has a +, which stands for a space in a query: write %%2B for a plus, or %%20 for a space", key)
 		}
 	}
