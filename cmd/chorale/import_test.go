@@ -165,6 +165,13 @@ func TestImportKafkaRepeats(t *testing.T) {
 	r.importsKafka(kcatLines(0, 1, 2), "^exit 1.*line 2: offset 2 .*out of order")
 }
 
+// TestImportKafkaReportsLateStart has partitions whose first records Kafka has deleted before any run saw them.
+func TestImportKafkaReportsLateStart(t *testing.T) {
+	r := newImportRig(t)
+	r.importsKafka(kcatLines(0, 7), "^exit 0.*no record for 7 offsets")
+	r.importsKafka(kcatLines(0, 7, 8)+kcatLines(1, 500, 501), "^exit 0.*no record for 500 offsets")
+}
+
 // TestImportKafkaCheckpointErrors checks the advice. It matters, because new checkpoints store everything again.
 func TestImportKafkaCheckpointErrors(t *testing.T) {
 	r := newImportRig(t)

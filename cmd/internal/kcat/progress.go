@@ -124,12 +124,14 @@ func checksum(r Record) uint32 {
 }
 
 // Add counts a record as stored. Its offset must be the highest of its partition so far. Add returns how many
-// offsets lie between the record and the previous one.
+// offsets lie between the record and the previous one. Each partition begins at offset 0, so a first record with the
+// offset 500 follows 500 missing ones.
 func (p *Progress) Add(r Record) (missing uint64) {
 	part, known := p.partitions[r.Partition]
 	if known {
 		missing = uint64(r.Offset - part.last().Last - 1)
 	} else {
+		missing = uint64(r.Offset)
 		part = partition{MinTime: r.Time, MaxTime: r.Time}
 	}
 
