@@ -122,6 +122,9 @@ type SubscribeOptions struct {
 	//
 	// Subscribe returns ErrExpired if a time is before the oldest message of the stream. It does the same with First and
 	// Last, if all matching messages up to the moment are deleted. A position doesn't include the end.
+	//
+	// Subscribe returns ErrInvalid if From and Until are swapped, or are the same midnight. A start directly after the end
+	// is an empty range, and so is a position beyond it. See "Ranges that are refused" in docs/how-to/history.md.
 	Until Moment
 	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has
 	// no majority. The messages are correct and in order, but newer ones may be missing. AtTip, Tip, Latest and Last

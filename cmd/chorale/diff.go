@@ -13,7 +13,7 @@ import (
 
 // momentHelp lists the forms of a cli.Moment.
 const momentHelp = `  SEQ     after the message with this sequence number
-  TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
+  TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31; a date means 00:00
   AGE     this long ago: 90s, 2h, 3d
   now     after the newest message`
 
@@ -67,7 +67,7 @@ func (d *diffCmd) parse(cmd *cobra.Command, args []string) error {
 			return cli.Usagef("invalid moment %q: %w", text, err)
 		}
 	}
-	return cli.Filters(1)(cmd, args[:1])
+	return cmp.Or(cli.Filters(1)(cmd, args[:1]), cli.RefuseSameDate(d.since.String(), d.until.String()))
 }
 
 // jsonChange is the JSON form of a change.

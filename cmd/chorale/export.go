@@ -38,9 +38,9 @@ Deleted topics are left out. The command lists on stderr the deletions that happ
 exported part of the stream.
 
 --from and --until choose a part of the stream by sequence number (seq), time or age, and --where
-selects messages by their content. "chorale subscribe --help" explains all three. With --from
-latest, you get the last message of each topic. To copy a whole cluster with its seqs and times,
-use chorale backup.`
+selects messages by their content. "chorale subscribe --help" explains all three. A date means
+00:00, so all of January is --from 2026-01-01 --until 2026-02-01. With --from latest, you get the
+last message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`
 
 const exportExample = `  chorale export 'orders/**' --file orders.parquet
   chorale export 'orders/**' --from -1d --where 'json.total > 100' --file large.jsonl.zst
@@ -127,7 +127,7 @@ type exported struct {
 }
 
 func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
-	if err := e.check(cmd); err != nil {
+	if err := cmp.Or(e.check(cmd), cli.SettleRange(&e.from, &e.until)); err != nil {
 		return err
 	}
 

@@ -46,7 +46,7 @@ to stop at the tip, which is the current end of the stream.
   latest  the last message of each matching topic, and then all new ones
   tip     the next new message (Kafka's "latest")
   SEQ     this sequence number, a cluster-wide offset (at most the newest one plus 1)
-  TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
+  TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31; a date means 00:00
   -AGE    this long ago: -90s, -2h, -3d
 
 --until stops after a SEQ, or after the last message at or before a TIME or -AGE. Together with
@@ -55,7 +55,11 @@ output up to a TIME is complete, because the cluster gives every message that it
 afterwards a later time. With --stale, that isn't guaranteed. To continue after a TIME, pass that
 time plus one microsecond to --from.
 
---backward prints the same messages newest first. Without --until, it begins at the newest one.
+For all of January, use --from 2026-01-01 --until 2026-02-01. The command refuses a start that is
+after the end, and the same date at both ends.
+
+--backward prints the same messages newest first, so --from is still the older end. Without
+--until, it begins at the newest message.
 
 ` + whereHelp + `
 
@@ -194,6 +198,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	if err := api.CheckSubscriptionName(s.name); err != nil {
 		return cli.Usagef("--name: %w", err)
+	}
+	if err := cli.SettleRange(&s.from, &s.until); err != nil {
+		return err
 	}
 
 	s.timeoutSet = cmd.Flags().Changed("timeout")

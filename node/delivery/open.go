@@ -171,6 +171,7 @@ func (a *ReadQuota) Open(
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
 		r.After = at.Seq
+		r.Resumes = q.GetResume() != nil
 	case *api.SubscribeRequest_FromTime:
 		// A FromTime of 0 would mean that there is no start time.
 		r.FromTime = max(api.StartNanos(start.FromTime), 1)

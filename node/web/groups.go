@@ -145,7 +145,7 @@ func (x *exchange) groupStart() (*api.GroupStart, error) {
 		return &api.GroupStart{Start: &api.GroupStart_FromLast{FromLast: count}}, err
 	case "from":
 		q := &api.SubscribeRequest{}
-		err := setStart(q, x.query.Get(given), x.Now())
+		err := x.setStart(q, x.query.Get(given))
 		return toGroupStart(q), err
 	}
 	return nil, nil

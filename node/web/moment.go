@@ -61,10 +61,19 @@ func (x *exchange) moment(key string) (*api.Moment, error) {
 		return api.AtTime(at), nil
 	}
 	if age := parseDuration(text); age < 0 {
-		return api.AtTime(x.Now().Add(age)), nil
+		return api.AtTime(x.ago(age)), nil
 	}
 	return nil, invalid("%s = %.40q: want tip, a seq, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d",
 		key, text)
+}
+
+// ago returns the time of an age, which is negative. All ages of a request count from the same instant. Otherwise
+// from=-1h&until=-1h could be a swapped range.
+func (x *exchange) ago(age time.Duration) time.Time {
+	if x.agesFrom.IsZero() {
+		x.agesFrom = x.Now()
+	}
+	return x.agesFrom.Add(age)
 }
 
 // parseTime parses an RFC 3339 time from a URL, whose decoding turns the + of a time zone into a space.

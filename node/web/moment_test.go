@@ -34,7 +34,9 @@ func TestMoments(t *testing.T) {
 		"backward=true&last=2&until=4":  "4 2",
 		"backward=true&from=2&until=4":  "4 2",
 		"backward=true&from=-1h":        "5 4 2 1",
-		"backward=true&after=4&until=2": "",
+		"backward=true&after=4&until=4": "",
+		"from=5&until=4":                "",
+		"from=-61m&until=-61m":          "",
 	} {
 		var got []string
 		for _, m := range seqs.FindAllStringSubmatch(s.want(get+query, `200..."opened"..."end"`), -1) {
@@ -56,6 +58,22 @@ func TestMoments(t *testing.T) {
 		"backward=1&from=latest", "backward=1&wait=1s", "backward=1&report_live=1", "backward=1&until=3&extend=1",
 	} {
 		s.want(get+query, "400...INVALID")
+	}
+
+	for _, query := range []string{
+		"from=4&until=2", "after=3&until=2&extend=1", "backward=1&after=4&until=2", "from=-1s&until=-2h",
+		"backward=1&from=tip&until=-2h", "diff=-1h&until=-2h", "from=-1h&until=-2h&where=true",
+	} {
+		s.want(get+query, "400...swap them")
+	}
+	s.want(get+"from=2020-01-02T00:00:00%2B01:00&until=2020-01-02T00:00:00%2B01:00", "400...A date means 00:00")
+	s.want(get+"until=20270102", "416...not a Unix time or a date")
+
+	// A read that resumes beyond its end is complete.
+	last := lastID(s.want(get+"from=5&limit=1", `200..."seq":5`, sse))
+	s.want(get+"until=2&position="+url.QueryEscape(last), `200..."opened"..."end"`)
+	for _, id := range []string{last, "5"} {
+		s.want(get+"from=1&until=2", `200..."opened"..."end"`, sse, "Last-Event-ID: "+id)
 	}
 
 	// An EventSource continues where it was, with the same moments.

@@ -98,6 +98,9 @@ func (x *exchange) subscribe() error {
 	} else if err == nil { // a program may choose its start this way
 		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq}
 		q.Epoch = 0
+		if end, ok := q.Until.GetAt().(*api.Moment_Seq); ok { // an ID beyond the end is no swapped range
+			end.Seq = max(end.Seq, seq)
+		}
 	} else if f.id != "" {
 		p, err := verify.ParsePosition(f.id)
 		if err != nil {
@@ -192,12 +195,12 @@ func (x *exchange) readRequest() (q *api.SubscribeRequest, err error) {
 		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: after}
 		return q, err
 	case x.query.Has("from"):
-		return q, setStart(q, x.query.Get("from"), x.Now())
+		return q, x.setStart(q, x.query.Get("from"))
 	}
 	return q, nil
 }
 
-func setStart(q *api.SubscribeRequest, from string, now time.Time) error {
+func (x *exchange) setStart(q *api.SubscribeRequest, from string) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
 	at, timeErr := parseTime(from)
 	switch age := parseDuration(from); {
@@ -211,7 +214,7 @@ func setStart(q *api.SubscribeRequest, from string, now time.Time) error {
 	case timeErr == nil:
 		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(at)}
 	case age < 0:
-		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
+		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(x.ago(age))}
 	default:
 		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, "+
 			"or an age such as -2h or -3d", from)

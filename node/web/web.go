@@ -152,6 +152,7 @@ type exchange struct {
 	name      string // the part of the path that matches the route's {name}
 	operation operation
 	query     url.Values
+	agesFrom  time.Time // see ago
 
 	caller *service.Caller // nil for a public route
 	full   error           // set once the request has exceeded the memory budget; see kept

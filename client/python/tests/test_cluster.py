@@ -9,6 +9,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import datetime, timedelta
 from unittest import mock
 
 import chorale
@@ -262,6 +263,21 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual(raised.exception.gap, gaps[0])
         self.assertRaises(chorale.ExpiredError, list, self.client.diff("brief/**", since=0))
         self.assertRaises(chorale.ExpiredError, list, self.client.backward("brief/**", start=start))
+
+    def test_mistaken_ranges(self):
+        c, day, tick = self.client, datetime(2020, 1, 31), timedelta(microseconds=1)
+        c.publisher().publish(Message("range"))
+        m = c.get("range")
+
+        for read in c.subscribe, c.backward:
+            self.assertEqual(list(read("range", start=chorale.from_time(m.time), until=m.time)), [m])
+            self.assertEqual(list(read("range", start=chorale.from_time(m.time + tick), until=m.time)), [])
+            with self.assertRaisesRegex(chorale.InvalidError, "swap them"):
+                list(read("range", start=chorale.from_time(m.time + 2 * tick), until=m.time))
+            with self.assertRaisesRegex(chorale.InvalidError, "A date means 00:00"):
+                list(read("range", start=chorale.from_time(day), until=day))
+            with self.assertRaisesRegex(chorale.OutOfRangeError, "not a Unix time or a date"):
+                list(read("range", until=20270102))
 
     def test_history(self):
         c, p = self.client, self.client.publisher()

@@ -127,7 +127,14 @@ it("includes a message at its own time, and joins ranges at the next millisecond
     const before = await read({until: time});
     const after = await read({start: {time: new Date(time.getTime() + 1)}});
     assert.deepEqual([...before, ...after], texts(messages));
+
+    assert.deepEqual(await read({start: {time: new Date(time.getTime() + 1)}, until: time}), []);
+    await assert.rejects(read({start: {time: new Date(time.getTime() + 2)}, until: time}), /swap them/);
   }
+
+  const day = new Date(2020, 0, 31);
+  await assert.rejects(read({start: {time: day}, until: day}), /A date means 00:00/);
+  await assert.rejects(read({until: 20270102n}), /not a Unix time or a date/);
 });
 
 // Ends a stream after its first message, as if that message had had a batch of its own.

@@ -150,7 +150,7 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 		if since, _, err = st.seqsOf(ctx, q, q.Since, end); err != nil {
 			return q, 0, err
 		}
-		if err := st.refuseUnixTime(ctx, since); err != nil {
+		if err := st.refuseTimeAsSeq(ctx, since, q.Now); err != nil {
 			return q, 0, err
 		}
 		if since > q.Until {
@@ -169,32 +169,6 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 		q.Latest = q.Until
 	}
 	return q, since, nil
-}
-
-// farAhead is how many seqs an end must be ahead of the stream before refuseUnixTime takes it for a mistake.
-const farAhead = 100_000_000
-
-// refuseUnixTime returns a *BeyondEndError for a seq that was meant as a time. A subscription waits for a seq that is
-// beyond the end of the stream, and would wait for this one for ever. The number alone proves nothing, because a stream
-// can have that many messages.
-func (st *Stream) refuseUnixTime(ctx context.Context, seq uint64) error {
-	if !looksLikeUnixTime(seq) || seq < st.state.End()+farAhead {
-		return nil
-	}
-
-	end, err := st.node.ClusterEnd(ctx)
-	if err == nil && seq >= end+farAhead {
-		return &BeyondEndError{After: seq, End: end, moment: true}
-	}
-	return err
-}
-
-// looksLikeUnixTime reports whether n is a time between 2017 and 2096, in s, ms, µs or ns since 1970.
-func looksLikeUnixTime(n uint64) bool {
-	for n >= 4e9 {
-		n /= 1000
-	}
-	return n >= 1.5e9
 }
 
 // checkKept returns an *ExpiredError if a request for whatever the cluster keeps ends before the oldest message.

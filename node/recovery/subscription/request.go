@@ -16,7 +16,8 @@ type Request struct {
 	Filters []string
 	Slot    topic.Slot // limits the subscription to a part of the matching topics
 
-	After uint64 // start after this seq
+	After   uint64 // start after this seq
+	Resumes bool   // After is from a position, so it may be beyond the end of the range
 	// FromTime, FromTip and FromOldest override the field After. FromTip starts after the last message that was
 	// acknowledged before the call.
 	FromTime   int64
@@ -84,9 +85,10 @@ type BeyondEndError struct {
 }
 
 func (e *BeyondEndError) Error() string {
-	if looksLikeUnixTime(e.After) && e.After >= e.End+farAhead {
+	// A start at seq 20270101 arrives as the position 20270100.
+	if (looksLikeTime(e.After) || looksLikeTime(e.After+1)) && isFarAhead(e.After, e.End) {
 		return fmt.Sprintf("the seq is far beyond the end of the stream: the newest message is %d, "+
-			"and a plain number is a seq, not a Unix time: pass a time such as 2026-01-31T09:00:00Z, "+
+			"and a plain number is a seq, not a Unix time or a date: pass a time such as 2026-01-31T09:00:00Z, "+
 			"or a date value of your programming language", e.End)
 	}
 	if e.moment {

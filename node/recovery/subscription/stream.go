@@ -88,6 +88,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err := st.checkCluster(q.Cluster); err != nil {
 		return nil, err
 	}
+	if err := q.checkOrder(); err != nil {
+		return nil, err
+	}
 	if q.AdmitSearch == nil {
 		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
 	}
@@ -103,7 +106,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err := st.checkSeqs(q.After, q.Latest, q.Until, since); err != nil {
 		return nil, err
 	}
-	if err := st.refuseUnixTime(ctx, q.Until); err != nil {
+	if err := st.refuseTimeAsSeq(ctx, q.Until, q.Now); err != nil {
 		return nil, err
 	}
 
@@ -113,6 +116,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	}
 	after, err := st.startOf(ctx, q, filters, oldest, end)
 	if err != nil {
+		return nil, err
+	}
+	if err := q.checkSameDate(after); err != nil {
 		return nil, err
 	}
 	// A topic that has expired as a whole must read like one that never existed. So its new reader gets no gap.

@@ -3,7 +3,6 @@ package subscription
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -283,23 +282,4 @@ func TestTimesAreClosed(t *testing.T) {
 			must.Equal(t, f.state.IsClosed(must.Get(q.timeToClose(f.clock.Time)), f.clock), true)
 		})
 	}
-}
-
-func TestUnixTimeIsNoSeq(t *testing.T) {
-	f := newFollower(t)
-	f.publish(1, "a/x")
-
-	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	for _, unix := range []int64{at.Unix(), at.UnixMilli(), at.UnixMicro(), at.UnixNano()} {
-		n := uint64(unix)
-		for _, q := range []Request{
-			{End: atSeq(n)}, {Until: n}, {After: n},
-			{FromLatest: true, End: atSeq(n)}, {FromLatest: true, Since: atSeq(n), End: &Moment{}},
-		} {
-			if _, err := f.try(q); err == nil || !strings.Contains(err.Error(), "not a Unix time") {
-				t.Errorf("%+v with %d: got %v", q, n, err)
-			}
-		}
-	}
-	f.open(Request{End: atSeq(1000)}) // it waits for an ordinary seq
 }

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
@@ -32,6 +33,31 @@ class ClientTest extends RealCluster {
         assertEquals(List.of("1", "5"), stored("a"));
         assertEquals(List.of(2L, 1L),
                 client.topics(root + "**").stream().map(TopicStats::publishedMessages).toList());
+    }
+
+    @Test
+    void aMistakenRangeIsRefused() {
+        client.publish(message("t", "1"));
+        Instant time = client.get(root + "t").orElseThrow().time();
+        assertEquals(1, countBetween(time, time));
+        assertEquals(0, countBetween(time.plusNanos(1000), time));
+        assertThrows(InvalidException.class, () -> countBetween(time.plusNanos(2000), time));
+
+        Instant day = Instant.parse("2020-01-31T00:00:00Z");
+        assertThrows(InvalidException.class, () -> countBetween(day, day));
+        var untilDate = new SubscribeOptions(root + "t").until(20270102);
+        assertThrows(OutOfRangeException.class, () -> client.subscribe(untilDate));
+    }
+
+    private int countBetween(Instant from, Instant until) {
+        int count = 0;
+        var options = new SubscribeOptions(root + "t").start(Start.fromTime(from)).until(until);
+        try (Subscription subscription = client.subscribe(options)) {
+            for (Delivery message : subscription.messages()) {
+                count++;
+            }
+        }
+        return count;
     }
 
     @Test
