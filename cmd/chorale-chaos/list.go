@@ -149,13 +149,14 @@ func (f fault) WriteTable(w io.Writer) error {
 	}
 
 	if len(f.Options) > 0 {
-		fmt.Fprintln(t, "\nOPTION\tRANDOM VALUES\tMEANING")
+		fmt.Fprintln(t, "\nOPTION\tMEANING")
 	}
 	for _, o := range f.Options {
+		values := strings.Join(o.Values, " ")
 		if o.Others {
-			o.Help += "; other values work too"
+			values += "; other values work too"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", o.Name, strings.Join(o.Values, " "), o.Help)
+		fmt.Fprintf(t, "%s\t%s\n\t  random values: %s\n", o.Name, o.Help, values)
 	}
 
 	if f.Unavailable != "" {

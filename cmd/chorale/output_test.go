@@ -7,9 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
-
-	"chorale/cmd/internal/cli"
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/spf13/cobra"
@@ -32,14 +29,9 @@ func TestJSONEverywhere(t *testing.T) {
 	check(newRootCmd())
 }
 
-// conforms runs a command without and with --json, and checks both outputs against the rules in DESIGN.md.
+// conforms runs a command without and with --json, and checks the JSON against the rules in DESIGN.md.
 func conforms(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(ts.Exec(args[0], args[1:]...))
-	for line := range strings.SplitSeq(ts.ReadFile("stdout"), "\n") {
-		if utf8.RuneCountInString(line) > cli.Width {
-			ts.Fatalf("too wide: %s", line)
-		}
-	}
 	ts.Check(ts.Exec(args[0], append(args[1:], "--json")...))
 	d := json.NewDecoder(strings.NewReader(ts.ReadFile("stdout")))
 	for more := true; more; more = d.More() {

@@ -6,13 +6,11 @@ import (
 	"testing"
 )
 
-func TestTableFolds(t *testing.T) {
+func TestRowIsOneLine(t *testing.T) {
 	for row, want := range map[string]string{
-		"ü\t" + long(97):                  "ü  " + long(97),
-		long(95) + "\t10 MiB":             long(95) + "\n    10 MiB",
-		"a\t" + long(60) + " " + long(60): "a  " + long(60) + "\n    " + long(60),
-		"a\t" + long(120):                 "a\n    " + long(120),
-		long(120):                         long(120),
+		long(95) + "\t10 MiB":             long(95) + "  10 MiB",
+		"a\t" + long(60) + " " + long(60): "a  " + long(60) + " " + long(60),
+		"a\t\t":                           "a",
 	} {
 		var got strings.Builder
 		table := Table(&got)

@@ -16,7 +16,7 @@ func init() {
 		Details: "The nodes switch to the other binary one at a time, and the two versions must work together. " +
 			"The second node stays down for the duration, so that a majority of three needs both versions. " +
 			"With this fault, payloads are JSON and a few are large, so that compressors differ. " +
-			"If the target is all, the nodes don't go back, because the cluster may have started to use new features.",
+			"If the target is all, the nodes don't go back, because the cluster may already use new features.",
 		Needs:   testbed.Versions,
 		Targets: []string{"leader", "follower", "majority"},
 		Alone:   true, // two overlapping upgrades could upgrade all nodes, which can't be undone
