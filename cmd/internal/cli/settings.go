@@ -26,6 +26,9 @@ const envPrefix = "CHORALE_"
 // confirm every deletion.
 var commandLineOnly = []string{"config", "help", "version", "yes"}
 
+// otherVariables have the prefix of settings, but are meant for other programs: compose.yaml reads CHORALE_IMAGE.
+var otherVariables = []string{"CHORALE_IMAGE"}
+
 // setting is a value from the environment or the config file.
 type setting struct {
 	value string
@@ -144,7 +147,7 @@ func warnUnknown(cmd *cobra.Command) {
 	for _, v := range os.Environ() {
 		name, value, _ := strings.Cut(v, "=")
 		word, ours := strings.CutPrefix(name, envPrefix)
-		if value == "" || !ours || slices.Contains(known, word) {
+		if value == "" || !ours || slices.Contains(known, word) || slices.Contains(otherVariables, name) {
 			continue
 		}
 		if hint := didYouMean(word, known, envPrefix); hint != "" {
