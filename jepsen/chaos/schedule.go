@@ -72,6 +72,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 	nodes, err := victims(stopCtx, r.cluster, e.Target, rng)
 
 	done := &report.Event{Fault: e.Fault, Line: e.Describe(e.Target), Victims: namesOf(nodes), Began: r.rec.Now()}
+	done.Summary = f.Summary
 	done.Consumer = e.Options[faults.ConsumerOption]
 	done.Optional = slices.Contains(r.scenario.Optional, e.Fault)
 	r.mu.Lock()

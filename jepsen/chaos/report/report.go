@@ -48,7 +48,8 @@ type Run struct {
 // Event is a fault that was injected.
 type Event struct {
 	Fault    string         `json:"fault"`
-	Line     string         `json:"line"` // as in the scenario, without the time
+	Summary  string         `json:"summary,omitempty"` // what this kind of fault does
+	Line     string         `json:"line"`              // as in the scenario, without the time
 	Victims  []string       `json:"victims"`
 	Consumer string         `json:"consumer,omitempty"` // the victim, if it is a consumer
 	Began    time.Duration  `json:"began"`

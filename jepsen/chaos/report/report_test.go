@@ -34,6 +34,7 @@ func TestPage(t *testing.T) {
 			},
 		},
 	}
+	r.Events[0].Summary = "cut the power"
 	r.Evidence.Soak = &judge.Soak{Ended: 4 * time.Second}
 	for i := range 4 {
 		u := judge.Usage{At: time.Duration(i) * time.Second, Values: map[judge.Resource]float64{judge.Sockets: float64(i)}}
@@ -57,7 +58,7 @@ func TestPage(t *testing.T) {
 	b, _ := os.ReadFile(filepath.Join(dir, PageFile))
 	for _, want := range []string{
 		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2",
-		"n2 didn&#39;t deliver the whole stream",
+		"n2 didn&#39;t deliver the whole stream", "cut the power",
 		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;",
 		"[ERROR] &lt;script&gt;", ">app1</text>", `class="paused"><title>app1 from 1.0 s to 2.0 s`,
 		"a soak of 4s is too short", "<td>sockets<td>0<td>1<td>2<td>3", ">sockets</text>",
