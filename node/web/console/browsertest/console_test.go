@@ -454,7 +454,7 @@ func (v visit) absence(t *testing.T) {
 	v.publish(t, "filler", "x")
 	v.open("cluster")
 	v.see("main", id+" ...paused...It was last seen ... ago, at message #..."+
-		"Start it, or if it won't come back, remove it...up to ...message")
+		"Start it, or if it won't come back, remove it...runbooks/lost-node.md...up to ...message")
 	if v.has(".problems", "at message #0") {
 		t.Errorf("the position is missing: %s", v.text(".problems"))
 	}
@@ -537,6 +537,7 @@ func (v visit) members(t *testing.T) {
 
 	must.OK(t, v.Nodes[1].Kill())
 	v.see(".problems", "The cluster has no leader...n2 ...It was last seen") // only the page remembers that
+	v.see(".problems", "runbooks/lost-majority.md...You can't remove a node")
 	v.audit("cluster-broken")
 	must.OK(t, v.Nodes[0].Kill())
 	v.see("[role=alert]", "This node doesn't answer")

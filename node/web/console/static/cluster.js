@@ -85,8 +85,8 @@ function totals(cluster) {
     ["Messages", count(messagesAfter(cluster, 0)), messagesAfter(cluster, 0) > 0 && `newest ${ago(status.last_time)}`],
     ["Topics", count(status.topics)],
     [
-      "On each disk", bytes(status.history.bytes),
-      `compressed, in ${plural(status.history.segments + status.history.stores, "data file")}`
+      "Data files", bytes(status.history.bytes),
+      `compressed, in ${plural(status.history.segments + status.history.stores, "file")}, without the Raft log`
     ],
   );
 }

@@ -1,7 +1,7 @@
 // The Consumers page: the groups, those with problems first, and the open subscriptions.
 
 import {get, refreshing} from "./api.js";
-import {badge, card, empty, field, form, h, link, soft, table, textInput} from "./dom.js";
+import {badge, card, empty, field, form, h, levelList, levels, link, soft, table, textInput} from "./dom.js";
 import {count, plural} from "./format.js";
 import {groupPage} from "./group.js";
 import {age, listPause, record, risk, sparkline, stateOf, states, trend, waiting, waits} from "./lag.js";
@@ -46,8 +46,8 @@ function stateLinks(list, chosen, here) {
 function groupTable(list, state, here) {
   const shown = list.groups.length, total = state ? list.states[state] ?? 0 : list.total;
   if (shown === 0) return empty("No group is in this state now.");
-  const name = (g) => [h("div", h("a.topic", {href: link("consumers", {group: g.name})}, h("strong", g.name))),
-    soft("reads ", h("span.topic", g.filters.join(", ")),
+  const name = (g) => [h("div", h("a.topic", {href: link("consumers", {group: g.name})}, h("strong", levels(g.name)))),
+    soft("reads ", h("span.topic", levelList(g.filters)),
       g.filter_count > g.filters.length && ` and ${count(g.filter_count - g.filters.length)} more`),
   ];
   const condition = (g) => {

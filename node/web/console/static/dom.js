@@ -72,6 +72,17 @@ export const card = (title, about, ...children) =>
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const notice = (tone, ...children) => h(`div.notice.${tone}`, {role: tone === "bad" && "alert"}, children);
 
+// levels prepares a topic or a filter for a table. If its column is narrow, the name breaks after a slash, and not in
+// the middle of a word. A level of more than 24 characters may break anywhere, so that the table still fits the page.
+export function levels(name) {
+  const unbroken = (level) => (level.length > 24 ? level : h("span.unbroken", level));
+  return name.split(/(?<=\/)/).map((level) => [unbroken(level), h("wbr")]);
+}
+
+// levelList is like levels, for several names with commas between them.
+export const levelList = (names) =>
+  names.map((name, i) => (i < names.length - 1 ? [levels(`${name},`), " "] : levels(name)));
+
 export const soft = (...children) => h("span.soft", children);
 export const empty = (...children) => h("p.empty", children);
 export const field = (label, control) => h("label.field", h("span", label), control);
@@ -116,15 +127,15 @@ export function table(columns, items, kind = "stacked") {
 // crumbs shows breadcrumbs from the root of the topic tree to a name. target(prefix) returns the attributes of a step's
 // link.
 export function crumbs(name, target) {
-  const levels = name ? name.split("/") : [];
+  const parts = name ? name.split("/") : [];
   const step = (label, depth) => {
     const attributes = {
-      ...target(levels.slice(0, depth).join("/")),
-      "aria-current": depth === levels.length && "location"
+      ...target(parts.slice(0, depth).join("/")),
+      "aria-current": depth === parts.length && "location"
     };
     return h("li", h("a", attributes, label));
   };
-  return h("nav.crumbs", {"aria-label": "Subtree"}, h("ol", ["All topics", ...levels].map(step)));
+  return h("nav.crumbs", {"aria-label": "Subtree"}, h("ol", ["All topics", ...parts].map(step)));
 }
 
 // download saves bytes or a blob as a file.

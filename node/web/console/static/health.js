@@ -61,6 +61,8 @@ const grpcNoise = /rpc error: .*Error while dialing: (.*)"$/;
 
 const tones = ["bad", "warn", "plain"];
 
+const runbook = (name) => `docs/how-to/runbooks/${name}.md`;
+
 const problem = (tone, title, advice, href) => ({tone, title, advice, href});
 
 // problems lists what is wrong, the worst first. subscriptions is the answer of /v1/subscriptions, and ofGroups has the
@@ -72,7 +74,8 @@ export function problems(cluster, subscriptions, ofGroups = []) {
   ];
   if (!cluster.leader_id) {
     all.unshift(problem("bad", "The cluster has no leader",
-      `Nothing can be published until ${majority(voters(cluster).length)} voters run and reach each other.`));
+      `Nothing can be published until ${majority(voters(cluster).length)} voters run and reach each other. ` +
+        `If a majority of the voters has lost its data for good, follow the runbook ${runbook("lost-majority")}.`));
   }
   if (subscriptions.behind > 0) {
     const [worst] = subscriptions.subscriptions;
@@ -111,7 +114,7 @@ function reported(cluster) {
 function* nodeProblems(cluster, node) {
   const {member, status} = node, id = member.node_id;
   if (member.refused) return;
-  if (!status) return yield absence(node);
+  if (!status) return yield absence(cluster, node);
   const {disk} = status;
   if (lag(cluster, node) > 0)
     yield problem("warn", `${id} lags by ${plural(lag(cluster, node), "message")}`, causeOfLag(cluster, status));
@@ -122,16 +125,19 @@ function* nodeProblems(cluster, node) {
   }
 }
 
-function absence(node) {
+function absence(cluster, node) {
   const {node_id: id, gossip} = node.member;
-  const next = `${sighting(node)} Start it, or if it won't come back, remove it.`;
   const [title, cause] = {
     drained: ["was drained", "An operator stopped it for maintenance."],
     left: ["was stopped", "Its process was told to end."],
     dead: ["is down", "It has crashed, it is paused, or the network to it is broken."],
   }[gossip] ??
     ["doesn't answer", "It is starting, overloaded or paused, or its API port can't be reached."];
-  return problem("bad", `${id} ${title}`, `${cause} ${next}`, link("operate"));
+  const advise = (next, href) => problem("bad", `${id} ${title}`, `${cause} ${sighting(node)} ${next}`, href);
+
+  if (!cluster.leader_id) return advise("Start it. You can't remove a node while the cluster has no leader.");
+  return advise(
+    `Start it, or if it won't come back, remove it. See the runbook ${runbook("lost-node")}.`, link("operate"));
 }
 
 // causeOfLag finds the step at which the messages are held up on their way to a node.

@@ -2,7 +2,7 @@
 
 import {get, post, remove} from "./api.js";
 import {confirmChange} from "./confirm.js";
-import {card, h, soft, table} from "./dom.js";
+import {card, h, levels, soft, table} from "./dom.js";
 import {ago, count, plural} from "./format.js";
 
 const shown = 10;
@@ -23,7 +23,7 @@ export async function lettersCard({name, dead_letters}, mayChange, signal) {
   return card("Dead letters", about,
     table(
       [
-        {title: "Message", cell: ({input}) => [h("div.topic", input.topic), soft(`#${input.seq}`)]},
+        {title: "Message", cell: ({input}) => [h("div.topic", levels(input.topic)), soft(`#${input.seq}`)]},
         {title: "Reason", kind: "wide", cell: (letter) => letter.reason},
         {title: "Failed", kind: "number.minor", cell: (letter) => ago(letter.time)},
         {title: "Change", cell: ({id, input}) => buttons({id}, `message #${input.seq}`, "")},

@@ -43,7 +43,7 @@ function membersCard({caller, signal}) {
         "return. Each change shows its consequences first.",
       refreshing(signal, async () => memberTable(await get("cluster", {}, signal), caller)),
       h("p.about", "To add a node, start it with an empty data directory and ", h("code", "--join"),
-        ". It copies the data, and then it votes.")),
+        ". It normally votes within seconds, and is ready when it has copied enough to read all messages.")),
   ];
 }
 

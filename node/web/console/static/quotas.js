@@ -2,7 +2,7 @@
 
 import {get, post, refreshing, remove} from "./api.js";
 import {confirmChange, removed} from "./confirm.js";
-import {card, empty, field, form, h, meter, notice, select, soft, table, textInput} from "./dom.js";
+import {card, empty, field, form, h, levels, meter, notice, select, soft, table, textInput} from "./dom.js";
 import {bytes, count} from "./format.js";
 import {changedLimits, changeParameters, counts, describeChange, limitFields, limitText, sizes} from "./limits.js";
 
@@ -58,7 +58,7 @@ function quotaTable(quotas, editor) {
   };
   const name = (quota) => (quota.default ? h("strong", "New tenants")
       : quota.token                      ? [soft("token "), h("strong", quota.token)]
-                                         : h("span.topic", quota.subtree));
+                                         : h("span.topic", levels(quota.subtree)));
   const buttons = (quota) => h("div.buttons",
     h("button",
       {"aria-label": `Edit the quota of ${owner(quota)}`, disabled: !editor, onclick: () => editor.load(quota)},

@@ -2,7 +2,7 @@
 
 import {get, post, refreshing, remove} from "./api.js";
 import {confirmChange, impactNotice, missNotice, removed} from "./confirm.js";
-import {card, empty, field, form, h, soft, table, textInput} from "./dom.js";
+import {card, empty, field, form, h, levels, soft, table, textInput} from "./dom.js";
 import {bytes, count, duration, parseSize, plural} from "./format.js";
 
 export function retentionCard({caller, signal}) {
@@ -20,7 +20,7 @@ export function retentionCard({caller, signal}) {
       ? empty("There is no policy, so all messages are kept.")
       : table(
           [
-            {title: "Filter", cell: (p) => h("span.topic", p.filter)},
+            {title: "Filter", cell: (p) => h("span.topic", levels(p.filter))},
             {title: "Age", kind: "number", cell: age},
             {title: "Size", kind: "number", cell: (p) => limit(p.max_bytes, bytes)},
             {title: "Messages per topic", kind: "number", cell: (p) => limit(p.keep_last, count)},

@@ -1,7 +1,7 @@
 // The open subscriptions on the Consumers page.
 
 import {get, refreshing} from "./api.js";
-import {badge, card, empty, h, link, notice, soft, table} from "./dom.js";
+import {badge, card, empty, h, levels, link, notice, soft, table} from "./dom.js";
 import {ago, count, digits, duration} from "./format.js";
 
 const reasons = {
@@ -47,11 +47,10 @@ function subscriptionTable({subscriptions, total, behind, silent_nodes}, search)
     notice("warn", `No answer from ${silent_nodes.join(", ")}, so this list may be incomplete.`);
   if (total === 0)
     return [silent, empty(search ? "No subscription matches." : "No client is subscribed outside of a group now.")];
-  const filters =
-    (s) => [s.filters.slice(0, 3).map(
-              (filter) =>
-                line(h("a.topic", {href: link("recovery", {filter, from: (s.handled ?? s.position) + 1})}, filter))),
-      s.filter_count > 3 && soft(`and ${count(s.filter_count - 3)} more`),
+  const filterLink = (s, filter) =>
+    h("a.topic", {href: link("recovery", {filter, from: (s.handled ?? s.position) + 1})}, levels(filter));
+  const filters = (s) => [s.filters.slice(0, 3).map((filter) => line(filterLink(s, filter))),
+    s.filter_count > 3 && soft(`and ${count(s.filter_count - 3)} more`),
   ];
   return [
     h("p.about", `${count(total)} open, ${behind ? count(behind) : "none"} behind. `,

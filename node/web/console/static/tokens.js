@@ -2,7 +2,7 @@
 
 import {get, post, refreshing, remove} from "./api.js";
 import {confirmChange} from "./confirm.js";
-import {card, empty, field, form, h, notice, select, soft, table, textArea, textInput} from "./dom.js";
+import {card, empty, field, form, h, levelList, notice, select, soft, table, textArea, textInput} from "./dom.js";
 import {count, plural, timestamp} from "./format.js";
 
 const mostShown = 200;
@@ -45,7 +45,7 @@ export function tokensCard({parameters: {search = ""}, caller, signal}, searchFo
   ];
 }
 
-const filterList = (filters) => [h("span.topic", filters.slice(0, 10).join(", ")),
+const filterList = (filters) => [h("span.topic", levelList(filters.slice(0, 10))),
   filters.length > 10 && ` and ${count(filters.length - 10)} more`];
 
 function tokenTable(tokens, caller) {
