@@ -141,13 +141,18 @@ func (n *Node) AppliedAll() bool {
 	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !n.fsm.applying.Load()
 }
 
+// StateIndex returns the index of the last entry that has really been applied. Raft's own applied index includes the
+// entries that it has only queued for the state machine, so after a restart it jumps from 0 to the end of the log.
+func (n *Node) StateIndex() uint64 {
+	index := n.fsm.state.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
+	if queued := n.Progress().Applied; n.AppliedAll() {
+		index = max(index, queued)
+	}
+	return index
+}
+
 // Replayed reports whether the node has reapplied every entry that it may have applied before its restart. If a leader
 // has since truncated this node's log, reaching the end of the shorter log is enough. Call it after Start.
 func (n *Node) Replayed() bool {
-	r := n.running()
-	index := n.fsm.state.View().Index // doesn't count Raft's internal entries, which may be at the end of the log
-	if n.AppliedAll() {
-		index = max(index, r.AppliedIndex())
-	}
-	return index >= min(n.previousEnd, r.LastIndex())
+	return n.StateIndex() >= min(n.previousEnd, n.running().LastIndex())
 }

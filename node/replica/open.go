@@ -30,8 +30,8 @@ import (
 // Open creates a replica and opens its data files. Call Run to start the replica.
 //
 // Some parts need each other, so callbacks refer to fields that are set later. The contexts replayed, caughtUp and
-// mayFree are one-time signals, which fire when they are canceled: the old log is applied, the node can serve clients,
-// and it may delete leftover files. Each constant named "…Share" is the divisor of the heap for one buffer.
+// mayDeleteFiles are one-time signals, which fire when they are canceled: the old log is applied, the node can serve
+// clients, and it may delete leftover files. Each constant named "…Share" is the divisor of the heap for one buffer.
 func Open(s Settings, env Environment) (*Replica, error) {
 	s = s.withDefaults()
 	if err := s.Compaction.Validate(); err != nil {
@@ -68,7 +68,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.replayed, r.setReplayed = context.WithCancel(context.Background())
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
-	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
+	r.mayDeleteFiles, r.allowFileDeletion = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
 	witness := func() consensus.Witness { return r.raft.Witness() }
 	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
@@ -128,21 +128,21 @@ func (r *Replica) openFiles() (err error) {
 
 	r.space = disk.NewSpaceMonitor(r.watchedSpace(), r.history.Unwritten, s.DiskReserve, r.log)
 	r.files, err = repair.New(repair.Options{
-		History:    r.history,
-		Builds:     r.builds,
-		Peers:      r.env.Peers,
-		FetchRate:  s.FetchRate,
-		Spare:      r.space.Spare,
-		Jobs:       r.jobSeqs,
-		Fits:       func(bytes int64) bool { return bytes < r.space.Status().AboveReserve() },
-		Current:    func() bool { return r.raft.AppliedAll() },
-		Root:       watched,
-		Dir:        Dir,
-		Log:        r.log,
-		ScrubEvery: s.ScrubEvery,
-		ScrubRate:  s.ScrubRate,
-		CaughtUp:   r.caughtUp.Done(),
-		MayFree:    r.mayFree.Done(),
+		History:        r.history,
+		Builds:         r.builds,
+		Peers:          r.env.Peers,
+		FetchRate:      s.FetchRate,
+		Spare:          r.space.Spare,
+		Jobs:           r.jobSeqs,
+		Fits:           func(bytes int64) bool { return bytes < r.space.Status().AboveReserve() },
+		Current:        func() bool { return r.raft.AppliedAll() },
+		Root:           watched,
+		Dir:            Dir,
+		Log:            r.log,
+		ScrubEvery:     s.ScrubEvery,
+		ScrubRate:      s.ScrubRate,
+		CaughtUp:       r.caughtUp.Done(),
+		MayDeleteFiles: r.mayDeleteFiles.Done(),
 		Objects: repair.ObjectOptions{
 			Client:      r.cold,
 			Local:       s.LocalHistory,
@@ -253,16 +253,16 @@ func (r *Replica) createDuties() {
 	}
 
 	r.builder = &compaction.Builder{
-		State:     r.fsm.FSM,
-		History:   r.history,
-		Space:     r.space,
-		Pressure:  &r.pressure,
-		Builds:    r.builds,
-		Admission: r.env.Admission,
-		Rate:      s.CompactRate,
-		MayFree:   r.mayFree.Done(),
-		CaughtUp:  r.caughtUp.Done(),
-		Log:       r.log,
+		State:          r.fsm.FSM,
+		History:        r.history,
+		Space:          r.space,
+		Pressure:       &r.pressure,
+		Builds:         r.builds,
+		Admission:      r.env.Admission,
+		Rate:           s.CompactRate,
+		MayDeleteFiles: r.mayDeleteFiles.Done(),
+		CaughtUp:       r.caughtUp.Done(),
+		Log:            r.log,
 	}
 
 	r.duties = &leader.Duties{

@@ -59,7 +59,12 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 			". If that rate is above 0, raise the node's --fetch-rate, and check its disk and its CPU load. "+
 			"Otherwise run chorale verify, to see whether other nodes have the files")
 	} else if s.Fetch.Missing > 0 {
-		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
+		text := s.Fetch.String()
+		if r.HasHistory() { // explains why the node can be ready and healthy meanwhile
+			text = "it can already read all messages, from the older files that a merge has replaced or from the " +
+				"object store. Of the current files, " + text
+		}
+		add(status.KindFilesMissing, status.Note, "copies files from other nodes", text)
 	}
 	if bad := s.Scrub.LastBad; time.Since(bad.Time) < damageShown {
 		add(status.KindFilesDamaged, status.Warning, "has found a damaged or missing file",
@@ -108,7 +113,8 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
 				"the node is still a member of the cluster. Start it again, with an empty data directory "+
-					"if its disk is lost. To remove it for good, run chorale members delete "+string(id))
+					"if its disk is lost. To remove it for good, run chorale members delete "+string(id)+
+					". See the runbook docs/how-to/runbooks/lost-node.md")
 		}
 	}
 

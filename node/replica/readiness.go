@@ -19,9 +19,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides whether a node is ready. There are three levels, and each includes the one before.
-// ClusterReadiness asks whether the node is an up-to-date member. Readiness asks whether it can serve clients.
-// Replica.Status also asks whether the cluster could rely on it, which a rolling restart must wait for.
+// This file decides whether a node is ready. There are three levels, and each includes the one before:
+//
+//  1. ClusterReadiness: the node is an up-to-date member of its cluster.
+//  2. Readiness: it can serve clients. Otherwise it refuses their requests.
+//  3. The readiness in Replica.Status: it can read all messages, and the cluster could rely on it if another node were
+//     stopped. This is the "ready" of /readyz and chorale status, for which a rolling restart waits.
+//
+// For example, a new node that has the log, but still lacks old messages, is at level 2. It accepts publishes and
+// serves new messages, but an operator must not stop the next node yet.
 
 const (
 	catchUpCheck = 50 * time.Millisecond
@@ -71,8 +77,7 @@ func (o *Blockers) reach(leader raft.ServerID) status.Readiness {
 // Blockers returns the place where other parts of the node report what the replica can't find by itself.
 func (r *Replica) Blockers() *Blockers { return &r.blockers }
 
-// Readiness says whether this node can serve clients. It is cheap enough for each request. It leaves out the reasons
-// with which a node still serves; Status has those too.
+// Readiness says whether this node can serve clients (level 2 above). It is cheap enough for each request.
 func (r *Replica) Readiness() status.Readiness {
 	if joining := r.blockers.joining.Load(); joining != nil {
 		return *joining
@@ -98,13 +103,11 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 	case len(r.raft.Servers()) == 0:
 		return status.NotReady(status.NoCluster, "waiting to become part of a cluster")
 	case r.raft.Passive():
+		// Another process may run with a copy of this data directory. Until that is ruled out, Raft is passive: the node
+		// neither votes nor helps to commit, because the two processes could otherwise vote twice under one ID.
 		return status.NotReady(status.Passive, "making sure that no other process runs as this node")
-	case r.caughtUp.Err() == nil:
-		if r.raft.Elected() == "" {
-			return status.NotReady(status.NoLeader, "waiting for a leader")
-		}
-		p := r.raft.Progress()
-		return status.NotReady(status.CatchingUp, replayProgress(p.Applied, max(p.Commit, r.raft.LeaderCommit())))
+	case !r.CaughtUp():
+		return r.replay().readiness()
 	case r.fsm.Cluster() == (raftfsm.ClusterID{}):
 		return status.NotReady(status.NoCluster, "waiting for the cluster to be bootstrapped")
 	}
@@ -122,29 +125,36 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 	return status.Readiness{}
 }
 
-// counts says whether the cluster could rely on this node if another one were stopped. Supervisors stop the next node
-// as soon as all are ready.
-//
-// mayBeCopy means that the node couldn't rule out at its start that another process runs with the same data. The doubt
-// ends when the member list has this run (this start of the node). unasked counts the seconds without a health request.
-func (r *Replica) counts(s *status.Status) status.Readiness {
+// quorumReadiness says whether the quorum could rely on this node if another one were stopped. It is the last check of
+// level 3, because a rolling restart stops the next node as soon as all are ready.
+func (r *Replica) quorumReadiness(s *status.Status) status.Readiness {
 	m, listed := r.State().Members().Find(string(s.ID))
 	votes := slices.Contains(voters.Of(r.raft.Servers()), s.ID)
+	awaitsPromotion := !votes && (m.Voter || !listed)
+	noHealthRequests := r.progress.unasked.Load() > unaskedChecks
+
+	// If nothing answered at the node's previous address, the original may only be cut off, and this process may run on
+	// a copy of its data directory. The leader rules that out when it records this process in the member list.
+	mayBeOutdatedCopy := r.mayBeCopy && m.Run != r.settings.Run
+
+	// If too few voters work, publishing has stopped anyway. A node with a full disk then stays ready, because readers
+	// and chorale retention set still need it.
+	fullFollower := votes && s.Disk.Low && s.Role != status.RoleLeader
+	othersCanPublish := s.Quorum.Working() >= s.Quorum.Majority()
 
 	var why string
 	switch behind := r.fallsBehind(); {
 	case behind != "":
 		why = "it " + behind + ": check its disk, its CPU load and its network"
-	case r.progress.unasked.Load() > unaskedChecks:
+	case noHealthRequests:
 		why = "the leader doesn't reach its API: check its --advertise and --api-addr, and the firewall"
-	case r.mayBeCopy && m.Run != r.settings.Run:
+	case mayBeOutdatedCopy:
 		why = "nothing answers at the node's previous address, and the leader hasn't confirmed yet that this data " +
 			"directory is the node's newest copy"
-	case !votes && (m.Voter || !listed):
+	case awaitsPromotion:
 		why = "it doesn't vote yet: the leader promotes it to a voter when it has caught up with the log, " +
 			"and most voters have all data files"
-	// Without a working majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
-	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Working() >= s.Quorum.Majority():
+	case fullFollower && othersCanPublish:
 		why = "its disk is nearly full, so the cluster needs the other voters"
 	default:
 		return status.Readiness{}
@@ -172,9 +182,12 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if r.raft.Replayed() {
 			r.setReplayed()
 		}
-		// A node with a full disk may be unable to catch up before it has deleted files.
-		if r.space.Status().Low && (r.replayed.Err() != nil || r.ServesStale()) {
-			r.setMayFree()
+
+		// A node normally deletes leftover files only after it has caught up. With a full disk, it may need their space
+		// to catch up. It may then begin as soon as it has replayed enough of its own log to know which files it needs.
+		knowsItsFiles := r.replayed.Err() != nil || r.ServesStale()
+		if r.space.Status().Low && knowsItsFiles {
+			r.allowFileDeletion()
 		}
 
 		commit := r.raft.CommitIndex() // it covers only the entries that have arrived
@@ -221,11 +234,48 @@ func (r *Replica) ServesStale() bool {
 	return current && running && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
 }
 
-// replayProgress describes how much of the log a starting node has applied.
-func replayProgress(applied, commit uint64) string {
-	if applied >= commit {
-		return "waiting for the leader's newest messages"
+// replay is how far a starting node has got with the log.
+type replay struct {
+	// These are Raft indexes. The node has started with a snapshot at from, and must reach goal.
+	from, applied, goal uint64
+
+	knowsLeader, leads bool
+}
+
+func (r *Replica) replay() replay {
+	p := replay{
+		from:        r.replayFrom.Load(),
+		applied:     r.raft.StateIndex(),
+		goal:        max(r.env.CommitIndex, r.raft.CommitIndex(), r.raft.LeaderCommit()),
+		knowsLeader: r.raft.Elected() != "",
+		leads:       r.raft.IsElected(),
 	}
-	return fmt.Sprintf("catching up: %d %% of the log, applied index %d, committed %d",
-		100*applied/commit, applied, commit)
+	if p.leads { // it will commit its whole log
+		p.goal = r.raft.Progress().Last
+	}
+	return p
+}
+
+// readiness says what the node is waiting for.
+func (p replay) readiness() status.Readiness {
+	replaying := p.applied < p.goal
+	switch {
+	case !p.knowsLeader && replaying:
+		return status.NotReady(status.NoLeader, "waiting for a leader, and "+p.progress())
+	case !p.knowsLeader:
+		return status.NotReady(status.NoLeader, "waiting for a leader")
+	case replaying:
+		return status.NotReady(status.CatchingUp, p.progress())
+	case p.leads:
+		return status.NotReady(status.CatchingUp, "taking over as the leader")
+	}
+	return status.NotReady(status.CatchingUp, "waiting for the leader's newest messages")
+}
+
+// progress describes an unfinished replay. Its percentage leaves out the snapshot, or a node with a long history would
+// always begin at 99 %.
+func (p replay) progress() string {
+	from := min(p.from, p.applied)
+	return fmt.Sprintf("catching up: %d %% of the log, applied index %d of %d",
+		100*(p.applied-from)/(p.goal-from), p.applied, p.goal)
 }

@@ -142,15 +142,17 @@ type Replica struct {
 	// Readiness and problems.
 	blockers Blockers
 	progress progress
+	// replayFrom is the index of the snapshot with which the node has started, or 0.
+	replayFrom atomic.Uint64
 
 	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
 	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
-	// mayFree is canceled when the replica may delete leftover and uploaded files. That is when it has caught up, or
-	// earlier if it needs the space to catch up.
-	mayFree    context.Context
-	setMayFree context.CancelFunc
+	// mayDeleteFiles is canceled when the replica may delete leftover and uploaded files. That is when it has caught
+	// up, or earlier if it needs the space to catch up.
+	mayDeleteFiles    context.Context
+	allowFileDeletion context.CancelFunc
 
 	// life ends when the replica begins to stop. Its cause says why.
 	life context.Context

@@ -37,6 +37,7 @@ func (r *Replica) Run(ctx context.Context) error {
 		}
 		return fmt.Errorf("start raft: %w", err)
 	}
+	r.replayFrom.Store(r.fsm.View().Index)
 	defer context.AfterFunc(ctx, func() { r.stop(nil) })()
 
 	var tasks sync.WaitGroup

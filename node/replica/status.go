@@ -19,8 +19,8 @@ var roles = map[raft.RaftState]status.Role{
 // Status returns the current status. It looks at all files, so don't call it for each request.
 //
 // Its readiness is stricter than Replica.Readiness, because a rolling restart stops the next node once all are ready.
-// The node must also reach the leader's API (reach), have its files, have purged erased messages, and be one on which
-// the cluster can count (counts). Only the leader knows the quorum, so that comes from its last health request.
+// The node must also reach the leader's API (reach), be able to read all messages, have purged erased messages, and be
+// one on which the quorum can rely. Only the leader knows the quorum, so that comes from its last health request.
 func (r *Replica) Status() status.Status {
 	job, _ := r.fsm.Job()
 	s := status.Status{
@@ -51,13 +51,13 @@ func (r *Replica) Status() status.Status {
 	if r.raft.Started() {
 		p := r.raft.Progress()
 		s.Role = roles[p.State]
-		s.Applied = p.Applied
+		s.Applied = r.raft.StateIndex()
 		s.Last = p.Last
 		s.Commit = p.Commit
 		s.Term = p.Term
 	}
 
-	// Add the reasons with which a node still serves requests. The first one that applies is reported.
+	// These checks make the node unready, but don't make it refuse requests. The first one that fails is reported.
 	if s.Readiness.Ready() {
 		leader, _ := r.raft.Leader()
 		s.Readiness = r.blockers.reach(leader)
@@ -78,7 +78,7 @@ func (r *Replica) Status() status.Status {
 	}
 	s.Quorum = r.leaderHealthRequest().Quorum
 	if s.Readiness.Ready() {
-		s.Readiness = r.counts(&s)
+		s.Readiness = r.quorumReadiness(&s)
 	}
 
 	s.Erasures, _ = r.fsm.Erasures()

@@ -12,14 +12,20 @@ import (
 	"chorale/node/status"
 )
 
-// TestReplayProgress: a node that has applied the whole log doesn't claim to be at 100 %.
+// TestReplayProgress checks what a starting node says. A leader must never claim to wait for the leader.
 func TestReplayProgress(t *testing.T) {
-	for applied, want := range map[uint64]string{
-		3: "catching up: 50 % of the log, applied index 3, committed 6",
-		6: "waiting for the leader's newest messages",
+	const half = "catching up: 50 % of the log, applied index 903 of 906"
+	for p, want := range map[replay]string{
+		{from: 900, applied: 903, goal: 906}:                                 "waiting for a leader, and " + half,
+		{from: 900, applied: 903, goal: 906, knowsLeader: true}:              half,
+		{from: 900, applied: 903, goal: 906, knowsLeader: true, leads: true}: half,
+
+		{applied: 6, goal: 6}:                                 "waiting for a leader",
+		{applied: 6, goal: 6, knowsLeader: true}:              "waiting for the leader's newest messages",
+		{applied: 6, goal: 6, knowsLeader: true, leads: true}: "taking over as the leader",
 	} {
-		if got := replayProgress(applied, 6); got != want {
-			t.Errorf("applied %d of 6: %q, want %q", applied, got, want)
+		if got := p.readiness().Text; got != want {
+			t.Errorf("%+v: %q, want %q", p, got, want)
 		}
 	}
 }

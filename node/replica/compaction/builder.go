@@ -53,9 +53,9 @@ type Builder struct {
 	Rate int64
 	// Admission lets other work go first, such as a crowd that recovers.
 	Admission *admission.Queue
-	// MayFree is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
-	MayFree, CaughtUp <-chan struct{}
-	Log               hclog.Logger
+	// MayDeleteFiles is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
+	MayDeleteFiles, CaughtUp <-chan struct{}
+	Log                      hclog.Logger
 
 	throttle *compactor.Throttle
 }
@@ -63,7 +63,7 @@ type Builder struct {
 // Run builds each compaction job that becomes active, and deletes leftover files of earlier jobs. It records each
 // result in Builds, from which the leader learns whether a majority agrees. An error means that the disk failed.
 func (b *Builder) Run(ctx context.Context) error {
-	if !wait.For(ctx, b.MayFree) {
+	if !wait.For(ctx, b.MayDeleteFiles) {
 		return nil
 	}
 

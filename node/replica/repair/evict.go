@@ -148,7 +148,7 @@ func (rp *Repairer) noteProblem(task string, err error) (first bool) {
 // deletes a file only if the manifest lists an object for it, and only after this node has read and verified the whole
 // object. So a node that was given the wrong bucket loses nothing.
 func (rp *Repairer) Evict(ctx context.Context) error {
-	if rp.o.Objects.Client == nil || !wait.For(ctx, rp.o.MayFree) {
+	if rp.o.Objects.Client == nil || !wait.For(ctx, rp.o.MayDeleteFiles) {
 		return nil
 	}
 

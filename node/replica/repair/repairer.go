@@ -51,9 +51,9 @@ type Options struct {
 
 	// CaughtUp is closed when the node has caught up with the log. Scrub begins then.
 	CaughtUp <-chan struct{}
-	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
-	MayFree <-chan struct{}
-	Objects ObjectOptions
+	// MayDeleteFiles is closed when the node has applied enough of its log to delete files. Evict begins then.
+	MayDeleteFiles <-chan struct{}
+	Objects        ObjectOptions
 }
 
 // Builds tells a Repairer which files this node is building itself.
