@@ -28,7 +28,7 @@ only apply to a new cluster; change them later with "chorale settings". A segmen
 with new messages, before compaction merges it with others.
 
 To add a node, start it with an empty data directory and --join. It becomes a voter, which counts
-toward the quorum, and is ready when it has copied the data. With --non-voter, it is a learner
+toward the quorum, and is ready when it can read all messages. With --non-voter, it is a learner
 that serves clients but doesn't vote. If a node has lost its disk, start it in the same way. Keep
 --join in the node's settings afterwards, so that it finds the others even if all their addresses
 change.

@@ -38,9 +38,10 @@ messages it lags behind the most up-to-date node, and FILES is the size of its d
 With --json, it prints one object per line.
 
 --ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
-health checks. Add --wait to give the nodes time to become ready. Unless a node is a non-voter,
-it is ready only when it has become a voter, has caught up with the leader, and has copied its
-data files.`
+health checks. Add --wait to give the nodes time to become ready. A node is ready when it has
+caught up with the leader, votes (unless it is a non-voter), and can read all messages. A ready
+node may still be copying data files, because it can also read from the older files that a merge
+has replaced, or from an object store. To check the files, see "copies", or run "chorale verify".`
 
 // statusTimeout limits the wait for one node.
 const statusTimeout = 3 * time.Second
@@ -384,7 +385,8 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	// Only this command advises the last resort, because it has asked all nodes. One node can't tell a lost majority from
 	// being cut off.
 	if leader == "" && slices.ContainsFunc(problems, mayBeLostMajority) {
-		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help.")
+		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help,\n"+
+			"and follow the runbook docs/how-to/runbooks/lost-majority.md.")
 	}
 	return nil
 }

@@ -61,7 +61,8 @@ type stats struct {
 
 var statusMetrics = []statusMetric{
 	flag("ready",
-		"1 if this node serves clients, has all data, and is a voter if it is meant to be one. If 0, /readyz says why.",
+		"1 if this node serves clients, can read all messages, and is a voter if it is meant to be one. "+
+			"If 0, /readyz says why.",
 		func(s stats) bool { return s.Readiness.Ready() }),
 	number("voters", "Nodes that vote in the cluster. A majority of them must run.", func(s stats) int {
 		return s.voters
