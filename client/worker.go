@@ -381,7 +381,8 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 	}
 
 	rejected := errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)
-	return len(outputs) > 0 && rejected, err
+	slotHasMoved := api.Reason(err) == api.ReasonPositionDiffers // something else has committed under this lease
+	return len(outputs) > 0 && rejected && !slotHasMoved, err
 }
 
 // setOutputs checks and copies what the handler has returned, and marks each output with its input.

@@ -481,7 +481,7 @@ class Lease:
                 await self._send(query, outputs)
                 self._committed = last.seq
         except (errors.InvalidError, errors.DeniedError, errors.RefusedError) as e:
-            if not outputs or e.code in ("LEASE_LOST", "NO_GROUP"):
+            if not outputs or e.code in ("LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS"):
                 raise
             return e
         return None
