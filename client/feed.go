@@ -303,7 +303,7 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		return nil
 	}
 
-	position := Position{verify.Position{
+	position := Position{inner: verify.Position{
 		Cluster: o.ClusterId, Seq: after, Latest: f.resume.LatestSeq, Filters: f.request.Filters, Epoch: f.resume.Epoch,
 	}}
 	return &ViolationError{Node: n.address, Position: position, Reason: reason}

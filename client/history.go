@@ -284,7 +284,8 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 // check returns a *ViolationError unless the messages of a response are in order, and within the range that it covers.
 func (r *pastRead) check(n *node, response *api.ReadResponse) error {
 	violation := func(seq uint64, reason string) error {
-		return &ViolationError{Node: n.address, Position: Position{verify.Position{Seq: r.scanned}}, Seq: seq, Reason: reason}
+		verified := Position{inner: verify.Position{Seq: r.scanned}}
+		return &ViolationError{Node: n.address, Position: verified, Seq: seq, Reason: reason}
 	}
 	if r.opened == nil {
 		return violation(0, "the first response does not open the read")

@@ -67,14 +67,22 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 // position can come from any subscription with the group's filters. If there are outputs, it must be after the last
 // commit. Commit must not be called concurrently.
 //
-// Pass the Position of the last Delivery or Batch that you have handled. Subscription.Position is still before that
-// message until you read again, so the slot's next owner would handle it a second time.
+// Pass the Position of the last Delivery, Batch or Deletion that you have handled. Subscription.Position is still
+// before that message until you read again, so the slot's next owner would store its outputs a second time. Commit
+// therefore refuses outputs with such a position, and with one that was read from text, which may be such a position.
+// Subscription.Position is fine without outputs, or after a read that has returned no message, such as a timeout.
 //
 // It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrLeaseLost,
 // ErrNoGroup, ErrInvalid, ErrDenied, ErrRefused, *ConditionError, *ChangedError and ErrClosed. After the context's
 // error, the outcome is unknown: repeat the same commit before you make another one. ErrLeaseLost can also hide an
 // earlier attempt that has succeeded. Either way, the next owner continues after what was stored.
 func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) error {
+	if len(outputs) > 0 && !p.takesOutputs {
+		return fmt.Errorf("%w: the outputs could be stored twice, because the position may be before their inputs, as "+
+			"Subscription.Position is until the next read: pass Delivery.Position, Batch.Position or Deletion.Position of "+
+			"the last input, and not a copy that was read from text", ErrInvalid)
+	}
+
 	messages, _, err := encodeOutputs(outputs)
 	if err != nil {
 		return err

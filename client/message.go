@@ -86,7 +86,7 @@ func (d Delivery) Position() Position {
 func afterMessages(frame *verify.Position, seq uint64) Position {
 	p := frame.At(seq)
 	p.NotBefore = 0 // the start time only selects the first message
-	return Position{p}
+	return Position{inner: p, takesOutputs: true}
 }
 
 const (

@@ -15,8 +15,14 @@ import (
 // to another history. It also remembers the skipped ranges whose gaps may still have to be reported.
 //
 // To save a position, use its text form. The zero value is before the first message of any cluster, and has no
-// filters. The clients for other languages and the chorale command can resume from the same text.
-type Position struct{ inner verify.Position }
+// filters. The clients for other languages and the chorale command can resume from the same text. To compare two
+// positions, compare their texts.
+type Position struct {
+	inner verify.Position
+	// takesOutputs says that the position is known to cover the inputs that the program is handling, so that
+	// Lease.Commit may store outputs with it. The text form doesn't have it.
+	takesOutputs bool
+}
 
 // Seq returns the seq up to which the matching messages have been delivered.
 func (p Position) Seq() uint64 { return p.inner.Seq }
@@ -68,6 +74,6 @@ func (p *Position) UnmarshalText(b []byte) error {
 		}
 		out.Filters = filters.Canonical()
 	}
-	*p = Position{out}
+	*p = Position{inner: out}
 	return nil
 }

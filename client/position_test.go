@@ -13,11 +13,11 @@ import (
 )
 
 func positionAt(cluster string, seq uint64, filters ...string) Position {
-	return Position{verify.Position{Cluster: cluster, Seq: seq, Filters: filters}}
+	return Position{inner: verify.Position{Cluster: cluster, Seq: seq, Filters: filters}}
 }
 
 func TestPositionTextIsGoldenAndReadsBack(t *testing.T) {
-	p := Position{verify.Position{
+	p := Position{inner: verify.Position{
 		Cluster: "0123abcd",
 		Seq:     18_446_744_073_709_551_615,
 		Epoch:   12,
@@ -75,7 +75,7 @@ func FuzzPosition(f *testing.F) {
 
 func TestPositionKeepsSpanFilters(t *testing.T) {
 	for _, filter := range []string{"**", "my app/**", " a ", "a\u00a0b", "a&sum=%s+"} {
-		p := Position{verify.Position{
+		p := Position{inner: verify.Position{
 			Cluster: "c",
 			Seq:     9,
 			Filters: []string{"**"},

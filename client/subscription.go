@@ -207,6 +207,7 @@ type Subscription struct {
 
 	mu       sync.Mutex
 	position verify.Position // covers only handled messages; only the reading goroutine writes it
+	handling bool            // the program has got a message or a deletion that the position doesn't cover yet
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -439,7 +440,8 @@ func (s *Subscription) reportEvent() {
 	}
 
 	s.pass(d.Seq - 1)
-	d.position = &Position{s.position.At(after)}
+	d.position = &Position{inner: s.position.At(after), takesOutputs: true}
+	s.beginHandling()
 	s.deleted(d)
 	s.events = s.events[1:]
 	s.pass(after)
@@ -465,6 +467,7 @@ func (s *Subscription) pass(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
+	s.handling = false
 }
 
 // deliver prepares to return the messages up to seq. The position stays before them, because a timer may save it while
@@ -472,6 +475,14 @@ func (s *Subscription) pass(seq uint64) {
 func (s *Subscription) deliver(seq uint64) {
 	s.reportGaps(seq)
 	s.returned = seq
+	s.beginHandling()
+}
+
+// beginHandling notes that the program gets something after the position. That lasts until the position moves.
+func (s *Subscription) beginHandling() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.handling = true
 }
 
 // markHandled moves the position past the messages that were returned, because the program has asked for more.
@@ -484,6 +495,7 @@ func (s *Subscription) markHandled() {
 	defer s.mu.Unlock()
 	s.position.Seq = s.returned
 	s.position.NotBefore = 0 // FromTime has nothing more to skip
+	s.handling = false
 }
 
 func (s *Subscription) handledSeq() uint64 {
@@ -619,10 +631,11 @@ func (s *Subscription) verify(in feedResult) *Batch {
 //
 // To save a state together with the message that you have just applied, or to stop after a message, use
 // Delivery.Position, Batch.Position or Deletion.Position. With this position, you would get that message again.
+// For the same reason, Lease.Commit refuses outputs with this position while it is before a returned message.
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Position{s.position.At(s.position.Seq)}
+	return Position{inner: s.position.At(s.position.Seq), takesOutputs: !s.handling}
 }
 
 // TipSeq returns the newest seq of the stream that the subscription has heard of; 0 before the first
