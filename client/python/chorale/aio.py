@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
 from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe
-from ._calls import EXITS, Handler
+from ._calls import EXITS, Call, Handler
 from ._cluster import Cluster, Publish
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
@@ -166,8 +166,8 @@ class Consumer(_member.Consumer):
         with the position. If the handler raises anything but KeyboardInterrupt or SystemExit, it gets
         the message again; see `ConsumerOptions`. Its other effects happen at least once.
 
-        Each slot has its own task. The handler may take as long as it needs, unless it blocks the
-        event loop. It is canceled if its slot is lost, or its message is skipped.
+        Slots run concurrently, and each call has its own task. The handler may take as long as it needs,
+        unless it blocks the event loop. It is canceled if its slot is lost, or its message is skipped.
 
         If you cancel the call, it cancels the handlers, and commits the handled messages. It raises
         NoGroupError if the group is deleted, and ClosedError if the client is closed.
@@ -190,24 +190,34 @@ class Consumer(_member.Consumer):
         await self._run(Handler(handler, max_batch or 0))
 
     async def _run(self, handler: Handler) -> None:
+        async def attempt(lease: Lease, call: Call, failures: list[BaseException]) -> None:
+            try:
+                result = call.function(call.argument)
+                is_async = inspect.isawaitable(result)
+                outputs = call.encode(await result if is_async else None)
+            except EXITS:
+                raise
+            except BaseException as e:
+                failures.append(e)  # a task that has canceled itself loses its result
+            else:
+                if not is_async and call.function is handler.function:
+                    raise errors.InvalidError("the handler must be async, and must not yield")
+                lease.succeeded(call, outputs)
+
         async def turn(lease: Lease) -> None:
             for call in lease.calls(handler):
-                try:
-                    result = call.function(call.argument)
-                    is_async = inspect.isawaitable(result)
-                    outputs = call.encode(await result if is_async else None)
-                except (GeneratorExit, *EXITS):  # Python closes an unfinished task with GeneratorExit
-                    raise
-                except BaseException as e:
-                    # A handler also gets CancelledError if it awaits another task that was canceled.
-                    if isinstance(e, asyncio.CancelledError) and lease.worker.cancelling():
-                        raise
-                    lease.failed(call, e)
-                else:
-                    if not is_async and call.function is handler.function:
-                        raise errors.InvalidError("the handler must be async, and must not yield")
-                    lease.succeeded(call, outputs)
-                await asyncio.sleep(0)  # a handler that never waits would hold up the commits
+                # Each call has its own task, because a handler can change the cancellation state of its task. For
+                # example, a failed TaskGroup leaves cancelling() raised before Python 3.13. The worker's state thus
+                # says only whether the consumer is canceled. The await passes that cancellation on to the handler.
+                failures: list[BaseException] = []
+                with suppress(asyncio.CancelledError):
+                    await asyncio.create_task(attempt(lease, call, failures))
+                if lease.worker.cancelling():
+                    raise asyncio.CancelledError
+
+                if failures:
+                    lease.failed(call, failures.pop())
+                await asyncio.sleep(0)  # with eager tasks, a handler that never waits would hold up the commits
 
         await self._member().run(turn)
 

@@ -15,7 +15,7 @@ from unittest import mock
 
 import chorale
 import chorale.aio
-from chorale import Message
+from chorale import Message, _groups
 from chorale._cluster import Cluster
 from chorale._io import Broken
 from chorale._sync import _run
@@ -160,6 +160,37 @@ class Scenarios:
         until(lambda: self.client.group(self.name).dead_letters == 0)
         self.publish("next")
         until(lambda: self.outputs() == ["flaky", "end", "bad", "next"])
+
+    def test_a_moved_slot_is_no_bad_message(self):
+        """A commit by hand under the consumer's lease ends the consumer, and blames no input."""
+
+        def handle(m):
+            query = dict(slot=m.slot, lease=m.lease, position=str(elsewhere))
+            _run(_groups.commit(self.client._cluster, self.name, query, [], time.monotonic()))
+            return self.echo(m)
+
+        start = chorale.after_seq(self.client.publish(self.out, "other").seq)
+        with self.client.subscribe(self.root + "/in/*", start=start) as subscription:
+            elsewhere = subscription.position
+        self.publish("end")
+
+        blamed = []
+        with self.assertRaises(chorale.RefusedError) as refusal:
+            self.drain(b"end", handle, on_failure=lambda m, e: blamed.append(e))
+        self.assertEqual((refusal.exception.code, blamed), ("POSITION_DIFFERS", []))
+
+    def test_no_exception_of_a_handler_ends_the_consumer(self):
+        def handle(m):
+            if m.attempt == 1:
+                raise failures[int(m.payload)]
+            return self.echo(m)
+
+        lost = chorale.RefusedError("another lease has ended")
+        lost.code = "LEASE_LOST"
+        failures = [asyncio.CancelledError(), BaseExceptionGroup("", [GeneratorExit()]), chorale.ClosedError(), lost]
+        self.publish(*range(4))
+        self.drain(b"3", handle, on_failure=lambda m, e: None)
+        self.assertEqual(self.outputs(), list("0123"))
 
     def test_a_claimed_publisher_has_room(self):
         """A handler can pass on the headers of any message, including those about its publisher."""
@@ -530,6 +561,58 @@ class AsyncioTest(Scenarios, unittest.TestCase):
         hang, _, _ = self.publish("hang", "handled", "hang")
         asyncio.run(main())
         self.assertEqual(self.outputs(), ["handled"])
+
+    def test_a_handler_cannot_cancel_the_consumer(self):
+        """Whatever a call does to its task affects neither the consumer nor a later call."""
+
+        async def throw(error):
+            raise error
+
+        async def task_group():  # it leaves Task.cancelling() raised before Python 3.13
+            async with asyncio.TaskGroup() as group:
+                group.create_task(throw(OSError()))
+
+        async def timeout():
+            async with asyncio.timeout(0):
+                await asyncio.Event().wait()
+
+        async def cancel_and_wait():
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+
+        async def cancel_and_raise():
+            asyncio.current_task().cancel()
+            raise KeyError
+
+        async def cancel_and_return():
+            asyncio.current_task().cancel()
+
+        async def cancel_later():
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+
+        cases = [
+            (task_group, ExceptionGroup),
+            (timeout, TimeoutError),
+            (lambda: throw(asyncio.CancelledError()), asyncio.CancelledError),
+            (lambda: throw(GeneratorExit()), GeneratorExit),
+            (cancel_and_wait, asyncio.CancelledError),
+            (cancel_and_raise, KeyError),
+            (cancel_and_return, None),
+            (cancel_later, None),
+        ]
+
+        async def handle(m):
+            if m.payload == b"end":
+                consumer.stop()
+            elif m.attempt == 1:
+                await cases[int(m.payload)][0]()
+            return self.echo(m)
+
+        failures, payloads = [], [*map(str, range(len(cases))), "end"]
+        self.publish(*payloads)
+        consumer = self.consumer(on_failure=lambda m, e: failures.append(type(e)))
+        asyncio.run(consumer.run(handle))
+        self.assertEqual((failures, self.outputs()), ([kind for _, kind in cases if kind], payloads))
 
     def test_plain_handler(self):
         self.publish("a")

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import {describe, it} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {format} from "node:util";
-import {ConditionError, dial, InvalidError, UncertainError} from "chorale";
+import {ConditionError, dial, InvalidError, RefusedError, UncertainError} from "chorale";
 import {batchFrame} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {FrameDecoder} from "./node_modules/chorale/dist/frames.js";
@@ -235,6 +235,19 @@ describe("groups", {concurrency: true}, () => {
     const stop = group.join((input) => sleep(5000, group.copy(input)), {timeoutMs: 2000});
     await group.awaitOutputs(1); // without renewals, no call would ever commit
     await stop().catch((error) => assert.ok(error instanceof UncertainError)); // on a slow machine
+  });
+
+  it("retries whatever a handler throws", async () => {
+    const group = newGroup("throwing");
+    const lost = Object.assign(new RefusedError("another lease has ended"), {code: "LEASE_LOST"});
+    const thrown = [AbortSignal.abort().reason, undefined, Symbol(), Object.create(null), lost];
+    await group.put(...thrown.map((_, i) => String(i)));
+    const stop = group.join((input) => {
+      if (input.attempt === 1) throw thrown[Number(input.text())];
+      return group.copy(input);
+    });
+    await group.awaitOutputs(thrown.length);
+    await stop();
   });
 
   it("reports a failing, a refused and a hanging message, until each is skipped", async () => {

@@ -99,6 +99,26 @@ class GroupTest extends RealCluster {
     }
 
     @Test
+    void noFailureOfAHandlerEndsTheConsumer() throws Exception {
+        List<String> kinds = List.of("interrupted", "flag", "closed", "lost", "error");
+        send(kinds.toArray(String[]::new));
+        join(options, input -> {
+            switch (input.attempt() == 1 ? input.message().text() : "") {
+                case "interrupted" -> throw new InterruptedException();
+                case "flag" -> Thread.currentThread().interrupt();
+                case "closed" -> throw new ClosedException("another client is closed");
+                case "lost" -> throw new RefusedException("LEASE_LOST", "another lease has ended");
+                case "error" -> throw new StackOverflowError();
+                default -> {
+                    // The second attempt succeeds.
+                }
+            }
+            return copy(input);
+        });
+        assertEquals(kinds, awaitOutputs(kinds.size()));
+    }
+
+    @Test
     void aStopCommitsThePositionThatWaits() throws Exception {
         var handled = new LinkedBlockingQueue<String>();
         for (String round : List.of("a", "b")) {
