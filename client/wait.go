@@ -43,7 +43,8 @@ const (
 type Wait struct {
 	// Reason is the kind of the wait, and Err its cause. It is empty when the wait is over.
 	Reason WaitReason
-	// Node is the address of the node that failed last. When the wait is over, it is the node now in use.
+	// Node is the address of the node that failed last, but a node that has answered takes precedence over those that
+	// haven't. When the wait is over, it is the node now in use.
 	Node string
 	// Err is what was wrong with the node. It is nil when the wait is over.
 	Err error
@@ -111,10 +112,15 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 		w.since = now
 	}
 
-	// A connection error must not replace a recent error from a node, because the node's error is more useful.
+	// A node's answer, such as "no leader is known", explains a wait better than the other nodes' connection errors. It
+	// holds until that node fails in another way. A connection error doesn't replace any other recent error either.
 	hasNodeError := w.err != nil && w.err.kind != ErrThrottled && !w.err.unreached
-	keep := e.unreached && hasNodeError && now.Sub(w.erred) < waitRepeat
-	if !keep {
+	keepAnswer := hasNodeError && w.err.answered && !e.answered && e.node != w.err.node
+	keepRecent := hasNodeError && e.unreached && now.Sub(w.erred) < waitRepeat
+	switch {
+	case keepAnswer:
+		e = w.err
+	case !keepRecent:
 		w.err, w.erred = e, now
 	}
 

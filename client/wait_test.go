@@ -328,3 +328,31 @@ func TestLastError(t *testing.T) {
 		}
 	})
 }
+
+// TestWaitPrefersAnAnswer: only the node that still runs knows that there is no quorum. Its answer is the reason for
+// the wait, however long the other nodes take to fail, and until it stops too.
+func TestWaitPrefersAnAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var told Wait
+		w := newWaiter(func(wait Wait) { told = wait })
+		w.fail(&nodeError{node: "b", text: "no such host", unreached: true})
+
+		for _, step := range []struct {
+			err  nodeError
+			want string
+		}{
+			{nodeError{node: "a", text: "no quorum", answered: true}, "a: no quorum"},
+			{nodeError{node: "b", text: "no such host", unreached: true}, "a: no quorum"},
+			{nodeError{node: "c", text: "no answer", timedOut: true}, "a: no quorum"},
+			{nodeError{node: "c", text: "starting", answered: true}, "c: starting"},
+			{nodeError{node: "c", text: "refused", unreached: true}, "c: refused"},
+			{nodeError{node: "b", text: "no such host", unreached: true}, "b: no such host"},
+		} {
+			time.Sleep(waitRepeat)
+			w.fail(&step.err)
+			if !strings.HasSuffix(told.String(), step.want) || w.lastError().Error() != "node "+step.want {
+				t.Errorf("after %v: told %q with the last error %q, want %q", &step.err, told, w.lastError(), step.want)
+			}
+		}
+	})
+}

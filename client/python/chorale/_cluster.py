@@ -85,6 +85,14 @@ class _Idle(NamedTuple):
     since: float
 
 
+class _Refusal(NamedTuple):
+    """A node's answer that it can't serve calls at the moment."""
+
+    node: Node
+    text: str
+    at: float  # time.monotonic
+
+
 class Cluster:
     """It has no locks, so that threads, signal handlers and forks can use it at any moment."""
 
@@ -108,6 +116,7 @@ class Cluster:
         self.publishing: set[Publish] = set()
 
         self._on_wait = options.get("on_wait")
+        self._refusal: _Refusal | None = None  # the last one, until its node fails in another way
         self._wait_warnings, self._search_warnings = Rarely(), Rarely()
         self._notes: deque[str] = deque(maxlen=1)
 
@@ -165,8 +174,18 @@ class Cluster:
         if not isinstance(why, Stalled | Silent):  # the failure has settled what the node owed
             self.silence.states[node].settle()
         text = f"node {node.address}: {why}"
-        self.waits(errors.UnavailableError(text), since)
+        if isinstance(why, errors.Error) and why.code:
+            self._refusal = _Refusal(node, text, time.monotonic())
+        elif (refusal := self._refusal) and refusal.node is node:
+            self._refusal = None
+        self._report_outage(text, since)
         return text
+
+    def _report_outage(self, text: str, since: float) -> None:
+        """Report a wait. A node's answer, such as "no leader is known", says more than another node's silence."""
+        if (refusal := self._refusal) and refusal.at >= since:
+            text = refusal.text
+        self.waits(errors.UnavailableError(text), since)
 
     def call(self, request: Request, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         """Send a request until a node gives a final answer.
@@ -184,7 +203,7 @@ class Cluster:
         key = self.nodes.key if request.key is None else request.key
 
         def report_late(node: Node) -> None:
-            self.waits(errors.UnavailableError(f"node {node.address}: no answer yet: it is busy or frozen"), since)
+            self._report_outage(f"node {node.address}: no answer yet: it is busy or frozen", since)
 
         while not (self.scope.closed or request.stream and request.stream.closed):
             yield from self.refresh()

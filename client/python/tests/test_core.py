@@ -318,6 +318,12 @@ class SubscriptionTest(unittest.TestCase):
         Script(self, [page, stream()], on_wait=waits.append).client.subscribe("**").close()
         self.assertIn("Content-Type text/html", str(waits[0].error))
 
+    def test_a_wait_prefers_an_answer(self):
+        """One node knows the reason, and the other one drops its connections. Then both do."""
+        waits = []
+        Script(self, [error(503, "NO_LEADER"), b"", b"", stream()], on_wait=waits.append).client.subscribe("**").close()
+        self.assertEqual(["NO_LEADER" in str(wait.error) for wait in waits], [True, True, False])
+
     def test_stale_subscription_moves_to_a_leader(self):
         idle = dict(event="progress", seq=0, tip_seq=0, position="p0", stale=True)
         status = answer(dict(cluster_id="c", not_ready=""))

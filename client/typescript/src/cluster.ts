@@ -46,6 +46,8 @@ interface Failure {
   reason: string;
   /** The attempt has used up its time. */
   timedOut?: boolean;
+  /** The reason comes from the node. */
+  answered?: boolean;
 }
 
 const defaultGiveUpAfterMs = 120_000;
@@ -130,6 +132,7 @@ export class Cluster {
     const began = page.now();
     let outageBegan = began;
     let justRenewed = false;
+    const report = (latest: Failure) => this.#report(request, mostUseful(latest, failures.values()));
 
     try {
       while (true) {
@@ -138,7 +141,7 @@ export class Cluster {
         const order = this.#nodes.inOrder(ranking, failures);
         const node = this.#silence.isDoubtful(order[0]) ? await this.#confirm(order, failures, signals) : order[0];
         const timeoutMs = Math.min(this.#lostMs(request), this.#leftMs(request, outageBegan));
-        const result = await this.#attempt(node, request, timeoutMs, signals, (late) => this.#report(request, late));
+        const result = await this.#attempt(node, request, timeoutMs, signals, report);
         if (result instanceof Answer) this.#nodes.worked(node);
         let pauseMs = backoff.nextMs();
 
@@ -149,7 +152,7 @@ export class Cluster {
             failures.set(node, result);
             if (!hitDeadline) this.#failed(node);
           }
-          this.#report(request, result);
+          report(result);
 
           const elapsedAtRetryMs = page.now() + pauseMs - outageBegan;
           if (!request.retryForever) this.#checkOutage(result, [...failures.values()], elapsedAtRetryMs);
@@ -343,7 +346,7 @@ export class Cluster {
     if (!request.isProbe) this.#silence.refused(node);
     const hadNoEffect = answer.head.status === 503 && answer.error.code !== ""; // a proxy's 503 doesn't promise that
     request.uncertain ||= !hadNoEffect;
-    return {kind: "broken", reason: `node ${node.host}: ${answer.error.message}`};
+    return {kind: "broken", reason: `node ${node.host}: ${answer.error.message}`, answered: answer.error.code !== ""};
   }
 
   /**
@@ -420,4 +423,10 @@ export class Cluster {
       `Otherwise check that each address has a node's HTTP port (7071 by default), ${this.transport.hint}`;
     throw new UnavailableError(seemsWrong ? reasons + hint : reasons);
   }
+}
+
+/** Returns the failure that explains a wait best. An answer, such as "no leader is known", says more than silence. */
+function mostUseful(latest: Failure, lastOfEachNode: Iterable<Failure>): Failure {
+  const isUnanswered = !latest.answered && (latest.kind === "broken" || latest.kind === "busy");
+  return (isUnanswered && [...lastOfEachNode].find(({answered}) => answered)) || latest;
 }

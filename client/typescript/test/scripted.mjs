@@ -168,6 +168,21 @@ async function startPair(t, ...script) {
   return {urls, addresses: [(await startNode(t, next)).address, (await startNode(t, next)).address]};
 }
 
+testBoth("a wait prefers a node's answer to another node's broken connection", async (t, dial) => {
+  const waits = [];
+  const refusing = await startNode(t, refuse(503, "UNAVAILABLE", {message: "no quorum"}));
+  const broken = await startNode(t, cut);
+  const client = dial([refusing.address, broken.address], {onWait: (wait) => waits.push(wait?.error.message)});
+  const call = assert.rejects(client.get("t"), chorale.ClosedError);
+
+  const attempts = (node) => node.requests.filter(({path}) => !path.endsWith("status")).length;
+  await until(() => attempts(refusing) >= 3 && attempts(broken) >= 3);
+  const answer = `node ${refusing.address}: no quorum`;
+  assert.deepEqual(waits.slice(waits.indexOf(answer)), [answer]);
+  await client.close();
+  await call;
+});
+
 // Stops the client's clock, and returns a function that advances it.
 function stopClock(t) {
   let now = performance.now();

@@ -22,6 +22,9 @@ final class Call {
     /** A node that refuses a request without reading its body discards this much, and then closes the connection. */
     private static final int DISCARDED_BYTES = 256 << 10;
 
+    /** A node's answer that it can't serve the call at the moment. */
+    private record Refusal(URI node, Exception why) {}
+
     private final Cluster cluster;
     private final DialOptions options;
     private final Request request;
@@ -31,6 +34,7 @@ final class Call {
     private final long startedAt = System.nanoTime();
     private long healthyAt = startedAt; // when the call began, or was last throttled
     private final Map<URI, Exception> failures = new LinkedHashMap<>(); // the last one of each node since healthyAt
+    private volatile Refusal refusal; // the last one since healthyAt, until its node fails in another way; or null
 
     Call(Cluster cluster, Request request, Scope scope) {
         this.cluster = cluster;
@@ -166,7 +170,17 @@ final class Call {
 
     private void reportLate(URI node) {
         var why = new HttpTimeoutException("no answer yet: it is busy or frozen");
-        cluster.report(new UnavailableException(Cluster.describe(node, why)), startedAt);
+        reportOutage(node, why);
+    }
+
+    /** Reports the wait. A node's answer, such as "no leader is known", says more than another node's silence. */
+    private void reportOutage(URI node, Exception why) {
+        Refusal answer = refusal;
+        if (answer == null) {
+            cluster.reportOutage(node, why, startedAt);
+        } else {
+            cluster.reportOutage(answer.node(), answer.why(), startedAt);
+        }
     }
 
     /** Reports whether the program's own limit applies. Other calls try each node, and finish their last attempt. */
@@ -226,12 +240,18 @@ final class Call {
         scope.sleep(Cluster.min(pause, left));
         healthyAt = System.nanoTime();
         failures.clear();
+        refusal = null;
     }
 
     /** Pauses and returns the next node, or gives up. */
     private URI failOver(URI node, Exception why) {
         scope.checkOpen();
         failures.put(node, why);
+        if (why instanceof ChoraleException answer && !answer.code().isEmpty()) {
+            refusal = new Refusal(node, why);
+        } else if (refusal != null && refusal.node().equals(node)) {
+            refusal = null;
+        }
 
         boolean triedAll = failures.size() == cluster.nodes.all.size();
         Duration left = left(healthyAt, limit(options.giveUpAfter));
@@ -250,7 +270,8 @@ final class Call {
             throw new UnavailableException(all + hint).causedBy(why);
         }
 
-        cluster.leave(node, why, startedAt);
+        cluster.markFailed(node);
+        reportOutage(node, why);
         scope.sleep(hasDeadline() ? Cluster.min(backoff.next(), left) : backoff.next());
         return nextNode();
     }

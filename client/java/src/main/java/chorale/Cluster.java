@@ -74,8 +74,16 @@ final class Cluster {
 
     /** Reports that a node has failed. The caller has been waiting since a value of {@link System#nanoTime}. */
     void leave(URI node, Exception why, long since) {
+        markFailed(node);
+        reportOutage(node, why, since);
+    }
+
+    void markFailed(URI node) {
         nodes.failed(node);
         silence.of(node).settle();
+    }
+
+    void reportOutage(URI node, Exception why, long since) {
         report(new UnavailableException(describe(node, why)).causedBy(why), since);
     }
 

@@ -120,6 +120,29 @@ class CallTest {
     }
 
     @Test
+    void aWaitPrefersAnAnswerUntilItsNodeFailsInAnotherWay() {
+        var attempts = new AtomicInteger();
+        node.serve(request -> {
+            if (request.target().contains("status")) {
+                request.reply(200, "{}");
+                return;
+            }
+            switch (attempts.incrementAndGet()) { // the two addresses take turns
+                case 1 -> request.reply(503, "{'code':'UNAVAILABLE','message':'no quorum'}");
+                case 2, 3 -> request.reply(502, "<html>Bad Gateway</html>");
+                default -> request.reply(404, NO_MESSAGE);
+            }
+        });
+
+        List<Boolean> namesQuorum = new CopyOnWriteArrayList<>();
+        var options = new DialOptions(node.address() + "/a", node.address() + "/b").stallTimeout(Duration.ofHours(1));
+        try (Client client = Client.dial(options.onWait(wait -> namesQuorum.add(wait.toString().contains("quorum"))))) {
+            assertEquals(Optional.empty(), client.get("t"));
+        }
+        assertEquals(List.of(true, true, false), namesQuorum);
+    }
+
+    @Test
     void waitsAsLongAsAQuotaAsks() throws Exception {
         List<Wait.Reason> reasons = new CopyOnWriteArrayList<>();
         try (Client client = Client.dial(node.options().onWait(wait -> reasons.add(wait.reason())))) {
