@@ -226,10 +226,10 @@ type GetEndRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The calling node, and its Raft term from after its reads began. The leader counts that like the answer to a
 	// heartbeat. Both are unset if the node may not vote yet.
-	WitnessId   string `protobuf:"bytes,1,opt,name=witness_id,json=witnessId,proto3" json:"witness_id,omitempty"`
-	WitnessTerm uint64 `protobuf:"varint,2,opt,name=witness_term,json=witnessTerm,proto3" json:"witness_term,omitempty"`
+	CallerId   string `protobuf:"bytes,1,opt,name=caller_id,json=callerId,proto3" json:"caller_id,omitempty"`
+	CallerTerm uint64 `protobuf:"varint,2,opt,name=caller_term,json=callerTerm,proto3" json:"caller_term,omitempty"`
 	// The random ID of this start of the calling node.
-	WitnessRun uint64 `protobuf:"varint,4,opt,name=witness_run,json=witnessRun,proto3" json:"witness_run,omitempty"`
+	CallerStartId uint64 `protobuf:"varint,4,opt,name=caller_start_id,json=callerStartId,proto3" json:"caller_start_id,omitempty"`
 	// The leader commits an empty entry first. Reads don't need that.
 	Barrier bool `protobuf:"varint,3,opt,name=barrier,proto3" json:"barrier,omitempty"`
 	// An erasure needs that entry, so it may use the disk reserve.
@@ -270,23 +270,23 @@ func (*GetEndRequest) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *GetEndRequest) GetWitnessId() string {
+func (x *GetEndRequest) GetCallerId() string {
 	if x != nil {
-		return x.WitnessId
+		return x.CallerId
 	}
 	return ""
 }
 
-func (x *GetEndRequest) GetWitnessTerm() uint64 {
+func (x *GetEndRequest) GetCallerTerm() uint64 {
 	if x != nil {
-		return x.WitnessTerm
+		return x.CallerTerm
 	}
 	return 0
 }
 
-func (x *GetEndRequest) GetWitnessRun() uint64 {
+func (x *GetEndRequest) GetCallerStartId() uint64 {
 	if x != nil {
-		return x.WitnessRun
+		return x.CallerStartId
 	}
 	return 0
 }
@@ -503,13 +503,12 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x10GetHealthRequest\x12\x14\n" +
 	"\x05clock\x18\x01 \x01(\fR\x05clock\"+\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
-	"\x06health\x18\x01 \x01(\fR\x06health\"\xe4\x01\n" +
-	"\rGetEndRequest\x12\x1d\n" +
-	"\n" +
-	"witness_id\x18\x01 \x01(\tR\twitnessId\x12!\n" +
-	"\fwitness_term\x18\x02 \x01(\x04R\vwitnessTerm\x12\x1f\n" +
-	"\vwitness_run\x18\x04 \x01(\x04R\n" +
-	"witnessRun\x12\x18\n" +
+	"\x06health\x18\x01 \x01(\fR\x06health\"\xe7\x01\n" +
+	"\rGetEndRequest\x12\x1b\n" +
+	"\tcaller_id\x18\x01 \x01(\tR\bcallerId\x12\x1f\n" +
+	"\vcaller_term\x18\x02 \x01(\x04R\n" +
+	"callerTerm\x12&\n" +
+	"\x0fcaller_start_id\x18\x04 \x01(\x04R\rcallerStartId\x12\x18\n" +
 	"\abarrier\x18\x03 \x01(\bR\abarrier\x12\x1b\n" +
 	"\tfor_purge\x18\x06 \x01(\bR\bforPurge\x129\n" +
 	"\n" +

@@ -12,14 +12,14 @@ import (
 )
 
 // This file has the part of Step that sends join requests. An empty node sends them to be admitted. A member sends them
-// after each start, to register its run: a random ID of that start, which exposes outdated copies of its directory.
+// after each start, to register its start ID, which exposes outdated copies of its directory.
 
 // Answer is the result of an Ask.
 type Answer struct {
 	// Err is nil if the cluster has accepted the request. It is a *voters.Refusal if the cluster gave a reason.
 	Err     error
 	Cluster raftfsm.ClusterID
-	// Registered is the log index at which the member list is known to contain this node's current run ID, or 0.
+	// Registered is the log index at which the member list is known to contain this node's current start ID, or 0.
 	Registered uint64
 }
 
@@ -110,7 +110,7 @@ func (s *State) askNext(o Observation) (Ask, bool) {
 		Request: voters.JoinRequest{
 			ID:          raft.ServerID(s.ID),
 			Incarnation: o.Identity.Incarnation,
-			Runs:        o.Identity.Runs,
+			StartIDs:    o.Identity.StartIDs,
 			LogEnd:      s.LogEnd,
 			Voter:       !s.NonVoter,
 			HasData:     s.HasData,
@@ -121,7 +121,7 @@ func (s *State) askNext(o Observation) (Ask, bool) {
 	}, true
 }
 
-// register returns the identity after the cluster has registered the current run at the given log index.
+// register returns the identity after the cluster has registered the current start ID at the given log index.
 func (s *State) register(id Identity, index uint64) Identity {
 	id.Directory = id.Register(index)
 	id.RaftAddress = s.RaftAddress

@@ -82,7 +82,7 @@ func (s *State) stopCopy() Stop {
 	return Stop{Err: FinalRefusal(voters.AlreadyRunning(raft.ServerID(s.ID)))}
 }
 
-// confirm asks the cluster to confirm that this node is still a member, and to register its run ID. This may be the
+// confirm asks the cluster to confirm that this node is still a member, and to register its start ID. This may be the
 // only way for a node to learn that it was removed, or that its data directory is a copy. If no other node answers,
 // this node keeps running.
 func (s *State) confirm(o Observation) (Ask, bool) {

@@ -13,16 +13,16 @@ import (
 // MaxFounders is the largest number of nodes that can create a cluster together.
 const MaxFounders = 9
 
-// Founders names the data directories of a cluster's initial members. It identifies each by the node's run (the random
-// ID of one start) when the cluster was created. It keeps only 32 bits of each, because gossip has little space. The
+// Founders names the data directories of a cluster's initial members. It identifies each by the node's start ID
+// when the cluster was created. It keeps only 32 bits of each, because gossip has little space. The
 // remaining elements are 0.
 //
 // An ID wouldn't be enough: a member that has lost its disk has the same ID, but has forgotten its votes.
 type Founders [MaxFounders]uint32
 
-// include reports whether the data directory with these runs is one of the founders.
-func (f Founders) include(runs []members.Run) bool {
-	return slices.ContainsFunc(runs, func(r members.Run) bool {
+// include reports whether the data directory with these start IDs is one of the founders.
+func (f Founders) include(startIDs []members.StartID) bool {
+	return slices.ContainsFunc(startIDs, func(r members.StartID) bool {
 		return uint32(r) != 0 && slices.Contains(f[:], uint32(r))
 	})
 }
@@ -59,10 +59,10 @@ func decision(c Choice, why string, args ...any) Decision {
 	return Decision{Choice: c, Why: fmt.Sprintf(why, args...)}
 }
 
-// Decide returns what a starting node must do, given the runs of its data directory and all other nodes that gossip
-// knows. The argument nodes is the size of the cluster to create, or 0 if nobody has asked for one. Decide ignores dead
-// nodes unless they have data. It is a pure function.
-func Decide(self Member, runs []members.Run, others []Member, nodes int) Decision {
+// Decide returns what a starting node must do, given the start IDs of its data directory and all other nodes that
+// gossip knows. The argument nodes is the size of the cluster to create, or 0 if nobody has asked for one. Decide
+// ignores dead nodes unless they have data. It is a pure function.
+func Decide(self Member, startIDs []members.StartID, others []Member, nodes int) Decision {
 	if self.HasData {
 		return decision(Resume, "the data directory has data")
 	}
@@ -70,7 +70,7 @@ func Decide(self Member, runs []members.Run, others []Member, nodes int) Decisio
 	all := append(slices.Clone(others), self)
 	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 	for _, m := range all {
-		if m.HasData && m.Founders.include(runs) {
+		if m.HasData && m.Founders.include(startIDs) {
 			d := decision(Follow, "node %s has already bootstrapped the cluster", m.ID)
 			d.Cluster = m.Cluster
 			d.Founders = m.Founders
@@ -93,7 +93,7 @@ func Decide(self Member, runs []members.Run, others []Member, nodes int) Decisio
 // nodes has data.
 func decideBootstrap(self Member, all []Member, nodes int) Decision {
 	var voters []string
-	var runs []uint32
+	var startIDs []uint32
 	for _, m := range all {
 		switch {
 		case !m.alive():
@@ -105,7 +105,7 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 				m.ID, m.Expect, self.ID, self.Expect)
 		case m.Expect == self.Expect && !m.NonVoter:
 			voters = append(voters, m.ID)
-			runs = append(runs, uint32(m.Run))
+			startIDs = append(startIDs, uint32(m.StartID))
 		}
 	}
 
@@ -124,7 +124,7 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 
 	d := decision(Bootstrap, "all %d nodes are running and this one has the smallest ID", nodes)
 	d.Voters = voters
-	copy(d.Founders[:], runs)
+	copy(d.Founders[:], startIDs)
 	return d
 }
 
@@ -133,7 +133,7 @@ func decideBootstrap(self Member, all []Member, nodes int) Decision {
 // as alive. The status reports that as a problem.
 func EmptyVoters(ids []raft.ServerID, founders Founders, peers []Member) (empty []string, majority bool) {
 	for _, m := range peers {
-		admitted := m.HasData || m.Cluster != noCluster || founders.include([]members.Run{members.Run(m.Run)})
+		admitted := m.HasData || m.Cluster != noCluster || founders.include([]members.StartID{members.StartID(m.StartID)})
 		if m.alive() && !admitted && slices.Contains(ids, raft.ServerID(m.ID)) {
 			empty = append(empty, m.ID)
 		}

@@ -14,7 +14,7 @@ import (
 )
 
 // TestDecide runs the cases in testdata/decide. The first line of a case is the node itself, the
-// others are the nodes that gossip knows; see parseMember. The node has the run 1.
+// others are the nodes that gossip knows; see parseMember. The node has the start ID 1.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata/decide", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
@@ -24,7 +24,7 @@ func TestDecide(t *testing.T) {
 			}
 			nodes := all[0].Expect
 			d.MaybeScanArgs(t, "init", &nodes)
-			got := Decide(all[0], []members.Run{1}, all[1:], nodes)
+			got := Decide(all[0], []members.StartID{1}, all[1:], nodes)
 			out := fmt.Sprintf("%s: %s\n", got.Choice, got.Why)
 			for _, id := range got.Voters {
 				out += fmt.Sprintf("  %s\n", id)
@@ -50,7 +50,7 @@ func parseMember(t *testing.T, line string) Member {
 			m.Cluster = clusterID(n)
 		case "data":
 			m.HasData = true
-		case "founder": // the node is bootstrapping, and this run is one of the founders
+		case "founder": // the node is bootstrapping, and this start ID is one of the founders
 			n, _ := strconv.Atoi(value)
 			m.HasData, m.Founders = true, Founders{uint32(n)}
 		case "non-voter":
@@ -113,7 +113,7 @@ func TestMeta(t *testing.T) {
 		address := rapid.StringN(0, 40, 90)
 		m := Meta{
 			Cluster: [16]byte(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "cluster")),
-			Run:     rapid.Uint64().Draw(t, "run"),
+			StartID: rapid.Uint64().Draw(t, "start ID"),
 			Expect:  rapid.IntRange(0, 1000).Draw(t, "expect"),
 			HasData: rapid.Bool().Draw(t, "data"), NonVoter: rapid.Bool().Draw(t, "non-voter"),
 			Founders: Founders{2: rapid.Uint32().Draw(t, "founder")},

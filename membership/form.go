@@ -26,7 +26,7 @@ const seedWait = 3 * time.Second
 func (s *State) form(o Observation) []Action {
 	var actions []Action
 	if !s.HasData && o.Identity.Bootstrapping() {
-		// An earlier run ended before it had data, so it hasn't voted. Its cluster may never have got a log.
+		// An earlier process ended before it had data, so it hasn't voted. Its cluster may never have got a log.
 		o.Identity.Cluster = noCluster
 		o.Identity.Founders = Founders{}
 		actions = append(actions, Save{o.Identity, WaitForSpace}, s.Announcement(o.Identity))
@@ -51,8 +51,8 @@ func (s *State) decide(o Observation, nodes int) Decision {
 		return decision(Join, "node %s is joining a cluster", s.ID)
 	}
 
-	meta := Meta{Run: uint64(o.Identity.Run()), Expect: s.Expect, NonVoter: s.NonVoter, HasData: s.HasData}
-	d := Decide(Member{ID: s.ID, State: "alive", Meta: meta}, o.Identity.Runs, o.Gossip.Others, nodes)
+	meta := Meta{StartID: uint64(o.Identity.StartID()), Expect: s.Expect, NonVoter: s.NonVoter, HasData: s.HasData}
+	d := Decide(Member{ID: s.ID, State: "alive", Meta: meta}, o.Identity.StartIDs, o.Gossip.Others, nodes)
 	if d.Choice != Bootstrap || nodes > 1 || !s.HasSeeds {
 		return d
 	}

@@ -49,8 +49,8 @@ type Config struct {
 	// Save is called with the gossip addresses of all known nodes whenever the addresses change. Pass them as Seeds
 	// after a restart.
 	Save func(addresses []string) error
-	// Conflict is called when another process gossips under this node's ID. That process may be an earlier run of
-	// this node, if gossip hasn't noticed yet that the run has ended.
+	// Conflict is called when another process gossips under this node's ID. That may be this node's previous process,
+	// if gossip hasn't noticed yet that it has ended.
 	Conflict func()
 	// Accepted, if not nil, returns a wrapper for each incoming connection. It must not block.
 	Accepted func(net.Conn) net.Conn
@@ -116,7 +116,7 @@ func Start(c Config) (*Gossip, error) {
 	m := memberlist.DefaultLANConfig()
 	m.Name = c.ID
 	if c.Meta.Refusal != "" { // a healthy process may gossip under the plain ID
-		m.Name = fmt.Sprintf("%s/%x", c.ID, c.Meta.Run)
+		m.Name = fmt.Sprintf("%s/%x", c.ID, c.Meta.StartID)
 	}
 
 	var err error
@@ -405,7 +405,7 @@ func (g *Gossip) Members() []Member {
 func (g *Gossip) Refused() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return slices.SortedFunc(maps.Values(g.refused), func(a, b Member) int { return cmp.Compare(a.Run, b.Run) })
+	return slices.SortedFunc(maps.Values(g.refused), func(a, b Member) int { return cmp.Compare(a.StartID, b.StartID) })
 }
 
 // Changed returns a channel that is closed when another node changes.
@@ -520,14 +520,14 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	defer g.mu.Unlock()
 	before := g.moved[other.Name]
 	if meta.Cluster != noCluster && g.meta.Cluster != noCluster && meta.Cluster != g.meta.Cluster {
-		if before.Run == meta.Run { // it was empty, and has joined another cluster
+		if before.StartID == meta.StartID { // it was empty, and has joined another cluster
 			delete(g.moved, other.Name)
 			g.notify()
 		}
 		return
 	}
 
-	if before.Run != meta.Run {
+	if before.StartID != meta.StartID {
 		g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now",
 			other.Address())
 	} else if joined := before.Cluster == noCluster && meta.Cluster != noCluster; !joined {

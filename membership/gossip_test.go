@@ -13,9 +13,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-func start(t *testing.T, id string, run uint64, seeds ...string) *Gossip {
+func start(t *testing.T, id string, startID uint64, seeds ...string) *Gossip {
 	g, err := Start(Config{
-		ID: id, Bind: "127.0.0.1:0", Meta: Meta{Run: run}, Seeds: seeds, Conflict: func() {}, Log: hclog.NewNullLogger(),
+		ID: id, Bind: "127.0.0.1:0", Meta: Meta{StartID: startID}, Seeds: seeds,
+		Conflict: func() {}, Log: hclog.NewNullLogger(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -89,8 +90,8 @@ func TestWrongSeed(t *testing.T) {
 func TestNewAddressIsSaved(t *testing.T) {
 	g := start(t, "n1", 1)
 	var moved *Gossip
-	for run := range uint64(2) {
-		moved = start(t, "n2", 2+run, g.Address())
+	for startID := range uint64(2) {
+		moved = start(t, "n2", 2+startID, g.Address())
 		changed := g.Changed()
 		moved.contact(t.Context())
 		<-changed
@@ -104,16 +105,16 @@ func TestNewAddressIsSaved(t *testing.T) {
 // TestSameIDInAnotherCluster checks that a process of another cluster doesn't count as a member that has moved.
 func TestSameIDInAnotherCluster(t *testing.T) {
 	g, ours, theirs := start(t, "n1", 1), [16]byte{1}, [16]byte{2}
-	if err := g.Update(Meta{Run: 1, Cluster: ours}); err != nil {
+	if err := g.Update(Meta{StartID: 1, Cluster: ours}); err != nil {
 		t.Fatal(err)
 	}
 	for i, step := range []struct{ seen, want Meta }{
-		{Meta{Run: 2}, Meta{Run: 2}},
-		{Meta{Run: 2, Cluster: theirs}, Meta{}},
-		{Meta{Run: 3}, Meta{Run: 3}},
-		{Meta{Run: 3, Cluster: ours}, Meta{Run: 3, Cluster: ours}},
-		{Meta{Run: 3}, Meta{Run: 3, Cluster: ours}},
-		{Meta{Run: 2, Cluster: theirs}, Meta{Run: 3, Cluster: ours}},
+		{Meta{StartID: 2}, Meta{StartID: 2}},
+		{Meta{StartID: 2, Cluster: theirs}, Meta{}},
+		{Meta{StartID: 3}, Meta{StartID: 3}},
+		{Meta{StartID: 3, Cluster: ours}, Meta{StartID: 3, Cluster: ours}},
+		{Meta{StartID: 3}, Meta{StartID: 3, Cluster: ours}},
+		{Meta{StartID: 2, Cluster: theirs}, Meta{StartID: 3, Cluster: ours}},
 	} {
 		meta, err := step.seen.Encode()
 		delegate{g}.NotifyConflict(&memberlist.Node{Name: "n2"}, &memberlist.Node{Name: "n2", Meta: meta})
@@ -176,7 +177,7 @@ func TestAdvertisedAddress(t *testing.T) {
 // TestRefusedWhileRunning checks that gossip lists a refused process only until it ends.
 func TestRefusedWhileRunning(t *testing.T) {
 	g := start(t, "n1", 1)
-	meta, err := Meta{Run: 2, Refusal: "removed"}.Encode()
+	meta, err := Meta{StartID: 2, Refusal: "removed"}.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,8 +11,8 @@ import (
 // directory, and its cluster. It is stored in identity.json.
 type Identity struct {
 	Node string `json:"node_id"`
-	// Directory has a random ID of the data directory, and those of its recent starts (runs). The cluster registers each
-	// run, and refuses a directory that lacks the last registered one as an old copy.
+	// Directory has a random ID of the data directory, and those of its recent starts. The cluster registers each
+	// start ID, and refuses a directory that lacks the last registered one as an old copy.
 	members.Directory
 
 	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms
@@ -56,11 +56,11 @@ type Host struct {
 // noCluster is the cluster of a node that doesn't belong to one yet.
 var noCluster raftfsm.ClusterID
 
-// WithRun returns the identity for a new start of the node. It must be durable before another node sees the run.
-// Otherwise the directory would look like an old copy at the next start.
-func (id Identity) WithRun(node string, run members.Run, raftAddress string) Identity {
+// WithStartID returns the identity for a new start of the node. It must be durable before another node sees the start
+// ID. Otherwise the directory would look like an old copy at the next start.
+func (id Identity) WithStartID(node string, startID members.StartID, raftAddress string) Identity {
 	id.Node = node
-	id.Directory = id.Started(run)
+	id.Directory = id.Started(startID)
 	id.RaftAddress = cmp.Or(id.RaftAddress, raftAddress)
 	return id
 }

@@ -11,7 +11,7 @@ import (
 // don't run Raft yet, also use it to decide whether to create a cluster or to join one.
 type Meta struct {
 	Cluster [16]byte // zero if the node doesn't belong to a cluster yet
-	Run     uint64   // a random number, new at each start
+	StartID uint64   `codec:"Run"` // a random number, new at each start
 	Expect  int      // --bootstrap-expect, or 0
 	HasData bool     // the data directory has a Raft log
 

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Settings describe one run of a node. They don't change while the node runs.
+// Settings describe one process of a node. They don't change while the node runs.
 type Settings struct {
 	ID          string
 	Expect      int // --bootstrap-expect, or 0
@@ -28,8 +28,8 @@ type Settings struct {
 	LogEnd uint64
 }
 
-// State is how far one run of a node has come in becoming and staying a member. Whatever must outlive the run is in
-// the Identity instead. The first State has only its exported fields set.
+// State is how far one process of a node has come in becoming and staying a member. Whatever must outlive the process
+// is in the Identity instead. The first State has only its exported fields set.
 type State struct {
 	Settings
 	// HasData is true if the Raft log or a snapshot has data.
@@ -41,7 +41,7 @@ type State struct {
 	reported string        // the reason in the last Report
 	round    joinRound
 
-	// confirmed is true if the cluster has accepted a request of this run, and nobody has disputed that since.
+	// confirmed is true if the cluster has accepted a request of this process, and nobody has disputed that since.
 	confirmed bool
 	// registered is Answer.Registered of the last accepted request.
 	registered uint64

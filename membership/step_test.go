@@ -24,14 +24,14 @@ import (
 //	      [join=ID]
 //	init nodes=N                        asks for a cluster
 //	gossip                              replaces the other nodes; see parseMember for the lines
-//	replica [log] [cluster=N] [features=N] [voters=(ID,...)] [leads] [ready] [run=N changed=INDEX]
-//	                                    replaces what the replica knows; "run" is the node's record in the member list
+//	replica [log] [cluster=N] [features=N] [voters=(ID,...)] [leads] [ready] [start-id=N changed=INDEX]
+//	                                    replaces what the replica knows; "start-id" is from the member list
 //	answer [cluster=N] [registered=INDEX] [error=TEXT] [refused=REASON]
 //	wait for=DURATION                   takes a step after each State.Interval
 //	disk full | disk free
 //	disputed | unique | copied | stopping
 //
-// The Nth start has the run N, and would bootstrap the cluster N.
+// The Nth start has the start ID N, and would bootstrap the cluster N.
 func TestStep(t *testing.T) {
 	datadriven.Walk(t, "testdata/step", func(t *testing.T, path string) {
 		n := &scriptedNode{t: t}
@@ -118,7 +118,7 @@ func (n *scriptedNode) start(d *datadriven.TestData) {
 	}
 	n.seed = ""
 	n.state.HasSeeds = d.MaybeScanArgs(n.t, "join", &n.seed)
-	n.seen = Observation{Identity: id.WithRun("a", members.Run(n.starts), ""), Passive: d.HasArg("passive")}
+	n.seen = Observation{Identity: id.WithStartID("a", members.StartID(n.starts), ""), Passive: d.HasArg("passive")}
 	n.announce(n.state.Announcement(id))
 }
 
@@ -148,7 +148,10 @@ func (n *scriptedNode) setReplica(d *datadriven.TestData) {
 		Leads:    d.HasArg("leads"),
 		Ready:    d.HasArg("ready"),
 		Members: members.List{
-			{ID: "a", Incarnation: 1, Run: members.Run(n.number(d, "run")), Changed: uint64(n.number(d, "changed"))},
+			{
+				ID: "a", Incarnation: 1,
+				StartID: members.StartID(n.number(d, "start-id")), Changed: uint64(n.number(d, "changed")),
+			},
 		},
 	}
 	arg, _ := d.Arg("voters")
@@ -237,7 +240,7 @@ func (n *scriptedNode) perform(action Action) bool {
 			n.t.Error("two requests are open")
 		}
 		n.asking = true
-		n.print("ask %s: cluster=%d runs=%v data=%v", a.Node, a.Cluster[15], a.Request.Runs, a.Request.HasData)
+		n.print("ask %s: cluster=%d start-ids=%v data=%v", a.Node, a.Cluster[15], a.Request.StartIDs, a.Request.HasData)
 	case Stop:
 		n.stopped = true
 		if a.Removed {
@@ -263,7 +266,7 @@ func describeChanges(before, after Identity) string {
 			fmt.Sprint("cluster=", id.Cluster[15]), fmt.Sprint("duplicate_id=", id.DuplicateID),
 			fmt.Sprint("bootstrapping=", id.Bootstrapping()), fmt.Sprint("joining=", id.Joining),
 			fmt.Sprint("join_index=", id.JoinIndex), fmt.Sprint("registered=", id.Registered),
-			fmt.Sprint("runs=", id.Runs), fmt.Sprintf("features=%d", id.Features),
+			fmt.Sprint("start-ids=", id.StartIDs), fmt.Sprintf("features=%d", id.Features),
 		}
 	}
 	var changes []string

@@ -2,7 +2,7 @@ package node
 
 import (
 	"chorale/node/replica"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/node/service/openid"
 	"chorale/node/transport/secure"
 	"chorale/segments/objects"
@@ -30,7 +30,7 @@ type OIDCConfig = openid.Config
 
 // LocalHistory says how much of the history a node with an object store keeps on its disk. Set at most one of the
 // fields Bytes and Age. The zero value keeps everything.
-type LocalHistory = repair.LocalHistory
+type LocalHistory = offload.LocalHistory
 
 // ObjectStore holds old data files. Use OpenObjectStore, or implement the methods Put, Get, List, Delete and String.
 type ObjectStore = objects.Store

@@ -23,7 +23,7 @@ import (
 	"chorale/node/monitor/traces"
 	"chorale/node/replica"
 	"chorale/node/replica/datadir"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/node/service"
 	"chorale/node/service/openid"
 	"chorale/node/transport/secure"
@@ -259,7 +259,7 @@ func (c Config) checkLists() error {
 }
 
 func (c Config) checkStore() error {
-	if c.ObjectStore == nil && c.LocalHistory != (repair.LocalHistory{}) {
+	if c.ObjectStore == nil && c.LocalHistory != (offload.LocalHistory{}) {
 		return &ConfigError{
 			"object-store", "",
 			"local-history needs an object store for the older files: set --object-store; to delete them instead, " +

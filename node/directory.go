@@ -54,13 +54,14 @@ func (d directory) find(id raft.ServerID) (membership.Member, bool) {
 }
 
 // current picks one record for a node that gossip has seen at two addresses. It returns the record from Gossip.Moved if
-// m isn't alive, or if that record's run ID matches the member list. Otherwise it returns m.
+// m isn't alive, or if that record's start ID matches the member list. Otherwise it returns m.
 //
-// Gossip keeps both records, and can't tell which is current. But each start of a node has a random ID, its run, and
+// Gossip keeps both records, and can't tell which is current. But each start of a node has a random start ID, and
 // the cluster registers the newest one in the member list.
 func (d directory) current(m membership.Member) membership.Member {
 	record, _ := d.members().Find(m.ID)
-	if moved, ok := d.gossip.Moved(m.ID); ok && d.ours(moved) && (m.State != "alive" || moved.Run == uint64(record.Run)) {
+	moved, ok := d.gossip.Moved(m.ID)
+	if ok && d.ours(moved) && (m.State != "alive" || moved.StartID == uint64(record.StartID)) {
 		return moved
 	}
 	return m
@@ -174,6 +175,6 @@ func (d directory) runsBeside(refused membership.Member) bool {
 	moved, ok := d.gossip.Moved(refused.ID)
 	record, _ := d.members().Find(refused.ID)
 
-	movedAndRegistered := ok && moved.Run == uint64(record.Run) && moved.Gossip != refused.Gossip
+	movedAndRegistered := ok && moved.StartID == uint64(record.StartID) && moved.Gossip != refused.Gossip
 	return known.State == "alive" || movedAndRegistered
 }

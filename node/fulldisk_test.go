@@ -56,11 +56,11 @@ func TestStartOnFullDisk(t *testing.T) {
 			if err := files.Fault(`on write "*" fail ` + errno); err != nil {
 				t.Fatal(err)
 			}
-			p := &process{config: Config{ID: "a"}, runID: 1, log: hclog.NewNullLogger(), dir: &datadir.Dir{Files: files}}
+			p := &process{config: Config{ID: "a"}, startID: 1, log: hclog.NewNullLogger(), dir: &datadir.Dir{Files: files}}
 			var end context.CancelFunc
 			p.ctx, end = context.WithCancel(t.Context())
 			begun := make(chan error, 1)
-			go func() { begun <- p.saveRun() }()
+			go func() { begun <- p.saveStartID() }()
 			time.Sleep(time.Hour)
 			select {
 			case err := <-begun:
@@ -68,13 +68,13 @@ func TestStartOnFullDisk(t *testing.T) {
 			default:
 			}
 			files.ClearFaults()
-			if err := <-begun; err != nil || p.dir.Identity().Run() == 0 {
-				t.Errorf("%s: with space again: %v, run %d", errno, err, p.dir.Identity().Run())
+			if err := <-begun; err != nil || p.dir.Identity().StartID() == 0 {
+				t.Errorf("%s: with space again: %v, run %d", errno, err, p.dir.Identity().StartID())
 			}
 			if err := files.Fault(`on write "*" fail ` + errno); err != nil {
 				t.Fatal(err)
 			}
-			go func() { begun <- p.saveRun() }()
+			go func() { begun <- p.saveStartID() }()
 			end()
 			if err := <-begun; !errors.Is(err, context.Canceled) {
 				t.Errorf("%s: told to end: %v", errno, err)

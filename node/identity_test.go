@@ -244,7 +244,7 @@ func (w *testCluster) registered(id string) bool {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return i.Registered > 0 && len(i.Runs) == 1
+	return i.Registered > 0 && len(i.StartIDs) == 1
 }
 
 // term returns the newest term that a stopped node knows.

@@ -87,7 +87,7 @@ func (p *process) meta() membership.Meta {
 	a := p.announced.Load()
 	return membership.Meta{
 		Cluster:  a.Cluster,
-		Run:      uint64(p.runID),
+		StartID:  uint64(p.startID),
 		Expect:   p.config.BootstrapExpect,
 		HasData:  a.HasData,
 		NonVoter: p.config.NonVoter,

@@ -151,16 +151,16 @@ func (w *testCluster) ends(id string) string {
 
 // change asks a node to change the members. It tries again while there is no leader.
 func (w *testCluster) change(via, id string, what api.ChangeMemberRequest_Change) error {
-	unsure := false
+	unconfirmed := false
 	return settled(func() error {
 		ctx, cancel := context.WithTimeout(w.t.Context(), patience)
 		defer cancel()
 		_, err := w.nodes[via].admin.ChangeMember(ctx, &api.ChangeMemberRequest{Change: what, NodeId: id})
 		switch code := status.Code(err); {
 		case code == codes.Aborted: // after an election the result is unknown
-			unsure = true
+			unconfirmed = true
 			return status.Error(codes.Unavailable, err.Error())
-		case unsure &&
+		case unconfirmed &&
 			(code == codes.NotFound || code == codes.FailedPrecondition && strings.Contains(err.Error(), "was removed")):
 			return nil
 		}

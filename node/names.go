@@ -36,7 +36,7 @@ func (p *process) listenAddress(flag, address string) (string, error) {
 	return net.JoinHostPort(ip, port), err
 }
 
-// awaitName returns the IP address for a host in the settings. If the node has resolved the name in an earlier run, it
+// awaitName returns the IP address for a host in the settings. If the node has resolved the name before a restart, it
 // can do without DNS. Otherwise awaitName waits until the name resolves: the DNS server may start later than the node.
 // It returns an error if the node stops meanwhile.
 func (p *process) awaitName(flag, host string) (ip string, err error) {

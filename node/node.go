@@ -138,13 +138,13 @@ type process struct {
 
 	opening bool // open is running, so no server is
 
-	runID members.Run // the random ID of this start of the node
+	startID members.StartID // the random ID of this start of the node
 	// seekOriginal closes copied if another process already runs as this node, and unique otherwise.
 	unique, copied chan struct{}
 
-	savedRevocations *access.Revocations // from an earlier run, or nil
+	savedRevocations *access.Revocations // from an earlier process, or nil
 
-	knownPeers []string        // gossip addresses from an earlier run
+	knownPeers []string        // gossip addresses from an earlier process
 	host       membership.Host // the last answer of DNS for this node's name
 	guessedIP  bool            // DNS lacked this node's new address, so gossip has chosen one; see checkGuess
 	joiner     *joining.Joiner

@@ -35,7 +35,7 @@ func (p *process) seekOriginal() {
 	}
 
 	begin := time.Now()
-	runs := p.self.Original(p.runID, id.RaftAddress, p.tls.DialRaft)
+	runs := p.self.Original(p.startID, id.RaftAddress, p.tls.DialRaft)
 	go func() {
 		switch {
 		case runs(p.ctx):

@@ -127,7 +127,7 @@ func (p *process) openRefused(r *datadir.Refusal) error {
 	}
 
 	return p.startGossip(membership.Meta{
-		Cluster: id.Cluster, Run: datadir.Random(), HasData: true, Refusal: string(r.Reason),
+		Cluster: id.Cluster, StartID: datadir.Random(), HasData: true, Refusal: string(r.Reason),
 		API: p.addresses.API, HTTP: p.addresses.HTTP, Version: p.config.Version,
 	}, func([]string) error { return nil })
 }

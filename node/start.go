@@ -84,7 +84,7 @@ func (p *process) open() error {
 		Recheck:   p.recheck.Notify,
 		Directory: func() members.Directory { return p.dir.Identity().Directory },
 	}
-	p.runID = members.Run(datadir.Random())
+	p.startID = members.StartID(datadir.Random())
 	p.seekOriginal()
 
 	begin := time.Now()
@@ -123,7 +123,7 @@ func (p *process) open() error {
 	if err := p.checkIdentity(hasData); err != nil {
 		return err
 	}
-	if err := p.saveRun(); err != nil {
+	if err := p.saveStartID(); err != nil {
 		return err
 	}
 
@@ -174,7 +174,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Cluster:     p.cluster,
 		Compaction:  p.config.compaction(),
 		Incarnation: id.Incarnation,
-		Run:         id.Run(),
+		StartID:     id.StartID(),
 		Version:     p.config.Version,
 		StopWait:    p.config.stopWait(),
 		Raft:        p.config.raft(),
@@ -390,11 +390,11 @@ func (p *process) checkIdentity(hasData bool) error {
 	return nil
 }
 
-// saveRun saves the random ID of this run (one start of the node), which the cluster then registers. If the disk is
-// full, saveRun waits for space. Without the saved ID, the directory would look like an old copy at the next start.
-func (p *process) saveRun() error {
+// saveStartID saves the random ID of this start of the node, which the cluster then registers. If the disk is
+// full, saveStartID waits for space. Without the saved ID, the directory would look like an old copy at the next start.
+func (p *process) saveStartID() error {
 	return p.withSpace(func() error {
-		return p.dir.Change(func(id *membership.Identity) { *id = id.WithRun(p.config.ID, p.runID, p.addresses.Raft) })
+		return p.dir.Change(func(id *membership.Identity) { *id = id.WithStartID(p.config.ID, p.startID, p.addresses.Raft) })
 	})
 }
 

@@ -13,7 +13,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/membership"
-	"chorale/membership/voters"
+	"chorale/node/replica"
 	"chorale/node/replica/datadir"
 	"chorale/node/status"
 	"chorale/raftfsm"
@@ -252,19 +252,19 @@ func (p *process) watchOldData(ctx context.Context) error {
 	return nil
 }
 
-// watchRestarts renews the connections to each node that gossip shows with a new run, until ctx ends. A run is the
-// random ID of one start. The node may have moved, and calls to its old address would wait for their timeouts.
+// watchRestarts renews the connections to each node that gossip shows with a new start ID, until ctx ends.
+// The node may have moved, and calls to its old address would wait for their timeouts.
 func (p *process) watchRestarts(ctx context.Context) error {
 	// Gossip can know a node at two addresses: its usual one, and one to which it has moved.
 	type place struct {
 		id    string
 		moved bool
 	}
-	runs := map[place]uint64{}
+	startIDs := map[place]uint64{}
 	note := func(m membership.Member, moved bool) {
-		if at := (place{m.ID, moved}); runs[at] != m.Run && p.directory.ours(m) {
-			runs[at] = m.Run
-			p.layer.Restarted(raft.ServerID(m.ID), members.Run(m.Run))
+		if at := (place{m.ID, moved}); startIDs[at] != m.StartID && p.directory.ours(m) {
+			startIDs[at] = m.StartID
+			p.layer.Restarted(raft.ServerID(m.ID), members.StartID(m.StartID))
 			p.peers.Restarted(raft.ServerID(m.ID))
 		}
 	}
@@ -303,7 +303,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 		var err error
 		if leader != "" && !self {
 			call, cancel := context.WithTimeout(ctx, leaderWait)
-			_, err = p.peers.Health(call, leader, voters.HealthRequest{})
+			_, err = p.peers.Health(call, leader, replica.HealthRequest{})
 			cancel()
 		}
 		if ctx.Err() != nil {

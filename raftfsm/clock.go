@@ -19,8 +19,8 @@ type Clock struct {
 	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time
 	// during which no node was running doesn't count.
 	Uptime int64 `json:"uptime,omitzero"`
-	// Sure is true if a majority of the voters' clocks agrees with Time.
-	Sure bool `json:"sure,omitzero"`
+	// Confirmed is true if a majority of the voters' clocks agrees with Time.
+	Confirmed bool `json:"sure,omitzero"`
 }
 
 const clockBytes = 20
@@ -29,21 +29,21 @@ func (c Clock) append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(max(c.Time, 0)))
 	b = binary.LittleEndian.AppendUint64(b, uint64(max(c.Uptime, 0)))
 
-	sure := uint32(0)
-	if c.Sure {
-		sure = 1
+	confirmed := uint32(0)
+	if c.Confirmed {
+		confirmed = 1
 	}
-	return binary.LittleEndian.AppendUint32(b, sure)
+	return binary.LittleEndian.AppendUint32(b, confirmed)
 }
 
 func readClock(b []byte) (Clock, error) {
 	c := Clock{Time: int64(binary.LittleEndian.Uint64(b)), Uptime: int64(binary.LittleEndian.Uint64(b[8:]))}
-	sure := binary.LittleEndian.Uint32(b[16:])
-	if c.Time < 0 || c.Uptime < 0 || sure > 1 {
-		return Clock{}, fmt.Errorf("%w: the clock says %d, uptime %d, sure %d", ErrCorrupt, c.Time, c.Uptime, sure)
+	confirmed := binary.LittleEndian.Uint32(b[16:])
+	if c.Time < 0 || c.Uptime < 0 || confirmed > 1 {
+		return Clock{}, fmt.Errorf("%w: the clock says %d, uptime %d, confirmed %d", ErrCorrupt, c.Time, c.Uptime, confirmed)
 	}
 
-	c.Sure = sure == 1
+	c.Confirmed = confirmed == 1
 	return c, nil
 }
 
@@ -58,18 +58,18 @@ const maxLag = int64(time.Minute)
 // Each publish entry moves the closed time, even if it stores no message: later messages get no earlier timestamp,
 // unless the time is set back. Reads that end at a time rely on that; see leader.Calls.closeTime.
 //
-// A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't
-// set the stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in
-// 1970 after a reboot would stamp messages with that date.
+// A clock reading is confirmed if a majority of the voters agrees with it (Clock.Confirmed). An unconfirmed reading
+// can't set the stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts
+// in 1970 after a reboot would stamp messages with that date.
 //
 // For example, the last entry had the confirmed time 12:00:00. After a reading of 11:59:30, the next message gets
 // 12:00:00, too. After a confirmed reading of 11:00:00, it gets 11:00:00. After an unconfirmed one, it gets 12:00:00
 // plus the uptime that has passed.
 type streamClock struct {
-	time   int64 // timestamp of the newest message
-	closed int64 // the timestamp that the last entry had for its messages, if it had any or not
-	uptime int64
-	sure   int64 // the newest time that a majority confirmed
+	time      int64 // timestamp of the newest message
+	closed    int64 // the timestamp that the last entry had for its messages, if it had any or not
+	uptime    int64
+	confirmed int64 // the newest time that a majority confirmed
 }
 
 // advance applies a reading of the leader's clock, and reports whether the next message is older than the newest one.
@@ -94,15 +94,15 @@ func (c *streamClock) advance(now Clock) (wentBack bool) {
 
 	wentBack = c.closed < c.time
 	c.time = c.closed
-	if now.Sure {
-		c.sure = c.closed
+	if now.Confirmed {
+		c.confirmed = c.closed
 	}
 	return wentBack
 }
 
 // isSetBackBy reports whether a reading shows that the closed time came from a wrong clock.
 func (c *streamClock) isSetBackBy(now Clock) bool {
-	trusted := now.Sure || now.Time >= c.sure
+	trusted := now.Confirmed || now.Time >= c.confirmed
 	return trusted && c.closed-now.Time > maxLag
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/strictjson"
-	"chorale/raftfsm/frames"
+	"chorale/raftfsm/snapshotfile"
 )
 
 // This file encodes and decodes the entries of the Raft log. A state machine that can't decode an entry halts, because
@@ -16,9 +16,9 @@ import (
 
 var (
 	// ErrCorrupt means that an entry or a snapshot is damaged or malformed.
-	ErrCorrupt = frames.ErrCorrupt
+	ErrCorrupt = snapshotfile.ErrCorrupt
 	// ErrNewer marks an entry or a snapshot that a newer version wrote.
-	ErrNewer = frames.ErrNewer
+	ErrNewer = snapshotfile.ErrNewer
 )
 
 // A Raft entry starts with an 8-byte header: one byte for the kind of command, one for its version, and six zero

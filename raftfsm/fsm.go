@@ -325,17 +325,17 @@ func (f *FSM) stop(cause error) Result {
 
 // View is a consistent copy of the small parts of the state. Times are in ns since 1970 UTC, and Uptime is in ns.
 type View struct {
-	Genesis   Genesis // zero before genesis
-	Index     uint64  // last applied Raft index
-	LastSeq   uint64
-	LastTime  int64 // timestamp of the newest message; it can decrease when a wrong clock is corrected
-	SureTime  int64 // the newest time on which a majority of the voters' clocks agreed
-	Uptime    int64
-	Topics    uint32
-	Producers int
-	Retention Retention
-	TrimPoint uint64 // of the whole stream's age limit, or 0; the files can begin earlier or later
-	Features  FeatureLevel
+	Genesis       Genesis // zero before genesis
+	Index         uint64  // last applied Raft index
+	LastSeq       uint64
+	LastTime      int64 // timestamp of the newest message; it can decrease when a wrong clock is corrected
+	ConfirmedTime int64 // the newest time on which a majority of the voters' clocks agreed
+	Uptime        int64
+	Topics        uint32
+	Producers     int
+	Retention     Retention
+	TrimPoint     uint64 // of the whole stream's age limit, or 0; the files can begin earlier or later
+	Features      FeatureLevel
 
 	TopicBytes int64       // about how much space the topics take in a snapshot
 	TopicUsage topic.Usage // how much of Settings.TopicLimit the topics use
@@ -348,17 +348,17 @@ func (f *FSM) View() View {
 
 	s := &f.state
 	return View{
-		Genesis:   s.genesis,
-		Index:     s.index,
-		LastSeq:   s.seq,
-		LastTime:  s.clock.time,
-		SureTime:  s.clock.sure,
-		Uptime:    s.clock.uptime,
-		Topics:    s.perTopic.count,
-		Producers: len(s.producers.index),
-		Retention: s.retention,
-		TrimPoint: s.subtrees.TrimPoints.Of(retention.WholeStream),
-		Features:  s.features,
+		Genesis:       s.genesis,
+		Index:         s.index,
+		LastSeq:       s.seq,
+		LastTime:      s.clock.time,
+		ConfirmedTime: s.clock.confirmed,
+		Uptime:        s.clock.uptime,
+		Topics:        s.perTopic.count,
+		Producers:     len(s.producers.index),
+		Retention:     s.retention,
+		TrimPoint:     s.subtrees.TrimPoints.Of(retention.WholeStream),
+		Features:      s.features,
 
 		TopicBytes: f.topics.View().NameBytes() + int64(s.perTopic.count)*savedTopicBytes,
 		TopicUsage: f.topics.View().Usage(),

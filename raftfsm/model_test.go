@@ -17,7 +17,7 @@ import (
 // encoding, runs, pages or files, and forgets producers as slowly as it likes.
 type model struct {
 	clock     Clock
-	sure      int64 // the newest time that was sure
+	confirmed int64 // the newest time that was confirmed
 	messages  []modelMessage
 	topics    []string // in order of id
 	last      map[string]uint64
@@ -98,7 +98,7 @@ func (m *model) tick(now Clock) {
 	before := m.clock
 	m.clock.Uptime = max(before.Uptime, now.Uptime)
 	late := now.Time < before.Time-int64(time.Minute)
-	wrong := late && !now.Sure && now.Time < m.sure
+	wrong := late && !now.Confirmed && now.Time < m.confirmed
 	switch {
 	case wrong:
 		m.clock.Time += m.clock.Uptime - before.Uptime
@@ -108,8 +108,8 @@ func (m *model) tick(now Clock) {
 	if newest := m.lastTime(); m.clock.Time >= newest-int64(time.Minute) {
 		m.clock.Time = max(m.clock.Time, newest)
 	}
-	if now.Sure {
-		m.sure = m.clock.Time
+	if now.Confirmed {
+		m.confirmed = m.clock.Time
 	}
 }
 
@@ -241,7 +241,7 @@ func comparePublish(t *rapid.T, f *fixture, m *model) {
 	now := at(m.clock.Uptime + int64(rapid.IntRange(-5, 20).Draw(t, "time")))
 	ahead := rapid.SampledFrom([]time.Duration{0, 0, 0, time.Second, time.Hour, 24 * time.Hour}).Draw(t, "ahead")
 	now.Time = max(now.Time, 0) + int64(ahead)
-	now.Sure = rapid.Bool().Draw(t, "sure")
+	now.Confirmed = rapid.Bool().Draw(t, "confirmed")
 	var batches []modelBatch
 	var encoded [][]byte
 	for range rapid.IntRange(1, 3).Draw(t, "batches") {

@@ -57,10 +57,10 @@ func (v View) Successor(now time.Time, firstSeq uint64) (c NewCluster, err error
 func (v View) firstSeqAt(now time.Time) (uint64, error) {
 	seq := uint64(max(now.Sub(time.Date(firstYear, 1, 1, 0, 0, 0, 0, time.UTC))/seqEvery, 0))
 
-	// SureTime is the newest time that a majority of the old voters has confirmed. A clock that is behind it could choose
-	// seqs that were in use. maxLag allows for the usual differences between clocks.
+	// ConfirmedTime is the newest time that a majority of the old voters has confirmed. A clock that is behind it could
+	// choose seqs that were in use. maxLag allows for the usual differences between clocks.
 	var why string
-	switch known := time.Unix(0, v.SureTime); {
+	switch known := time.Unix(0, v.ConfirmedTime); {
 	case known.Sub(now) > time.Duration(maxLag):
 		why = "but the old cluster was still running at " + known.UTC().Format(time.RFC3339)
 	case seq <= v.LastSeq:

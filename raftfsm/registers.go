@@ -8,7 +8,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/raftfsm/frames"
+	"chorale/raftfsm/snapshotfile"
 
 	iradix "github.com/hashicorp/go-immutable-radix/v2"
 )
@@ -261,9 +261,9 @@ func (r *registers) restore(to Registers) (wake func()) {
 	return old.Notify
 }
 
-func (s *snapshot) writeRegisters(w *frames.Writer) {
+func (s *snapshot) writeRegisters(w *snapshotfile.Writer) {
 	r := s.state.registers.Registers
-	w.Begin(frames.Registers)
+	w.Begin(snapshotfile.Registers)
 	w.Uvarint(r.version)
 	w.Uvarint(uint64(r.tree.Len()))
 
@@ -276,8 +276,8 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 	}
 }
 
-func (s *restored) readRegisters(r *frames.Reader) {
-	r.Begin(frames.Registers)
+func (s *restored) readRegisters(r *snapshotfile.Reader) {
+	r.Begin(snapshotfile.Registers)
 	version := r.Uvarint()
 	txn := iradix.New[Register]().Txn()
 	var last []byte

@@ -15,7 +15,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/strictjson"
-	"chorale/raftfsm/frames"
+	"chorale/raftfsm/snapshotfile"
 	"chorale/segments"
 )
 
@@ -24,7 +24,8 @@ import (
 // replaces the state.
 //
 // Each read method is the inverse of a write method in snapshot.go. It returns no error, but leaves the first one in
-// the frames.Reader. There, UpTo reads a number and checks its maximum, and Fail reports a value that makes no sense.
+// the snapshotfile.Reader. There, UpTo reads a number and checks its maximum, and Fail reports a value that makes no
+// sense.
 
 // restored is a snapshot that was read and checked, but not installed.
 type restored struct {
@@ -48,7 +49,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	switch {
 	case errors.Is(err, ErrNewer):
 		return f.stop(err).Err
-	case errors.Is(err, frames.ErrMalformed):
+	case errors.Is(err, snapshotfile.ErrMalformed):
 		return f.stop(fmt.Errorf("%w; %s", err, malformedAdvice)).Err
 	case err != nil:
 		return err
@@ -62,7 +63,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 
 // readSnapshot decodes a snapshot without changing f. It checks each section against the earlier ones.
 func (f *FSM) readSnapshot(r io.Reader) (*restored, error) {
-	fr := frames.NewReader(r)
+	fr := snapshotfile.NewReader(r)
 	s := &restored{state: newState()}
 	s.readState(fr, f.newest)
 	s.readTopics(fr, f.topics.View(), f.state.seq)
@@ -74,8 +75,8 @@ func (f *FSM) readSnapshot(r io.Reader) (*restored, error) {
 }
 
 // readState reads the small parts of the state. newest is the highest feature level that this build supports.
-func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
-	r.Begin(frames.State)
+func (s *restored) readState(r *snapshotfile.Reader, newest FeatureLevel) {
+	r.Begin(snapshotfile.State)
 	b := readSized(r)
 	if r.Err != nil {
 		return
@@ -110,7 +111,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.index = v.Index
 	t.seq = v.Seq
 	t.registers.floor = v.Floor
-	t.clock = streamClock{time: v.Time, closed: cmp.Or(v.Closed, v.Time), uptime: v.Uptime, sure: v.SureTime}
+	t.clock = streamClock{time: v.Time, closed: cmp.Or(v.Closed, v.Time), uptime: v.Uptime, confirmed: v.ConfirmedTime}
 	t.ages = retention.AgesOf(v.Ages)
 	t.retention = v.Retention
 	t.subtrees = v.Subtrees
@@ -127,7 +128,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 }
 
 // decodeSection decodes the JSON of a section, or sets r.Err.
-func decodeSection(r *frames.Reader, b []byte, into any) {
+func decodeSection(r *snapshotfile.Reader, b []byte, into any) {
 	switch err := strictjson.Unmarshal(b, into); {
 	case errors.Is(err, strictjson.ErrUnknownField):
 		r.Err = fmt.Errorf("%w: snapshot: %w", ErrNewer, err)
@@ -138,15 +139,15 @@ func decodeSection(r *frames.Reader, b []byte, into any) {
 
 // readSized reads a length and then that many bytes. The length may be wrong, so the buffer grows as the bytes
 // arrive instead of being allocated in advance.
-func readSized(r *frames.Reader) []byte {
+func readSized(r *snapshotfile.Reader) []byte {
 	var b bytes.Buffer
 	io.CopyN(&b, sectionBytes{r}, int64(r.UpTo(math.MaxInt32)))
 	return b.Bytes()
 }
 
 // readProducers reads the producers. The longest idle one comes first, so adding them rebuilds the order of eviction.
-func (s *restored) readProducers(r *frames.Reader) {
-	r.Begin(frames.Producers)
+func (s *restored) readProducers(r *snapshotfile.Reader) {
+	r.Begin(snapshotfile.Producers)
 	table := s.state.producers
 	seen := int64(0) // when the previous producer was last active
 	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
@@ -182,7 +183,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 
 // readOutcomes reads what a producer needs to answer retries: its outcomes, and a fingerprint (a hash) of each recent
 // atomic batch.
-func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
+func (s *restored) readOutcomes(r *snapshotfile.Reader, p *producer) {
 	for older := r.UpTo(OutcomeWindow); older > 0 && r.Err == nil; older-- {
 		p.spans = append(p.spans, s.readSpan(r, p.seen))
 	}
@@ -198,7 +199,7 @@ func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 
 // readSpan reads consecutive atomic batches with the same outcome. Their uptime is stored as the distance from seen,
 // which is when their producer was last active.
-func (s *restored) readSpan(r *frames.Reader, seen int64) span {
+func (s *restored) readSpan(r *snapshotfile.Reader, seen int64) span {
 	v := span{
 		kind:          OutcomeKind(r.UpTo(uint64(TooOld))),
 		atomicBatches: uint32(r.UpTo(maxSpanLength)),
@@ -217,8 +218,8 @@ func (s *restored) readSpan(r *frames.Reader, seen int64) span {
 	return v
 }
 
-func (s *restored) readManifest(r *frames.Reader) {
-	r.Begin(frames.Manifest)
+func (s *restored) readManifest(r *snapshotfile.Reader) {
+	r.Begin(snapshotfile.Manifest)
 	b := readSized(r)
 	if r.Err != nil {
 		return
@@ -241,8 +242,8 @@ func (s *restored) readManifest(r *frames.Reader) {
 	s.manifest = m
 }
 
-// sectionBytes adapts a frames.Reader to io.Reader.
-type sectionBytes struct{ r *frames.Reader }
+// sectionBytes adapts a snapshotfile.Reader to io.Reader.
+type sectionBytes struct{ r *snapshotfile.Reader }
 
 func (s sectionBytes) Read(b []byte) (int, error) {
 	s.r.Full(b)
@@ -250,8 +251,8 @@ func (s sectionBytes) Read(b []byte) (int, error) {
 }
 
 // readMemtables reads the messages that are in no file yet. With the files, they must reach the stream's last seq.
-func (s *restored) readMemtables(r *frames.Reader) {
-	r.Begin(frames.Memtables)
+func (s *restored) readMemtables(r *snapshotfile.Reader) {
+	r.Begin(snapshotfile.Memtables)
 	next := s.manifest.End() + 1
 	for i, count := uint64(0), r.Uvarint(); i < count && r.Err == nil; i++ {
 		t := segments.Memtable{First: r.Uvarint(), Last: r.UpTo(s.state.seq), Sealed: r.UpTo(1) == 1}
@@ -276,7 +277,7 @@ func (s *restored) readMemtables(r *frames.Reader) {
 }
 
 // readRecords reads and checks the records of a memtable. It packs them into chunks, each with whole records.
-func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
+func (s *restored) readRecords(r *snapshotfile.Reader, t *segments.Memtable) {
 	var chunk []byte
 	lastTime := int64(0)
 	for seq := t.First; seq <= t.Last && r.Err == nil; seq++ {
@@ -293,7 +294,7 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 			if len(chunk) > 0 {
 				t.Chunks = append(t.Chunks, chunk)
 			}
-			chunk = make([]byte, 0, max(stride, frames.MaxBytes))
+			chunk = make([]byte, 0, max(stride, snapshotfile.MaxFrameBytes))
 		}
 
 		start := len(chunk)

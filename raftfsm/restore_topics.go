@@ -6,15 +6,16 @@ import (
 	"unsafe"
 
 	"chorale/internal/topic"
-	"chorale/raftfsm/frames"
+	"chorale/raftfsm/snapshotfile"
 	"chorale/segments"
 )
 
 // This file restores the topics of a snapshot. Subscriptions keep using the node's topic table during a restore, so it
 // is edited rather than replaced. IDs are reused: a topic is the same only if its ID, name and first seq all agree.
 //
-// Reading only collects the changes, so a damaged snapshot changes nothing. The first error stays in the frames.Reader.
-// Fail reports a value that makes no sense, and Refuse a snapshot that doesn't fit this node, where another one may.
+// Reading only collects the changes, so a damaged snapshot changes nothing. The first error stays in the
+// snapshotfile.Reader. Fail reports a value that makes no sense, and Refuse a snapshot that doesn't fit this node,
+// where another one may.
 
 // topicChanges is the difference between the topics of this node and those of a snapshot.
 type topicChanges struct {
@@ -58,7 +59,7 @@ func (c *topicChanges) apply(table *topic.Table, seq uint64) error {
 
 // readTopic reads an element of a list of topics that is sorted by ID. The ID is stored as its distance from "next",
 // the lowest one that the topic can have. The name is valid until buf changes.
-func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uint32, name string) {
+func readTopic(r *snapshotfile.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uint32, name string) {
 	id = next + uint32(r.UpTo(uint64(topic.MaxTopics-next)))
 	b := buf[:r.UpTo(topic.MaxBytes)]
 	r.Full(b)
@@ -74,8 +75,8 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 
 // readTopics reads the snapshot's topics and records in s.topics how they differ from this node's topics. The argument
 // "known" holds this node's topics, and knownSeq is its last seq.
-func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
-	r.Begin(frames.Topics)
+func (s *restored) readTopics(r *snapshotfile.Reader, known *topic.View, knownSeq uint64) {
+	r.Begin(snapshotfile.Topics)
 	count := r.UpTo(topic.MaxTopics)
 	topics := &s.state.perTopic
 	deletions := s.state.subtrees.TrimPoints.Deletions()
@@ -120,7 +121,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 // forgetKnown marks this node's topics with IDs in [from, to) as forgotten, because the snapshot doesn't have them.
 // The snapshot must explain each by an expiry or a deletion after the topic's first message. Otherwise it is refused:
 // it may be older than the topic, and a restore can't undo changes of the table.
-func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
+func (s *restored) forgetKnown(r *snapshotfile.Reader, known *topic.View, from, to uint32) {
 	deletions := s.state.subtrees.TrimPoints.Deletions()
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
 		// ExpiredEnds is above the last seq of each expired topic that was forgotten, and Before is above all deletions.
@@ -138,7 +139,7 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 // that returns these names, and "" for all other topics.
 // The node needs the names to build the same segment as the others. Forgetting a topic seals the memtable that has its
 // messages, so the open one never has such names.
-func (s *restored) readForgotten(r *frames.Reader, t *segments.Memtable) {
+func (s *restored) readForgotten(r *snapshotfile.Reader, t *segments.Memtable) {
 	names := map[uint32]string{}
 	t.Name = func(id uint32) string { return names[id] }
 

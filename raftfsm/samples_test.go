@@ -73,7 +73,7 @@ var sampleCommands = map[string]any{
 	"expire":     Expire{Uptime: 1, Oldest: 2},
 
 	"member-join": members.Change{
-		Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, Run: 2, After: 3, HasData: true,
+		Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, StartID: 2, After: 3, HasData: true,
 	},
 	"member-remove":    members.Change{Op: members.Remove, ID: "n1"},
 	"member-set-voter": members.Change{Op: members.SetVoter, ID: "n1", Voter: true},
@@ -106,7 +106,7 @@ var sampleCommands = map[string]any{
 	"delete": Delete{
 		By: sampleCredential, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
 		CopiesFrom: RegistersAsOf{Prefix: "letterroots/", Version: 5},
-		Announce:   true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
+		Announce:   true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Confirmed: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
@@ -141,7 +141,7 @@ func sampleSections(t tester) map[string]any {
 
 	return map[string]any{
 		"snapshot-state": savedState{
-			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7, Closed: 8,
+			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, ConfirmedTime: 6, Floor: 7, Closed: 8,
 			Ages:      []retention.Mark{{Seq: 1, Uptime: 2}},
 			Retention: Retention{Age: 1, Bytes: 2},
 			Versions:  filterVersions{{Filter: 1, Index: 2}},
@@ -150,7 +150,7 @@ func sampleSections(t tester) map[string]any {
 				TrimPoints: points.WithPerTopic(perTopic).WithDeletions(deletions),
 			},
 			Members: members.List{
-				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true},
+				{ID: "n1", Incarnation: 1, StartID: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true},
 			},
 			Jobs: Jobs{{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
@@ -199,7 +199,7 @@ func samplePolicy(t tester) *access.Policy {
 	return p
 }
 
-var sampleClock = Clock{Time: 1, Uptime: 2, Sure: true}
+var sampleClock = Clock{Time: 1, Uptime: 2, Confirmed: true}
 
 // sampleBatches returns the batches of the publish entry. Package message pins the format of a batch in detail.
 func sampleBatches() [][]byte {

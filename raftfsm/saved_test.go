@@ -83,7 +83,7 @@ func TestInheritedBackups(t *testing.T) {
 
 func TestSuccessor(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
-	young := View{LastSeq: 7, SureTime: now.UnixNano()}
+	young := View{LastSeq: 7, ConfirmedTime: now.UnixNano()}
 	for _, c := range []struct {
 		old   View
 		now   time.Time

@@ -12,15 +12,15 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/strictjson"
 	"chorale/internal/topic"
-	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
+	"chorale/raftfsm/snapshotfile"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
 )
 
-// This file writes snapshots, and restore.go reads them. Each write method writes one section of package frames.
-// A frames.Writer keeps its first error until End, so the single writes need no check.
+// This file writes snapshots, and restore.go reads them. Each write method writes one section of package snapshotfile.
+// A snapshotfile.Writer keeps its first error until End, so the single writes need no check.
 
 // snapshot is an immutable copy of the state, which lets Raft shorten its log. Entries wait while FSM.Snapshot takes
 // it, so the large arrays are shared with the state machine, and copied on write (Pages). Persist then writes it while
@@ -66,7 +66,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 
 // Persist implements raft.FSMSnapshot.
 func (s *snapshot) Persist(sink raft.SnapshotSink) error {
-	w := frames.NewWriter(sink)
+	w := snapshotfile.NewWriter(sink)
 	if err := s.writeState(w); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
@@ -74,7 +74,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	s.writeProducers(w)
 	s.writeRegisters(w)
 
-	w.Begin(frames.Manifest)
+	w.Begin(snapshotfile.Manifest)
 	manifest, err := strictjson.Marshal(s.manifest)
 	if err != nil {
 		return errors.Join(err, sink.Cancel())
@@ -96,52 +96,52 @@ func (s *snapshot) Release() { *s = snapshot{} }
 // savedState is the State section of a snapshot, encoded as JSON. Topics, producers, files and messages have
 // their own sections, because there can be many of them.
 type savedState struct {
-	Features  FeatureLevel     `json:"features,omitzero"`
-	Genesis   Genesis          `json:"genesis,omitzero"`
-	Index     uint64           `json:"index,omitzero"`
-	Seq       uint64           `json:"seq,omitzero"`
-	Time      int64            `json:"time,omitzero"`
-	Closed    int64            `json:"closed_time,omitzero"` // 0 means the same as Time
-	Uptime    int64            `json:"uptime,omitzero"`
-	SureTime  int64            `json:"sure_time,omitzero"` // the newest time that a majority has confirmed
-	Ages      []retention.Mark `json:"ages,omitempty"`     // the uptimes at which seqs were stored
-	Retention Retention        `json:"retention,omitzero"`
-	Subtrees  Subtrees         `json:"subtrees,omitzero"`         // rules and trim points
-	Versions  filterVersions   `json:"policy_versions,omitempty"` // when each retention policy last changed
-	Members   members.List     `json:"members,omitempty"`
-	Jobs      Jobs             `json:"jobs,omitempty"`
-	Access    *access.Policy   `json:"policy,omitzero"`
-	Usages    []Usage          `json:"usages,omitempty"`
-	Epochs    Epochs           `json:"epochs,omitempty"`
-	Erasures  Erasures         `json:"erasures,omitzero"`
-	Floor     uint64           `json:"floor,omitzero"` // the registers' version at which this cluster began
+	Features      FeatureLevel     `json:"features,omitzero"`
+	Genesis       Genesis          `json:"genesis,omitzero"`
+	Index         uint64           `json:"index,omitzero"`
+	Seq           uint64           `json:"seq,omitzero"`
+	Time          int64            `json:"time,omitzero"`
+	Closed        int64            `json:"closed_time,omitzero"` // 0 means the same as Time
+	Uptime        int64            `json:"uptime,omitzero"`
+	ConfirmedTime int64            `json:"sure_time,omitzero"` // the newest time that a majority has confirmed
+	Ages          []retention.Mark `json:"ages,omitempty"`     // the uptimes at which seqs were stored
+	Retention     Retention        `json:"retention,omitzero"`
+	Subtrees      Subtrees         `json:"subtrees,omitzero"`         // rules and trim points
+	Versions      filterVersions   `json:"policy_versions,omitempty"` // when each retention policy last changed
+	Members       members.List     `json:"members,omitempty"`
+	Jobs          Jobs             `json:"jobs,omitempty"`
+	Access        *access.Policy   `json:"policy,omitzero"`
+	Usages        []Usage          `json:"usages,omitempty"`
+	Epochs        Epochs           `json:"epochs,omitempty"`
+	Erasures      Erasures         `json:"erasures,omitzero"`
+	Floor         uint64           `json:"floor,omitzero"` // the registers' version at which this cluster began
 }
 
-func (s *snapshot) writeState(w *frames.Writer) error {
+func (s *snapshot) writeState(w *snapshotfile.Writer) error {
 	t := &s.state
 	b, err := strictjson.Marshal(savedState{
-		Features:  t.features,
-		Genesis:   t.genesis,
-		Index:     t.index,
-		Seq:       t.seq,
-		Floor:     t.registers.floor,
-		Time:      t.clock.time,
-		Closed:    t.clock.closed,
-		Uptime:    t.clock.uptime,
-		SureTime:  t.clock.sure,
-		Ages:      t.ages.Marks(),
-		Retention: t.retention,
-		Subtrees:  t.subtrees,
-		Versions:  t.versions,
-		Members:   t.members,
-		Jobs:      t.jobs,
-		Access:    t.access,
-		Epochs:    t.epochs,
-		Usages:    t.usages.list(),
-		Erasures:  t.erasures,
+		Features:      t.features,
+		Genesis:       t.genesis,
+		Index:         t.index,
+		Seq:           t.seq,
+		Floor:         t.registers.floor,
+		Time:          t.clock.time,
+		Closed:        t.clock.closed,
+		Uptime:        t.clock.uptime,
+		ConfirmedTime: t.clock.confirmed,
+		Ages:          t.ages.Marks(),
+		Retention:     t.retention,
+		Subtrees:      t.subtrees,
+		Versions:      t.versions,
+		Members:       t.members,
+		Jobs:          t.jobs,
+		Access:        t.access,
+		Epochs:        t.epochs,
+		Usages:        t.usages.list(),
+		Erasures:      t.erasures,
 	})
 
-	w.Begin(frames.State)
+	w.Begin(snapshotfile.State)
 	w.Uvarint(uint64(len(b)))
 	w.Bytes(b)
 	return err
@@ -150,8 +150,8 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 // savedTopicBytes is about how much writeTopics writes for a topic, besides its name.
 const savedTopicBytes = 15
 
-func (s *snapshot) writeTopics(w *frames.Writer) {
-	w.Begin(frames.Topics)
+func (s *snapshot) writeTopics(w *snapshotfile.Writer) {
+	w.Begin(snapshotfile.Topics)
 	w.Uvarint(uint64(s.state.perTopic.count))
 
 	next := uint32(0)
@@ -173,15 +173,15 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 
 // writeTopic writes an element of a list that is sorted by ID. Instead of the ID, it writes how many IDs were skipped
 // since the previous element.
-func writeTopic(w *frames.Writer, skipped uint32, name string) {
+func writeTopic(w *snapshotfile.Writer, skipped uint32, name string) {
 	w.Uvarint(uint64(skipped))
 	w.Uvarint(uint64(len(name)))
 	w.String(name)
 }
 
 // writeProducers begins with the longest idle producer, so that a restore rebuilds the same order of eviction.
-func (s *snapshot) writeProducers(w *frames.Writer) {
-	w.Begin(frames.Producers)
+func (s *snapshot) writeProducers(w *snapshotfile.Writer) {
+	w.Begin(snapshotfile.Producers)
 	w.Uvarint(uint64(s.producers))
 
 	var buffer []byte
@@ -201,7 +201,7 @@ func (s *snapshot) writeProducers(w *frames.Writer) {
 
 // writeOutcomes writes what a producer needs to answer retries: its outcomes, grouped into spans of equal ones, and
 // the fingerprints (hashes) of its atomic batches. It returns the buffer for reuse.
-func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
+func writeOutcomes(w *snapshotfile.Writer, p *producer, buffer []byte) []byte {
 	w.Uvarint(uint64(len(p.spans)))
 	for _, r := range p.spans {
 		writeSpan(w, r, p.seen)
@@ -218,7 +218,7 @@ func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
 }
 
 // writeSpan omits r.first, because numberSpans computes it during a restore.
-func writeSpan(w *frames.Writer, r span, seen int64) {
+func writeSpan(w *snapshotfile.Writer, r span, seen int64) {
 	w.Uvarint(uint64(r.kind))
 	w.Uvarint(uint64(r.atomicBatches))
 	w.Uvarint(r.seq)
@@ -226,8 +226,8 @@ func writeSpan(w *frames.Writer, r span, seen int64) {
 	w.Uvarint(uint64(seen - r.at))
 }
 
-func (s *snapshot) writeMemtables(w *frames.Writer) {
-	w.Begin(frames.Memtables)
+func (s *snapshot) writeMemtables(w *snapshotfile.Writer) {
+	w.Begin(snapshotfile.Memtables)
 	w.Uvarint(uint64(len(s.memtables)))
 	for _, t := range s.memtables {
 		w.Uvarint(t.First)
@@ -247,7 +247,7 @@ func (s *snapshot) writeMemtables(w *frames.Writer) {
 
 // writeForgotten writes the names of the forgotten topics that have messages in a memtable. The node that restores the
 // snapshot needs these names to build the same file as the other nodes.
-func (s *snapshot) writeForgotten(w *frames.Writer, t segments.Memtable) {
+func (s *snapshot) writeForgotten(w *snapshotfile.Writer, t segments.Memtable) {
 	forgotten := map[uint32]bool{}
 	for _, records := range t.Chunks {
 		for r := range message.Records(records) {

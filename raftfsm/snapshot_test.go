@@ -16,8 +16,8 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/retention"
-	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
+	"chorale/raftfsm/snapshotfile"
 	"chorale/segments"
 
 	"github.com/google/go-cmp/cmp"
@@ -269,12 +269,12 @@ func reseal(b []byte) []byte {
 	castagnoli := crc32.MakeTable(crc32.Castagnoli)
 	sum := crc32.Checksum(b[:12], castagnoli)
 	binary.LittleEndian.PutUint32(b[12:], sum)
-	for rest := b[16:]; len(rest) >= frames.HeadBytes; {
-		n := min(int(binary.LittleEndian.Uint32(rest[4:])), len(rest)-frames.HeadBytes)
+	for rest := b[16:]; len(rest) >= snapshotfile.FrameHeadBytes; {
+		n := min(int(binary.LittleEndian.Uint32(rest[4:])), len(rest)-snapshotfile.FrameHeadBytes)
 		sum = crc32.Update(sum, castagnoli, rest[:8])
-		sum = crc32.Update(sum, castagnoli, rest[frames.HeadBytes:frames.HeadBytes+n])
+		sum = crc32.Update(sum, castagnoli, rest[snapshotfile.FrameHeadBytes:snapshotfile.FrameHeadBytes+n])
 		binary.LittleEndian.PutUint32(rest[8:], sum)
-		rest = rest[frames.HeadBytes+n:]
+		rest = rest[snapshotfile.FrameHeadBytes+n:]
 	}
 	return b
 }

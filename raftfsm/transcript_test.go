@@ -20,7 +20,7 @@ import (
 //
 //	settings topics=N
 //	genesis [topics=N] [segment=BYTES] [retention=S] [producers=N] [bytes=N]
-//	publish [time=S] [wall=DURATION] [sure]
+//	publish [time=S] [wall=DURATION] [confirmed]
 //	                         one entry at an uptime in seconds; the wall clock says as many
 //	                         ns, or wall. Each line of the input is an atomic batch, such as
 //	    a/b x, c/d?7 y       (payload x to a/b, and y to c/d if its last seq is 7);
@@ -90,7 +90,7 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 	case "publish":
 		var now int64
 		d.MaybeScanArgs(t, "time", &now)
-		clock := Clock{Time: now, Uptime: now * tick, Sure: d.HasArg("sure")}
+		clock := Clock{Time: now, Uptime: now * tick, Confirmed: d.HasArg("confirmed")}
 		if d.HasArg("wall") {
 			var wall string
 			d.ScanArgs(t, "wall", &wall)

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/raftfsm/frames"
 	"chorale/raftfsm/members"
+	"chorale/raftfsm/snapshotfile"
 
 	"github.com/hashicorp/raft"
 )
@@ -78,15 +78,15 @@ func TestUndecodableEntry(t *testing.T) {
 }
 
 // emptySnapshot returns a snapshot without topics, producers and messages. It calls more before the last frame.
-func emptySnapshot(state, manifest []byte, more func(*frames.Writer)) []byte {
+func emptySnapshot(state, manifest []byte, more func(*snapshotfile.Writer)) []byte {
 	var b bytes.Buffer
-	w := frames.NewWriter(&b)
-	for s := frames.State; s <= frames.Memtables; s++ {
+	w := snapshotfile.NewWriter(&b)
+	for s := snapshotfile.State; s <= snapshotfile.Memtables; s++ {
 		w.Begin(s)
-		text := map[frames.Section][]byte{frames.State: state, frames.Manifest: manifest}[s]
+		text := map[snapshotfile.Section][]byte{snapshotfile.State: state, snapshotfile.Manifest: manifest}[s]
 		w.Uvarint(uint64(len(text)))
 		w.Bytes(text)
-		if s == frames.Registers { // the section has a version and a count
+		if s == snapshotfile.Registers { // the section has a version and a count
 			w.Uvarint(0)
 		}
 	}
@@ -98,7 +98,7 @@ func emptySnapshot(state, manifest []byte, more func(*frames.Writer)) []byte {
 // TestUndecodableSnapshot checks that a node stops at a snapshot that is intact, but has something
 // that it doesn't know.
 func TestUndecodableSnapshot(t *testing.T) {
-	none, nothing := []byte("{}"), func(*frames.Writer) {}
+	none, nothing := []byte("{}"), func(*snapshotfile.Writer) {}
 	if err := newFixture(t, 0).restore(emptySnapshot(none, none, nothing)); err != nil {
 		t.Fatal(err)
 	}
@@ -118,6 +118,6 @@ func TestUndecodableSnapshot(t *testing.T) {
 	stops(emptySnapshot([]byte(`{"features":200,"future":1}`), none, nothing), "feature level 200")
 	stops(emptySnapshot([]byte("{}{}"), none, nothing), malformedAdvice)
 	stops(emptySnapshot(none, []byte("{}{}"), nothing), malformedAdvice)
-	stops(emptySnapshot(none, none, func(w *frames.Writer) { w.Uvarint(1) }), malformedAdvice)
-	stops(emptySnapshot(none, none, func(w *frames.Writer) { w.Begin(99); w.Uvarint(1) }), malformedAdvice)
+	stops(emptySnapshot(none, none, func(w *snapshotfile.Writer) { w.Uvarint(1) }), malformedAdvice)
+	stops(emptySnapshot(none, none, func(w *snapshotfile.Writer) { w.Begin(99); w.Uvarint(1) }), malformedAdvice)
 }

@@ -12,7 +12,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/node"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/segments/objects"
 
 	"github.com/spf13/cobra"
@@ -77,7 +77,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	q := &api.CheckObjectsRequest{TakeOver: o.takeOver, Unpin: o.unpin}
 	r, err := admin.New(c).CheckObjects(cmd.Context(), q)
 	if err == nil && o.deleteOrphans && r.Fenced {
-		err = repair.ErrFenced
+		err = offload.ErrFenced
 	}
 	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
 		r, err = deleteOrphans(cmd, c, r.Orphans)
@@ -239,7 +239,7 @@ func addObjectStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error)
 }
 
 // localHistory is the value of --local-history.
-type localHistory repair.LocalHistory
+type localHistory offload.LocalHistory
 
 func (l *localHistory) Set(s string) error {
 	var size cli.Size

@@ -110,7 +110,7 @@ func (r *Revocations) Equal(other *Revocations) bool {
 }
 
 // OrNewer returns the later of two versions of a cluster's list.
-// A restarted node uses it to apply the list that its last run has saved, until it has caught up with the log.
+// A restarted node uses it to apply the list that its previous process has saved, until it has caught up with the log.
 func (r *Revocations) OrNewer(other *Revocations) *Revocations {
 	if other.Version() > r.Version() {
 		return other

@@ -162,9 +162,9 @@ func afterCrash(n *inode, rng *rand.Rand) *inode {
 
 // tear simulates torn writes. It returns the contents of a dirty file after a crash.
 func tear(n *inode, rng *rand.Rand) []byte {
-	sure := len(n.synced)
+	durable := len(n.synced)
 	if n.rewritten {
-		sure = 0
+		durable = 0
 	}
 
 	switch rng.IntN(waysToKeep) {
@@ -173,14 +173,14 @@ func tear(n *inode, rng *rand.Rand) []byte {
 	case keepAll:
 		return n.data
 	case keepPrefix:
-		return n.data[:sure+rng.IntN(len(n.data)-sure+1)]
+		return n.data[:durable+rng.IntN(len(n.data)-durable+1)]
 	}
 
 	// keepSome: the device has written some sectors, in any order.
-	out := make([]byte, sure+rng.IntN(len(n.data)-sure+1))
+	out := make([]byte, durable+rng.IntN(len(n.data)-durable+1))
 	copy(out, n.synced)
 	sector := []int{512, 4096}[rng.IntN(2)]
-	for i := sure; i < len(out); {
+	for i := durable; i < len(out); {
 		end := min(len(out), (i/sector+1)*sector)
 		if rng.IntN(2) == 0 {
 			copy(out[i:end], n.data[i:end])

@@ -11,7 +11,7 @@ import (
 // These functions return facts that differ between a directory and a copy of it. Site hashes them.
 //
 // A cluster that starts from copied disks has the original's IDs, and could delete its objects in the object store. So
-// the store records the sites of its owner; see node/replica/repair/fence.go. A disk's snapshot keeps even the inodes
+// the store records the sites of its owner; see node/replica/offload/fence.go. A disk's snapshot keeps even the inodes
 // and their times, which is why the boot and the attachment count too.
 
 // birth returns when a directory was created, or 0. File systems reuse the numbers of inodes.

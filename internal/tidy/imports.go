@@ -27,15 +27,15 @@ var layers = [][]string{
 	{"client/admin"},
 	{"client/mirror"},
 
-	{"raftfsm/frames", "raftfsm/members"},
+	{"raftfsm/snapshotfile", "raftfsm/members"},
 	{"compactor", "raftfsm"},
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
 	// The core of a node.
-	{"node/admission", "node/admission/quota", "node/status/failure"},
+	{"node/admission", "node/admission/quota", "node/status/failure", "node/watchdog"},
 	{"node/admission/budget", "node/consensus/raftlog/wal", "node/recovery"},
-	{"node/consensus/raftlog", "node/replica/registers", "node/replica/repair"},
+	{"node/consensus/raftlog", "node/replica/offload", "node/replica/registers", "node/replica/repair"},
 	{"node/replica/registers/registerstest", "node/status"},
 	{"node/consensus", "node/recovery/subscription", "node/replica/compaction"},
 	{"node/replica/erasure", "node/replica/leader/expiry"},
@@ -62,7 +62,7 @@ var layers = [][]string{
 	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/soak", "jepsen/chaos/traffic"},
 	{"jepsen/chaos/testbed"},
 	{"jepsen/chaos/faults"},
-	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
+	{"jepsen/sim/deterministic", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
 	{"cmd/bench/accounts", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
@@ -118,6 +118,11 @@ var bans = []struct {
 		in:      []string{"node/web"},
 		imports: []string{"google.golang.org/grpc"},
 		reason:  "HTTP calls node/service, not gRPC",
+	},
+	{
+		in:      []string{"membership", "raftfsm"}, // membership imports raftfsm
+		imports: []string{"compactor"},
+		reason:  "members and the replicated state don't depend on how compaction is planned",
 	},
 	{
 		in:      []string{"tip"},

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"chorale/jepsen/sim/fixed"
+	"chorale/jepsen/sim/deterministic"
 )
 
 var (
@@ -58,7 +58,7 @@ func TestChaos(t *testing.T) {
 		dir = t.TempDir()
 	}
 	edits, flags := plant(t, patches(t, ".", realOnly))
-	overlay, err := fixed.Overlay(t.TempDir(), edits)
+	overlay, err := deterministic.Overlay(t.TempDir(), edits)
 	if err != nil {
 		t.Fatal(err)
 	}

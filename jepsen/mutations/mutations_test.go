@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"chorale/internal/must"
-	"chorale/jepsen/sim/fixed"
+	"chorale/jepsen/sim/deterministic"
 )
 
 const (
@@ -85,9 +85,9 @@ func TestBugsAreFound(t *testing.T) {
 			simulated := p.test == ""
 			run := func(seed uint64, bug string) (string, error) {
 				if !simulated {
-					return fixed.Run(t.Context(), binaries[p.pkg], seed, realTime, "-test.run", p.test, bug)
+					return deterministic.Run(t.Context(), binaries[p.pkg], seed, realTime, "-test.run", p.test, bug)
 				}
-				return fixed.Run(t.Context(), sim, seed, realTime, "-test.run", "TestHistory$", "-test.v", "-first",
+				return deterministic.Run(t.Context(), sim, seed, realTime, "-test.run", "TestHistory$", "-test.v", "-first",
 					"-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
@@ -95,7 +95,7 @@ func TestBugsAreFound(t *testing.T) {
 				if err == nil {
 					continue
 				}
-				if strings.HasPrefix(err.Error(), "not finished") { // fixed.Run has ended the history, so nothing was found
+				if strings.HasPrefix(err.Error(), "not finished") { // deterministic.Run has ended the history, so nothing was found
 					t.Fatalf("seed %d: %v\n%s", seed, err, out)
 				}
 				t.Logf("found by seed %d: %s", seed, firstFinding(out))
@@ -126,25 +126,28 @@ var planted = cmp.Or(os.Getenv("PLANTED_BUG"), os.Args[len(os.Args)-1])
 `
 
 // build builds the tests of a package with all patches.
-func build(t *testing.T, pkg string, patches map[string][]fixed.Edit) string {
+func build(t *testing.T, pkg string, patches map[string][]deterministic.Edit) string {
 	t.Helper()
 	all, flags := plant(t, patches)
-	binary, err := fixed.Build(t.TempDir(), absolute(t, pkg), flags, all...)
-	if err != nil && !errors.Is(err, fixed.ErrRuntime) {
+	binary, err := deterministic.Build(t.TempDir(), absolute(t, pkg), flags, all...)
+	if err != nil && !errors.Is(err, deterministic.ErrRuntime) {
 		t.Fatal(err)
 	}
 	return binary
 }
 
 // plant returns the edits and the flags for a build with all patches.
-func plant(t *testing.T, patches map[string][]fixed.Edit) (all []fixed.Edit, flags []string) {
+func plant(t *testing.T, patches map[string][]deterministic.Edit) (all []deterministic.Edit, flags []string) {
 	t.Helper()
 	for _, name := range slices.Sorted(maps.Keys(patches)) {
 		edits := slices.Clone(patches[name])
 		flags = append(flags, replaceLibrary(t, edits)...)
 		for _, e := range edits {
 			dir := filepath.Dir(e.File)
-			added := fixed.Edit{File: filepath.Join(dir, "planted.go"), New: fmt.Sprintf(plantedFile, filepath.Base(dir))}
+			added := deterministic.Edit{
+				File: filepath.Join(dir, "planted.go"),
+				New:  fmt.Sprintf(plantedFile, filepath.Base(dir)),
+			}
 			if !slices.Contains(all, added) {
 				all = append(all, added)
 			}
@@ -168,7 +171,7 @@ func firstFinding(out string) string {
 }
 
 // patches returns the edits of each patch in the directories, by its name.
-func patches(t *testing.T, dirs ...string) map[string][]fixed.Edit {
+func patches(t *testing.T, dirs ...string) map[string][]deterministic.Edit {
 	t.Helper()
 	var files []string
 	for _, dir := range dirs {
@@ -177,7 +180,7 @@ func patches(t *testing.T, dirs ...string) map[string][]fixed.Edit {
 			t.Fatalf("got %d patches in %s, error %v", len(more), dir, err)
 		}
 	}
-	out := map[string][]fixed.Edit{}
+	out := map[string][]deterministic.Edit{}
 	for _, file := range files {
 		b, err := os.ReadFile(file)
 		if err != nil {
@@ -193,7 +196,7 @@ func patches(t *testing.T, dirs ...string) map[string][]fixed.Edit {
 	return out
 }
 
-func parse(t *testing.T, patch string) (edits []fixed.Edit) {
+func parse(t *testing.T, patch string) (edits []deterministic.Edit) {
 	t.Helper()
 	file, inHunk := "", false
 	for line := range strings.Lines(patch) {
@@ -202,7 +205,7 @@ func parse(t *testing.T, patch string) (edits []fixed.Edit) {
 			file, inHunk = find(t, strings.TrimSpace(line[4:])), false
 		case strings.HasPrefix(line, "+++ "), file == "":
 		case strings.HasPrefix(line, "@@"):
-			edits, inHunk = append(edits, fixed.Edit{File: file}), true
+			edits, inHunk = append(edits, deterministic.Edit{File: file}), true
 		case inHunk:
 			e := &edits[len(edits)-1]
 			if line[0] != '+' {
@@ -245,7 +248,7 @@ func exists(file string) bool {
 
 // replaceLibrary copies the library that the first edit changes, because an overlay can't change the module cache. It
 // returns the flags for the go command, and none if the file is part of this tree.
-func replaceLibrary(t *testing.T, edits []fixed.Edit) (flags []string) {
+func replaceLibrary(t *testing.T, edits []deterministic.Edit) (flags []string) {
 	t.Helper()
 	here := absolute(t, ".")
 	if strings.HasPrefix(edits[0].File, here+"/") {

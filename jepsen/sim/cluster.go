@@ -128,7 +128,7 @@ type machine struct {
 	newest  atomic.Pointer[process] // the same, but it stays when the process ends
 }
 
-// process is one run of a node on a machine.
+// process is a node on a machine, from one start until it stops.
 type process struct {
 	m       *machine
 	start   int      // counts the starts of the machine
@@ -381,7 +381,7 @@ func (m *machine) openLog(drive *power.Drive) (*raftlog.Store, raft.SnapshotStor
 		raftlog.Rotator
 	}{written, stable, written}
 	if !m.copied { // entries on a copied disk don't count toward a majority
-		inner.Log, err = m.c.ledger.Witness(written, m.index)
+		inner.Log, err = m.c.ledger.Wrap(written, m.index)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -411,7 +411,7 @@ func (m *machine) boot() (*process, error) {
 		m: m, start: m.starts, drive: drive, log: log, missed: m.c.erasures.at(rewritten),
 		recheck: wait.NewSignal(), down: make(chan struct{}), ended: make(chan struct{}),
 	}
-	first, err := p.beginRun(snapshots)
+	first, err := p.beginStart(snapshots)
 	if err != nil {
 		return nil, err
 	}
@@ -420,7 +420,7 @@ func (m *machine) boot() (*process, error) {
 	p.connect(logger)
 	settings := m.c.plan.settings(m.name)
 	settings.Incarnation = p.Identity().Incarnation
-	settings.Run = p.Identity().Run()
+	settings.StartID = p.Identity().StartID()
 	settings.Features = first.Features
 	settings.Cluster = p.self.Cluster
 	settings.Steady = steady
@@ -446,7 +446,7 @@ func (m *machine) boot() (*process, error) {
 	})
 	if err == nil {
 		p.meta.Expect = first.Expect
-		p.meta.Run = uint64(p.Identity().Run())
+		p.meta.StartID = uint64(p.Identity().StartID())
 		err = p.Announce(first.Announcement(p.Identity()))
 	}
 	if err != nil {

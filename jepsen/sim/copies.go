@@ -41,8 +41,8 @@ func copyOf(to, from *disk.Mem, dir string) error {
 // copyDirectory copies a node's data directory and starts a second process on the copy while the original node runs.
 // The second process must exit by itself, and the cluster must keep working. This happens only if c.plan.copied is set.
 //
-// Two processes with one ID could vote twice in a term. So each start of a node (a run) has an ID, which it saves in
-// its directory and registers with the leader. The copy lacks the original's newest run.
+// Two processes with one ID could vote twice in a term. So each start of a node has a start ID, which it saves in
+// its directory and registers with the leader. The copy lacks the original's newest start ID.
 func (c *cluster) copyDirectory() {
 	if !c.plan.copied {
 		return
@@ -72,11 +72,11 @@ func (c *cluster) copyDirectory() {
 		return
 	}
 
-	// Once the original has registered a new run, the leader can tell that the copy is outdated.
+	// Once the original has registered a new start ID, the leader can tell that the copy is outdated.
 	m.start()
 	if !c.insist("registration of "+m.name, func(_ context.Context, e *replica.Replica) error {
 		record, _ := e.State().Members().Find(m.name)
-		if p := m.process(); p == nil || record.Run != p.Identity().Run() {
+		if p := m.process(); p == nil || record.StartID != p.Identity().StartID() {
 			return errNotYet
 		}
 		return nil

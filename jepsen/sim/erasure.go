@@ -113,11 +113,11 @@ func (c *cluster) deleteTopics(ctx context.Context) {
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
 		text := fmt.Sprintf("QX%dZ-secret-%dJ", n, n)
 		root := fmt.Sprintf("%s%d/%s", secrets, n, text)
-		sure := true
+		confirmed := true
 		for i := range 1 + p.rng.IntN(3) {
 			// Poison makes the consumers fail, which can copy the text into a dead letter. The erasure must reach that, too.
 			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", history.Poison))
-			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && sure
+			confirmed = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && confirmed
 		}
 
 		remove(pick(p.rng, deletedFilters...), pick(p.rng, operator.Delete, operator.Erase))
@@ -128,7 +128,7 @@ func (c *cluster) deleteTopics(ctx context.Context) {
 		}
 
 		// A publish without an answer may still be on its way.
-		if number := remove(root+"/**", operator.Erase); number > 0 && sure {
+		if number := remove(root+"/**", operator.Erase); number > 0 && confirmed {
 			c.erasures.note(marker{text: text, erasure: number}, requested)
 		}
 	}

@@ -85,8 +85,8 @@ func (p *process) Announce(a membership.Announce) error {
 	return nil
 }
 
-// announceRestart lets the nodes that hear of this process close Raft's connections to its earlier runs, as real nodes
-// do in watchRestarts. A call that a power cut has left unanswered would otherwise hold up replication for 30 s.
+// announceRestart lets the nodes that hear of this process close Raft's connections to its earlier processes, as real
+// nodes do in watchRestarts. A call that a power cut has left unanswered would otherwise hold up replication for 30 s.
 func (p *process) announceRestart() {
 	if p.m.copied {
 		return
@@ -94,7 +94,7 @@ func (p *process) announceRestart() {
 	for _, m := range p.m.c.machines {
 		hears := m != p.m && !m.c.net.IsCut(p.m.index, m.index)
 		if other := m.process(); other != nil && hears {
-			other.layer.Restarted(serverID(p.m.name), p.Identity().Run())
+			other.layer.Restarted(serverID(p.m.name), p.Identity().StartID())
 		}
 	}
 }

@@ -23,15 +23,15 @@ import (
 // This file and gossip.go let a process form or join the cluster with package joining, as a real node does.
 //
 // The identity is what a data directory says about its node. Its incarnation tells a machine's disks apart, and its
-// runs are the starts since the last one that the leader has registered. They reveal an emptied or a copied directory.
+// start IDs are those since the last one that the leader has registered. They reveal an emptied or a copied directory.
 // c.found reports a finding, and c.sawIf only notes that the simulation has reached a situation.
 
 const identityFile = "identity.json"
 
-// beginRun reads the data directory, saves the ID of a new run in it, and returns the first state of membership.Step.
+// beginStart reads the data directory, saves a new start ID in it, and returns the first state of membership.Step.
 // A machine with its first disk bootstraps the cluster with the others. A machine with a later disk joins, although
 // its settings are the same.
-func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, err error) {
+func (p *process) beginStart(snapshots raft.SnapshotStore) (s membership.State, err error) {
 	m := p.m
 	s.Settings = membership.Settings{
 		ID:         m.name,
@@ -59,11 +59,11 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	m.c.sawIf(id.Bootstrapping() && !s.HasData, "an initial member restarted before it had data")
 	m.c.sawIf(id.Joining, "a node restarted while it was joining")
 
-	run := members.Run(1 + 2*(p.start*drillNodes+m.index)) // real nodes use random numbers
+	startID := members.StartID(1 + 2*(p.start*drillNodes+m.index)) // real nodes use random numbers
 	if m.copied {
-		run++
+		startID++
 	}
-	return s, p.SaveIdentity(id.WithRun(m.name, run, ""))
+	return s, p.SaveIdentity(id.WithStartID(m.name, startID, ""))
 }
 
 // readIdentity returns the identity on the disk, or a new one if the disk is empty.
@@ -180,7 +180,7 @@ func (m *machine) checkIdentity() error {
 
 	id := p.Identity()
 	record, _ := p.replica.State().Members().Find(m.name)
-	registered := record.Run == id.Run() && len(id.Runs) == 1
+	registered := record.StartID == id.StartID() && len(id.StartIDs) == 1
 	finished := id.Cluster == p.replica.State().Cluster() && !id.Joining && !id.Bootstrapping()
 	joined := id.Incarnation > 1
 	if !registered || !finished || (joined && id.JoinIndex == 0) {

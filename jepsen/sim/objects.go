@@ -11,7 +11,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/jepsen/consumers"
 	"chorale/node/replica"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/segments/objects"
@@ -34,13 +34,13 @@ func (m *machine) useStore(s *replica.Settings) objects.Store {
 		return nil
 	}
 
-	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1},
-		repair.LocalHistory{Bytes: 8 << 10}, repair.LocalHistory{Age: time.Second}, repair.LocalHistory{})
+	s.LocalHistory = pick(rng, offload.LocalHistory{Bytes: 1}, offload.LocalHistory{Bytes: 1},
+		offload.LocalHistory{Bytes: 8 << 10}, offload.LocalHistory{Age: time.Second}, offload.LocalHistory{})
 	s.ObjectCacheBytes = pick(rng, int64(4<<10), 1<<20)
 	s.ListObjectsEvery = 5 * time.Second
 	s.DeleteObjectsAfter = pick(rng, 3*time.Second, 10*time.Second)
 	if m.c.site != mainSite { // it should soon delete whatever it believes that it may
-		s.LocalHistory = repair.LocalHistory{Bytes: 1}
+		s.LocalHistory = offload.LocalHistory{Bytes: 1}
 		s.DeleteObjectsAfter = time.Millisecond
 	}
 	return storeOf{m.c.store, m}
@@ -56,7 +56,7 @@ type storeOf struct {
 // that from an empty store, and would report an erasure as done. That is a known limitation.
 func (s storeOf) List(ctx context.Context, dir string) (map[string]int64, error) {
 	sizes, err := s.Store.List(ctx, dir)
-	if p := s.m.process(); err == nil && len(sizes) == 0 && p != nil && p.replica.Repairer().ObjectStatus().Objects == 0 {
+	if p := s.m.process(); err == nil && len(sizes) == 0 && p != nil && p.replica.Offloader().Status().Objects == 0 {
 		return s.Store.Store.List(ctx, dir)
 	}
 	return sizes, err
@@ -69,7 +69,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 	pause := func() bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second)))) }
 	for c.plan.stored && pause() {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
-			x, _ := p.replica.Repairer().Inventory(ctx, true)
+			x, _ := p.replica.Offloader().Inventory(ctx, true)
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
 		}
 
@@ -144,11 +144,11 @@ func (c *cluster) eraseAll() error {
 	wait.Until(ctx, time.Second, func() bool {
 		_ = beginErasures(ctx, node)
 		h := node.Health()
-		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, repair.ErrFenced.Error())
+		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, offload.ErrFenced.Error())
 	})
 
-	_, err = node.Repairer().Inventory(context.Background(), true)
-	c.sawIf(errors.Is(err, repair.ErrFenced), "a copy of the cluster was fenced")
+	_, err = node.Offloader().Inventory(context.Background(), true)
+	c.sawIf(errors.Is(err, offload.ErrFenced), "a copy of the cluster was fenced")
 	return nil
 }
 

@@ -31,9 +31,9 @@ type program struct {
 	token    string // a secret, or ""
 	producer int    // the number from which its producer ID is made
 
-	// unsureOpens counts the runs that have crashed while they opened the producer. Their request may still be on its
-	// way, so each can fence one later run. See docs/decisions/producers.md.
-	unsureOpens int
+	// unconfirmedOpens counts the program's processes that have crashed while they opened the producer. Their request may
+	// still be on its way, so each can fence one later process. See docs/decisions/producers.md.
+	unconfirmedOpens int
 }
 
 func (c *cluster) program(id int) *program {
@@ -77,7 +77,7 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
 			switch {
-			case errors.Is(err, client.ErrFenced) && p.unsureOpens > 0:
+			case errors.Is(err, client.ErrFenced) && p.unconfirmedOpens > 0:
 				fenced.Store(true)
 			case errors.Is(err, client.ErrProducer):
 				p.c.found("bad-answer", "program %d, number %d: %v", p.id, o.atomicBatch.Number, err)
@@ -121,9 +121,9 @@ func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []ou
 
 	switch {
 	case fenced.Load():
-		p.unsureOpens--
+		p.unconfirmedOpens--
 	case len(left) > 0 && !hasOpened(publisher):
-		p.unsureOpens++
+		p.unconfirmedOpens++
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")
 	return left

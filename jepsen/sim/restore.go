@@ -198,7 +198,7 @@ func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
 	c.sawIf(a.store == nil, "a backup from the time of the faults was restored")
 
 	if p := c.machines[nodes-1].process(); p != nil && c.plan.stored {
-		if x, err := p.replica.Repairer().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
+		if x, err := p.replica.Offloader().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
 			return restored, fmt.Errorf("the old cluster has lost the objects %v: %v", x.Lost, err)
 		}
 	}
@@ -248,6 +248,6 @@ func ownObjects(ctx context.Context, e *replica.Replica) error {
 		return fmt.Errorf("%w: %q", errNotYet, s.Problems)
 	}
 	time.Sleep(operatorWait / 2)
-	_, err := e.Repairer().Inventory(ctx, true)
+	_, err := e.Offloader().Inventory(ctx, true)
 	return err
 }

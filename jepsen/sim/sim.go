@@ -14,7 +14,7 @@ import (
 	names "chorale/internal/topic"
 	"chorale/jepsen/check"
 	"chorale/jepsen/history"
-	"chorale/jepsen/sim/fixed"
+	"chorale/jepsen/sim/deterministic"
 	"chorale/node/replica"
 	"chorale/node/status"
 	"chorale/raftfsm"
@@ -49,7 +49,7 @@ type Report struct {
 // a new cluster. c.found and c.report record findings. sawIf and the lookAt functions only note which situations the
 // run has reached, so that a test can tell whether the faults are strong enough.
 func Run(o Options) Report {
-	defer fixed.Collect()()
+	defer deterministic.Collect()()
 	c := newCluster(o)
 	for _, m := range c.machines {
 		m.start()

@@ -22,7 +22,7 @@ import (
 
 	"chorale/api"
 	"chorale/jepsen/check"
-	"chorale/jepsen/sim/fixed"
+	"chorale/jepsen/sim/deterministic"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/mem"
@@ -72,9 +72,9 @@ func TestSim(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
-	binary, err := fixed.Build(t.TempDir(), ".", nil)
+	binary, err := deterministic.Build(t.TempDir(), ".", nil)
 	switch {
-	case errors.Is(err, fixed.ErrRuntime):
+	case errors.Is(err, deterministic.ErrRuntime):
 		t.Logf("a seed repeats traffic and faults, but not the order of goroutines: %v", err)
 	case err != nil:
 		t.Fatal(err)
@@ -184,7 +184,7 @@ func (all *totals) String() string {
 // execute runs one history in its own process.
 func execute(ctx context.Context, binary string, seed uint64, more ...string) (string, error) {
 	args := append([]string{"-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed)}, more...)
-	return fixed.Run(ctx, binary, seed, realTime, args...)
+	return deterministic.Run(ctx, binary, seed, realTime, args...)
 }
 
 // repeats runs a seed twice and checks that the histories are identical.

@@ -292,7 +292,7 @@ func (vs *Voters) explain(err error, id raft.ServerID) error {
 			"node %s is already a member, with a different data directory, which has replaced this one. "+
 				"That happens if the node once started without its disk. Unless it runs elsewhere, "+
 				"stop it, run chorale reset, and start it again", id)}
-	case errors.Is(err, members.ErrOtherRun):
+	case errors.Is(err, members.ErrOtherCopy):
 		return Superseded(id)
 	case errors.Is(err, members.ErrFull):
 		return &Refusal{ReasonFull, err.Error() + ": remove a member that isn't needed"}

@@ -8,9 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/compactor"
 	"chorale/raftfsm"
-	"chorale/segments"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -64,31 +62,6 @@ type Clock struct {
 
 	ahead time.Duration // the wall clock minus the cluster's time
 	wrong string        // describes the problem if the wall clock is wrong
-}
-
-// HealthRequest is what a node tells another one when it asks for its health. Clock is zero unless the sender believes
-// that it leads.
-type HealthRequest struct {
-	raftfsm.Clock
-	Sender raft.ServerID
-	// Stored is the uptime in the sender's replicated state.
-	Stored int64
-
-	// Compaction lets followers slow down their publishers as much as the leader does.
-	Compaction compactor.Pressure `json:",omitzero"`
-	Offer      Offer              `json:",omitzero"`
-	// ListFiles asks the node to look for deleted data files before it answers.
-	ListFiles bool `json:",omitzero"`
-	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.
-	Listing      *segments.Listing `json:",omitempty"`
-	ListingIndex uint64            `json:",omitzero"`
-
-	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
-	Due uint64
-	// The remaining fields let every node report the health of the cluster. WriteStallKind and WriteStallText say why the
-	// leader takes no messages, or are "".
-	Quorum                         Quorum
-	WriteStallKind, WriteStallText string `json:",omitempty"`
 }
 
 // NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node
@@ -202,11 +175,11 @@ func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (s
 	c.known = true
 	c.stored = stream.Uptime
 	now := raftfsm.Clock{Time: wall + int64(ahead), Uptime: max(c.read().Uptime, stream.Uptime)}
-	now.Sure = majority && (voters > 1 || time.Since(c.steady) >= steadyTime)
+	now.Confirmed = majority && (voters > 1 || time.Since(c.steady) >= steadyTime)
 
 	stamped := now.Time
-	if !now.Sure && stamped < stream.SureTime {
-		stamped = max(stream.SureTime, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
+	if !now.Confirmed && stamped < stream.ConfirmedTime {
+		stamped = max(stream.ConfirmedTime, stream.LastTime) // an unconfirmed clock must not go back past a confirmed time
 	}
 	c.set(now, stamped)
 	return c.shift + ahead, majority

@@ -86,17 +86,17 @@ func TestSingleNode(t *testing.T) {
 			}
 			return c.Now()
 		}
-		if now := lead(5); now.Sure || now.Time != time.Now().UnixNano() || now.Uptime < int64(time.Hour) ||
+		if now := lead(5); now.Confirmed || now.Time != time.Now().UnixNano() || now.Uptime < int64(time.Hour) ||
 			now.Uptime > int64(time.Hour+5*time.Second) {
 			t.Errorf("at first %+v", now)
 		}
-		if now := lead(600); !now.Sure {
+		if now := lead(600); !now.Confirmed {
 			t.Errorf("after ten minutes %+v", now)
 		}
 		before := c.Now()
 		m.ahead = 400 * day
 		now := lead(1)
-		if now.Sure || time.Duration(now.Time-before.Time) != 400*day+time.Second ||
+		if now.Confirmed || time.Duration(now.Time-before.Time) != 400*day+time.Second ||
 			time.Duration(now.Uptime-before.Uptime) != time.Second {
 			t.Errorf("%+v after its clock was set, %+v before", now, before)
 		}
@@ -110,7 +110,7 @@ func TestSingleNode(t *testing.T) {
 		}
 
 		m.ahead = -30 * year
-		stream.SureTime, stream.LastTime = before.Time, before.Time
+		stream.ConfirmedTime, stream.LastTime = before.Time, before.Time
 		lead(1)
 		if _, wrong := c.Status(); !strings.Contains(wrong, "behind the cluster's time") {
 			t.Errorf("in 1970: %q", wrong)
@@ -131,19 +131,19 @@ func TestFollow(t *testing.T) {
 			t.Errorf("without a leader: %q", wrong)
 		}
 		for range 3 {
-			c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 7, Sure: true}, 0)
+			c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 7, Confirmed: true}, 0)
 		}
 		if ahead, wrong := c.Status(); ahead != 400*day || !strings.Contains(wrong, "400 days ahead of the cluster's time") {
 			t.Errorf("%v ahead: %q", ahead, wrong)
 		}
 		time.Sleep(time.Second)
 		c.lead(raftfsm.View{}, []time.Duration{c.shiftOf(time.Now().Add(100 * day).UnixNano())}, 2)
-		if now := c.Now(); now.Time != time.Now().UnixNano() || now.Uptime != 7+int64(time.Second) || now.Sure ||
+		if now := c.Now(); now.Time != time.Now().UnixNano() || now.Uptime != 7+int64(time.Second) || now.Confirmed ||
 			c.forFollowers() != now {
 			t.Errorf("it leads with %+v", now)
 		}
 		m.ahead = 0
-		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 8, Sure: true}, 0)
+		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 8, Confirmed: true}, 0)
 		if _, wrong := c.Status(); wrong != "" || strings.Count(out.String(), "[ERROR]") != 1 ||
 			strings.Count(out.String(), "right again") != 1 {
 			t.Errorf("%q, log: %s", wrong, out.String())
@@ -164,7 +164,7 @@ func TestStaleAnswers(t *testing.T) {
 			t.Error("it agrees with a clock that is 20 years ahead")
 		}
 		c.lead(raftfsm.View{LastTime: time.Now().UnixNano()}, others, 3)
-		if now := c.Now(); now.Sure || now.Time != time.Now().UnixNano() {
+		if now := c.Now(); now.Confirmed || now.Time != time.Now().UnixNano() {
 			t.Errorf("%+v", now)
 		}
 	})

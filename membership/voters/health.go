@@ -26,7 +26,7 @@ const (
 // about their files, disks and clocks. The answers decide who may vote, lead or leave.
 type Health struct {
 	Incarnation members.Incarnation
-	Run         members.Run
+	StartID     members.StartID `json:"Run"`
 
 	// Leader is the leader that the node follows.
 	Leader raft.ServerID
@@ -223,16 +223,16 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 	n := Report{Health: h, Heard: now, Former: old.Former, Lag: commit - min(h.Applied, commit)}
 	if n.Lag <= lagAllowed {
 		n.CaughtUpSince = old.CaughtUpSince
-		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.Run != h.Run {
+		if old.CaughtUpSince.IsZero() || !old.Fresh(now) || old.StartID != h.StartID {
 			n.CaughtUpSince = now // a silence or a restart starts the count again
 		}
 	}
-	if old.Run != h.Run {
+	if old.StartID != h.StartID {
 		n.Former = max(old.Former, old.Applied)
 	}
 
 	n.Relapsed = old.Relapsed
-	if old.Incomplete && old.Fault == "" && h.Fault != "" && old.Run == h.Run {
+	if old.Incomplete && old.Fault == "" && h.Fault != "" && old.StartID == h.StartID {
 		n.Relapsed = now
 	}
 	vs.reports[id] = n

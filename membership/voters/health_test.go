@@ -21,14 +21,14 @@ func TestAppliedBefore(t *testing.T) {
 		health Health
 		want   uint64
 	}{
-		{Health{Incarnation: 1, Run: 1, Applied: 100}, 100},
-		{Health{Incarnation: 1, Run: 2, Applied: 50}, 100},
-		{Health{Incarnation: 2, Run: 3, Applied: 5}, 5},
+		{Health{Incarnation: 1, StartID: 1, Applied: 100}, 100},
+		{Health{Incarnation: 1, StartID: 2, Applied: 50}, 100},
+		{Health{Incarnation: 2, StartID: 3, Applied: 5}, 5},
 	} {
 		r.record("a", c.health)
-		q := JoinRequest{Incarnation: c.health.Incarnation, Runs: []members.Run{9}, HasData: true}
+		q := JoinRequest{Incarnation: c.health.Incarnation, StartIDs: []members.StartID{9}, HasData: true}
 		if got := r.Reports()["a"].appliedBefore(q); got != c.want {
-			t.Errorf("after run %d: got entry %d, want %d", c.health.Run, got, c.want)
+			t.Errorf("after start %d: got entry %d, want %d", c.health.StartID, got, c.want)
 		}
 	}
 }

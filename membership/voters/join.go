@@ -15,7 +15,7 @@ import (
 
 // This file is the leader's side of joining. Raft is only safe if a voter remembers its votes and its entries. So the
 // leader must notice a node that comes back under its old ID with an empty disk, or with an old copy of its disk. Two
-// random IDs show that: the incarnation identifies a data directory, and the run identifies one start of the node.
+// random IDs show that: the incarnation identifies a data directory, and the start ID identifies one start of the node.
 
 // replaceWait is how long a member must stay silent after an empty node has first asked for its place.
 const replaceWait = 5 * time.Second
@@ -24,9 +24,9 @@ const replaceWait = 5 * time.Second
 type JoinRequest struct {
 	ID          raft.ServerID
 	Incarnation members.Incarnation
-	// Runs has an ID for each recent run (process start) on this data directory, the current run last.
+	// StartIDs has an ID for each recent start on this data directory, the current one last.
 	// See members.Directory.
-	Runs []members.Run
+	StartIDs []members.StartID `json:"Runs"`
 	// LogEnd is the index of the last entry that the node's log had when the node started.
 	LogEnd  uint64
 	Voter   bool
@@ -39,11 +39,13 @@ type JoinRequest struct {
 	Features raftfsm.FeatureLevel
 }
 
-func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.Run() }
+func (q JoinRequest) startID() members.StartID {
+	return members.Directory{StartIDs: q.StartIDs}.StartID()
+}
 
 // Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it
-// has caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It
-// returns 0 if the list has a different run ID afterwards. An empty node replaces a silent member with its ID.
+// has caught up. Join also registers the node's start ID in the member list, and returns the log index of that change.
+// It returns 0 if the list has a different start ID afterwards. An empty node replaces a silent member with its ID.
 //
 // Only the leader can accept a request, and it confirms that it still leads before it refuses one for good. But any
 // node can refuse a data directory whose removal it has applied, because no later entry can undo that.
@@ -107,8 +109,8 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 		configured = false
 	}
 
-	// Register the directory and the run, unless an earlier request has done so.
-	for m.Removed || m.Incarnation != q.Incarnation || m.Run != q.run() {
+	// Register the directory and the start ID, unless an earlier request has done so.
+	for m.Removed || m.Incarnation != q.Incarnation || m.StartID != q.startID() {
 		if err := vs.checkCopy(ctx, q, m); err != nil {
 			return 0, err
 		}
@@ -116,8 +118,8 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 			Op:          members.Join,
 			ID:          string(q.ID),
 			Incarnation: q.Incarnation,
-			Run:         q.run(),
-			After:       m.Run,
+			StartID:     q.startID(),
+			After:       m.StartID,
 			Voter:       q.Voter,
 			HasData:     q.HasData,
 		})
@@ -146,7 +148,7 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 	}
 
 	list, _ := vs.Members()
-	if m, _ = list.Find(string(q.ID)); m.Run == q.run() {
+	if m, _ = list.Find(string(q.ID)); m.StartID == q.startID() {
 		return m.Changed, nil
 	}
 	return 0, nil
@@ -211,19 +213,19 @@ func (v view) mayReplace(id raft.ServerID) error {
 // copy is registered, another copy is still running, or the log lacks entries that the node had already stored.
 func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
 	switch {
-	case q.run() == 0 || q.run() == m.Run || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:
+	case q.startID() == 0 || q.startID() == m.StartID || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:
 		return nil
-	case (members.Directory{Incarnation: q.Incarnation, Runs: q.Runs}).Superseded(m):
+	case (members.Directory{Incarnation: q.Incarnation, StartIDs: q.StartIDs}).Superseded(m):
 		return Superseded(q.ID)
 	}
 
-	if h, err := vs.ask(ctx, q.ID); err == nil && h.Run != q.run() {
+	if h, err := vs.ask(ctx, q.ID); err == nil && h.StartID != q.startID() {
 		return AlreadyRunning(q.ID)
 	}
 
 	had := vs.Reports()[q.ID].appliedBefore(q)
 	if q.HasData {
-		had = max(had, vs.Raft.StoredIndex(m.Run))
+		had = max(had, vs.Raft.StoredIndex(m.StartID))
 	}
 	if q.LogEnd < had {
 		return copied(q.ID,
@@ -232,12 +234,12 @@ func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member
 	return nil
 }
 
-// appliedBefore returns the highest applied index that the node reported before its current run.
+// appliedBefore returns the highest applied index that the node reported before its latest start.
 func (r Report) appliedBefore(q JoinRequest) uint64 {
 	switch {
 	case r.Incarnation != q.Incarnation || !q.HasData:
 		return 0
-	case r.Run != q.run():
+	case r.StartID != q.startID():
 		return max(r.Former, r.Applied)
 	}
 	return r.Former

@@ -23,7 +23,7 @@ type delayed struct {
 }
 
 func (d *delayed) Servers() []raft.Server                               { return nil }
-func (d *delayed) StoredIndex(members.Run) uint64                       { return 0 }
+func (d *delayed) StoredIndex(members.StartID) uint64                   { return 0 }
 func (d *delayed) CheckLeader() error                                   { return nil }
 func (d *delayed) CommitBarrier(context.Context, raftfsm.Purpose) error { return nil }
 func (d *delayed) View() raftfsm.View                                   { return raftfsm.View{} }
@@ -57,29 +57,29 @@ func (d *delayed) Commit(_ context.Context, entry []byte) (r raftfsm.Result, err
 // registered. The node is refused only if it doesn't know that earlier start.
 func TestLateRegistration(t *testing.T) {
 	for _, c := range []struct {
-		runs   []members.Run
-		copied bool
-	}{{[]members.Run{7, 13}, false}, {[]members.Run{13}, true}} {
+		startIDs []members.StartID
+		copied   bool
+	}{{[]members.StartID{7, 13}, false}, {[]members.StartID{13}, true}} {
 		list, err := members.List(nil).Apply(1, members.Change{Op: members.Join, ID: "a", Incarnation: 1, HasData: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		d := &delayed{
-			list: list, index: 1, earlier: members.Change{Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true},
+			list: list, index: 1, earlier: members.Change{Op: members.Join, ID: "a", Incarnation: 1, StartID: 7, HasData: true},
 		}
 		log := hclog.NewNullLogger()
 		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
-		_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: c.runs, HasData: true})
+		_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, StartIDs: c.startIDs, HasData: true})
 		var refused *Refusal
 		if copied := errors.As(err, &refused) && refused.Reason == ReasonCopy; copied != c.copied {
-			t.Errorf("runs %v: got error %v, want a refusal as a copy: %v", c.runs, err, c.copied)
+			t.Errorf("start IDs %v: got error %v, want a refusal as a copy: %v", c.startIDs, err, c.copied)
 		}
-		want := members.Run(13)
+		want := members.StartID(13)
 		if c.copied {
 			want = 7
 		}
-		if m, _ := d.list.Find("a"); m.Run != want {
-			t.Errorf("runs %v: run %d is registered, want %d", c.runs, m.Run, want)
+		if m, _ := d.list.Find("a"); m.StartID != want {
+			t.Errorf("start IDs %v: start %d is registered, want %d", c.startIDs, m.StartID, want)
 		}
 	}
 }
@@ -106,17 +106,17 @@ func TestSilenceStartsAtJoin(t *testing.T) {
 	}
 }
 
-// answering is a leader that reaches run 7 of every node.
+// answering is a leader that reaches start 7 of every node.
 type answering struct{ delayed }
 
 func (*answering) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
-	return Health{Incarnation: 1, Run: 7}, nil
+	return Health{Incarnation: 1, StartID: 7}, nil
 }
 
 // TestJoinWhileOriginalRuns checks that the leader refuses a copy that couldn't reach the original itself.
 func TestJoinWhileOriginalRuns(t *testing.T) {
 	list, err := members.List(nil).Apply(1, members.Change{
-		Op: members.Join, ID: "a", Incarnation: 1, Run: 7, HasData: true,
+		Op: members.Join, ID: "a", Incarnation: 1, StartID: 7, HasData: true,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +124,7 @@ func TestJoinWhileOriginalRuns(t *testing.T) {
 	log := hclog.NewNullLogger()
 	d := &answering{delayed{list: list, index: 1}}
 	r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
-	_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true})
+	_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, StartIDs: []members.StartID{7, 13}, HasData: true})
 	if want := AlreadyRunning("a"); err == nil || err.Error() != want.Error() {
 		t.Errorf("got %v, want %v", err, want)
 	}
@@ -139,13 +139,13 @@ func (*deposed) CommitBarrier(context.Context, raftfsm.Purpose) error { return r
 func TestDeposedLeaderRefusesNobody(t *testing.T) {
 	for name, q := range map[string]JoinRequest{
 		"unknown member":  {ID: "b", Incarnation: 1, HasData: true},
-		"unknown run":     {ID: "a", Incarnation: 1, Runs: []members.Run{13}, HasData: true},
-		"second process":  {ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true},
+		"unknown start":   {ID: "a", Incarnation: 1, StartIDs: []members.StartID{13}, HasData: true},
+		"second process":  {ID: "a", Incarnation: 1, StartIDs: []members.StartID{7, 13}, HasData: true},
 		"other directory": {ID: "a", Incarnation: 2, DuplicateID: true},
 	} {
 		log := hclog.NewNullLogger()
 		d := new(deposed)
-		d.list = members.List{{ID: "a", Incarnation: 1, Run: 7, Changed: 1}}
+		d.list = members.List{{ID: "a", Incarnation: 1, StartID: 7, Changed: 1}}
 		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
 		if _, err := r.Join(t.Context(), q); !errors.Is(err, raft.ErrLeadershipLost) {
 			t.Errorf("%s: %v", name, err)

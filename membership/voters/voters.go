@@ -56,8 +56,8 @@ type Raft interface {
 	// Servers returns the newest configuration. It is empty until Raft has started.
 	Servers() []raft.Server
 	CommitIndex() uint64
-	// StoredIndex returns the newest committed entry that a run of another node is known to have stored, or 0.
-	StoredIndex(members.Run) uint64
+	// StoredIndex returns the newest committed entry that the process with that start ID is known to have stored, or 0.
+	StoredIndex(members.StartID) uint64
 	// Elected returns the node that Raft takes for the leader, or "". IsElected reports whether this node leads.
 	Elected() raft.ServerID
 	IsElected() bool

@@ -92,7 +92,7 @@ func newNodes(t *testing.T, count int, adjust ...func(*Options)) (nodes []*testN
 		o := Options{
 			ID: id, Config: DefaultConfig(), Logs: logs, Stable: logs, Snapshots: n.snapshots, Transport: n.network,
 			State: n.state, StateBytes: func() int64 { return 0 }, SnapshotBytes: testSnapshotBytes,
-			Run:        members.Run(i + 1),
+			StartID:    members.StartID(i + 1),
 			Space:      func() disk.SpaceStatus { return disk.SpaceStatus{} },
 			CheckDisks: func(int) error { return nil },
 			Now:        func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },

@@ -30,9 +30,9 @@ const (
 // Options configure a Node.
 type Options struct {
 	ID raft.ServerID
-	// Run is the random ID of this start of the node. Other nodes remember how much of the log each run has stored,
-	// to recognize old copies of a data directory (Node.StoredIndex). It can be 0 in tests.
-	Run members.Run
+	// StartID is the random ID of this start of the node. Other nodes remember how much of the log each process has
+	// stored, to recognize old copies of a data directory (Node.StoredIndex). It can be 0 in tests.
+	StartID members.StartID
 	// Config is usually DefaultConfig(). LocalID and Logger are replaced.
 	Config    *raft.Config
 	Logs      raft.LogStore
@@ -55,7 +55,7 @@ type Options struct {
 
 	// Committed, if not nil, is called with the index of each entry that is applied.
 	Committed func(index uint64)
-	// CommitIndex is the commit index that an earlier run of the node saved on disk; see Committed.
+	// CommitIndex is the commit index that an earlier process of the node saved on disk; see Committed.
 	CommitIndex uint64
 	// Unique is closed when it is known that no other process runs as this node. Until then, the node is passive: it
 	// catches up, but it doesn't vote or help to commit. If Unique is nil, the node is never passive.
@@ -86,7 +86,7 @@ type Node struct {
 	changes    changes
 
 	joinIndex uint64 // the entry that added this node to the cluster, or 0; see SetJoinIndex
-	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
+	// previousEnd is the last index of the log at startup. Earlier processes applied no entry after this index.
 	previousEnd   uint64
 	leaderCommit  leaderCommit
 	reconfiguring sync.Mutex    // held by reconfigure
@@ -114,7 +114,7 @@ func New(o Options) *Node {
 		limit:      n.retainLimit,
 		truncating: disk.NewIOLock(),
 	}
-	n.transport.signAs(o.ID, o.Run)
+	n.transport.signAs(o.ID, o.StartID)
 	n.transport.replicates = n.replicates
 
 	n.committer = newCommitter(o.Now, o.Fail, n.transport.commit)

@@ -23,7 +23,7 @@ import (
 //  1. It has applied an entry of term T, and all commands up to its commit index from after the read began.
 //  2. Each of a majority of the voters was in no later term than T, at some moment after the read began. The leader
 //     knows that of itself. Another voter shows it by accepting a heartbeat that was sent after the read began. The
-//     follower that serves the read shows it in its request (a Witness).
+//     follower that serves the read shows it in its request (a TermReport).
 //
 // Why that is enough: a node stores a term before it votes in it, and its term never falls. Two majorities share a
 // voter. So by condition 2, no later leader was elected before the read began. What was committed by then was committed
@@ -36,8 +36,8 @@ import (
 // The hard cases:
 //   - Late answers. B accepts a heartbeat, and A is paused before the answer arrives. B and C elect C, which commits a
 //     message. If a read on A counted that answer, it would miss the message. So a heartbeat only counts for the reads
-//     that began before it was sent (confirmations). A Witness only counts for its own request. Delays then do no harm,
-//     and neither do repeats, because each voter counts once.
+//     that began before it was sent (confirmations). A TermReport only counts for its own request. Delays then do no
+//     harm, and neither do repeats, because each voter counts once.
 //   - A new term. A commits entry 9 and fails. B wins with entry 9 in its log, but with commit index 8. B's first entry
 //     follows all that earlier leaders have committed, which is why condition 1 waits for it.
 //   - Transfers. The successor doesn't wait for a timeout, which would break a lease. But it needs a majority's votes
@@ -51,36 +51,36 @@ import (
 //     of term 5, as if B's term had fallen. So a node confirms nothing until it has the entry that added it (mayVote).
 //     If a later leader wrote that entry, the node then has a later term. If A or an earlier leader wrote it, the old B
 //     was removed first, and had no part in replacing A. But it may still run in term 5 while the new B votes in term
-//     6. So a Witness only counts if the member list has its run, which leader.Calls.End checks.
+//     6. So a TermReport only counts if the member list has its start ID, which leader.Calls.End checks.
 //   - Copies of a data directory. A copy has an old term, too. It confirms nothing for as long as it may not vote.
 //
 // Tests: reads_test.go has these cases, and the simulation checks loads on all nodes (jepsen/sim/loads.go).
 
 var errTermEnded = errors.New("it has lost the leadership, or hasn't taken over yet")
 
-// A Witness says that a node was in a term after a read began. The zero value says nothing.
-type Witness struct {
-	ID   raft.ServerID
-	Run  members.Run
-	Term uint64
+// A TermReport says that a node was in a term after a read began. The zero value says nothing.
+type TermReport struct {
+	ID      raft.ServerID
+	StartID members.StartID
+	Term    uint64
 }
 
-// Witness returns what this node can confirm to the leader. It is only valid for reads that began before the call.
-func (n *Node) Witness() Witness {
+// TermReport returns what this node can confirm to the leader. It is only valid for reads that began before the call.
+func (n *Node) TermReport() TermReport {
 	if !n.mayVote() {
-		return Witness{}
+		return TermReport{}
 	}
-	return Witness{ID: n.options.ID, Run: n.options.Run, Term: n.running().CurrentTerm()}
+	return TermReport{ID: n.options.ID, StartID: n.options.StartID, Term: n.running().CurrentTerm()}
 }
 
 // ConfirmRead returns nil if this node leads, and has applied everything that was committed before the call. The node
 // can then answer for the cluster. It writes nothing, and doesn't wait for uncommitted proposals; see CommitBarrier.
 // Errors wrap failure.ErrUnavailable.
-func (n *Node) ConfirmRead(ctx context.Context) error { return n.ConfirmReadOf(ctx, Witness{}) }
+func (n *Node) ConfirmRead(ctx context.Context) error { return n.ConfirmReadOf(ctx, TermReport{}) }
 
-// ConfirmReadOf is ConfirmRead for the read of another node. It covers what was committed before that node made w.
-// The caller must have checked w.Run.
-func (n *Node) ConfirmReadOf(ctx context.Context, w Witness) error {
+// ConfirmReadOf is ConfirmRead for the read of another node. It covers what was committed before that node made report.
+// The caller must have checked report.StartID.
+func (n *Node) ConfirmReadOf(ctx context.Context, report TermReport) error {
 	if err := n.CheckLeader(); err != nil {
 		return err
 	}
@@ -90,11 +90,11 @@ func (n *Node) ConfirmReadOf(ctx context.Context, w Witness) error {
 	term := r.CurrentTerm()
 	err := n.committer.awaitApplied(ctx, position{r.CommitIndex(), term})
 	if err == nil {
-		err = n.awaitMajority(ctx, term, w)
+		err = n.awaitMajority(ctx, term, report)
 	}
 
 	if err != nil {
-		return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", failure.ErrUnavailable, err)
+		return fmt.Errorf("%report: this node could not confirm that it is the leader: %report", failure.ErrUnavailable, err)
 	}
 	return nil
 }
@@ -123,15 +123,15 @@ func (c *committer) awaitApplied(ctx context.Context, commit position) error {
 }
 
 // awaitMajority waits for condition 2.
-func (n *Node) awaitMajority(ctx context.Context, term uint64, w Witness) error {
+func (n *Node) awaitMajority(ctx context.Context, term uint64, report TermReport) error {
 	heartbeats := &n.transport.confirmations
 	read := heartbeats.beginRead()
 
 	missing := slices.DeleteFunc(slices.Clone(n.Servers()), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
 	minority := (len(missing) - 1) / 2
 	hasConfirmed := func(s raft.Server) bool {
-		isWitness := w.ID == s.ID && w.Term == term
-		return s.ID == n.options.ID || isWitness || heartbeats.confirms(s.ID, read)
+		hasReported := report.ID == s.ID && report.Term == term
+		return s.ID == n.options.ID || hasReported || heartbeats.confirms(s.ID, read)
 	}
 
 	for {

@@ -27,27 +27,27 @@ func (n *testNode) reachOnly(reached ...*testNode) {
 }
 
 // confirms reports whether a read succeeds within a few of Raft's heartbeats. That is too short for stepping down.
-func (n *testNode) confirms(w Witness) bool {
+func (n *testNode) confirms(report TermReport) bool {
 	ctx, cancel := context.WithTimeout(n.t.Context(), DefaultConfig().LeaderLeaseTimeout/2)
 	defer cancel()
-	return n.ConfirmReadOf(ctx, w) == nil
+	return n.ConfirmReadOf(ctx, report) == nil
 }
 
 // TestWhoConfirmsARead has the leader 0, the voters 1 to 4, and the non-voter 5. So a read needs two of 1 to 4.
 func TestWhoConfirmsARead(t *testing.T) {
 	for name, x := range map[string]struct {
 		reached   []int
-		witness   int
-		laterTerm uint64 // of the witness
+		reporter  int
+		laterTerm uint64 // of the term report
 		want      bool
 	}{
-		"two voters":                      {reached: []int{1, 2}, want: true},
-		"a voter and a witness":           {reached: []int{1}, witness: 2, want: true},
-		"a voter that answers repeatedly": {reached: []int{1}},
-		"a voter that is the witness":     {reached: []int{1}, witness: 1},
-		"a non-voter":                     {reached: []int{1, 5}},
-		"a witness without a vote":        {reached: []int{1}, witness: 5},
-		"a witness in a later term":       {reached: []int{1}, witness: 2, laterTerm: 1},
+		"two voters":                         {reached: []int{1, 2}, want: true},
+		"a voter and a term report":          {reached: []int{1}, reporter: 2, want: true},
+		"a voter that answers repeatedly":    {reached: []int{1}},
+		"a voter that sends the term report": {reached: []int{1}, reporter: 1},
+		"a non-voter":                        {reached: []int{1, 5}},
+		"a term report without a vote":       {reached: []int{1}, reporter: 5},
+		"a term report in a later term":      {reached: []int{1}, reporter: 2, laterTerm: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -62,9 +62,9 @@ func TestWhoConfirmsARead(t *testing.T) {
 				}
 				leader.reachOnly(reached...)
 
-				w := nodes[x.witness].Witness()
-				w.Term += x.laterTerm
-				must.Equal(t, leader.confirms(w), x.want)
+				report := nodes[x.reporter].TermReport()
+				report.Term += x.laterTerm
+				must.Equal(t, leader.confirms(report), x.want)
 			})
 		})
 	}
@@ -76,11 +76,11 @@ func TestLeaderWithoutAVoteDoesNotCountItself(t *testing.T) {
 		nodes := startNodes(t, 3, withFaultyTransport)
 		leader := nodes[0]
 		leader.reachOnly()
-		must.Equal(t, leader.confirms(nodes[1].Witness()), true)
+		must.Equal(t, leader.confirms(nodes[1].TermReport()), true)
 
 		go leader.DemoteVoter(t.Context(), leader.id)
 		synctest.Wait()
-		must.Equal(t, leader.confirms(nodes[1].Witness()), false)
+		must.Equal(t, leader.confirms(nodes[1].TermReport()), false)
 		time.Sleep(2 * time.Second) // the demotion fails
 	})
 }
@@ -112,9 +112,9 @@ func TestSubstituteConfirmsNothing(t *testing.T) {
 				})
 				leader.network.Connect(voter.address, substitute.network)
 
-				must.Equal(t, leader.confirms(Witness{}), x.counts)
+				must.Equal(t, leader.confirms(TermReport{}), x.counts)
 				must.Equal(t, substitute.Progress().Term, leader.Progress().Term) // so it has taken the heartbeats
-				must.Equal(t, leader.confirms(substitute.Witness()), x.counts)
+				must.Equal(t, leader.confirms(substitute.TermReport()), x.counts)
 				leader.stop()
 			})
 		})

@@ -14,40 +14,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file collects the facts that expose a node that starts from an old copy of its data directory. A run is one
-// start of a node, and has a random ID. Raft's messages have no field for it, so each node appends it to its own
-// address in their headers. The receiver remembers how much of the log that run has stored.
+// This file collects the facts that expose a node that starts from an old copy of its data directory. Each process
+// of a node has a random start ID. Raft's messages have no field for it, so each node appends it to its own
+// address in their headers. The receiver remembers how much of the log that process has stored.
 //
-// When a node restarts, the leader refuses it if its log ends before what its previous run had stored. That node has
-// forgotten entries that it acknowledged, and could elect a leader that lacks them.
+// When a node restarts, the leader refuses it if its log ends before what its previous process had stored. That node
+// has forgotten entries that it acknowledged, and could elect a leader that lacks them.
 
 const (
-	// runMark separates the sender's address from its run in the header of a request or an answer.
-	runMark = "#"
-	// maxStoredIndexes is how many runs a node remembers. It forgets the run that is furthest behind.
+	// startIDMark separates the sender's address from its start ID in the header of a request or an answer.
+	startIDMark = "#"
+	// maxStoredIndexes is how many start IDs a node remembers. It forgets the one that is furthest behind.
 	maxStoredIndexes = 256
 )
 
-// StoredIndex returns the newest committed entry that a run of another node is known to have stored, or 0. A later run
-// of that node lacks the entry only if it has started from an old copy of the data directory.
+// StoredIndex returns the newest committed entry that the process with that start ID is known to have stored, or 0. A
+// later process of the same node lacks the entry only if it has started from an old copy of the data directory.
 //
 // A leader learns this from the answers of its followers, and a follower from the requests of its leader.
-func (n *Node) StoredIndex(run members.Run) uint64 {
+func (n *Node) StoredIndex(startID members.StartID) uint64 {
 	s := &n.transport.storedIndexes
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.newest[run]
+	return s.newest[startID]
 }
 
 // storedIndexes has the results of Node.StoredIndex. It is safe for concurrent use.
 type storedIndexes struct {
 	mu     sync.Mutex
-	newest map[members.Run]uint64
+	newest map[members.StartID]uint64
 }
 
 // record notes that the sender of a header has stored a committed entry.
 func (s *storedIndexes) record(sender raft.RPCHeader, index uint64) {
-	_, digits, marked := bytes.Cut(sender.Addr, []byte(runMark))
+	_, digits, marked := bytes.Cut(sender.Addr, []byte(startIDMark))
 	if !marked || index == 0 {
 		return
 	}
@@ -55,17 +55,17 @@ func (s *storedIndexes) record(sender raft.RPCHeader, index uint64) {
 	if err != nil {
 		return
 	}
-	run := members.Run(number)
+	startID := members.StartID(number)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newest == nil {
-		s.newest = map[members.Run]uint64{}
+		s.newest = map[members.StartID]uint64{}
 	}
-	s.newest[run] = max(s.newest[run], index)
+	s.newest[startID] = max(s.newest[startID], index)
 
 	if len(s.newest) > maxStoredIndexes {
-		byIndex := func(a, b members.Run) int { return cmp.Compare(s.newest[a], s.newest[b]) }
+		byIndex := func(a, b members.StartID) int { return cmp.Compare(s.newest[a], s.newest[b]) }
 		delete(s.newest, slices.MinFunc(slices.Collect(maps.Keys(s.newest)), byIndex))
 	}
 }
@@ -77,11 +77,11 @@ func (s *storedIndexes) answered(q *raft.AppendEntriesRequest, a *raft.AppendEnt
 	}
 }
 
-// signAs makes the headers of a node's requests and answers name its run. Call it before Raft starts.
-func (t *raftTransport) signAs(id raft.ServerID, run members.Run) {
-	if run != 0 {
+// signAs makes the headers of a node's requests and answers name its start ID. Call it before Raft starts.
+func (t *raftTransport) signAs(id raft.ServerID, startID members.StartID) {
+	if startID != 0 {
 		t.self = id
-		t.signature = fmt.Appendf(nil, "%s%x", runMark, uint64(run))
+		t.signature = fmt.Appendf(nil, "%s%x", startIDMark, uint64(startID))
 	}
 }
 
@@ -96,6 +96,6 @@ func (t *raftTransport) EncodePeer(id raft.ServerID, address raft.ServerAddress)
 
 // DecodePeer implements raft.Transport.
 func (t *raftTransport) DecodePeer(encoded []byte) raft.ServerAddress {
-	address, _, _ := bytes.Cut(encoded, []byte(runMark))
+	address, _, _ := bytes.Cut(encoded, []byte(startIDMark))
 	return t.Transport.DecodePeer(address)
 }

@@ -14,15 +14,15 @@ func TestStoredIndex(t *testing.T) {
 		leader := nodes[0]
 		want := leader.CommitIndex()
 		for _, follower := range nodes[1:] {
-			if got := leader.StoredIndex(follower.options.Run); got != want || got == 0 {
+			if got := leader.StoredIndex(follower.options.StartID); got != want || got == 0 {
 				t.Errorf("the leader knows that a follower has entry %d, want %d", got, want)
 			}
-			if got := follower.StoredIndex(leader.options.Run); got != want {
+			if got := follower.StoredIndex(leader.options.StartID); got != want {
 				t.Errorf("a follower knows that the leader has entry %d, want %d", got, want)
 			}
 		}
 		if got := leader.StoredIndex(99); got != 0 {
-			t.Errorf("an unknown run has entry %d", got)
+			t.Errorf("an unknown start ID has entry %d", got)
 		}
 	})
 }

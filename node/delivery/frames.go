@@ -25,7 +25,7 @@ import (
 const maxNamesBytes, nameHeadBytes = 8 << 20, 16
 
 // send adds names and events to a frame, and sends it. That also restarts the wait for the next keep-alive.
-func (d *stream) send(frame *api.Frame) error {
+func (d *sender) send(frame *api.Frame) error {
 	if err := d.addTopics(frame); err != nil {
 		return err
 	}
@@ -36,7 +36,7 @@ func (d *stream) send(frame *api.Frame) error {
 }
 
 // sendFrame adds what every frame carries, even one that only brings names ahead, and sends it.
-func (d *stream) sendFrame(frame *api.Frame) error {
+func (d *sender) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints = d.trimPoints
 	frame.DeletedAsOf = d.asOf
 	frame.LastDeletion = d.sub.LastDeletion()
@@ -44,13 +44,13 @@ func (d *stream) sendFrame(frame *api.Frame) error {
 	frame.KeepAliveMillis = d.keepAliveMillis
 	frame.Stale = d.stale()
 	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)
-	frame.Throttled = d.allowed.throttled
+	frame.Throttled = d.admitted.throttled
 	return d.out(frame)
 }
 
 // addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can
 // be much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
-func (d *stream) addTopics(frame *api.Frame) error {
+func (d *sender) addTopics(frame *api.Frame) error {
 	// In a new view of the topic table, an ID can stand for another topic, so the client must drop its names. It must
 	// also do so when it has too many, which bounds the memory of both sides.
 	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
@@ -88,7 +88,7 @@ func (d *stream) addTopics(frame *api.Frame) error {
 // prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each
 // name costs two cache misses. In this short loop, the misses of several names overlap. It reports whether there are
 // such names.
-func (d *stream) prefetchNames(records []byte) (needed bool) {
+func (d *sender) prefetchNames(records []byte) (needed bool) {
 	for r := range message.Records(records) {
 		if !d.named.Has(r.Topic()) {
 			memory.Prefetch(unsafe.Pointer(unsafe.StringData(d.topics.Name(r.Topic()))))
@@ -99,7 +99,7 @@ func (d *stream) prefetchNames(records []byte) (needed bool) {
 }
 
 // addName adds the name of a link's topic to the frame, unless the client knows it. It also reserves extraBytes.
-func (d *stream) addName(frame *api.Frame, room *int, l message.Link, extraBytes int) error {
+func (d *sender) addName(frame *api.Frame, room *int, l message.Link, extraBytes int) error {
 	if !d.named.add(l.Topic, l.Prev) {
 		return d.reserve(frame, room, extraBytes)
 	}
@@ -110,7 +110,7 @@ func (d *stream) addName(frame *api.Frame, room *int, l message.Link, extraBytes
 }
 
 // reserve makes room in a frame. If the frame is full, reserve sends the names and deleted topics collected so far.
-func (d *stream) reserve(frame *api.Frame, room *int, bytes int) error {
+func (d *sender) reserve(frame *api.Frame, room *int, bytes int) error {
 	*room -= bytes
 	if *room >= 0 {
 		return nil

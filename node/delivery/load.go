@@ -107,13 +107,13 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 	if err := topic.Validate(q.name); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	allowed, err := n.Admit(ctx, c, []string{q.name})
+	admitted, err := n.Admit(ctx, c, []string{q.name})
 	if err != nil {
 		return nil, err
 	}
-	defer allowed.Release()
+	defer admitted.Release()
 
-	if err := allowed.Admit(ctx, 0); err != nil {
+	if err := admitted.Admit(ctx, 0); err != nil {
 		return nil, err
 	}
 	if err := n.Readable(q.allowStale); err != nil {
@@ -136,7 +136,7 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 			return out, c.CheckValid()
 		}
 
-		out.Messages, err = allowed.readPage(ctx, q, version)
+		out.Messages, err = admitted.readPage(ctx, q, version)
 		if errors.Is(err, subscription.ErrTrimmed) {
 			continue // read what is left
 		}
@@ -151,7 +151,7 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 }
 
 // readPage returns one or more consecutive messages of a topic, up to the seq last at most.
-func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
+func (a *AdmittedRead) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
 	// The read begins before all recoveries, like a subscription that opens. Most end within their first permit.
 	task := a.newTask(admission.Start)
 	if crowded := a.node.topicReads.Load() > int64(fewTopicReads*runtime.GOMAXPROCS(0)); !crowded {

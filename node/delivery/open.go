@@ -15,19 +15,19 @@ import (
 )
 
 // This file opens a subscription. It checks rights and quotas, translates the request for package subscription, and
-// sends the first frame, which tells the client where the read starts. Then stream.run delivers the messages.
+// sends the first frame, which tells the client where the read starts. Then sender.run delivers the messages.
 
 // Subscribe sends the frames of a subscription until it ends. A frame is valid until send returns.
 func (n *Node) Subscribe(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 	ctx, cancel := n.whileAlive(ctx)
 	defer cancel()
 
-	allowed, err := n.Admit(ctx, c, q.Filters)
+	admitted, err := n.Admit(ctx, c, q.Filters)
 	if err != nil {
 		return err
 	}
-	defer allowed.Release()
-	return allowed.subscribe(ctx, q, send)
+	defer admitted.Release()
+	return n.subscribe(ctx, admitted, q, send)
 }
 
 // whileAlive returns a context that also ends when the node shuts down.
@@ -37,14 +37,15 @@ func (n *Node) whileAlive(ctx context.Context) (context.Context, context.CancelF
 	return ctx, func() { stop(); cancel() }
 }
 
-// subscribe is Node.Subscribe, for a read that has been admitted.
-func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) (err error) {
-	n := a.node
-	d := stream{
-		node: n, allowed: a, out: send, limit: batchBytes(q.MaxBatchBytes), maxKeepAliveMillis: q.MaxKeepAliveMillis,
+// subscribe is Subscribe, for a read that has been admitted.
+func (n *Node) subscribe(
+	ctx context.Context, admitted *AdmittedRead, q *api.SubscribeRequest, send func(*api.Frame) error,
+) (err error) {
+	d := sender{
+		node: n, admitted: admitted, out: send, limit: batchBytes(q.MaxBatchBytes), maxKeepAliveMillis: q.MaxKeepAliveMillis,
 	}
 	d.call = budget.From(ctx)
-	d.search, err = a.openSearch(ctx, q)
+	d.search, err = admitted.openSearch(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -52,16 +53,16 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer func() { d.call.Release(d.charged) }()
 
 	endAtRequest := n.Replica.State().End()
-	sub, err := a.Open(ctx, q, d.queued.Load)
+	sub, err := n.Open(ctx, admitted, q, d.queued.Load)
 	if err != nil {
 		return err
 	}
-	defer closeAndCharge(sub, a)
+	defer closeAndCharge(sub, admitted)
 	n.Metrics.Subscriptions.Add(1)
 	defer n.Metrics.Subscriptions.Add(-1)
 
 	d.sub = sub
-	d.live = n.Admission.NewLiveTask(a.Tenant())
+	d.live = n.Admission.NewLiveTask(admitted.Tenant())
 	// The first read has no filter index yet. So it is only sure to be short if it begins near its end.
 	d.behind = sub.After+fewMessages < min(endAtRequest, d.end()) || sub.FindingValues()
 	if d.search != nil {
@@ -72,10 +73,10 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer d.setRecovering(false)
 
 	opened := n.opened(sub)
-	if a.token.User() != "" {
+	if admitted.token.User() != "" {
 		opened.NodeId = ""
 	}
-	opened.Watermarks, err = a.client.Watermarks(ctx, q.Slot)
+	opened.Watermarks, err = admitted.client.Watermarks(ctx, q.Slot)
 	if err != nil {
 		return err
 	}
@@ -85,7 +86,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 		return err
 	}
 
-	d.progress = a.watchProgress(q, sub, opened)
+	d.progress = n.watchProgress(admitted, q, sub, opened)
 	defer n.Subscriptions.Remove(d.progress)
 	d.noteSent(sub.After)
 
@@ -105,7 +106,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 		Stale:           sub.Stale || d.stale(),
 		Epoch:           sub.Epoch(sub.After),
 		LastDeletion:    sub.LastDeletion(),
-		TrimPoints:      TrimPoints(a.token, sub.AllTrimPoints, 0),
+		TrimPoints:      TrimPoints(admitted.token, sub.AllTrimPoints, 0),
 	}
 	if err := send(first); err != nil {
 		return err
@@ -115,33 +116,33 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 
 // closeAndCharge closes a subscription. Closing can add to its cost: the last slot that leaves a shared scan pays for
 // what the scan has loaded but not delivered.
-func closeAndCharge(sub *subscription.Subscription, allowed *ReadQuota) {
+func closeAndCharge(sub *subscription.Subscription, admitted *AdmittedRead) {
 	before := sub.BytesExamined()
 	sub.Close()
-	allowed.Charge(sub.BytesExamined() - before)
+	admitted.Charge(sub.BytesExamined() - before)
 }
 
-// Open returns the subscription for a request, which the caller must close. The function queued reports whether the
+// Open opens the subscription of an admitted read. The caller must close it. The function queued reports whether the
 // read is waiting for a permit, and so may keep its loaded messages. It may be nil.
-func (a *ReadQuota) Open(
-	ctx context.Context, q *api.SubscribeRequest, queued func() bool,
+func (n *Node) Open(
+	ctx context.Context, admitted *AdmittedRead, q *api.SubscribeRequest, queued func() bool,
 ) (*subscription.Subscription, error) {
 	if err := api.CheckSubscriptionName(q.Name); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := a.node.Readable(q.AllowStale); err != nil {
+	if err := n.Readable(q.AllowStale); err != nil {
 		return nil, err
 	}
 
 	// Opening needs a permit, so that a crowd can't take all processors. Its class goes before the recoveries.
-	if !a.started {
-		if err := budget.Await(ctx, a.newTask(admission.Start).Acquire); err != nil {
+	if !admitted.started {
+		if err := budget.Await(ctx, admitted.newTask(admission.Start).Acquire); err != nil {
 			return nil, err
 		}
-		a.started = true
+		admitted.started = true
 	}
 
-	owner := a.owner(ctx)
+	owner := admitted.owner(ctx)
 	owner.Queued = queued
 	at := q.StartPosition()
 	r := subscription.Request{
@@ -151,7 +152,7 @@ func (a *ReadQuota) Open(
 		Until:         q.UntilSeq,
 		End:           momentOf(q.Until),
 		Since:         momentOf(q.Since),
-		Now:           a.node.Replica.Clock().Time(),
+		Now:           n.Replica.Clock().Time(),
 		Latest:        at.LatestSeq,
 		FindLive:      q.ReportLive,
 		AllowStale:    q.AllowStale,
@@ -162,10 +163,10 @@ func (a *ReadQuota) Open(
 		HistoryEnd:    at.HistorySeq,
 		Epoch:         at.Epoch,
 		Owner:         owner,
-		AdmitSearch:   func() (func(int64), error) { return a.Search(ctx) },
+		AdmitSearch:   func() (func(int64), error) { return admitted.Search(ctx) },
 	}
 	if group := q.Slot.GetGroup(); group != "" {
-		r.Sharing = a.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
+		r.Sharing = admitted.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
 	}
 
 	switch start := q.Start.(type) {
@@ -191,7 +192,7 @@ func (a *ReadQuota) Open(
 			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
-	return a.node.Replica.Stream().Subscribe(ctx, r)
+	return n.Replica.Stream().Subscribe(ctx, r)
 }
 
 // momentOf converts a moment, which may be nil.
@@ -231,20 +232,20 @@ func (n *Node) Jumps() (out []*api.Jump) {
 
 // watchProgress adds a subscription to those that ListSubscriptions reports. The caller must remove it. If the client
 // will report what it has handled, watchProgress adds to "opened" what the client needs for that.
-func (a *ReadQuota) watchProgress(
-	q *api.SubscribeRequest, sub *subscription.Subscription, opened *api.Opened,
+func (n *Node) watchProgress(
+	admitted *AdmittedRead, q *api.SubscribeRequest, sub *subscription.Subscription, opened *api.Opened,
 ) *monitor.Subscription {
-	who, address := a.client.Name()
+	who, address := admitted.client.Name()
 	m := &monitor.Subscription{
-		Identity: a.token.Identity(), Request: q, Client: who, Address: address, Filters: sub.Filters,
+		Identity: admitted.token.Identity(), Request: q, Client: who, Address: address, Filters: sub.Filters,
 		Opened: time.Now(), Until: sub.Until, Reports: q.ReportHandled, InSlot: q.Slot != nil,
 	}
 	m.Sent(0, sub.After)
-	m.Jumps = a.node.Replica.State().Jumps()
+	m.Jumps = n.Replica.State().Jumps()
 
-	id, interval := a.node.Subscriptions.Add(m, a.node.Replica.State().End())
+	id, interval := n.Subscriptions.Add(m, n.Replica.State().End())
 	if q.ReportHandled {
-		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, a.node.Replica.ID()))
+		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, n.Replica.ID()))
 		opened.ReportEvery = api.Duration(interval)
 	}
 	return m

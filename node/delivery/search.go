@@ -39,7 +39,7 @@ type search struct {
 }
 
 // openSearch compiles the predicate of a request. It returns nil if there is none. Close the search after use.
-func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*search, error) {
+func (a *AdmittedRead) openSearch(ctx context.Context, q *api.SubscribeRequest) (*search, error) {
 	if q.Where == "" {
 		return nil, nil
 	}
@@ -85,10 +85,10 @@ func (x *search) dropRecords(call *budget.Call) {
 
 // searching reports whether records wait for their test. Until then, the subscription must not read on, because that
 // could change the names of their topics.
-func (d *stream) searching() bool { return d.search != nil && len(d.search.pending) > 0 }
+func (d *sender) searching() bool { return d.search != nil && len(d.search.pending) > 0 }
 
 // position returns the seq up to which the subscription has read and tested the messages.
-func (d *stream) position() uint64 {
+func (d *sender) position() uint64 {
 	if d.searching() {
 		return message.Record(d.search.pending).Seq() - 1
 	}
@@ -96,7 +96,7 @@ func (d *stream) position() uint64 {
 }
 
 // next returns the next frame, and the number of its messages.
-func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
+func (d *sender) next(ctx context.Context) (*api.Frame, int, error) {
 	x := d.search
 	if x == nil {
 		return d.read(ctx)
@@ -135,7 +135,7 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 
 // test applies the predicate to the pending records for one turn. It returns a frame with the records that match and
 // the links of the others. After an error, the record that has caused it is still pending.
-func (d *stream) test() (frame *api.Frame, count int, err error) {
+func (d *sender) test() (frame *api.Frame, count int, err error) {
 	x, topics := d.search, d.sub.Topics()
 	frame = new(api.Frame)
 	found := x.pending[:0] // overwrites the records that were tested
@@ -171,22 +171,22 @@ func (d *stream) test() (frame *api.Frame, count int, err error) {
 	buffer := api.Buffers.Get(len(found))
 	copy(*buffer, found)
 	frame.SetRecords(buffer)
-	d.allowed.Charge(spent)
+	d.admitted.Charge(spent)
 	d.node.Metrics.SearchCost.Add(float64(spent))
 	return frame, count, err
 }
 
 // addWarning reports once that the predicate fails for every message. It waits until the search has caught up, because
 // the oldest messages may just be of another kind.
-func (d *stream) addWarning(frame *api.Frame) {
+func (d *sender) addWarning(frame *api.Frame) {
 	if x := d.search; x != nil && !x.warned && frame.ScannedSeq >= x.caughtUp {
-		frame.Warning = d.allowed.searched.Warning()
+		frame.Warning = d.admitted.searched.Warning()
 		x.warned = frame.Warning != ""
 	}
 }
 
 // addSkippedNames adds the names of the topics whose messages a search has skipped.
-func (d *stream) addSkippedNames(frame *api.Frame, room *int) (err error) {
+func (d *sender) addSkippedNames(frame *api.Frame, room *int) (err error) {
 	var l message.Link
 	for rest := frame.Skipped; len(rest) > 0 && err == nil; {
 		if l, rest, err = message.SplitLink(rest, l.Seq); err == nil {

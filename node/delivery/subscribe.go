@@ -64,18 +64,18 @@ func crowdedBatchBytes(size int, recovering int64) int {
 	return min(size, max(share, crowdBatchBytes))
 }
 
-// stream sends the messages of a subscription to its client. One goroutine waits, reads and sends, in a loop.
+// sender sends the messages of a subscription to its client. One goroutine waits, reads and sends, in a loop.
 // Sending blocks while the client doesn't read, which is the backpressure: the messages then stay in the log. During
-// long waits, the stream sends its position as a keep-alive, so that the client doesn't take the node for dead.
-type stream struct {
-	node    *Node
-	sub     *subscription.Subscription
-	search  *search // nil without a predicate
-	allowed *ReadQuota
-	out     func(*api.Frame) error
-	call    *budget.Call
-	charged int64 // bytes of the cursor and of named that are charged to the call
-	limit   int   // bytes per batch
+// long waits, the sender sends its position as a keep-alive, so that the client doesn't take the node for dead.
+type sender struct {
+	node     *Node
+	sub      *subscription.Subscription
+	search   *search // nil without a predicate
+	admitted *AdmittedRead
+	out      func(*api.Frame) error
+	call     *budget.Call
+	charged  int64 // bytes of the cursor and of named that are charged to the call
+	limit    int   // bytes per batch
 
 	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
 	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
@@ -107,8 +107,8 @@ type stream struct {
 }
 
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
-func (d *stream) run(ctx context.Context) error {
-	defer d.allowed.reader.End()
+func (d *sender) run(ctx context.Context) error {
+	defer d.admitted.reader.End()
 	defer d.timer.stop()
 	defer d.live.EndSlowStart()
 	for {
@@ -130,7 +130,7 @@ func (d *stream) run(ctx context.Context) error {
 
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, readErr := d.next(ctx)
-		d.allowed.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
+		d.admitted.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
 
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
 		if err := d.sendAndRelease(frame, count, readErr != nil); err != nil {
@@ -163,15 +163,15 @@ func (d *stream) run(ctx context.Context) error {
 }
 
 // acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response.
-func (d *stream) acquire(ctx context.Context) error {
+func (d *sender) acquire(ctx context.Context) error {
 	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
-	if err := d.allowed.Take(ctx, d.prepaidBytes(), d.keepAlive); err != nil {
+	if err := d.admitted.Take(ctx, d.prepaidBytes(), d.keepAlive); err != nil {
 		return err
 	}
 
 	task := d.live
 	if d.recovering {
-		task = d.allowed.recovery
+		task = d.admitted.recovery
 	}
 	// An idle read only moves the position. If it queued, the keep-alive that is due would go first, with the old one.
 	if !d.sub.Idle() {
@@ -191,7 +191,7 @@ func (d *stream) acquire(ctx context.Context) error {
 }
 
 // prepaidBytes returns how much of the quota a read pays in advance, so that the recoveries of one token take turns.
-func (d *stream) prepaidBytes() int64 {
+func (d *sender) prepaidBytes() int64 {
 	if d.recovering {
 		return int64(d.limit)
 	}
@@ -199,7 +199,7 @@ func (d *stream) prepaidBytes() int64 {
 }
 
 // awaitPermit waits until admission control lets a task of the subscription run.
-func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
+func (d *sender) awaitPermit(ctx context.Context, task *admission.Task) error {
 	before := d.progress.Begin(api.SubscriptionStatus_QUEUED)
 	defer d.progress.Begin(before)
 
@@ -219,7 +219,7 @@ func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
 
 // keepingAlive calls wait until that succeeds, and interrupts it whenever the client must hear from the node. wait must
 // fail only if its context ends.
-func (d *stream) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
+func (d *sender) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
 	for {
 		if err := wait(d.timer.until(ctx, d.due)); err == nil || ctx.Err() != nil {
 			return ctx.Err()
@@ -234,7 +234,7 @@ func (d *stream) keepingAlive(ctx context.Context, wait func(context.Context) er
 	}
 }
 
-// dueTimer ends the waits of a stream when a keep-alive may be due. Each frame postpones the keep-alive, but a new
+// dueTimer ends the waits of a sender when a keep-alive may be due. Each frame postpones the keep-alive, but a new
 // timer for each would be a good part of a small frame's cost. So the timer runs on, and can end a wait early.
 type dueTimer struct {
 	ctx    context.Context
@@ -257,46 +257,46 @@ func (t *dueTimer) stop() {
 }
 
 // sendAndRelease sends the result of a read, and frees what the read has held.
-func (d *stream) sendAndRelease(frame *api.Frame, count int, last bool) error {
+func (d *sender) sendAndRelease(frame *api.Frame, count int, last bool) error {
 	err := d.countCursor()
 	if err == nil {
 		err = d.deliver(frame, count, last)
 	}
 
-	d.allowed.reader.End()
+	d.admitted.reader.End()
 	d.progress.Sent(count, frame.ScannedSeq)
 	frame.Release()
 	return err
 }
 
 // caughtUp notes that a read has reached the end.
-func (d *stream) caughtUp() {
+func (d *sender) caughtUp() {
 	if hasRecovered := d.recovering && !d.lateness.wasLive; hasRecovered {
 		d.live.SlowStart()
 	}
 	d.lateness.caughtUp()
 }
 
-func (d *stream) setRecovering(now bool) {
+func (d *sender) setRecovering(now bool) {
 	switch {
 	case now && !d.recovering:
 		d.node.Metrics.Recovering.Add(1)
 	case !now && d.recovering:
 		d.node.Metrics.Recovering.Add(-1)
-		d.allowed.recovery.CaughtUp()
+		d.admitted.recovery.CaughtUp()
 	}
 	d.recovering = now
 }
 
 // await waits for messages, and regularly calls keepAlive.
-func (d *stream) await(ctx context.Context) error {
+func (d *sender) await(ctx context.Context) error {
 	if d.searching() {
 		return ctx.Err()
 	}
 	return d.keepingAlive(ctx, func(untilDue context.Context) error {
 		err := d.sub.Wait(untilDue)
 		if err != nil {
-			d.allowed.throttled = "" // there is nothing to hold back
+			d.admitted.throttled = "" // there is nothing to hold back
 		}
 		return err
 	})
@@ -305,7 +305,7 @@ func (d *stream) await(ctx context.Context) error {
 // keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case,
 // keepAlive returns an error that sends the client to another node. A client that allows stale reads can stay, unless
 // its subscription ends at a seq that this node hasn't reached.
-func (d *stream) keepAlive() error {
+func (d *sender) keepAlive() error {
 	if err := d.node.Readable(d.allowStale && d.sub.Until <= d.node.Replica.State().End()); err != nil {
 		return err
 	}
@@ -317,10 +317,10 @@ func (d *stream) keepAlive() error {
 }
 
 // stale returns the value of api.Frame.Stale.
-func (d *stream) stale() bool { return d.allowStale && !d.node.Replica.Readiness().Ready() }
+func (d *sender) stale() bool { return d.allowStale && !d.node.Replica.Readiness().Ready() }
 
 // end returns the seq of the last message that the subscription can deliver now.
-func (d *stream) end() uint64 {
+func (d *sender) end() uint64 {
 	end := d.node.Replica.State().End()
 	if d.sub.Until != 0 {
 		end = min(end, d.sub.Until)
@@ -329,7 +329,7 @@ func (d *stream) end() uint64 {
 }
 
 // read reads a batch and counts its messages.
-func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
+func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 	limit := crowdedBatchBytes(d.limit, d.node.Metrics.Recovering.Load())
 	buffer := api.Buffers.Get(limit)
 	end := min(d.end(), d.sub.Head())
@@ -347,9 +347,9 @@ func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 	}
 
 	// What explains missing messages must reach the client no later than the frame that passes them.
-	d.trimPoints = append(d.trimPoints, TrimPoints(d.allowed.token, d.sub.TrimPoints(), 0)...)
+	d.trimPoints = append(d.trimPoints, TrimPoints(d.admitted.token, d.sub.TrimPoints(), 0)...)
 	bounds, version := d.sub.Bounds()
-	d.trimPoints = append(d.trimPoints, TrimPoints(d.allowed.token, bounds, version)...)
+	d.trimPoints = append(d.trimPoints, TrimPoints(d.admitted.token, bounds, version)...)
 	if topics, asOf := d.sub.Deleted(); asOf > 0 {
 		d.deleted = append(d.deleted, topics...)
 		d.asOf = asOf
@@ -366,7 +366,7 @@ func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 
 // readAlive calls Subscription.Next, and keepAlive whenever that is due. Loading a row group from a slow disk or from
 // the object store can take longer than the client waits.
-func (d *stream) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+func (d *sender) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if !d.sub.InHistory() {
 		return d.sub.Next(ctx, dst, limit)
 	}
@@ -388,7 +388,7 @@ func (d *stream) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, 
 // deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told
 // about expired or deleted messages. The links of the messages that a search has skipped are always sent, because the
 // client needs them to verify the later ones.
-func (d *stream) deliver(frame *api.Frame, count int, last bool) error {
+func (d *sender) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 && len(frame.Skipped) > 0 {
 		return d.send(frame)
 	}
@@ -416,11 +416,11 @@ func (d *stream) deliver(frame *api.Frame, count int, last bool) error {
 }
 
 // sendProgress sends the position without messages.
-func (d *stream) sendProgress() error {
+func (d *sender) sendProgress() error {
 	return d.send(&api.Frame{ScannedSeq: d.position(), TipSeq: d.node.Replica.State().End()})
 }
 
-func (d *stream) noteSent(position uint64) {
+func (d *sender) noteSent(position uint64) {
 	d.sent = position
 	d.due, d.keepAliveMillis = NextKeepAlive(d.node.Metrics.Subscriptions.Load(), d.maxKeepAliveMillis)
 }
@@ -429,13 +429,13 @@ func (d *stream) noteSent(position uint64) {
 func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) % progressGrid) }
 
 // countCursor counts the memory that the subscription keeps between two reads.
-func (d *stream) countCursor() error { return d.call.Resize(&d.charged, d.sub.Bytes()+d.named.Bytes()) }
+func (d *sender) countCursor() error { return d.call.Resize(&d.charged, d.sub.Bytes()+d.named.Bytes()) }
 
 // awaitReading waits until the other slots of a member leave room for this one.
-func (d *stream) awaitReading(ctx context.Context) error {
-	if d.allowed.reader == nil {
+func (d *sender) awaitReading(ctx context.Context) error {
+	if d.admitted.reader == nil {
 		return nil
 	}
 	d.progress.Begin(api.SubscriptionStatus_SENDING)
-	return d.allowed.reader.Begin(ctx)
+	return d.admitted.reader.Begin(ctx)
 }

@@ -29,13 +29,13 @@ func (n *Node) ListTopics(
 		}
 	}
 
-	allowed, err := n.Admit(ctx, c, filters)
+	admitted, err := n.Admit(ctx, c, filters)
 	if err != nil {
 		return err
 	}
-	defer allowed.Release()
+	defer admitted.Release()
 
-	topics, err := allowed.SortedTopics(ctx)
+	topics, err := admitted.SortedTopics(ctx)
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (n *Node) ListTopics(
 		}
 		topics = topics[len(page.Topics):]
 
-		allowed.Charge(int64(proto.Size(page)))
+		admitted.Charge(int64(proto.Size(page)))
 		if err := send(page); err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (n *Node) ListTopics(
 }
 
 // SortedTopics returns the topics of a read. It charges the quota one byte for each topic that it may have to check.
-func (a *ReadQuota) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
+func (a *AdmittedRead) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 	cost := a.node.Replica.Catalog().ListingCost(a.filters...)
 	if err := a.Admit(ctx, cost); err != nil {
 		return nil, err

@@ -110,7 +110,7 @@ func TestLoneClock(t *testing.T) {
 		if got := n.clockErrors(); got != "[0s 9600h0m0s 0s]" {
 			t.Errorf("message times are wrong by %s", got)
 		}
-		pass(11 * time.Minute) // the clock is sure now
+		pass(11 * time.Minute) // the clock is confirmed now
 		n.publishTime()
 		if after, _, err := n.replica.history.SeekTime(time.Now().Add(-time.Second).UnixNano()); err != nil || after != 3 {
 			t.Errorf("start of the last second: got seq %d, %v", after, err)

@@ -380,7 +380,7 @@ func (n *testNode) Fetch(
 }
 
 // Health implements Peers.
-func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.HealthRequest) (voters.Health, error) {
+func (n *testNode) Health(_ context.Context, id raft.ServerID, leader HealthRequest) (voters.Health, error) {
 	for _, m := range n.c.machines() {
 		if e := m.reachable.Load(); m.id == id && e != nil && n.reachable.Load() != nil && m.deafTo.Load() != n {
 			h := e.ReportHealth(leader)

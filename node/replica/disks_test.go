@@ -15,7 +15,7 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/consensus"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/files"
@@ -335,7 +335,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		store := newBucket()
 		c.useStore(store)
 		n := c.follower()
-		n.restartWith(store, repair.LocalHistory{})
+		n.restartWith(store, offload.LocalHistory{})
 		c.traffic(c.leader(), 4)
 		c.until("the node has uploaded files", func() bool {
 			m := n.replica.history.Manifest()
@@ -355,7 +355,7 @@ func TestRestartOnFullDisk(t *testing.T) {
 		}
 		c.leader().mustPublish("a", "missed")
 		n.full(true)
-		n.settings.LocalHistory = repair.LocalHistory{Bytes: 1}
+		n.settings.LocalHistory = offload.LocalHistory{Bytes: 1}
 		n.start()
 		n.isolate() // as if the leader could only send a snapshot, which doesn't fit
 		for _, f := range append(slices.Clone(m.Files), leftover) {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"chorale/internal/message"
-	"chorale/node/consensus/raftlog"
 	"chorale/node/status"
+	"chorale/node/watchdog"
 )
 
 // fill publishes about this many bytes through the node.
@@ -59,7 +59,7 @@ func TestDiskHangs(t *testing.T) {
 		if !errors.Is(err, errHung) || !strings.Contains(err.Error(), "disk hangs") {
 			t.Errorf("Run returned %v", err)
 		}
-		if d := time.Since(start); d > raftlog.Deadline+raftlog.Deadline/10+defaultStopWait+time.Second {
+		if d := time.Since(start); d > watchdog.Deadline+watchdog.Deadline/10+defaultStopWait+time.Second {
 			t.Errorf("it took %v", d)
 		}
 		if err := <-filled; !errors.Is(err, ErrUnknown) {

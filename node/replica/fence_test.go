@@ -11,7 +11,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/must"
 	"chorale/internal/retention"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"
@@ -52,12 +52,12 @@ func TestFence(t *testing.T) {
 		c.useStore(store)
 		c.evicted(c.nodes...)
 		allOwn := func() bool {
-			return !slices.ContainsFunc(c.nodes, func(n *testNode) bool { return n.replica.Repairer().CheckOwner(ctx) != nil })
+			return !slices.ContainsFunc(c.nodes, func(n *testNode) bool { return n.replica.Offloader().CheckOwner(ctx) != nil })
 		}
 		c.until("the leader has listed the members", allOwn)
 		for _, n := range c.nodes {
 			n.boots++
-			n.restartWith(store, repair.LocalHistory{})
+			n.restartWith(store, offload.LocalHistory{})
 			c.until("the node is an owner", allOwn)
 		}
 		c.settled()
@@ -74,7 +74,7 @@ func TestFence(t *testing.T) {
 		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)})
 		pass(90 * time.Second)
 		c.eraseNow("part1/**")
-		if _, err := c.leader().replica.Repairer().Inventory(ctx, true); !errors.Is(err, repair.ErrFenced) {
+		if _, err := c.leader().replica.Offloader().Inventory(ctx, true); !errors.Is(err, offload.ErrFenced) {
 			t.Errorf("deleting orphans: %v", err)
 		}
 		added := slices.DeleteFunc(keysOf(t, store), func(key string) bool { return slices.Contains(before[1:], key) })
@@ -87,11 +87,11 @@ func TestFence(t *testing.T) {
 		if problems := fmt.Sprint(c.leader().replica.Status().Problems); !strings.Contains(problems, "is fenced, so") {
 			t.Errorf("no summary says that the cluster is fenced: %s", problems)
 		}
-		c.succeeds(c.follower().replica.Repairer().TakeOver(ctx))
+		c.succeeds(c.follower().replica.Offloader().TakeOver(ctx))
 		c.until("all nodes are owners", func() bool {
 			return allOwn() && !strings.Contains(c.objectProblems(), "--take-over")
 		})
-		_, err := c.leader().replica.Repairer().Inventory(ctx, true)
+		_, err := c.leader().replica.Offloader().Inventory(ctx, true)
 		if err != nil || c.left(store, before) == len(before)-1 {
 			t.Errorf("nothing was deleted after the takeover: %v", err)
 		}
@@ -115,12 +115,12 @@ func TestPins(t *testing.T) {
 		pass(2 * time.Minute)
 		c.until("the old pin is reported", func() bool { return strings.Contains(c.objectProblems(), "--unpin backup-1") })
 		c.eraseNow("part1/**")
-		purge := func() error { return n.replica.Repairer().PurgeObjects(ctx) }
+		purge := func() error { return n.replica.Offloader().PurgeObjects(ctx) }
 		_ = purge()
 		pass(40 * time.Second)
 		n.restartWith(store, n.settings.LocalHistory) // which doesn't move the deadline
-		x, err := n.replica.Repairer().Inventory(ctx, true)
-		if !errors.As(purge(), new(*repair.PinnedError)) || err != nil || len(x.Pins) != 1 ||
+		x, err := n.replica.Offloader().Inventory(ctx, true)
+		if !errors.As(purge(), new(*offload.PinnedError)) || err != nil || len(x.Pins) != 1 ||
 			c.left(store, keys) != len(keys) || !strings.Contains(c.objectProblems(), "backup-1") {
 			t.Fatalf("%d of %d objects are left: %v, %v, %s", c.left(store, keys), len(keys), x, err, c.objectProblems())
 		}

@@ -4,9 +4,11 @@ import (
 	"context"
 	"time"
 
+	"chorale/compactor"
 	"chorale/membership/voters"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
+	"chorale/segments"
 
 	"github.com/hashicorp/raft"
 )
@@ -20,6 +22,31 @@ type member struct{ *Replica }
 
 func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Members() }
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
+
+// HealthRequest is what a node tells another one when it asks for its health. Clock is zero unless the sender believes
+// that it leads.
+type HealthRequest struct {
+	raftfsm.Clock
+	Sender raft.ServerID
+	// Stored is the uptime in the sender's replicated state.
+	Stored int64
+
+	// Compaction lets followers slow down their publishers as much as the leader does.
+	Compaction compactor.Pressure `json:",omitzero"`
+	Offer      voters.Offer       `json:",omitzero"`
+	// ListFiles asks the node to look for deleted data files before it answers.
+	ListFiles bool `json:",omitzero"`
+	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.
+	Listing      *segments.Listing `json:",omitempty"`
+	ListingIndex uint64            `json:",omitzero"`
+
+	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
+	Due uint64
+	// The remaining fields let every node report the health of the cluster. WriteStallKind and WriteStallText say why the
+	// leader takes no messages, or are "".
+	Quorum                         voters.Quorum
+	WriteStallKind, WriteStallText string `json:",omitempty"`
+}
 
 // Ask sends a health request to a member, and returns the answer.
 //
@@ -39,13 +66,13 @@ func (m member) ListFiles(ctx context.Context, id raft.ServerID) {
 		m.files.List(m.life)
 		return
 	}
-	_, _ = m.env.Peers.Health(ctx, id, voters.HealthRequest{ListFiles: true}) // the next request shows whether it runs
+	_, _ = m.env.Peers.Health(ctx, id, HealthRequest{ListFiles: true}) // the next request shows whether it runs
 }
 
 // ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the
 // sender is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire
 // too early, because retention measures their age in uptime.
-func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
+func (r *Replica) ReportHealth(sent HealthRequest) voters.Health {
 	if sent.ListFiles {
 		r.files.List(r.life)
 	}
@@ -79,7 +106,7 @@ func (r *Replica) Health() voters.Health {
 	built := r.builds.Reported(job.Index)
 	h := voters.Health{
 		Applied: applied, Fault: fault,
-		Incarnation: r.settings.Incarnation, Run: r.settings.Run,
+		Incarnation: r.settings.Incarnation, StartID: r.settings.StartID,
 		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(), JobContent: built.Content(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),

@@ -15,7 +15,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/retention"
 	"chorale/node/recovery/subscription"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -33,13 +33,13 @@ func tiering(s *Settings) {
 	s.TipBytes = 8 << 10
 	s.CompactRate = 64 << 20
 	s.Compaction.RangeBytes = 1600
-	s.LocalHistory = repair.LocalHistory{Bytes: 1}
+	s.LocalHistory = offload.LocalHistory{Bytes: 1}
 	s.DeleteObjectsAfter = time.Minute
 	s.ListObjectsEvery = 20 * time.Second
 }
 
 // restartWith restarts a node with another object store and policy.
-func (n *testNode) restartWith(store objects.Store, local repair.LocalHistory) {
+func (n *testNode) restartWith(store objects.Store, local offload.LocalHistory) {
 	n.c.t.Helper()
 	if err := n.stop(); err != nil {
 		n.c.t.Fatal(err)
@@ -111,9 +111,9 @@ func TestToTheStoreAndBack(t *testing.T) {
 		if got, want := len(keysOf(t, store)), len(c.leader().replica.history.Manifest().Bucket.Objects); got != want {
 			t.Errorf("%d objects for %d files", got, want)
 		}
-		c.nodes[0].restartWith(nil, repair.LocalHistory{}) // copies the files through the other nodes
+		c.nodes[0].restartWith(nil, offload.LocalHistory{}) // copies the files through the other nodes
 		for _, n := range c.nodes[1:] {
-			n.restartWith(store, repair.LocalHistory{})
+			n.restartWith(store, offload.LocalHistory{})
 			c.traffic(c.leader(), 1)
 		}
 		c.settled()
@@ -214,7 +214,7 @@ func TestStoreFaults(t *testing.T) {
 func TestObjectsChangeAfterUpload(t *testing.T) {
 	inBubble(t, 1, func(s *Settings) {
 		tiering(s)
-		s.LocalHistory = repair.LocalHistory{Age: time.Hour}
+		s.LocalHistory = offload.LocalHistory{Age: time.Hour}
 	}, func(c *cluster) {
 		store, n := newBucket(), c.nodes[0]
 		c.traffic(n, 3)
@@ -233,7 +233,7 @@ func TestObjectsChangeAfterUpload(t *testing.T) {
 		}
 		pass(time.Hour)
 		c.evicted(n)
-		n.restartWith(store, repair.LocalHistory{}) // copies the files back from the store
+		n.restartWith(store, offload.LocalHistory{}) // copies the files back from the store
 		c.settled()
 		if !slices.Equal(c.sameEverywhere(), want) {
 			t.Error("the messages have changed")
@@ -286,7 +286,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		c.until("objects are retired", func() bool { return c.leader().replica.Status().Objects.RetiredBytes > 0 })
 		old := c.leader()
 		old.restartWith(store, old.settings.LocalHistory)
-		x, err := c.follower().replica.Repairer().Inventory(context.Background(), true)
+		x, err := c.follower().replica.Offloader().Inventory(context.Background(), true)
 		if err != nil || len(x.Lost) > 0 || x.Orphans[orphan] != 1 || len(x.Foreign) != 1 {
 			t.Errorf("got %+v, %v", x, err)
 		}
@@ -298,7 +298,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		}
 		want := len(c.leader().read(0, "part1/topic3"))
 		pass(5 * time.Minute)
-		if _, err := c.leader().replica.Repairer().Inventory(context.Background(), true); err != nil {
+		if _, err := c.leader().replica.Offloader().Inventory(context.Background(), true); err != nil {
 			t.Fatal(err)
 		}
 		for _, o := range c.leader().replica.history.Manifest().Bucket.Objects {

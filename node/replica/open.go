@@ -18,7 +18,9 @@ import (
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/erasure"
 	"chorale/node/replica/leader"
+	"chorale/node/replica/offload"
 	"chorale/node/replica/repair"
+	"chorale/node/watchdog"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects/cold"
@@ -61,7 +63,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 		topics:   topic.NewTable(),
 		tip:      tip.New(s.TipBytes),
 		clock:    voters.NewClock(env.Wall, env.Log.Named("clock")),
-		watchdog: raftlog.NewWatchdog(),
+		watchdog: watchdog.New(),
 		queued:   semaphore.NewWeighted(s.QueueBytes),
 		share:    quota.NewShare(),
 		builds:   compaction.NewBuilds(),
@@ -70,9 +72,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
 	r.mayDeleteFiles, r.allowFileDeletion = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
-	witness := func() consensus.Witness { return r.raft.Witness() }
-	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
-	r.closeRequests = &readIndexRequests{life: r.life, peers: env.Peers, witness: witness}
+	termReport := func() consensus.TermReport { return r.raft.TermReport() }
+	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers, termReport: termReport}
+	r.closeRequests = &readIndexRequests{life: r.life, peers: env.Peers, termReport: termReport}
 
 	if log, ok := env.Logs.(diskSharer); ok {
 		log.ShareDisk(r.watchdog)
@@ -87,7 +89,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 }
 
 // diskSharer is a log that can allow for the reads of data files on its disk: a raftlog.Store, or a wrapper of one.
-type diskSharer interface{ ShareDisk(*raftlog.Watchdog) }
+type diskSharer interface{ ShareDisk(*watchdog.Watchdog) }
 
 // openFiles opens the data files, and creates what watches over them.
 func (r *Replica) openFiles() (err error) {
@@ -127,38 +129,52 @@ func (r *Replica) openFiles() (err error) {
 	}
 
 	r.space = disk.NewSpaceMonitor(r.watchedSpace(), r.history.Unwritten, s.DiskReserve, r.log)
+	r.offloader = r.newOffloader(watched)
 	r.files, err = repair.New(repair.Options{
-		History:        r.history,
-		Builds:         r.builds,
-		Peers:          r.env.Peers,
-		FetchRate:      s.FetchRate,
-		Spare:          r.space.Spare,
-		Jobs:           r.jobSeqs,
-		Fits:           func(bytes int64) bool { return bytes < r.space.Status().AboveReserve() },
-		Current:        func() bool { return r.raft.AppliedAll() },
-		Root:           watched,
-		Dir:            Dir,
-		Log:            r.log,
-		ScrubEvery:     s.ScrubEvery,
-		ScrubRate:      s.ScrubRate,
-		CaughtUp:       r.caughtUp.Done(),
-		MayDeleteFiles: r.mayDeleteFiles.Done(),
-		Objects: repair.ObjectOptions{
-			Client:      r.cold,
-			Local:       s.LocalHistory,
-			DeleteAfter: s.DeleteObjectsAfter,
-			ListEvery:   s.ListObjectsEvery,
-			Cluster:     func() string { return fmt.Sprintf("%x", r.fsm.Cluster()) },
-			Node:        string(s.ID),
-			Site:        r.env.Site,
-			Sites:       r.sites,
-			Clock: func() (now, uptime int64) {
-				c := r.clock.Now()
-				return c.Time, c.Uptime
-			},
-		},
+		History:    r.history,
+		Builds:     r.builds,
+		Peers:      r.env.Peers,
+		FetchRate:  s.FetchRate,
+		Spare:      r.space.Spare,
+		Jobs:       r.jobSeqs,
+		Fits:       func(bytes int64) bool { return bytes < r.space.Status().AboveReserve() },
+		Current:    func() bool { return r.raft.AppliedAll() },
+		Root:       watched,
+		Dir:        Dir,
+		Log:        r.log,
+		ScrubEvery: s.ScrubEvery,
+		ScrubRate:  s.ScrubRate,
+		CaughtUp:   r.caughtUp.Done(),
+
+		HasObjectStore:  r.cold != nil,
+		UpdateLocalFrom: r.offloader.UpdateLocalFrom,
 	})
 	return err
+}
+
+func (r *Replica) newOffloader(root disk.FS) *offload.Offloader {
+	s := r.settings
+	return offload.New(offload.Options{
+		Client:      r.cold,
+		Local:       s.LocalHistory,
+		DeleteAfter: s.DeleteObjectsAfter,
+		ListEvery:   s.ListObjectsEvery,
+		Cluster:     func() string { return fmt.Sprintf("%x", r.fsm.Cluster()) },
+		Node:        string(s.ID),
+		Site:        r.env.Site,
+		Sites:       r.sites,
+		Clock: func() (now, uptime int64) {
+			c := r.clock.Now()
+			return c.Time, c.Uptime
+		},
+
+		History:        r.history,
+		Root:           root,
+		Log:            r.log,
+		VerifyFile:     func(ctx context.Context, f segments.FileMeta) error { return r.files.Verify(ctx, f) },
+		CaughtUp:       r.caughtUp.Done(),
+		MayDeleteFiles: r.mayDeleteFiles.Done(),
+	})
 }
 
 // watchedSpace returns Environment.Space under the watchdog, or nil if that is nil.
@@ -197,7 +213,7 @@ func (r *Replica) createState() {
 
 	r.raft = consensus.New(consensus.Options{
 		ID:             s.ID,
-		Run:            s.Run,
+		StartID:        s.StartID,
 		Config:         s.Raft,
 		Logs:           env.Logs,
 		Stable:         env.Stable,
@@ -276,7 +292,7 @@ func (r *Replica) createDuties() {
 		Voters:      r.voters,
 		Clock:       r.clock,
 		Space:       r.space,
-		Repairer:    r.files,
+		Offloader:   r.offloader,
 		Builds:      r.builds,
 		Planner:     r.planner,
 		Pressure:    &r.pressure,
@@ -290,15 +306,16 @@ func (r *Replica) createDuties() {
 // createErasure creates the node's part in erasures, and the leader's.
 func (r *Replica) createErasure(consumers erasure.Consumers) {
 	r.purger = &erasure.Purger{
-		State:    r.fsm.FSM,
-		History:  r.history,
-		Repairer: r.files,
-		Raft:     r.raft,
-		Root:     r.watchdog.Files(r.env.Files),
-		PurgeTip: r.warmUp.purge,
-		Barrier:  r.commitPurgeBarrier,
-		CaughtUp: r.caughtUp.Done(),
-		Log:      r.log,
+		State:     r.fsm.FSM,
+		History:   r.history,
+		Repairer:  r.files,
+		Offloader: r.offloader,
+		Raft:      r.raft,
+		Root:      r.watchdog.Files(r.env.Files),
+		PurgeTip:  r.warmUp.purge,
+		Barrier:   r.commitPurgeBarrier,
+		CaughtUp:  r.caughtUp.Done(),
+		Log:       r.log,
 	}
 	r.purger.Load()
 

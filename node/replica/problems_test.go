@@ -13,6 +13,7 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/status"
+	"chorale/node/watchdog"
 	"chorale/raftfsm"
 )
 
@@ -32,7 +33,7 @@ func (n *testNode) reports(kind status.Kind, pattern string) {
 
 // logSlow stands in for the watchdog of the real log.
 func (n *testNode) logSlow() string {
-	if time.Duration(n.slowSync.Load()) >= raftlog.Deadline {
+	if time.Duration(n.slowSync.Load()) >= watchdog.Deadline {
 		return "storing entries"
 	}
 	return ""
@@ -192,7 +193,7 @@ func TestWriteStall(t *testing.T) {
 			"haven't reached a majority",
 		},
 		"a hanging disk": {
-			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(raftlog.Deadline)) },
+			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(watchdog.Deadline)) },
 			status.KindWriteStallNoProgress, "n. waits for its disk",
 		},
 	} {

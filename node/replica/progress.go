@@ -58,7 +58,7 @@ type progress struct {
 
 // lastHealthRequest is the leader's latest health request.
 type lastHealthRequest struct {
-	voters.HealthRequest
+	HealthRequest
 	at time.Time
 }
 
@@ -175,7 +175,7 @@ func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[probl
 }
 
 // leaderHealthRequest returns what the leader says about the cluster, or zero if this node hasn't heard that recently.
-func (r *Replica) leaderHealthRequest() voters.HealthRequest {
+func (r *Replica) leaderHealthRequest() HealthRequest {
 	leader, local := r.raft.Leader()
 	if local {
 		return r.ownHealthRequest()
@@ -183,12 +183,12 @@ func (r *Replica) leaderHealthRequest() voters.HealthRequest {
 	if w := r.progress.lastRequest.Load(); w != nil && w.Sender == leader && time.Since(w.at) < voters.QuorumLifetime {
 		return w.HealthRequest
 	}
-	return voters.HealthRequest{}
+	return HealthRequest{}
 }
 
 // ownHealthRequest returns what this node tells the others if it leads, except for the clock.
-func (r *Replica) ownHealthRequest() voters.HealthRequest {
-	w := voters.HealthRequest{
+func (r *Replica) ownHealthRequest() HealthRequest {
+	w := HealthRequest{
 		Sender: r.settings.ID, Compaction: r.pressure.Get(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
 	}
 	kind, text := r.writeStall(w.Quorum)

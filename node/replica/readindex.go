@@ -28,9 +28,9 @@ type leaderEnd struct{ end, lastDeletion, index uint64 }
 // A read only joins a request that hasn't been sent yet. Suppose that the answer "7" is on its way, and the leader
 // acknowledges message 8. A read that begins now must see that message, so it needs the next request.
 type readIndexRequests struct {
-	life    context.Context // of the calls, so that no single read can cancel one
-	peers   Peers
-	witness func() consensus.Witness
+	life       context.Context // of the calls, so that no single read can cancel one
+	peers      Peers
+	termReport func() consensus.TermReport
 
 	mu         sync.Mutex
 	newest     *readIndexRequest
@@ -90,8 +90,8 @@ func (rs *readIndexRequests) send(q, previous *readIndexRequest) {
 	q.sent = true
 	rs.mu.Unlock()
 
-	// No more reads can join, so the witness is valid for all of them.
-	request := EndRequest{Witness: rs.witness(), CloseTime: q.closeTime}
+	// No more reads can join, so the term report is valid for all of them.
+	request := EndRequest{TermReport: rs.termReport(), CloseTime: q.closeTime}
 	ctx, cancel := context.WithTimeout(rs.life, endWait)
 	defer cancel()
 	q.answer.end, q.answer.lastDeletion, q.answer.index, q.err = rs.peers.LeaderEnd(ctx, q.leader, request)

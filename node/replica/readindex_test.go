@@ -34,13 +34,13 @@ func (l *countingLeader) LeaderEnd(
 	return number, 0, 0, ctx.Err()
 }
 
-func noWitness() consensus.Witness { return consensus.Witness{} }
+func noTermReport() consensus.TermReport { return consensus.TermReport{} }
 
 // TestReadsShareLaterReadIndexRequests starts ten reads per round trip. Each follows a read that gives up.
 func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := new(countingLeader)
-		rs := &readIndexRequests{life: t.Context(), peers: leader, witness: noWitness}
+		rs := &readIndexRequests{life: t.Context(), peers: leader, termReport: noTermReport}
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 
@@ -68,7 +68,7 @@ func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 // TestReadIndexRequestToNewLeader checks that a read doesn't depend on the sent and unsent requests to the old leader.
 func TestReadIndexRequestToNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader), witness: noWitness}
+		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader), termReport: noTermReport}
 		for range 2 {
 			rs.join("silent", 0)
 			synctest.Wait()
@@ -82,20 +82,20 @@ func TestReadIndexRequestToNewLeader(t *testing.T) {
 	})
 }
 
-// TestReplacedProcessIsNoWitness asks a leader that is cut off, so only the witness can confirm the read.
-func TestReplacedProcessIsNoWitness(t *testing.T) {
+// TestReplacedProcessConfirmsNoRead asks a leader that is cut off, so only the term report can confirm the read.
+func TestReplacedProcessConfirmsNoRead(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader := c.leader()
 		pass(time.Second)
-		q := EndRequest{Witness: c.follower().replica.raft.Witness()}
+		q := EndRequest{TermReport: c.follower().replica.raft.TermReport()}
 		leader.isolate()
 
 		_, err := leader.replica.AsLeader().End(c.t.Context(), q)
 		c.succeeds(err)
 
-		q.Witness.Run++
+		q.TermReport.StartID++
 		if _, err := leader.replica.AsLeader().End(c.t.Context(), q); !errors.Is(err, ErrUnavailable) {
-			c.t.Errorf("with another run: got %v, want %v", err, ErrUnavailable)
+			c.t.Errorf("with another start ID: got %v, want %v", err, ErrUnavailable)
 		}
 	})
 }

@@ -135,7 +135,7 @@ func (r *Replica) quorumReadiness(s *status.Status) status.Readiness {
 
 	// If nothing answered at the node's previous address, the original may only be cut off, and this process may run on
 	// a copy of its data directory. The leader rules that out when it records this process in the member list.
-	mayBeOutdatedCopy := r.mayBeCopy && m.Run != r.settings.Run
+	mayBeOutdatedCopy := r.mayBeCopy && m.StartID != r.settings.StartID
 
 	// If too few voters work, publishing has stopped anyway. A node with a full disk then stays ready, because readers
 	// and chorale retention set still need it.
@@ -213,8 +213,8 @@ func (r *Replica) CaughtUp() bool { return r.caughtUp.Err() != nil }
 // HasHistory reports whether this node can read all messages of its manifest.
 func (r *Replica) HasHistory() bool { return r.history.Readable() }
 
-// Revocations returns the revoked certificates. The list that an earlier run has saved counts if it is newer, but only
-// until this node has caught up: a damaged or foreign list must not hide later revocations.
+// Revocations returns the revoked certificates. The list that an earlier process has saved counts if it is newer, but
+// only until this node has caught up: a damaged or foreign list must not hide later revocations.
 func (r *Replica) Revocations(saved *access.Revocations) *access.Revocations {
 	if r.CaughtUp() {
 		saved = nil

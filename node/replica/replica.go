@@ -22,7 +22,9 @@ import (
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/erasure"
 	"chorale/node/replica/leader"
+	"chorale/node/replica/offload"
 	"chorale/node/replica/repair"
+	"chorale/node/watchdog"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -43,7 +45,7 @@ type Environment struct {
 	Logs  raft.LogStore
 	// Committed, if not nil, is called with the index of each entry that is applied.
 	Committed func(index uint64)
-	// CommitIndex is the commit index that an earlier run of the node saved on disk; see Committed.
+	// CommitIndex is the commit index that an earlier process of the node saved on disk; see Committed.
 	CommitIndex uint64
 	Stable      raft.StableStore
 	Snapshots   raft.SnapshotStore
@@ -88,7 +90,7 @@ type Peers interface {
 	Submit(ctx context.Context, leader raft.ServerID, by Publisher, batch []byte, done func([]raftfsm.Outcome, error))
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
-	Health(ctx context.Context, id raft.ServerID, leader voters.HealthRequest) (voters.Health, error)
+	Health(ctx context.Context, id raft.ServerID, leader HealthRequest) (voters.Health, error)
 	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion, and the
 	// index of the last applied command.
 	LeaderEnd(ctx context.Context, leader raft.ServerID, q EndRequest) (end, deletion, index uint64, err error)
@@ -109,7 +111,7 @@ type Replica struct {
 	history  *segments.History
 	fsm      *stateMachine
 	raft     *consensus.Node
-	watchdog *raftlog.Watchdog
+	watchdog *watchdog.Watchdog
 	warmUp   *warmUp
 
 	// Publishing and reading.
@@ -121,6 +123,7 @@ type Replica struct {
 
 	// This node's files.
 	files      *repair.Repairer
+	offloader  *offload.Offloader
 	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
 	builds     *compaction.Builds
@@ -145,7 +148,7 @@ type Replica struct {
 	// replayFrom is the index of the snapshot with which the node has started, or 0.
 	replayFrom atomic.Uint64
 
-	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
+	// These contexts serve as one-time signals. r.replayed is canceled when the log from before the start is applied.
 	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
 	setReplayed, setCaughtUp context.CancelFunc
@@ -210,6 +213,9 @@ func (r *Replica) Catalog() *Catalog { return r.catalog }
 
 // Repairer returns the component that verifies and repairs this node's files.
 func (r *Replica) Repairer() *repair.Repairer { return r.files }
+
+// Offloader returns the component that moves old files to the object store.
+func (r *Replica) Offloader() *offload.Offloader { return r.offloader }
 
 // Share returns the node's record of the tenants that publish.
 func (r *Replica) Share() *quota.Share { return r.share }

@@ -10,7 +10,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/message"
 	"chorale/node/consensus"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -44,8 +44,8 @@ type Tuning struct {
 	// none.
 	RemoveDead time.Duration
 
-	// The remaining fields only matter with an object store; see repair.ObjectOptions.
-	LocalHistory       repair.LocalHistory
+	// The remaining fields only matter with an object store; see offload.Options.
+	LocalHistory       offload.LocalHistory
 	ObjectCacheBytes   int64
 	DeleteObjectsAfter time.Duration
 }
@@ -82,9 +82,9 @@ type Settings struct {
 	// Builders is how many memtables may be written at the same time. The default is one per two cores, up to four.
 	Builders int
 
-	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
+	// Incarnation and StartID identify the data directory and this start of the node; see members.Directory.
 	Incarnation members.Incarnation
-	Run         members.Run
+	StartID     members.StartID
 	// Steady is how long a new node must stay caught up before it may vote.
 	Steady time.Duration
 

@@ -38,7 +38,7 @@ func (r *Replica) Status() status.Status {
 		Mismatches:         r.mismatches.Load(),
 		Scrub:              r.files.ScrubStatus(),
 		Fetch:              r.files.FetchStatus(),
-		Objects:            r.files.ObjectStatus(),
+		Objects:            r.offloader.Status(),
 		Disk:               r.space.Status(),
 		Syncs:              r.env.LogSyncs(),
 		NewestFeatures:     r.settings.Features,

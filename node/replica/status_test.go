@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"chorale/internal/message"
-	"chorale/membership/voters"
 	"chorale/node/consensus"
 	"chorale/node/status"
 )
@@ -113,7 +112,7 @@ func TestBlockers(t *testing.T) {
 			if got := r.Status().Readiness; got.Reason != shown {
 				t.Errorf("%s: the status has %+v, want reason %d", what, got, shown)
 			}
-			if got := r.ReportHealth(voters.HealthRequest{}).LeaderUnreached; got != (shown == status.LeaderUnreached) {
+			if got := r.ReportHealth(HealthRequest{}).LeaderUnreached; got != (shown == status.LeaderUnreached) {
 				t.Errorf("%s: the leader is told that it is unreached: %v", what, got)
 			}
 		}

@@ -9,7 +9,7 @@ import (
 
 	"chorale/membership/voters"
 	"chorale/node/consensus"
-	"chorale/node/consensus/raftlog"
+	"chorale/node/watchdog"
 )
 
 // memberFaults are the ways in which a member can be unwell.
@@ -20,7 +20,7 @@ var memberFaults = map[string]func(c *cluster, n *testNode){
 	"API cut from leader": func(c *cluster, n *testNode) { n.deafTo.Store(c.leader()) },
 	"draining":            func(_ *cluster, n *testNode) { n.draining.Store(true) },
 	"disk full":           func(_ *cluster, n *testNode) { n.full(true) },
-	"disk hangs":          func(_ *cluster, n *testNode) { n.slowSync.Store(int64(raftlog.Deadline)) },
+	"disk hangs":          func(_ *cluster, n *testNode) { n.slowSync.Store(int64(watchdog.Deadline)) },
 	"Raft cut": func(_ *cluster, n *testNode) {
 		n.isolate()
 		n.reachable.Store(n.replica)

@@ -133,12 +133,12 @@ func (s *Caller) browseTopics(
 		filters = readable
 	}
 
-	allowed, err := s.delivery.Admit(ctx, reading{s}, filters)
+	admitted, err := s.delivery.Admit(ctx, reading{s}, filters)
 	if err != nil {
 		return nil, err
 	}
-	defer allowed.Release()
-	if err := allowed.Admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
+	defer admitted.Release()
+	if err := admitted.Admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
 

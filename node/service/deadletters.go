@@ -50,7 +50,7 @@ func (s *Caller) mailbox(state groups.State, name string) (groups.Mailbox, error
 // retention has removed some of its messages.
 func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 	scan := func(ctx context.Context, filters []string, after, through uint64, take func(*api.Delivery) error) error {
-		allowed := s.delivery.Allow(reading{s}, filters)
+		admitted := s.delivery.Allow(reading{s}, filters)
 		q := &api.SubscribeRequest{
 			Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: after}, UntilSeq: through,
 			AllowGaps: true, Text: true,
@@ -65,7 +65,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 				if d.Seq > through {
 					return delivery.ErrEnough
 				}
-				if err := allowed.Take(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
+				if err := admitted.Take(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
 					return err
 				}
 				if err := take(d); err != nil {

@@ -13,7 +13,7 @@ import (
 	"chorale/node/replica"
 	"chorale/node/replica/erasure"
 	"chorale/node/replica/leader"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/segments/objects/fence"
 )
@@ -130,8 +130,8 @@ func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*a
 				"list shows it", q.Place), nil)
 	}
 	if q.Index == 0 && all.Backups[i].Pin != "" {
-		err := s.replica.Repairer().Unpin(ctx, all.Backups[i].Pin)
-		if err != nil && !errors.Is(err, repair.ErrNoPin) && !errors.Is(err, repair.ErrNoObjectStore) {
+		err := s.replica.Offloader().Unpin(ctx, all.Backups[i].Pin)
+		if err != nil && !errors.Is(err, offload.ErrNoPin) && !errors.Is(err, offload.ErrNoObjectStore) {
 			return nil, s.objectsError(err)
 		}
 	}

@@ -134,7 +134,7 @@ func (s *core) readState(
 
 	// Fenced says that another cluster owns the objects in the object store. A backup must then unpin none.
 	first := &api.ReadStateResponse{
-		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Repairer().HasOtherOwner(ctx),
+		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Offloader().HasOtherOwner(ctx),
 	}
 	if err := send(first); err != nil {
 		return err

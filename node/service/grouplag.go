@@ -37,8 +37,8 @@ func (s *Caller) survey(ctx context.Context, wanted bool) (*surveyor, error) {
 // admit applies the quotas of a search with these filters to a measurement.
 func (v *surveyor) admit(ctx context.Context, filters []string) lag.Admit {
 	return func() (func(int64), error) {
-		allowed := v.caller.delivery.Allow(reading{v.caller}, filters)
-		return allowed.Search(quota.WithShortWait(ctx))
+		admitted := v.caller.delivery.Allow(reading{v.caller}, filters)
+		return admitted.Search(quota.WithShortWait(ctx))
 	}
 }
 

@@ -69,11 +69,11 @@ func (s *Caller) joinGroup(
 	if config.Filters != nil {
 		g.Filters = config.Filters
 	}
-	allowed, err := s.delivery.Admit(ctx, reading{s}, g.Filters) // a member counts as a subscription
+	admitted, err := s.delivery.Admit(ctx, reading{s}, g.Filters) // a member counts as a subscription
 	if err != nil {
 		return err
 	}
-	defer allowed.Release()
+	defer admitted.Release()
 	if q.DeadLetter != "" {
 		if err := s.useRoot(ctx, g.Name, q.DeadLetter, g.Filters); err != nil {
 			return err

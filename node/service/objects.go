@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"chorale/api"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 )
 
 // checkObjects handles CheckObjects, which compares the object store with the objects that the cluster expects there.
@@ -24,19 +24,19 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 		return nil, err
 	}
 
-	repairer := s.replica.Repairer()
+	offloader := s.replica.Offloader()
 	if q.TakeOver {
-		if err := repairer.TakeOver(ctx); err != nil {
+		if err := offloader.TakeOver(ctx); err != nil {
 			return nil, s.objectsError(err)
 		}
 	}
 	if q.Unpin != "" {
-		if err := repairer.Unpin(ctx, q.Unpin); err != nil {
+		if err := offloader.Unpin(ctx, q.Unpin); err != nil {
 			return nil, s.objectsError(err)
 		}
 	}
 
-	x, err := repairer.Inventory(ctx, q.DeleteOrphans)
+	x, err := offloader.Inventory(ctx, q.DeleteOrphans)
 	if err != nil {
 		return nil, s.objectsError(err)
 	}
@@ -58,11 +58,11 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 
 func (s *core) objectsError(err error) error {
 	switch {
-	case errors.Is(err, repair.ErrNoObjectStore):
+	case errors.Is(err, offload.ErrNoObjectStore):
 		return newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
-	case errors.Is(err, repair.ErrFenced):
+	case errors.Is(err, offload.ErrFenced):
 		return newError(Refused, "OBJECT_STORE_FENCED", err.Error(), nil)
-	case errors.Is(err, repair.ErrNoPin):
+	case errors.Is(err, offload.ErrNoPin):
 		return newError(NotFound, "NOT_FOUND", err.Error(), nil)
 	}
 	return s.unavailable(err.Error())

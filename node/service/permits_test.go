@@ -39,33 +39,33 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 	r.Publish(strings.Repeat("x", 100), topics...)
 	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 0 && r.Catalog().TipFirst() > 1 })
 	all := []string{"**"}
-	next := func(q *api.SubscribeRequest) func(context.Context, *delivery.ReadQuota) error {
-		return func(ctx context.Context, allowed *delivery.ReadQuota) error {
+	next := func(q *api.SubscribeRequest) func(context.Context, *delivery.AdmittedRead) error {
+		return func(ctx context.Context, admitted *delivery.AdmittedRead) error {
 			q.Filters = all
-			sub := must.Get(allowed.Open(ctx, q, nil))
+			sub := must.Get(r.root.delivery.Open(ctx, admitted, q, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 1
 			_, _, err := sub.Next(t.Context(), nil, delivery.MinBatchBytes)
 			return err
 		}
 	}
-	for name, work := range map[string]func(context.Context, *delivery.ReadQuota) error{
+	for name, work := range map[string]func(context.Context, *delivery.AdmittedRead) error{
 		"read":   next(&api.SubscribeRequest{}),
 		"latest": next(&api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}),
-		"explain": func(ctx context.Context, allowed *delivery.ReadQuota) error {
-			sub := must.Get(allowed.Open(ctx, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
+		"explain": func(ctx context.Context, admitted *delivery.AdmittedRead) error {
+			sub := must.Get(r.root.delivery.Open(ctx, admitted, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 0
 			return sub.Explain(func(recovery.Part) error { return delivery.ErrEnough })
 		},
-		"listing": func(ctx context.Context, allowed *delivery.ReadQuota) error {
+		"listing": func(ctx context.Context, admitted *delivery.AdmittedRead) error {
 			*ctx.(leaving).looks = 3
-			_, err := allowed.SortedTopics(ctx)
+			_, err := admitted.SortedTopics(ctx)
 			return err
 		},
 	} {
-		allowed := r.root.delivery.Allow(reading{r.root}, all)
-		if err := work(leaving{t.Context(), new(1000)}, allowed); !errors.Is(err, context.Canceled) {
+		admitted := r.root.delivery.Allow(reading{r.root}, all)
+		if err := work(leaving{t.Context(), new(1000)}, admitted); !errors.Is(err, context.Canceled) {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

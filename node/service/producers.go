@@ -13,8 +13,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// A producer numbers its messages, so that the cluster can drop retries. An instance is one run of a producer, like a
-// producer epoch in Kafka. GetProducer returns the last number and instance. OpenProducer begins a higher instance,
+// A producer numbers its messages, so that the cluster can drop retries. An instance is one process of a producer, like
+// a producer epoch in Kafka. GetProducer returns the last number and instance. OpenProducer begins a higher instance,
 // which fences the earlier ones: the cluster refuses their batches from then on.
 
 func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*api.GetProducerResponse, error) {

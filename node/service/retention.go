@@ -131,12 +131,12 @@ func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 		return s.replica.AsLeader().Preview(ctx, rule)
 	}
 
-	allowed, err := s.delivery.Admit(ctx, reading{s}, []string{rule.Filter})
+	admitted, err := s.delivery.Admit(ctx, reading{s}, []string{rule.Filter})
 	if err != nil {
 		return expiry.Deletion{}, err
 	}
-	defer allowed.Release()
-	done, err := allowed.Search(ctx)
+	defer admitted.Release()
+	done, err := admitted.Search(ctx)
 	if err != nil {
 		return expiry.Deletion{}, err
 	}

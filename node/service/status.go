@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/membership/voters"
 	"chorale/node/admission"
 	"chorale/node/consensus"
 	"chorale/node/replica"
@@ -23,12 +22,14 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 		return nil, err
 	}
 
-	witness := consensus.Witness{ID: raft.ServerID(q.WitnessId), Run: members.Run(q.WitnessRun), Term: q.WitnessTerm}
+	termReport := consensus.TermReport{
+		ID: raft.ServerID(q.CallerId), StartID: members.StartID(q.CallerStartId), Term: q.CallerTerm,
+	}
 	request := replica.EndRequest{
-		Witness:   witness,
-		Barrier:   q.Barrier,
-		ForPurge:  q.ForPurge,
-		CloseTime: api.Nanos(q.CloseTime),
+		TermReport: termReport,
+		Barrier:    q.Barrier,
+		ForPurge:   q.ForPurge,
+		CloseTime:  api.Nanos(q.CloseTime),
 	}
 	end, err := s.replica.AsLeader().End(ctx, request)
 	if err != nil {
@@ -44,14 +45,14 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 
 // leaderEnd calls getEnd at the leader, for a read that has begun on this node.
 func (s *core) leaderEnd(ctx context.Context) (*api.GetEndResponse, error) {
-	w := s.replica.Raft().Witness()
-	q := &api.GetEndRequest{WitnessId: string(w.ID), WitnessRun: uint64(w.Run), WitnessTerm: w.Term}
+	report := s.replica.Raft().TermReport()
+	q := &api.GetEndRequest{CallerId: string(report.ID), CallerStartId: uint64(report.StartID), CallerTerm: report.Term}
 	return GetEnd.atLeader(ctx, s.asNode(), q)
 }
 
 // getHealth answers the leader's health request. The field Clock has the whole request, as JSON.
 func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
-	var leader voters.HealthRequest
+	var leader replica.HealthRequest
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}

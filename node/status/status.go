@@ -8,6 +8,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/membership/voters"
 	"chorale/node/consensus/raftlog"
+	"chorale/node/replica/offload"
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -44,7 +45,7 @@ type Status struct {
 	Mismatches      int64  // files built here that differed from the cluster's
 	Scrub           repair.ScrubStatus
 	Fetch           repair.FetchStatus
-	Objects         repair.ObjectStatus
+	Objects         offload.Status
 	Disk            disk.SpaceStatus
 	Syncs           raftlog.SyncStats
 	Erasures        raftfsm.Erasures

@@ -8,10 +8,10 @@
 // disk, or with an old copy of its disk, has the same ID but has forgotten them.
 //
 // The rule: an ID belongs to one data directory (Incarnation), and to the copy of it that registered the latest start
-// (Run). Another directory gets the ID only if it is empty, and the member was removed first.
+// (StartID). Another directory gets the ID only if it is empty, and the member was removed first.
 //
-// For example, n1 has registered run 5, and its disk is copied. n1 restarts, and registers run 8 after 5. The copy
-// knows only run 5, so it is refused.
+// For example, n1 has registered start ID 5, and its disk is copied. n1 restarts, and registers start ID 8 after 5. The
+// copy knows only start ID 5, so it is refused.
 //
 // The initial members, which have bootstrapped the cluster, begin in Raft's configuration without a record. They get
 // one with their first Join. If a Remove or a SetVoter comes earlier, it creates a record whose directory is unknown.
@@ -31,9 +31,9 @@ var (
 	// ErrOtherDirectory is returned if a node joins with a member's ID but with a different data directory. Either
 	// the node's disk was replaced, or two nodes have the same ID.
 	ErrOtherDirectory = errors.New("the id belongs to a member with another data directory")
-	// ErrOtherRun is returned if a node joins with an outdated copy of a member's data directory. Once the node has been
+	// ErrOtherCopy is returned if a node joins with an outdated copy of a member's data directory. Once the node has been
 	// started from one copy of the directory, all other copies are outdated.
-	ErrOtherRun = errors.New("another copy of the data directory is the member")
+	ErrOtherCopy = errors.New("another copy of the data directory is the member")
 	// ErrBad is returned for an invalid change.
 	ErrBad = errors.New("invalid membership change")
 	// ErrFull is returned if there would be more than MaxLive members.
@@ -71,9 +71,9 @@ type Member struct {
 	// Incarnation identifies the node's data directory. For an initial member, it is 0 until the member contacts the
 	// leader.
 	Incarnation Incarnation `json:"incarnation,omitzero"`
-	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID.
-	// It is 0 if none is registered.
-	Run Run `json:"run,omitzero"`
+	// Each time the node starts, it picks a random ID and registers it with the cluster. StartID is the latest registered
+	// ID. It is 0 if none is registered.
+	StartID StartID `json:"run,omitzero"`
 	// Voter: the node should vote once it has caught up.
 	Voter bool `json:"voter,omitzero"`
 	// Removed: the node can't come back with this data directory.
@@ -141,12 +141,12 @@ type Change struct {
 	ID string `json:"id,omitzero"`
 	// Incarnation is only set for Join.
 	Incarnation Incarnation `json:"incarnation,omitzero"`
-	// Run is the random ID that the node picked at its latest start. The field After holds the ID that the node registered
-	// at an earlier start. Both fields are only set for Join. If the cluster has a registered run for this member, that
-	// run must equal Run or After. Otherwise the Join is refused.
-	// So only one of two copies can follow a run, and a repeated Join does no harm.
-	Run   Run `json:"run,omitzero"`
-	After Run `json:"after,omitzero"`
+	// StartID is the random ID that the node picked at its latest start. The field After holds the ID that the node
+	// registered at an earlier start. Both fields are only set for Join. If the cluster has a registered start ID for this
+	// member, that start ID must equal StartID or After. Otherwise the Join is refused.
+	// So only one of two copies can follow a start ID, and a repeated Join does no harm.
+	StartID StartID `json:"run,omitzero"`
+	After   StartID `json:"after,omitzero"`
 	// Voter is for SetVoter, and for the Join of a new member. A member that joins again keeps its role.
 	Voter bool `json:"voter,omitzero"`
 	// HasData is only set for Join. It is true if the data directory already holds data of the cluster.
@@ -156,7 +156,7 @@ type Change struct {
 func (c Change) check() error {
 	joins := c.Op == Join
 	unknownOp := c.Op < Join || c.Op > SetVoter
-	hasJoinFields := c.Run != 0 || c.After != 0 || c.HasData
+	hasJoinFields := c.StartID != 0 || c.After != 0 || c.HasData
 	if unknownOp || !ValidID(c.ID) || joins != (c.Incarnation != 0) || (!joins && hasJoinFields) {
 		return fmt.Errorf("%w: %v of %q", ErrBad, c.Op, c.ID)
 	}
@@ -217,9 +217,9 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 // the ID of an initial member, the leader removes that member first. It refuses a node with data that isn't in the
 // configuration, so a removed node stays out even after its record was forgotten.
 func (m Member) join(known bool, c Change) (Member, error) {
-	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: c.Voter}
+	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, StartID: c.StartID, Voter: c.Voter}
 	sameDirectory := m.Incarnation == c.Incarnation
-	outdatedCopy := m.Run != 0 && m.Run != c.Run && m.Run != c.After
+	outdatedCopy := m.StartID != 0 && m.StartID != c.StartID && m.StartID != c.After
 
 	switch {
 	case !known:
@@ -229,12 +229,12 @@ func (m Member) join(known bool, c Change) (Member, error) {
 	case m.Removed:
 		return fresh, nil
 	case sameDirectory && outdatedCopy:
-		return m, fmt.Errorf("%w: %s", ErrOtherRun, m.ID)
+		return m, fmt.Errorf("%w: %s", ErrOtherCopy, m.ID)
 	case sameDirectory:
-		m.Run = c.Run
+		m.StartID = c.StartID
 		return m, nil
 	case m.Incarnation == 0 && c.HasData:
-		m.Incarnation, m.Run = c.Incarnation, c.Run
+		m.Incarnation, m.StartID = c.Incarnation, c.StartID
 		return m, nil
 	}
 	return m, fmt.Errorf("%w: %s", ErrOtherDirectory, m.ID)
@@ -288,11 +288,11 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 		}
 	}
 
-	// The Join checks the directory, but accepts any copy of it: it follows the registered run, and clears it. It doesn't
-	// change the role of a member, so a non-voter also needs the SetVoter.
+	// The Join checks the directory, but accepts any copy of it: it follows the registered start ID, and clears it. It
+	// doesn't change the role of a member, so a non-voter also needs the SetVoter.
 	survivor, _ := l.Find(id)
 	steps = append(steps, Change{
-		Op: Join, ID: id, Incarnation: directory, After: survivor.Run, Voter: true, HasData: true,
+		Op: Join, ID: id, Incarnation: directory, After: survivor.StartID, Voter: true, HasData: true,
 	}, Change{Op: SetVoter, ID: id, Voter: true})
 
 	for _, c := range steps {

@@ -18,11 +18,11 @@ type Download struct {
 	Resumed int64 // bytes reused from an earlier attempt
 	Dropped int64 // bytes of an earlier attempt that had to be discarded
 
-	d      *Downloads
-	f      disk.File // nil after close
-	w      io.Writer // writes to f, and syncs it in pieces
-	sum    *Digest
-	unsure bool // a sync has failed, so the disk may have lost bytes that were written
+	d          *Downloads
+	f          disk.File // nil after close
+	w          io.Writer // writes to f, and syncs it in pieces
+	sum        *Digest
+	syncFailed bool // a sync has failed, so the disk may have lost bytes that were written
 }
 
 // use makes the download append to f. A single sync at the end of a large file would stall the Raft log, and take so
@@ -31,7 +31,7 @@ func (p *Download) use(f disk.File) {
 	p.f = f
 	p.w = disk.InPieces(f, func() error {
 		err := f.Sync()
-		p.unsure = p.unsure || err != nil
+		p.syncFailed = p.syncFailed || err != nil
 		return err
 	})
 }
@@ -88,7 +88,7 @@ func (p *Download) Write(b []byte) (int, error) {
 
 // Keep pauses the download and keeps its bytes, so that Resume can continue it. After a failed sync, it deletes them.
 func (p *Download) Keep() error {
-	if p.unsure {
+	if p.syncFailed {
 		return p.Drop()
 	}
 

@@ -28,9 +28,9 @@ var ErrIdleHook = errors.New("the hook had no effect")
 type Effect struct {
 	cluster   *Cluster
 	since     int      // index of the first sample that counts
-	witnesses []string // the nodes that must show the effect
+	affected  []string // the nodes that must show the effect
 	shows     func(judge.Sample) bool
-	otherwise string // what a witness does without the effect
+	otherwise string // what such a node does without the effect
 }
 
 // ExpectSilence returns the effect of killing, stopping or pausing nodes: they don't answer.
@@ -65,7 +65,7 @@ func (c *Cluster) expect(nodes []*Node, otherwise string, shows func(judge.Sampl
 	e := &Effect{cluster: c, since: len(c.samples), shows: shows, otherwise: otherwise}
 	for _, n := range nodes {
 		if !shows(c.latest[n]) { // otherwise, an earlier fault is the cause
-			e.witnesses = append(e.witnesses, n.Name)
+			e.affected = append(e.affected, n.Name)
 		}
 	}
 	return e
@@ -77,14 +77,14 @@ func (e *Effect) Await(ctx context.Context) error {
 	if e == nil {
 		return nil
 	}
-	if len(e.witnesses) == 0 {
+	if len(e.affected) == 0 {
 		return errors.New("no effect can be seen: another fault has already hit these nodes, " +
 			"or the fault only separates followers")
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, effectWait)
 	defer cancel()
-	for _, node := range e.witnesses {
+	for _, node := range e.affected {
 		for !e.shownBy(node) {
 			if !wait.Sleep(ctx, sampleEvery) {
 				return fmt.Errorf("%w: %s %s. Try the hook's command by hand", ErrIdleHook, node, e.otherwise)

@@ -131,11 +131,11 @@ type Outcome struct {
 	Index  uint32
 }
 
-// Clock is the clock reading that a leader writes to the log: the time and the cluster's uptime, both in ns. Sure is
-// true if a majority of the nodes' clocks agree on the time.
+// Clock is the clock reading that a leader writes to the log: the time and the cluster's uptime, both in ns. Confirmed
+// is true if a majority of the nodes' clocks agree on the time.
 type Clock struct {
 	Time, Uptime int64
-	Sure         bool
+	Confirmed    bool
 }
 
 // State is a stream with its producers. The zero value is empty.
@@ -149,9 +149,9 @@ type State struct {
 	// the atomic batch.
 	Reserve func(history.AtomicBatch) bool
 
-	clock  Clock
-	sure   int64   // the newest time that a majority agreed on
-	stored []int64 // the cluster's uptime when each message was stored
+	clock     Clock
+	confirmed int64   // the newest time that a majority agreed on
+	stored    []int64 // the cluster's uptime when each message was stored
 
 	last      map[string]uint64 // 0 for a topic that is deleted, but not yet forgotten
 	began     map[string]uint64 // the first seq of each topic, or the seq after its deletion
@@ -190,14 +190,14 @@ func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[count(s.Stream, seq)-1] }
 
 // tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a
-// minute behind. Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it
+// minute behind. Exception: if that clock is also behind s.confirmed and no majority confirms it, tick ignores it
 // and adds the elapsed uptime. The time is never up to a minute before that of the newest message.
 func (s *State) tick(now Clock) {
 	before := s.clock
 	s.Advance(now.Uptime)
 
 	switch late := now.Time < before.Time-60e9; {
-	case late && !now.Sure && now.Time < s.sure:
+	case late && !now.Confirmed && now.Time < s.confirmed:
 		s.clock.Time += s.clock.Uptime - before.Uptime
 	case late || now.Time > before.Time:
 		s.clock.Time = now.Time
@@ -206,8 +206,8 @@ func (s *State) tick(now Clock) {
 		s.clock.Time = max(s.clock.Time, s.Stream[n-1].Time)
 	}
 
-	if now.Sure {
-		s.sure = s.clock.Time
+	if now.Confirmed {
+		s.confirmed = s.clock.Time
 	}
 }
 

@@ -41,15 +41,15 @@ func (c *Clocks) note(e raft.Log, uptime int64) {
 	}
 }
 
-// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. The argument sure
-// is true if a majority of the clocks agreed with the entry's time.
-func (c *Clocks) messages(e raft.Log, sure bool, s *model.State, first int) {
+// messages checks the timestamps in s.Stream[first:], which are the messages that the entry stored. The argument
+// confirmed is true if a majority of the clocks agreed with the entry's time.
+func (c *Clocks) messages(e raft.Log, confirmed bool, s *model.State, first int) {
 	for _, m := range s.Stream[first:] {
 		if m.Time < c.last {
 			c.Falls++
 		}
 		c.last = m.Time
-		if off := time.Duration(m.Time - e.AppendedAt.UnixNano()); sure && off.Abs() > 2*slack && c.Wrong == "" {
+		if off := time.Duration(m.Time - e.AppendedAt.UnixNano()); confirmed && off.Abs() > 2*slack && c.Wrong == "" {
 			c.Wrong = fmt.Sprintf("message %d, stored at %v, has the time %v",
 				m.Seq, e.AppendedAt.UTC(), time.Unix(0, m.Time).UTC())
 		}

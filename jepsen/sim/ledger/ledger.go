@@ -134,15 +134,16 @@ type Log interface {
 	io.Closer
 }
 
-// Witness is a log that reports everything it stores to the ledger.
-type Witness struct {
+// ReportingLog is a log that reports everything it stores to the ledger.
+type ReportingLog struct {
 	Log
 	ledger *Ledger
 	node   int
 }
 
-// Witness wraps a node's log. It first records the existing entries, in case a process crashed before reporting them.
-func (l *Ledger) Witness(j Log, node int) (Witness, error) {
+// Wrap returns a ReportingLog for a node's log. It first records the existing entries, in case a process crashed before
+// reporting them.
+func (l *Ledger) Wrap(j Log, node int) (ReportingLog, error) {
 	first, _ := j.FirstIndex()
 	last, _ := j.LastIndex()
 	for i := first; i <= last && i > 0; i++ {
@@ -150,19 +151,19 @@ func (l *Ledger) Witness(j Log, node int) (Witness, error) {
 		switch err := j.GetLog(i, &e); {
 		case errors.Is(err, raft.ErrLogNotFound):
 		case err != nil:
-			return Witness{}, err
+			return ReportingLog{}, err
 		default:
 			l.note(node, e)
 		}
 	}
-	return Witness{j, l, node}, nil
+	return ReportingLog{j, l, node}, nil
 }
 
 // StoreLog implements raft.LogStore.
-func (w Witness) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
+func (w ReportingLog) StoreLog(l *raft.Log) error { return w.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore.
-func (w Witness) StoreLogs(logs []*raft.Log) error {
+func (w ReportingLog) StoreLogs(logs []*raft.Log) error {
 	if err := w.Log.StoreLogs(logs); err != nil {
 		return err
 	}

@@ -186,7 +186,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 			t.outcomes[first] = append(t.outcomes[first], o)
 		}
 	}
-	t.Clocks.messages(entry, e.Clock.Sure, &t.State, before)
+	t.Clocks.messages(entry, e.Clock.Confirmed, &t.State, before)
 	return nil
 }
 

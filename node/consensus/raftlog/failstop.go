@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/wait"
+	"chorale/node/watchdog"
 
 	"github.com/hashicorp/raft"
 )
@@ -29,7 +30,8 @@ func (s *Store) fail(what string, cause error) error {
 }
 
 // Run blocks until the store fails, and returns the failure. It returns nil if ctx ends first. A call to the inner
-// store that takes longer than Deadline counts as a failure. Run must be active for as long as Raft is running.
+// store that takes longer than watchdog.Deadline counts as a failure. Run must be active for as long as Raft is
+// running.
 func (s *Store) Run(ctx context.Context) error {
 	s.watched.Store(true)
 	ctx, cancel := context.WithCancel(ctx)
@@ -88,15 +90,15 @@ func (s *Store) read(index uint64, log *raft.Log) error {
 		return err
 	}
 
-	pending := s.watchdog.reads.begin("reading", "an entry")
+	pending := s.watchdog.BeginRead("reading", "an entry")
 	err := s.inner.GetLog(index, log)
-	pending.end()
+	pending.End()
 	return s.outcome("read", err)
 }
 
 // ShareDisk says that the reads that w watches may use the same disk as the log and the snapshots. While those are
 // queued, the store's own reads get more time.
-func (s *Store) ShareDisk(w *Watchdog) { s.watchdog.reads.neighbor.Store(&w.reads) }
+func (s *Store) ShareDisk(w *watchdog.Watchdog) { s.watchdog.ShareDisk(w) }
 
 // outcome takes the error of a call to the inner store, and returns the one for the caller.
 func (s *Store) outcome(what string, err error) error {

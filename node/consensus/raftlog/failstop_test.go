@@ -13,6 +13,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/must"
+	"chorale/node/watchdog"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -145,8 +146,8 @@ func TestHangingWrite(t *testing.T) {
 		if !errors.Is(err, errFailed) || !strings.Contains(err.Error(), "at most 10s") {
 			t.Errorf("Run returned %v", err)
 		}
-		if d := time.Since(start); d < Deadline || d > Deadline*13/10 {
-			t.Errorf("Run returned after %v, want %v to %v", d, Deadline, Deadline*13/10)
+		if d := time.Since(start); d < watchdog.Deadline || d > watchdog.Deadline*13/10 {
+			t.Errorf("Run returned after %v, want %v to %v", d, watchdog.Deadline, watchdog.Deadline*13/10)
 		}
 		if got := s.Close(); got != err || inner.closed {
 			t.Errorf("Close returned %v and must not wait for the write", got)
@@ -169,7 +170,7 @@ func TestSlowWriteIsNoFailure(t *testing.T) {
 		ran := make(chan error, 1)
 		go func() { ran <- s.Run(ctx) }()
 		inner.hang = make(chan struct{})
-		time.AfterFunc(Deadline-time.Second, func() { close(inner.hang) })
+		time.AfterFunc(watchdog.Deadline-time.Second, func() { close(inner.hang) })
 		if err := s.StoreLog(&raft.Log{Index: 1}); err != nil {
 			t.Error(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/node/watchdog"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -119,7 +120,7 @@ func TestFilesLostWhileOpen(t *testing.T) {
 			d := newUsedDir(t)
 			defer d.Close()
 			d.run(command)
-			ctx, cancel := context.WithTimeout(t.Context(), Deadline)
+			ctx, cancel := context.WithTimeout(t.Context(), watchdog.Deadline)
 			defer cancel()
 			if err := d.Run(ctx); !errors.Is(err, errFailed) {
 				t.Errorf("%s: %v, want %v", command, err, errFailed)
@@ -157,7 +158,7 @@ func TestOnlyEmptyFileLeft(t *testing.T) {
 func TestIdleLogStoresCommitIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newUsedDir(t)
-		ctx, cancel := context.WithTimeout(t.Context(), Deadline+time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), watchdog.Deadline+time.Millisecond)
 		defer cancel()
 		d.must(d.Run(ctx))
 		d.run("cp -R . ../killed")

@@ -3,28 +3,20 @@ package raftlog
 import (
 	"context"
 	"io"
-	"io/fs"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"chorale/internal/disk"
 	"chorale/internal/must"
-	"chorale/internal/wait"
+	"chorale/node/watchdog"
 
 	"github.com/hashicorp/raft"
 )
 
 // In these fakes, each call runs the function, which stands for the disk.
 type (
-	fakeFS struct {
-		disk.FS
-		access func()
-	}
 	fakeFile struct {
-		disk.File
 		access func()
 	}
 	fakeLog struct {
@@ -37,14 +29,7 @@ type (
 	}
 )
 
-func (f fakeFS) Open(string) (disk.File, error)             { f.access(); return nil, fs.ErrNotExist }
-func (f fakeFS) List(string) ([]fs.FileInfo, error)         { f.access(); return nil, nil }
-func (f fakeFS) MkdirAll(string) error                      { f.access(); return nil }
 func (f fakeFile) ReadAt([]byte, int64) (int, error)        { f.access(); return 0, io.EOF }
-func (f fakeFile) Size() (int64, error)                     { f.access(); return 0, nil }
-func (f fakeFile) Close() error                             { f.access(); return nil }
-func (f fakeFile) ReadAhead(_, _ int64)                     { f.access() }
-func (f fakeFile) Forget()                                  { f.access() }
 func (f fakeLog) GetLog(uint64, *raft.Log) error            { f.access(); return nil }
 func (f fakeSnapshots) List() ([]*raft.SnapshotMeta, error) { f.access(); return nil, nil }
 
@@ -52,35 +37,9 @@ func (f fakeSnapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return nil, io.NopCloser(io.NewSectionReader(fakeFile{access: f.access}, 0, 1)), nil
 }
 
-func fileOf(w *Watchdog, access func()) disk.File {
-	return watchedFile{fakeFile{access: access}, w, "a.seg"}
-}
-
-func readOnce(f disk.File) { _, _ = f.ReadAt(nil, 0) }
-
-// loadFromCache makes 1,000 short reads per second, which the page cache serves, until ctx ends.
-func loadFromCache(ctx context.Context, w *Watchdog) {
-	f := fileOf(w, func() {})
-	for wait.Sleep(ctx, 10*time.Millisecond) {
-		for range 10 {
-			disk.ReadAhead(f, 0, 1)
-			_, _ = f.Size()
-			readOnce(f)
-		}
-	}
-}
-
-// TestHangingRead lets one call hang while many others succeed.
+// TestHangingRead lets a read of the log or of a snapshot hang.
 func TestHangingRead(t *testing.T) {
 	for what, call := range map[string]func(s *Store, hang func()){
-		"opening a.seg":    func(s *Store, hang func()) { _, _ = s.watchdog.Files(fakeFS{access: hang}).Open("a.seg") },
-		"listing data":     func(s *Store, hang func()) { _, _ = s.watchdog.Files(fakeFS{access: hang}).List("data") },
-		"directory data":   func(s *Store, hang func()) { _ = s.watchdog.Files(fakeFS{access: hang}).MkdirAll("data") },
-		"reading a.seg":    func(s *Store, hang func()) { readOnce(fileOf(s.watchdog, hang)) },
-		"size of a.seg":    func(s *Store, hang func()) { _, _ = fileOf(s.watchdog, hang).Size() },
-		"closing a.seg":    func(s *Store, hang func()) { _ = fileOf(s.watchdog, hang).Close() },
-		"ahead in a.seg":   func(s *Store, hang func()) { disk.ReadAhead(fileOf(s.watchdog, hang), 0, 1) },
-		"pages of a.seg":   func(s *Store, hang func()) { disk.Forget(fileOf(s.watchdog, hang)) },
 		"reading an entry": func(s *Store, _ func()) { _ = s.GetLog(1, new(raft.Log)) },
 		"the snapshots":    func(s *Store, hang func()) { _, _ = s.Snapshots(fakeSnapshots{access: hang}).List() },
 		"snapshot 1-2-3": func(s *Store, hang func()) {
@@ -90,12 +49,11 @@ func TestHangingRead(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				ctx, cancel := context.WithTimeout(t.Context(), Deadline*13/10)
+				ctx, cancel := context.WithTimeout(t.Context(), watchdog.Deadline*13/10)
 				defer cancel()
 				hang := func() { <-t.Context().Done() }
 				s := wrap(t, fakeLog{newLog(), hang})
 
-				go loadFromCache(ctx, s.watchdog)
 				go call(s, hang)
 				if err := s.Run(ctx); err == nil || !strings.Contains(err.Error(), what+" has taken 11s") {
 					t.Errorf("Run returned %v", err)
@@ -108,113 +66,21 @@ func TestHangingRead(t *testing.T) {
 	}
 }
 
-// slowDisk does 300 reads per second, in the order of their requests.
-type slowDisk struct {
-	mu     sync.Mutex
-	idleAt time.Time
-}
-
-// request queues a read, and returns when it will be done.
-func (d *slowDisk) request() time.Time {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if now := time.Now(); d.idleAt.Before(now) {
-		d.idleAt = now
-	}
-	d.idleAt = d.idleAt.Add(time.Second / 300)
-	return d.idleAt
-}
-
-func (d *slowDisk) read() { time.Sleep(time.Until(d.request())) }
-
-// readAhead requests blocks in advance, and returns when each will be in the page cache.
-func (d *slowDisk) readAhead(w *Watchdog, blocks int) (done []time.Time) {
-	f := fileOf(w, func() { done = append(done, d.request()) })
-	for range blocks {
-		disk.ReadAhead(f, 0, 1<<10)
-	}
-	return done
-}
-
-// TestSlowDiskIsHealthy queues far more than Deadline of work. A read of a data file and one of the log wait behind it.
-func TestSlowDiskIsHealthy(t *testing.T) {
-	scan := func(w *Watchdog, d *slowDisk, blocks int) {
-		for _, done := range d.readAhead(w, blocks) {
-			readOnce(fileOf(w, func() { time.Sleep(time.Until(done)) }))
-		}
-	}
-
-	for name, c := range map[string]struct {
-		readers int
-		read    func(*Watchdog, *slowDisk)
-	}{
-		"a crowd":                {6000, func(w *Watchdog, d *slowDisk) { readOnce(fileOf(w, d.read)) }},
-		"a scan":                 {1, func(w *Watchdog, d *slowDisk) { scan(w, d, 32<<10) }},
-		"a scan that has left":   {1, func(w *Watchdog, d *slowDisk) { d.readAhead(w, 32<<10) }},
-		"scans beyond the limit": {20, func(w *Watchdog, d *slowDisk) { scan(w, d, 4<<10) }},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				d, files := new(slowDisk), NewWatchdog()
-				log := wrap(t, fakeLog{newLog(), d.read})
-				log.ShareDisk(files)
-
-				ctx, cancel := context.WithCancel(t.Context())
-				var watching, reading sync.WaitGroup
-				for _, w := range []*Watchdog{files, log.watchdog} {
-					watching.Go(func() { expectHealthy(ctx, t, w) })
-				}
-				watching.Go(func() { loadFromCache(ctx, files) })
-
-				for range c.readers {
-					reading.Go(func() { c.read(files, d) })
-					synctest.Wait()
-				}
-				reading.Go(func() { readOnce(fileOf(files, d.read)) })
-				must.OK(t, log.GetLog(1, new(raft.Log)))
-				reading.Wait()
-				cancel()
-				watching.Wait()
-			})
-		})
-	}
-}
-
-func expectHealthy(ctx context.Context, t *testing.T, w *Watchdog) {
-	for wait.Sleep(ctx, checkEvery) {
-		if err, slow := w.check(), w.Slow(); err != nil || slow != "" {
-			t.Errorf("check returned %v, and Slow %q", err, slow)
-			return
-		}
-	}
-}
-
-// TestHangingReadOnSlowDisk lets one read hang while a crowd keeps 2 s of work in the queue.
-func TestHangingReadOnSlowDisk(t *testing.T) {
+// TestSharedDisk lets a read of the log take 15 s. That is no fault if it waits behind reads of data files.
+func TestSharedDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		s := wrap(t, fakeLog{newLog(), func() { time.Sleep(15 * time.Second) }})
+		files := watchdog.New()
+		s.ShareDisk(files)
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		d, w := new(slowDisk), NewWatchdog()
-		var reading sync.WaitGroup
-		for range 600 {
-			reading.Go(func() {
-				for ctx.Err() == nil {
-					readOnce(fileOf(w, d.read))
-				}
-			})
-		}
-		reading.Go(func() { _, _ = fileOf(w, func() { <-ctx.Done() }).Size() })
-
-		if err := w.Run(ctx); err == nil || !strings.Contains(err.Error(), "size of a.seg") {
-			t.Errorf("Run returned %v", err)
-		}
-		cancel()
-		reading.Wait()
+		defer cancel()
+		go func() { _ = files.Run(ctx) }()
+		go func() { _ = s.GetLog(1, new(raft.Log)) }()
+		go func() {
+			defer files.BeginRead("reading", "a.seg").End()
+			time.Sleep(5 * time.Second)
+		}()
+		must.OK(t, s.Run(ctx))
 	})
-}
-
-func TestWatchedReadAllocatesNothing(t *testing.T) {
-	f := fileOf(NewWatchdog(), func() {})
-	if n := testing.AllocsPerRun(1000, func() { disk.ReadAhead(f, 0, 1); readOnce(f) }); n != 0 {
-		t.Errorf("got %v allocations per read", n)
-	}
 }

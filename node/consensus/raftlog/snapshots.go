@@ -16,6 +16,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/node/consensus/raftlog/wal"
+	"chorale/node/watchdog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"
@@ -241,7 +242,7 @@ func (s *snapshots) removeUnfinished(end position, err error) error {
 
 // List implements raft.SnapshotStore.
 func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
-	defer s.log.watchdog.reads.begin("listing", "the snapshots").end()
+	defer s.log.watchdog.BeginRead("listing", "the snapshots").End()
 	all, err := s.SnapshotStore.List()
 	if err != nil {
 		return nil, err
@@ -289,13 +290,13 @@ func discard(r io.Reader) error {
 
 type watchedSnapshot struct {
 	io.ReadCloser
-	watchdog *Watchdog
+	watchdog *watchdog.Watchdog
 	id       string
 }
 
 // Read implements io.Reader.
 func (s watchedSnapshot) Read(b []byte) (int, error) {
-	defer s.watchdog.reads.begin("reading snapshot", s.id).end()
+	defer s.watchdog.BeginRead("reading snapshot", s.id).End()
 	return s.ReadCloser.Read(b)
 }
 

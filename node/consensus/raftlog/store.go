@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/node/watchdog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -44,7 +45,7 @@ type Inner interface {
 type Store struct {
 	inner     Inner
 	name      string // for error messages
-	watchdog  *Watchdog
+	watchdog  *watchdog.Watchdog
 	syncs     syncRecorder
 	fileGuard *fileGuard // nil if the inner store has no directory
 
@@ -62,7 +63,7 @@ type Store struct {
 
 // Wrap returns a Store that guards the inner store. The name appears in error messages.
 func Wrap(inner Inner, name string) (*Store, error) {
-	s := &Store{inner: inner, name: name, watchdog: NewWatchdog()}
+	s := &Store{inner: inner, name: name, watchdog: watchdog.New()}
 	s.failed, s.setFailed = context.WithCancelCause(context.Background())
 	if err := s.loadNewest(); err != nil {
 		inner.Close()
@@ -74,7 +75,7 @@ func Wrap(inner Inner, name string) (*Store, error) {
 // Close closes the inner store. The exception is a failed store with a call in progress, because that call may hang.
 // Close then returns at once and leaves the inner store open; the process is about to exit anyway.
 func (s *Store) Close() error {
-	if s.Err() != nil && s.watchdog.busy() {
+	if s.Err() != nil && s.watchdog.Busy() {
 		return s.Err()
 	}
 

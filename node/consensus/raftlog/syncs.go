@@ -8,7 +8,7 @@ import (
 )
 
 // This file measures the syncs of the log, because publishers wait for them. Operators see a slow disk, and a leader
-// compares its disk with the others. The watchdog stops the node if one call takes longer than Deadline.
+// compares its disk with the others. The watchdog stops the node if one call takes longer than watchdog.Deadline.
 
 // A disk is slow if its slow syncs add up to slowTotal within slowWindow. Three syncs of 2 s are enough, and so are 20
 // of 300 ms. Counting syncs wouldn't do: a busy node has thousands per second, and a few of them are always slow.
@@ -28,7 +28,7 @@ const (
 	minSamples   = 5
 )
 
-// The bounds of the histogram's buckets double from firstBound. The last one is above Deadline.
+// The bounds of the histogram's buckets double from firstBound. The last one is above watchdog.Deadline.
 const (
 	firstBound  = 250 * time.Microsecond
 	syncBuckets = 17

@@ -5,6 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/node/watchdog"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -38,7 +40,7 @@ func TestSyncs(t *testing.T) {
 		{"a very slow disk with little traffic", 3, 2 * time.Second, 20 * time.Second, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &Store{inner: delayedLog{delay: c.took}, watchdog: NewWatchdog(), failed: t.Context()}
+			s := &Store{inner: delayedLog{delay: c.took}, watchdog: watchdog.New(), failed: t.Context()}
 			for i := range c.count {
 				time.Sleep(c.pause)
 				if err := s.StoreLog(&raft.Log{Index: i + 1}); err != nil {

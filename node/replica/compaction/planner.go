@@ -9,7 +9,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/disk"
 	"chorale/membership/voters"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
@@ -25,7 +25,7 @@ type Planner struct {
 	// Enabled is false if this node proposes no jobs when it leads.
 	Enabled      bool
 	Settings     compactor.Settings
-	LocalHistory repair.LocalHistory
+	LocalHistory offload.LocalHistory
 
 	FSM     *raftfsm.FSM
 	History *segments.History

@@ -124,7 +124,7 @@ func (d *Dir) OpenLog(keep int, log hclog.Logger) (*raftlog.Store, raft.Snapshot
 	return raftlog.OpenDir(filepath.Join(d.path, raftDir), keep, log)
 }
 
-// Peers returns the gossip addresses that an earlier run saved with SavePeers.
+// Peers returns the gossip addresses that an earlier process saved with SavePeers.
 func Peers(dir string) (addresses []string, err error) { return readOptional[[]string](dir, peersFile) }
 
 // Revocations returns the list that SaveRevocations has saved, or nil.
@@ -132,7 +132,7 @@ func Revocations(dir string) (*access.Revocations, error) {
 	return readOptional[*access.Revocations](dir, revokedFile)
 }
 
-// SaveRevocations saves the revoked certificates for the next run.
+// SaveRevocations saves the revoked certificates for the next start.
 func (d *Dir) SaveRevocations(r *access.Revocations) error { return d.writeJSON(revokedFile, r) }
 
 // readOptional decodes a JSON file. It returns the zero value if the file doesn't exist, and after an error.
@@ -151,7 +151,7 @@ func readOptional[T any](dir, name string) (none T, err error) {
 	return v, nil
 }
 
-// SavePeers saves the gossip addresses of other nodes for the next run.
+// SavePeers saves the gossip addresses of other nodes for the next start.
 func (d *Dir) SavePeers(addresses []string) error { return d.writeJSON(peersFile, addresses) }
 
 func (d *Dir) writeJSON(name string, v any) error {

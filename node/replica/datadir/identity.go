@@ -91,7 +91,7 @@ func (d *Dir) load(node string, ours []string) (err error) {
 	})
 }
 
-// Random returns a nonzero random number, for use as a members.Incarnation or a members.Run.
+// Random returns a nonzero random number, for use as a members.Incarnation or a members.StartID.
 func Random() uint64 {
 	var b [8]byte
 	rand.Read(b[:])

@@ -356,7 +356,7 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 		id.RecoveringQuorum = false
 		id.Joining = false
 		id.Founders = membership.Founders{}
-		id.Runs, id.Registered, id.JoinIndex = nil, 0, 0 // the node has never started in the new cluster
+		id.StartIDs, id.Registered, id.JoinIndex = nil, 0, 0 // the node has never started in the new cluster
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
+	"chorale/node/replica/offload"
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -40,11 +41,12 @@ type mark struct {
 // Purger removes what one node has of the erasures whose files are rewritten. Set all exported fields, and call Load
 // and then Run. It is safe for concurrent use.
 type Purger struct {
-	State    *raftfsm.FSM
-	History  *segments.History
-	Repairer *repair.Repairer
-	Raft     *consensus.Node
-	Root     disk.FS // the data directory
+	State     *raftfsm.FSM
+	History   *segments.History
+	Repairer  *repair.Repairer
+	Offloader *offload.Offloader
+	Raft      *consensus.Node
+	Root      disk.FS // the data directory
 	// PurgeTip empties the tip if it has messages up to a seq.
 	PurgeTip func(seq uint64)
 	// Barrier makes the leader commit an entry.
@@ -119,7 +121,7 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 		{"caches", func() error {
 			p.PurgeTip(b.Seq)
 			p.History.ClearCache()
-			return p.Repairer.PurgeCache()
+			return p.Offloader.PurgeCache()
 		}},
 		{"Raft log and snapshots", p.purgeLog(ctx, b)},
 	}
@@ -144,11 +146,11 @@ func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool 
 			return false
 		}
 
-		err := p.Repairer.PurgeObjects(ctx)
+		err := p.Offloader.PurgeObjects(ctx)
 		if err == nil {
 			return true
 		}
-		if pinned, ok := errors.AsType[*repair.PinnedError](err); ok {
+		if pinned, ok := errors.AsType[*offload.PinnedError](err); ok {
 			// The pinned objects have no messages of the batches up to pinned.Erasure, so those are done.
 			p.finish(ctx, min(pinned.Erasure, b.Number-1))
 		}

@@ -67,7 +67,7 @@ type Options struct {
 	Fingerprint func() string
 }
 
-// Joiner runs membership.Step for one run of a node. It is safe for concurrent use.
+// Joiner runs membership.Step for one process of a node. It is safe for concurrent use.
 type Joiner struct {
 	options Options
 	formed  chan struct{}          // closed when Raft may run

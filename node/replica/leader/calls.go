@@ -240,8 +240,8 @@ func (c *Calls) Audit(ctx context.Context, record []byte, purpose raftfsm.Purpos
 
 // EndRequest is how another node asks for the end of the stream.
 type EndRequest struct {
-	// Witness can save the leader a round trip.
-	Witness consensus.Witness
+	// TermReport can save the leader a round trip.
+	TermReport consensus.TermReport
 	// Barrier makes the leader commit an entry first. Reads don't need that.
 	Barrier bool
 	// ForPurge says that an erasure needs the barrier, which may then use the disk reserve.
@@ -254,8 +254,8 @@ type EndRequest struct {
 func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
 	// A process that was replaced may still run. Its term says nothing about the votes of the member with its ID.
 	list, _ := c.state.Members()
-	if m, _ := list.Find(string(q.Witness.ID)); m.Run != q.Witness.Run {
-		q.Witness = consensus.Witness{}
+	if m, _ := list.Find(string(q.TermReport.ID)); m.StartID != q.TermReport.StartID {
+		q.TermReport = consensus.TermReport{}
 	}
 
 	switch {
@@ -264,9 +264,9 @@ func (c *Calls) End(ctx context.Context, q EndRequest) (end uint64, err error) {
 	case q.Barrier:
 		err = c.raft.CommitBarrier(ctx, raftfsm.ForEviction)
 	case q.CloseTime != 0:
-		err = c.closeTime(ctx, q.CloseTime, q.Witness)
+		err = c.closeTime(ctx, q.CloseTime, q.TermReport)
 	default:
-		err = c.raft.ConfirmReadOf(ctx, q.Witness)
+		err = c.raft.ConfirmReadOf(ctx, q.TermReport)
 	}
 	if err != nil {
 		return 0, err

@@ -38,11 +38,11 @@ func startPair(t *testing.T) (leader, follower *Calls, disconnect func()) {
 	}
 }
 
-func startVoter(t *testing.T, network consensus.Transport, run members.Run) *Calls {
+func startVoter(t *testing.T, network consensus.Transport, startID members.StartID) *Calls {
 	d, logs := newCluster(t).Duties, raft.NewInmemStore()
 	node := consensus.New(consensus.Options{
 		ID:            raft.ServerID(network.LocalAddr()),
-		Run:           run,
+		StartID:       startID,
 		Config:        consensus.DefaultConfig(),
 		Logs:          logs,
 		Stable:        logs,

@@ -31,11 +31,12 @@ import (
 
 // maxSetBack is how far the clock of a later leader can be behind that of this one. Each is within Tolerance of the
 // clocks of a majority, and two majorities share a voter. The third Tolerance allows for delays: that of a comparison
-// of the clocks, and that of a follower's request, whose witness only rules out the leaders from before it was sent.
+// of the clocks, and that of a follower's request, whose term report only rules out the leaders from before it was
+// sent.
 const maxSetBack = 3 * voters.Tolerance
 
 // closeTime is like ConfirmReadOf, but the state then also has all messages that will ever have a time before t.
-func (c *Calls) closeTime(ctx context.Context, t int64, w consensus.Witness) error {
+func (c *Calls) closeTime(ctx context.Context, t int64, report consensus.TermReport) error {
 	if err := c.raft.CheckLeader(); err != nil {
 		return err
 	}
@@ -49,12 +50,12 @@ func (c *Calls) closeTime(ctx context.Context, t int64, w consensus.Witness) err
 		case closed && committed:
 			return nil
 		case closed:
-			return c.raft.ConfirmReadOf(ctx, w)
+			return c.raft.ConfirmReadOf(ctx, report)
 		case age > maxSetBack:
 			if err := c.raft.AwaitProposals(ctx); err != nil {
 				return notClosed(err)
 			}
-			return c.raft.ConfirmReadOf(ctx, w)
+			return c.raft.ConfirmReadOf(ctx, report)
 		case age < 0:
 			if !wait.Sleep(ctx, -age) {
 				return notClosed(fmt.Errorf("its clock is %v behind that time", -age.Round(time.Millisecond)))
@@ -71,10 +72,10 @@ func (c *Calls) closeTime(ctx context.Context, t int64, w consensus.Witness) err
 // notClosed doesn't wrap its cause, which can be failure.ErrUnknown: it is always safe to repeat a read.
 func notClosed(cause error) error {
 	if errors.Is(cause, consensus.ErrDisksFull) {
-		return fmt.Errorf("%w: a read that starts or ends at a time in the last %v needs a write to the disks: "+
+		return fmt.Errorf("%report: a read that starts or ends at a time in the last %v needs a write to the disks: "+
 			"use an earlier time or a seq, or read up to the newest message (--until-tip). The write was refused: %v",
 			failure.ErrUnavailable, maxSetBack, cause)
 	}
-	return fmt.Errorf("%w: the leader could not guarantee that the read is complete up to its end time: %v",
+	return fmt.Errorf("%report: the leader could not guarantee that the read is complete up to its end time: %v",
 		failure.ErrUnavailable, cause)
 }

@@ -16,7 +16,7 @@ import (
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/erasure"
 	"chorale/node/replica/leader/expiry"
-	"chorale/node/replica/repair"
+	"chorale/node/replica/offload"
 	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -47,18 +47,18 @@ type Duties struct {
 	// TopicsPerEntry is the size of the pieces in which topics are deleted and forgotten; see raftfsm.Survey.
 	TopicsPerEntry int
 
-	State    *raftfsm.FSM
-	History  *segments.History
-	Source   recovery.Source
-	Voters   *voters.Voters
-	Clock    *voters.Clock
-	Space    *disk.SpaceMonitor
-	Repairer *repair.Repairer
-	Builds   *compaction.Builds
-	Planner  *compaction.Planner
-	Pressure *compaction.Pressure
-	Erasures *erasure.Director
-	Log      hclog.Logger
+	State     *raftfsm.FSM
+	History   *segments.History
+	Source    recovery.Source
+	Voters    *voters.Voters
+	Clock     *voters.Clock
+	Space     *disk.SpaceMonitor
+	Offloader *offload.Offloader
+	Builds    *compaction.Builds
+	Planner   *compaction.Planner
+	Pressure  *compaction.Pressure
+	Erasures  *erasure.Director
+	Log       hclog.Logger
 
 	full atomic.Pointer[error] // why this leader refuses batches; see watchDisks
 
@@ -127,5 +127,5 @@ func (d *Duties) expirer() *expiry.Expirer {
 
 // uploadFiles copies the files that compaction has finished with to the object store, if there is one.
 func (d *Duties) uploadFiles(ctx context.Context) {
-	d.Repairer.Upload(ctx, d.Planner.Settled, d.Propose)
+	d.Offloader.Upload(ctx, d.Planner.Settled, d.Propose)
 }

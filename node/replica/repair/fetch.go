@@ -107,7 +107,7 @@ type Counts struct {
 	Active   int   // fetches in progress
 	Files    int64 // files that were fetched
 	Received int64 // bytes
-	Dropped  int64 // bytes that were discarded, including those of earlier runs
+	Dropped  int64 // bytes that were discarded, including those from before a restart
 }
 
 func newFetcher(

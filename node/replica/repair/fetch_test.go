@@ -42,7 +42,7 @@ type fetchTest struct {
 	order []raft.ServerID
 	rate  int64
 	retry time.Duration
-	now   atomic.Pointer[fetcher] // of this run
+	now   atomic.Pointer[fetcher] // replaced at each restart
 
 	mu    sync.Mutex
 	nodes map[raft.ServerID]*peer
@@ -309,10 +309,10 @@ func TestInterrupted(t *testing.T) {
 				n.has = func(h segments.Hash) bool { return id == "a" || int(h[0])%4 >= has }
 				n.delay = time.Duration(rng.IntN(50)) * time.Millisecond
 			}
-			runs := 0
-			for left := 1; left > 0; runs++ {
-				if runs > 2000 {
-					t.Fatalf("seed %d: files are missing after 2000 runs", seed)
+			starts := 0
+			for left := 1; left > 0; starts++ {
+				if starts > 2000 {
+					t.Fatalf("seed %d: files are missing after 2000 starts", seed)
 				}
 				ctx, kill := context.WithTimeout(t.Context(), time.Duration(1+rng.IntN(1500))*time.Millisecond)
 				left = w.run(ctx, w.restart())
@@ -320,7 +320,7 @@ func TestInterrupted(t *testing.T) {
 			}
 			for _, m := range w.files {
 				if !w.done(m) || w.sent[m.Hash] != m.Bytes || w.bad[m.Hash] > 0 {
-					t.Fatalf("seed %d: %s of %d bytes: got %d in %d runs", seed, m.Name(), m.Bytes, w.sent[m.Hash], runs)
+					t.Fatalf("seed %d: %s of %d bytes: got %d in %d starts", seed, m.Name(), m.Bytes, w.sent[m.Hash], starts)
 				}
 			}
 		})

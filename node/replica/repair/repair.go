@@ -73,7 +73,7 @@ func (rp *Repairer) Repair(ctx context.Context) error {
 	defer workers.Wait()
 
 	for ctx.Err() == nil {
-		rp.followPolicy()
+		rp.o.UpdateLocalFrom()
 		changed, builds := rp.o.History.Changed(), rp.o.Builds.Changed()
 		offered := rp.wantedCopies() // first, so that a file which an edit names meanwhile is in one of the lists
 		missing := append(slices.DeleteFunc(rp.o.History.Missing(), rp.o.Builds.IsBuilding), offered...)
@@ -211,7 +211,7 @@ func (rp *Repairer) restore(ctx context.Context, m segments.FileMeta, badCopies 
 		rp.o.Log.Info("found a missing file on this node's disk", "file", m.Name())
 		return nil
 	}
-	if _, stored := rp.o.History.Manifest().Bucket.Objects[m.Hash]; stored && rp.o.Objects.Client == nil {
+	if _, stored := rp.o.History.Manifest().Bucket.Objects[m.Hash]; stored && !rp.o.HasObjectStore {
 		err = fmt.Errorf("%w; the file is in the object store, so start this node with --object-store", err)
 	}
 	return fmt.Errorf("no other node sent the file with messages %d to %d: %w", m.First, m.Last, err)

@@ -1,6 +1,5 @@
 // Package repair keeps the data files of a node complete and undamaged. Repair copies missing files from
-// other nodes. Scrub reads every file from time to time to find damage. If there is an object store, Upload
-// copies old files to it, and Evict deletes their local copies.
+// other nodes. Scrub reads every file from time to time to find damage.
 package repair
 
 import (
@@ -15,7 +14,6 @@ import (
 	"chorale/internal/wait"
 	"chorale/segments"
 	"chorale/segments/files"
-	"chorale/segments/objects/cold"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -51,9 +49,12 @@ type Options struct {
 
 	// CaughtUp is closed when the node has caught up with the log. Scrub begins then.
 	CaughtUp <-chan struct{}
-	// MayDeleteFiles is closed when the node has applied enough of its log to delete files. Evict begins then.
-	MayDeleteFiles <-chan struct{}
-	Objects        ObjectOptions
+
+	// HasObjectStore makes the object store one more source of files.
+	HasObjectStore bool
+	// UpdateLocalFrom tells the History which old files belong only in the object store. Repair calls it before it looks
+	// for missing files, so that it doesn't fetch those.
+	UpdateLocalFrom func()
 }
 
 // Builds tells a Repairer which files this node is building itself.
@@ -74,11 +75,10 @@ type Repairer struct {
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
 	// leader and offered are the last arguments of Offer.
-	leader   raft.ServerID
-	offered  []segments.FileMeta
-	samples  samples                 // empty while no file is missing
-	scrub    ScrubStatus             // the fields Every and Due are not set here
-	problems map[string]cold.Failure // of the tasks that use the object store
+	leader  raft.ServerID
+	offered []segments.FileMeta
+	samples samples     // empty while no file is missing
+	scrub   ScrubStatus // the fields Every and Due are not set here
 }
 
 // missingFile is the state of the attempts to get one file. Repairer.mu guards the first group of fields.
@@ -99,18 +99,18 @@ type missingFile struct {
 	listed              uint64 // the last repair.pass in which the file was missing
 }
 
-// New returns a Repairer. The caller must run Repair, Scrub, Watch, Evict and WatchObjects.
+// New returns a Repairer. The caller must run Repair, Scrub and Watch.
 func New(o Options) (*Repairer, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
 		return nil, fmt.Errorf("open the unfinished downloads: %w", err)
 	}
-	if o.Objects.Client != nil {
+	if o.HasObjectStore {
 		o.Peers = withObjects{o.Peers, o.History}
 	}
 	rp := &Repairer{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
-		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{},
+		missing:  map[segments.Hash]*missingFile{},
 		requests: wait.NewSignal(),
 	}
 	rp.fetcher.receiving = rp.makeRoomFor

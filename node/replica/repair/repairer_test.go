@@ -139,6 +139,8 @@ func (w *fixture) repairer(every time.Duration, rate int64) *Repairer {
 		Peers: w, FetchRate: w.rate,
 		Current: func() bool { return true },
 		Fits:    func(int64) bool { return true },
+
+		UpdateLocalFrom: func() {},
 	})
 	w.must(err)
 	return rp

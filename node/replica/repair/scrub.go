@@ -163,6 +163,11 @@ func (rp *Repairer) scrubRate(files []segments.FileState) int64 {
 	return max(minScrubRate, int64(2*float64(bytes)/rp.o.ScrubEvery.Seconds()))
 }
 
+// Verify reads a file at full speed. If the file is damaged, Repair replaces it.
+func (rp *Repairer) Verify(ctx context.Context, meta segments.FileMeta) error {
+	return rp.verify(ctx, meta, disk.NewLimiter(0))
+}
+
 // verify reads a file and records the result. The errors are those of segments.History.Verify.
 func (rp *Repairer) verify(ctx context.Context, meta segments.FileMeta, limit disk.Limiter) error {
 	err := rp.o.History.Verify(meta, func(n int64) error { return limit.Wait(ctx, n) })

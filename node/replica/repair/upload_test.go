@@ -2,13 +2,11 @@ package repair
 
 import (
 	"context"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/node/status/failure"
+	"chorale/node/replica/offload"
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
@@ -22,73 +20,31 @@ func TestUploadRepairsItsSource(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
-		rp.o.Objects = objectOptions(client)
+		offloader := offload.New(offload.Options{
+			Client:     client,
+			ListEvery:  time.Hour,
+			Cluster:    func() string { return "0123456789abcdef0123456789abcdef" },
+			Node:       "n1",
+			Site:       "here",
+			Sites:      func() map[string]string { return map[string]string{"n1": "here"} },
+			Clock:      func() (int64, int64) { return 1, 1 },
+			History:    w.log,
+			Log:        hclog.NewNullLogger(),
+			VerifyFile: rp.Verify,
+		})
+
 		m := w.files[2]
 		w.must(damages["flipped"](w, m, "segments/"+m.Name()))
 		defer run(rp)()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		rp.Upload(ctx, settled, func(_ context.Context, e any) error {
+		offloader.Upload(ctx, settled, func(_ context.Context, e any) error {
 			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
 		})
 		w.complete()
 		if err := client.Verify(t.Context(), w.log.Manifest().Bucket.Objects[m.Hash].Key, m); err != nil {
 			t.Error(err)
-		}
-	})
-}
-
-func TestBatchesOfUploads(t *testing.T) {
-	for size, want := range map[int64]int{1 << 20: maxUploads, 512 << 20: 4, 16 << 30: 1} {
-		if got := len(firstBatch(slices.Repeat([]segments.FileMeta{{Bytes: size}}, 100))); got != want {
-			t.Errorf("a batch has %d files of %d bytes, want %d", got, size, want)
-		}
-	}
-}
-
-// TestUploadIsOvertaken checks that an edit is repeated without a warning if it meets an erasure or a handover.
-func TestUploadIsOvertaken(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *fixture) {
-		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
-		defer client.Close()
-		proposals := 0
-		var log strings.Builder
-		rp.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
-		rp.o.Objects = objectOptions(client)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		rp.Upload(ctx, settled, func(_ context.Context, e any) error {
-			switch proposals++; proposals {
-			case 1, 3: // the first edit records the owner
-				return failure.ErrNotLeader
-			case 4:
-				w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Version: 1}))
-			}
-			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
-		})
-		if m := w.log.Manifest(); len(m.Bucket.Objects) != len(m.Files) || log.Len() > 0 {
-			t.Errorf("%d of %d files are uploaded, and the log has %q", len(m.Bucket.Objects), len(m.Files), &log)
-		}
-	})
-}
-
-// TestTransferIsOvertaken checks that a file is no problem if it is replaced while it waits for its transfer.
-func TestTransferIsOvertaken(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *fixture) {
-		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
-		defer client.Close()
-		rp.o.Objects = objectOptions(client)
-		replaced, bucket := w.files[2:4], w.log.Manifest().Bucket
-		w.compact(replaced)
-		w.build()
-		_, upload := rp.uploadAll(t.Context(), bucket, replaced, map[segments.Hash]time.Time{})
-		evict := rp.evict(t.Context(), replaced[0], bucket.Key(rp.o.Objects.Cluster(), replaced[0]))
-		for task, err := range map[string]error{"upload": upload, "evict": evict} {
-			if rp.noteProblem(task, err) {
-				t.Errorf("%s: %v", task, err)
-			}
 		}
 	})
 }

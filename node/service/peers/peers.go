@@ -214,7 +214,7 @@ func (p *Peers) DropIfSilent(ctx context.Context, id raft.ServerID, timeout time
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if _, err := p.Health(ctx, id, voters.HealthRequest{}); status.Code(err) == codes.DeadlineExceeded {
+	if _, err := p.Health(ctx, id, replica.HealthRequest{}); status.Code(err) == codes.DeadlineExceeded {
 		p.tryNext(id, n)
 	}
 }
@@ -261,7 +261,7 @@ func (p *Peers) AskJoin(
 
 // Health implements replica.Peers.
 func (p *Peers) Health(
-	ctx context.Context, id raft.ServerID, leader voters.HealthRequest,
+	ctx context.Context, id raft.ServerID, leader replica.HealthRequest,
 ) (h voters.Health, err error) {
 	n, err := p.peer(id)
 	if err != nil {
@@ -296,7 +296,7 @@ func (p *Peers) LeaderEnd(
 	}
 
 	request := &api.GetEndRequest{
-		WitnessId: string(q.Witness.ID), WitnessRun: uint64(q.Witness.Run), WitnessTerm: q.Witness.Term,
+		CallerId: string(q.TermReport.ID), CallerStartId: uint64(q.TermReport.StartID), CallerTerm: q.TermReport.Term,
 		Barrier: q.Barrier, ForPurge: q.ForPurge, CloseTime: api.Timestamp(q.CloseTime),
 	}
 	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, request)

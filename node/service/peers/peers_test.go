@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
@@ -92,7 +91,7 @@ func TestSecondAddress(t *testing.T) {
 	d.addresses["a"] = "127.0.0.1:1," + d.addresses["a"]
 	d.addresses["b"] = d.addresses["a"]
 	for id, right := range map[raft.ServerID]bool{"a": true, "b": false} {
-		_, err := p.Health(t.Context(), id, voters.HealthRequest{})
+		_, err := p.Health(t.Context(), id, replica.HealthRequest{})
 		if kept := p.peers[id] != nil; (err == nil) != right || kept != right {
 			t.Errorf("node %s: got %v, and the connection is kept: %t", id, err, kept)
 		}
@@ -105,7 +104,7 @@ func TestWrongFirstAddress(t *testing.T) {
 	d.addresses["b"] = d.addresses["a"] + "," + d.addresses["b"]
 	var err error
 	for range 10 { // on a busy machine, gRPC tries both addresses at once
-		if _, err = p.Health(t.Context(), "b", voters.HealthRequest{}); err == nil {
+		if _, err = p.Health(t.Context(), "b", replica.HealthRequest{}); err == nil {
 			return
 		}
 	}

@@ -230,7 +230,7 @@ func (NoPeers) Fetch(context.Context, raft.ServerID, segments.Hash, int64, int64
 }
 
 // Health implements replica.Peers.
-func (NoPeers) Health(context.Context, raft.ServerID, voters.HealthRequest) (voters.Health, error) {
+func (NoPeers) Health(context.Context, raft.ServerID, replica.HealthRequest) (voters.Health, error) {
 	return voters.Health{}, errAlone
 }
 

@@ -11,15 +11,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file tracks Raft's outgoing connections, so that they can be closed when the called node restarts. A run is one
-// start of a node, and has a random ID.
+// This file tracks Raft's outgoing connections, so that they can be closed when the called node restarts.
 
-// Restarted tells the layer that a node has a new run. The layer closes its connections to other runs of that node, and
-// gives up the attempts to open one. Raft then calls the node's current address. If the old address drops packets, Raft
-// would otherwise wait for rpcTimeout.
-func (l *Layer) Restarted(id raft.ServerID, run members.Run) {
+// Restarted tells the layer that a node has a new start ID. The layer closes its connections to other processes of that
+// node, and gives up the attempts to open one. Raft then calls the node's current address. If the old address drops
+// packets, Raft would otherwise wait for rpcTimeout.
+func (l *Layer) Restarted(id raft.ServerID, startID members.StartID) {
 	l.calls.mu.Lock()
-	outdated := slices.DeleteFunc(slices.Clone(l.calls.open), func(c *call) bool { return c.to != id || c.run == run })
+	outdated := slices.DeleteFunc(slices.Clone(l.calls.open), func(c *call) bool {
+		return c.to != id || c.startID == startID
+	})
 	l.calls.mu.Unlock()
 	for _, c := range outdated {
 		c.end()
@@ -34,11 +35,11 @@ type calls struct {
 
 // call is an outgoing connection, from the first attempt to open it until it is closed.
 type call struct {
-	set    *calls
-	to     raft.ServerID
-	run    members.Run // 0 until the node has answered; guarded by set.mu
-	life   context.Context
-	cancel context.CancelFunc
+	set     *calls
+	to      raft.ServerID
+	startID members.StartID // 0 until the node has answered; guarded by set.mu
+	life    context.Context
+	cancel  context.CancelFunc
 }
 
 func (s *calls) begin(to raft.ServerID) *call {
@@ -50,11 +51,11 @@ func (s *calls) begin(to raft.ServerID) *call {
 	return c
 }
 
-// answered records which run has answered. It returns a wrapper of conn that is closed when the call ends.
-func (c *call) answered(conn net.Conn, run members.Run) net.Conn {
+// answered records which process has answered. It returns a wrapper of conn that is closed when the call ends.
+func (c *call) answered(conn net.Conn, startID members.StartID) net.Conn {
 	c.set.mu.Lock()
 	defer c.set.mu.Unlock()
-	c.run = run
+	c.startID = startID
 	return &callConn{conn, c, context.AfterFunc(c.life, func() { conn.Close() })}
 }
 

@@ -238,8 +238,10 @@ func TestLayerCloses(t *testing.T) {
 
 // TestOriginal checks which processes at a node's former address count as that node.
 func TestOriginal(t *testing.T) {
-	directory := func(registered uint64, runs ...members.Run) func() members.Directory {
-		return func() members.Directory { return members.Directory{Incarnation: 1, Runs: runs, Registered: registered} }
+	directory := func(registered uint64, startIDs ...members.StartID) func() members.Directory {
+		return func() members.Directory {
+			return members.Directory{Incarnation: 1, StartIDs: startIDs, Registered: registered}
+		}
 	}
 	for _, c := range []struct {
 		what, id  string
@@ -265,13 +267,13 @@ func TestOriginal(t *testing.T) {
 	}
 }
 
-// TestRestarted checks that a new run of a node ends the connections to its earlier runs, and attempts
+// TestRestarted checks that a restart of a node ends the connections to its earlier processes, and attempts
 // that hang, but no others.
 func TestRestarted(t *testing.T) {
 	caller := newLayer(t, "caller", 1)
-	open := func(id string, run members.Run) net.Conn {
+	open := func(id string, startID members.StartID) net.Conn {
 		called := newLayer(t, id, 1)
-		called.Node.Directory = func() members.Directory { return members.Directory{Runs: []members.Run{run}} }
+		called.Node.Directory = func() members.Directory { return members.Directory{StartIDs: []members.StartID{startID}} }
 		go serve(called)
 		conn, err := caller.dial(raft.ServerID(id), called.Listener.Addr().String(), time.Minute)
 		if err != nil {
@@ -295,12 +297,12 @@ func TestRestarted(t *testing.T) {
 		t.Error("a silent node has answered")
 	}
 	if _, err := earlier.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the connection to the earlier run: got %v, want EOF", err)
+		t.Errorf("the connection to the earlier process: got %v, want EOF", err)
 	}
 	for _, conn := range []net.Conn{current, other} {
 		_, _ = conn.Write([]byte{1}) // the read reports a failure
 		if _, err := conn.Read(make([]byte, 1)); err != nil {
-			t.Errorf("a connection to a current run: %v", err)
+			t.Errorf("a connection to a current process: %v", err)
 		}
 		conn.Close()
 	}

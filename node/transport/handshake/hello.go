@@ -32,7 +32,7 @@ type Hello struct {
 // Known is what a node's member list says about the data directory of another node.
 type Known struct {
 	Incarnation members.Incarnation // identifies the data directory
-	Run         members.Run         // identifies the start of the node that the cluster has registered last
+	StartID     members.StartID     `json:"Run"` // identifies the start of the node that the cluster has registered last
 	Changed     uint64              // the Raft index of the record's last change, so that an outdated record is ignored
 }
 
@@ -62,7 +62,7 @@ func (n Node) known(id raft.ServerID) Known {
 	if m.Removed {
 		return Known{} // the node learns of its removal when it asks to join
 	}
-	return Known{m.Incarnation, m.Run, m.Changed}
+	return Known{m.Incarnation, m.StartID, m.Changed}
 }
 
 // Check returns an error if the caller meant a different node.
@@ -83,7 +83,7 @@ func (n Node) Check(h Hello) error {
 // CheckAnswer compares this node's data directory with the record in the other node's member list. It returns an error
 // if the directory is the wrong one or an outdated copy.
 func (n Node) CheckAnswer(from raft.ServerID, k Known) error {
-	if !n.Directory().Superseded(members.Member{Incarnation: k.Incarnation, Run: k.Run, Changed: k.Changed}) {
+	if !n.Directory().Superseded(members.Member{Incarnation: k.Incarnation, StartID: k.StartID, Changed: k.Changed}) {
 		return nil
 	}
 	n.Recheck()

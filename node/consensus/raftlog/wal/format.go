@@ -9,7 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
-	"chorale/raftfsm/frames"
+	"chorale/raftfsm/snapshotfile"
 
 	"github.com/hashicorp/raft"
 )
@@ -61,7 +61,7 @@ func newSalt() uint64 {
 // checkMagic returns an error if a newer version has written the file.
 func checkMagic(b []byte) error {
 	if len(b) > 3 && string(b[:3]) == magic[:3] && b[3] > magic[3] {
-		return frames.ErrNewer
+		return snapshotfile.ErrNewer
 	}
 	return nil
 }

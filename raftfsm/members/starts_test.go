@@ -14,14 +14,14 @@ func TestCopies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type copied struct {
 			Directory
-			id int // of the line of copies that shares all runs
+			id int // of the line of copies that shares all start IDs
 		}
 		list, err := List(nil).Apply(1, Change{Op: Join, ID: "a", Incarnation: 7, HasData: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		copies := []copied{{Directory{Incarnation: 7}, 0}}
-		member, next := 0, Run(1)
+		member, next := 0, StartID(1)
 
 		for index := uint64(2); index < 40; index++ {
 			i := rapid.IntRange(0, len(copies)-1).Draw(t, "copy")
@@ -42,14 +42,16 @@ func TestCopies(t *testing.T) {
 				continue
 			}
 
-			// Register the run. The answer may get lost.
-			after, err := list.Apply(index, Change{Op: Join, ID: "a", Incarnation: 7, Run: c.Run(), After: m.Run, HasData: true})
+			// Register the start ID. The answer may get lost.
+			after, err := list.Apply(index, Change{
+				Op: Join, ID: "a", Incarnation: 7, StartID: c.StartID(), After: m.StartID, HasData: true,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
-			stale := Change{Op: Join, ID: "a", Incarnation: 7, Run: next + 1000, After: next + 2000, HasData: true}
-			if _, err := after.Apply(index, stale); !errors.Is(err, ErrOtherRun) {
-				t.Fatalf("a copy that follows another run: %v", err)
+			stale := Change{Op: Join, ID: "a", Incarnation: 7, StartID: next + 1000, After: next + 2000, HasData: true}
+			if _, err := after.Apply(index, stale); !errors.Is(err, ErrOtherCopy) {
+				t.Fatalf("a copy that follows another start ID: %v", err)
 			}
 			list, member = after, i
 			if rapid.Bool().Draw(t, "answered") {

@@ -1,4 +1,4 @@
-package repair
+package offload
 
 import (
 	"cmp"
@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/internal/disk"
 	"chorale/node/status/failure"
 	"chorale/segments"
 	"chorale/segments/manifest"
@@ -45,32 +44,32 @@ var errTryAgain = errors.New("try again")
 // manifest. It also deletes retired objects when their delay has passed, and keeps the records of package fence.
 //
 // The function settled returns the files that compaction has finished with. For propose, see leader.Proposer.
-func (rp *Repairer) Upload(
+func (ol *Offloader) Upload(
 	ctx context.Context, settled func(segments.Manifest) []segments.FileMeta, propose func(context.Context, any) error,
 ) {
-	if rp.o.Objects.Client == nil {
+	if ol.o.Client == nil {
 		return
 	}
 
 	var records sync.WaitGroup // they must not wait for long uploads
 	defer records.Wait()
-	records.Go(func() { rp.keepOwner(ctx, propose) })
-	records.Go(func() { rp.keepPin(ctx) })
+	records.Go(func() { ol.keepOwner(ctx, propose) })
+	records.Go(func() { ol.keepPin(ctx) })
 
 	failed := map[segments.Hash]time.Time{} // when the upload of a file last failed
 	pinned := map[string]oldestPin{}        // by key; it saves reading the pins in each round
-	defer rp.noteProblem(expiryTask, nil)
-	rp.repeat(ctx, "update the object store", func() (bool, error) {
-		if !rp.hasOwned() {
+	defer ol.noteProblem(expiryTask, nil)
+	ol.repeat(ctx, "update the object store", func() (bool, error) {
+		if !ol.hasOwned() {
 			return false, nil
 		}
-		maps.DeleteFunc(pinned, func(_ string, h oldestPin) bool { return time.Since(h.seen) > rp.o.Objects.ListEvery })
+		maps.DeleteFunc(pinned, func(_ string, h oldestPin) bool { return time.Since(h.seen) > ol.o.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 
-		m := rp.o.History.Manifest()
-		deleted, deleteErr := rp.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
-		rp.report(expiryTask, forgottenPin(m.Bucket, pinned))
-		added, uploadErr := rp.uploadAll(ctx, m.Bucket, rp.toUpload(m, settled(m), failed), failed)
+		m := ol.o.History.Manifest()
+		deleted, deleteErr := ol.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
+		ol.report(expiryTask, forgottenPin(m.Bucket, pinned))
+		added, uploadErr := ol.uploadAll(ctx, m.Bucket, ol.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
 
 		// The delay of a retired object begins with the next edit, so that needs an edit even if nothing else does.
@@ -78,7 +77,7 @@ func (rp *Repairer) Upload(
 		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, newlyRetired) {
 			return false, err
 		}
-		_, uptime := rp.o.Objects.Clock()
+		_, uptime := ol.o.Clock()
 		refused := propose(ctx, segments.ObjectEdit{Version: m.Bucket.Version, Uptime: uptime, Add: added, Deleted: deleted})
 		// An erasure can change the list during the uploads, and the leader can be handing over.
 		if err == nil && (errors.Is(refused, manifest.ErrOutdated) || errors.Is(refused, failure.ErrUnavailable) ||
@@ -91,17 +90,17 @@ func (rp *Repairer) Upload(
 
 // toUpload returns the next files to upload. These files either have no object yet, or their object
 // belongs to another cluster.
-func (rp *Repairer) toUpload(
+func (ol *Offloader) toUpload(
 	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) []segments.FileMeta {
-	cluster := rp.o.Objects.Cluster()
+	cluster := ol.o.Cluster()
 	due := map[segments.Hash]bool{}
 	for _, f := range settled {
 		due[f.Hash] = true
 	}
 
 	var fresh, borrowed, again []segments.FileMeta
-	for _, f := range rp.o.History.Files() {
+	for _, f := range ol.o.History.Files() {
 		switch o, stored := m.Bucket.Objects[f.Hash]; {
 		case manifest.Owns(cluster, o.Key), !stored && !(due[f.Hash] && f.Here):
 		case !failed[f.Hash].IsZero():
@@ -125,12 +124,12 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 }
 
 // uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.
-func (rp *Repairer) uploadAll(
+func (ol *Offloader) uploadAll(
 	ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) (added []manifest.Upload, err error) {
 	suffix := ""
-	if len(files) > 0 && rp.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
-		suffix = "-" + rp.o.Objects.Site
+	if len(files) > 0 && ol.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
+		suffix = "-" + ol.o.Site
 	}
 
 	g, failing := errgroup.WithContext(ctx)
@@ -140,15 +139,15 @@ func (rp *Repairer) uploadAll(
 			if failing.Err() != nil {
 				return nil
 			}
-			o, err := rp.upload(ctx, f, s.Key(rp.o.Objects.Cluster(), f)+suffix)
-			rp.mu.Lock()
-			defer rp.mu.Unlock()
+			o, err := ol.upload(ctx, f, s.Key(ol.o.Cluster(), f)+suffix)
+			ol.mu.Lock()
+			defer ol.mu.Unlock()
 			if err != nil {
 				failed[f.Hash] = time.Now()
 			} else {
 				added = append(added, manifest.Upload{File: f, Object: o})
 			}
-			return rp.unlessReplaced(f, err)
+			return ol.unlessReplaced(f, err)
 		})
 	}
 
@@ -159,23 +158,23 @@ func (rp *Repairer) uploadAll(
 
 // unlessReplaced returns errTryAgain instead of the error of a transfer if its file has left the manifest meanwhile. A
 // merge, an erasure or retention can do that at any time.
-func (rp *Repairer) unlessReplaced(f segments.FileMeta, err error) error {
-	if err != nil && rp.o.History.Manifest().Index(f) < 0 {
+func (ol *Offloader) unlessReplaced(f segments.FileMeta, err error) error {
+	if err != nil && ol.o.History.Manifest().Index(f) < 0 {
 		return errTryAgain
 	}
 	return err
 }
 
-// upload writes a file to the store and verifies the object. If the local file is damaged, Repair replaces it.
-func (rp *Repairer) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
-	source, _, err := rp.o.History.OpenFile(f.Hash)
+// upload writes a file to the store and verifies the object. If the local file is damaged, it gets repaired.
+func (ol *Offloader) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
+	source, _, err := ol.o.History.OpenFile(f.Hash)
 	if err != nil {
 		return manifest.Object{}, err
 	}
 	defer source.Close()
-	o, err := rp.o.Objects.Client.Upload(ctx, key, f, source)
+	o, err := ol.o.Client.Upload(ctx, key, f, source)
 	if errors.Is(err, cold.ErrBadSource) {
-		_ = rp.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
+		_ = ol.o.VerifyFile(ctx, f) // gets the file replaced; err already reports the damage
 	}
 	return o, err
 }
@@ -183,22 +182,22 @@ func (rp *Repairer) upload(ctx context.Context, f segments.FileMeta, key string)
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 // It skips the keys in pinned, and adds those that it finds pinned.
-func (rp *Repairer) deleteRetired(
+func (ol *Offloader) deleteRetired(
 	ctx context.Context, s manifest.Bucket, pinned map[string]oldestPin,
 ) ([]string, error) {
-	_, uptime := rp.o.Objects.Clock()
+	_, uptime := ol.o.Clock()
 	var foreign, due []string
 	for _, r := range s.Retired {
 		switch {
 		case len(foreign)+len(due) == maxDeletions:
-		case !manifest.Owns(rp.o.Objects.Cluster(), r.Key):
+		case !manifest.Owns(ol.o.Cluster(), r.Key):
 			foreign = append(foreign, r.Key)
-		case r.Since != 0 && uptime-r.Since >= int64(rp.o.Objects.DeleteAfter) && pinned[r.Key].seen.IsZero():
+		case r.Since != 0 && uptime-r.Since >= int64(ol.o.DeleteAfter) && pinned[r.Key].seen.IsZero():
 			due = append(due, r.Key)
 		}
 	}
 
-	deleted, blocking, err := rp.deleteObjects(ctx, due)
+	deleted, blocking, err := ol.deleteObjects(ctx, due)
 	now := time.Now()
 	// The oldest pin comes last, and so overwrites the others.
 	slices.SortFunc(blocking, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })

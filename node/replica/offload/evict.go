@@ -1,7 +1,6 @@
-package repair
+package offload
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +19,7 @@ import (
 )
 
 // This file has what every node does with the object store, to which the leader uploads old files. Evict frees the
-// local disk, WatchObjects notices lost objects, and Inventory and ObjectStatus report to operators. An object is
+// local disk, WatchObjects notices lost objects, and Inventory and Status report to operators. An object is
 // retired when its file has left the manifest. It is borrowed if it belongs to the cluster from whose backup this one
 // was restored.
 
@@ -69,97 +68,31 @@ func (l LocalHistory) Size(m segments.Manifest, now int64) (bytes int64) {
 	return max(bytes, 1)
 }
 
-// ObjectOptions are the options for the object store.
-type ObjectOptions struct {
-	// Client is nil if the node has no object store. The other fields then have no effect.
-	Client *cold.Client
-	Local  LocalHistory
-	// DeleteAfter is how long an object stays after its file has left the manifest.
-	DeleteAfter time.Duration
-	// ListEvery is how often the node looks for lost objects.
-	ListEvery time.Duration
-	// Cluster returns the cluster's ID as 32 hexadecimal digits.
-	Cluster func() string
-	// Node is this node's ID, and Site is the site of its data directory; see disk.Site.
-	Node, Site string
-	// Sites returns the site of each member, or "" for one that doesn't follow this node. Only a leader calls it.
-	Sites func() map[string]string
-	// Clock returns the cluster's time in Unix ns, and its uptime in ns.
-	Clock func() (now, uptime int64)
-}
-
-// followPolicy computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
+// UpdateLocalFrom computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
 // decreases while the node runs, so a file isn't evicted and fetched again repeatedly.
-func (rp *Repairer) followPolicy() {
-	if s := rp.o.Objects; s.Client != nil {
+func (ol *Offloader) UpdateLocalFrom() {
+	if s := ol.o; s.Client != nil {
 		now, _ := s.Clock()
-		rp.o.History.RaiseLocalFrom(s.Local.from(rp.o.History.Manifest(), now))
+		ol.o.History.RaiseLocalFrom(s.Local.from(ol.o.History.Manifest(), now))
 	}
 }
 
-// repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history
-// changes, but no longer than ageEvery.
-func (rp *Repairer) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
-	defer rp.noteProblem(task, nil)
-	for failures := 0; ; {
-		changed := rp.o.History.Changed()
-		more, err := step()
-		if ctx.Err() != nil {
-			return
-		}
-
-		rp.report(task, err)
-		switch {
-		case more:
-		case err != nil:
-			failures++
-			wait.Sleep(ctx, backoff(failures, minObjectPause, maxObjectPause))
-		default:
-			failures = 0
-			idle, cancel := context.WithTimeout(ctx,
-				min(ageEvery, rp.o.Objects.ListEvery, max(rp.o.Objects.DeleteAfter, minObjectPause)))
-			wait.For(idle, changed)
-			cancel()
-		}
-	}
-}
-
-// report is like noteProblem, and logs the first failure.
-func (rp *Repairer) report(task string, err error) {
-	if rp.noteProblem(task, err) {
-		rp.o.Log.Warn("can't "+task+": trying again until it works", "store", rp.o.Objects.Client.String(), "error", err)
-	}
-}
-
-// noteProblem records the result of a task's step, and reports whether the task has just begun to fail.
-func (rp *Repairer) noteProblem(task string, err error) (first bool) {
-	rp.mu.Lock()
-	defer rp.mu.Unlock()
-	f, known := rp.problems[task]
-	if err == nil || errors.Is(err, errTryAgain) {
-		delete(rp.problems, task)
-		return false
-	}
-	rp.problems[task] = cold.Failure{Since: cmp.Or(f.Since, time.Now()), Err: err}
-	return !known
-}
-
-// Evict runs until ctx ends. It deletes the local copies of files that are older than ObjectOptions.Local allows. It
+// Evict runs until ctx ends. It deletes the local copies of files that are older than Options.Local allows. It
 // deletes a file only if the manifest lists an object for it, and only after this node has read and verified the whole
 // object. So a node that was given the wrong bucket loses nothing.
-func (rp *Repairer) Evict(ctx context.Context) error {
-	if rp.o.Objects.Client == nil || !wait.For(ctx, rp.o.MayDeleteFiles) {
+func (ol *Offloader) Evict(ctx context.Context) error {
+	if ol.o.Client == nil || !wait.For(ctx, ol.o.MayDeleteFiles) {
 		return nil
 	}
 
-	rp.repeat(ctx, "move old files off this disk", func() (bool, error) {
-		rp.followPolicy()
-		objects := rp.o.History.Manifest().Bucket.Objects
+	ol.repeat(ctx, "move old files off this disk", func() (bool, error) {
+		ol.UpdateLocalFrom()
+		objects := ol.o.History.Manifest().Bucket.Objects
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(maxTransfers)
-		for _, f := range rp.o.History.Evictable() {
-			if key := objects[f.Hash].Key; manifest.Owns(rp.o.Objects.Cluster(), key) && ctx.Err() == nil {
-				g.Go(func() error { return rp.evict(ctx, f, key) })
+		for _, f := range ol.o.History.Evictable() {
+			if key := objects[f.Hash].Key; manifest.Owns(ol.o.Cluster(), key) && ctx.Err() == nil {
+				g.Go(func() error { return ol.evict(ctx, f, key) })
 			}
 		}
 		return false, g.Wait()
@@ -167,29 +100,29 @@ func (rp *Repairer) Evict(ctx context.Context) error {
 	return nil
 }
 
-func (rp *Repairer) evict(ctx context.Context, f segments.FileMeta, key string) error {
-	err := rp.ensure(ctx, f, key)
+func (ol *Offloader) evict(ctx context.Context, f segments.FileMeta, key string) error {
+	err := ol.ensure(ctx, f, key)
 	if err == nil {
-		rp.o.History.Evict(f, key)
+		ol.o.History.Evict(f, key)
 	}
-	return rp.unlessReplaced(f, err)
+	return ol.unlessReplaced(f, err)
 }
 
 // ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and
 // the contents stay the same, so the other nodes need not know.
-func (rp *Repairer) ensure(ctx context.Context, f segments.FileMeta, key string) error {
-	why := rp.o.Objects.Client.Verify(ctx, key, f)
+func (ol *Offloader) ensure(ctx context.Context, f segments.FileMeta, key string) error {
+	why := ol.o.Client.Verify(ctx, key, f)
 	if !cold.IsBad(why) {
 		return why
 	}
 
-	if err := rp.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
+	if err := ol.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	if _, err := rp.upload(ctx, f, key); err != nil {
+	if _, err := ol.upload(ctx, f, key); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	rp.o.Log.Warn("uploaded a file again because its object was lost or damaged: "+
+	ol.o.Log.Warn("uploaded a file again because its object was lost or damaged: "+
 		"check that all nodes use the same object store, and that nothing else changes it", "cause", why)
 	return nil
 }
@@ -197,29 +130,29 @@ func (rp *Repairer) ensure(ctx context.Context, f segments.FileMeta, key string)
 // WatchObjects runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object,
 // WatchObjects uploads the file again. WatchObjects also rechecks the objects that readers have reported as bad,
 // because they may have been repaired.
-func (rp *Repairer) WatchObjects(ctx context.Context) error {
-	s := rp.o.Objects
-	if s.Client == nil || !wait.For(ctx, rp.o.CaughtUp) {
+func (ol *Offloader) WatchObjects(ctx context.Context) error {
+	s := ol.o
+	if s.Client == nil || !wait.For(ctx, ol.o.CaughtUp) {
 		return nil
 	}
 
 	var listed time.Time
-	rp.repeat(ctx, "check the objects", func() (bool, error) {
+	ol.repeat(ctx, "check the objects", func() (bool, error) {
 		if time.Since(listed) < s.ListEvery {
 			return false, nil
 		}
-		m, lost, err := rp.lost(ctx)
+		m, lost, err := ol.lost(ctx)
 		if err != nil {
 			return false, err
 		}
 
 		here := map[segments.Hash]bool{}
-		for _, f := range rp.o.History.Files() {
+		for _, f := range ol.o.History.Files() {
 			here[f.Hash] = f.Here
 		}
 		for _, f := range s.Client.Suspects(m, lost) {
 			if key := m.Bucket.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
-				err = rp.ensure(ctx, f, key)
+				err = ol.ensure(ctx, f, key)
 			} else if err = s.Client.Verify(ctx, key, f); cold.IsBad(err) {
 				continue // the object is still bad, and s.Client keeps reporting it
 			}
@@ -235,10 +168,10 @@ func (rp *Repairer) WatchObjects(ctx context.Context) error {
 }
 
 // lost returns the current manifest, and the files in it whose objects are missing or have the wrong size.
-func (rp *Repairer) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
-	m := rp.o.History.Manifest()
-	lost, err := cold.Lost(ctx, m, rp.o.Objects.Client.List)
-	now := rp.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
+func (ol *Offloader) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
+	m := ol.o.History.Manifest()
+	lost, err := cold.Lost(ctx, m, ol.o.Client.List)
+	now := ol.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
 	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool {
 		return now[f.Hash].Key != m.Bucket.Objects[f.Hash].Key
 	}), err
@@ -264,14 +197,14 @@ type Inventory struct {
 
 // Inventory lists the object store, and optionally deletes the orphans. Any node that isn't fenced can do that
 // safely; see manifest.Bucket.
-func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
-	s := rp.o.Objects
+func (ol *Offloader) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
+	s := ol.o
 	x := Inventory{Lost: map[string]int64{}, Orphans: map[string]int64{}, Foreign: map[string]int64{}}
 	if s.Client == nil {
 		return x, ErrNoObjectStore
 	}
 
-	m, lost, err := rp.lost(ctx)
+	m, lost, err := ol.lost(ctx)
 	if err != nil {
 		return x, err
 	}
@@ -289,7 +222,7 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 		}
 	}
 
-	x.Pins, err = rp.pins(ctx)
+	x.Pins, err = ol.pins(ctx)
 	if err != nil {
 		return x, err
 	}
@@ -299,15 +232,15 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 		x.Orphans[key] = sizes[key]
 	}
 
-	x.Fenced = errors.Is(rp.CheckOwner(ctx), ErrFenced)
+	x.Fenced = errors.Is(ol.CheckOwner(ctx), ErrFenced)
 	if deleteOrphans {
-		_, _, err = rp.deleteObjects(ctx, orphans)
+		_, _, err = ol.deleteObjects(ctx, orphans)
 	}
 	return x, err
 }
 
-// ObjectStatus describes the object store as this node sees it.
-type ObjectStatus struct {
+// Status describes the object store as this node sees it.
+type Status struct {
 	cold.Stats
 	URL           string // "" if this node has no object store
 	Objects       int
@@ -318,9 +251,9 @@ type ObjectStatus struct {
 	Fenced        bool // one of the problems is ErrFenced
 }
 
-// ObjectStatus returns the state of the object store.
-func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
-	c, m := rp.o.Objects.Client, rp.o.History.Manifest()
+// Status returns the state of the object store.
+func (ol *Offloader) Status() (s Status) {
+	c, m := ol.o.Client, ol.o.History.Manifest()
 	if c == nil {
 		return s
 	}
@@ -328,7 +261,7 @@ func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
 	s.Stats = c.Stats()
 	s.URL = c.String()
 	s.Objects = len(m.Bucket.Objects)
-	cluster := rp.o.Objects.Cluster()
+	cluster := ol.o.Cluster()
 	for _, f := range m.Files {
 		if o, ok := m.Bucket.Objects[f.Hash]; ok {
 			s.Bytes += f.Bytes
@@ -346,19 +279,19 @@ func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
 	if s.Problem != "" {
 		s.Problems = []string{s.Problem}
 	}
-	rp.mu.Lock()
-	defer rp.mu.Unlock()
-	for _, task := range slices.Sorted(maps.Keys(rp.problems)) {
-		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, rp.problems[task]))
-		s.Fenced = s.Fenced || errors.Is(rp.problems[task].Err, ErrFenced)
+	ol.mu.Lock()
+	defer ol.mu.Unlock()
+	for _, task := range slices.Sorted(maps.Keys(ol.problems)) {
+		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, ol.problems[task]))
+		s.Fenced = s.Fenced || errors.Is(ol.problems[task].Err, ErrFenced)
 	}
 	return s
 }
 
 // EstimateRequests estimates how long a reader waits for n requests to the object store.
-func (rp *Repairer) EstimateRequests(n uint64) time.Duration {
-	if rp.o.Objects.Client == nil {
+func (ol *Offloader) EstimateRequests(n uint64) time.Duration {
+	if ol.o.Client == nil {
 		return 0
 	}
-	return rp.o.Objects.Client.Estimate(n)
+	return ol.o.Client.Estimate(n)
 }

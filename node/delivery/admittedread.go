@@ -17,12 +17,13 @@ import (
 	"chorale/segments"
 )
 
-// ReadQuota applies two limits to one read: the operator's quotas on bytes read, and the permits with which admission
-// control shares the processors. Only one goroutine may use it.
+// AdmittedRead is one read that a client may make, such as a subscription or a listing. It applies two limits to the
+// read: the operator's quotas on bytes read, and the permits with which admission control shares the processors. Only
+// one goroutine may use it.
 //
 // The cost of a read is known only afterwards. So the read pays an estimate with Take or Admit, which can wait, and
 // settles the difference with Charge, which never waits.
-type ReadQuota struct {
+type AdmittedRead struct {
 	node    *Node
 	client  Client
 	token   *access.Token
@@ -36,23 +37,23 @@ type ReadQuota struct {
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
 
-	started bool // Open has had its permit; a backward read calls it again for each page
+	started bool // Node.Open has had its permit; a backward read calls it again for each page
 	// recovery gets the permits for reading old messages.
 	recovery *admission.Task
 	// searched has the results of the predicate, for all pages of a backward read.
 	searched where.Results
 }
 
-// Allow returns the read quota for a client's read. It checks no rights, and doesn't count the read as a subscription.
-func (n *Node) Allow(c Client, filters []string) *ReadQuota {
-	a := &ReadQuota{node: n, client: c, token: c.Token(), filters: filters}
+// Allow admits a read without checking the client's rights, and without counting the read as a subscription.
+func (n *Node) Allow(c Client, filters []string) *AdmittedRead {
+	a := &AdmittedRead{node: n, client: c, token: c.Token(), filters: filters}
 	a.recovery = a.newTask(admission.Recovery)
 	return a
 }
 
 // Admit checks that the client may read what the filters match, and counts the read as a subscription. Call Release
 // on the result when the read ends. The read then counts until its responses are sent.
-func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*ReadQuota, error) {
+func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*AdmittedRead, error) {
 	if err := c.CheckFilters(ctx, filters); err != nil {
 		return nil, err
 	}
@@ -77,12 +78,12 @@ func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*ReadQuot
 }
 
 // Release ends a read that Admit has counted.
-func (a *ReadQuota) Release() { a.release() }
+func (a *AdmittedRead) Release() { a.release() }
 
 // currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that
 // reaches beyond a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall
 // the delivery of other topics.
-func (a *ReadQuota) currentLimits() []access.Limit {
+func (a *AdmittedRead) currentLimits() []access.Limit {
 	if p := a.node.policy(); p != a.policy {
 		a.policy = p
 		a.limits = p.TokenLimits(a.payers()...)
@@ -97,7 +98,7 @@ func (a *ReadQuota) currentLimits() []access.Limit {
 }
 
 // payers returns the tokens whose quotas apply to the read. Only a person can have several; see access.Token.Part.
-func (a *ReadQuota) payers() (ids []access.ID) {
+func (a *AdmittedRead) payers() (ids []access.ID) {
 	for _, f := range a.filters {
 		if id := a.token.PartToSubscribe(f).ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
@@ -106,7 +107,7 @@ func (a *ReadQuota) payers() (ids []access.ID) {
 	return ids
 }
 
-func (a *ReadQuota) costs(bytes int64) (costs []quota.Cost) {
+func (a *AdmittedRead) costs(bytes int64) (costs []quota.Cost) {
 	for _, l := range a.currentLimits() {
 		costs = append(costs, quota.Cost{Limit: l, Rate: quota.ReadBytes, Amount: bytes})
 	}
@@ -114,7 +115,7 @@ func (a *ReadQuota) costs(bytes int64) (costs []quota.Cost) {
 }
 
 // Admit charges the quotas. If that needs a long wait, it tells the client to come back instead.
-func (a *ReadQuota) Admit(ctx context.Context, bytes int64) error {
+func (a *AdmittedRead) Admit(ctx context.Context, bytes int64) error {
 	return a.node.Meter.Admit(ctx, a.costs(bytes))
 }
 
@@ -131,7 +132,7 @@ const UnnamedQuota = "a quota is used up: slow down, or try again later"
 
 // Take waits for the quotas and charges them. It calls keepAlive early in a wait, so that the
 // client learns the reason, and then after each api.KeepAlive.
-func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
+func (a *AdmittedRead) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -162,36 +163,36 @@ func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() erro
 }
 
 // Tenant returns the ID of the token's tenant. Work queues by tenant, because a tenant can create more tokens.
-func (a *ReadQuota) Tenant() access.ID { return a.node.policy().Tenant(a.token).ID }
+func (a *AdmittedRead) Tenant() access.ID { return a.node.policy().Tenant(a.token).ID }
 
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
 // Search admits a read that sends no response before it has finished, such as finding the start of a subscription. It
 // has nothing to do with predicates. It waits only briefly for the quota. Call done after the read.
-func (a *ReadQuota) Search(ctx context.Context) (done func(examined int64), err error) {
+func (a *AdmittedRead) Search(ctx context.Context) (done func(examined int64), err error) {
 	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
 	return func(examined int64) { a.Charge(examined - searchBytes) }, budget.Await(ctx, a.recovery.Yield)
 }
 
-func (a *ReadQuota) newTask(c admission.Class) *admission.Task {
+func (a *AdmittedRead) newTask(c admission.Class) *admission.Task {
 	return a.node.Admission.NewTask(c, a.Tenant())
 }
 
 // compute admits work that needs only a processor and can take long, such as going through all topics. The work must
 // call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so compute
 // tells it to come back if the first permit takes long.
-func (a *ReadQuota) compute(ctx context.Context) (yield func() error, err error) {
+func (a *AdmittedRead) compute(ctx context.Context) (yield func() error, err error) {
 	task := a.newTask(admission.Compute)
 	return func() error { return task.Yield(ctx) }, budget.Await(ctx, task.Acquire)
 }
 
 // owner makes a cursor share the processors, and stop as soon as ctx ends.
-func (a *ReadQuota) owner(ctx context.Context) segments.Owner {
+func (a *AdmittedRead) owner(ctx context.Context) segments.Owner {
 	return segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return a.recovery.Yield(ctx) }}
 }
 
 // Charge charges the quotas without waiting.
-func (a *ReadQuota) Charge(bytes int64) { a.node.Meter.Charge(a.costs(bytes)) }
+func (a *AdmittedRead) Charge(bytes int64) { a.node.Meter.Charge(a.costs(bytes)) }

@@ -1,4 +1,4 @@
-// Package fixed builds test binaries with a deterministic Go runtime.
+// Package deterministic builds test binaries with a deterministic Go runtime.
 //
 // Virtual time alone doesn't make a program repeatable. The runtime makes random choices: which ready case a select
 // takes, which of two simultaneous timers fires first, the order of a map, and what math/rand returns. It also switches
@@ -7,7 +7,7 @@
 // Build patches the runtime so that a seed determines these choices. It uses a build overlay, so no other binary is
 // affected. Run starts the binary on one processor and without automatic garbage collection, because a second processor
 // or a collection would change the order of goroutines.
-package fixed
+package deterministic
 
 import (
 	"context"
@@ -27,7 +27,7 @@ import (
 )
 
 // ErrRuntime means that the runtime patches don't apply to the installed Go version.
-var ErrRuntime = errors.New("this version of the Go runtime cannot be fixed")
+var ErrRuntime = errors.New("this version of the Go runtime can't be made deterministic")
 
 // seedVariable is the environment variable that the patched runtime reads.
 const seedVariable = "CHORALE_SIM_SEED"
@@ -200,27 +200,27 @@ func runtimeEdits() ([]Edit, error) {
 // to dir, which must be empty, and returns the binary's path. If the error is ErrRuntime, the binary works
 // but isn't deterministic.
 func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
-	fixed, err := runtimeEdits()
+	patches, err := runtimeEdits()
 	if err != nil {
 		return "", err
 	}
-	_, unfixed := Overlay(dir, fixed)
-	if unfixed != nil {
-		fixed, unfixed = nil, fmt.Errorf("%w (%s): %w", ErrRuntime, runtime.Version(), unfixed)
+	_, unpatched := Overlay(dir, patches)
+	if unpatched != nil {
+		patches, unpatched = nil, fmt.Errorf("%w (%s): %w", ErrRuntime, runtime.Version(), unpatched)
 	}
-	description, err := Overlay(dir, append(fixed, edits...))
+	description, err := Overlay(dir, append(patches, edits...))
 	if err != nil {
 		return "", err
 	}
 
 	// The first build recompiles the standard library. Concurrent builds wait for the lock and then use the build cache.
-	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-fixed-build-%d.lock", os.Getuid())))
+	lock := flock.New(filepath.Join(os.TempDir(), fmt.Sprintf("chorale-deterministic-build-%d.lock", os.Getuid())))
 	if err := lock.Lock(); err != nil {
 		return "", err
 	}
 	defer lock.Unlock()
 
-	binary := filepath.Join(dir, "fixed.test")
+	binary := filepath.Join(dir, "deterministic.test")
 	args := append([]string{
 		"test", "-c", "-trimpath", "-vet=off", "-ldflags", "-s -w", "-overlay", description, "-o", binary,
 	}, flags...)
@@ -230,7 +230,7 @@ func Build(dir, pkg string, flags []string, edits ...Edit) (string, error) {
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w\n%s", pkg, err, out)
 	}
-	return binary, unfixed
+	return binary, unpatched
 }
 
 // memory is the heap limit. Below this limit, the garbage collector runs only when Collect starts it.

@@ -1,6 +1,6 @@
-// Package frames encodes snapshots. A snapshot consists of sections, and each section is split into
+// Package snapshotfile encodes snapshots. A snapshot consists of sections, and each section is split into
 // frames with checksums.
-package frames
+package snapshotfile
 
 import (
 	"encoding/binary"
@@ -28,9 +28,9 @@ import (
 //	       12    payload
 const (
 	magic = "CHSNAP\x00\x00"
-	// HeadBytes is the size of a frame's header. MaxBytes is the maximum size of its payload.
-	HeadBytes = 12
-	MaxBytes  = 256 << 10
+	// FrameHeadBytes is the size of a frame's header. MaxFrameBytes is the maximum size of its payload.
+	FrameHeadBytes = 12
+	MaxFrameBytes  = 256 << 10
 
 	version = 1
 )
@@ -92,7 +92,7 @@ func (w *Writer) write() {
 	if w.err == nil {
 		_, w.err = w.w.Write(w.buf)
 	}
-	w.buf = w.buf[:HeadBytes]
+	w.buf = w.buf[:FrameHeadBytes]
 }
 
 // Begin ends the current section and starts the next one.
@@ -109,7 +109,7 @@ func (w *Writer) End() error {
 }
 
 func (w *Writer) flush() {
-	if len(w.buf) > HeadBytes {
+	if len(w.buf) > FrameHeadBytes {
 		w.seal()
 	}
 }
@@ -117,9 +117,9 @@ func (w *Writer) flush() {
 // seal fills in the header of the buffered frame, and writes the frame.
 func (w *Writer) seal() {
 	binary.LittleEndian.PutUint32(w.buf, uint32(w.section))
-	binary.LittleEndian.PutUint32(w.buf[4:], uint32(len(w.buf)-HeadBytes))
+	binary.LittleEndian.PutUint32(w.buf[4:], uint32(len(w.buf)-FrameHeadBytes))
 	w.sum = message.SumMore(w.sum, w.buf[:8])
-	w.sum = message.SumMore(w.sum, w.buf[HeadBytes:])
+	w.sum = message.SumMore(w.sum, w.buf[FrameHeadBytes:])
 	binary.LittleEndian.PutUint32(w.buf[8:], w.sum)
 	w.write()
 }
@@ -127,10 +127,10 @@ func (w *Writer) seal() {
 // Bytes appends b to the current section.
 func (w *Writer) Bytes(b []byte) {
 	for len(b) > 0 && w.err == nil {
-		n := min(len(b), HeadBytes+MaxBytes-len(w.buf))
+		n := min(len(b), FrameHeadBytes+MaxFrameBytes-len(w.buf))
 		w.buf = append(w.buf, b[:n]...)
 		b = b[n:]
-		if len(w.buf) == HeadBytes+MaxBytes {
+		if len(w.buf) == FrameHeadBytes+MaxFrameBytes {
 			w.seal()
 		}
 	}
@@ -164,7 +164,7 @@ type Reader struct {
 
 // NewReader reads the snapshot's header from r and returns a Reader for the sections.
 func NewReader(r io.Reader) *Reader {
-	fr := &Reader{r: r, buf: make([]byte, HeadBytes+MaxBytes)}
+	fr := &Reader{r: r, buf: make([]byte, FrameHeadBytes+MaxFrameBytes)}
 	head := fr.buf[:len(magic)+8]
 	if _, err := io.ReadFull(r, head); err != nil {
 		fr.Refuse("head is truncated: %w", err)
@@ -228,19 +228,19 @@ func (r *Reader) next() {
 		return
 	}
 
-	head := r.buf[:HeadBytes]
+	head := r.buf[:FrameHeadBytes]
 	if _, err := io.ReadFull(r.r, head); err != nil {
 		r.Refuse("frame is truncated: %w", err)
 		return
 	}
 	s := Section(binary.LittleEndian.Uint32(head))
 	size := int(binary.LittleEndian.Uint32(head[4:]))
-	if size > MaxBytes {
+	if size > MaxFrameBytes {
 		r.Refuse("frame of %d bytes", size)
 		return
 	}
 
-	payload := r.buf[HeadBytes : HeadBytes+size]
+	payload := r.buf[FrameHeadBytes : FrameHeadBytes+size]
 	if _, err := io.ReadFull(r.r, payload); err != nil {
 		r.Refuse("frame is truncated: %w", err)
 		return
@@ -258,7 +258,7 @@ func (r *Reader) next() {
 	}
 
 	r.payload = payload
-	r.offset += int64(HeadBytes + size)
+	r.offset += int64(FrameHeadBytes + size)
 }
 
 // Full reads len(b) bytes of the section into b.

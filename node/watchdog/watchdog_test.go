@@ -1,4 +1,4 @@
-package raftlog
+package watchdog
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 // a hanging disk.
 func TestPausedProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := NewWatchdog()
+		w := New()
 		defer w.Begin("store")()
 		time.Sleep(time.Hour)
 		continued := time.Now()
@@ -29,7 +29,7 @@ func TestPausedProcess(t *testing.T) {
 // TestFailedSyncOfDirectoryIsFinal retries a sync, as a purge or a repair does. The disk would report success.
 func TestFailedSyncOfDirectoryIsFinal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, mem := NewWatchdog(), disk.NewMem(1)
+		w, mem := New(), disk.NewMem(1)
 		files := w.Files(mem)
 		must.OK(t, files.MkdirAll("data"))
 

@@ -1,4 +1,4 @@
-package repair
+package offload
 
 import (
 	"context"
@@ -42,8 +42,8 @@ var (
 )
 
 // CheckOwner returns ErrFenced unless this node may delete and replace objects. It asks the store each time.
-func (rp *Repairer) CheckOwner(ctx context.Context) error {
-	s := rp.o.Objects
+func (ol *Offloader) CheckOwner(ctx context.Context) error {
+	s := ol.o
 	if s.Client == nil {
 		return ErrNoObjectStore
 	}
@@ -51,7 +51,7 @@ func (rp *Repairer) CheckOwner(ctx context.Context) error {
 	switch {
 	case err != nil || owner.Has(s.Site):
 		return err
-	case owner == nil && !rp.hasOwned():
+	case owner == nil && !ol.hasOwned():
 		return errNoOwner
 	}
 	return ErrFenced
@@ -60,8 +60,8 @@ func (rp *Repairer) CheckOwner(ctx context.Context) error {
 // HasOtherOwner reports whether the store lists other nodes as the owner. It gives the leader vouchTime to add this
 // node. It returns false if the store fails or has lost its record. A backup gets the result, because the backup of a
 // clone must not unpin objects.
-func (rp *Repairer) HasOtherOwner(ctx context.Context) (other bool) {
-	s := rp.o.Objects
+func (ol *Offloader) HasOtherOwner(ctx context.Context) (other bool) {
+	s := ol.o
 	if s.Client == nil {
 		return false
 	}
@@ -79,24 +79,24 @@ func (rp *Repairer) HasOtherOwner(ctx context.Context) (other bool) {
 
 // hasOwned reports whether this cluster has ever been the owner. Until then it uploads nothing, because the owner of
 // its directory could be a copy.
-func (rp *Repairer) hasOwned() bool {
-	return rp.o.History.Manifest().Bucket.Owner == rp.o.Objects.Cluster()
+func (ol *Offloader) hasOwned() bool {
+	return ol.o.History.Manifest().Bucket.Owner == ol.o.Cluster()
 }
 
 // TakeOver makes this node the owner of the cluster's objects, and so fences all other copies of the cluster. The
 // leader then adds the other members.
-func (rp *Repairer) TakeOver(ctx context.Context) error {
-	if err := rp.CheckOwner(ctx); !errors.Is(err, ErrFenced) {
+func (ol *Offloader) TakeOver(ctx context.Context) error {
+	if err := ol.CheckOwner(ctx); !errors.Is(err, ErrFenced) {
 		return err
 	}
-	s := rp.o.Objects
+	s := ol.o
 	return fence.WriteOwner(ctx, s.Client, s.Cluster(), fence.Owner{s.Node: s.Site})
 }
 
 // pins returns the pins that list objects of this cluster.
-func (rp *Repairer) pins(ctx context.Context) ([]fence.Pin, error) {
-	pins, err := fence.Pins(ctx, rp.o.Objects.Client)
-	cluster := rp.o.Objects.Cluster()
+func (ol *Offloader) pins(ctx context.Context) ([]fence.Pin, error) {
+	pins, err := fence.Pins(ctx, ol.o.Client)
+	cluster := ol.o.Cluster()
 	return slices.DeleteFunc(pins, func(p fence.Pin) bool {
 		return !slices.ContainsFunc(p.Keys, func(key string) bool { return manifest.Owns(cluster, key) })
 	}), err
@@ -104,11 +104,11 @@ func (rp *Repairer) pins(ctx context.Context) ([]fence.Pin, error) {
 
 // Unpin removes a pin that holds objects of this cluster. So a restored cluster can't unpin the backups of the former
 // one. While a pin is damaged, Unpin removes any pin.
-func (rp *Repairer) Unpin(ctx context.Context, name string) error {
-	if err := rp.CheckOwner(ctx); err != nil {
+func (ol *Offloader) Unpin(ctx context.Context, name string) error {
+	if err := ol.CheckOwner(ctx); err != nil {
 		return err
 	}
-	switch pins, err := rp.pins(ctx); {
+	switch pins, err := ol.pins(ctx); {
 	case errors.Is(err, cold.ErrDamaged):
 	case err != nil:
 		return err
@@ -116,7 +116,7 @@ func (rp *Repairer) Unpin(ctx context.Context, name string) error {
 		return ErrNoPin
 	}
 
-	existed, err := fence.Unpin(ctx, rp.o.Objects.Client, name)
+	existed, err := fence.Unpin(ctx, ol.o.Client, name)
 	if err == nil && !existed {
 		return ErrNoPin
 	}
@@ -125,16 +125,16 @@ func (rp *Repairer) Unpin(ctx context.Context, name string) error {
 
 // deleteObjects is the only way in which a node deletes objects. It fails unless the node is an owner. It spares the
 // objects that are pinned, and returns the pins that hold them.
-func (rp *Repairer) deleteObjects(
+func (ol *Offloader) deleteObjects(
 	ctx context.Context, keys []string,
 ) (deleted []string, blocking []fence.Pin, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
 	}
-	if err := rp.CheckOwner(ctx); err != nil {
+	if err := ol.CheckOwner(ctx); err != nil {
 		return nil, nil, err
 	}
-	pins, err := rp.pins(ctx)
+	pins, err := ol.pins(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -145,7 +145,7 @@ func (rp *Repairer) deleteObjects(
 			spared[key] = true
 			continue
 		}
-		if err := rp.o.Objects.Client.Delete(ctx, key); err != nil {
+		if err := ol.o.Client.Delete(ctx, key); err != nil {
 			return deleted, nil, err
 		}
 		deleted = append(deleted, key)
@@ -157,26 +157,26 @@ func (rp *Repairer) deleteObjects(
 }
 
 // keepOwner runs on the leader until ctx ends. It keeps the sites of the members in the owner's record.
-func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context, any) error) {
+func (ol *Offloader) keepOwner(ctx context.Context, propose func(context.Context, any) error) {
 	const task = "confirm that this cluster owns its objects"
-	defer rp.noteProblem(task, nil)
+	defer ol.noteProblem(task, nil)
 
 	var sites map[string]string
 	var next time.Time
 	begun, failures := time.Now(), 0
 	wait.Until(ctx, sitesEvery, func() bool {
-		current := rp.o.Objects.Sites()
+		current := ol.o.Sites()
 		if maps.Equal(current, sites) && time.Now().Before(next) {
 			return false
 		}
 
-		err := rp.updateOwner(ctx, current, propose)
+		err := ol.updateOwner(ctx, current, propose)
 		if ctx.Err() != nil || (errors.Is(err, ErrFenced) && time.Since(begun) < vouchTime) {
 			return false
 		}
 
-		rp.report(task, err)
-		pause := rp.o.Objects.ListEvery
+		ol.report(task, err)
+		pause := ol.o.ListEvery
 		if err != nil {
 			failures++
 			pause = backoff(failures, minObjectPause, ageEvery)
@@ -188,10 +188,10 @@ func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context,
 
 // updateOwner writes the sites of the members to the owner record, unless this cluster is fenced. It can be repeated
 // after any failure, also by another leader.
-func (rp *Repairer) updateOwner(
+func (ol *Offloader) updateOwner(
 	ctx context.Context, sites map[string]string, propose func(context.Context, any) error,
 ) error {
-	s := rp.o.Objects
+	s := ol.o
 	old, err := fence.ReadOwner(ctx, s.Client, s.Cluster())
 	if err != nil {
 		return err
@@ -199,24 +199,24 @@ func (rp *Repairer) updateOwner(
 
 	// One member at a recorded site proves that this is the original cluster. Without one, Next returns nil.
 	next := old.Next(sites)
-	if old == nil && !rp.hasOwned() {
+	if old == nil && !ol.hasOwned() {
 		next = fence.Owner{s.Node: s.Site}.Next(sites)
 	}
 	switch {
-	case next == nil && !rp.hasOwned():
+	case next == nil && !ol.hasOwned():
 		return fmt.Errorf("it uploads nothing: %w", ErrFenced)
 	case next == nil:
 		return fmt.Errorf("it deletes none of them: %w", ErrFenced)
 	case !maps.Equal(next, old):
 		err = fence.WriteOwner(ctx, s.Client, s.Cluster(), next)
 	}
-	if err != nil || rp.hasOwned() {
+	if err != nil || ol.hasOwned() {
 		return err
 	}
 
 	// Note the first ownership in the manifest. From then on, a missing record fences instead of inviting a new owner.
 	_, uptime := s.Clock()
-	edit := segments.ObjectEdit{Version: rp.o.History.Manifest().Bucket.Version, Uptime: uptime, Owner: s.Cluster()}
+	edit := segments.ObjectEdit{Version: ol.o.History.Manifest().Bucket.Version, Uptime: uptime, Owner: s.Cluster()}
 	if propose(ctx, edit) != nil {
 		return errTryAgain
 	}
@@ -227,20 +227,20 @@ func (rp *Repairer) updateOwner(
 // replaces the pin only after progress, so a cluster that is stuck doesn't delay the former cluster's erasures forever.
 // The former cluster is the one from whose backup this one was restored. Add only widens the pin, and Replace can
 // narrow it.
-func (rp *Repairer) keepPin(ctx context.Context) {
+func (ol *Offloader) keepPin(ctx context.Context) {
 	ctx, done := context.WithCancel(ctx)
 	defer done()
-	s := rp.o.Objects
+	s := ol.o
 	var pinned int
 	var written time.Time
-	rp.repeat(ctx, "update this cluster's pin", func() (bool, error) {
-		pin := fence.Borrowed(s.Cluster(), rp.o.History.Manifest().Bucket)
+	ol.repeat(ctx, "update this cluster's pin", func() (bool, error) {
+		pin := fence.Borrowed(s.Cluster(), ol.o.History.Manifest().Bucket)
 		left := len(pin.Keys)
-		if (left == 0 && !rp.hasOwned()) || (left > 0 && (left == pinned || time.Since(written) < s.ListEvery)) {
+		if (left == 0 && !ol.hasOwned()) || (left > 0 && (left == pinned || time.Since(written) < s.ListEvery)) {
 			return false, nil
 		}
 
-		err := rp.CheckOwner(ctx)
+		err := ol.CheckOwner(ctx)
 		switch {
 		case left > 0 && (pinned == 0 || err != nil): // a copy must not release what its original needs
 			err = pin.Add(ctx, s.Client)

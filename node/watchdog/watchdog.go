@@ -1,4 +1,6 @@
-package raftlog
+// Package watchdog notices a disk that hangs, so that the node can stop and leave its work to the others. A node has
+// one watchdog for its Raft log and snapshots, and one for its data files.
+package watchdog
 
 import (
 	"cmp"
@@ -36,8 +38,8 @@ type operation struct {
 	taken time.Duration
 }
 
-// NewWatchdog returns an idle watchdog.
-func NewWatchdog() *Watchdog { return &Watchdog{operations: make(map[*operation]struct{})} }
+// New returns an idle watchdog.
+func New() *Watchdog { return &Watchdog{operations: make(map[*operation]struct{})} }
 
 // Begin starts watching an operation. Call the returned function when the operation has finished.
 func (w *Watchdog) Begin(what string) (end func()) {
@@ -52,8 +54,15 @@ func (w *Watchdog) Begin(what string) (end func()) {
 	}
 }
 
-// busy reports whether an operation or a read is in progress.
-func (w *Watchdog) busy() bool {
+// BeginRead starts watching a read, such as "opening" a file with that name. Call End on the result.
+func (w *Watchdog) BeginRead(verb, name string) PendingRead { return w.reads.begin(verb, name) }
+
+// ShareDisk says that the reads that other watches may use the same disk. While those are queued, w gives its own reads
+// more time.
+func (w *Watchdog) ShareDisk(other *Watchdog) { w.reads.neighbor.Store(&other.reads) }
+
+// Busy reports whether an operation or a read is in progress.
+func (w *Watchdog) Busy() bool {
 	reading := false
 	w.reads.each(func(*read) { reading = true })
 
@@ -163,7 +172,7 @@ func (f watchedFS) Append(name string) (disk.File, error) {
 
 // Open implements disk.FS.
 func (f watchedFS) Open(name string) (disk.File, error) {
-	defer f.watchdog.reads.begin("opening", name).end()
+	defer f.watchdog.BeginRead("opening", name).End()
 	file, err := f.FS.Open(name)
 	if err != nil {
 		return nil, err
@@ -173,7 +182,7 @@ func (f watchedFS) Open(name string) (disk.File, error) {
 
 // List implements disk.FS.
 func (f watchedFS) List(dir string) ([]fs.FileInfo, error) {
-	defer f.watchdog.reads.begin("listing", dir).end()
+	defer f.watchdog.BeginRead("listing", dir).End()
 	return f.FS.List(dir)
 }
 
@@ -221,30 +230,30 @@ func (f watchedFile) Sync() error {
 
 // ReadAt implements disk.File.
 func (f watchedFile) ReadAt(b []byte, off int64) (int, error) {
-	defer f.watchdog.reads.begin("reading", f.name).end()
+	defer f.watchdog.BeginRead("reading", f.name).End()
 	return f.File.ReadAt(b, off)
 }
 
 // Size implements disk.File.
 func (f watchedFile) Size() (int64, error) {
-	defer f.watchdog.reads.begin("getting the size of", f.name).end()
+	defer f.watchdog.BeginRead("getting the size of", f.name).End()
 	return f.File.Size()
 }
 
 // Close implements disk.File.
 func (f watchedFile) Close() error {
-	defer f.watchdog.reads.begin("closing", f.name).end()
+	defer f.watchdog.BeginRead("closing", f.name).End()
 	return f.File.Close()
 }
 
 // ReadAhead implements disk.Cached. The call blocks while the device's queue is full.
 func (f watchedFile) ReadAhead(off, n int64) {
-	defer f.watchdog.reads.begin("reading ahead in", f.name).endReadAhead()
+	defer f.watchdog.BeginRead("reading ahead in", f.name).endReadAhead()
 	disk.ReadAhead(f.File, off, n)
 }
 
 // Forget implements disk.Cached.
 func (f watchedFile) Forget() {
-	defer f.watchdog.reads.begin("dropping the cached pages of", f.name).end()
+	defer f.watchdog.BeginRead("dropping the cached pages of", f.name).End()
 	disk.Forget(f.File)
 }

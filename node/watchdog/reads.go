@@ -1,4 +1,4 @@
-package raftlog
+package watchdog
 
 import (
 	"math/rand/v2"
@@ -75,15 +75,15 @@ func (r *read) unexplained() time.Duration {
 	return r.taken - r.queue.backlog - slowestFactor*r.queue.slowest
 }
 
-// pendingRead is a read in progress.
-type pendingRead struct {
+// PendingRead is a read in progress.
+type PendingRead struct {
 	watch *readWatch
 	shard *readShard
 	slot  int
 }
 
-// begin starts watching a read. The caller must call end or endReadAhead on the result.
-func (w *readWatch) begin(verb, name string) pendingRead {
+// begin starts watching a read. The caller must call End or endReadAhead on the result.
+func (w *readWatch) begin(verb, name string) PendingRead {
 	s := &w.shards[rand.N(readShards)]
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,18 +95,19 @@ func (w *readWatch) begin(verb, name string) pendingRead {
 	slot := s.free[len(s.free)-1]
 	s.free = s.free[:len(s.free)-1]
 	s.reads[slot] = read{verb: verb, name: name}
-	return pendingRead{w, s, slot}
+	return PendingRead{w, s, slot}
 }
 
-func (p pendingRead) end() {
+// End stops watching the read.
+func (p PendingRead) End() {
 	p.release()
 	if p.watch.credit.Load() < maxCredit {
 		p.watch.credit.Add(1)
 	}
 }
 
-// endReadAhead is like end, for a call that returns before the disk has done the work.
-func (p pendingRead) endReadAhead() {
+// endReadAhead is like End, for a call that returns before the disk has done the work.
+func (p PendingRead) endReadAhead() {
 	p.release()
 	if p.watch.credit.Load() > 0 {
 		p.watch.credit.Add(-1)
@@ -115,7 +116,7 @@ func (p pendingRead) endReadAhead() {
 	}
 }
 
-func (p pendingRead) release() {
+func (p PendingRead) release() {
 	s := p.shard
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,0 +1,71 @@
+package offload
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/node/status/failure"
+	"chorale/segments"
+	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+func TestBatchesOfUploads(t *testing.T) {
+	for size, want := range map[int64]int{1 << 20: maxUploads, 512 << 20: 4, 16 << 30: 1} {
+		if got := len(firstBatch(slices.Repeat([]segments.FileMeta{{Bytes: size}}, 100))); got != want {
+			t.Errorf("a batch has %d files of %d bytes, want %d", got, size, want)
+		}
+	}
+}
+
+// TestUploadIsOvertaken checks that an edit is repeated without a warning if it meets an erasure or a handover.
+func TestUploadIsOvertaken(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		client := cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		defer client.Close()
+		ol := w.offloader(client)
+		proposals := 0
+		var log strings.Builder
+		ol.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
+		ol.Upload(ctx, settled, func(_ context.Context, e any) error {
+			switch proposals++; proposals {
+			case 1, 3: // the first edit records the owner
+				return failure.ErrNotLeader
+			case 4:
+				w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Version: 1}))
+			}
+			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
+		})
+		if m := w.log.Manifest(); len(m.Bucket.Objects) != len(m.Files) || log.Len() > 0 {
+			t.Errorf("%d of %d files are uploaded, and the log has %q", len(m.Bucket.Objects), len(m.Files), &log)
+		}
+	})
+}
+
+// TestTransferIsOvertaken checks that a file is no problem if it is replaced while it waits for its transfer.
+func TestTransferIsOvertaken(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		client := cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		defer client.Close()
+		ol := w.offloader(client)
+		replaced, bucket := w.files[2:4], w.log.Manifest().Bucket
+		w.compact(replaced)
+		w.build()
+		_, upload := ol.uploadAll(t.Context(), bucket, replaced, map[segments.Hash]time.Time{})
+		evict := ol.evict(t.Context(), replaced[0], bucket.Key(ol.o.Cluster(), replaced[0]))
+		for task, err := range map[string]error{"upload": upload, "evict": evict} {
+			if ol.noteProblem(task, err) {
+				t.Errorf("%s: %v", task, err)
+			}
+		}
+	})
+}
