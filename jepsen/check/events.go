@@ -7,24 +7,26 @@ import (
 	"chorale/jepsen/history"
 )
 
-// events checks that a session got each deletion in its range once, between the right messages, and narrowed to its
-// filters. The ranges of a reader's sessions don't overlap, so that also holds across a resume.
+// events checks the deletion events of one subscription, which has covered the seqs (r.After, r.To]. The subscription
+// must get each deletion in that range once, between the right messages, and narrowed to its own filters. For example,
+// a subscriber of a/x gets the event "a/x" for a deletion of a/**. A reader's next subscription begins where this one
+// ends, so the check also holds across a resume.
 //
-// An event is a deletion as the reader got it. It may be inexact only if an erasure has taken a name out of it.
-//
-// A session is one subscription of a reader, over the seqs (r.After, r.To]. Event.Follows counts the messages that it
-// had delivered before the event. Deletion.Masked is the seq of the first erasure that may have hidden a name, and
-// Deletion.Announced has the filters that readers must hear of.
+// An erasure also removes the names of its topics from the records of earlier deletions. The event of such a deletion
+// is then "inexact": it can't say which topics were deleted, and has a wider filter. No other event may be inexact.
 func events(f *findings, r history.Read, stream []history.Message) {
 	// Each event must be right.
-	told := map[uint64][]string{} // the filters by seq
+	told := map[uint64][]string{} // the events' filters, by the seq of their deletion
 	newest := r.After + 1
 	for _, e := range r.Events {
+		outOfOrder, outOfRange := e.Seq < newest, e.Seq > r.To
+		messagesBefore := len(model.Between(r.Messages, 0, e.Seq-1))
+
 		problem := ""
 		switch m := model.At(stream, e.Seq); {
 		case m == nil || m.Deletion == nil:
 			problem = "which is no deletion"
-		case e.Seq < newest || e.Seq > r.To || e.Follows != len(model.Between(r.Messages, 0, e.Seq-1)):
+		case outOfOrder || outOfRange || e.Follows != messagesBefore:
 			problem = "in the wrong place"
 		case e.Exact && slices.Contains(told[e.Seq], e.Filter):
 			problem = "twice"
@@ -32,7 +34,7 @@ func events(f *findings, r history.Read, stream []history.Message) {
 			problem = "which is wider than its filters"
 		case e.Erased != m.Deletion.Erase || (e.Exact && !model.Covered(m.Deletion.Filters, e.Filter)):
 			problem = "which isn't what was deleted"
-		case !e.Exact && (m.Deletion.Masked == 0 || m.Deletion.Masked > r.Horizon):
+		case !e.Exact && !erasedInTime(m.Deletion, r):
 			problem = "which is inexact without an erasure"
 		}
 		if problem != "" {
@@ -44,8 +46,8 @@ func events(f *findings, r history.Read, stream []history.Message) {
 	}
 
 	// No event may be missing.
-	start := max(r.After, r.Latest)
-	if r.FromTime != 0 { // the session begins with its first message
+	start := max(r.After, r.Latest) // up to r.Latest, the reader wanted only the last value of each topic
+	if r.FromTime != 0 {            // the seq at which it began isn't known, so check from its first message
 		if len(r.Messages) == 0 {
 			return
 		}
@@ -56,6 +58,8 @@ func events(f *findings, r history.Read, stream []history.Message) {
 		if m.Deletion == nil {
 			continue
 		}
+
+		// The events must cover all that the deletion has announced within the subscription's filters.
 		for _, part := range model.Intersections(m.Deletion.Announced, r.Filters) {
 			if !model.Covered(told[m.Seq], part) {
 				f.add("reader %d on %s %q (%d, %d] passed the deletion of %s at seq %d, and got the events %q",
@@ -63,4 +67,12 @@ func events(f *findings, r history.Read, stream []history.Message) {
 			}
 		}
 	}
+}
+
+// erasedInTime reports whether an erasure may have removed names from the record of a deletion before the subscription
+// ended. An erasure that came later can't explain what the subscription got.
+func erasedInTime(d *history.Deletion, r history.Read) bool {
+	firstErasure := d.Masked    // its seq, or 0 if there is none
+	newestSeqAtEnd := r.Horizon // no node had a higher seq when the subscription ended
+	return firstErasure != 0 && firstErasure <= newestSeqAtEnd
 }

@@ -474,8 +474,8 @@ func (m *machine) boot() (*process, error) {
 	return p, nil
 }
 
-// lingering is how long a disk call can keep hanging after its simulated process has exited.
-const lingering = time.Minute
+// hangAfterExit is how long a disk call can keep hanging after its simulated process has exited.
+const hangAfterExit = time.Minute
 
 // The WAL limits are small, so that some entries are read from disk and the log has several files.
 var limits = wal.Limits{File: 256 << 10, Cache: 8 << 10}
@@ -489,7 +489,7 @@ func (p *process) run(log *raftlog.Store) error {
 	}
 
 	guarded, done := context.WithCancel(context.Background())
-	defer time.AfterFunc(lingering, done)
+	defer time.AfterFunc(hangAfterExit, done)
 	go func() {
 		_ = log.Run(guarded) // log.Err has the error
 		p.kill()

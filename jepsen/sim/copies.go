@@ -50,7 +50,7 @@ func (c *cluster) copyDirectory() {
 
 	// In the end, publish through each node, with publisher IDs from 200. The deadline limits c.insist, which retries a
 	// call on the leader.
-	defer c.settle(200)
+	defer c.publishOnEachNode(firstPublisherAfterCopy)
 	c.setDeadline(time.Now().Add(settleWithin))
 	rng := c.rng("copy", 0)
 	m := c.machines[rng.IntN(nodes)]

@@ -25,7 +25,7 @@ func startCalmCluster(t *testing.T) (d *loadDrill, leader, follower *process) {
 	}
 	t.Cleanup(func() {
 		c.shutDown()
-		time.Sleep(2 * lingering)
+		time.Sleep(2 * hangAfterExit)
 	})
 
 	d = &loadDrill{c: c}

@@ -226,7 +226,7 @@ func (d *diskDrill) describeDisks() string {
 // checkStream stops the cluster, after it has checked that each node delivers what the policies keep.
 func (d *diskDrill) checkStream() {
 	d.c.setDeadline(time.Now().Add(settleWithin))
-	d.c.readAll(finals)
+	d.c.readAll(firstFinalReader)
 	for _, m := range d.c.machines {
 		m.stop()
 	}

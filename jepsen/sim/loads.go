@@ -65,7 +65,7 @@ func (p *process) load(ctx context.Context, name string) (version uint64, ok boo
 	return entity.Version, true
 }
 
-// loadEverywhere makes loads until ctx ends. The traveller checks the contents of loads, so any topic will do.
+// loadEverywhere makes loads until ctx ends. The pastReader checks the contents of loads, so any topic will do.
 func (c *cluster) loadEverywhere(ctx context.Context) {
 	c.onEachNode(ctx, "loader", 300*time.Millisecond, func(p *process) { p.load(ctx, drillTopic) })
 }

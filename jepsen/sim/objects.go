@@ -125,7 +125,7 @@ func (c *cluster) runCopy() error {
 // eraseAll erases all topics of a copy, gives its node time to purge, has it delete orphans, and stops it.
 func (c *cluster) eraseAll() error {
 	defer c.machines[0].stop()
-	c.settle(restoredPublisher)
+	c.publishOnEachNode(restoredPublisher)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
 	defer cancel()
 	cl := c.dialAll()

@@ -26,11 +26,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file takes backups during the faults. At the end of a run, drill restores one into a new cluster of one node,
-// and checks the readers and consumers of that cluster against the old log up to the backup.
+// This file takes backups during the faults. At the end of a run, drillRestore restores one into a new cluster of one
+// node, and checks the readers and consumers of that cluster against the old log up to the backup.
 //
-// plan.stored means that the run has an object store. c.settle publishes through each node, and c.revealDamage makes
-// the nodes find and repair damaged files. A traveller reads the past, and the truth is the model's result for the log.
+// plan.stored means that the run has an object store. c.revealDamage makes the nodes find and repair damaged files.
+// The truth is the model's result for the log.
 
 const (
 	// restoredFirstSeq is the first seq that a restored cluster assigns.
@@ -163,9 +163,9 @@ func (d emptyDisk) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
 		disk.WriteBytes(d.Files(), ".", identityFile, datadir.EncodeIdentity(id)))
 }
 
-// drill restores a backup, and lets the clients continue in the new cluster. It uses the backup from the time of the
-// faults, or a new one that depends on the object store. The main cluster must lose no object.
-func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
+// drillRestore restores a backup, and lets the clients continue in the new cluster. It uses the backup from the time of
+// the faults, or a new one that depends on the object store. The main cluster must lose no object.
+func (c *cluster) drillRestore(a *archive, m *mirror) (restored check.Run, err error) {
 	rng := c.rng("restore", 0)
 	if c.plan.stored && c.plan.latest != nextVersion { // package backup refuses the state of a future version
 		if err := c.runCopy(); err != nil {
@@ -208,7 +208,7 @@ func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
 // resume uses a restored cluster whose backup has ended at a seq. It must store messages although the object store has
 // a fault. It must serve all kinds of readers, also after it has copied the objects of the old cluster.
 func (c *cluster) resume(end uint64, m *mirror) {
-	c.settle(restoredPublisher)
+	c.publishOnEachNode(restoredPublisher)
 	c.store.Set(faulty.None)
 	c.endRetention()
 
@@ -216,7 +216,7 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	defer cancel()
 	m.refuses(ctx, c)
 
-	t := c.traveller()
+	t := c.pastReader()
 	defer t.client.Close()
 	if _, err := admin.New(t.client).Delete(ctx, pick(t.rng, deletedFilters...)); err != nil {
 		c.found("restore", "delete: %v", err)
@@ -238,7 +238,7 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	if c.plan.stored {
 		c.setDeadline(time.Now().Add(2 * settleWithin))
 		c.insist("the copying of the old cluster's objects", ownObjects)
-		c.readAll(finals)
+		c.readAll(firstFinalReader)
 	}
 }
 

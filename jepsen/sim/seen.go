@@ -94,7 +94,7 @@ func (c *cluster) lookAtHistory(h *history.History) {
 	}
 
 	for _, r := range h.Reads {
-		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
+		c.sawIf(len(r.Messages) > 1000 && r.Reader < firstFinalReader, "a reader passed 1000 messages")
 		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }),
 			"a reader was told of forgotten topics")
 		for _, e := range r.Events {

@@ -29,25 +29,41 @@ const (
 	compactWithin = 90 * time.Second // a job waits up to a minute for a missing input
 )
 
+// Each client has an ID in the test history. The clients that act after the random faults have one for each node,
+// beginning at these values.
+const (
+	firstFinalReader         = 100 // they read the whole stream
+	firstPublisherAfterStorm = 100
+	firstPublisherAfterCopy  = 200 // after a copy of a data directory was started
+)
+
 // Report is the result of one run.
 type Report struct {
+	// Findings are the violations of guarantees. A run without any has passed.
 	Findings []check.Finding
-	History  *history.History
+	// History has all that the clients have sent and received.
+	History *history.History
 	// Stream has all messages that were ever stored. Expired ones are rebuilt from the committed log.
 	Stream []history.Message
-	// Seen lists the events from seen.go that happened in this run.
+	// Seen measures coverage. It lists the rare situations that the run has reached, such as "a disk filled up".
 	Seen string
-	// Met lists the pairs of features that have met in this run.
-	Met []check.Pair
+	// FeaturePairs measures coverage too. It lists the pairs of features that have both affected the same message, such
+	// as "erasure+group" if a consumer group had to pass an erased message.
+	FeaturePairs []check.Pair
 	// Virtual is how much virtual time passed.
 	Virtual time.Duration
 }
 
 // Run runs one simulation and checks its history. It must be called inside a testing/synctest bubble.
 //
-// c.plan has the parameters that the seed has chosen. After the storm of random faults, a drill restores a backup into
-// a new cluster. c.found and c.report record findings. sawIf and the lookAt functions only note which situations the
-// run has reached, so that a test can tell whether the faults are strong enough.
+// The seed chooses all parameters (c.plan). A run has four phases:
+//  1. The storm: clients work while random faults are injected.
+//  2. The faults are repaired, and the nodes' streams and files are compared.
+//  3. The drills: scripted scenarios on new clusters, such as the restore of a backup.
+//  4. The checkers compare what the clients saw with the committed log.
+//
+// c.found and c.report record findings. c.sawIf and the lookAt methods only fill Report.Seen, so that a test can tell
+// whether the faults are strong enough.
 func Run(o Options) Report {
 	defer deterministic.Collect()()
 	c := newCluster(o)
@@ -63,7 +79,7 @@ func Run(o Options) Report {
 	c.copyDirectory()
 
 	// All nodes must deliver the same stream, also after a restart.
-	streams := c.readAll(finals)
+	streams := c.readAll(firstFinalReader)
 	align(streams)
 	c.checkUsage(longest(streams))
 	if c.plan.finalRestart {
@@ -71,7 +87,7 @@ func Run(o Options) Report {
 			m.stop()
 			m.start()
 		}
-		for i, again := range c.readAll(finals + nodes) {
+		for i, again := range c.readAll(firstFinalReader + nodes) {
 			both := [][]history.Message{streams[i], again}
 			align(both)
 			c.report(check.Same(c.machines[i].name, both[0], c.machines[i].name+" after a restart", both[1]))
@@ -82,7 +98,7 @@ func Run(o Options) Report {
 	}
 	c.searchAll("at the end", c.erasures.at(requested)) // a restore can bring erased bytes back
 
-	restored, err := c.drill(backups, mirror)
+	restored, err := c.drillRestore(backups, mirror)
 	if err != nil {
 		c.found("restore", "%v", err)
 	}
@@ -108,8 +124,8 @@ func Run(o Options) Report {
 	}
 
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
-	// After this sleep, synctest reports any remaining goroutine as a leak.
-	time.Sleep(2 * lingering)
+	// Wait for the disk calls that still hang. After that, synctest reports any remaining goroutine as a leak.
+	time.Sleep(2 * hangAfterExit)
 
 	// Compare what the clients saw with the truth: the model's result for the committed log.
 	c.lookAtHistory(r.History)
@@ -122,7 +138,7 @@ func Run(o Options) Report {
 		c.lookAtWork(r.History, r.Stream)
 		c.report(truth.Clocks.Compare(c.plan.clocks != anyClock), truth.Compare(r.History, oldest),
 			truth.CompareTopics(views), check.All(r.History, r.Stream), check.Mirror(mirror.Mirror, r.Stream, target.Stream))
-		r.Met = check.Met(check.Run{History: r.History, Stream: r.Stream}, restored, mirror.Mirror, target.Stream)
+		r.FeaturePairs = check.Met(check.Run{History: r.History, Stream: r.Stream}, restored, mirror.Mirror, target.Stream)
 	}
 
 	r.Findings, r.Seen = c.findings, c.sawList()
@@ -168,15 +184,17 @@ func longest(streams [][]history.Message) []history.Message {
 	return slices.MaxFunc(streams, func(a, b []history.Message) int { return len(a) - len(b) })
 }
 
-// storm runs clients and faults. Then it repairs everything and waits until all clients and erasures are done.
+// storm runs clients and faults. Then it repairs everything and waits until all clients and erasures are done. It
+// returns the mirror that has copied the stream to a second cluster meanwhile.
 func (c *cluster) storm(backups *archive) *mirror {
 	c.stormEnd = time.Now().Add(c.plan.storm)
 	ctx, cancel := context.WithDeadline(context.Background(), c.stormEnd)
 	defer cancel()
 
-	var clients, harm sync.WaitGroup
+	var clients, faults sync.WaitGroup
 	for i := range c.plan.producers + c.plan.plain {
-		clients.Go(func() { c.publisher(i+1, i < c.plan.producers).run(ctx) })
+		deduplicates := i < c.plan.producers
+		clients.Go(func() { c.publisher(i+1, deduplicates).run(ctx) })
 	}
 	for i := range c.plan.programs {
 		clients.Go(func() { c.program(programs + i).run(ctx) })
@@ -191,7 +209,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	for i := range c.plan.probes {
 		clients.Go(func() { c.probe(ctx, i) })
 	}
-	clients.Go(func() { c.traveller().run(ctx) })
+	clients.Go(func() { c.pastReader().run(ctx) })
 	clients.Go(func() { c.loadEverywhere(ctx) })
 	clients.Go(func() { c.readWindows(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
@@ -199,19 +217,19 @@ func (c *cluster) storm(backups *archive) *mirror {
 
 	// The faults and the operators' changes overlap with each other and with the traffic.
 	c.fetchDelay.Store(int64(c.plan.fetchDelay))
-	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
-	harm.Go(func() { c.harmStore(ctx) })
+	faults.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
+	faults.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
 		c.operating.Go(func() { (&operator{c, c.rng("operator", 0)}).run(ctx) })
 	}
 	c.operating.Go(func() { c.retain(ctx) })
 	c.operating.Go(func() { c.deleteTopics(ctx) })
-	harm.Go(func() { c.watchErasures(ctx) })
+	faults.Go(func() { c.watchErasures(ctx) })
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
 	}
 
-	harm.Wait()
+	faults.Wait()
 	c.booting.Wait()
 	if c.plan.finalCrash {
 		for _, m := range c.machines {
@@ -221,7 +239,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	}
 
 	// The random faults are over. From here on, a cluster that makes no progress is a finding.
-	c.calm()
+	c.calm() // repairs the network and the disks
 	c.fetchDelay.Store(0)
 	c.setDeadline(time.Now().Add(settleWithin))
 	c.operating.Wait()
@@ -233,7 +251,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
 
-	c.settle(100)
+	c.publishOnEachNode(firstPublisherAfterStorm)
 	consumers.await()
 	c.finishErasures()
 	consumers.end()
@@ -241,16 +259,18 @@ func (c *cluster) storm(backups *archive) *mirror {
 	return mirror
 }
 
-// settle waits for all packets in flight and then publishes through each node. Afterwards the stream is complete, and
-// the cluster is known to work. The argument is the ID of the first publisher.
-func (c *cluster) settle(first int) {
+// publishOnEachNode waits for all packets in flight and then publishes through each node. Afterwards the stream is
+// complete, and the cluster is known to work.
+func (c *cluster) publishOnEachNode(firstPublisher int) {
 	time.Sleep(time.Until(c.net.Arrival()))
 	c.setDeadline(time.Now().Add(publishWithin))
 	for i := range c.machines {
-		p := c.publisher(first+i, true)
+		p := c.publisher(firstPublisher+i, true)
 		p.node = i
-		for left := p.draw(); len(left) > 0; time.Sleep(50 * time.Millisecond) {
-			if left = p.round(left); len(left) > 0 && c.expired() {
+
+		// Publish random messages, and retry until each has an answer.
+		for unanswered := p.draw(); len(unanswered) > 0; time.Sleep(50 * time.Millisecond) {
+			if unanswered = p.round(unanswered); len(unanswered) > 0 && c.expired() {
 				c.found("stuck", "no publish through %s within %v: %s", c.machines[i].name, publishWithin, p.trouble)
 				break
 			}
@@ -258,17 +278,14 @@ func (c *cluster) settle(first int) {
 	}
 }
 
-// The final readers read the whole stream at the end of a run. Their IDs start at this value.
-const finals = 100
-
-// readAll reads the whole stream from each node. The argument is the ID of the first reader.
-func (c *cluster) readAll(reader int) [][]history.Message {
+// readAll reads the whole stream from each node.
+func (c *cluster) readAll(firstReader int) [][]history.Message {
 	c.sameTrimPoints()
 	streams := make([][]history.Message, len(c.machines))
 	var all sync.WaitGroup
 	for i, m := range c.machines {
 		all.Go(func() {
-			s := &subscriber{c: c, id: reader + i, node: m.name, rng: c.rng("final", i), filters: names.Everything()}
+			s := &subscriber{c: c, id: firstReader + i, node: m.name, rng: c.rng("final", i), filters: names.Everything()}
 			s.client = c.dial(s.rng, c.net.Find(nodes, i)+apiPort)
 			defer s.client.Close()
 			s.finish()
@@ -277,7 +294,7 @@ func (c *cluster) readAll(reader int) [][]history.Message {
 	all.Wait()
 
 	for _, r := range c.rec.History().Reads {
-		if i := r.Reader - reader; i >= 0 && i < nodes {
+		if i := r.Reader - firstReader; i >= 0 && i < nodes {
 			streams[i] = append(streams[i], r.Messages...)
 		}
 	}

@@ -237,7 +237,7 @@ func judge(t *testing.T, o Options) {
 	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.AtomicBatches), len(h.Attempts), len(h.Reads), len(h.Faults),
 		len(r.Stream))
 	t.Logf("%s%s", seenPrefix, r.Seen)
-	t.Logf("%s%v", metPrefix, r.Met)
+	t.Logf("%s%v", metPrefix, r.FeaturePairs)
 	for _, f := range r.Findings {
 		t.Error(f)
 	}

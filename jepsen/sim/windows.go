@@ -8,7 +8,7 @@ import (
 )
 
 // readWindows asks all nodes for the seqs of windows of time, until ctx ends. check.Boundaries compares the answers
-// with the final stream, and the traveller checks the messages between seqs. Like loadEverywhere, it calls the nodes
+// with the final stream, and the pastReader checks the messages between seqs. Like loadEverywhere, it calls the nodes
 // directly, so that it also asks those that are in trouble.
 func (c *cluster) readWindows(ctx context.Context) {
 	// Most windows end now by the node's clock. Others are those of a client whose clock is fast, or end in the past.

@@ -10,28 +10,39 @@ import (
 	"chorale/jepsen/check/judge"
 )
 
+// The results of Effect.Await.
+const (
+	seen         = "seen"         // each node that the fault should hit has reported the expected state
+	missing      = "missing"      // such a node went on as before, so the user's command for the fault doesn't work
+	unobservable = "unobservable" // even a working command would change no node's state
+)
+
+// TestEffect checks how the tool decides whether a user's command has really injected a fault. Each case expects a
+// fault in a cluster with a leader, the followers a and b, and a node that is already down. Then one node reports its
+// state.
 func TestEffect(t *testing.T) {
 	leader, a, b, down := &Node{Name: "leader"}, &Node{Name: "a"}, &Node{Name: "b"}, &Node{Name: "down"}
+	// A node that doesn't answer has the state "".
 	sample := func(n *Node, state string, term uint64) judge.Sample {
 		return judge.Sample{Node: n.Name, State: state, Ready: state != "", Term: term}
 	}
 
 	for name, test := range map[string]struct {
-		silenced []*Node
-		cut      []Link
-		then     judge.Sample
-		want     string
+		killed []*Node      // the fault: either these nodes should stop,
+		cut    []Link       // or these links should drop their packets
+		after  judge.Sample // the only report after the fault
+		want   string
 	}{
-		"killed":                {silenced: []*Node{a}, then: sample(a, "", 0), want: "shown"},
-		"not killed":            {silenced: []*Node{a}, then: sample(a, "follower", 1), want: "idle"},
-		"another node killed":   {silenced: []*Node{a}, then: sample(b, "", 0), want: "idle"},
-		"one of two killed":     {silenced: []*Node{a, b}, then: sample(a, "", 0), want: "idle"},
-		"already down":          {silenced: []*Node{down}, then: sample(down, "", 0), want: "invisible"},
-		"deaf":                  {cut: []Link{{leader, a}}, then: sample(a, "candidate", 1), want: "shown"},
-		"mute, new leader":      {cut: []Link{{a, leader}}, then: sample(a, "follower", 2), want: "shown"},
-		"not cut":               {cut: []Link{{leader, a}}, then: sample(a, "follower", 1), want: "idle"},
-		"one of two cut":        {cut: []Link{{leader, a}, {leader, b}}, then: sample(a, "candidate", 1), want: "idle"},
-		"cut between followers": {cut: []Link{{a, b}}, then: sample(a, "follower", 1), want: "invisible"},
+		"killed":                {killed: []*Node{a}, after: sample(a, "", 0), want: seen},
+		"not killed":            {killed: []*Node{a}, after: sample(a, "follower", 1), want: missing},
+		"another node killed":   {killed: []*Node{a}, after: sample(b, "", 0), want: missing},
+		"one of two killed":     {killed: []*Node{a, b}, after: sample(a, "", 0), want: missing},
+		"already down":          {killed: []*Node{down}, after: sample(down, "", 0), want: unobservable},
+		"cut from the leader":   {cut: []Link{{leader, a}}, after: sample(a, "candidate", 1), want: seen},
+		"cut, and new leader":   {cut: []Link{{a, leader}}, after: sample(a, "follower", 2), want: seen},
+		"not cut":               {cut: []Link{{leader, a}}, after: sample(a, "follower", 1), want: missing},
+		"one of two cut":        {cut: []Link{{leader, a}, {leader, b}}, after: sample(a, "candidate", 1), want: missing},
+		"cut between followers": {cut: []Link{{a, b}}, after: sample(a, "follower", 1), want: unobservable},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := &Cluster{
@@ -42,17 +53,17 @@ func TestEffect(t *testing.T) {
 					leader: sample(leader, "leader", 1), a: sample(a, "follower", 1), b: sample(b, "follower", 1),
 				},
 			}
-			effect := c.ExpectSilence(test.silenced)
+			effect := c.ExpectSilence(test.killed)
 			if test.cut != nil {
 				effect = c.ExpectCut(test.cut)
 			}
-			c.samples = append(c.samples, test.then)
+			c.samples = append(c.samples, test.after)
 
-			got := "shown"
+			got := seen
 			if err := effect.Await(t.Context()); errors.Is(err, ErrIdleHook) {
-				got = "idle"
+				got = missing
 			} else if err != nil {
-				got = "invisible"
+				got = unobservable
 			}
 			if got != test.want {
 				t.Errorf("%s: the effect is %s, want %s", name, got, test.want)

@@ -13,24 +13,24 @@ import (
 	"chorale/jepsen/history/record"
 )
 
-// traveller reads the past with default options: ranges in both directions, states, and differences between states.
+// pastReader reads the past with default options: ranges in both directions, states, and differences between states.
 // It records each read as a history.Look, which check.Looks compares with the stream. Use it from one goroutine.
 //
 // A state is the values of the topics at a seq. Retention and deletions go on meanwhile, so a gap is no finding here.
 // The checker decides whether a removal before the read's horizon explains it.
-type traveller struct {
+type pastReader struct {
 	c      *cluster
 	rng    *rand.Rand
 	client *client.Client
 }
 
-func (c *cluster) traveller() *traveller {
-	rng := c.rng("traveller", int(c.number))
-	return &traveller{c: c, rng: rng, client: c.dial(rng)}
+func (c *cluster) pastReader() *pastReader {
+	rng := c.rng("traveller", int(c.number)) // another label would change the history of each seed
+	return &pastReader{c: c, rng: rng, client: c.dial(rng)}
 }
 
 // run looks at the past until ctx ends.
-func (t *traveller) run(ctx context.Context) {
+func (t *pastReader) run(ctx context.Context) {
 	defer t.client.Close()
 	for wait.Sleep(ctx, upTo(t.rng, 600*time.Millisecond)) {
 		t.look(ctx, t.c.acknowledged())
@@ -38,7 +38,7 @@ func (t *traveller) run(ctx context.Context) {
 }
 
 // look makes one read of the stream before a seq, and records it unless ctx ends first.
-func (t *traveller) look(ctx context.Context, end uint64) {
+func (t *pastReader) look(ctx context.Context, end uint64) {
 	before := func(seq uint64) uint64 { return seq - t.rng.Uint64N(min(seq, pick(t.rng, 20, 200, seq))+1) }
 	l := history.Look{Filters: pick(t.rng, filterSets...), Until: before(end), Search: pick(t.rng, searches...)}
 	l.Since = before(l.Until)
@@ -57,17 +57,17 @@ func onReplaced(l *history.Look) func(client.Gap) {
 	return func(e client.Gap) { l.Replaced = append(l.Replaced, record.Expired(e)) }
 }
 
-func (t *traveller) forward(ctx context.Context, l *history.Look) error {
+func (t *pastReader) forward(ctx context.Context, l *history.Look) error {
 	l.Kind = history.Forward
 	return t.subscribe(ctx, l, client.AfterSeq(l.Since))
 }
 
-func (t *traveller) state(ctx context.Context, l *history.Look) error {
+func (t *pastReader) state(ctx context.Context, l *history.Look) error {
 	l.Kind, l.Since = history.Values, 0
 	return t.subscribe(ctx, l, client.Latest())
 }
 
-func (t *traveller) subscribe(ctx context.Context, l *history.Look, from client.Start) error {
+func (t *pastReader) subscribe(ctx context.Context, l *history.Look, from client.Start) error {
 	sub, err := t.client.Subscribe(ctx, client.SubscribeOptions{
 		Filters: l.Filters, From: from, Until: client.AtSeq(l.Until), Where: where(l.Search), OnReplaced: onReplaced(l),
 	})
@@ -78,7 +78,7 @@ func (t *traveller) subscribe(ctx context.Context, l *history.Look, from client.
 	return collect(l, sub.Messages(ctx))
 }
 
-func (t *traveller) backward(ctx context.Context, l *history.Look) error {
+func (t *pastReader) backward(ctx context.Context, l *history.Look) error {
 	l.Kind = history.Backward
 	return collect(l, t.client.Backward(ctx, client.BackwardOptions{
 		Filters: l.Filters, From: client.AfterSeq(l.Since), Until: client.AtSeq(l.Until), Where: where(l.Search),
@@ -96,7 +96,7 @@ func collect(l *history.Look, messages iter.Seq2[client.Delivery, error]) error 
 	return nil
 }
 
-func (t *traveller) diff(ctx context.Context, l *history.Look) error {
+func (t *pastReader) diff(ctx context.Context, l *history.Look) error {
 	l.Kind = history.Values
 	for change, err := range t.client.Diff(ctx, client.DiffOptions{
 		Filters: l.Filters, Since: client.AtSeq(l.Since), Until: client.AtSeq(l.Until), Where: where(l.Search),
@@ -110,7 +110,7 @@ func (t *traveller) diff(ctx context.Context, l *history.Look) error {
 	return nil
 }
 
-func (t *traveller) get(ctx context.Context, l *history.Look) error {
+func (t *pastReader) get(ctx context.Context, l *history.Look) error {
 	l.Kind = history.Values
 	l.Filters = []string{topic(t.rng)}
 	l.Since = 0
@@ -130,7 +130,7 @@ func (t *traveller) get(ctx context.Context, l *history.Look) error {
 
 // load records a Load as a forward read. It begins with the oldest message that the topic keeps, and must include all
 // that were acknowledged before the call.
-func (t *traveller) load(ctx context.Context, l *history.Look) error {
+func (t *pastReader) load(ctx context.Context, l *history.Look) error {
 	l.Kind = history.Forward
 	l.Filters = []string{topic(t.rng)}
 	l.Search = ""
