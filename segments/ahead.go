@@ -2,9 +2,15 @@ package segments
 
 import "chorale/segments/scan"
 
-// To open a range, a reader needs a directory, then pages of the topic index, then pages of the block index, and only
-// then its first blocks. A reader of a quiet topic would spend its time waiting for these reads, so it opens the next
-// ranges in the background. These are the limits on how many.
+// This file is a reader's read-ahead across ranges. A range is one segment or one sorted run, and a scan reads one
+// range.
+//
+// To open a scan, a reader needs a file's directory, then pages of the topic index, then pages of the block index, and
+// only then its first blocks. A reader of a quiet topic finds few messages in each range, and would spend its time
+// waiting for these reads. So while it reads one range, other goroutines already open the scans of the next ones.
+
+// At most this many ranges are opened ahead. The limit is higher for ranges in the object store, whose reads are
+// slower.
 const localRangesAhead, remoteRangesAhead = 8, 64
 
 // Opening a range in the background costs a goroutine and some system calls. That is more than it saves if the indexes
@@ -13,11 +19,11 @@ const leastAheadBytes = 256 << 10
 
 // ahead is the state of a reader's read-ahead.
 type ahead struct {
-	ranges []*scan.Early // ascending
+	ranges []*scan.Early // the scans that have been opened ahead, or are being opened; ascending by seq
 	end    uint64        // last seq of the ranges that have been considered
-	depth  int           // how many ranges to open early, or 0 before the reader has opened one
-	// worthwhile is true if the newest range had to read indexes from files, or had leastAheadBytes. If it is false,
-	// only ranges in the object store are opened early.
+	depth  int           // how many ranges to open ahead, or 0 before the reader has opened one
+	// worthwhile says whether to open local ranges ahead, too. It is true if the range that the reader opened last had to
+	// read its indexes from files, or had at least leastAheadBytes for the reader.
 	worthwhile bool
 }
 
@@ -27,8 +33,9 @@ func (a *ahead) adapt(bytes int) {
 	a.depth = max(min(max(4*a.depth, localRangesAhead), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
 }
 
-// takeEarly returns the early scan that has the next message, or nil. It discards those that the reader has passed.
-func (r *Reader) takeEarly() *scan.Early {
+// takeOpenedAhead removes and returns the scan for the reader's next seq, if that was opened ahead, or else returns
+// nil. It discards the scans of the ranges that the reader has skipped.
+func (r *Reader) takeOpenedAhead() *scan.Early {
 	for a := &r.ahead; len(a.ranges) > 0 && a.ranges[0].After <= r.pos; {
 		e := a.ranges[0]
 		a.ranges = a.ranges[1:]
@@ -45,21 +52,25 @@ func (r *Reader) takeEarly() *scan.Early {
 // without a file for the reader's topics cost nothing, and don't count.
 func (r *Reader) readAhead(v *view, after uint64) {
 	a := &r.ahead
+	a.end = max(a.end, after)
 	depth := max(a.depth, 1)
-	for a.end = max(a.end, after); r.h.scanner.Go != nil && len(a.ranges) < depth && a.end < r.q.Until; {
-		if v.manifest.Find(a.end+1) == len(v.files) {
+	mayStartGoroutines := r.h.scanner.Go != nil
+
+	for mayStartGoroutines && len(a.ranges) < depth && a.end < r.q.Until {
+		if afterLastFile := v.manifest.Find(a.end+1) == len(v.files); afterLastFile {
 			return
 		}
 
-		x, _, err := r.choose(v, a.end+1)
+		next, _, err := r.choose(v, a.end+1)
+		isLocal := len(next.Files) > 0 && !next.Remote()
 		enoughLocal := !a.worthwhile || len(a.ranges) >= localRangesAhead
-		if err != nil || (enoughLocal && len(x.Files) > 0 && !x.Remote()) {
+		if err != nil || (isLocal && enoughLocal) {
 			return
 		}
 
-		if len(x.Files) > 0 {
-			a.ranges = append(a.ranges, r.h.scanner.OpenEarly(r.q, x, a.end, scan.AheadBytes/depth))
+		if len(next.Files) > 0 {
+			a.ranges = append(a.ranges, r.h.scanner.OpenEarly(r.q, next, a.end, scan.AheadBytes/depth))
 		}
-		a.end = x.Last
+		a.end = next.Last
 	}
 }

@@ -211,7 +211,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 func (r *Reader) openRange(v *view) (int64, error) {
 	before, readBefore := r.q.BytesExamined, r.q.BytesRead
 	r.q.End = r.end
-	early := r.takeEarly()
+	early := r.takeOpenedAhead()
 	x, _, err := r.choose(v, r.pos+1)
 	if early != nil {
 		r.readAhead(v, early.Last)
