@@ -97,7 +97,7 @@ func (b *Batch) take(records []byte, wanted func(seq uint64) bool) (rest []byte)
 
 // ReadBatches is like Read, but doesn't decode the messages. It changes q.
 func (n *Node) ReadBatches(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*Response) error) error {
-	q.MaxTopics = max(batchTopics/max(q.Slot.GetCount(), 1), slotTopics)
+	q.MaxTopics = max(batchTopics/max(q.Slot.GetCount(), 1), minSlotNameLimit)
 
 	call := budget.From(ctx)
 	var known knownTopics

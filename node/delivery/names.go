@@ -11,9 +11,12 @@ import (
 // topics, that would take too much memory. This file decides when both sides drop the names and start again.
 
 const (
-	// A client keeps the names of usualTopics. The slots of a group share that number, but each may have slotTopics.
-	usualTopics, slotTopics = 4096, 256
-	// maxNamedBytes limits the node's memory for a client that offers to keep more.
+	// defaultNameLimit is how many topic names a client normally keeps for one subscription.
+	defaultNameLimit = 4096
+	// A consumer group has one subscription per slot. These divide defaultNameLimit among them, but each gets at least
+	// minSlotNameLimit. For example, each of 8 slots keeps 512 names, and each of 64 slots keeps 256.
+	minSlotNameLimit = 256
+	// maxNamedBytes limits the node's memory for the set of names, however many the client offers to keep.
 	maxNamedBytes = 1 << 20
 )
 
@@ -23,22 +26,29 @@ const (
 // The set is full at its soft limit, unless the dropped topics return, as sensors do that report again and again. It
 // may then grow to the hard limit, which the client chooses, so that the same names aren't sent all the time.
 type namedTopics struct {
-	idmap.Set
-	limits   idmap.Limits
-	after    uint64 // the subscription delivers all messages after this seq
-	returned int    // how many of the topics had a message before the last reset, too
+	idmap.Set // of topic IDs
+
+	limits   idmap.Limits // on the number of topics in the set
+	after    uint64       // the subscription delivers all messages after this seq
+	returned int          // how many topics of the set had been in it before a reset, too
 }
 
+// newNamedTopics returns an empty set. The request's MaxTopics is the hard limit. Without it, the set never grows
+// beyond the soft limit.
 func newNamedTopics(q *api.SubscribeRequest, after uint64) namedTopics {
-	soft := max(usualTopics/max(q.Slot.GetCount(), 1), slotTopics)
+	soft := max(defaultNameLimit/max(q.Slot.GetCount(), 1), minSlotNameLimit)
 	hard := cmp.Or(q.MaxTopics, soft)
 	return namedTopics{limits: idmap.Limits{Soft: int(min(soft, hard)), Hard: int(hard)}, after: after}
 }
 
-// add inserts the topic of a message with the given prev, and reports whether the client needs its name.
-func (n *namedTopics) add(id uint32, prev uint64) bool {
-	isNew := n.Add(id)
-	if isNew && prev > n.after {
+// add inserts the topic of a message that is about to be sent, and reports whether the client needs the topic's name.
+// prevSeq is the seq of the previous message in the same topic, or 0.
+func (n *namedTopics) add(topicID uint32, prevSeq uint64) bool {
+	isNew := n.Add(topicID)
+
+	// If this subscription has delivered the previous message, the client had the name, and dropped it at a reset.
+	namedBefore := prevSeq > n.after
+	if isNew && namedBefore {
 		n.returned++
 	}
 	return isNew

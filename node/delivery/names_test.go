@@ -140,10 +140,10 @@ func TestMemoryAmongManyTopics(t *testing.T) {
 
 // A reader that catches up on topics that take turns doesn't get a name with each message.
 func TestReturningTopicsAreKept(t *testing.T) {
-	const topics = 5 * usualTopics
+	const topics = 5 * defaultNameLimit
 	x := newTopicTables(orders(topics), "**", nil)
 	x.read(t, 10*topics)
-	if x.names > 2*topics+usualTopics {
+	if x.names > 2*topics+defaultNameLimit {
 		t.Errorf("%d names were sent for %d topics", x.names, topics)
 	}
 	if !x.named.full(false) {
@@ -154,7 +154,7 @@ func TestReturningTopicsAreKept(t *testing.T) {
 // Reads in both directions deliver the right names, although they drop their topics on the way.
 func TestReadAcrossResets(t *testing.T) {
 	r := newRig(t)
-	names := make([]string, 2*usualTopics)
+	names := make([]string, 2*defaultNameLimit)
 	for i := range names {
 		names[i] = "s/orders/" + strconv.Itoa(i)
 	}
@@ -183,7 +183,7 @@ func TestReadAcrossResets(t *testing.T) {
 		if f.TopicsReset > 0 {
 			kept = 0
 		}
-		if kept >= usualTopics {
+		if kept >= defaultNameLimit {
 			t.Fatalf("the client must keep %d names", kept)
 		}
 		kept += len(f.Topics)
