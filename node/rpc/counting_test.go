@@ -18,9 +18,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// rigBytes is the budget of a rig. A tenant may have a quarter of it unsent.
+// These tests check that gRPC calls count against the node's memory budget, and what happens when they hold too much.
+// The budget has no timer here. Each call of Sweep stands for one of its regular checks.
+
+// rigBytes is the memory budget of the tests' server. One tenant's unsent responses may take a quarter of it.
 const rigBytes = 256 << 20
 
+// countingListener adds each new connection to the budget.
 type countingListener struct {
 	net.Listener
 	budget *budget.Budget
@@ -34,16 +38,17 @@ func (l countingListener) Accept() (net.Conn, error) {
 	return l.budget.Add(conn), nil
 }
 
-// narrow returns another connection, which accepts only 64 KiB of each response that isn't read.
-func (r *rig) narrow() *grpc.ClientConn {
+// dialSmallWindow returns another connection, whose flow-control window is 64 KiB per call. The rest of a larger
+// response stays in the server's memory until the client reads.
+func (r *rig) dialSmallWindow() *grpc.ClientConn {
 	conn := must.Get(grpc.NewClient(r.conn.Target(), grpc.WithStaticStreamWindowSize(64<<10),
 		grpc.WithTransportCredentials(insecure.NewCredentials())))
 	r.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
-// askLatest calls Get, but doesn't read the response.
-func askLatest(ctx context.Context, conn *grpc.ClientConn, name string) grpc.ClientStream {
+// getWithoutReading calls Get, but doesn't read the response.
+func getWithoutReading(ctx context.Context, conn *grpc.ClientConn, name string) grpc.ClientStream {
 	s := must.Get(conn.NewStream(ctx, &grpc.StreamDesc{}, api.Messages_Get_FullMethodName))
 	s.SendMsg(&api.GetRequest{Topic: name}) // RecvMsg reports the error
 	return s
@@ -54,23 +59,29 @@ func (r *rig) untilBudget(what string, ok func(budget.Status) bool) {
 	r.Until(what, func() bool { return ok(r.budget.Status()) })
 }
 
+// TestUnreadResponseCountsUntilRevoked checks that a call uses its token's quota for as long as its response is unsent.
+// Revoking the token must close the connection, and free that memory.
 func TestUnreadResponseCountsUntilRevoked(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", 500<<10), "shop/a")
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
 	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
-	conn, q := r.narrow(), &api.GetRequest{Topic: "shop/a"}
-	for range 20 { // a response that was read doesn't count
+	conn, q := r.dialSmallWindow(), &api.GetRequest{Topic: "shop/a"}
+
+	// The quota allows one read at a time. Any number may follow each other, if their responses are read.
+	for range 20 {
 		must.Get(api.NewMessagesClient(conn).Get(shop, q))
 	}
-	unread := askLatest(shop, conn, "shop/a")
+
+	unread := getWithoutReading(shop, conn, "shop/a")
 	must.Get(unread.Header()) // the handler has returned
 	if _, err := api.NewMessagesClient(r.conn).Get(shop, q); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("a second read: %v", err)
 	}
+
 	must.Get(r.access.RevokeToken(t.Context(), &api.TokenName{Name: "shop"}))
-	r.budget.Sweep()
+	r.budget.Sweep() // a revoked call has two sweeps to deliver its error
 	r.budget.Sweep()
 	if err := unread.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
 		t.Errorf("after the revocation: %v", err)
@@ -87,16 +98,22 @@ func TestReadersWaitForRoom(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", size), "shop/a")
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
-	other := t.Context()
-	conn := r.narrow()
+	otherTenant := t.Context()
+	conn := r.dialSmallWindow()
+
+	// Fill the tenant's share of the budget. The calls beyond it get no response yet.
 	var streams []grpc.ClientStream
 	for range readers {
-		s := askLatest(shop, conn, "shop/a")
+		s := getWithoutReading(shop, conn, "shop/a")
 		if streams = append(streams, s); r.budget.Status().UnsentBytes < rigBytes/4 {
 			must.Get(s.Header())
 		}
 	}
-	must.Get(api.NewMessagesClient(r.conn).Get(other, &api.GetRequest{Topic: "shop/a"}))
+
+	// Other tenants are still served.
+	must.Get(api.NewMessagesClient(r.conn).Get(otherTenant, &api.GetRequest{Topic: "shop/a"}))
+
+	// Each response that is read makes room for another.
 	errs := make(chan error)
 	for _, s := range streams {
 		go func() { errs <- s.RecvMsg(&api.Delivery{}) }()
@@ -111,30 +128,37 @@ func TestReadersWaitForRoom(t *testing.T) {
 	}
 }
 
-func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
+// TestOnlyStalledConnectionIsClosed leaves a large response unread on each of two connections. One of them goes on
+// reading the responses of other calls, so it must stay open. The other reads nothing, and must be closed.
+func TestOnlyStalledConnectionIsClosed(t *testing.T) {
 	t.Parallel()
+	const sweepsPerAttempt = 70 // more than the 60 for which the budget tolerates a stall
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", 500<<10), "a")
-	slow, deaf := r.narrow(), r.narrow()
-	paused := askLatest(t.Context(), slow, "a")
-	lost := askLatest(t.Context(), deaf, "a")
-	must.Get(paused.Header())
-	must.Get(lost.Header())
-	r.Until("a connection is closed", func() bool { // the stall begins only when the window is full
-		for range 70 {
-			must.Get(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
+	active, stalled := r.dialSmallWindow(), r.dialSmallWindow()
+	onActive := getWithoutReading(t.Context(), active, "a")
+	onStalled := getWithoutReading(t.Context(), stalled, "a")
+	must.Get(onActive.Header())
+	must.Get(onStalled.Header())
+
+	// Several attempts may be needed, because the stall begins only when the window is full.
+	r.Until("a connection is closed", func() bool {
+		for range sweepsPerAttempt {
+			must.Get(api.NewStreamClient(active).GetStatus(t.Context(), &api.GetStatusRequest{}))
 			r.budget.Sweep()
 		}
 		return r.budget.Status().Closed[budget.Stalled] > 0
 	})
-	if err := paused.RecvMsg(&api.Delivery{}); err != nil {
+
+	if err := onActive.RecvMsg(&api.Delivery{}); err != nil {
 		t.Errorf("the connection that reads: %v", err)
 	}
-	if err := lost.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
+	if err := onStalled.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
 		t.Errorf("the connection that reads nothing: %v", err)
 	}
 }
 
+// TestLargeHealthCheckIsNotRead checks that a caller without a token can't make the node buffer a large request.
 func TestLargeHealthCheckIsNotRead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, false)
@@ -147,7 +171,8 @@ func TestLargeHealthCheckIsNotRead(t *testing.T) {
 	r.Until("the connection is counted", func() bool { return r.budget.Status().Closed[budget.Oversized] == 1 })
 }
 
-// TestRefusalBuildsNoFilters isn't parallel, because it counts allocations.
+// TestRefusalBuildsNoFilters checks that a caller without rights is refused before its filters are parsed. The test
+// isn't parallel, because it counts allocations.
 func TestRefusalBuildsNoFilters(t *testing.T) {
 	r := newRig(t, true)
 	q := &api.SubscribeRequest{}
@@ -165,6 +190,8 @@ func TestRefusalBuildsNoFilters(t *testing.T) {
 	}
 }
 
+// TestTopicsOfAReadAreCounted checks that the budget counts what an open read keeps for each topic that it has
+// delivered.
 func TestTopicsOfAReadAreCounted(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

@@ -63,7 +63,7 @@ func TestBackwardHoldsOnePage(t *testing.T) {
 	}
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
 	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
-	stream := must.Get(api.NewMessagesClient(r.narrow()).Read(shop, pastReads("shop/**")["backward"]))
+	stream := must.Get(api.NewMessagesClient(r.dialSmallWindow()).Read(shop, pastReads("shop/**")["backward"]))
 	next, charged := uint64(count), int64(0)
 	for response, err := stream.Recv(); err != io.EOF; response, err = stream.Recv() {
 		for _, m := range must.Get(response, err).Messages {
