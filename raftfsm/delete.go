@@ -200,7 +200,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 	// An awaited tombstone keeps its exact filter for consumer groups, until a Release command.
 	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
-	if admin := by.PartToAdminister(c.Filter); !admin.Operator() {
+	if admin := by.TokenToAdminister(c.Filter); !admin.Operator() {
 		tombstone.Tenant = uint64(s.access.Tenant(admin).ID)
 	}
 	if c.Erase {

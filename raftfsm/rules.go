@@ -49,7 +49,7 @@ func (f *FSM) setRules(index uint64, c SetRules) error {
 	// The parts of a person's token can belong to several tenants. The part with the right to the first filter counts.
 	tenant := f.state.access.Tenant(by)
 	if len(c.Rules) > 0 {
-		tenant = f.state.access.Tenant(by.PartToAdminister(c.Rules[0].Filter))
+		tenant = f.state.access.Tenant(by.TokenToAdminister(c.Rules[0].Filter))
 	}
 	return f.once(c.ID, tenant.ID, func() error { return f.changeRules(index, c, by, tenant) })
 }

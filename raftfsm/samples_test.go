@@ -35,7 +35,9 @@ var (
 	sampleRevocation = access.Revocation{Certificate: sampleKey, Time: 2}
 	sampleNodeKey    = access.NodeCertificate{Certificate: sampleKey, Node: "n1"}
 
-	sampleCredential = access.Credential{ID: 1, Hash: "by", CommonName: "s1", Subject: "ann", Parts: []access.ID{1, 2}}
+	sampleCredential = access.Credential{
+		ID: 1, Hash: "by", CommonName: "s1", Subject: "ann", GroupTokens: []access.ID{1, 2},
+	}
 
 	sampleUsage = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Tenant: 2, Limit: 3, Bytes: 4, Added: 5}
 	sampleToken = access.Token{

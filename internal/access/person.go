@@ -60,8 +60,9 @@ func (t *Token) Subject() string {
 	return t.person.subject
 }
 
-// Parts returns the tokens of a person's groups. For any other token, it returns that token. Don't change the result.
-func (t *Token) Parts() []*Token {
+// UnderlyingTokens returns the tokens of a person's groups. For any other token, it returns that token. Don't change
+// the result.
+func (t *Token) UnderlyingTokens() []*Token {
 	if t.person == nil {
 		return []*Token{t}
 	}
@@ -72,7 +73,7 @@ func (t *Token) Parts() []*Token {
 // at the time now, in ns since 1970 UTC. If there are none, ByGroups returns nil and no error.
 //
 // The token has the ID, and so the tenant, of the oldest of these tokens. But an operator's token comes before all
-// others. Quotas are those of the token that grants the right in use, which Part returns.
+// others. Quotas are those of the token that grants the right in use, which TokenWithRight returns.
 func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, error) {
 	if !validClaim(subject) {
 		return nil, fmt.Errorf("%w: the subject must have 1 to %d bytes, and no control characters",
@@ -148,14 +149,15 @@ func union(a, b []string) []string {
 	return slices.Compact(all)
 }
 
-// partsOf returns the tokens of a person's credential, or nil if any of them was revoked.
-func (p *Policy) partsOf(c Credential) (tokens []*Token) {
-	wellFormed := validClaim(c.Subject) && len(c.Parts) > 0 && len(c.Parts) <= maxJoined && c.Parts[0] == c.ID
+// groupTokensOf returns the tokens of a person's credential, or nil if any of them was revoked.
+func (p *Policy) groupTokensOf(c Credential) (tokens []*Token) {
+	ids := c.GroupTokens
+	wellFormed := validClaim(c.Subject) && len(ids) > 0 && len(ids) <= maxJoined && ids[0] == c.ID
 	if !wellFormed {
 		return nil
 	}
 
-	for _, id := range c.Parts {
+	for _, id := range ids {
 		t := p.byID[id]
 		if t == nil || t.Group == "" {
 			return nil
@@ -169,7 +171,7 @@ func (p *Policy) partsOf(c Credential) (tokens []*Token) {
 // that administers all its filters, and a right from one group gives no power over the tokens of another.
 func (p *Policy) applyAsPerson(index uint64, by *Token, c Change) (*Policy, error) {
 	var refusal error
-	for _, t := range by.Parts() {
+	for _, t := range by.UnderlyingTokens() {
 		if len(t.Admin) == 0 {
 			continue
 		}
@@ -187,9 +189,9 @@ func (p *Policy) applyAsPerson(index uint64, by *Token, c Change) (*Policy, erro
 	return nil, refusal
 }
 
-// Part returns the first of t.Parts that has a right, or else t. The quotas and limits of that token apply when the
-// caller uses the right. So a person's other groups neither lift nor tighten them.
-func (t *Token) Part(hasRight func(*Token) bool) *Token {
+// TokenWithRight returns the first of t.UnderlyingTokens that has a right, or else t. The quotas and limits of that
+// token apply when the caller uses the right. So a person's other groups neither lift nor tighten them.
+func (t *Token) TokenWithRight(hasRight func(*Token) bool) *Token {
 	if t.person != nil {
 		if i := slices.IndexFunc(t.person.tokens, hasRight); i >= 0 {
 			return t.person.tokens[i]
@@ -198,17 +200,17 @@ func (t *Token) Part(hasRight func(*Token) bool) *Token {
 	return t
 }
 
-// PartToPublish returns the Part for publishing to a topic.
-func (t *Token) PartToPublish(name string) *Token {
-	return t.Part(func(own *Token) bool { return own.publish != nil && own.publish.Match(name) })
+// TokenToPublish returns the TokenWithRight for publishing to a topic.
+func (t *Token) TokenToPublish(name string) *Token {
+	return t.TokenWithRight(func(own *Token) bool { return own.publish != nil && own.publish.Match(name) })
 }
 
-// PartToSubscribe returns the Part for reading what a filter matches.
-func (t *Token) PartToSubscribe(filter string) *Token {
-	return t.Part(func(own *Token) bool { return own.maySubscribe(filter) })
+// TokenToSubscribe returns the TokenWithRight for reading what a filter matches.
+func (t *Token) TokenToSubscribe(filter string) *Token {
+	return t.TokenWithRight(func(own *Token) bool { return own.maySubscribe(filter) })
 }
 
-// PartToAdminister returns the Part for administering what a filter matches.
-func (t *Token) PartToAdminister(filter string) *Token {
-	return t.Part(func(own *Token) bool { return own.Authority(filter) != "" })
+// TokenToAdminister returns the TokenWithRight for administering what a filter matches.
+func (t *Token) TokenToAdminister(filter string) *Token {
+	return t.TokenWithRight(func(own *Token) bool { return own.Authority(filter) != "" })
 }

@@ -71,7 +71,7 @@ func TestChangesByPerson(t *testing.T) {
 	if _, err := next.Apply(10, Change{By: by, Revoke: "child"}); err != nil {
 		t.Error(err)
 	}
-	if tenant := p.Tenant(p.ByCredential(by).PartToAdminister("b/1/**")); tenant.Name != "b" {
+	if tenant := p.Tenant(p.ByCredential(by).TokenToAdminister("b/1/**")); tenant.Name != "b" {
 		t.Errorf("a change below b counts for tenant %s", tenant.Name)
 	}
 	limit := func(name string) *Limit { return &Limit{Scope: Scope{Token: name}, Quota: Quota{Messages: 1}} }

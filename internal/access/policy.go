@@ -12,22 +12,27 @@ import (
 // Policy holds the tokens, quotas and revoked certificates of a cluster. The zero value has none. A Policy is
 // immutable and safe for concurrent use.
 //
-// A caller gets its token with a secret, a client certificate, or single sign-on. A fleet is one token for all
-// certificates whose names have some prefix. A person is a caller with single sign-on, whose token joins those of the
-// person's groups.
+// A caller gets its token in one of three ways:
+//   - It shows the token's secret.
+//   - It shows a client certificate with the token's name. A fleet's token is shared by all certificates whose names
+//     have some prefix: "sensor-*" serves sensor-1 and sensor-2.
+//   - It signs in with an OpenID Connect provider, and is then called a person. The provider says in which groups the
+//     person is, and the policy can have tokens for each group. The person gets a temporary token with the rights of
+//     all of them. For example, a member of the groups "billing" and "support" may read what either may read.
 type Policy struct {
 	tokens   []*Token         // oldest first, so parents come before their children
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
 	defaults Quota            // for new tenants
 
-	certificates certificates
+	certificates certificates // those that are revoked, and those of the nodes
 
 	// Indexes of tokens, which newPolicy builds. They aren't saved in snapshots.
-	byID           map[ID]*Token
-	byName, byHash map[string]*Token
-	byPublicKey    map[string]*Token
-	fleets         map[string]*Token // by the prefix of their certificates' names
-	byGroup        map[string][]*Token
+	byID        map[ID]*Token
+	byName      map[string]*Token
+	byHash      map[string]*Token   // by the hash of their secret
+	byPublicKey map[string]*Token   // by the key that verifies the end users' tokens which they sign
+	fleets      map[string]*Token   // by the prefix of their certificates' names
+	byGroup     map[string][]*Token // by the OpenID Connect group whose members get their rights
 }
 
 func newPolicy(tokens []*Token, subtrees map[string]Limit, defaults Quota) *Policy {
@@ -96,14 +101,15 @@ type Credential struct {
 	CommonName string `json:"common_name,omitzero"`
 	// Subject is the identity provider's ID of the caller, if that is a person.
 	Subject string `json:"subject,omitzero"`
-	// Parts lists the tokens of a person's groups, beginning with ID. Copies share the list, so don't change it.
-	Parts []ID `json:"parts,omitempty"`
+	// GroupTokens lists the tokens from which a person has their rights, or is empty for other callers. The first one is
+	// also in the field ID. Copies of the credential share the list, so don't change it.
+	GroupTokens []ID `json:"parts,omitempty"`
 }
 
 // Equal reports whether all fields of two credentials are the same.
 func (c Credential) Equal(other Credential) bool {
 	return c.ID == other.ID && c.Hash == other.Hash && c.CommonName == other.CommonName &&
-		c.Subject == other.Subject && slices.Equal(c.Parts, other.Parts)
+		c.Subject == other.Subject && slices.Equal(c.GroupTokens, other.GroupTokens)
 }
 
 // Encode returns the credential as JSON, for another node.
@@ -123,7 +129,7 @@ func DecodeCredential(encoded []byte) (c *Credential) {
 // Credential returns what identifies t until it is rotated or revoked.
 func (t *Token) Credential() Credential {
 	if t.person != nil {
-		return Credential{ID: t.ID, Subject: t.person.subject, Parts: t.person.ids}
+		return Credential{ID: t.ID, Subject: t.person.subject, GroupTokens: t.person.ids}
 	}
 	return Credential{ID: t.ID, Hash: t.Hash, CommonName: t.commonName}
 }
@@ -135,9 +141,9 @@ func (p *Policy) ByCredential(c Credential) *Token {
 	}
 
 	t := p.ByID(c.ID)
-	if t.Group != "" {
-		joined, _ := join(c.Subject, p.partsOf(c)) // nil after an error
-		return joined
+	if isPerson := t.Group != ""; isPerson {
+		combined, _ := join(c.Subject, p.groupTokensOf(c)) // nil after an error
+		return combined
 	}
 	return t.forName(c.CommonName)
 }
@@ -150,8 +156,8 @@ func (p *Policy) Accepts(c Credential) bool {
 		return false
 	case t.isFleet(): // a newer token may have taken the certificate out of the fleet
 		return p.forCertificate(c.CommonName) == t
-	case t.Group != "":
-		return p.partsOf(c) != nil
+	case t.Group != "": // a person's credential ends when any of its tokens is revoked
+		return p.groupTokensOf(c) != nil
 	}
 	return c.Equal(t.Credential())
 }
@@ -204,8 +210,11 @@ func (p *Policy) descends(t, ancestor *Token) bool {
 	return ancestor == Root
 }
 
+// manages reports whether the token "by" may see t: it is an operator's, or t itself, or one of t's ancestors. For a
+// person, the token of any group counts.
 func (p *Policy) manages(by, t *Token) bool {
-	return by.Operator() || slices.ContainsFunc(by.Parts(), func(own *Token) bool { return p.descends(t, own) })
+	isAncestor := func(own *Token) bool { return p.descends(t, own) }
+	return by.Operator() || slices.ContainsFunc(by.UnderlyingTokens(), isAncestor)
 }
 
 // savedPolicy is a Policy in a snapshot.

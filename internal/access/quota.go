@@ -111,7 +111,7 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 
 	for _, t := range p.tokens {
 		limited := func(own *Token) bool { return p.descends(own, t) }
-		if t.Quota != (Quota{}) && (by.Operate || p.manages(by, t) || slices.ContainsFunc(by.Parts(), limited)) {
+		if t.Quota != (Quota{}) && (by.Operate || p.manages(by, t) || slices.ContainsFunc(by.UnderlyingTokens(), limited)) {
 			out = append(out, Limit{Scope: Scope{Token: t.Name}, Quota: t.Quota})
 		}
 	}

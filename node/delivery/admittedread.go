@@ -97,10 +97,11 @@ func (a *AdmittedRead) currentLimits() []access.Limit {
 	return a.limits
 }
 
-// payers returns the tokens whose quotas apply to the read. Only a person can have several; see access.Token.Part.
+// payers returns the tokens whose quotas apply to the read. Only a person can have several; see
+// access.Token.TokenWithRight.
 func (a *AdmittedRead) payers() (ids []access.ID) {
 	for _, f := range a.filters {
-		if id := a.token.PartToSubscribe(f).ID; !slices.Contains(ids, id) {
+		if id := a.token.TokenToSubscribe(f).ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}

@@ -110,12 +110,12 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 }
 
 // payersOf returns the tokens whose quotas apply to a batch. Only a person (a caller for whom an identity provider
-// vouches) can have several: those of their groups at the provider. See access.Token.Part.
+// vouches) can have several: those of their groups at the provider. See access.Token.TokenWithRight.
 func payersOf(t *access.Token, b *message.Batch) []access.ID {
 	var ids []access.ID
 	if t.Subject() != "" {
 		for _, name := range b.Topics {
-			if id := t.PartToPublish(borrow(name)).ID; !message.IsRegister(name) && !slices.Contains(ids, id) {
+			if id := t.TokenToPublish(borrow(name)).ID; !message.IsRegister(name) && !slices.Contains(ids, id) {
 				ids = append(ids, id)
 			}
 		}

@@ -74,7 +74,7 @@ type auditToken struct {
 
 // auditTokens returns the value of auditRecord.Tokens. It names the caller even if its token has just been revoked.
 func auditTokens(p *access.Policy, t *access.Token) (out []auditToken) {
-	for _, t := range t.Parts() {
+	for _, t := range t.UnderlyingTokens() {
 		for ; t != nil && t != access.Root; t = p.ByID(t.Parent) {
 			if next := (auditToken{t.ID, t.Name}); !slices.Contains(out, next) {
 				out = append(out, next)

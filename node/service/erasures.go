@@ -95,7 +95,7 @@ func (s *Caller) ownFilters(list []raftfsm.Erasure) (out []string) {
 	p := s.policy()
 	for _, e := range list {
 		owns := func(t *access.Token) bool { return p.Tenant(t).ID == e.Tenant && t.CheckAdmin(e.Filters[0]) == nil }
-		if len(out) < maxListedFilters && (s.token.Operator() || slices.ContainsFunc(s.token.Parts(), owns)) {
+		if len(out) < maxListedFilters && (s.token.Operator() || slices.ContainsFunc(s.token.UnderlyingTokens(), owns)) {
 			out = append(out, e.Filters[0])
 		}
 	}

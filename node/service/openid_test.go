@@ -91,7 +91,7 @@ func TestPersonSeesTheErasuresOfEachTenant(t *testing.T) {
 	r.group("tenant", adminOf("a/**"))
 	r.group("rival", adminOf("a/**"))
 	alice := r.person("alice", "staff", "tenant")
-	queue := []raftfsm.Erasure{{Filters: []string{"a/1"}, Tenant: alice.token.PartToAdminister("a/1").ID}}
+	queue := []raftfsm.Erasure{{Filters: []string{"a/1"}, Tenant: alice.token.TokenToAdminister("a/1").ID}}
 	for s, want := range map[*Caller]string{alice: "a/1", r.person("bob", "staff", "rival"): ""} {
 		if got := strings.Join(s.ownFilters(queue), " "); got != want {
 			t.Errorf("%s sees %q, want %q", s.who, got, want)
