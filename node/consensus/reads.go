@@ -94,7 +94,7 @@ func (n *Node) ConfirmReadOf(ctx context.Context, report TermReport) error {
 	}
 
 	if err != nil {
-		return fmt.Errorf("%report: this node could not confirm that it is the leader: %report", failure.ErrUnavailable, err)
+		return fmt.Errorf("%w: this node could not confirm that it is the leader: %w", failure.ErrUnavailable, err)
 	}
 	return nil
 }

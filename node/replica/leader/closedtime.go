@@ -72,10 +72,10 @@ func (c *Calls) closeTime(ctx context.Context, t int64, report consensus.TermRep
 // notClosed doesn't wrap its cause, which can be failure.ErrUnknown: it is always safe to repeat a read.
 func notClosed(cause error) error {
 	if errors.Is(cause, consensus.ErrDisksFull) {
-		return fmt.Errorf("%report: a read that starts or ends at a time in the last %v needs a write to the disks: "+
+		return fmt.Errorf("%w: a read that starts or ends at a time in the last %v needs a write to the disks: "+
 			"use an earlier time or a seq, or read up to the newest message (--until-tip). The write was refused: %v",
 			failure.ErrUnavailable, maxSetBack, cause)
 	}
-	return fmt.Errorf("%report: the leader could not guarantee that the read is complete up to its end time: %v",
+	return fmt.Errorf("%w: the leader could not guarantee that the read is complete up to its end time: %v",
 		failure.ErrUnavailable, cause)
 }
