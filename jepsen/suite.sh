@@ -94,7 +94,7 @@ case $name in
     run deploy/release -timeout 20m -v ./... "$@" ;;
   retention) ## six sets of policies run for five scaled-down weeks on small disks, which then fill up (Linux)
     run jepsen/e2e -timeout 30m -parallel 6 -v -run 'TestRetention$' . -weeks "$@" ;;
-  rolling) ## three nodes restart in turn under load, each at a new address (Linux); ARGS='-down 30s -kill'
+  rolling) ## three nodes restart in turn under load, each at a new address (Linux); ARGS='-kill -serve 3s'
     run jepsen/e2e -timeout 30m -v -run 'TestRolling$' . -down 30s -rate 2000 "$@" ;;
   upgrade) ## a cluster is upgraded from OLD=COMMIT to this tree under load
     [ -n "${OLD-}" ] || { echo 'missing the version to upgrade from. Usage: make suite NAME=upgrade OLD=COMMIT'; exit 2; }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/backup"
 )
 
@@ -27,7 +29,7 @@ func TestBackupUnderLoad(t *testing.T) {
 	for i := range 3 {
 		c := single(t, t.TempDir())
 		c.ID, c.SegmentBytes = fmt.Sprintf("n%d", i+1), minSegmentBytes
-		c.ElectionTimeout = 2 * time.Second // a busy machine must not cost the leader its lease
+		c.ElectionTimeout = 2 * time.Second // elections must be rare, because they excuse a failed backup
 		if i > 0 {
 			c.BootstrapExpect, c.Join = 0, []string{gossip}
 		}
@@ -42,6 +44,13 @@ func TestBackupUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer from.Close()
+
+	// On a busy machine, the leader can lose its lease, and a backup can fail until there is a new one.
+	currentTerm := func() uint64 {
+		publish(t, clients[0], "probe", "x") // waits for a leader
+		return must.Get(admin.New(from).Status(t.Context(), addresses[0])).RaftTerm
+	}
+	firstTerm := currentTerm()
 
 	var publishing sync.WaitGroup
 	// Each backup lets the publisher send a limited number of batches. Otherwise, on a busy machine, each backup could
@@ -68,11 +77,17 @@ func TestBackupUnderLoad(t *testing.T) {
 		for len(allowed) < cap(allowed) {
 			allowed <- struct{}{}
 		}
-		took, err := backup.Take{To: disk.OS(dir), Source: admin.New(from)}.Run(t.Context())
-		if err != nil {
-			t.Fatal(err)
+		for deadline := time.Now().Add(patience); ; {
+			took, err := backup.Take{To: disk.OS(dir), Source: admin.New(from)}.Run(t.Context())
+			if err == nil {
+				return took
+			}
+			duringElection := errors.Is(err, client.ErrUnavailable) && currentTerm() > firstTerm
+			if !duringElection || time.Now().After(deadline) {
+				t.Fatal(err)
+			}
+			t.Logf("trying again after an election: %v", err)
 		}
-		return took
 	}
 	last, kept := take(), 0
 	for round := 0; round < 6 || last.Seq < 4000; round++ {

@@ -82,6 +82,7 @@ func newProcess(c Config) *process {
 		log:       c.logger(filter),
 		logFilter: filter,
 		started:   time.Now(),
+		after:     time.After,
 		recheck:   wait.NewSignal(),
 		reloadTLS: wait.NewSignal(),
 	}
@@ -114,6 +115,7 @@ type process struct {
 	logFilter *logFilter
 	started   time.Time
 	addresses Addresses
+	after     func(time.Duration) <-chan time.Time // times the shutdown: time.After, except in tests
 
 	// The method open sets these parts.
 	dir       *datadir.Dir
@@ -213,7 +215,7 @@ func (p *process) await(ended <-chan error) error {
 	select {
 	case err := <-ended:
 		return err
-	case <-time.After(p.config.ShutdownTimeout):
+	case <-p.after(p.config.ShutdownTimeout):
 		err := fmt.Errorf("the node did not stop within %v (--shutdown-timeout) and was cut off while waiting for %s; "+
 			"no acknowledged message is lost", p.config.ShutdownTimeout, p.stopStep.Load())
 		if failure := p.failure.Load(); failure != nil {

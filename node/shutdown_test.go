@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/wait"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/replica/datadir"
 
@@ -16,6 +17,7 @@ import (
 )
 
 // TestStopDespiteClients checks that silent connections and unfinished handshakes don't delay the shutdown.
+// gRPC waits two minutes for a handshake, so the node reaches its ShutdownTimeout unless it closes these connections.
 func TestStopDespiteClients(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -34,19 +36,15 @@ func TestStopDespiteClients(t *testing.T) {
 			}
 		}
 	}
-	begun := time.Now()
 	if err := stop(); err != nil {
 		t.Error(err)
-	}
-	if took := time.Since(begun); took > patience/2 { // 2 s on a machine with nothing else to do
-		t.Errorf("it took %v", took)
 	}
 }
 
 // TestShutdownTimeout checks that a hanging shutdown ends in time, and that the error names the cause.
 func TestShutdownTimeout(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	p := &process{config: single(t, t.TempDir()), ctx: ctx}
+	p := &process{config: single(t, t.TempDir()), ctx: ctx, after: time.After}
 	p.log = p.config.logger(newLogFilter())
 	p.config.ShutdownTimeout = 10 * time.Millisecond
 	p.stopStep.Store("a disk that hangs")
@@ -64,8 +62,10 @@ func TestShutdownTimeout(t *testing.T) {
 func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
-	c.ShutdownTimeout, c.ConnectionBytes = 5*time.Second, 64<<20 // enough time to save the refusal on a busy disk
+	c.ShutdownTimeout, c.ConnectionBytes = patience, 64<<20
 	p := newProcess(c)
+	timeUp := make(chan time.Time, 1) // the test decides when ShutdownTimeout has passed
+	p.after = func(time.Duration) <-chan time.Time { return timeUp }
 
 	hanging, release, closed := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	hang := func(any, context.Context, func(any) error, grpc.UnaryServerInterceptor) (any, error) {
@@ -86,11 +86,19 @@ func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	go conn(t, (<-ready).API).Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
 	<-hanging
 
+	const step = "clients to receive their last responses"
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
 	p.replica.Fail(raftlog.ErrForked)
+	if !wait.Until(ctx, time.Millisecond, func() bool { return p.stopStep.Load() == step }) {
+		t.Fatalf("the shutdown waits for %s", p.stopStep.Load())
+	}
+
+	timeUp <- time.Now()
 	select {
 	case err := <-ended:
-		wants(t, err.Error(), "--shutdown-timeout", raftlog.ErrForked.Error(), "clients to receive their last responses")
-	case <-time.After(patience):
+		wants(t, err.Error(), "--shutdown-timeout", raftlog.ErrForked.Error(), step)
+	case <-ctx.Done():
 		t.Error("the node keeps running")
 	}
 	if datadir.CheckRefusal(c.Dir) == nil {

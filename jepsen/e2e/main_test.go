@@ -22,7 +22,7 @@ var (
 	gap    = flag.Duration("gap", 0,
 		"fail TestLife and TestMembers if a publisher waits longer for an answer (0: any time)")
 	down  = flag.Duration("down", 0, "run TestRolling, with this downtime for each node")
-	serve = flag.Duration("serve", 3*time.Second,
+	serve = flag.Duration("serve", 0,
 		"fail TestRolling if a node serves later after its start (0: any time)")
 	kill     = flag.Bool("kill", false, "in TestRolling, switch the machines off instead of stopping the nodes")
 	seed     = flag.Uint64("seed", 1, "seed of all random choices")

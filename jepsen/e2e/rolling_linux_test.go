@@ -34,7 +34,10 @@ const (
 var progress = regexp.MustCompile(`: [0-9.]+ %.*`)
 
 // TestRolling restarts one node after the other under load. Each comes back at a new address. If there are network
-// namespaces, the old address drops packets. Each node must serve soon after its start, and no client may get an error.
+// namespaces, the old address drops packets. Each node must serve again, and no client may get an error.
+//
+// The test logs how long each start takes. That depends on the machine, so only -serve sets a limit. Tests in virtual
+// time check that a node doesn't wait for a backoff, such as TestBackAfterOutage in package replica.
 func TestRolling(t *testing.T) {
 	if *down == 0 {
 		t.Skip("use make suite NAME=rolling")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/api"
@@ -14,8 +15,12 @@ import (
 // TestIdleSlotsCountTheirFilters has a member that makes no subscriptions. The node still watches each of its slots.
 func TestIdleSlotsCountTheirFilters(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testIdleSlotsCountTheirFilters)
+}
+
+func testIdleSlotsCountTheirFilters(t *testing.T) {
 	const slots, filters, leastBytesPerFilter = 16, 200, 1 << 10
-	r := newRig(t, true)
+	r := newInMemoryRig(t)
 	shop := r.token(t.Context(), "shop", &api.Rights{Admin: []string{"shop/**"}})
 	config := &api.GroupConfig{Name: "shop/g", Slots: slots}
 	for i := range filters {

@@ -33,6 +33,7 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -69,6 +70,23 @@ func newRig(t testing.TB, bootstrap bool) *rig {
 
 // serve starts a server for a node. The function forward can be nil if the node is alone.
 func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
+	r := newServer(t, node, forward)
+	r.listen()
+	return r
+}
+
+// newInMemoryRig is newRig for a test in virtual time, which doesn't advance while a goroutine waits for a socket.
+func newInMemoryRig(t testing.TB) *rig {
+	r := newServer(t, servicetest.Solo(t, true), nil)
+	l := bufconn.Listen(1 << 20)
+	r.serveOn(l, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+		return l.DialContext(ctx)
+	}))
+	return r
+}
+
+// newServer returns a rig that doesn't listen yet.
+func newServer(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
 	r := &rig{Node: node, t: t}
 	r.members = func() []*api.MemberStatus {
 		return []*api.MemberStatus{
@@ -87,7 +105,6 @@ func serve(t testing.TB, node *servicetest.Node, forward service.Forward) *rig {
 		ID: r.ID(), Cluster: r.State().Cluster, Directory: func() (none members.Directory) { return none },
 	}
 	r.server = New(Options{Service: r.service, Self: self})
-	r.listen()
 	return r
 }
 
@@ -96,10 +113,14 @@ func (r *rig) listen() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+	r.serveOn(l)
+}
+
+func (r *rig) serveOn(l net.Listener, options ...grpc.DialOption) {
 	served := make(chan struct{})
 	go func() { defer close(served); r.server.Serve(countingListener{l, r.budget}) }()
-	conn, err := grpc.NewClient(l.Addr().String(),
-		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient("passthrough:///"+l.Addr().String(), append(api.DialOptions(), options...)...)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -169,9 +169,19 @@ func TestSourceThatNeverWorks(t *testing.T) {
 		"no such file":       client.TokenFile(filepath.Join(t.TempDir(), "missing")),
 	} {
 		app := c.Dial(client.Options{TokenSource: source, ConnectTimeout: 100 * time.Millisecond})
-		_, err := app.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"a/**"}})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		defer cancel()
+
+		// Connect first. After that, ConnectTimeout only limits how long the client asks its source again, and a slow
+		// machine can't make it report that no node was reached.
+		c.until("a single call fails with "+want, func() bool {
+			_, err := app.Get(ctx, "a/n", client.GetOptions{})
+			return err != nil && strings.Contains(err.Error(), want)
+		})
+
+		_, err := app.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/**"}})
+		if gaveUp := err != nil && ctx.Err() == nil; !gaveUp || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want the client to give up with %s", err, want)
 		}
 	}
 }
