@@ -27,7 +27,9 @@ import (
 
 const splitLong = `Compaction distributes the topics over data files, which are called stores. This command compares
 two ways to do that for the same messages: by the first three levels of the topic names, and
-adaptively by the volume of each subtree, which is what Chorale does.
+adaptively by the volume of each subtree, which is what Chorale does. More stores waste less with
+any split, so the first comparison allows both the same number. The results for the number of
+stores that a node makes, or that you set with --stores, come next.
 
 The command measures waste, or read amplification: the bytes of other topics that a client must
 read to get the messages of one topic. It calculates the waste for two kinds of reader. The first
@@ -201,11 +203,11 @@ func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entri
 	}
 
 	settings := p.settings
-	storesNote := "The adaptive split uses as many data files (stores) as a real node would. --stores sets the number."
+	storesNote := "Chorale's split has as many data files (stores) as a real node would make. --stores sets the number."
 	if p.stores > 0 {
 		settings.StoreBytes = 1 // so that only the number of stores limits the split
 		settings.MaxStores = p.stores
-		storesNote = fmt.Sprintf("The adaptive split has at most %d data files (stores). "+
+		storesNote = fmt.Sprintf("Chorale's split has at most %d data files (stores). "+
 			"A real node would choose by data size.", p.stores)
 	}
 	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
@@ -286,10 +288,10 @@ func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
 		for _, store := range r.Stores[1:] {
 			cuts = append(cuts, store.FirstTopic)
 		}
-		return cuts, fmt.Sprintf("The adaptive split is the node's split of the seqs %d to %d, applied to all messages.",
+		return cuts, fmt.Sprintf("Chorale's split is the node's split of the seqs %d to %d, applied to all messages.",
 			r.FirstSeq, r.LastSeq)
 	}
-	return nil, "Readers use no compacted files yet, so the adaptive split is shown as one data file (store)."
+	return nil, "Readers use no compacted files yet, so Chorale's split is shown as one data file (store)."
 }
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.

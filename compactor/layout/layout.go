@@ -63,10 +63,10 @@ type Comparison struct {
 	Notes  []string `json:"notes,omitempty"`
 	// Readers is the number of topics that were measured.
 	Readers int `json:"readers"`
-	// Waste begins with the readers of whole stores: three levels, and then adaptive. If three levels make more stores,
-	// an adaptive split with that limit is next. The readers of blocks come last.
+	// Waste begins with the readers of whole stores: three levels, and then adaptive with up to as many stores. The
+	// history's own adaptive split is next, if it has another number of stores. The readers of blocks come last.
 	Waste []Waste `json:"waste"`
-	// Stores are those of the adaptive split. Three levels can have too many for a list.
+	// Stores are those of the history's own adaptive split. Three levels can have too many for a list.
 	Stores []Store `json:"adaptive_stores"`
 	Root   Cell    `json:"root"`
 }
@@ -108,6 +108,13 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	adaptive := newSplit(h.Volumes, h.Cuts)
 	readers := sample(h.Volumes, h.MaxReaders)
 
+	// More stores waste less with any algorithm, so the first comparison allows both splits the same number.
+	equal := adaptive
+	countsDiffer := len(adaptive.stores) != len(fixed.stores)
+	if countsDiffer {
+		equal = newSplit(h.Volumes, adaptiveCuts(h.Volumes, len(fixed.stores)))
+	}
+
 	c := Comparison{Stream: h.Name, Notes: h.Notes, Readers: len(readers), Stores: adaptive.stores}
 	include := func(reads, split string, stores int, explain Explain) {
 		if explain != nil {
@@ -116,11 +123,9 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	}
 
 	include("whole stores", "three levels", len(fixed.stores), fixed.explain)
-	include("whole stores", "adaptive", len(adaptive.stores), adaptive.explain)
-	if len(fixed.stores) > len(adaptive.stores) {
-		// More stores waste less with any algorithm, so a fair comparison allows the same number.
-		equal := newSplit(h.Volumes, adaptiveCuts(h.Volumes, len(fixed.stores)))
-		include("whole stores", "adaptive", len(equal.stores), equal.explain)
+	include("whole stores", "adaptive", len(equal.stores), equal.explain)
+	if countsDiffer {
+		include("whole stores", "adaptive", len(adaptive.stores), adaptive.explain)
 	}
 	include("blocks", "adaptive", len(adaptive.stores), h.Explain)
 	include("blocks", "no split", 1, h.ExplainUnsplit)
@@ -129,7 +134,7 @@ func Compare(ctx context.Context, h History) (Comparison, error) {
 	if err != nil {
 		return Comparison{}, err
 	}
-	c.Root = newTree(h.Volumes, fixed, adaptive, wasted)
+	c.Root = newTree(h.Volumes, fixed, equal, adaptive, wasted)
 	return c, nil
 }
 

@@ -73,6 +73,29 @@ func TestFourMeasures(t *testing.T) {
 	}
 }
 
+// TestEqualStoresComeFirst gives the history fewer stores than three levels make, as many, and more.
+func TestEqualStoresComeFirst(t *testing.T) {
+	volumes := []Volume{{"a/a/a/x", 100}, {"a/a/a/y", 100}, {"b/b/b/x", 100}, {"b/b/b/y", 100}}
+	for _, test := range []struct {
+		cuts []string
+		want []int // the stores of each result; the last one is for blocks
+	}{
+		{nil, []int{2, 2, 1, 1}},
+		{[]string{"a/a/a/y"}, []int{2, 2, 2}},
+		{[]string{"a/a/a/y", "b/b/b/x"}, []int{2, 2, 3, 3}},
+	} {
+		c := compare(t, History{Volumes: volumes, Cuts: test.cuts})
+
+		var got []int
+		for _, w := range c.Waste {
+			got = append(got, w.Stores)
+		}
+		if drawn := c.Root.EqualAdaptive.Last; !slices.Equal(got, test.want) || drawn != 2 {
+			t.Errorf("cuts %q: got %v stores and a tree with %d, want %v and 2", test.cuts, got, drawn, test.want)
+		}
+	}
+}
+
 // TestArticle writes a hundredth of the article's tree.
 func TestArticle(t *testing.T) {
 	volumes := slices.Clone(ArticleTree)
@@ -131,7 +154,7 @@ func TestLargeTree(t *testing.T) {
 	if cells > detail || topicsByStore != [2]int{8, 19_993} {
 		t.Errorf("got %d cells, with %v topics in the stores", cells, topicsByStore)
 	}
-	if equal := c.Waste[2]; equal.Stores != len(volumes) || equal.Sum.Wasted != 0 {
+	if equal := c.Waste[1]; equal.Stores != len(volumes) || equal.Sum.Wasted != 0 {
 		t.Errorf("with as many stores as three levels: got %+v, want a store for each topic", equal)
 	}
 	if calls := c.Waste[3].Sum.Wasted; c.Readers != 100 || calls != 100 {

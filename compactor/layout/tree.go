@@ -16,7 +16,10 @@ type Cell struct {
 	Bytes  uint64 `json:"bytes"`
 
 	ThreeLevels Placement `json:"three_levels"`
-	Adaptive    Placement `json:"adaptive"`
+	// EqualAdaptive is for the adaptive split with up to as many stores as three levels make.
+	EqualAdaptive Placement `json:"equal_adaptive"`
+	// Adaptive is for the history's own adaptive split.
+	Adaptive Placement `json:"adaptive"`
 
 	// Wasted has an element for each of Comparison.Waste, if the cell is a single topic that was measured.
 	Wasted []uint64 `json:"wasted_bytes,omitempty"`
@@ -33,14 +36,14 @@ type Placement struct {
 
 // tree builds cells. The arguments from and to of its methods stand for volumes[from:to].
 type tree struct {
-	volumes         []Volume
-	fixed, adaptive split
-	wasted          map[string][]uint64
-	bytesBefore     []uint64 // prefix sums of the volumes
+	volumes                []Volume
+	fixed, equal, adaptive split
+	wasted                 map[string][]uint64
+	bytesBefore            []uint64 // prefix sums of the volumes
 }
 
-func newTree(volumes []Volume, fixed, adaptive split, wasted map[string][]uint64) Cell {
-	t := tree{volumes: volumes, fixed: fixed, adaptive: adaptive, wasted: wasted, bytesBefore: []uint64{0}}
+func newTree(volumes []Volume, fixed, equal, adaptive split, wasted map[string][]uint64) Cell {
+	t := tree{volumes: volumes, fixed: fixed, equal: equal, adaptive: adaptive, wasted: wasted, bytesBefore: []uint64{0}}
 	for i, v := range volumes {
 		t.bytesBefore = append(t.bytesBefore, t.bytesBefore[i]+v.Bytes)
 	}
@@ -91,7 +94,7 @@ func (t tree) subtreeEnd(from, to, depth int) int {
 	return end
 }
 
-// small reports whether some topics can be drawn as one cell. Such a cell never hides a cut of the adaptive split.
+// small reports whether some topics can be drawn as one cell. Such a cell never hides one of History.Cuts.
 func (t tree) small(from, to int) bool {
 	inOneStore := t.adaptive.storeOf[from] == t.adaptive.storeOf[to-1]
 	return len(t.volumes) > detail && inOneStore && t.bytes(from, to) <= t.bytes(0, len(t.volumes))/detail
@@ -101,9 +104,10 @@ func (t tree) bytes(from, to int) uint64 { return t.bytesBefore[to] - t.bytesBef
 
 func (t tree) cell(from, to int) Cell {
 	return Cell{
-		Topics:      to - from,
-		Bytes:       t.bytes(from, to),
-		ThreeLevels: t.fixed.placement(from, to),
-		Adaptive:    t.adaptive.placement(from, to),
+		Topics:        to - from,
+		Bytes:         t.bytes(from, to),
+		ThreeLevels:   t.fixed.placement(from, to),
+		EqualAdaptive: t.equal.placement(from, to),
+		Adaptive:      t.adaptive.placement(from, to),
 	}
 }

@@ -39,7 +39,7 @@ func tipLabel(selectivity float64) string { return fmt.Sprintf("tip, %g %%", 100
 
 // splitLabels names the results of `chorale split` for the sample stream, in the order of layout.Comparison.Waste.
 var splitLabels = []string{
-	"whole stores, three levels", "whole stores, adaptive", "whole stores, adaptive with as many stores",
+	"whole stores, three levels", "whole stores, adaptive with as many stores", "whole stores, adaptive",
 	"blocks, adaptive", "blocks, no split",
 }
 

@@ -292,8 +292,8 @@ func splitTable(r *record) string {
 	t := markdownTable{{"the reader decodes", "split", "stores", "waste of all readers together", "waste of the worst"}}
 	for i, titles := range [][2]string{ // in the order of splitLabels
 		{"whole stores", "by three levels"},
-		{"whole stores", "adaptive, with as many stores as a node makes"},
 		{"whole stores", "adaptive, with as many stores as three levels make"},
+		{"whole stores", "adaptive, with as many stores as a node makes"},
 		{"only blocks with its topic", "adaptive, with as many stores as a node makes"},
 		{"only blocks with its topic", "none"},
 	} {

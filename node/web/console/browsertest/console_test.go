@@ -194,8 +194,9 @@ func (v visit) useCharts() {
 }
 
 func (v visit) useSplits() {
-	v.see(".pair", "Split by three levels: 3 stores...Adaptive split: 1 store")
-	v.see(".measures", "Waste for one topic...Sum of waste...Most waste...Worst ratio")
+	v.see(".pair", "Split by three levels: 3 stores...Adaptive split: 3 stores")
+	v.see("main", "Worst ratio...Chorale's split: 1 store")
+	v.see(".measures", "Sum of waste...Most waste...Worst ratio...Waste for one topic")
 	v.audit("split")
 	v.tabTo("npm-cli")
 	v.press(input.Enter)

@@ -23,8 +23,20 @@ const splits = [
     title: "Split by three levels",
     about: "Topics with the same first three levels share a store."
   },
-  {key: "adaptive", title: "Adaptive split", about: "A busy topic gets its own store, and quiet neighbours share one."},
+  {
+    key: "equal_adaptive",
+    title: "Adaptive split",
+    about: "A busy topic gets its own store, and quiet neighbours share one."
+  },
+  {
+    key: "adaptive",
+    title: "Chorale's split",
+    about: "The adaptive split with the number of stores that a node makes, or that --stores sets."
+  },
 ];
+
+// The first two splits may make the same number of stores. The third only exists if Chorale's has another number.
+const hasThirdSplit = (waste) => waste[2]?.reads === "whole stores";
 
 // showSplitsPage fills the page of "chorale split --html".
 export function showSplitsPage(comparison) {
@@ -49,7 +61,11 @@ export function showSplitsPage(comparison) {
       },
     }),
   };
-  const draw = () => update(content, charts(comparison, view), wasteCard(comparison, view.topic));
+  function draw() {
+    const {toolbar, chart} = charts(comparison, view);
+    update(content, toolbar, h("div.pair", chart(0), chart(1)), wasteCard(comparison, view.topic),
+      hasThirdSplit(waste) && chart(2));
+  }
 
   document.title = `${stream}, split in two ways`;
   const total = `${plural(root.topics, "topic")} with ${decimalBytes(root.bytes)} before compression.`;
@@ -76,21 +92,24 @@ function subtreeAt(cell, path) {
   return child ? subtreeAt(child, path) : cell;
 }
 
+// charts returns the toolbar, and a function that draws the split with an index.
 function charts({root, waste}, view) {
   const top = subtreeAt(root, view.path);
   const toScale = top.topics > maxRows;
   const heightOf = (cell) => (toScale ? chartHeight * cell.bytes / top.bytes : rowHeight * cell.topics);
 
-  const chart = ({key, title, about}, i) => card(`${title}: ${plural(waste[i].stores, "store")}`, about,
-    h("div.icicle", {role: "group", "aria-label": title, style: {height: `${heightOf(top)}px`}},
-      treeBoxes(top, key, heightOf, view), storeBoxes(top, key, heightOf)));
+  function chart(i) {
+    const {key, title, about} = splits[i];
+    return card(`${title}: ${plural(waste[i].stores, "store")}`, about,
+      h("div.icicle", {role: "group", "aria-label": title, style: {height: `${heightOf(top)}px`}},
+        treeBoxes(top, key, heightOf, view), storeBoxes(top, key, heightOf)));
+  }
 
   const legend = toScale ? "Height is size, colour is the store, and stripes are many small stores."
                          : "Each row is a topic, and its colour is its store.";
-  return [
-    h("div.toolbar", crumbs(view.path, (path) => view.linkTo({path})), soft(legend, " Click a subtree to zoom in.")),
-    h("div.pair", splits.map(chart)),
-  ];
+  const toolbar =
+    h("div.toolbar", crumbs(view.path, (path) => view.linkTo({path})), soft(legend, " Click a subtree to zoom in."));
+  return {toolbar, chart};
 }
 
 // box draws a rectangle in the colour of its store. If it has several stores, it is striped, unless it is "divided":
@@ -194,11 +213,8 @@ function wasteCard({root, readers, waste}, topic) {
   const ratio = (cost) => `${digits(1 + cost.wasted_bytes / Math.max(cost.wanted_bytes, 1))}×`;
   const measured = readers < root.topics ? `a sample of ${plural(readers, "topic")}` : "each topic";
 
+  // The single topic comes last, because either split can be the better one for it.
   const measures = [
-    {
-      title: figure("Waste for one topic", `${topic.name} (${decimalBytes(topic.bytes)})`),
-      value: (_, i) => figure(decimalBytes(topic.wasted_bytes[i])),
-    },
     {
       title: figure("Sum of waste", `if ${measured} is read once`),
       value: (w) => figure(decimalBytes(w.sum.wasted_bytes)),
@@ -210,6 +226,10 @@ function wasteCard({root, readers, waste}, topic) {
     {
       title: figure("Worst ratio", "of bytes read to bytes wanted"),
       value: (w) => figure(ratio(w.worst_ratio), w.worst_ratio.topic),
+    },
+    {
+      title: figure("Waste for one topic", `${topic.name} (${decimalBytes(topic.bytes)})`),
+      value: (_, i) => figure(decimalBytes(topic.wasted_bytes[i])),
     },
   ];
 
@@ -231,15 +251,22 @@ function wasteCard({root, readers, waste}, topic) {
     notice("plain", h("strong", "In Chorale, the sorted files do most of the filtering, not the split. "),
       "In Aria, the system that Chorale follows, a reader filters a whole store. Chorale sorts each store by topic, ",
       "and decodes only the blocks that have the wanted topic. Only very quiet topics share a block, so the others ",
-      "waste nothing. The figures for blocks come from real files, and don't count their indexes."));
+      "waste nothing. That is why Chorale's readers waste about the same without a split. Chorale splits mainly so ",
+      "that it can delete, rewrite and repair small files. The figures for blocks come from real files, and don't ",
+      "count their indexes."));
 }
 
 // storeCountRemark explains why the adaptive split can have two columns for whole stores.
-function storeCountRemark([fixed, adaptive]) {
-  return fixed.stores > adaptive.stores &&
-    h("p", `Three levels need ${plural(fixed.stores, "file")} instead of ${count(adaptive.stores)}, and a reader of `,
-      "everything must merge them all. Smaller files waste less, so the table also shows the adaptive split with that ",
-      "many.");
+function storeCountRemark(waste) {
+  if (!hasThirdSplit(waste)) return false;
+
+  const [fixed, , own] = waste;
+  return h("p", "More stores waste less with any split, so the first two columns allow the same number. ",
+    "A single topic can waste more with the adaptive split, if three levels happen to put it into a small store. ",
+    `The third column is for Chorale's split, which has ${plural(own.stores, "store")}. `,
+    own.stores < fixed.stores &&
+      "A node makes few stores, because a reader of everything must merge them all, and because its readers skip the " +
+        "blocks of other topics anyway.");
 }
 
 function storesCard(stores) {
@@ -251,5 +278,5 @@ function storesCard(stores) {
     {title: "Size", kind: "number", cell: (s) => decimalBytes(s.bytes)},
   ];
   const numbered = stores.map((store, i) => ({...store, number: i + 1}));
-  return h("details.card", h("summary", "The stores of the adaptive split"), table(columns, numbered));
+  return h("details.card", h("summary", "The stores of Chorale's split"), table(columns, numbered));
 }
