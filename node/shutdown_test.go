@@ -9,15 +9,16 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/replica/datadir"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// TestStopDespiteClients checks that silent connections and unfinished handshakes don't delay the shutdown.
-// gRPC waits two minutes for a handshake, so the node reaches its ShutdownTimeout unless it closes these connections.
+// TestStopDespiteClients checks that silent connections, unfinished handshakes and open calls don't block the shutdown.
 func TestStopDespiteClients(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
@@ -36,6 +37,12 @@ func TestStopDespiteClients(t *testing.T) {
 			}
 		}
 	}
+
+	// No timeout ends this call, so the node reaches its ShutdownTimeout unless it closes the connections itself.
+	health := grpc_health_v1.NewHealthClient(conn(t, a.API))
+	watch := must.Get(health.Watch(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
+	must.Get(watch.Recv())
+
 	if err := stop(); err != nil {
 		t.Error(err)
 	}

@@ -9,7 +9,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/must"
-	"chorale/node/admission/budget"
 )
 
 // TestIdleSlotsCountTheirFilters has a member that makes no subscriptions. The node still watches each of its slots.
@@ -28,7 +27,10 @@ func testIdleSlotsCountTheirFilters(t *testing.T) {
 	}
 	join := &api.JoinGroupRequest{Group: config, Timeout: api.Duration(time.Second)}
 	must.Get(api.NewGroupsClient(r.conn).JoinGroup(shop, join))
-	r.untilBudget("the filters of all slots count", func(s budget.Status) bool {
-		return s.ChargedBytes > slots*filters*leastBytesPerFilter
-	})
+
+	time.Sleep(5 * time.Second) // the node begins to watch a slot after a fifth of the timeout
+	synctest.Wait()
+	if got, want := r.budget.Status().ChargedBytes, int64(slots*filters*leastBytesPerFilter); got <= want {
+		t.Errorf("%d bytes are charged, want more than %d for the filters of all slots", got, want)
+	}
 }
