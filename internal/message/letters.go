@@ -27,20 +27,9 @@ const lettersLevel = "_dead"
 // Letters returns the subtree that has the letters of a dead-letter topic.
 func Letters(root string) string { return root + "/" + lettersLevel }
 
-// hasLetters reports whether a topic lies in a result of Letters.
-func hasLetters(name string) bool {
+// HasLetters reports whether a topic, or each topic of a filter, lies in a result of Letters.
+func HasLetters(name string) bool {
 	return strings.HasSuffix(name, "/"+lettersLevel) || strings.Contains(name, "/"+lettersLevel+"/")
-}
-
-// LetterDepth counts the levels _dead in a topic or a filter: 0 for orders/7, and 1 for failed/_dead/orders/7. All
-// topics of a filter have at least the filter's depth.
-func LetterDepth(name string) (depth int) {
-	for level := range strings.SplitSeq(name, "/") {
-		if level == lettersLevel {
-			depth++
-		}
-	}
-	return depth
 }
 
 // InputsOf ranges over the topics whose dead letters a topic can have. There can be several, because a dead-letter
@@ -63,12 +52,12 @@ func InputsOf(name string) iter.Seq[string] {
 
 // IsLetter reports whether a stored message is the dead letter of a group.
 func IsLetter(topic string, headers []Header) bool {
-	return hasLetters(topic) && slices.ContainsFunc(headers, func(h Header) bool { return h.Key == GroupHeader })
+	return HasLetters(topic) && slices.ContainsFunc(headers, func(h Header) bool { return h.Key == GroupHeader })
 }
 
 // DisownLetter keeps a client's message from passing as a dead letter.
 func (e *Entry) DisownLetter() {
-	if !hasLetters(e.Topic) {
+	if !HasLetters(e.Topic) {
 		return
 	}
 
@@ -101,7 +90,7 @@ func DisownLetters(batch []byte) error {
 
 	// Rename in place. Then renew the checksums of each body (at offset 32 of its record) and of the batch.
 	for r := range Records(v.Records) {
-		if name := v.Topics[r.Topic()]; IsRegister(name) || !hasLetters(string(name)) {
+		if name := v.Topics[r.Topic()]; IsRegister(name) || !HasLetters(string(name)) {
 			continue
 		}
 		for headers := r.Headers(); len(headers) > 0; {

@@ -26,21 +26,18 @@ import (
 // Concurrent calls can exceed it by one each.
 const maxClusterRoots = 1000
 
-// maxCopyDepth is how often a message can be copied from one dead letter into the next: only the first letter is a
-// copy. If a group fails on failed/_dead/orders/7, its own letter has nothing but the seq of that message.
-//
-// Groups can read each other's letters in a circle, so without a bound a deletion couldn't list all copies. Even a
-// depth of 2 is too much: if 1,000 groups read each other's letters, one deletion would need a million filters.
-const maxCopyDepth = 1
-
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
 type deadRoot struct {
 	Root    string   `json:"root"`
 	Filters []string `json:"filters"`
 }
 
-// mayCopy reports whether letters may be copies of the messages of a topic, or of any of a filter's topics.
-func mayCopy(filter string) bool { return message.LetterDepth(filter) < maxCopyDepth }
+// mayCopy reports whether letters may be copies of the messages of a topic, or of any of a filter's topics. Only a
+// message's first letter is a copy. If a group fails on failed/_dead/orders/7, its own letter has nothing but the seq.
+//
+// Groups can read each other's letters in a circle, so a deletion couldn't list all copies of copies. Even one more
+// step is too much: if 1,000 groups read each other's letters, one deletion would need a million filters.
+func mayCopy(filter string) bool { return !message.HasLetters(filter) }
 
 // below returns where a root has the copies of a topic, or of a filter's topics. The result is "" if there can be none,
 // because mayCopy forbids them or all their names would be too long.
@@ -175,33 +172,18 @@ func (s State) countRoots() (n int) {
 }
 
 // LettersOf returns filters for all copies that any group may have made of a filter's topics. It leaves out what the
-// filter matches itself.
-func (s State) LettersOf(filter string) ([]string, error) {
-	var roots []deadRoot
+// filter matches itself. One filter per root is enough, because no copy is copied again; see mayCopy.
+func (s State) LettersOf(filter string) (found []string, _ error) {
 	for key, r := range s.registers.Below(registers.DeadRoots) {
 		var root deadRoot
 		if err := registers.Decode(r.Value, &root); err != nil {
 			return nil, fmt.Errorf("read %s: %w", key, err)
 		}
-		roots = append(roots, root)
-	}
-	return followLetters(filter, roots), nil
-}
-
-// followLetters returns filters for the copies of a filter's topics, and for the copies of those. It needs no limit of
-// its own, because each step adds a level _dead, and mayCopy counts those levels.
-func followLetters(filter string, roots []deadRoot) (found []string) {
-	if !mayCopy(filter) {
-		return nil
-	}
-
-	for _, root := range roots {
 		if letters := root.lettersOf(filter); letters != "" && !topic.Covers(filter, letters) {
 			found = append(found, letters)
-			found = append(found, followLetters(letters, roots)...)
 		}
 	}
-	return found
+	return found, nil
 }
 
 // RootsAsOf returns the registers on which LettersOf depends.
