@@ -132,6 +132,7 @@ func (ol *Offloader) uploadAll(
 		suffix = "-" + ol.o.Site
 	}
 
+	var mu sync.Mutex // guards added and failed
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
 	for _, f := range files {
@@ -140,8 +141,8 @@ func (ol *Offloader) uploadAll(
 				return nil
 			}
 			o, err := ol.upload(ctx, f, s.Key(ol.o.Cluster(), f)+suffix)
-			ol.mu.Lock()
-			defer ol.mu.Unlock()
+			mu.Lock()
+			defer mu.Unlock()
 			if err != nil {
 				failed[f.Hash] = time.Now()
 			} else {
