@@ -28,7 +28,7 @@ const (
 type GetStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If true, the response has only node_id, cluster_id, members and not_ready. That is much cheaper for the node.
-	// not_ready is then set only if the node refuses clients, and not while it merely waits for its vote.
+	// not_ready is then set only if the node refuses clients, and not while it merely lacks its vote or old messages.
 	MembersOnly bool `protobuf:"varint,1,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
 	// If true, a node that has a cluster first applies all that was acknowledged before the call. That needs a leader.
 	Current       bool `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
@@ -88,7 +88,7 @@ type GetStatusResponse struct {
 	// leader, follower, candidate, starting, stopped, draining, refused
 	State    string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	LeaderId string `protobuf:"bytes,5,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	// Why the node doesn't serve. Empty if it does.
+	// Why the node isn't ready, as in /readyz. Empty if it is. A node that isn't ready may still serve requests.
 	NotReady  string                 `protobuf:"bytes,6,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
 	OldestSeq uint64                 `protobuf:"varint,7,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
 	LastSeq   uint64                 `protobuf:"varint,8,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`

@@ -194,7 +194,7 @@ func TestForeignFiles(t *testing.T) {
 		}
 	}
 	if n := strings.Count(log.b.String(), "[WARN]"); n != 2 || strings.Count(log.b.String(), "notes.bak") != 2*5 {
-		t.Errorf("%d warnings in two runs:\n%s", n, log.b.String())
+		t.Errorf("%d warnings in two starts:\n%s", n, log.b.String())
 	}
 }
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Formats Java with Debian's packages of Eclipse's formatter. make lint and make format call it.
+# Formats Java with Debian's packages of Eclipse's formatter. make check-format and make format call it.
 #
 #     client/java/format.sh --check|--write FILE...
 #

@@ -185,7 +185,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} isn't ready for clients."
+          summary: "{{ $labels.instance }} isn't ready."
           description: /readyz and chorale status give the reason.
 
       - alert: ChoraleNodeLags

@@ -1,6 +1,6 @@
 package status
 
-// Readiness says whether a node is ready for clients, and why not. The zero value is ready.
+// Readiness says whether a node is ready, and why not. The zero value is ready.
 type Readiness struct {
 	Reason Reason
 	// Text explains the reason to an operator. It is "" if the node is ready.
