@@ -77,7 +77,8 @@ func (v visit) past(t *testing.T) {
 	v.open("topics", "prefix", "past") // this takes some milliseconds, which is the resolution of the slider
 	v.see(".tiles", "Topics 2")
 	v.publish(t, "past/b", "b2")
-	between := v.latest(t, "past/b").Time.Add(time.Millisecond)
+	stored := v.latest(t, "past/b").Time
+	between := stored.Add(time.Millisecond)
 	v.open("topics", "prefix", "past")
 	v.see(".tiles", "Messages published 3")
 	v.publish(t, "past/b", "b3")
@@ -90,6 +91,12 @@ func (v visit) past(t *testing.T) {
 	v.see(".messages", "past/b b1")
 	v.press(input.End) // the slider has kept the focus
 	v.see(".tiles", "Topics 3")
+
+	// The console shows the time of a message without its microseconds. That time must include the message.
+	v.open("topics", "prefix", "past", "at", stored.Truncate(time.Millisecond).UTC().Format(time.RFC3339Nano))
+	v.see("main", "State at")
+	v.MustElement("#travel").MustClick()
+	v.seeColumn("preview", "m1", "b2")
 
 	v.open("topics", "prefix", "past", "at", between.UTC().Format(time.RFC3339Nano))
 	v.seeColumn("preview", "m1", "b2")

@@ -17,9 +17,13 @@ let span = {};
 // timeOf returns NaN unless the parameter "at" is a time. An address can also have a seq or an age there.
 const timeOf = (at) => (/^\d{4}-/.test(at) ? Date.parse(at) : NaN);
 
+// endOf returns the last microsecond of a millisecond. The console shows a message from 09:00:00.123456 with the time
+// 09:00:00.123, and the state at that time must include the message.
+const endOf = (time) => new Date(time).toISOString().replace("Z", "999Z");
+
 async function timeOfOne(parameters, signal) {
   for await (const {event, time} of subscribe({...parameters, until: "tip", limit: 1, allow_gaps: true}, signal)) {
-    if (event === "message") return Date.parse(time) + 1; // parsing rounds down, to a time before the message
+    if (event === "message") return Date.parse(time);
   }
 }
 
@@ -36,7 +40,7 @@ export function timeSlider(filter, at, here, signal) {
     slider.ariaValueText = time ? timestamp(time) : "now";
   };
   // Only the first step into the past adds an entry to the browser's history.
-  const go = (time) => location[at ? "replace" : "assign"](here({at: time && new Date(time).toISOString()}));
+  const go = (time) => location[at ? "replace" : "assign"](here({at: time && endOf(time)}));
   const place = () => {
     update(oldest, span.first && `Slide back in time, up to ${timestamp(span.first).slice(0, 19)}`);
     if (timeOf(at) && span.first)
