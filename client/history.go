@@ -49,7 +49,7 @@ type BackwardOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
 	// From and Until select the same messages as in SubscribeOptions. So the read begins at Until, which is the end of the
-	// stream by default, and it ends at From. From can't be Latest or Resume.
+	// stream by default, and it ends at From. From can't be Tip, Latest or Resume.
 	From  Start
 	Until Moment
 	// OnExpired is called for each gap, before any message that is older than Gap.Last. Without it, the read ends

@@ -107,6 +107,9 @@ func checkBackward(q *api.SubscribeRequest) error {
 			"To continue, set until to the last scanned seq")
 	case q.GetFromLatest() || q.Since != nil:
 		return errors.New("the latest values can't be read backwards: read them forwards, or choose another start")
+	case q.GetFromTip():
+		return errors.New("a backward read begins at until, and ends at its start, so the start can't be the tip: " +
+			"leave out the start, or swap them")
 	case q.ReportLive || q.ReportHandled:
 		return errors.New("a backward read never reaches new messages: leave out report_live and report_handled")
 	case q.UntilSeq > 0:

@@ -63,6 +63,7 @@ func TestMoments(t *testing.T) {
 	for _, query := range []string{
 		"from=4&until=2", "after=3&until=2&extend=1", "backward=1&after=4&until=2", "from=-1s&until=-2h",
 		"backward=1&from=tip&until=-2h", "diff=-1h&until=-2h", "from=-1h&until=-2h&where=true",
+		"backward=1&from=tip", "backward=1&from=tip&until=2",
 	} {
 		s.want(get+query, "400...swap them")
 	}

@@ -83,8 +83,9 @@ func mayBeDate(t time.Time) bool { return t.Sub(t.Truncate(15*time.Minute)) < ti
 // checkSameDate refuses a range that has the same date at both ends. Its caller wants the whole day, but a date means
 // 00:00. The read would start after the seq "after", and q.Until must be resolved.
 //
-// A message can be stored at exactly 00:00, and a read from its time until its time must work. So only a range without
-// any message is refused.
+// A message can be stored at exactly 00:00, and a read from its time until its time must work. So a range with a
+// message isn't refused, unless it is a whole millisecond, as from the TypeScript client. A busy stream has a message
+// in each millisecond, and the caller would get those few instead of the day.
 func (q Request) checkSameDate(after uint64) error {
 	start, startsAtTime := q.Since.microsecond()
 	if q.FromTime > 0 {
@@ -93,10 +94,12 @@ func (q Request) checkSameDate(after uint64) error {
 	end, endsAtTime := q.End.microsecond()
 
 	sameDate := startsAtTime && endsAtTime && mayBeDate(end) && start.Equal(end.Truncate(time.Millisecond))
-	if !sameDate || after < q.Until {
+	isMillisecond := end.Sub(start) == time.Millisecond-time.Microsecond
+	isTimeOfMessage := after < q.Until && !isMillisecond
+	if !sameDate || isTimeOfMessage {
 		return nil
 	}
-	return fmt.Errorf("%w: the range is empty, because it starts and ends at %s. A date means 00:00: "+
+	return fmt.Errorf("%w: the range starts and ends at %s. A date means 00:00: "+
 		"to read the whole day, end at the next day, %s",
 		failure.ErrInvalid, formatTime(start), formatTime(start.Add(24*time.Hour)))
 }

@@ -90,6 +90,8 @@ func TestSameDateAtBothEnds(t *testing.T) {
 
 	// A time that was copied from a message can be a midnight.
 	must.Equal(t, f.read(f.open(between(newYear, newYear))), []uint64{2})
+	// A busy stream has a message in each millisecond, so that doesn't show that the time is from a message.
+	f.wantHint("busy millisecond", between(newYear, newYear.Add(999*time.Microsecond)), "A date means 00:00")
 }
 
 func TestTimeIsNoSeq(t *testing.T) {
