@@ -195,7 +195,7 @@ func (c *Cursor) estimateMatches(n uint32) (matches int) {
 // readLatest is like read, but skips everything except values.
 func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress, err error) {
 	l, start := c.latest, len(dst)
-	from, to := l.values.nextRun(c.pos) // (from, to] is worth reading, and (c.pos, from] has no value
+	from, to := l.values.nextInterval(c.pos) // (from, to] is worth reading, and (c.pos, from] has no value
 	if from > c.pos {
 		c.pos = from
 		c.tip = nil

@@ -12,9 +12,9 @@ var maxBucketsPerValue, minBuckets uint64 = 32, 16 << 10
 const (
 	// zonePage is the number of topics in a page of valueSet.zones.
 	zonePage = 4096
-	// maxRuns limits how many runs nextRun returns in total. A run is a range of seqs that the cursor reads without
-	// skipping. Each run costs a read and a response, so very short empty ranges between values aren't worth skipping.
-	maxRuns = 16 << 10
+	// maxIntervals limits how many intervals of seqs nextInterval returns in total. The cursor reads each without
+	// skipping. That costs a read and a response, so very short distances between values aren't worth skipping.
+	maxIntervals = 16 << 10
 )
 
 // valueSet says which messages in the seqs (start, end] are values. A topic's value is its last message up to end.
@@ -36,7 +36,7 @@ type valueSet struct {
 	zones     []*[zonePage]uint8
 	zoneShift int
 
-	from, to uint64 // the last result of nextRun
+	from, to uint64 // the last result of nextInterval
 }
 
 // newValueSet returns an empty set for about n values, whose topic IDs are below idLimit.
@@ -111,11 +111,11 @@ func (s *valueSet) Overlaps(first, last uint64) bool {
 	return first <= last && s.skip(first-1) < last
 }
 
-// nextRun returns the next seqs after pos that are worth reading: (from, to]. There is no value in (pos, from]. If no
-// values are left, both results are s.end. Don't add values after the first call.
-func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
+// nextInterval returns the next seqs after pos that are worth reading: (from, to]. There is no value in (pos, from].
+// If no values are left, both results are s.end. Don't add values after the first call.
+func (s *valueSet) nextInterval(pos uint64) (from, to uint64) {
 	if pos < s.from || pos >= s.to {
-		minSkip := max(1<<s.bucketShift, s.jumps.Count(s.start, s.end)/maxRuns+1)
+		minSkip := max(1<<s.bucketShift, s.jumps.Count(s.start, s.end)/maxIntervals+1)
 		s.from = s.skip(pos)
 		s.to = s.from
 		for next := s.from; s.to < s.end && s.jumps.Count(s.to, next) < minSkip; next = s.skip(s.to) {

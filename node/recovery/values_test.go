@@ -52,12 +52,12 @@ func TestValueSet(t *testing.T) {
 			t.Fatalf("Within found the topics and seqs %d, want %d", got, want)
 		}
 		for pos := start; pos < end; {
-			from, to := s.nextRun(pos)
+			from, to := s.nextInterval(pos)
 			skipsValue := slices.ContainsFunc(seqs, func(seq uint64) bool { return pos < seq && seq <= from })
 			if from < pos || to > end || from >= to && from != end || skipsValue {
-				t.Fatalf("the run after %d is (%d, %d]", pos, from, to)
+				t.Fatalf("the interval after %d is (%d, %d]", pos, from, to)
 			}
-			pos = max(from+(to-from+1)/2, to-min(to, 3)) // a reader can stop within a run
+			pos = max(from+(to-from+1)/2, to-min(to, 3)) // a reader can stop within an interval
 		}
 	})
 }
