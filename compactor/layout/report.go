@@ -40,7 +40,7 @@ func (c Comparison) WriteTable(w io.Writer) error {
 
 	example := c.Waste[0].Example
 	fmt.Fprintf(t, "\nThe one topic is %s, with %s.\n", example.Topic, formatBytes(example.Wanted))
-	fmt.Fprintln(t, aboutBlocks)
+	fmt.Fprint(t, aboutBlocks, "\n")
 	for _, note := range c.Notes {
 		fmt.Fprintln(t, note)
 	}
