@@ -194,9 +194,12 @@ func TestSilentNode(t *testing.T) {
 }
 
 // TestSilentNodeAfterAnOutage pauses the client's own network first. That looks like a slow node, so each step of the
-// rule takes 9 s longer.
+// rule takes 9 s longer. If a call has given up just before the ping is due, the ping waits for the next call.
 func TestSilentNodeAfterAnOutage(t *testing.T) {
-	for _, deadline := range []time.Duration{3 * time.Second, time.Hour} {
+	for deadline, limit := range map[time.Duration]time.Duration{
+		3 * time.Second: 34 * time.Second,
+		time.Hour:       31 * time.Second,
+	} {
 		inBubble(t, deadline.String(), func(t *testing.T) {
 			g := newGrayCluster(t, 3)
 			first := g.node(t)
@@ -208,7 +211,7 @@ func TestSilentNodeAfterAnOutage(t *testing.T) {
 			synctest.Wait()
 
 			g.silent.Store(first, true)
-			succeedsWithin(t, 31*time.Second, deadline, g.call)
+			succeedsWithin(t, limit, deadline, g.call)
 		})
 	}
 }

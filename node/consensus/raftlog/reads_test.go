@@ -76,6 +76,8 @@ func TestSharedDisk(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		go func() { _ = files.Run(ctx) }()
+		time.Sleep(time.Second / 2) // so that the two watchdogs take turns; at the same instant, their order is random
+
 		go func() { _ = s.GetLog(1, new(raft.Log)) }()
 		go func() {
 			defer files.BeginRead("reading", "a.seg").End()
