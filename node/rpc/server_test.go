@@ -120,7 +120,11 @@ func (r *rig) serveOn(l net.Listener, options ...grpc.DialOption) {
 	served := make(chan struct{})
 	go func() { defer close(served); r.server.Serve(countingListener{l, r.budget}) }()
 	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	conn, err := grpc.NewClient("passthrough:///"+l.Addr().String(), append(api.DialOptions(), options...)...)
+	target := l.Addr().String()
+	if l.Addr().Network() != "tcp" { // a listener in memory has no name that DNS could resolve
+		target = "passthrough:///" + target
+	}
+	conn, err := grpc.NewClient(target, append(api.DialOptions(), options...)...)
 	if err != nil {
 		r.t.Fatal(err)
 	}
