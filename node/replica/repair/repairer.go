@@ -139,11 +139,17 @@ func (rp *Repairer) Lacking() string {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	f := lacking[0]
-	file := fmt.Sprintf("%s (messages %d to %d) is missing %v", f.Name(), f.First, f.Last, rp.missing[f.Hash])
+	missing := rp.missing[f.Hash]
+	file := fmt.Sprintf("%s (messages %d to %d) is missing %v", f.Name(), f.First, f.Last, missing)
+	text := "the file " + file
 	if len(lacking) > 1 {
-		return fmt.Sprintf("%d of %d files are missing: %s", len(lacking), len(files), file)
+		text = fmt.Sprintf("%d of %d files are missing: %s", len(lacking), len(files), file)
 	}
-	return "the file " + file
+
+	if missing == nil || missing.err == nil { // each new node lacks files at first, which must not look like damage
+		return "copying data files from other nodes: " + text
+	}
+	return text
 }
 
 // String describes when the file went missing, and why.
