@@ -344,7 +344,8 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	takesPart := func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.State != string(status.RoleRefused) }
 	if leader == "" && slices.ContainsFunc(nodes, takesPart) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
-			"Until then, clients can't publish, and the nodes may have more messages than they show.")
+			"Until then, clients can't publish, and the nodes may have more messages than they show.\n"+
+			"Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
 	}
 
 	t := cli.Table(w)
@@ -385,8 +386,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	// Only this command advises the last resort, because it has asked all nodes. One node can't tell a lost majority from
 	// being cut off.
 	if leader == "" && slices.ContainsFunc(problems, mayBeLostMajority) {
-		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help,\n"+
-			"and follow the runbook docs/how-to/runbooks/lost-majority.md.")
+		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help.")
 	}
 	return nil
 }
