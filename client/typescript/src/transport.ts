@@ -52,9 +52,14 @@ export const fetchTransport: Transport = {
       },
       async read() {
         const chunk = (await reader?.read())?.value;
+        controller.signal.throwIfAborted();
         return chunk && [chunk];
       },
-      close: () => controller.abort(),
+      close() {
+        controller.abort();
+        // In Node.js 18, the signal no longer reaches a response once its request was garbage collected.
+        reader?.cancel().catch(() => {});
+      },
     };
   },
 

@@ -8,6 +8,8 @@ import {text} from "node:stream/consumers";
 import {test} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {inspect} from "node:util";
+import {setFlagsFromString} from "node:v8";
+import {runInNewContext} from "node:vm";
 import * as chorale from "chorale";
 import {batchFrame, eventFrame, framesType, positionAt as at, toFrames} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
@@ -104,6 +106,20 @@ testBoth("a subscription leaves a silent node, and says that it waits", async (t
   await until(() => node.requests[0].closed);
 });
 
+testBoth("closing a subscription ends its request, also after a garbage collection", async (t, dial) => {
+  const node = await startNode(t, sendAndHang(opened(0), message(1, "a")));
+  setFlagsFromString("--expose-gc");
+  const collectGarbage = runInNewContext("gc");
+
+  for await (const got of await dial(node.address).subscribe("t")) {
+    assert.equal(got.text(), "a");
+    await sleep(0); // a weak reference holds its target until the current task has ended
+    collectGarbage();
+    break;
+  }
+  await until(() => node.requests[0].closed);
+});
+
 testBoth("a subscription resumes before a damaged frame, and says why", async (t, dial) => {
   const damaged = batchFrame([{seq: 2, payload: "b"}, {seq: 3, payload: "c"}]);
   damaged[damaged.length - 7] ^= 1; // the last payload
@@ -186,7 +202,7 @@ testBoth("a wait prefers a node's answer to another node's broken connection", a
 // Stops the client's clock, and returns a function that advances it.
 function stopClock(t) {
   let now = performance.now();
-  performance.now = () => now;
+  Object.defineProperty(performance, "now", {value: () => now, configurable: true}); // read-only in Node.js 18
   t.after(() => delete performance.now);
   return (ms) => now += ms;
 }
