@@ -80,7 +80,8 @@ func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) erro
 	if len(outputs) > 0 && !p.takesOutputs {
 		return fmt.Errorf("%w: the outputs could be stored twice, because the position may be before their inputs, as "+
 			"Subscription.Position is until the next read: pass Delivery.Position, Batch.Position or Deletion.Position of "+
-			"the last input, and not a copy that was read from text", ErrInvalid)
+			"the last input, and not a copy that was read from text. If a deletion's position is before its Seq, "+
+			"commit its outputs with those of the next input", ErrInvalid)
 	}
 
 	messages, _, err := encodeOutputs(outputs)

@@ -48,7 +48,8 @@ func (d Deletion) Matches(name string) bool {
 }
 
 // Position returns where a subscription can resume once the event is handled. That is still before Seq if another event
-// with the same Seq follows. For an event without a subscription, it returns the zero Position.
+// with the same Seq follows. Lease.Commit then refuses outputs, so keep them for the commit of that later event.
+// For an event without a subscription, it returns the zero Position.
 func (d Deletion) Position() Position {
 	if d.position == nil {
 		return Position{}

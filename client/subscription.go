@@ -207,7 +207,7 @@ type Subscription struct {
 
 	mu       sync.Mutex
 	position verify.Position // covers only handled messages; only the reading goroutine writes it
-	handling bool            // the program has got a message or a deletion that the position doesn't cover yet
+	received uint64          // the program has got inputs up to this seq, which may be after the position
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -440,8 +440,8 @@ func (s *Subscription) reportEvent() {
 	}
 
 	s.pass(d.Seq - 1)
-	d.position = &Position{inner: s.position.At(after), takesOutputs: true}
-	s.beginHandling()
+	d.position = &Position{inner: s.position.At(after), takesOutputs: after >= d.Seq}
+	s.markReceived(d.Seq)
 	s.deleted(d)
 	s.events = s.events[1:]
 	s.pass(after)
@@ -467,7 +467,6 @@ func (s *Subscription) pass(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position.Seq = seq
-	s.handling = false
 }
 
 // deliver prepares to return the messages up to seq. The position stays before them, because a timer may save it while
@@ -475,14 +474,14 @@ func (s *Subscription) pass(seq uint64) {
 func (s *Subscription) deliver(seq uint64) {
 	s.reportGaps(seq)
 	s.returned = seq
-	s.beginHandling()
+	s.markReceived(seq)
 }
 
-// beginHandling notes that the program gets something after the position. That lasts until the position moves.
-func (s *Subscription) beginHandling() {
+// markReceived notes that the program gets messages or a deletion up to seq.
+func (s *Subscription) markReceived(seq uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.handling = true
+	s.received = max(s.received, seq)
 }
 
 // markHandled moves the position past the messages that were returned, because the program has asked for more.
@@ -495,7 +494,6 @@ func (s *Subscription) markHandled() {
 	defer s.mu.Unlock()
 	s.position.Seq = s.returned
 	s.position.NotBefore = 0 // FromTime has nothing more to skip
-	s.handling = false
 }
 
 func (s *Subscription) handledSeq() uint64 {
@@ -635,7 +633,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Position{inner: s.position.At(s.position.Seq), takesOutputs: !s.handling}
+	return Position{inner: s.position.At(s.position.Seq), takesOutputs: s.position.Seq >= s.received}
 }
 
 // TipSeq returns the newest seq of the stream that the subscription has heard of; 0 before the first

@@ -88,6 +88,39 @@ func TestOutputsNeedAPositionAfterTheirInputs(t *testing.T) {
 	s.wantPayloads("out", "ahead batch end deletion")
 }
 
+// TestOutputsOfEventsWithOneSeq deletes topics of two filters at once, which gives two events with the same seq. No
+// position lies between them, so only the second one's position covers the outputs of the first.
+func TestOutputsOfEventsWithOneSeq(t *testing.T) {
+	s := newShop(t)
+	s.put("users/1/cart", "")
+	s.put("users/1/profile", "")
+	group := client.GroupOptions{Name: "g", Filters: []string{"users/*/cart", "users/*/profile"}, Slots: 1}
+
+	var results []error
+	s.must(s.c.JoinGroup(s.ctx, group, func(ctx context.Context, lease *client.Lease) error {
+		reading, stop := context.WithCancel(ctx)
+		defer stop()
+		commit := func(d client.Deletion) {
+			results = append(results, lease.Commit(ctx, d.Position(), client.Message{Topic: "out"}))
+			if len(results) == 2 {
+				stop()
+			}
+		}
+		sub := must.Get(lease.Subscribe(ctx, client.SubscribeOptions{OnDeleted: commit}))
+		defer sub.Close()
+		must.Get(sub.Next(ctx))
+		must.Get(sub.Next(ctx))
+
+		s.eraseNow("users/1/**")
+		for range sub.Messages(reading) {
+		}
+		return nil
+	}))
+	if len(results) != 2 || !errors.Is(results[0], client.ErrInvalid) || results[1] != nil {
+		t.Errorf("the commits returned %v, want a refusal and a success", results)
+	}
+}
+
 // TestAMovedSlotIsNoBadMessage commits by hand under the lease of Consume. That ends Consume, and blames no input.
 func TestAMovedSlotIsNoBadMessage(t *testing.T) {
 	s := newShop(t)
