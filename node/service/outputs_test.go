@@ -15,6 +15,29 @@ import (
 	"chorale/raftfsm"
 )
 
+// TestInputAfterThePositionIsRefused commits the results of a message that the slot's next owner would handle again.
+func TestInputAfterThePositionIsRefused(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish("", "in/1")
+	r.Publish("", "in/2")
+	lease, inputs := r.leased(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+	first := inputs[0]
+
+	for name, m := range map[string]*api.Message{
+		"output":      {Topic: "out", InputTopic: "in/2", InputSeq: first.Seq + 1},
+		"dead letter": {Topic: "in/2", InputSeq: first.Seq + 1, Failure: "no"},
+	} {
+		_, err := Commit.Do(t.Context(), r.root, &api.CommitRequest{
+			Group: "g", Lease: lease.Lease, Position: first.Position, AfterSeq: &lease.Seq, DeadLetter: "dead",
+			Messages: []*api.Message{m},
+		})
+		if err == nil || kindOf(err) != Invalid {
+			t.Errorf("%s: got %v, want a refusal", name, err)
+		}
+	}
+}
+
 // TestErasureOvertakesACommit erases after the node has checked the outputs, and before it stores them.
 func TestErasureOvertakesACommit(t *testing.T) {
 	t.Parallel()
