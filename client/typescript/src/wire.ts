@@ -19,6 +19,11 @@ export function encodeQuery(query: Query): string {
         throw new errors.InvalidError(`${key} has the wrong type: pass a single value, such as a string`);
       }
 
+      // A Date that went through JSON is text, and would end at the beginning of its millisecond; see encodeTime.
+      if (isEnd(key) && typeof value === "string" && value !== "tip") {
+        throw new errors.InvalidError(`${key} is text: pass a Date for a time, or a bigint for a seq`);
+      }
+
       try {
         const text = value.toISOString ? encodeTime(key, value) : value;
         // URLSearchParams would replace a lone surrogate, and so name another topic.
@@ -36,8 +41,11 @@ export function encodeQuery(query: Query): string {
  * Otherwise a read until the time of a message from 09:00:00.123456 would end at 09:00:00.123, before that message.
  */
 function encodeTime(key: string, time: Date): string {
-  const isEnd = key === "at" || key === "until";
-  return isEnd ? time.toISOString().replace("Z", "999Z") : time.toISOString();
+  return isEnd(key) ? time.toISOString().replace("Z", "999Z") : time.toISOString();
+}
+
+function isEnd(key: string): boolean {
+  return key === "at" || key === "until";
 }
 
 /**

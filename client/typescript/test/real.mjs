@@ -134,6 +134,8 @@ it("includes a message at its own time, and joins ranges at the next millisecond
 
   const day = new Date(2020, 0, 31);
   await assert.rejects(read({start: {time: day}, until: day}), /A date means 00:00/);
+  await assert.rejects(read({until: day.toISOString()}), /pass a Date/);
+  await assert.rejects(client.get("times", {at: day.toISOString()}), /pass a Date/);
   await assert.rejects(read({until: 20270102n}), /not a Unix time or a date/);
 });
 
