@@ -97,6 +97,9 @@ func (e *exportCmd) check(cmd *cobra.Command) error {
 
 	info, err := os.Stat(e.file)
 	switch isParquet := e.format.Value == formatParquet; {
+	case e.from.IsTip():
+		return cli.Usagef("--from %s skips all stored messages: choose an older start, "+
+			"or use chorale subscribe for new messages", &e.from)
 	case e.json && e.file == "":
 		return cli.Usagef("--json prints a summary, so the messages need a --file. For JSON lines on stdout, leave it out")
 	case isParquet && e.file == "" && cli.IsTerminal(cmd.OutOrStdout()):

@@ -158,13 +158,19 @@ func (f *From) String() string { return cmp.Or(f.text, "first") }
 // IsSet reports whether the user has given a start.
 func (f *From) IsSet() bool { return f.text != "" }
 
+// IsTip reports whether the start is the end of the stream.
+func (f *From) IsTip() bool { return namesTip(f.text) }
+
+func namesTip(s string) bool { return s == "tip" || s == "now" || s == "end" }
+
 func parseStart(s string, now time.Time) (client.Start, error) {
 	switch s {
 	case "first", "earliest", "oldest", "beginning", "0":
 		return client.First(), nil
 	case "latest":
 		return client.Latest(), nil
-	case "tip", "now", "end":
+	}
+	if namesTip(s) {
 		return client.Tip(), nil
 	}
 
@@ -180,7 +186,7 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		case err != nil:
 			continue
 		case t.After(now):
-			return client.Start{}, errors.New("this time is in the future: use --from tip to start at the next new message")
+			return client.Start{}, errors.New("this time is in the future: check its date and its time zone")
 		}
 		return client.FromTime(t), nil
 	}
