@@ -50,7 +50,7 @@ func TestBackupUnderLoad(t *testing.T) {
 		publish(t, clients[0], "probe", "x") // waits for a leader
 		return must.Get(admin.New(from).Status(t.Context(), addresses[0])).RaftTerm
 	}
-	firstTerm := currentTerm()
+	term := currentTerm() // after the last backup that succeeded
 
 	var publishing sync.WaitGroup
 	// Each backup lets the publisher send a limited number of batches. Otherwise, on a busy machine, each backup could
@@ -80,9 +80,10 @@ func TestBackupUnderLoad(t *testing.T) {
 		for deadline := time.Now().Add(patience); ; {
 			took, err := backup.Take{To: disk.OS(dir), Source: admin.New(from)}.Run(t.Context())
 			if err == nil {
+				term = currentTerm()
 				return took
 			}
-			duringElection := errors.Is(err, client.ErrUnavailable) && currentTerm() > firstTerm
+			duringElection := errors.Is(err, client.ErrUnavailable) && currentTerm() > term
 			if !duringElection || time.Now().After(deadline) {
 				t.Fatal(err)
 			}
