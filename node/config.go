@@ -122,8 +122,8 @@ type Config struct {
 	StayUp bool
 	// Listening, if not nil, is called once, when the node has opened its files and ports. It must not block.
 	Listening func()
-	// Ready, if not nil, is called once, when the node first becomes ready. It must not block.
-	Ready func(Addresses)
+	// Serving, if not nil, is called once, when the node first serves clients. It must not block.
+	Serving func(Addresses)
 
 	// heapBytes is the memory that the node plans with, besides its tip. Run sets it.
 	heapBytes int64
@@ -133,9 +133,9 @@ type Config struct {
 	lookup func(ctx context.Context, host string) ([]string, error)
 	// hush, if not nil, reports whether the logger should drop warnings and errors.
 	hush func() bool
-	// fullyReady, if not nil, is called once, when the node first passes /readyz. That can be later than Ready: a new
+	// ready, if not nil, is called once, when the node first passes /readyz. That can be later than Serving: a new
 	// node serves clients before it votes.
-	fullyReady func(Addresses)
+	ready func(Addresses)
 }
 
 // TLSFiles are the paths from which a node loads its credentials. GossipKeys names a file with one key per line, and

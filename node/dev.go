@@ -85,7 +85,7 @@ func RunDev(ctx context.Context, d Dev) error {
 	for _, c := range d.Configs() {
 		// The nodes stop together. Drop their warnings during the shutdown, or each node would report the others as lost.
 		c.hush = func() bool { return ctx.Err() != nil }
-		c.fullyReady = func(a Addresses) { change(func() { serving[a.ID] = a }) }
+		c.ready = func(a Addresses) { change(func() { serving[a.ID] = a }) }
 		nodes.Go(func() error {
 			err := Run(ctx, c)
 			if err != nil && !NotMember(err) {

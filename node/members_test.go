@@ -96,7 +96,7 @@ func (w *testCluster) start(id string) {
 	n.ready = make(chan Addresses, 1)
 	n.ended = make(chan error, 1)
 	ready, ended, c := n.ready, n.ended, n.config
-	c.Ready = func(a Addresses) { ready <- a }
+	c.Serving = func(a Addresses) { ready <- a }
 	go func() { ended <- Run(ctx, c) }()
 }
 

@@ -158,8 +158,8 @@ type process struct {
 	// reloadTLS makes watchTLS read the files at once.
 	reloadTLS wait.Signal
 
-	// How far the node has come: it has opened everything, has been ready, and has saved why it must not run again.
-	ran, wasReady, savedRefusal atomic.Bool
+	// How far the node has come: it has opened everything, has served, and has saved why it must not run again.
+	ran, hasServed, savedRefusal atomic.Bool
 
 	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context

@@ -64,7 +64,7 @@ func boot(t testing.TB, c Config) (a Addresses, stop func() error) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, ended := make(chan Addresses, 1), make(chan error, 1)
-	c.Ready = func(a Addresses) { ready <- a }
+	c.Serving = func(a Addresses) { ready <- a }
 	go func() { ended <- Run(ctx, c) }()
 	stopped := false
 	stop = func() error {

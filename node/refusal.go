@@ -50,7 +50,7 @@ func (p *process) mustExit(r *datadir.Refusal) bool {
 	if r.Reason.MustSave() {
 		return p.ran.Load() && p.savedRefusal.Load()
 	}
-	return p.wasReady.Load()
+	return p.hasServed.Load()
 }
 
 // refuse reports a refusal until p.ctx ends. It neither writes to the data directory nor locks it, so an operator can

@@ -88,7 +88,7 @@ func TestFailedNodeExitsDespiteHangingCall(t *testing.T) {
 	defer func() { close(release); p.stop(); <-closed }()
 
 	ready, ended := make(chan Addresses, 1), make(chan error, 1)
-	p.config.Ready = func(a Addresses) { ready <- a }
+	p.config.Serving = func(a Addresses) { ready <- a }
 	go func() { ended <- p.live(t.Context(), p.openAndRun) }()
 	go conn(t, (<-ready).API).Invoke(t.Context(), "/Test/Hang", &api.GetStatusRequest{}, &api.GetStatusResponse{})
 	<-hanging

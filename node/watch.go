@@ -29,6 +29,8 @@ import (
 
 const (
 	watchEvery = 100 * time.Millisecond
+	// readyEvery is how often a node checks whether it is ready. Each check looks at all data files.
+	readyEvery = time.Second
 	// startWindow is how long a node counts as starting. A starting node doesn't warn about nodes that it hasn't seen yet.
 	// It may also exit if --join points to another cluster; see checkForeignNodes.
 	startWindow = 10 * time.Second
@@ -38,11 +40,11 @@ const (
 	leaderWait  = 3 * time.Second
 )
 
-// watch keeps readiness up to date, and reports on other nodes, until ctx ends.
+// watch logs whether this node serves clients, and reports on other nodes, until ctx ends.
 func (p *process) watch(ctx context.Context) error {
 	tick := time.Tick(watchEvery)
-	var ready, wasReady, complete bool
-	awaitsFullyReady := p.config.fullyReady != nil
+	var serves, hasServed bool
+	var readiness reportedReadiness
 	foreign := map[string]bool{} // the nodes of other clusters that were logged
 	started := time.Now()
 
@@ -52,35 +54,28 @@ func (p *process) watch(ctx context.Context) error {
 			return err
 		}
 
-		if now := p.replica.Readiness(); now.Ready() != ready {
-			ready = now.Ready()
-			if ready && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
+		if now := p.replica.Readiness(); now.Ready() != serves {
+			serves = now.Ready()
+			if serves && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
 				return nil
 			}
-			p.log.Info("readiness", "ready", ready, "reason", now.Text, "has_history", p.replica.HasHistory())
+			p.log.Info("client requests", "accepted", serves, "reason", now.Text)
 		}
 
-		// A supervisor may use the health service of gRPC to decide when the next node can stop.
-		if now := ready && p.replica.HasHistory(); now != complete {
-			complete = now
-			p.server.SetReady(complete)
-		}
-
-		if ready && !wasReady {
-			wasReady = true
-			p.wasReady.Store(true)
-			p.log.Info("ready", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
+		if serves && !hasServed {
+			hasServed = true
+			p.hasServed.Store(true)
+			p.log.Info("serving", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
 				p.addresses.Gossip, "cluster", hclog.Fmt("%x", p.cluster()))
 			p.warnOfAnonymous()
-			if p.config.Ready != nil {
-				p.config.Ready(p.addresses)
+			if p.config.Serving != nil {
+				p.config.Serving(p.addresses)
 			}
 			p.warnOfUnusedFlags()
 		}
 
-		if awaitsFullyReady && ready && p.replica.Status().Readiness.Ready() {
-			awaitsFullyReady = false
-			p.config.fullyReady(p.addresses)
+		if hasServed {
+			p.reportReadiness(&readiness)
 		}
 
 		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
@@ -89,11 +84,11 @@ func (p *process) watch(ctx context.Context) error {
 		nodes := p.memberStatus()
 		p.logFilter.reportNodes(nodes, !starting, p.log)
 		p.replica.Blockers().SetProblems(status.KindRefused, refusedMembers(nodes)...)
-		if wasReady || !starting {
+		if hasServed || !starting {
 			p.replica.Blockers().SetProblems(status.KindNoMajority, lostMajority(nodes)...)
 		}
 
-		if err := p.checkForeignNodes(foreign, starting && !wasReady); err != nil {
+		if err := p.checkForeignNodes(foreign, starting && !hasServed); err != nil {
 			return err
 		}
 
@@ -105,6 +100,39 @@ func (p *process) watch(ctx context.Context) error {
 		case <-tick:
 		}
 	}
+}
+
+// reportedReadiness is what reportReadiness remembers between its calls.
+type reportedReadiness struct {
+	ready, wasReady bool
+	checked         time.Time
+}
+
+// reportReadiness gives the answer of /readyz to the log and to the health service of gRPC. A supervisor may use any of
+// the three to decide when the next node can stop, so they must agree.
+func (p *process) reportReadiness(r *reportedReadiness) {
+	aboutToBeReady := !r.wasReady && p.replica.HasHistory() // a start shouldn't wait for the next check
+	if !aboutToBeReady && time.Since(r.checked) < readyEvery {
+		return
+	}
+	r.checked = time.Now()
+
+	now := p.replica.Status().Readiness
+	if now.Ready() == r.ready {
+		return
+	}
+	r.ready = now.Ready()
+	p.server.SetReady(r.ready)
+	if !r.ready {
+		p.log.Info("not ready", "reason", now.Text)
+		return
+	}
+
+	p.log.Info("ready")
+	if !r.wasReady && p.config.ready != nil {
+		p.config.ready(p.addresses)
+	}
+	r.wasReady = true
 }
 
 // refresh restores the identity file if another program has deleted it. It also tells the other nodes as soon as this

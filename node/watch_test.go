@@ -9,6 +9,9 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
+
+	"google.golang.org/grpc/health/grpc_health_v1"
 )
 
 // TestLeaderUnreachable checks that a follower reports that it isn't ready if Raft works but the API of the leader
@@ -19,8 +22,11 @@ func TestLeaderUnreachable(t *testing.T) {
 	}
 	t.Parallel()
 	w := &testCluster{t: t, nodes: map[string]*testNode{}, seeds: freeAddresses(t, 2)}
+	realAPI := map[string]string{}
 	for i, id := range []string{"n1", "n2"} {
+		realAPI[id] = freeAddresses(t, 1)[0]
 		w.add(id, func(c *Config) {
+			c.API = realAPI[id]
 			c.BootstrapExpect, c.Gossip, c.apiAddress = 2, w.seeds[i], "127.0.0.1:1" // nobody listens there
 		})
 	}
@@ -39,6 +45,16 @@ func TestLeaderUnreachable(t *testing.T) {
 		a, b := readyz(t, w.nodes["n1"].at.HTTP), readyz(t, w.nodes["n2"].at.HTTP)
 		return a == "ok\n" && strings.Contains(b, why) || b == "ok\n" && strings.Contains(a, why)
 	})
+
+	// Both nodes serve clients, but a supervisor must get the same answer from either kind of probe.
+	for id, n := range w.nodes {
+		health := grpc_health_v1.NewHealthClient(conn(t, realAPI[id]))
+		within(t, "the gRPC health service of "+id+" agrees with /readyz", func() bool {
+			answer := must.Get(health.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
+			ready := readyz(t, n.at.HTTP) == "ok\n"
+			return (answer.Status == grpc_health_v1.HealthCheckResponse_SERVING) == ready
+		})
+	}
 }
 
 // TestUnreachableLeaderHandsOver checks that a leader gives up its role if no follower can call its API.

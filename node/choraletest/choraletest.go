@@ -237,7 +237,7 @@ func (m *member) start(onEnd func(error)) <-chan struct{} {
 	m.ended = ended
 
 	config := m.config
-	config.Ready = func(node.Addresses) { close(ready) }
+	config.Serving = func(node.Addresses) { close(ready) }
 	go func() {
 		err := node.Run(ctx, config)
 		onEnd(err)
