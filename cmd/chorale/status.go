@@ -416,6 +416,12 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
 	if q, _ := clusterHealth(nodes); q != nil {
 		printQuorum(t, q)
+
+		// Followers repeat the leader's last report, also in the first seconds after that leader has failed.
+		isLeader := func(n cli.NodeStatus) bool { return n.Status.GetNodeId() == leader }
+		if leader != "" && !slices.ContainsFunc(nodes, isLeader) {
+			fmt.Fprintln(t, "\tthese figures may be outdated, because the leader didn't answer this command")
+		}
 	}
 
 	stream := "empty"

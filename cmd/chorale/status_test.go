@@ -90,6 +90,23 @@ note: one voter: add two
 	}
 }
 
+// TestFiguresOfASilentLeader covers the seconds after a leader has failed, in which followers repeat its last report.
+func TestFiguresOfASilentLeader(t *testing.T) {
+	follower := cli.NodeStatus{Status: &api.GetStatusResponse{
+		ClusterId: "c1", NodeId: "a", LeaderId: "b", LastSeq: 1, Quorum: &api.Quorum{Voters: 3, HealthyVoters: 3},
+	}}
+	for name, leader := range map[string]cli.NodeStatus{
+		"silent":  {Err: client.ErrUnavailable},
+		"working": {Status: &api.GetStatusResponse{NodeId: "b", State: "leader", LeaderId: "b"}},
+	} {
+		var out bytes.Buffer
+		err := printStatus(&out, []cli.NodeStatus{follower, leader})
+		if err != nil || strings.Contains(out.String(), "may be outdated") != (name == "silent") {
+			t.Errorf("%s: %v, got\n%s", name, err, &out)
+		}
+	}
+}
+
 func TestStatusShowsACrowd(t *testing.T) {
 	var out strings.Builder
 	err := printStatus(&out, []cli.NodeStatus{

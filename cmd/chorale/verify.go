@@ -106,9 +106,8 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		if errors.Is(n.Err, client.ErrNotReady) || errors.Is(n.Err, client.ErrTLS) {
 			return fmt.Errorf("a node was not compared: %w", n.Err)
 		} else if n.Err != nil {
-			return fmt.Errorf(
-				"node %s was not compared: start it, remove it with chorale members delete, or leave it out of --addr: %w",
-				cmp.Or(n.id, n.Address), n.Err)
+			return fmt.Errorf("node %s was not compared: if chorale members list shows it, start it, or remove it with "+
+				"chorale members delete. Otherwise, leave it out of --addr: %w", cmp.Or(n.id, n.Address), n.Err)
 		}
 	}
 	return nil
@@ -323,7 +322,7 @@ func (v *verifyCmd) printFiles(w io.Writer, nodes []nodeFiles, differences []dif
 	if out.UpTo == 0 {
 		fmt.Fprintln(t, "\nNothing was compared: the messages are not in data files yet.")
 	} else {
-		fmt.Fprintf(t, "\nCompared up to message %s. Newer ones are not yet in files on every node.\n", cli.Count(out.UpTo))
+		fmt.Fprintf(t, "\nCompared up to message %s, the newest that all nodes have in files.\n", cli.Count(out.UpTo))
 	}
 	return t.Flush()
 }
