@@ -15,12 +15,12 @@ import (
 	"chorale/segments"
 )
 
-// This file makes real data files without a cluster, for `chorale split` and the benchmark of splits. A reader's waste
-// depends on which blocks it must decode, and only real files show that. To "explain" a read means to find these blocks
-// in the indexes. History.Cut ends a segment, and is unrelated to the cuts of a split.
+// This file makes real data files without a cluster, for `chorale split`. A reader's waste depends on which blocks it
+// must decode, and only real files show that. To "explain" a read means to find these blocks in the indexes.
+// History.Cut ends a segment, and is unrelated to the cuts of a split.
 
-// FilesDir is the directory in which a Builder keeps its files.
-const FilesDir = "segments"
+// filesDir is the directory in which a Builder keeps its files.
+const filesDir = "segments"
 
 // Builder writes segments and merges them with the code of a node, but without Raft. Unlike a node, it keeps the
 // segments after a merge, so it can merge them again with another split. It is not safe for concurrent use.
@@ -38,7 +38,7 @@ type Builder struct {
 // NewBuilder returns a builder that writes to an empty file system. For spawn, see segments.Options.Go.
 func NewBuilder(fsys disk.FS, segmentBytes int64, spawn func(func())) (*Builder, error) {
 	b := &Builder{Topics: topic.NewTable(), fsys: fsys, spawn: spawn, lastSeq: map[uint32]uint64{}}
-	history, err := b.Open(fsys, segments.Manifest{}, nil)
+	history, err := b.open(segments.Manifest{})
 	if err != nil {
 		return nil, err
 	}
@@ -48,13 +48,12 @@ func NewBuilder(fsys disk.FS, segmentBytes int64, spawn func(func())) (*Builder,
 	return b, nil
 }
 
-// Open opens files that the builder has written, for reading. The argument remote may be nil.
-func (b *Builder) Open(fsys disk.FS, m segments.Manifest, remote segments.Cold) (*segments.History, error) {
+// open opens files that the builder has written, for reading.
+func (b *Builder) open(m segments.Manifest) (*segments.History, error) {
 	history, err := segments.Open(segments.Options{
-		FS:         fsys,
-		Dir:        FilesDir,
+		FS:         b.fsys,
+		Dir:        filesDir,
 		Topics:     b.Topics,
-		Cold:       remote,
 		Go:         b.spawn,
 		Processors: func() int { return runtime.GOMAXPROCS(0) },
 		MaxSealed:  0, // a cut writes its file at once
@@ -79,8 +78,8 @@ func (b *Builder) EndBatch() error {
 	return errors.Join(b.history.CutIfFull(), b.install())
 }
 
-// Finish writes the last segment, and returns all segments.
-func (b *Builder) Finish() ([]segments.FileMeta, error) {
+// finish writes the last segment, and returns all segments.
+func (b *Builder) finish() ([]segments.FileMeta, error) {
 	b.history.Publish()
 	if err := errors.Join(b.history.Cut(), b.install()); err != nil {
 		return nil, err
@@ -105,8 +104,8 @@ func (b *Builder) install() error {
 	return nil
 }
 
-// Volumes returns the topics of some segments, in tree order.
-func (b *Builder) Volumes(inputs []segments.FileMeta) ([]Volume, error) {
+// volumes returns the topics of some segments, in tree order.
+func (b *Builder) volumes(inputs []segments.FileMeta) ([]Volume, error) {
 	var volumes []Volume
 	for v, err := range b.history.Volumes(inputs) {
 		if err != nil {
@@ -117,8 +116,8 @@ func (b *Builder) Volumes(inputs []segments.FileMeta) ([]Volume, error) {
 	return volumes, nil
 }
 
-// AdaptiveCuts returns the cuts that a leader would choose if it merged these segments into one sorted run.
-func (b *Builder) AdaptiveCuts(
+// adaptiveCuts returns the cuts that a leader would choose if it merged these segments into one sorted run.
+func (b *Builder) adaptiveCuts(
 	ctx context.Context, inputs []segments.FileMeta, settings compactor.Settings,
 ) ([]string, error) {
 	// With these settings, the next job has all inputs.
@@ -135,9 +134,9 @@ func (b *Builder) AdaptiveCuts(
 	return job.Cuts, err
 }
 
-// Merge merges segments into one sorted run, and returns its stores. Unlike compactor.Build, it accepts any number of
+// merge merges segments into one sorted run, and returns its stores. Unlike compactor.Build, it accepts any number of
 // cuts, because a split by three levels can have thousands.
-func (b *Builder) Merge(ctx context.Context, inputs []segments.FileMeta, cuts []string) ([]segments.FileMeta, error) {
+func (b *Builder) merge(ctx context.Context, inputs []segments.FileMeta, cuts []string) ([]segments.FileMeta, error) {
 	b.merges++
 	return b.history.Merge(segments.MergeOptions{
 		Job:       b.merges,
@@ -152,16 +151,16 @@ func (b *Builder) Merge(ctx context.Context, inputs []segments.FileMeta, cuts []
 // Fill finishes the builder, and sets the volumes, the cuts and the Explain functions of h. It merges all messages into
 // one sorted run, twice: with the adaptive split, and without any split.
 func (b *Builder) Fill(ctx context.Context, h *History, settings compactor.Settings) error {
-	inputs, err := b.Finish()
+	inputs, err := b.finish()
 	if err != nil || len(inputs) == 0 {
 		return err
 	}
 
-	h.Volumes, err = b.Volumes(inputs)
+	h.Volumes, err = b.volumes(inputs)
 	if err != nil {
 		return err
 	}
-	h.Cuts, err = b.AdaptiveCuts(ctx, inputs, settings)
+	h.Cuts, err = b.adaptiveCuts(ctx, inputs, settings)
 	if err != nil {
 		return err
 	}
@@ -176,11 +175,11 @@ func (b *Builder) Fill(ctx context.Context, h *History, settings compactor.Setti
 
 // mergeAndExplain writes a sorted run, and returns the function that finds a reader's blocks in its indexes.
 func (b *Builder) mergeAndExplain(ctx context.Context, inputs []segments.FileMeta, cuts []string) (Explain, error) {
-	stores, err := b.Merge(ctx, inputs, cuts)
+	stores, err := b.merge(ctx, inputs, cuts)
 	if err != nil {
 		return nil, err
 	}
-	run, err := b.Open(b.fsys, segments.Manifest{Files: stores}, nil)
+	run, err := b.open(segments.Manifest{Files: stores})
 	if err != nil {
 		return nil, err
 	}
