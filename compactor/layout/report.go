@@ -10,6 +10,7 @@ import (
 
 const introduction = `
 Waste is the bytes of other topics that a reader of one topic passes over.
+The sum is for one reader per topic. A ratio is bytes read per byte wanted.
 More stores waste less with any split, so the first two rows allow the same number.
 The other rows are for Chorale's split, as listed below, or for no split.
 `
