@@ -113,9 +113,10 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 	}
 
 	// A node's answer, such as "no leader is known", explains a wait better than the other nodes' connection errors. It
-	// holds until that node fails in another way. A connection error doesn't replace any other recent error either.
+	// holds until that node fails in another way, or until the client has no token with which to ask it again.
+	// A connection error doesn't replace any other recent error either.
 	hasNodeError := w.err != nil && w.err.kind != ErrThrottled && !w.err.unreached
-	keepAnswer := hasNodeError && w.err.answered && !e.answered && e.node != w.err.node
+	keepAnswer := hasNodeError && w.err.answered && !e.answered && !e.noToken && e.node != w.err.node
 	keepRecent := hasNodeError && e.unreached && now.Sub(w.erred) < waitRepeat
 	switch {
 	case keepAnswer:

@@ -356,3 +356,14 @@ func TestWaitPrefersAnAnswer(t *testing.T) {
 		}
 	})
 }
+
+// TestMissingTokenReplacesAnAnswer: without a token, the client asks no node, so no node can correct its old answer.
+func TestMissingTokenReplacesAnAnswer(t *testing.T) {
+	w := newWaiter(func(Wait) {})
+	w.fail(&nodeError{node: "a", text: "no quorum", answered: true})
+	w.fail(&nodeError{text: "can't get a token", noToken: true})
+
+	if got := w.lastError().Error(); !strings.Contains(got, "can't get a token") {
+		t.Errorf("the last error is %q, want the one about the token", got)
+	}
+}
