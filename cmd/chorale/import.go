@@ -378,7 +378,7 @@ type importRun struct {
 	skipped      uint64 // malformed lines
 	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
 	timesDropped uint64 // messages whose headers have no room for the original time
-	missing      uint64 // Kafka offsets that lie between two imported records
+	missing      uint64 // Kafka offsets without a record, before the last imported one of their partition
 
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
