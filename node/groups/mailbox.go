@@ -267,9 +267,13 @@ func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selecti
 	if q.Id != 0 && q.Through != 0 {
 		return Selection{}, 0, fmt.Errorf("%w: both id and through are given: leave out one", failure.ErrInvalid)
 	}
+	if q.Through > b.reader.End { // a date such as 20270102 would select all letters
+		return Selection{}, 0, fmt.Errorf("%w: no dead letter has the ID %d, because the newest message is %d. "+
+			"An ID is a seq, and not a date: see chorale groups dead-letters list", failure.ErrInvalid, q.Through, b.reader.End)
+	}
 
 	if q.Id == 0 {
-		through := min(cmp.Or(q.Through, b.reader.End), b.reader.End)
+		through := cmp.Or(q.Through, b.reader.End)
 		kept := uint64(0) // b.Waiting also counts those that have expired
 		err := b.each(ctx, 0, through, func(*api.DeadLetter) error {
 			kept++

@@ -190,6 +190,31 @@ func TestInexactTombstoneDropsNothing(t *testing.T) {
 	}
 }
 
+// TestDateIsNoLetter: a caller who drops the letters "through 20270102" doesn't mean all of them.
+func TestDateIsNoLetter(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	r.Publish("", "in/42")
+	lease, inputs := r.leased(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+	must.Get(Commit.Do(ctx, r.root, &api.CommitRequest{
+		Group: "g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq, DeadLetter: "dead",
+		Messages: []*api.Message{{Topic: "in/42", InputSeq: inputs[0].Seq, Failure: "no"}},
+	}))
+
+	q := &api.DeadLettersRequest{Group: "g", Through: 20270102}
+	_, dropErr := DropDeadLetters.Do(ctx, r.root, q)
+	_, retryErr := RetryDeadLetters.Do(ctx, r.root, q)
+	if kindOf(dropErr) != Invalid || kindOf(retryErr) != Invalid {
+		t.Errorf("drop: got %v; retry: got %v", dropErr, retryErr)
+	}
+
+	waiting := must.Get(ListDeadLetters.Do(ctx, r.root, &api.ListDeadLettersRequest{Group: "g"})).Letters
+	if len(waiting) != 1 {
+		t.Fatalf("got the letters %v, want one", waiting)
+	}
+	must.Get(DropDeadLetters.Do(ctx, r.root, &api.DeadLettersRequest{Group: "g", Through: waiting[0].Id}))
+}
+
 func TestRightsToDeadLetters(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
