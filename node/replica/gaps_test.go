@@ -129,6 +129,43 @@ func TestStartByTimeAfterQuietSpell(t *testing.T) {
 	})
 }
 
+// TestSameDateAmongRemovedMessages: the seqs of removed messages around midnight don't show that one was stored at
+// midnight.
+func TestSameDateAmongRemovedMessages(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n := c.leader()
+		midnight := time.Now().Truncate(15 * time.Minute).Add(15 * time.Minute) // in some time zone
+		pass(time.Until(midnight) - time.Second)
+		n.mustPublish("kept", "")
+		n.mustPublish("brief", strings.Repeat("x", 1000), "")
+		pass(2 * time.Second)
+		n.mustPublish("brief", "")
+
+		c.rule(retention.Rule{Filter: "brief", Age: 1})
+		pass(2 * time.Second)
+		c.traffic(n, 9)
+		c.settled()
+		if low, high, _, _ := n.replica.Stream().Source().History.SeekTimeBetween(midnight.UnixNano()); low == high {
+			t.Fatal("the files still have the times")
+		}
+
+		at := &subscription.Moment{Time: &midnight}
+		for name, q := range map[string]subscription.Request{
+			"read": {FromTime: midnight.UnixNano(), End: at},
+			"diff": {FromLatest: true, Since: at, End: at},
+		} {
+			q.Filters, q.Now = []string{"kept"}, time.Now()
+			s, err := n.replica.Stream().Subscribe(context.Background(), q)
+			if err == nil {
+				s.Close()
+			}
+			if err == nil || !strings.Contains(err.Error(), "A date means 00:00") {
+				t.Errorf("%s: got the error %v", name, err)
+			}
+		}
+	})
+}
+
 // TestStartByTimeInExpiredFiles starts between the times of topics whose files are deleted.
 func TestStartByTimeInExpiredFiles(t *testing.T) {
 	inBubble(t, 1, compacting, func(c *cluster) {

@@ -81,23 +81,30 @@ func (m *Moment) microsecond() (time.Time, bool) {
 func mayBeDate(t time.Time) bool { return t.Sub(t.Truncate(15*time.Minute)) < time.Millisecond }
 
 // checkSameDate refuses a range that has the same date at both ends. Its caller wants the whole day, but a date means
-// 00:00. The read would start after the seq "after", and q.Until must be resolved.
+// 00:00. q.Until must be resolved, and streamEnd is the result of Stream.endOf.
 //
 // A message can be stored at exactly 00:00, and a read from its time until its time must work. So a range with a
 // message isn't refused, unless it is a whole millisecond, as from the TypeScript client. A busy stream has a message
 // in each millisecond, and the caller would get those few instead of the day.
-func (q Request) checkSameDate(after uint64) error {
+func (st *Stream) checkSameDate(ctx context.Context, q Request, streamEnd uint64) error {
 	start, startsAtTime := q.Since.microsecond()
+	before := start // the last time before the range; a diff excludes its first moment
 	if q.FromTime > 0 {
 		start, startsAtTime = time.Unix(0, q.FromTime), true
+		before = start.Add(-time.Microsecond)
 	}
 	end, endsAtTime := q.End.microsecond()
 
 	sameDate := startsAtTime && endsAtTime && mayBeDate(end) && start.Equal(end.Truncate(time.Millisecond))
-	isMillisecond := end.Sub(start) == time.Millisecond-time.Microsecond
-	isTimeOfMessage := after < q.Until && !isMillisecond
-	if !sameDate || isTimeOfMessage {
+	if !sameDate {
 		return nil
+	}
+
+	// Like q.Until, take the highest seq. Otherwise removed messages around 00:00 would seem to be in the range.
+	_, after, err := st.seqsOf(ctx, q, &Moment{Time: &before}, streamEnd)
+	isMillisecond := end.Sub(start) == time.Millisecond-time.Microsecond
+	if isTimeOfMessage := after < q.Until && !isMillisecond; err != nil || isTimeOfMessage {
+		return err
 	}
 	return fmt.Errorf("%w: the range starts and ends at %s. A date means 00:00: "+
 		"to read the whole day, end at the next day, %s",

@@ -114,11 +114,12 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err := st.checkKept(q, filters.Canonical()); err != nil {
 		return nil, err
 	}
-	after, err := st.startOf(ctx, q, filters, oldest, end)
-	if err != nil {
+	if err := st.checkSameDate(ctx, q, end); err != nil {
 		return nil, err
 	}
-	if err := q.checkSameDate(after); err != nil {
+
+	after, err := st.startOf(ctx, q, filters, oldest, end)
+	if err != nil {
 		return nil, err
 	}
 	// A topic that has expired as a whole must read like one that never existed. So its new reader gets no gap.
