@@ -341,8 +341,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	printCluster(w, nodes, leader)
 	printRecoveries(w, nodes)
 
-	takesPart := func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.State != string(status.RoleRefused) }
-	if leader == "" && slices.ContainsFunc(nodes, takesPart) {
+	if leader == "" && slices.ContainsFunc(nodes, awaitsElection) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
 			"Until then, clients can't publish, and the nodes may have more messages than they show.\n"+
 			"Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
@@ -389,6 +388,13 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help.")
 	}
 	return nil
+}
+
+// awaitsElection reports whether an election would help a node that knows no leader. It wouldn't help a refused node,
+// nor an empty one, which knows no voters and may be waiting for chorale init.
+func awaitsElection(n cli.NodeStatus) bool {
+	knowsVoters := slices.ContainsFunc(n.Status.GetMembers(), (*api.MemberStatus).GetVoter)
+	return n.Err == nil && knowsVoters && n.Status.State != string(status.RoleRefused)
 }
 
 // mayBeLostMajority reports whether a problem can keep a cluster from ever electing a leader.

@@ -90,6 +90,18 @@ note: one voter: add two
 	}
 }
 
+// TestEmptyNodesNeedNoElection covers new nodes before chorale init. They have no voters that an operator could start.
+func TestEmptyNodesNeedNoElection(t *testing.T) {
+	for _, isVoter := range []bool{false, true} {
+		node := &api.GetStatusResponse{NodeId: "a", Members: []*api.MemberStatus{{NodeId: "a", Voter: isVoter}}}
+		var out bytes.Buffer
+		err := printStatus(&out, []cli.NodeStatus{{Status: node}})
+		if err != nil || strings.Contains(out.String(), "Start the voters") != isVoter {
+			t.Errorf("the node is a voter: %t: %v, got\n%s", isVoter, err, &out)
+		}
+	}
+}
+
 // TestFiguresOfASilentLeader covers the seconds after a leader has failed, in which followers repeat its last report.
 func TestFiguresOfASilentLeader(t *testing.T) {
 	follower := cli.NodeStatus{Status: &api.GetStatusResponse{
