@@ -121,7 +121,14 @@ func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
 	if r.scan != nil {
 		granted = r.scan.Waiting()
 	}
-	r.stall.waiting = on && granted != nil
+
+	// A Wait that returns at once isn't a use of the reader. An idle subscription calls it after each keep-alive, and
+	// would keep its files for ever.
+	if on && granted == nil {
+		return nil
+	}
+
+	r.stall.waiting = on
 	if !on {
 		r.stall.age = 0
 	}

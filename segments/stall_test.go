@@ -101,6 +101,27 @@ func TestStalledReaders(t *testing.T) {
 	})
 }
 
+// TestWaitAloneKeepsNoFiles: a subscription calls Wait after each keep-alive, even if there is nothing to read. If it
+// has caught up in the files of a quiet stream, it must give those back nevertheless, or an erasure would wait for it.
+func TestWaitAloneKeepsNoFiles(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		r := s.slowReader(t, "**")
+		r.step(t)
+		s.compact(t, 0, 1, nil)
+		for range 2 * idleChecks {
+			must.OK(t, r.Wait(t.Context()))
+			time.Sleep(stallCheck + time.Microsecond)
+		}
+
+		_, err := s.log.BuildOne() // deletes the inputs
+		must.OK(t, err)
+		if left, _ := s.log.o.FS.List("data"); len(left) != 1 {
+			t.Errorf("%d files are left", len(left))
+		}
+		r.finish(t, "**", 0)
+	})
+}
+
 func TestDetachReaders(t *testing.T) {
 	crowded(t, func(t *testing.T, s *stream) {
 		r := s.slowReader(t, "**")
