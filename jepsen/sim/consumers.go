@@ -106,6 +106,12 @@ func (k *consumer) start() {
 	// A member that is slow to begin leaves time for a commit of its predecessor.
 	warmUp := pick(k.rng, 0, 50*time.Millisecond, 400*time.Millisecond)
 	work := pick(k.rng, 0, 0, 10*time.Millisecond)
+	sleepDuringFaults := func(d time.Duration) {
+		if time.Now().Before(k.c.stormEnd) { // otherwise a large backlog could take longer than settleWithin
+			time.Sleep(d)
+		}
+	}
+
 	// A Manual member commits even if it knows that its lease is lost, so the cluster must fence it. Next stands for a
 	// newer version of the program, which requests another layout.
 	m := consumers.Member{
@@ -121,13 +127,11 @@ func (k *consumer) start() {
 				for _, other := range k.others {
 					other.leased.Notify()
 				}
-				time.Sleep(warmUp)
+				sleepDuringFaults(warmUp)
 			}
 		},
 		Delay: func() {
-			if time.Now().Before(k.c.stormEnd) { // otherwise a large backlog could take longer than settleWithin
-				time.Sleep(work)
-			}
+			sleepDuringFaults(work)
 			if p := paused.Load(); p != nil {
 				p.reached.Notify()
 				<-p.over

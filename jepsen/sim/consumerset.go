@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"time"
 
 	"chorale/client"
 	"chorale/internal/wait"
@@ -56,22 +57,35 @@ func (c *cluster) startConsumers(ctx context.Context, count int) *consumerSet {
 		t.harm.Go(func() { k.run(ctx) })
 	}
 	t.harm.Go(func() { t.seek(ctx) })
-	t.care.Go(func() {
-		for wait.Sleep(caring, 2*operatorPause) {
-			_ = t.skipFailures(caring) // it tries again
-		}
-	})
+	t.care.Go(func() { t.keepSkipping(caring) })
 	return t
 }
 
-// skipFailures records the skips so far, and skips whatever holds up the group. The checkers decide
-// later whether that should have been necessary.
-func (t *consumerSet) skipFailures(ctx context.Context) error {
+// keepSkipping calls skipFailures until ctx ends. After the faults, it hurries for as long as it finds failures. A slot
+// can have hundreds of bad inputs in its backlog, and must get past them all within settleWithin.
+func (t *consumerSet) keepSkipping(ctx context.Context) {
+	const usual, hurried = 2 * operatorPause, operatorPause / 8
+	var lastFound time.Time
+	for pause := usual; wait.Sleep(ctx, pause); {
+		if found, _ := t.skipFailures(ctx); found { // after an error, it tries again
+			lastFound = time.Now()
+		}
+
+		pause = usual
+		if lastFound.After(t.c.stormEnd) && time.Since(lastFound) < usual {
+			pause = hurried
+		}
+	}
+}
+
+// skipFailures records the skips so far, and skips whatever holds up the group. It reports whether it has found such a
+// failure. The checkers decide later whether the skip should have been necessary.
+func (t *consumerSet) skipFailures(ctx context.Context) (found bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, operatorWait)
 	defer cancel()
 	for g, err := range t.client.Groups(ctx, client.DescribeOptions{}) {
 		if err != nil {
-			return err
+			return found, err
 		}
 
 		note := func(s client.Skip) {
@@ -91,13 +105,14 @@ func (t *consumerSet) skipFailures(ctx context.Context) error {
 				continue
 			}
 			if err == nil {
+				found = true
 				note(preview.Skip) // a seek can drop it before the next look
 				_, err = t.client.Skip(ctx, g.Name, preview.Skip)
 			}
 			t.c.note("skip in %s: %+v, %v", g.Name, preview, err)
 		}
 	}
-	return nil
+	return found, nil
 }
 
 // seek moves the group to a recent seq now and then, until ctx ends. That is ahead of a slot that lags.
@@ -155,7 +170,11 @@ func (t *consumerSet) end() {
 
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
-	if err := wait.Retry(ctx, operatorPause, func() error { return t.skipFailures(ctx) }); err != nil {
+	recordSkips := func() error {
+		_, err := t.skipFailures(ctx)
+		return err
+	}
+	if err := wait.Retry(ctx, operatorPause, recordSkips); err != nil {
 		t.c.found("stuck", "list the groups: %v", err)
 	}
 
