@@ -123,9 +123,14 @@ func (q *Queue) NewTask(c Class, tenant access.ID) *Task {
 // The queue sorts tasks into levels by the permits that they have used, so that short tasks pass long ones (order.go).
 func (t *Task) CaughtUp() {
 	t.permits = 0
+	t.delivered = 0
 	t.level = 0
 	t.turnEnd = 0
 }
+
+// Delivered notes that the task has sent so many bytes to its client. Once the client has enough to work on, the tasks
+// that have sent little go first.
+func (t *Task) Delivered(bytes int) { t.delivered = min(t.delivered+bytes, headStartBytes) }
 
 // Acquire returns when the task has a permit. Call it before each step of the work, at a point where the task can wait
 // for long. It fails only if ctx ends. The task keeps its place even then, so the caller can tell its client that it

@@ -129,6 +129,34 @@ func TestShortReadPassesLongOnes(t *testing.T) {
 	})
 }
 
+// TestLargeReadersAllGetStarted has a crowd of readers that each need 10 slices for their first message, and then deliver
+// without end. The last must get its first message before the others are far ahead.
+func TestLargeReadersAllGetStarted(t *testing.T) {
+	const clients, firstSteps, bytesPerStep = 100, 10, 256 << 10
+	onMachine(t, 1, func(m *machine) {
+		var started atomic.Int64
+		for range clients {
+			task := m.NewTask(Recovery, 1)
+			m.tasks.Go(func() {
+				for step := 1; task.Acquire(m.ctx) == nil; step++ {
+					m.work()
+					if step == firstSteps {
+						started.Add(1)
+					}
+					if step >= firstSteps {
+						task.Delivered(bytesPerStep)
+					}
+				}
+			})
+		}
+
+		m.pass(3 * clients * firstSteps)
+		if n := started.Load(); n < clients {
+			m.t.Errorf("only %d of %d clients have a message", n, clients)
+		}
+	})
+}
+
 func TestOnlyReadersOfFilesWaitForTheDisk(t *testing.T) {
 	onMachine(t, 2, func(m *machine) {
 		m.diskBusy.Store(true)

@@ -26,19 +26,29 @@ var levelEnds = [...]int{8, 64, 512}
 const (
 	lastLevel = len(levelEnds)
 	// A task in the last level may never end. So it goes to the back after each turnPermits.
-	turnPermits = 64
+	turnPermits = 16
+	// The last level has a turn only in one of lastLevelRounds. Its clients have work to do, while the others have none.
+	lastLevelRounds = 4
 )
+
+// headStartBytes is how much a task delivers before it goes straight to the last level.
+//
+// Permits alone are too coarse for a crowd of large readers. The second level serves each for 32 ms, in which it sends
+// 10 MB, or half a minute of work for its client. The last of 400 clients would wait 17 s for its first message. But a
+// client that has got 1 MiB is busy for a while, and probably isn't about to finish.
+const headStartBytes = 1 << 20
 
 // rank is the part of a Task that determines its place.
 type rank struct {
 	class  Class
 	tenant access.ID
 
-	permits int    // granted so far
-	level   int    // changes only between steps
-	arrival uint64 // its number in order.arrivals; for Live, see Task.Sent
-	turnEnd int    // in the last level, the value of permits at which the task goes to the back
-	midStep bool   // it holds the buffers of a half-done step, so it goes first in its level; see Task.Yield
+	permits   int    // granted so far
+	delivered int    // bytes; see Task.Delivered
+	level     int    // changes only between steps
+	arrival   uint64 // its number in order.arrivals; for Live, see Task.Sent
+	turnEnd   int    // in the last level, the value of permits at which the task goes to the back
+	midStep   bool   // it holds the buffers of a half-done step, so it goes first in its level; see Task.Yield
 
 	index int // in its taskHeap, while the task waits
 }
@@ -81,6 +91,7 @@ type classQueue struct {
 type tenantQueue struct {
 	levels  [lastLevel + 1]taskHeap
 	next    int // the level whose turn it is
+	rounds  int // in which the levels have taken their turns
 	waiting int
 	turn    *list.Element // in classQueue.turns
 }
@@ -88,7 +99,8 @@ type tenantQueue struct {
 // update sets the rank of a task that asks for a permit.
 func (o *order) update(t *Task, midStep bool) {
 	t.midStep = midStep
-	for !midStep && t.level < lastLevel && t.permits >= levelEnds[t.level] {
+	hasHeadStart := t.delivered >= headStartBytes
+	for !midStep && t.level < lastLevel && (hasHeadStart || t.permits >= levelEnds[t.level]) {
 		t.level++
 	}
 
@@ -166,11 +178,17 @@ func (c *classQueue) nextTenant() *tenantQueue {
 	return first.Value.(*tenantQueue)
 }
 
+// nextLevel returns the level whose turn it is. At least one task must be waiting.
 func (t *tenantQueue) nextLevel() taskHeap {
 	for {
-		level := t.levels[t.next]
+		number := t.next
 		t.next = (t.next + 1) % len(t.levels)
-		if len(level) > 0 {
+		if number == lastLevel {
+			t.rounds++
+		}
+
+		skipsRound := number == lastLevel && t.rounds%lastLevelRounds != 0
+		if level := t.levels[number]; len(level) > 0 && !skipsRound {
 			return level
 		}
 	}

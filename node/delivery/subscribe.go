@@ -131,6 +131,9 @@ func (d *sender) run(ctx context.Context) error {
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, readErr := d.next(ctx)
 		d.admitted.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
+		if d.recovering {
+			d.admitted.recovery.Delivered(len(frame.RecordBytes()))
+		}
 
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
 		if err := d.sendAndRelease(frame, count, readErr != nil); err != nil {
