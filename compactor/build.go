@@ -105,7 +105,7 @@ func Build(
 	}
 
 	return history.Merge(segments.MergeOptions{
-		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, GroupBytes: job.GroupBytes,
+		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, GatherBytes: job.GatherBytes,
 		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield, Allocate: w.Allocate,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})

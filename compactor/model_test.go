@@ -22,8 +22,8 @@ const (
 	recordBytes, segmentedBytes, groupedBytes, projectedBytes = 136, 60, 45, 80
 	// reserve is the free space at which a node stops taking messages.
 	reserve = gib
-	// A run has a projection from three row groups on.
-	projectedMessages = 17 * segmentMessages
+	// The result of a first merge is too short for a projection.
+	projectedMessages = 9 * segmentMessages
 )
 
 // model is a stream and its compaction.

@@ -160,7 +160,7 @@ func sizeOf(ranges []Range) (sum size) {
 func (s size) span() int64 { return s.lastTime - s.firstTime }
 
 // unprojectedBytes is the most records that a run has if it is too short for a projection.
-const unprojectedBytes = 2 * segments.MaxGroupBytes
+const unprojectedBytes = segments.MaxGatherBytes
 
 // plus adds the next range.
 func (s size) plus(r Range) size {
@@ -174,10 +174,9 @@ func (s size) plus(r Range) size {
 		s.messages += r.Messages
 	}
 
-	// Merges put quiet topics into a new order, and into the projection, which usually doubles their size. At worst, they
-	// stop compressing: a notification that went to 5,000 inboxes in a row takes nearly no space, until each inbox is in
-	// one place. A run of many row groups has been through that already, but its merge too leaves space for the
-	// publishers.
+	// Merges copy quiet topics to the projection, which usually doubles their size. At worst, they don't compress there:
+	// a notification that went to 5,000 inboxes in a row takes nearly no space, until each inbox is in one place. A long
+	// run has been through that already, but its merge too leaves space for the publishers.
 	s.neededBytes += r.Bytes + max(r.Bytes, min(r.QuietBytes, unprojectedBytes))
 	return s
 }
@@ -244,7 +243,7 @@ func (p *planner) dueRule() ratioRule {
 }
 
 func (p *planner) optionalRule() ratioRule {
-	// Merging two runs of one row group each would save no read, because a projection needs three row groups.
+	// Merging only two runs would write the newest messages too often, while the tip still has most of them.
 	return ratioRule{ratio: 1.75, leastRanges: 3, mostFill: 0.5}
 }
 

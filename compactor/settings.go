@@ -19,16 +19,16 @@ type Settings struct {
 	MaxBacklog int
 	// RangeBytes limits the size of the inputs of a merge.
 	RangeBytes int64
-	// GroupBytes is segments.Job.GroupBytes.
-	GroupBytes int64
+	// GatherBytes is segments.Job.GatherBytes.
+	GatherBytes int64
 }
 
-// DefaultSettings returns the settings of a new node. Eight segments of 16 MiB make one row group, and fill half of the
-// tip. So they are normally merged before a reader needs them.
+// DefaultSettings returns the settings of a new node. Eight segments of 16 MiB fill half of the tip, so they are
+// normally merged before a reader needs them.
 func DefaultSettings() Settings {
 	return Settings{
 		FanOut: 8, StoreBytes: 32 << 20, MaxStores: 32, MaxBacklog: 1024, RangeBytes: 16 << 30,
-		GroupBytes: segments.MaxGroupBytes,
+		GatherBytes: segments.MaxGatherBytes,
 	}
 }
 

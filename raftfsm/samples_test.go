@@ -24,7 +24,7 @@ var (
 	sampleGenesis = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings, Capacity: 5}
 	sampleJob     = segments.Job{
 		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}}, Erases: true,
-		GroupBytes: 3, Overtakes: 4,
+		GatherBytes: 3, Overtakes: 4,
 	}
 	sampleObject = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
 	sampleRule   = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}

@@ -9,21 +9,22 @@ import (
 	"chorale/segments/format"
 )
 
-// copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time. It decodes
-// a block only if its topics are sorted again, if it also has other topics, or if it may have expired messages.
+// copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time.
 //
-// It passes over the inputs twice. For the row groups, it gives each topic its treatment (regroup.go). For the
-// projection, it sorts the scattered topics of all inputs.
+// It passes over the inputs twice. For the row groups, it decodes a block only if the block must be divided, or may
+// have expired messages. For the projection, it decodes and sorts the scattered topics of all inputs.
 type copier struct {
 	*merge
 	to       *format.Writer
-	sorter   *format.RowGroup // gets the messages that are sorted again
-	gatherer gatherer         // gets the blocks that are put side by side
+	sorter   *format.RowGroup // gets the messages of the projection
+	gatherer gatherer         // gets the blocks of medium topics
 	hashing  bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
 	// Exactly one of these is set.
-	group     *inputGroup     // the inputs of the row group that is being written
+	group     *inputGroup     // the inputs whose row groups are being written
 	projected map[uint32]bool // the IDs of the topics that are being written to the projection
+
+	metProjection bool // an input has a projection, so even a rewrite must write one
 
 	// The current input:
 	in     *file
@@ -40,10 +41,10 @@ type copier struct {
 
 // keptTopic is a topic of which the store gets at least one message from the input.
 type keptTopic struct {
-	id        uint32
-	treatment treatment
-	trim      uint64 // the trim point, or 0 if no message has expired
-	name      string // only set if trim is, or if the topic's blocks are gathered
+	id     uint32
+	medium bool   // its blocks are gathered
+	trim   uint64 // the trim point, or 0 if no message has expired
+	name   string // only set if trim is, or if the topic's blocks are gathered
 }
 
 // keptPage has the kept topics of each block in a page of the block index, as indexes in copier.topics.
@@ -71,6 +72,7 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		return err
 	}
 
+	c.metProjection = c.metProjection || d.HasProjection()
 	c.pages = make([]*keptPage, len(d.BlockPages))
 	c.topics = c.topics[:0]
 	for from, to := d.PageOf(s.From), d.PageOf(s.To)+1; from < to; from += topicPagesAtOnce {
@@ -112,12 +114,9 @@ func (c *copier) addTopic(t *format.Topic) {
 		return
 	}
 
-	kept := keptTopic{id: t.ID, treatment: sortMessages}
-	if !projecting {
-		kept.treatment = c.group.treatmentOf(t.Name)
-	}
-	if kept.treatment == gatherBlocks {
-		kept.name = t.Name
+	kept := keptTopic{id: t.ID}
+	if !projecting && c.group.medium[t.Name] {
+		kept.medium, kept.name = true, t.Name
 	}
 
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {
@@ -216,16 +215,15 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	c.ids = c.ids[:0]
 	for _, i := range kept {
 		t := &c.topics[i]
-		staysWhole = staysWhole && t.trim == 0 && t.treatment == first.treatment
+		needsOwnBlock := t.medium && len(kept) > 1
+		staysWhole = staysWhole && t.trim == 0 && !needsOwnBlock
 		c.ids = append(c.ids, t.id)
 	}
-
-	gathersSeveral := first.treatment == gatherBlocks && len(kept) > 1
-	if !staysWhole || gathersSeveral {
+	if !staysWhole {
 		return c.copyRecords(x, stored, kept)
 	}
 
-	if first.treatment == sortMessages {
+	if c.projected != nil {
 		var err error
 		c.records, err = c.in.Decompress(c.records, x, stored)
 		if err == nil {
@@ -238,7 +236,7 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	shift := uint32(c.in.Header.First - c.header.First)
 	x.First += shift
 	x.Last += shift
-	if first.treatment == gatherBlocks {
+	if first.medium {
 		c.gatherer.addBlock(first, x, stored)
 	} else {
 		c.to.Copy(x, stored, c.ids)
@@ -246,8 +244,8 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	return nil
 }
 
-// copyRecords decodes a block, and passes on the records that the store gets. Those of the topics whose blocks are
-// copied make up a new block.
+// copyRecords decodes a block, and passes on the records that the store gets. Those that are neither projected
+// nor gathered make up a new block.
 func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error {
 	byID := make(map[uint32]*keptTopic, len(kept))
 	for _, i := range kept {
@@ -274,12 +272,12 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 			c.to.Count(v)
 		}
 
-		switch t.treatment {
-		case sortMessages:
+		switch {
+		case c.projected != nil:
 			c.sorter.Add(padded)
-		case gatherBlocks:
+		case t.medium:
 			c.gatherer.addRecord(t, padded)
-		case copyBlocks:
+		default:
 			c.records = append(c.records, padded...) // in place
 		}
 		records = rest

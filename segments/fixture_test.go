@@ -31,7 +31,7 @@ type stream struct {
 	trims map[uint32]uint64
 	pace  func() // called for each read of a merge; can be nil
 
-	groupBytes int64 // see MergeOptions
+	gatherBytes int64 // see MergeOptions
 }
 
 // left reports whether a message lies below no trim point.

@@ -144,7 +144,7 @@ type History struct {
 // DefaultCacheBytes is the default of Options.CacheBytes.
 const DefaultCacheBytes = 64 << 20
 
-// DefaultWindowBytes is the default of Options.WindowBytes. It is enough for three of the largest row groups.
+// DefaultWindowBytes is the default of Options.WindowBytes. It is enough for 100 readers of everything.
 const DefaultWindowBytes = 512 << 20
 
 // Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.

@@ -18,7 +18,7 @@ import (
 )
 
 // layoutShapes has streams whose topics lie close to the thresholds of a merge. Each function gets the number of a
-// message, and returns its topic. A segment has 512 records of 512 bytes, and a row group has two segments.
+// message, and returns its topic. A segment has 512 records of 512 bytes, and a merge gathers two segments.
 var layoutShapes = map[string]func(n int) string{
 	"64-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%4) },
 	"51-KiB-per-segment": func(n int) string { return fmt.Sprint("prices/", n%5) },
@@ -50,7 +50,7 @@ func TestLayout(t *testing.T) {
 		d.ScanArgs(t, "shape", &shape)
 
 		s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 512, layoutShapes[shape])
-		s.groupBytes = 2 * 512 * 512
+		s.gatherBytes = 2 * 512 * 512
 		s.compact(t, 0, 8, nil)
 		s.expect(t, 0, 1<<20, "**")
 		return s.describeStore(t)
@@ -89,18 +89,18 @@ func (s *stream) describeStore(t *testing.T) string {
 	return out.String()
 }
 
-// TestGatheredBlocksNeedNoLargeWindow reads a row group of 32 topics that have one block in each of its segments. The
-// reader of everything must hold only one segment at a time. The reader of one topic needs a single read.
+// TestGatheredBlocksNeedNoLargeWindow reads 128 medium topics, whose blocks are gathered from eight segments. The
+// reader of everything must hold only one slice at a time. The reader of one topic needs a single read.
 func TestGatheredBlocksNeedNoLargeWindow(t *testing.T) {
-	const segmentBytes = 1024 * 512
-	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 1024, func(n int) string { return fmt.Sprint("prices/", n%32) })
+	const sliceBytes = 4096 * 512 / format.RowGroupSlices
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 4096, func(n int) string { return fmt.Sprint("prices/", n%128) })
 	s.compact(t, 0, 8, nil)
 	s.log.scanner.Window = 16 << 10
 
 	r := s.slowReader(t, "**")
 	for r.at < s.log.End() {
 		r.step(t)
-		if used := s.log.Stats().WindowBytes; used > 2*segmentBytes {
+		if used := s.log.Stats().WindowBytes; used > 2*sliceBytes {
 			t.Fatalf("the window has %d bytes", used)
 		}
 	}
@@ -121,7 +121,7 @@ func (s *stream) diskReads(t *testing.T, list ...string) (n uint64) {
 // TestPartCostsNoMoreThanAll reads every n-th account from the row groups. That must not take more reads than all.
 func TestPartCostsNoMoreThanAll(t *testing.T) {
 	s := segmentsOf(t, disk.NewMem(1).Mount(), 4, 2000, func(n int) string { return fmt.Sprint("bank/", n%500) })
-	s.groupBytes = 1
+	s.gatherBytes = 1
 	s.compact(t, 0, 4, nil)
 	s.log.scanner.Order = scan.RowGroups
 

@@ -21,7 +21,7 @@ import (
 // rowGroups returns one store with so many row groups of 1,000 messages. The callback gets the number of a message.
 func rowGroups(t *testing.T, fsys disk.FS, groups int, name func(n int) string) *stream {
 	s := newStream(t, fsys)
-	s.groupBytes = 1 // each segment stays a row group
+	s.gatherBytes = 1 // so that even a first merge writes a projection
 	for range groups {
 		s.entry(1000, func() (string, int) { return name(len(s.all)), 90 })
 		must.OK(t, s.log.Cut())
@@ -116,6 +116,37 @@ func TestOnlyScatteredTopicsAreProjected(t *testing.T) {
 	}
 }
 
+func TestFirstMergeWritesNoProjection(t *testing.T) {
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 16, 512, interleaved)
+	s.gatherBytes = 8 * 512 * 512
+
+	s.compact(t, 0, 8, nil)
+	s.compact(t, 1, 9, nil)
+	must.Equal(t, s.projectionBytes(t), 0)
+
+	s.compact(t, 0, 2, nil)
+	if s.projectionBytes(t) == 0 {
+		t.Error("the second merge has written no projection")
+	}
+}
+
+// TestProjectionHasSlices reads some accounts with a long history. They must not need memory for all of it.
+func TestProjectionHasSlices(t *testing.T) {
+	const groups, accountBytes = 32, 32 * 20 * 512
+	s := segmentsOf(t, disk.NewMem(1).Mount(), groups, 1000, func(n int) string { return fmt.Sprint("bank/", n%50) })
+	s.gatherBytes = 1
+	s.compact(t, 0, groups, nil)
+	s.log.scanner.Window, s.log.scanner.Order = 64<<10, scan.Projection
+
+	r := s.log.NewReader(topic.NewSelection(s.table, filters(t, "bank/10", "bank/20", "bank/30", "bank/40")), 0)
+	defer r.Close()
+	_, _, err := r.Read(nil, 1)
+	must.OK(t, err)
+	if r.Loaded() > s.log.End()/8 || r.BytesExamined() > accountBytes {
+		t.Errorf("the first window ends at %d of %d, and took %d bytes", r.Loaded(), s.log.End(), r.BytesExamined())
+	}
+}
+
 // TestChoiceOfOrder compares the plan of each reader with its plans for both orders.
 func TestChoiceOfOrder(t *testing.T) {
 	const groups = 16
@@ -162,7 +193,7 @@ func TestEveryOrder(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := newStream(t, disk.NewMem(1).Mount())
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))
-		s.groupBytes, s.log.sortBytes = 1<<(12+rng.IntN(5)), 1<<(10+rng.IntN(10))
+		s.gatherBytes, s.log.sortBytes = 1<<(12+rng.IntN(5)), 1<<(10+rng.IntN(10))
 		s.log.scanner.Window, s.log.scanner.Budget = 1<<(11+rng.IntN(8)), scan.NewBudget(1<<(14+rng.IntN(10)))
 
 		// Lasting topics share their blocks with short-lived ones, which the projection may lack.
@@ -223,7 +254,7 @@ func (s *stream) expectBetween(t *testing.T, after, end uint64, list ...string) 
 
 func TestRewriteErasesBothOrders(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
-	s.groupBytes = 1
+	s.gatherBytes = 1
 	for range 4 {
 		s.fill = 'S'
 		s.publish("bank/77/secret", 20)

@@ -32,7 +32,8 @@ type Reader struct {
 
 	fromMemory int64  // bytes examined in memtables
 	loaded     uint64 // last seq of the newest window
-	refunded   bool   // the last load didn't count; see BytesExamined
+	refunds    int64  // bytes of the loads that didn't count; see BytesExamined
+	refunded   bool   // the last load was one of them
 	detached   uint64 // History.detached at the last Read
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
@@ -50,7 +51,7 @@ func (h *History) NewReader(sel *topic.Selection, after uint64) *Reader {
 // StopAt tells Read to stop at seq. Read may still return later messages that it has already loaded.
 func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 
-// EndAt says that the caller will probably close the reader after seq. That makes a short read of a large row group
+// EndAt says that the caller will probably close the reader after seq. That makes a short read of many topics
 // cheap, but reading on costs more. It doesn't stop Read.
 func (r *Reader) EndAt(seq uint64) { r.end = seq }
 
@@ -105,7 +106,7 @@ func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 // BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. If
 // the reader had to give a window back, only every second load of that window counts. A read quota then makes the
 // reader pause once per window, and can't be evaded by pausing.
-func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
+func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined - r.refunds + r.fromMemory }
 
 // Bytes returns the memory of the loaded messages, unless they count against Options.WindowBytes.
 func (r *Reader) Bytes() int64 {
@@ -283,10 +284,6 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if r.pos < c.End() {
 		before := len(out.Bytes)
 		r.pos = c.Emit(out, r.pos)
-		// The reader has finished the window quickly, so it may have a larger one while memory is short.
-		if !c.Loaded() && r.stall.age <= quickChecks {
-			r.q.Portion = min(2*r.q.Portion, 2*MaxGroupBytes)
-		}
 		return int64(len(out.Bytes)-before) + 1, nil
 	}
 	if c.Done() {
@@ -309,13 +306,12 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 		return 0, nil
 	}
 
-	r.stall.age = 0
-	r.stall.again = r.pos < r.loaded || c.End() == end
+	r.stall.blocking = 0
 
 	// Loading a window again is free every second time, as BytesExamined explains.
 	refund := r.pos < r.loaded && c.Goal() <= r.loaded && !r.refunded
 	if refund {
-		r.q.BytesExamined = before
+		r.refunds += r.q.BytesExamined - before
 	}
 
 	if c.End() == end { // the window isn't complete yet

@@ -50,7 +50,7 @@ func (n *planNode) start() error {
 	}
 	n.log, n.warns = l, nil
 	l.SetTarget(1)
-	n.groupBytes, l.sortBytes = n.twoSegments(), 1
+	n.gatherBytes, l.sortBytes = n.twoSegments(), 1
 	edits := n.edits
 	if n.snapshot {
 		var m Manifest

@@ -34,7 +34,7 @@ func (s *stream) buildRun(l *History, ranges []Range, cuts []string) (Edit, erro
 		return nil
 	}
 	add, err := l.Merge(MergeOptions{
-		Job: edit.Job, Inputs: inputs, Pace: pace, GroupBytes: s.groupBytes,
+		Job: edit.Job, Inputs: inputs, Pace: pace, GatherBytes: s.gatherBytes,
 		Cuts:      cuts,
 		TrimPoint: func(_ uint32, name string) uint64 { return s.trims[s.id(name)] },
 	})
@@ -188,7 +188,7 @@ func TestRestoreGoesBack(t *testing.T) {
 // decompressed blocks.
 func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 	m := disk.NewMem(1)
-	s := segmented(t, m.Mount(), 3, 400, 900, 1)
+	s := segmented(t, m.Mount(), 3, 400, 9000, 1)
 	s.compact(t, 0, 3, []string{"a-0", "x0", "x1", "x2", "x3"})
 	read := func(list ...string) (delivered, read int64) {
 		r := s.log.NewReader(topic.NewSelection(s.table, filters(t, list...)), 0)
@@ -215,7 +215,7 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 		t.Fatalf("%d bytes delivered, %d read for nothing", delivered, got)
 	}
 	_, first := read("a/b1/c1")
-	if _, rest := read("a/**"); first == 0 || rest >= 3*first && rest > 300_000 {
+	if _, rest := read("a/**"); first == 0 || rest >= 3*first && rest > 3_000_000 {
 		t.Fatalf("%d bytes read for a topic, %d more for its tree", first, rest)
 	}
 }

@@ -2,35 +2,35 @@ package segments
 
 import (
 	"context"
+	"slices"
 	"time"
 )
 
 // A reader keeps its files and its window (the messages that it has loaded) between two calls of Read. All windows
 // share one memory budget, and a file can't be deleted while it has readers. A slow client must not block either, so
-// the reader gives both back if it stalls, and loads them again when it is next used.
+// the reader gives both back if they are needed elsewhere, and loads them again when it is next used.
+//
+// Loading again is wasted work, so a pause alone is no reason. A client that handles 1,000 messages per second seems to
+// stall for 15 s at a time, because flow control lets the node send only when 2 MiB of the client's buffer are free.
 const (
 	// stallCheck is how often a reader that has open scans is checked. The other limits are counted in these checks.
 	stallCheck = 100 * time.Millisecond
-	// If other readers wait for memory, a reader may keep a window for turnChecks. It loses the window sooner if it is
-	// unused for a whole check, unless it has come back for that window before. So loading windows again costs at most
-	// the size of the budget per turnChecks.
-	turnChecks = 20
-	// A reader that exceeds turnChecks asks for half as much next time. If it finishes a window within quickChecks, it
-	// asks for twice as much. So fast readers take turns with whole row groups, and slow ones keep a part each.
-	quickChecks = turnChecks / 4
-	// If nobody waits, a reader may be unused for idleChecks.
-	idleChecks = 50
+	// A reader may keep a window for blockingChecks while other readers wait for memory. If it takes longer, it loses the
+	// window, and from then on asks only for its share of the budget (scan.Query.Slow).
+	blockingChecks = 5
+	// An unused reader keeps files that the history no longer needs for oldFileChecks, and anything else for idleChecks.
+	oldFileChecks = 50
+	idleChecks    = 600
 )
 
 // stall is what Reader.checkStall remembers.
 type stall struct {
-	timer   *time.Timer // nil until the reader has opened a scan
-	armed   bool        // a check is scheduled
-	waiting bool        // the owner is in Reader.Wait
-	queued  func() bool // reports that the owner waits for the node, which isn't the client's fault; may be nil
-	again   bool        // the window is incomplete, or is being used for the second time or more
-	idle    int         // checks since the reader was last used
-	age     int         // checks since its window was loaded
+	timer    *time.Timer // nil until the reader has opened a scan
+	armed    bool        // a check is scheduled
+	waiting  bool        // the owner is in Reader.Wait
+	queued   func() bool // reports that the owner waits for the node, which isn't the client's fault; may be nil
+	idle     int         // checks since the reader was last used
+	blocking int         // checks at which its present window has made others wait
 }
 
 func (s *stall) stop() {
@@ -60,26 +60,25 @@ func (r *Reader) checkStall() {
 		return
 	}
 
-	release := func() {}
 	s := &r.stall
 	switch {
 	case s.waiting:
-		s.idle, s.age = 0, 0
+		s.idle, s.blocking = 0, 0
 	case s.queued == nil || !s.queued():
 		s.idle++
-		s.age++
+		if r.scan != nil && r.scan.BlocksOthers() {
+			s.blocking++
+		}
 	}
 
-	blocksOthers := r.scan != nil && r.scan.BlocksOthers()
-	overdue := blocksOthers && s.age > turnChecks
-	abandoned := blocksOthers && s.idle > 1 && r.scan.Loaded() && !s.again
+	release := func() {}
+	tooSlow := s.blocking > blockingChecks
 	switch {
 	case !s.armed:
-	case s.idle > idleChecks, overdue, abandoned:
-		if overdue {
-			r.q.Portion = r.scan.Reserved() / 2
-		}
+	case tooSlow, s.idle > idleChecks, s.idle > oldFileChecks && r.keepsOldFiles():
+		r.q.Slow = r.q.Slow || tooSlow
 		s.armed = false
+		s.blocking = 0
 		release = r.detach()
 	default:
 		s.timer = r.h.o.AfterFunc(stallCheck, r.checkStall)
@@ -87,6 +86,22 @@ func (r *Reader) checkStall() {
 
 	r.mu.Unlock()
 	release()
+}
+
+// keepsOldFiles reports whether an erasure waits for the reader, or the reader has local files that the history no
+// longer uses. The caller holds r.mu.
+func (r *Reader) keepsOldFiles() bool {
+	var kept []*file
+	if r.scan != nil {
+		kept = r.scan.Files()
+	}
+	for _, early := range r.ahead.ranges {
+		kept = append(kept, early.Files...)
+	}
+
+	v := r.h.view.Load()
+	isOld := func(f *file) bool { return f.Remote == nil && !slices.Contains(v.filesAt(f.Meta.First), f) }
+	return r.detached != r.h.detached.Load() || slices.ContainsFunc(kept, isOld)
 }
 
 // Waiting reports whether the reader can't continue until other readers have given memory back; see
@@ -130,7 +145,7 @@ func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
 
 	r.stall.waiting = on
 	if !on {
-		r.stall.age = 0
+		r.stall.blocking = 0
 	}
 	r.watchStall()
 	return granted

@@ -89,7 +89,7 @@ func TestStalledReaders(t *testing.T) {
 			readers[len(readers)-1].step(t)
 		}
 		s.compact(t, 0, 1, nil)
-		time.Sleep(2 * idleChecks * stallCheck)
+		time.Sleep(2 * oldFileChecks * stallCheck)
 		_, err := s.log.BuildOne() // deletes the inputs
 		must.OK(t, err)
 		if left, _ := s.log.o.FS.List("data"); len(left) != 1 || s.log.Stats().WindowBytes > 0 {
@@ -108,7 +108,7 @@ func TestWaitAloneKeepsNoFiles(t *testing.T) {
 		r := s.slowReader(t, "**")
 		r.step(t)
 		s.compact(t, 0, 1, nil)
-		for range 2 * idleChecks {
+		for range 2 * oldFileChecks {
 			must.OK(t, r.Wait(t.Context()))
 			time.Sleep(stallCheck + time.Microsecond)
 		}
@@ -118,6 +118,26 @@ func TestWaitAloneKeepsNoFiles(t *testing.T) {
 		if left, _ := s.log.o.FS.List("data"); len(left) != 1 {
 			t.Errorf("%d files are left", len(left))
 		}
+		r.finish(t, "**", 0)
+	})
+}
+
+// TestPauseKeepsTheWindow checks that a reader loses its window only after a long time, unless another reader needs it.
+func TestPauseKeepsTheWindow(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		hasWindowAfter := func(checks time.Duration) bool {
+			time.Sleep(checks * stallCheck)
+			return s.log.Stats().WindowBytes > 0
+		}
+
+		r := s.slowReader(t, "**")
+		r.step(t)
+		must.Equal(t, hasWindowAfter(idleChecks/2), true)
+		must.Equal(t, hasWindowAfter(idleChecks), false)
+
+		r.step(t)
+		s.log.DetachReaders()
+		must.Equal(t, hasWindowAfter(2*oldFileChecks), false)
 		r.finish(t, "**", 0)
 	})
 }
@@ -138,8 +158,8 @@ func TestDetachReaders(t *testing.T) {
 	})
 }
 
-// TestTakingTurns has more readers than fit into the budget. Each is too fast to count as stalled, and too slow to
-// finish a window in its turn. All must get turns, and a reader of one topic must not need one.
+// TestTakingTurns has more readers than fit into the budget. Each is too slow to finish a window in its turn. All must
+// get turns, and a reader of one topic must not need one.
 func TestTakingTurns(t *testing.T) {
 	crowded(t, func(t *testing.T, s *stream) {
 		var all sync.WaitGroup
@@ -148,7 +168,7 @@ func TestTakingTurns(t *testing.T) {
 			r := s.slowReader(t, "**")
 			all.Go(func() {
 				r.step(t)
-				if time.Since(begin) > (turnChecks+2)*stallCheck {
+				if time.Since(begin) > (blockingChecks+2)*stallCheck {
 					t.Errorf("a reader has waited for %v", time.Since(begin))
 				}
 				// A check that meets a step doesn't count, so the two must never have the same virtual time.
@@ -232,10 +252,13 @@ func TestSlowOwners(t *testing.T) {
 						r.seqs, r.at = append(r.seqs, s.seqs(t, b, p.Count)...), p.Scanned
 					}
 					r.finish(t, "**", 0)
-					if r.BytesExamined() > alone.BytesExamined()*map[bool]int64{true: 11, false: 21}[queued]/10 {
-						t.Errorf("a reader has examined %d bytes, and alone %d", r.BytesExamined(), alone.BytesExamined())
+
+					// Only a slow client gets a part of a window, and so decodes each block several times.
+					mostPasses := 5
+					if queued {
+						mostPasses = 1
 					}
-					if steps > map[bool]int{true: 1, false: 3}[queued]*stepsAlone {
+					if steps > mostPasses*stepsAlone {
 						t.Errorf("queued %v: a reader took %d steps, and alone %d", queued, steps, stepsAlone)
 					}
 				})

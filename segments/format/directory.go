@@ -37,6 +37,9 @@ type TopicPage struct {
 // RowGroupPages returns how many pages of the block index have blocks of row groups.
 func (d *Directory) RowGroupPages() int { return (d.RowGroupBlocks-1)/PageBlocks + 1 }
 
+// HasProjection reports whether the file has some topics a second time.
+func (d *Directory) HasProjection() bool { return d.Blocks > d.RowGroupBlocks }
+
 // MemoryBytes returns about how much memory the directory takes.
 func (d *Directory) MemoryBytes() int64 {
 	n := cap(d.BlockPages)*int(unsafe.Sizeof(BlockPage{})) + cap(d.TopicPages)*int(unsafe.Sizeof(TopicPage{}))

@@ -9,10 +9,10 @@ import (
 // A projection is a second copy of some messages, in another order. The term is C-Store's (Stonebraker and others,
 // "C-Store: a column-oriented DBMS", 2005). A covering index in PostgreSQL is the same idea.
 //
-// Row groups (rowgroup.go) gather a topic only within a part of the stream, at most 144 MiB. A topic that is always
+// Row groups (rowgroup.go) gather a topic only within a part of the stream, normally 16 MiB. A topic that is always
 // active has a piece in each of them, and each piece is one read of the disk. If the pieces are small, the topic is
 // quiet. If there are also three or more, it is scattered: its reader pays for the length of other people's history.
-// Larger row groups would cure that, but the reader of all topics needs a whole one in memory.
+// Larger row groups would cure that, but each reader of all topics would need that much more memory.
 //
 // So a merge writes scattered topics twice. After its row groups, a store has them again, sorted by topic over the
 // whole file. With the quiet topics a and b, a busy topic X, and three row groups:
@@ -43,6 +43,10 @@ const (
 	// leastPieces is the number of pieces from which topics are scattered. Even a short-lived topic has two if a row
 	// group ends during its life.
 	leastPieces = 3
+
+	// pieceGap is how many other blocks may lie between two blocks of one piece. A topic that has messages only in the
+	// first and the last slice of a row group still takes one read.
+	pieceGap = RowGroupSlices - 2
 )
 
 // BeginProjection ends the row groups, and returns the topics that belong in the projection, in tree order. The caller
@@ -51,7 +55,7 @@ func (w *Writer) BeginProjection() []TopicVolume {
 	w.projecting = true
 	quiet := slices.DeleteFunc(w.sortedTopics(), func(t *topicEntry) bool { return !t.isQuiet() })
 
-	s := selection{blocks: make([]uint32, w.dir.Blocks+2)}
+	s := selection{blocks: make([]uint32, w.dir.Blocks)}
 	s.addScattered(quiet, 0)
 
 	w.quietBytes = bytesOf(quiet)
@@ -75,11 +79,13 @@ func bytesOf(topics []*topicEntry) (sum uint64) {
 type selection struct {
 	topics []TopicVolume
 
-	// selection.pieces marks block n by setting blocks[n+1] to the number of its call, so it never has to clear the list.
-	// The first and the last element stay 0.
+	// selection.pieces marks block n by setting blocks[n] to the number of its call, so it never has to clear the list.
 	blocks []uint32
 	calls  uint32
-	runs   []byte // a buffer
+
+	// buffers
+	marked []uint32
+	runs   []byte
 }
 
 // addScattered adds the largest subtrees that are scattered. The topics are quiet, in tree order, and have the given
@@ -106,26 +112,24 @@ func (s *selection) addScattered(topics []*topicEntry, levels int) {
 	}
 }
 
-// pieces returns how many runs of neighbouring blocks some topics have together.
+// pieces returns how many pieces some topics have together.
 func (s *selection) pieces(topics []*topicEntry) (n int) {
 	s.calls++
+	s.marked = s.marked[:0]
 	for _, t := range topics {
 		s.runs = t.blocks.appendRuns(s.runs[:0])
 		for block := range eachBlock(s.runs) {
-			before, self, after := s.blocks[block], &s.blocks[block+1], s.blocks[block+2]
-			if *self == s.calls {
-				continue
+			if s.blocks[block] != s.calls {
+				s.blocks[block] = s.calls
+				s.marked = append(s.marked, block)
 			}
+		}
+	}
 
-			// A new block is a new piece, which joins the pieces on both sides.
-			*self = s.calls
+	for _, block := range s.marked {
+		closeBefore := s.blocks[block-min(block, pieceGap+1) : block]
+		if beginsPiece := !slices.Contains(closeBefore, s.calls); beginsPiece {
 			n++
-			if before == s.calls {
-				n--
-			}
-			if after == s.calls {
-				n--
-			}
 		}
 	}
 	return n

@@ -24,12 +24,14 @@ import (
 // The reader of a decodes two of the four blocks. The reader of both needs memory for four messages, however long the
 // file is.
 //
-// A memtable becomes one row group, or several if it exceeds RowGroupBytes, and a merge joins them into larger ones.
-// Each block holds one topic, or a set of small neighbouring topics, in the order of their seqs.
-// projection.go continues with the topics that are still scattered then.
+// A memtable becomes one row group, or several if it exceeds RowGroupBytes. Merges keep these row groups, so a longer
+// history doesn't need more memory to read. Each block holds one topic, or a set of small neighbouring topics
+// (sharing.go), in the order of their seqs.
+//
+// slices.go lowers the memory of large readers further, and projection.go the disk reads of small ones.
 
 const (
-	// RowGroupBytes is the largest size of a row group in a segment.
+	// RowGroupBytes is the largest size of a row group.
 	RowGroupBytes = 32 << 20
 
 	// BlockBytes is the largest size of a block, unless one record is larger.
@@ -64,11 +66,11 @@ type RowGroup struct {
 	name  func(topic uint32) string
 	yield func()
 
-	chunks  [][]byte    // of padded records
-	records []recordRef // in the order of the stream, unless merged is set
-	merged  bool        // the records come from other files, and are copied to chunks from sortChunks
-	bytes   int
-	steps   uint8 // wraps around, which makes step yield
+	chunks    [][]byte    // of padded records
+	records   []recordRef // in the order of the stream, unless projected is set
+	projected bool        // the records come from other files, are copied to chunks from sortChunks, and go to the projection
+	bytes     int
+	steps     uint8 // wraps around, which makes step yield
 
 	// g.count fills these fields.
 	present []int32      // the topics that have records in this group
@@ -79,13 +81,12 @@ func newRowGroup(w *Writer, name func(topic uint32) string, yield func()) *RowGr
 	return &RowGroup{file: &w.topics, name: name, yield: yield}
 }
 
-// NewRowGroup returns an empty group for records from other files. It calls yield between short steps of its work.
-func (w *Writer) NewRowGroup(yield func()) *RowGroup {
-	return &RowGroup{file: &w.topics, yield: yield, merged: true}
+// NewSorter returns an empty group for the records of the projection. It calls yield between short steps of its work.
+func (w *Writer) NewSorter(yield func()) *RowGroup {
+	return &RowGroup{file: &w.topics, yield: yield, projected: true}
 }
 
-// Add copies valid padded records, in any order, to a group from NewRowGroup. Pass their topics to Writer.Count before
-// calling Writer.Flush.
+// Add copies valid padded records, in any order, to a group from NewSorter.
 func (g *RowGroup) Add(records []byte) {
 	last := len(g.chunks) - 1
 	if last < 0 || len(g.chunks[last])+len(records) > sortChunkBytes {
@@ -113,8 +114,8 @@ const sortChunkBytes = 8 * BlockBytes
 // Bytes returns the size of the records in the group.
 func (g *RowGroup) Bytes() int64 { return int64(g.bytes) }
 
-// Flush writes the blocks of a group from NewRowGroup, and empties it. A topic's records must be later than those that
-// the row groups have already, or after BeginProjection, than those that the projection has.
+// Flush writes the blocks of a group from NewSorter, and empties it. Call it after BeginProjection. A topic's records
+// must be later than those that the projection has already.
 func (w *Writer) Flush(g *RowGroup) {
 	if len(g.records) == 0 {
 		return
@@ -212,30 +213,66 @@ func (g *RowGroup) write(w *Writer) {
 	sorted := g.sort(heads)
 
 	var block []byte
-	k := 0
+	from := 0
 	for _, h := range heads {
-		if g.merged {
-			slices.SortFunc(sorted[k:g.topics[h].next], func(a, b recordRef) int {
-				return cmp.Compare(message.Record(g.record(a)).Seq(), message.Record(g.record(b)).Seq())
-			})
-		}
-
-		for ; k < int(g.topics[h].next); k++ {
-			later := g.record(sorted[min(k+prefetchAhead, len(sorted)-1)])
-			memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
-			r := g.record(sorted[k])
-			if len(block) > 0 && len(block)+len(r) > BlockBytes {
-				w.Add(block)
-				g.yield()
-				block = block[:0]
-			}
-			block = append(block, r...)
-		}
-
-		w.Add(block)
-		g.yield()
-		block = block[:0]
+		to := int(g.topics[h].next)
+		block = g.writeSet(w, sorted[from:], to-from, block)
+		from = to
 	}
+}
+
+// writeSet writes the blocks of a set of topics, which has the first n of the records. The later records are only
+// prefetched. It reuses a buffer, and returns it.
+func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte) []byte {
+	set := records[:n]
+	if g.projected {
+		slices.SortFunc(set, func(a, b recordRef) int { return cmp.Compare(g.seq(a), g.seq(b)) })
+	}
+
+	bytes := 0
+	for _, r := range set {
+		bytes += int(r.size)
+	}
+	seqs, sliceCount := g.seqs(w), g.rule().slices(bytes, n)
+
+	block := buffer[:0]
+	var sliceEnd uint64
+	for i, ref := range set {
+		later := g.record(records[min(i+prefetchAhead, len(records)-1)])
+		memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
+
+		r, seq := g.record(ref), g.seq(ref)
+		if blockEnds := seq > sliceEnd || len(block)+len(r) > BlockBytes; blockEnds && len(block) > 0 {
+			w.Add(block)
+			g.yield()
+			block = block[:0]
+		}
+		if len(block) == 0 {
+			sliceEnd = seqs.sliceEnd(seq, sliceCount)
+		}
+		block = append(block, r...)
+	}
+
+	w.Add(block)
+	g.yield()
+	return block
+}
+
+func (g *RowGroup) seq(r recordRef) uint64 { return message.Record(g.record(r)).Seq() }
+
+// seqs returns the seqs that the group's slices divide.
+func (g *RowGroup) seqs(w *Writer) interval {
+	if g.projected {
+		return interval{w.header.First, w.header.Last}
+	}
+	return interval{g.seq(g.records[0]), g.seq(g.records[len(g.records)-1])}
+}
+
+func (g *RowGroup) rule() blockRule {
+	if g.projected {
+		return projectionRule
+	}
+	return rowGroupRule
 }
 
 // sort returns the records, grouped by the sets of topics that share blocks. It is a counting sort, so each set keeps

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"chorale/internal/message"
-	"chorale/internal/topic"
 
 	"pgregory.net/rapid"
 )
@@ -86,7 +85,7 @@ func layOut(t rapid.TB, names []string, records []message.Record) (out []block) 
 }
 
 // TestRowGroup checks that each record is in exactly one block, in stream order. Blocks must respect the size
-// limit and be in tree order. Large topics must not share blocks.
+// limit, and each topic's blocks must be in the order of its messages. Large topics must not share blocks.
 func TestRowGroup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names, records := drawn(t)
@@ -95,7 +94,7 @@ func TestRowGroup(t *testing.T) {
 		for _, r := range records {
 			volume[r.Topic()] += message.Stride(len(r))
 		}
-		seen, before := make(map[uint64]bool), ""
+		seen, newest := make(map[uint64]bool), make(map[uint32]uint64)
 		for i, b := range blocks {
 			if len(b) > 1 && b.bytes() > BlockBytes {
 				t.Fatalf("block %d: %d records of %d bytes", i, len(b), b.bytes())
@@ -107,12 +106,13 @@ func TestRowGroup(t *testing.T) {
 				}
 				seq, seen[r.Seq()] = r.Seq(), true
 			}
-			ids := b.topics()
-			slices.SortFunc(ids, func(a, b uint32) int { return topic.Compare(names[a], names[b]) })
-			if topic.Compare(before, names[ids[0]]) > 0 {
-				t.Fatalf("block %d: %s after %s", i, names[ids[0]], before)
+			for _, r := range b {
+				if r.Seq() <= newest[r.Topic()] {
+					t.Fatalf("block %d: seq %d after %d of the same topic", i, r.Seq(), newest[r.Topic()])
+				}
+				newest[r.Topic()] = r.Seq()
 			}
-			before = names[ids[len(ids)-1]]
+			ids := b.topics()
 			for _, id := range ids {
 				if len(ids) > 1 && volume[id] >= SeparateBytes {
 					t.Fatalf("block %d: %s has %d bytes and shares a block", i, names[id], volume[id])
@@ -121,6 +121,24 @@ func TestRowGroup(t *testing.T) {
 		}
 		if len(seen) != len(records) {
 			t.Fatalf("%d records of %d", len(seen), len(records))
+		}
+	})
+}
+
+// TestSliceEnds checks that slices divide their interval evenly, and that a coarse slice ends where a fine one does.
+func TestSliceEnds(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		first := rapid.Uint64Range(1, 1<<53).Draw(t, "first")
+		in := interval{first, first + rapid.Uint64Range(0, MaxMessages-1).Draw(t, "length")}
+		seq := rapid.Uint64Range(in.first, in.last).Draw(t, "seq")
+		n := 1 << rapid.IntRange(0, 9).Draw(t, "halvings")
+
+		end := in.sliceEnd(seq, n)
+		if end < seq || end > in.last || end-seq > (in.last-in.first)/uint64(n) {
+			t.Fatalf("the slice ends at %d", end)
+		}
+		if in.sliceEnd(end, n) != end || in.sliceEnd(end, 2*n) != end {
+			t.Fatalf("the slice ends at %d, but that seq belongs to a later one", end)
 		}
 	})
 }
@@ -168,7 +186,7 @@ func TestSubtreesStayTogether(t *testing.T) {
 			for _, id := range b.topics() {
 				kinds[id%3]++
 			}
-			if kinds[0] != kinds[1] || kinds[1] != kinds[2] || b.bytes() > stretch*SeparateBytes {
+			if kinds[0] != kinds[1] || kinds[1] != kinds[2] || b.bytes() > RowGroupSlices*stretch*SeparateBytes {
 				t.Errorf("%q: a block of %d bytes has alerts, limits and trades of %v accounts", prefix, b.bytes(), kinds)
 			}
 		}

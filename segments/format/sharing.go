@@ -10,12 +10,8 @@ const (
 	// SeparateBytes is how many bytes a topic must have in a row group to get blocks of its own.
 	SeparateBytes = 8 << 10
 
-	// A shared block may end once it has leastRecords and a least size, or else SeparateBytes. That size is larger in a
-	// segment, which is written while publishers wait and is soon merged.
-	leastRecords      = 16
-	leastMergedBytes  = 2 << 10
-	leastSegmentBytes = 6 << 10
-	// A shared block may grow to stretch times the size at which it could end, if that keeps a subtree together.
+	// A set may end once its blocks are as large as its blockRule asks, or else have SeparateBytes each. It may grow to
+	// stretch times that size, if that keeps a subtree together.
 	stretch = 3
 )
 
@@ -35,18 +31,15 @@ func (g *RowGroup) share(topics []int32) (heads []int32) {
 	return heads
 }
 
-// sharers returns how many of the topics, from the first on, share a block. Of the places where the block may end, it
+// sharers returns how many of the topics, from the first on, share blocks. Of the places where the set may end, it
 // chooses the first at which the neighbours have the fewest levels in common. So the reader of a subtree loads few
 // unwanted messages, at whatever depth that subtree is.
 func (g *RowGroup) sharers(topics []int32) int {
-	least := leastSegmentBytes
-	if g.merged {
-		least = leastMergedBytes
-	}
+	rule := g.rule()
 
-	best := 0                     // the best place so far, as a number of topics
-	fewest := topic.MaxLevels + 1 // how many levels the neighbours have in common there
-	most := BlockBytes            // the size at which the search ends
+	best := 0                              // the best place so far, as a number of topics
+	fewest := topic.MaxLevels + 1          // how many levels the neighbours have in common there
+	most := rule.sharedSlices * BlockBytes // the size at which the search ends
 	bytes, records := 0, 0
 	for n := 1; ; n++ {
 		t := g.topics[topics[n-1]]
@@ -61,7 +54,8 @@ func (g *RowGroup) sharers(topics []int32) int {
 			return n
 		}
 
-		mayEnd := bytes >= SeparateBytes || (bytes >= least && records >= leastRecords)
+		blockBytes, blockRecords := bytes/rule.sharedSlices, records/rule.sharedSlices
+		mayEnd := blockBytes >= SeparateBytes || (blockBytes >= rule.sharedBytes && blockRecords >= rule.sharedRecords)
 		if !mayEnd {
 			continue
 		}

@@ -191,17 +191,17 @@ type blockList struct {
 
 // encodedRuns is a sequence of runs in the form of the topic index.
 type encodedRuns struct {
-	at    uint32 // where the next run can begin
-	count uint32
-	bytes []byte
+	at     uint32 // where the next run can begin
+	pieces uint32 // that end before the newest run
+	bytes  []byte
 }
 
-// pieces returns the number of runs. Each takes a read of its own.
+// pieces returns how many reads the blocks take; see pieceGap.
 func (l *blockList) pieces() int {
 	if l.older == nil {
 		return 1
 	}
-	return int(l.older.count) + 1
+	return int(l.older.pieces) + 1
 }
 
 // add adds a block, and reports whether it is new. Blocks must be added in ascending order.
@@ -217,7 +217,11 @@ func (l *blockList) add(block uint32) bool {
 		if l.older == nil {
 			l.older = new(encodedRuns)
 		}
-		*l.older = encodedRuns{l.to + 1, l.older.count + 1, l.appendNewest(l.older.bytes, l.older.at)}
+		if block-l.to > pieceGap {
+			l.older.pieces++
+		}
+		l.older.bytes = l.appendNewest(l.older.bytes, l.older.at)
+		l.older.at = l.to + 1
 		l.from, l.to = block, block+1
 	}
 	return true

@@ -132,8 +132,8 @@ type Job struct {
 	Only []Hash `json:"only,omitempty"`
 	// Erases is true if the job is part of an erasure. Its new files then count in that erasure's statistics.
 	Erases bool `json:"erases,omitzero"`
-	// GroupBytes limits the records that the job joins into one row group. 0 means segments.MaxGroupBytes.
-	GroupBytes int64 `json:"group_bytes,omitzero"`
+	// GatherBytes limits the records of the ranges whose medium topics are gathered. 0 means segments.MaxGatherBytes.
+	GatherBytes int64 `json:"gather_bytes,omitzero"`
 	// Overtakes is the log index of an active job beside which this one may run, or 0.
 	Overtakes uint64 `json:"overtakes,omitzero"`
 }

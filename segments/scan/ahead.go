@@ -67,22 +67,35 @@ func (c *Scan) prefetchIndex(p *part, pages []format.Page) {
 		}
 	}
 	if p.file.Remote == nil {
-		parts = indexUnits(parts)
+		parts = diskUnits(parts)
 	}
 	c.prefetch(p, parts)
 }
 
-// indexUnit is the size and the alignment of the pieces in which indexes come from the disk. A page has only a few KiB,
+// shortRangeBytes is the size up to which a range may be too short for a projection.
+const shortRangeBytes = 128 << 20
+
+// prefetchParts is like prefetch, for blocks. A short range has no projection, so each client of a crowd would need a
+// read for each of its row groups. In units, the whole range takes fewer reads than that, however large the crowd is.
+func (c *Scan) prefetchParts(p *part, blocks []format.Part) {
+	rangeBytes := float64(p.file.Size) * float64(c.last-c.first+1) / float64(p.file.Meta.Messages) // estimated
+	if p.file.Remote == nil && !p.dir.HasProjection() && rangeBytes <= shortRangeBytes {
+		blocks = diskUnits(blocks)
+	}
+	c.prefetch(p, blocks)
+}
+
+// diskUnit is the size and the alignment of the pieces in which indexes come from the disk. A page has only a few KiB,
 // so each client of a crowd would need two reads for the indexes of a run, and only one for its messages. But a unit
 // costs little more than a page, and serves the readers of thousands of topics.
-const indexUnit = 64 << 10
+const diskUnit = 64 << 10
 
-// indexUnits returns the units that cover parts of an index, which are sorted by offset. They have no checksums.
-func indexUnits(parts []format.Part) (units []format.Part) {
+// diskUnits returns the units that cover parts of a file, which are sorted by offset. They have no checksums.
+func diskUnits(parts []format.Part) (units []format.Part) {
 	next := int64(0)
 	for _, p := range parts {
-		for next = max(next, p.Off-p.Off%indexUnit); next < p.Off+p.Bytes; next += indexUnit {
-			units = append(units, format.Part{Off: next, Bytes: indexUnit})
+		for next = max(next, p.Off-p.Off%diskUnit); next < p.Off+p.Bytes; next += diskUnit {
+			units = append(units, format.Part{Off: next, Bytes: diskUnit})
 		}
 	}
 	return units
@@ -96,11 +109,33 @@ func (c *Scan) prefetchTopics(p *part, pages []int) {
 	c.prefetchIndex(p, list)
 }
 
+// keepAhead requests more blocks if the reader has used up half of those that it has requested. Requesting as much as
+// each window uses would take many small reads.
+//
+// The distance grows with what the reader has read so far, as in the read-ahead of Linux. Otherwise the first clients
+// of a crowd would keep the disk busy with messages that they need much later, while the last have none.
+func (c *Scan) keepAhead() error {
+	const growth = 4
+	distance := int(min(growth*c.q.BytesExamined, AheadBytes))
+
+	requested := 0
+	for _, e := range c.blocks {
+		if !e.requested {
+			break
+		}
+		requested += int(e.Bytes)
+	}
+	if requested > distance/2 {
+		return nil
+	}
+	return c.prefetchBlocks(distance)
+}
+
 // prefetchBlocks requests the wanted blocks of the next windows, up to about the given decoded size.
 // idleBlocks is how many extents a scan may keep without a reservation.
 func (c *Scan) prefetchBlocks(bytes int) error {
 	n, size, err := c.next(bytes, idleBlocks)
-	if err != nil || size > 2*AheadBytes { // Load requests a larger row group step by step
+	if err != nil || size > 2*AheadBytes { // Load requests a larger window step by step
 		return err
 	}
 
@@ -137,14 +172,14 @@ func (c *Scan) request(blocks []extent) {
 			e.requested = true
 		}
 	}
-	c.eachFile(c.appendBetween(fresh), c.prefetch)
+	c.eachFile(c.appendBetween(fresh), c.prefetchParts)
 }
 
 // appendBetween appends the blocks of later windows that lie between the given blocks, and marks them as requested.
 //
-// A merge puts the eight blocks that a topic had in eight segments side by side. So one window needs every eighth block
-// of that part of the file, and the next windows need the others. Requesting them all now takes a few large reads,
-// instead of one for each block.
+// The blocks of a topic lie side by side: those of four slices, and for a medium topic, those of eight segments. So one
+// window needs only every fourth block of that part of the file, or fewer, and the next windows need the others.
+// Requesting them all now takes a few large reads, instead of one for each block.
 func (c *Scan) appendBetween(blocks []extent) []extent {
 	if len(blocks) == 0 {
 		return blocks
@@ -199,7 +234,8 @@ func inFileOrder(a, b extent) int {
 
 // Early is a scan that another goroutine opens before the reader needs it. Call either Take or Discard, once.
 type Early struct {
-	After, Last uint64 // the scan covers the seqs (After, Last]
+	Range
+	After uint64 // the scan covers the seqs (After, Last]
 
 	q         Query // counts the bytes that the other goroutine reads
 	opened    chan *Scan
@@ -209,8 +245,8 @@ type Early struct {
 // OpenEarly is like Open, but works in the background, and also requests the blocks. Scanner.Go must be set.
 func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
-	e := &Early{After: pos, Last: r.Last, opened: make(chan *Scan, 1)}
-	e.q = Query{Only: q.Only, Until: q.Until, End: q.End, Portion: q.Portion, filters: q.filters}
+	e := &Early{Range: r, After: pos, opened: make(chan *Scan, 1)}
+	e.q = Query{Only: q.Only, Until: q.Until, End: q.End, Slow: q.Slow, filters: q.filters}
 	e.q.Yield = func() error {
 		if e.discarded.Load() {
 			return errDiscarded

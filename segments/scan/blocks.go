@@ -41,7 +41,7 @@ func (c *Scan) readBlocks(blocks []extent) error {
 }
 
 // shareBytes is about how many bytes of decoded blocks a goroutine takes at a time from a window.
-const shareBytes = 1 << 20
+const shareBytes = 256 << 10
 
 // decodeAll decodes all pieces. It uses more goroutines if the window is large and processors are idle.
 //
@@ -122,7 +122,7 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 	}
 
 	// A window of a single seq can't be shortened.
-	if l.end > c.start() && c.w.bytes > max(c.Reserved(), smallWindow)*3/2 {
+	if l.end > c.start() && c.w.bytes > max(c.reserved(), smallWindow)*3/2 {
 		return errOverflow
 	}
 	return nil
@@ -143,7 +143,9 @@ func (c *Scan) cacheable(e extent) bool {
 	case c.loading == nil || c.loading.decoded <= smallWindow:
 		return true
 	}
-	return c.loading.decoded <= c.Cache.blocks.limit/2 // more would evict each other before another reader came
+
+	// Large readers of quiet topics are seldom at the same place. They would only fill the heap, and evict the busy topics.
+	return e.Topics == 1
 }
 
 // cached reports whether the scan can take a block from the cache.

@@ -14,11 +14,12 @@ const smallWindow = 256 << 10
 // is in use. If scans must wait, the tenant that uses the least memory goes first, however many scans it has. The scans
 // of one tenant get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
-// A window holds the messages that a scan has loaded to sort them by seq, such as a row group of 144 MiB. Without a
-// limit, 100 clients that recover at once could need 14 GiB. So a scan reserves an estimate before it loads a window,
-// corrects it afterwards, and releases it with the last message. With a budget of 512 MiB, three such windows fit, and
-// a fourth scan waits. That is backpressure: a lack of memory costs time. So that a slow client can't block the queue,
-// segments.Reader takes the window from a scan that stalls.
+// A window holds the messages that a scan has loaded to sort them by seq: for a reader of everything, a slice of 4 MiB
+// (format/slices.go). A scan reserves an estimate before it loads a window, corrects it afterwards, and releases it with
+// the last message. With a budget of 512 MiB, about 100 such windows fit.
+//
+// If there are more readers, fast ones take turns, which costs no work. But a slow one would keep the others waiting
+// while the processors are idle. So it gets only its share of the budget (Query.Slow), and decodes blocks more than once.
 //
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client
 // that its subscription is alive.
@@ -27,6 +28,7 @@ type Budget struct {
 
 	mu       sync.Mutex         // guards the fields below, and all tenants
 	used     int64              // sum of the granted reservations
+	readers  int                // number of reservations, granted or not
 	waiting  int                // number of reservations in the queues
 	requests uint64             // so far
 	tenants  map[uint64]*tenant // those that have reservations
@@ -61,6 +63,7 @@ func (b *Budget) request(tenantID uint64, bytes int64) *reservation {
 	r := &reservation{tenant: b.tenants[tenantID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
 	r.place = r.tenant.queue.PushBack(r)
 	b.requests += 1
+	b.readers += 1
 	b.waiting += 1
 
 	b.grant()
@@ -72,6 +75,7 @@ func (b *Budget) release(r *reservation) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	b.readers--
 	if r.place != nil {
 		r.tenant.queue.Remove(r.place)
 		b.waiting--
@@ -136,20 +140,20 @@ func (b *Budget) resize(r *reservation, bytes int64) {
 	b.grant()
 }
 
-// leastWindow is the size up to which a window is never shortened. A segment fits into it.
-func (s *Scanner) leastWindow() int64 { return 5 * int64(s.Window) }
+// share returns how much memory each reader can have, including one that is about to ask.
+func (b *Budget) share() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.limit / int64(b.readers+1)
+}
 
-// windowLimit returns how much memory the next window may take.
+// windowLimit returns how much memory the next window should take at most.
 func (c *Scan) windowLimit() int64 {
-	if c.reservation != nil {
+	switch {
+	case c.reservation != nil:
 		return c.reservation.bytes // the scan has waited for this much
-	}
-
-	used, waiting := c.Budget.Stats()
-	memoryShort := waiting > 0 || used > c.Budget.limit/2
-	// A reader has a Portion if it has kept a window for too long while others waited.
-	if c.q.Portion > 0 && memoryShort {
-		return min(c.Budget.limit, c.q.Portion)
+	case c.q.Slow:
+		return c.Budget.share()
 	}
 	return c.Budget.limit
 }
@@ -163,8 +167,8 @@ func (c *Scan) reserve(e estimate) bool {
 	return c.Waiting() == nil
 }
 
-// Reserved returns how many bytes of the budget the scan has, or waits for.
-func (c *Scan) Reserved() int64 {
+// reserved returns how many bytes of the budget the scan has, or waits for.
+func (c *Scan) reserved() int64 {
 	if c.reservation == nil {
 		return 0
 	}

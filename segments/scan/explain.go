@@ -162,13 +162,13 @@ func blockReads(blocks []extent) (n uint64) {
 	return n
 }
 
-// indexReads is the set of the units (see indexUnit) in which reads of local indexes begin. If it is nil, it stays
+// indexReads is the set of the units (see diskUnit) in which reads of local indexes begin. If it is nil, it stays
 // empty.
 type indexReads map[key]bool
 
 func (r indexReads) add(f *files.File, at format.Part) {
 	if r != nil && f.Remote == nil {
-		r[key{f, at.Off / indexUnit}] = true
+		r[key{f, at.Off / diskUnit}] = true
 	}
 }
 

@@ -264,7 +264,7 @@ func (c *Scan) search(p *part) error {
 	}
 
 	p.wanted = blockSet{}
-	if hasProjection := p.dir.Blocks > p.dir.RowGroupBlocks; hasProjection {
+	if p.dir.HasProjection() {
 		p.projected = &projectedRead{blocks: blockSet{}}
 	}
 	err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) })

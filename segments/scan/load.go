@@ -1,6 +1,7 @@
 package scan
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,11 +16,13 @@ import (
 // window how much smaller it was than its blocks ("thinning"). If the next one overflows, it is halved.
 //
 // c.blocks lists the wanted blocks by their first seq, and c.pages the unread pages of the block index. Seqs of type
-// uint32 count from c.first, the start of the range. A window of up to leastWindow bytes is not shortened to save
-// memory.
+// uint32 count from c.first, the start of the range.
 
 // stepWindows is how many times Scanner.Window one call of Load decodes, about.
-const stepWindows = 4
+const stepWindows = 8
+
+// leastWindow is the size up to which a window is never shortened.
+func (s *Scanner) leastWindow() int64 { return int64(s.Window) / 4 }
 
 // loading is the work on a window that isn't complete yet.
 type loading struct {
@@ -94,13 +97,14 @@ func (c *Scan) beginWindow() error {
 	if len(c.pages) > 0 {
 		end = min(end, c.pages[0].first-1)
 	}
+	end = c.endEarly(c.blocks[:n], end)
 
-	// If the reader expects to stop at q.End, don't load the rest of a large row group.
+	// If the reader expects to stop at q.End, don't load what comes after it.
 	closesEarlier := c.end < c.q.End && c.q.End < c.first+uint64(end)
 	if closesEarlier && c.estimate(end).bytes > c.leastWindow() {
 		end = uint32(c.q.End - c.first)
 	}
-	end = c.shorten(end)
+	end = c.fitIntoMemory(end)
 
 	if c.reserve(c.estimate(end)) {
 		c.loadUpTo(end)
@@ -131,7 +135,7 @@ const maxThinning = 16
 
 // chunkBytes returns the size of the window's chunks. There are many, so that little is lost in the last ones.
 func (e estimate) chunkBytes() int64 {
-	return min(max(e.bytes/e.thinning/16, min(e.decoded, leastChunkBytes)), maxChunkBytes)
+	return min(max(e.bytes/e.thinning/32, min(e.decoded, leastChunkBytes)), maxChunkBytes)
 }
 
 // memory returns the size of the window, with the unused ends of its chunks.
@@ -158,28 +162,44 @@ func (c *Scan) estimate(end uint32) (e estimate) {
 	return e
 }
 
-// wasteShare: a window is shortened voluntarily if that adds at most 1/wasteShare to the work of decoding.
+// wasteShare: a window ends early if that adds at most 1/wasteShare to the work of decoding.
 const wasteShare = 8
 
-// shorten returns the last seq of the next window, given an end that no block crosses. A block that crosses an earlier
-// end is decoded again for the following window. That is necessary if memory is short, and cheap if most bytes belong
-// to busy topics, whose blocks cover few seqs.
-func (c *Scan) shorten(end uint32) uint32 {
-	start, limit := c.start(), c.windowLimit()
-	for end > start {
-		if whole := c.estimate(end); whole.memory() > limit && whole.bytes > c.leastWindow() {
-			parts := min(whole.memory()/limit, whole.bytes/c.leastWindow()) + 1
-			end = start + uint32(int64(end-start)/parts)
-			continue
-		}
+// endEarly returns the first good end of a window, given an end that none of its blocks crosses. A block that crosses
+// an earlier end is decoded again for the following window, so an end is good if few bytes cross it. For example, one
+// topic with a single block for its whole row group must not make the window take all four slices.
+func (c *Scan) endEarly(blocks []extent, end uint32) uint32 {
+	byLast := slices.SortedFunc(slices.Values(blocks), func(a, b extent) int { return cmp.Compare(a.Last, b.Last) })
 
-		// The window fits. Halve it anyway if it is large and few blocks cross its middle.
+	var begun, ended int64 // the size of the blocks that begin before b, and of those that also end before it
+	for _, b := range blocks {
+		for ; byLast[0].Last < b.First; byLast = byLast[1:] {
+			ended += int64(byLast[0].Bytes)
+		}
+		if crossing := begun - ended; ended >= int64(c.Window) && crossing <= ended/wasteShare {
+			return b.First - 1
+		}
+		begun += int64(b.Bytes)
+	}
+	return end
+}
+
+// mostPasses is about how often a slow reader decodes a block at most. If its share of the memory is too small for
+// that, it takes turns with larger windows. Otherwise each further reader would lower the total rate of the node.
+const mostPasses = 5
+
+// fitIntoMemory halves a window until it fits into Scan.windowLimit, and returns its last seq.
+func (c *Scan) fitIntoMemory(end uint32) uint32 {
+	start, limit := c.start(), c.windowLimit()
+	for whole := c.estimate(end); end > start && whole.memory() > limit && whole.bytes > c.leastWindow(); {
 		middle := start + (end-start)/2
 		half := c.estimate(middle)
-		if half.bytes < c.leastWindow()/2 || half.decoded > half.bytes+half.bytes/wasteShare {
+
+		mayAskForMore := c.reservation == nil && whole.memory() <= c.Budget.limit
+		if mayAskForMore && half.decoded > mostPasses*half.bytes {
 			break
 		}
-		end = middle
+		end, whole = middle, half
 	}
 	return end
 }
@@ -211,7 +231,7 @@ func (c *Scan) finishWindow() error {
 	if c.reservation != nil {
 		c.Budget.resize(c.reservation, c.w.memory()+int64(len(c.blocks))*extentBytes)
 	}
-	return c.prefetchBlocks(AheadBytes)
+	return c.keepAhead()
 }
 
 // order sorts the window. It fails if sorting finds a duplicate seq, or if a scan of all topics has an unexpected gap.

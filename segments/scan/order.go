@@ -10,14 +10,14 @@ import (
 // A store has its scattered topics in two orders: in row groups, and in the projection (format/projection.go). This
 // file chooses between them, for each file of a scan.
 //
-// The projection saves reads, but its blocks span the whole range, so the scan must hold all that it wants at once.
-// A scan therefore takes the projection if that fits into one window, and the saved reads cost more than its bytes.
+// The projection saves reads, but each of its blocks spans a long part of the range, so the scan must hold far more at
+// once. A scan therefore takes the projection if the saved reads cost more than the bytes that it decodes there.
 //
-// For example, take a run of 40 row groups with 100,000 accounts, which have 54 kB each.
+// For example, take a run of 320 row groups with 100,000 accounts, which have 54 kB each.
 //
-//   - One account saves 39 reads, which are worth 2.5 MB. It takes the projection.
-//   - So do 1,000 accounts from all over the tree, since each of them saves as much.
-//   - 1,000 neighbouring accounts also save only 39 reads, but have 54 MB. They take the row groups.
+//   - One account saves about 200 reads, which are worth 13 MB. It takes the projection.
+//   - So do 1,000 accounts from all over the tree, since each of them saves nearly as much.
+//   - 1,000 neighbouring accounts save only 319 reads, but have 54 MB. They take the row groups.
 //   - An account that starts in the last row group saves nothing.
 //   - Every tenth account has 540 MB, which is too much for a window.
 
@@ -41,6 +41,8 @@ const (
 	// about sharedBlockBytes, and a whole file to about expansion times its size.
 	sharedBlockBytes = 4 << 10
 	expansion        = 4
+	// A scan of the projection needs about sliceBytes of each topic at a time.
+	sliceBytes = 12 << 10
 )
 
 // projectedRead describes how a scan reads a file with its projection.
@@ -56,11 +58,7 @@ func (c *Scan) mayProject() bool {
 		return false
 	}
 
-	window := c.Budget.limit / projectionShare
-	if isSlow := c.q.Portion > 0; isSlow { // it would decode the whole projection again for each of its small windows
-		window = min(window, c.q.Portion)
-	}
-	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= window)
+	return c.Order == Projection || (c.Order == Cheaper && c.wantedBytes <= c.Budget.limit/projectionShare)
 }
 
 // planProjected notes what a wanted topic would cost if its file were read with the projection.
@@ -77,6 +75,7 @@ func (c *Scan) planProjected(p *part, t *format.Topic) {
 		// A read of a part of the range also decodes the rest of the blocks in which it begins and ends.
 		wanted := portion(t.Bytes, t.First, t.Last, c.end+1, c.likelyLast()).Estimate
 		p.projected.bytes += int64(min(wanted+format.BlockBytes, t.Bytes))
+		c.sliceBytes += int64(min(t.Bytes, sliceBytes))
 		p.projected.topics = append(p.projected.topics, t.ID)
 	}
 }
@@ -106,7 +105,8 @@ func (c *Scan) chooseOrders() {
 
 func (c *Scan) prefersProjection(p *part) bool {
 	savedReads := c.reads(p, p.wanted) - c.reads(p, p.projected.blocks)
-	return c.Order == Projection || int64(savedReads)*readCostBytes > p.projected.bytes
+	passes := 1 + c.sliceBytes/max(c.windowLimit(), 1) // a slow reader may lack the memory for a slice
+	return c.Order == Projection || int64(savedReads)*readCostBytes > passes*p.projected.bytes
 }
 
 // reads estimates how many reads some blocks take, for the seqs that the reader needs.

@@ -27,9 +27,8 @@ type Query struct {
 	Yield func() error
 	// Tenant identifies the scans that share one place in the queue for memory; see Budget.
 	Tenant uint64
-	// Portion, unless it is 0, limits the bytes of a window while memory is short.
-	// segments.Reader sets it for a slow client, whose large windows would make the others wait.
-	Portion int64
+	// Slow limits a window to the reader's share of the Budget. segments.Reader sets it once it has made others wait.
+	Slow bool
 
 	sel      *topic.Selection
 	filters  *topic.Filters

@@ -25,8 +25,8 @@ type Range struct {
 // Files are sorted by topic within each row group, so the next message can be in any block of its group. Fetching
 // messages one by one would decode a block once for each of its records, and a whole range doesn't fit into memory. So
 // the scan works on one window of consecutive seqs at a time. It decodes the wanted blocks that overlap the window,
-// keeps the wanted messages, and sorts them. A window ends where no wanted block continues, as at the end of a row
-// group, or earlier if the Budget has too little memory.
+// keeps the wanted messages, and sorts them. A window ends where no wanted block continues, as at the end of a
+// slice (format/slices.go), or earlier if the Budget has too little memory.
 //
 // For example, three large blocks have the seqs 1 to 900, 5 to 1,000, and 1,001 to 2,000. The first window is 1 to
 // 1,000, and each block is decoded once. With memory for only half of it, the windows are 1 to 500 and 501 to 1,000,
@@ -39,6 +39,7 @@ type Scan struct {
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
 	wantedBytes int64  // estimated size of the wanted records; see order.go
+	sliceBytes  int64  // how much of that a scan of the projection would need at once
 	parts       []*part
 
 	// The position in the block indexes:
@@ -199,6 +200,14 @@ func (c *Scan) Close() {
 	c.dropWindow()
 }
 
+// Files returns the files that the scan keeps on the disk.
+func (c *Scan) Files() (list []*files.File) {
+	for _, p := range c.parts {
+		list = append(list, p.file)
+	}
+	return list
+}
+
 // End returns the last seq of the window.
 func (c *Scan) End() uint64 { return c.end }
 
@@ -240,7 +249,8 @@ func (c *Scan) rewind() {
 // It reads as much of the block index as that takes, but gives up before c.blocks grows beyond maxBlocks.
 //
 // It takes blocks until it has the size or has passed Query.Until. Then it keeps taking blocks as long as the next
-// block's seqs overlap those of the window. Such overlaps end with a row group, unless the projection is read.
+// block's seqs overlap those of the window. Such overlaps end with a row group at the latest, unless the
+// projection is read.
 func (c *Scan) next(least, maxBlocks int) (n, size int, err error) {
 	start := c.start()
 	reach := start // the highest seq of the blocks taken so far

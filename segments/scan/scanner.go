@@ -40,9 +40,9 @@ func (s *Scanner) takeProcessors(wanted int) int {
 	return n
 }
 
-// WindowBytes is the size of a window, unless its row group is larger. A window should fit into the CPU cache, because
-// Emit accesses it out of order.
-const WindowBytes = 4 << 20
+// WindowBytes is the size of a window, unless its blocks overlap further. Each slow reader keeps one, and its first
+// message waits for one, so windows are small.
+const WindowBytes = 1 << 20
 
 // Cache keeps indexes and decoded blocks for all readers. Indexes and blocks have separate limits, so a reader of many
 // blocks doesn't evict the indexes, which every reader needs. A Cache is safe for concurrent use.

@@ -16,8 +16,8 @@ import (
 
 // This file collects the input of compactor.Plan from a node. It decides nothing: compactor/plan.go has the rules.
 
-// A row group follows the size of the segments. It has room for eight, each of which ends a little after that size.
-const segmentsPerGroup = 9
+// GatherBytes follows the size of the segments. It has room for eight, each of which ends a little after that size.
+const gatheredSegments = 9
 
 // Planner connects compactor.Plan to a node. Set all exported fields before the first call. It is safe for concurrent
 // use. Only on the leader does it know what the other members lack, and how much space they have.
@@ -63,7 +63,7 @@ func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State 
 		FreeBytes:    min(space.AboveReserve(), members.OnMajority(disk.SpaceStatus.AboveReserve)),
 		RewriteBytes: min(space.AboveHalfReserve(), members.OnMajority(disk.SpaceStatus.AboveHalfReserve)),
 	}
-	s.GroupBytes = min(s.GroupBytes, segmentsPerGroup*s.SegmentBytes)
+	s.GatherBytes = min(s.GatherBytes, gatheredSegments*s.SegmentBytes)
 
 	unusable := make(map[uint64]bool) // by first seq
 	for _, f := range p.History.Unusable() {

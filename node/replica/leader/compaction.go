@@ -133,7 +133,7 @@ func (d *Duties) proposeJob(ctx context.Context, term *compactionTerm, active ra
 		return err
 	}
 
-	job.GroupBytes, job.Overtakes = s.GroupBytes, active.Newest().Index
+	job.GatherBytes, job.Overtakes = s.GatherBytes, active.Newest().Index
 	if err := d.Propose(ctx, job); err != nil {
 		d.Log.Debug("a compaction job was not accepted", "error", err)
 		return err

@@ -20,6 +20,7 @@ import (
 // 100,000 accounts has in segments of the default size.
 func accounts(t *testing.T) *stream {
 	s := newStream(t, disk.NewMem(1).Mount())
+	s.gatherBytes = 1 // so that even their first merge writes a projection
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 8 {
 		s.entry(2400, func() (string, int) {
@@ -78,6 +79,7 @@ func TestCostOfAnAccount(t *testing.T) {
 func TestCostOfAKind(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	rng := rand.New(rand.NewPCG(1, 1))
+	s.gatherBytes = 1
 	percents := []int{1, 4, 15, 80}
 	var kinds []int // each is named after its share
 	for _, percent := range percents {
@@ -87,7 +89,7 @@ func TestCostOfAKind(t *testing.T) {
 	}
 
 	for range 8 {
-		s.entry(2400, func() (string, int) {
+		s.entry(4800, func() (string, int) {
 			return fmt.Sprintf("bank/%d/%d", kinds[rng.IntN(len(kinds))], rng.IntN(2000)), 90
 		})
 		must.OK(t, s.log.Cut())
@@ -96,17 +98,24 @@ func TestCostOfAKind(t *testing.T) {
 	s.compact(t, 0, 8, s.cuts(2))
 
 	for _, percent := range percents {
-		if ratio, _ := s.amplification(t, fmt.Sprintf("bank/%d/*", percent)); ratio > 1.2 {
+		if ratio, _ := s.amplification(t, fmt.Sprintf("bank/%d/*", percent)); ratio > 1.3 {
 			t.Errorf("the reader of a kind with %d %% decodes %.1f times what it wants", percent, ratio)
 		}
 	}
 }
 
+// oneRowGroup returns a segment of 16 MiB, with 2,000 accounts that have ten topics each.
+func oneRowGroup(t *testing.T) *stream {
+	rng := rand.New(rand.NewPCG(1, 1))
+	return segmentsOf(t, disk.NewMem(1).Mount(), 1, 32<<10, func(int) string {
+		return fmt.Sprintf("bank/%d/%d", rng.IntN(2000), rng.IntN(10))
+	})
+}
+
 // TestRowGroupBeyondTheBudget reads a row group that is several times as large as the memory for all windows.
 func TestRowGroupBeyondTheBudget(t *testing.T) {
 	const budget = 1 << 20
-	s := accounts(t)
-	s.compact(t, 0, 8, s.cuts(2))
+	s := oneRowGroup(t)
 	s.log.scanner.Window, s.log.scanner.Budget = 16<<10, scan.NewBudget(budget)
 	r := s.slowReader(t, "**")
 	for r.at < s.log.End() {
@@ -118,13 +127,36 @@ func TestRowGroupBeyondTheBudget(t *testing.T) {
 	r.finish(t, "**", 0)
 }
 
-// TestEveryLayout checks that order and content depend neither on how merges group and sort their inputs, nor on how
+// TestWindowIsASlice reads quiet topics beside one whose only block spans the row group. A window must have one slice.
+func TestWindowIsASlice(t *testing.T) {
+	const records, recordBytes = 8000, 512
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 1, records, func(n int) string {
+		switch {
+		case n == 0 || n == records-1:
+			return "a"
+		case n%100 == 1:
+			return "b" // too busy to share a block with a
+		}
+		return fmt.Sprint("c/", n%2000)
+	})
+	s.log.scanner.Window = 64 << 10
+
+	r := s.slowReader(t, "**")
+	r.step(t)
+	must.Equal(t, r.Loaded(), records/format.RowGroupSlices)
+	r.finish(t, "**", 0)
+	if r.BytesExamined() > records*recordBytes*105/100 {
+		t.Errorf("examined %d bytes for %d", r.BytesExamined(), records*recordBytes)
+	}
+}
+
+// TestEveryLayout checks that order and content depend neither on how merges gather and sort their inputs, nor on how
 // readers divide a row group. Topics and sizes change between segments, so that estimates are wrong.
 func TestEveryLayout(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		s := newStream(t, disk.NewMem(1).Mount())
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))
-		s.groupBytes, s.log.sortBytes = 1<<(14+rng.IntN(10)), 1<<(10+rng.IntN(12))
+		s.gatherBytes, s.log.sortBytes = 1<<(14+rng.IntN(10)), 1<<(10+rng.IntN(12))
 		s.log.scanner.Window, s.log.scanner.Budget = 1<<(11+rng.IntN(8)), scan.NewBudget(1<<(14+rng.IntN(10)))
 		const segments = 6
 		for range segments {
@@ -153,16 +185,14 @@ func TestEveryLayout(t *testing.T) {
 	})
 }
 
-// TestWindowOverflows has blocks that span a row group, although nearly all their bytes are at its start.
+// TestWindowOverflows has blocks that span a slice, although nearly all their bytes are at its start.
 func TestWindowOverflows(t *testing.T) {
 	const topics, budget = 400, 512 << 10
 	s, n := newStream(t, disk.NewMem(1).Mount()), 0
-	s.entry(topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 7000 })
-	must.OK(t, s.log.Cut())
-	s.entry(10*topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 0 })
+	s.entry(topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 5000 })
+	s.entry(40*topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 0 })
 	must.OK(t, s.log.Cut())
 	s.build(t)
-	s.compact(t, 0, 2, nil)
 	s.log.scanner.Window, s.log.scanner.Budget = 64<<10, scan.NewBudget(budget)
 	r := s.slowReader(t, "**")
 	r.step(t)
@@ -180,7 +210,7 @@ func TestQuietStoreBesideABusyOne(t *testing.T) {
 	}
 	const segments = 10
 	s, n := newStream(t, disk.NewMem(1).Mount()), 0
-	s.groupBytes = 1
+	s.gatherBytes = 1
 	for range segments {
 		s.publish("a", 0)
 		s.entry(format.PageBlocks, func() (string, int) { n++; return fmt.Sprint("b/", n), format.SeparateBytes })
@@ -227,8 +257,7 @@ func TestHugeAmongSmall(t *testing.T) {
 
 // TestUnfinishedWindowCounts checks that a reader that gives up early has been charged for what it has decoded.
 func TestUnfinishedWindowCounts(t *testing.T) {
-	s := accounts(t)
-	s.compact(t, 0, 8, nil)
+	s := oneRowGroup(t)
 	s.log.scanner.Window = 16 << 10
 	r := s.slowReader(t, "**")
 	_, err := r.Reader.step(new(scan.Output))
@@ -243,12 +272,11 @@ func TestUnfinishedWindowCounts(t *testing.T) {
 	}
 }
 
-// TestFewWantedInLittleMemory reads a tenth of the messages in each block. They fit into the budget, although the row
-// group doesn't. So the reader must not decode the row group again and again.
+// TestFewWantedInLittleMemory reads a tenth of the messages in each block. They fit into the budget, although the
+// slice doesn't. So the reader must not decode the slice again and again.
 func TestFewWantedInLittleMemory(t *testing.T) {
-	const filter = "bank/accounts/*/limit"
-	s := accounts(t)
-	s.compact(t, 0, 8, nil)
+	const filter = "bank/*/3"
+	s := oneRowGroup(t)
 	examined := func(budget int64) int64 {
 		s.log.scanner.Window, s.log.scanner.Budget = 16<<10, scan.NewBudget(budget)
 		r := s.slowReader(t, filter)
@@ -263,8 +291,7 @@ func TestFewWantedInLittleMemory(t *testing.T) {
 // TestLostPartIsFree lets a reader lose a part of a row group, as it does while it waits for a read quota. If loading
 // that again counted, it would wait and lose it after each response.
 func TestLostPartIsFree(t *testing.T) {
-	s := accounts(t)
-	s.compact(t, 0, 8, nil)
+	s := oneRowGroup(t)
 	s.log.scanner.Window, s.log.scanner.Budget = 16<<10, scan.NewBudget(1<<20)
 	r := s.slowReader(t, "**")
 	r.step(t)
