@@ -128,7 +128,7 @@ func newPlan(rng *rand.Rand) plan {
 		compaction: compactor.Settings{
 			FanOut: pick(rng, 2, 3), StoreBytes: pick(rng, int64(1<<10), 8<<10), MaxStores: pick(rng, 1, 3, 8),
 			RangeBytes: pick(rng, int64(8<<10), 16<<10, 64<<10, 1<<30), MaxBacklog: 100,
-			GatherBytes: 8 << 10, // so that even these small runs have several row groups, and a projection
+			GatherBytes: 8 << 10, // so that even these small runs have a projection
 		},
 		compactRate:  pick(rng, int64(64<<10), 512<<10, 64<<20),
 		replaced:     replaced,

@@ -35,8 +35,8 @@ const (
 //
 // Permits alone are too coarse for a crowd of large readers. The second level serves each for 32 ms, in which it sends
 // 10 MB, or half a minute of work for its client. The last of 400 clients would wait 17 s for its first message. But a
-// client that has got 1 MiB is busy for a while, and probably isn't about to finish.
-const headStartBytes = 1 << 20
+// client that has got 512 KiB is busy for a while, and probably isn't about to finish.
+const headStartBytes = 512 << 10
 
 // rank is the part of a Task that determines its place.
 type rank struct {

@@ -367,7 +367,7 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 	return frame, p.Count, err
 }
 
-// readAlive calls Subscription.Next, and keepAlive whenever that is due. Loading a row group from a slow disk or from
+// readAlive calls Subscription.Next, and keepAlive whenever that is due. Loading a window from a slow disk or from
 // the object store can take longer than the client waits.
 func (d *sender) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if !d.sub.InHistory() {

@@ -242,7 +242,7 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 func (c *Cursor) EndAt(seq uint64) { c.end = seq }
 
 // Loaded returns the seq up to which the cursor has decoded the files, or its position if that is later. A caller that
-// closes the cursor earlier wastes that work, which can be a whole row group.
+// closes the cursor earlier wastes that work, which can be several MiB.
 func (c *Cursor) Loaded() uint64 {
 	if c.history == nil {
 		return c.pos

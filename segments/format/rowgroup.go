@@ -229,11 +229,12 @@ func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte
 		slices.SortFunc(set, func(a, b recordRef) int { return cmp.Compare(g.seq(a), g.seq(b)) })
 	}
 
-	bytes := 0
+	bytes, shared := 0, false
 	for _, r := range set {
 		bytes += int(r.size)
+		shared = shared || r.topic != set[0].topic
 	}
-	seqs, sliceCount := g.seqs(w), g.rule().slices(bytes, n)
+	seqs, sliceCount := g.seqs(w), g.rule().slices(shared, bytes, n)
 
 	block := buffer[:0]
 	var sliceEnd uint64

@@ -159,6 +159,24 @@ func gapBytes(blocks []extent) (sum int64) {
 	return sum
 }
 
+// worthRequesting reports whether some blocks, which are in file order and needed now, should be prefetched. That lets
+// their reads overlap. But it doubles the system calls, which matters for a short read that needs only one or two.
+func worthRequesting(blocks []extent) bool {
+	const fewReads = 2
+
+	reads := 1
+	for i := 1; i < len(blocks) && reads <= fewReads; i++ {
+		before, e := blocks[i-1], blocks[i]
+		if e.part.file.Remote != nil {
+			return true
+		}
+		if adjacent := e.part == before.part && e.Off == before.Off+int64(before.Stored); !adjacent {
+			reads++
+		}
+	}
+	return reads > fewReads || len(blocks) > fewReads*format.RowGroupSlices
+}
+
 // request prefetches those of the blocks that haven't been requested yet.
 func (c *Scan) request(blocks []extent) {
 	for len(blocks) > 0 && blocks[0].requested {

@@ -19,10 +19,10 @@ import (
 // uint32 count from c.first, the start of the range.
 
 // stepWindows is how many times Scanner.Window one call of Load decodes, about.
-const stepWindows = 8
+const stepWindows = 16
 
 // leastWindow is the size up to which a window is never shortened.
-func (s *Scanner) leastWindow() int64 { return int64(s.Window) / 4 }
+func (s *Scanner) leastWindow() int64 { return int64(s.Window) / 2 }
 
 // loading is the work on a window that isn't complete yet.
 type loading struct {
@@ -45,7 +45,7 @@ func (c *Scan) Load() (int64, error) {
 	}
 
 	l := c.loading
-	if ahead, _ := leading(l.blocks, AheadBytes); len(ahead) > 1 { // a single block is read right now
+	if ahead, _ := leading(l.blocks, AheadBytes); worthRequesting(ahead) {
 		c.request(ahead)
 	}
 

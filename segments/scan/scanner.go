@@ -42,7 +42,7 @@ func (s *Scanner) takeProcessors(wanted int) int {
 
 // WindowBytes is the size of a window, unless its blocks overlap further. Each slow reader keeps one, and its first
 // message waits for one, so windows are small.
-const WindowBytes = 1 << 20
+const WindowBytes = 512 << 10
 
 // Cache keeps indexes and decoded blocks for all readers. Indexes and blocks have separate limits, so a reader of many
 // blocks doesn't evict the indexes, which every reader needs. A Cache is safe for concurrent use.

@@ -274,7 +274,7 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 }
 
 // probeSeqs is how many seqs a job reads first for each slot. Often it needs only the oldest message, not its whole
-// row group.
+// window.
 const probeSeqs = 1024
 
 // read counts the first messages of the parts. Those that are near each other share a cursor.
