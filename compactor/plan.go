@@ -159,8 +159,9 @@ func sizeOf(ranges []Range) (sum size) {
 
 func (s size) span() int64 { return s.lastTime - s.firstTime }
 
-// unprojectedBytes is the most records that a run has if it is too short for a projection.
-const unprojectedBytes = segments.MaxGatherBytes
+// unprojectedBytes is how many bytes of a range's quiet topics a merge is expected to project for the first time. The
+// result of a first merge, which has no projection yet, is normally half that size.
+const unprojectedBytes = 2 * segments.MaxGatherBytes
 
 // plus adds the next range.
 func (s size) plus(r Range) size {

@@ -11,12 +11,12 @@ import (
 
 // copier copies messages from the inputs of a merge to a store, one input and one span of topics at a time.
 //
-// It passes over the inputs twice. For the row groups, it decodes a block only if the block must be divided, or may
-// have expired messages. For the projection, it decodes and sorts the scattered topics of all inputs.
+// It passes over the inputs twice. For the row groups, it decodes a block only if the block must be divided, may have
+// expired messages, or is in a joined group. For the projection, it sorts the scattered topics of all inputs.
 type copier struct {
 	*merge
 	to       *format.Writer
-	sorter   *format.RowGroup // gets the messages of the projection
+	sorter   *format.RowGroup // gets the messages of the projection, or of a joined group
 	gatherer gatherer         // gets the blocks of medium topics
 	hashing  bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
@@ -24,7 +24,7 @@ type copier struct {
 	group     *inputGroup     // the inputs whose row groups are being written
 	projected map[uint32]bool // the IDs of the topics that are being written to the projection
 
-	metProjection bool // an input has a projection, so even a rewrite must write one
+	inputHasProjection bool // the rewrite of such a file must write one too
 
 	// The current input:
 	in     *file
@@ -61,9 +61,12 @@ func (c *copier) copySpan(inputs []*file, s topic.Span) error {
 		}
 	}
 	c.gatherer.flush(c.to, c.o.Yield)
-	c.to.Flush(c.sorter)
+	c.to.Flush(c.sorter, inputs[0].Meta.First, inputs[len(inputs)-1].Meta.Last)
 	return c.to.Err()
 }
+
+// sorts reports whether the messages of this pass are sorted again.
+func (c *copier) sorts() bool { return c.projected != nil || c.group.joined }
 
 // copy copies the topics of a span from c.in, whose bytes r reads.
 func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
@@ -72,7 +75,7 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		return err
 	}
 
-	c.metProjection = c.metProjection || d.HasProjection()
+	c.inputHasProjection = c.inputHasProjection || d.HasProjection()
 	c.pages = make([]*keptPage, len(d.BlockPages))
 	c.topics = c.topics[:0]
 	for from, to := d.PageOf(s.From), d.PageOf(s.To)+1; from < to; from += topicPagesAtOnce {
@@ -200,7 +203,7 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block, kept *keptPage
 
 			// Only a span of a single topic gets this large, and its records arrive in order.
 			if c.projected != nil && c.sorter.Bytes() > c.h.sortBytes {
-				c.to.Flush(c.sorter)
+				c.to.Flush(c.sorter, c.header.First, c.header.Last)
 			}
 		}
 		numbers, parts = numbers[n:], parts[n:]
@@ -223,7 +226,7 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 		return c.copyRecords(x, stored, kept)
 	}
 
-	if c.projected != nil {
+	if c.sorts() {
 		var err error
 		c.records, err = c.in.Decompress(c.records, x, stored)
 		if err == nil {
@@ -244,7 +247,7 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 	return nil
 }
 
-// copyRecords decodes a block, and passes on the records that the store gets. Those that are neither projected
+// copyRecords decodes a block, and passes on the records that the store gets. Those that are neither sorted
 // nor gathered make up a new block.
 func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error {
 	byID := make(map[uint32]*keptTopic, len(kept))
@@ -273,7 +276,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 		}
 
 		switch {
-		case c.projected != nil:
+		case c.sorts():
 			c.sorter.Add(padded)
 		case t.medium:
 			c.gatherer.addRecord(t, padded)

@@ -123,6 +123,7 @@ func TestCrowdOfSlowReaders(t *testing.T) {
 		}{
 			{"everything", 16, service{filters: all, burstBytes: burst}, 1.2, 1.05},
 			{"more than the memory holds", 40, service{filters: all, burstBytes: burst}, 1.2, 2.5},
+			{"far more, in small responses", 100, service{filters: all, burstBytes: 8 << 10}, 1.2, 5.5},
 			{"pauses", 16, service{filters: all, burstBytes: burst, pause: 20 * time.Second}, 1.2, 1.05},
 			{"small responses, as with a quota", 16, service{filters: all, burstBytes: 8 << 10}, 1.2, 1.05},
 			{"backwards", 16, service{filters: all, burstBytes: burst, pageSeqs: 2000}, 1.7, 1.05},
@@ -151,11 +152,11 @@ func TestCrowdOfSlowReaders(t *testing.T) {
 				sum.took += v.took
 			}
 			t.Logf("%s: %.2f alone, %.2f in the crowd, waited %v of %v", c.name, alone.cost(), sum.cost(), sum.waited, sum.took)
-			if alone.cost() > c.mostAlone || sum.cost() > c.mostAlone*c.mostInCrowd {
+			if alone.cost() > c.mostAlone || sum.cost() > alone.cost()*c.mostInCrowd {
 				t.Errorf("%s: a delivered byte takes %.2f decoded ones alone, and %.2f in the crowd",
 					c.name, alone.cost(), sum.cost())
 			}
-			if sum.waited > sum.took/10 {
+			if fits := c.services <= 40; fits && sum.waited > sum.took/10 {
 				t.Errorf("%s: the services have waited for %v of %v", c.name, sum.waited, sum.took)
 			}
 			must.Equal(t, s.log.Stats().WindowBytes, 0)

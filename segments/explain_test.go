@@ -12,6 +12,7 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
+	"chorale/segments/scan"
 )
 
 // watched is a file system that counts what is read.
@@ -153,8 +154,12 @@ func TestExplainAgainstReading(t *testing.T) {
 			l := s.cold(t, fsys)
 			l.scanner.Window = 1 << (8 + rng.IntN(12))
 			var looked uint64
-			if n := fsys.read(func() { looked, _ = s.readTo(t, l, f, w.after, l.End(), 1+rng.IntN(5000)) }); n != read ||
-				looked != decoded+tables {
+			n := fsys.read(func() { looked, _ = s.readTo(t, l, f, w.after, l.End(), 1+rng.IntN(5000)) })
+
+			// A small window may end within a few blocks, which are then read again.
+			exact := n == read && looked == decoded+tables
+			littleMore := n > read && looked > decoded+tables && looked <= decoded+decoded/8+tables
+			if !exact && !(littleMore && l.scanner.Window < scan.WindowBytes) {
 				t.Fatalf("%v: %d bytes were read of %d, %d looked through of %d+%d: %+v",
 					w, n, read, looked, decoded, tables, plans)
 			}

@@ -31,9 +31,10 @@ func (m *merge) fill(to io.Writer, store topic.Span) (format.Summary, error) {
 		}
 	}
 
-	// A run of a single group is short, and normally the result of a first merge. It will soon be merged again, and the
-	// tip still has most of its messages. A projection would slow down publishers by a tenth, and serve few readers.
-	if isLong := len(m.groups) > 1; isLong || c.metProjection {
+	// The result of a first merge will normally soon be merged again, and the tip still has most of its messages. A
+	// projection would slow down publishers by a tenth, and serve few readers.
+	isShort := m.tier == 1 && len(m.groups) == 1 && !c.inputHasProjection
+	if !isShort {
 		if err := c.project(w.BeginProjection(), store.To); err != nil {
 			return format.Summary{}, err
 		}

@@ -11,25 +11,36 @@ import (
 )
 
 // A merge copies the blocks of its inputs without decoding them, so each segment stays a row group. This file has the
-// one exception to their order. For example, the segments of 16 MiB may have:
+// two exceptions.
+//
+// Tiny ranges are joined. A slow stream that deletes topics can seal a segment every 30 s, and its tiny blocks would
+// compress badly for ever. So neighbours that together are no larger than a full segment become one row group.
+//
+// Medium topics are gathered. For example, the segments of 16 MiB may have:
 //
 //	16 topics of 1 MiB            Each piece is worth a read of the disk.
 //	100,000 topics of 160 bytes   The pieces are tiny, so a long run stores these topics again, in its projection.
 //	1,000 topics of 16 KiB        A read for each piece is too expensive, but a second copy would be so, too.
 //
-// The last kind are medium topics. They have blocks of their own, so the merge can gather them: it puts the blocks that
-// a topic has in eight segments side by side. That makes one piece of 128 KiB. The blocks stay as they are, so a reader
-// of all topics needs no more memory than before.
+// The last kind are medium topics. They have blocks of their own, so the merge can put the blocks that a topic has in
+// eight segments side by side. That makes one piece of 128 KiB. The blocks stay as they are, so a reader of all topics
+// needs no more memory than before.
 
-// MaxGatherBytes limits the records of the neighbouring ranges whose medium topics a merge gathers. Eight segments of
+// MaxGatherBytes limits the records of the neighbouring segments whose medium topics a merge gathers. Eight segments of
 // the default size fit. docs/decisions/row-groups.md has the measurements.
 const MaxGatherBytes = 144 << 20
 
-// inputGroup is one or more neighbouring ranges of a merge's inputs. If there are several, their medium topics are
-// gathered.
+// joinShare is how many times smaller than MergeOptions.GatherBytes a joined row group is at least.
+const joinShare = 8
+
+// inputGroup is one or more neighbouring ranges of a merge's inputs. Several ranges are either joined, or they are
+// segments whose medium topics are gathered.
 type inputGroup struct {
 	files  []*file
 	ranges int
+	bytes  int64 // of their records; a large run isn't counted to its end
+
+	joined bool
 	medium map[string]bool // by name
 	cuts   []string        // divide the topics into spans that are written one after the other
 }
@@ -51,26 +62,31 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 		return []*inputGroup{{files: m.inputs, ranges: 1}}, nil
 	}
 
+	joinBytes := m.o.GatherBytes / joinShare
+	takes := func(g *inputGroup, next []*file, bytes int64) bool {
+		allSegments := isSegment(next[0]) && !slices.ContainsFunc(g.files, func(f *file) bool { return !isSegment(f) })
+		return g.bytes+bytes <= joinBytes || (allSegments && g.bytes+bytes <= m.o.GatherBytes)
+	}
+
 	var groups []*inputGroup
-	var sum int64
 	for files := range byRange(m.inputs) {
-		bytes, err := m.recordBytes(files)
+		bytes, err := m.recordBytes(files, joinBytes)
 		if err != nil {
 			return nil, err
 		}
 
-		if len(groups) == 0 || sum+bytes > m.o.GatherBytes {
+		if len(groups) == 0 || !takes(groups[len(groups)-1], files, bytes) {
 			groups = append(groups, new(inputGroup))
-			sum = 0
 		}
 		g := groups[len(groups)-1]
 		g.files = append(g.files, files...)
 		g.ranges++
-		sum += bytes
+		g.bytes += bytes
 	}
 
 	for _, g := range groups {
-		if g.ranges == 1 {
+		g.joined = g.ranges > 1 && g.bytes <= joinBytes
+		if g.ranges == 1 || g.joined {
 			continue
 		}
 		if err := m.findMediumTopics(g); err != nil {
@@ -80,8 +96,11 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 	return groups, nil
 }
 
-// recordBytes returns the size of the records in some files. It stops counting when they exceed a group.
-func (m *merge) recordBytes(files []*file) (sum int64, err error) {
+func isSegment(f *file) bool { return f.Meta.Tier == 0 }
+
+// recordBytes returns the size of the records in the files of a range. Once that exceeds enough, it reads no further
+// file.
+func (m *merge) recordBytes(files []*file, enough int64) (sum int64, err error) {
 	for _, f := range files {
 		err = m.h.readFile(f, func(r io.ReaderAt) error {
 			d, err := f.Directory(r)
@@ -96,7 +115,7 @@ func (m *merge) recordBytes(files []*file) (sum int64, err error) {
 			}
 			return err
 		})
-		if err != nil || sum > m.o.GatherBytes {
+		if err != nil || sum > enough {
 			break
 		}
 	}
@@ -114,8 +133,8 @@ func (m *merge) findMediumTopics(g *inputGroup) error {
 			return err
 		}
 
-		perRange := t.Bytes / uint64(g.ranges)
-		if isMedium := format.SeparateBytes <= perRange && perRange < format.PieceBytes; !isMedium {
+		perSegment := t.Bytes / uint64(g.ranges)
+		if isMedium := format.SeparateBytes <= perSegment && perSegment < format.PieceBytes; !isMedium {
 			continue
 		}
 

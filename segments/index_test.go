@@ -98,7 +98,7 @@ func TestRequestsOfAnAccount(t *testing.T) {
 func testRequestsOfAnAccount(t *testing.T, order scan.Order, want int) {
 	inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
 		s.log.scanner.Order = order
-		s.gatherBytes = 1 // each segment stays a row group
+		s.gatherBytes = 1 // so that the merge writes a projection
 		const groups, topics = 4, 3 * format.PageBlocks
 		for range groups {
 			for i := range topics {

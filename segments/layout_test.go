@@ -89,11 +89,12 @@ func (s *stream) describeStore(t *testing.T) string {
 	return out.String()
 }
 
-// TestGatheredBlocksNeedNoLargeWindow reads 128 medium topics, whose blocks are gathered from eight segments. The
+// TestGatheredBlocksNeedNoLargeWindow reads 64 medium topics, whose blocks are gathered from eight segments. The
 // reader of everything must hold only one slice at a time. The reader of one topic needs a single read.
 func TestGatheredBlocksNeedNoLargeWindow(t *testing.T) {
 	const sliceBytes = 4096 * 512 / format.RowGroupSlices
-	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 4096, func(n int) string { return fmt.Sprint("prices/", n%128) })
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 4096, func(n int) string { return fmt.Sprint("prices/", n%64) })
+	s.gatherBytes = 8 * 4096 * 512
 	s.compact(t, 0, 8, nil)
 	s.log.scanner.Window = 16 << 10
 
@@ -106,8 +107,43 @@ func TestGatheredBlocksNeedNoLargeWindow(t *testing.T) {
 	}
 	r.finish(t, "**", 0)
 
-	const indexReads = 1
+	const indexReads = 2
 	must.Equal(t, s.diskReads(t, "prices/7"), indexReads+1)
+}
+
+// TestOnlySegmentsAreGathered merges runs in which each topic has 8 KiB, but only 1 KiB per row group. Gathering those
+// would cut the shared blocks into tiny ones.
+func TestOnlySegmentsAreGathered(t *testing.T) {
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 16, 512, func(n int) string { return fmt.Sprint("bank/", n%256) })
+	s.gatherBytes = 16*512*512 - 1
+
+	before := s.rowGroupBlocks(t)
+	s.compact(t, 0, 8, nil)
+	s.compact(t, 1, 9, nil)
+	s.compact(t, 0, 2, nil)
+	must.Equal(t, s.rowGroupBlocks(t), before)
+}
+
+// TestTinySegmentsAreJoined merges 64 tiny segments in two steps. The result must have the blocks of one large segment.
+func TestTinySegmentsAreJoined(t *testing.T) {
+	name := func(n int) string { return fmt.Sprint("bank/", n%100) }
+	large := segmentsOf(t, disk.NewMem(1).Mount(), 1, 64*50, name)
+
+	s := segmentsOf(t, disk.NewMem(1).Mount(), 64, 50, name)
+	for run := range 8 {
+		s.compact(t, run, run+8, nil)
+	}
+	s.compact(t, 0, 8, nil)
+
+	must.Equal(t, s.rowGroupBlocks(t), large.rowGroupBlocks(t))
+	s.expect(t, 0, 1<<20, "**")
+}
+
+func (s *stream) rowGroupBlocks(t *testing.T) (n int) {
+	for _, f := range s.log.view.Load().files {
+		n += must.Get(f.Directory(bytes.NewReader(s.contents(t, f.Meta)))).RowGroupBlocks
+	}
+	return n
 }
 
 // diskReads returns what a reader with cold caches would need.

@@ -67,6 +67,7 @@ func TestThousandsOfStores(t *testing.T) {
 func TestMergeCopiesBlocks(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)
+	s.gatherBytes = 1 << 20 // the segments are gathered, but too large to be joined
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 3 {
 		s.entry(300, func() (string, int) {

@@ -122,6 +122,7 @@ func TestFirstMergeWritesNoProjection(t *testing.T) {
 
 	s.compact(t, 0, 8, nil)
 	s.compact(t, 1, 9, nil)
+	s.compact(t, 0, 1, nil) // a rewrite
 	must.Equal(t, s.projectionBytes(t), 0)
 
 	s.compact(t, 0, 2, nil)

@@ -34,7 +34,7 @@ func newPlanNode(t *testing.T, seed uint64) *planNode {
 	return n
 }
 
-// twoSegments returns the size of two segments. So a merge of four has two row groups to sort, topic by topic.
+// twoSegments returns the size of two segments. So a merge of four has two groups to gather, topic by topic.
 func (n *planNode) twoSegments() (bytes int64) {
 	for _, r := range n.all[:2*entryLen] {
 		bytes += int64(message.Stride(len(r)))

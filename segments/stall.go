@@ -18,6 +18,10 @@ const (
 	// A reader may keep a window for blockingChecks while other readers wait for memory. If it takes longer, it loses the
 	// window, and from then on asks only for its share of the budget (scan.Query.Slow).
 	blockingChecks = 5
+	// If there are so many slow readers that even their shares don't fit, they take turns. A turn is long, or each would
+	// use only a little of what it has decoded. It ends early if the reader is unused for abandonedChecks.
+	turnChecks      = 50
+	abandonedChecks = 10
 	// An unused reader keeps files that the history no longer needs for oldFileChecks, and anything else for idleChecks.
 	oldFileChecks = 50
 	idleChecks    = 600
@@ -72,7 +76,8 @@ func (r *Reader) checkStall() {
 	}
 
 	release := func() {}
-	tooSlow := s.blocking > blockingChecks
+	hasTurn := r.q.Slow && s.blocking <= turnChecks && s.idle <= abandonedChecks
+	tooSlow := s.blocking > blockingChecks && !hasTurn
 	switch {
 	case !s.armed:
 	case tooSlow, s.idle > idleChecks, s.idle > oldFileChecks && r.keepsOldFiles():

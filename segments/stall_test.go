@@ -19,12 +19,14 @@ import (
 // windowsInBudget is how many readers of all topics fit into the budget of a crowded history.
 const windowsInBudget = 2
 
-// crowded returns a history of three row groups of about 2 MiB, with a budget that is small for them. Time is virtual.
+// crowded returns a history of three row groups of about 2 MiB, with a budget that is small for them. Their topics are
+// too small for slices. Time is virtual.
 func crowded(t *testing.T, f func(*testing.T, *stream)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStream(t, disk.NewMem(1).Mount())
+		s.gatherBytes = 8 << 20
 		for n := 0; n < 3*500; {
-			s.entry(500, func() (string, int) { n++; return fmt.Sprintf("t%d/x", n%100), 4000 })
+			s.entry(500, func() (string, int) { n++; return fmt.Sprintf("t%d/x", n%250), 4096 })
 			must.OK(t, s.log.Cut())
 		}
 		s.build(t)

@@ -20,7 +20,7 @@ import (
 // 100,000 accounts has in segments of the default size.
 func accounts(t *testing.T) *stream {
 	s := newStream(t, disk.NewMem(1).Mount())
-	s.gatherBytes = 1 // so that even their first merge writes a projection
+	s.gatherBytes = 1 // their merge writes a projection, as a second merge of full segments would
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 8 {
 		s.entry(2400, func() (string, int) {

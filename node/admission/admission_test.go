@@ -79,6 +79,7 @@ func (m *machine) add(c Class, tenant access.ID, steps int) *job {
 	m.tasks.Go(func() {
 		for i := 0; i < steps && task.Acquire(m.ctx) == nil; i++ {
 			m.work()
+			task.Delivered(4 << 10) // so a reader of 100 steps is still small
 			j.worked.Add(1)
 		}
 		j.endedAt.Store(int64(time.Since(m.start) / timeSlice))
@@ -129,8 +130,8 @@ func TestShortReadPassesLongOnes(t *testing.T) {
 	})
 }
 
-// TestLargeReadersAllGetStarted has a crowd of readers that each need 10 slices for their first message, and then deliver
-// without end. The last must get its first message before the others are far ahead.
+// TestLargeReadersAllGetStarted has a crowd of readers that each need 10 slices for their first message, and then
+// deliver without end. The last must get its first message before the others are far ahead.
 func TestLargeReadersAllGetStarted(t *testing.T) {
 	const clients, firstSteps, bytesPerStep = 100, 10, 256 << 10
 	onMachine(t, 1, func(m *machine) {

@@ -131,7 +131,7 @@ func (d *sender) run(ctx context.Context) error {
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, readErr := d.next(ctx)
 		d.admitted.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
-		if d.recovering {
+		if d.recovering && !d.lateness.wasLive { // a live subscription that has fallen behind stays ahead of a crowd
 			d.admitted.recovery.Delivered(len(frame.RecordBytes()))
 		}
 

@@ -181,8 +181,8 @@ const (
 	maxMemtables = 8
 	// minMemtables replaces maxMemtables if memory is scarce: one is being filled while another is being written.
 	minMemtables = 2
-	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each
-	// processor busy.
+	// windowBytesPerProcessor scales segments.Options.WindowBytes, because more processors can serve more slow readers
+	// at once.
 	windowBytesPerProcessor = 160 << 20
 )
 

@@ -24,7 +24,7 @@ import (
 // The reader of a decodes two of the four blocks. The reader of both needs memory for four messages, however long the
 // file is.
 //
-// A memtable becomes one row group, or several if it exceeds RowGroupBytes. Merges keep these row groups, so a longer
+// A memtable becomes one row group, or several if it exceeds RowGroupBytes. Merges join only small ones, so a longer
 // history doesn't need more memory to read. Each block holds one topic, or a set of small neighbouring topics
 // (sharing.go), in the order of their seqs.
 //
@@ -66,11 +66,12 @@ type RowGroup struct {
 	name  func(topic uint32) string
 	yield func()
 
-	chunks    [][]byte    // of padded records
-	records   []recordRef // in the order of the stream, unless projected is set
-	projected bool        // the records come from other files, are copied to chunks from sortChunks, and go to the projection
-	bytes     int
-	steps     uint8 // wraps around, which makes step yield
+	chunks  [][]byte    // of padded records
+	records []recordRef // in the order of the stream, unless merged is set
+	merged  bool        // the records come from other files, and are copied to chunks from sortChunks
+	seqs    interval    // that its slices divide
+	bytes   int
+	steps   uint8 // wraps around, which makes step yield
 
 	// g.count fills these fields.
 	present []int32      // the topics that have records in this group
@@ -81,12 +82,13 @@ func newRowGroup(w *Writer, name func(topic uint32) string, yield func()) *RowGr
 	return &RowGroup{file: &w.topics, name: name, yield: yield}
 }
 
-// NewSorter returns an empty group for the records of the projection. It calls yield between short steps of its work.
+// NewSorter returns an empty group for records from other files. It calls yield between short steps of its work.
 func (w *Writer) NewSorter(yield func()) *RowGroup {
-	return &RowGroup{file: &w.topics, yield: yield, projected: true}
+	return &RowGroup{file: &w.topics, yield: yield, merged: true}
 }
 
-// Add copies valid padded records, in any order, to a group from NewSorter.
+// Add copies valid padded records, in any order, to a group from NewSorter. Pass their topics to Writer.Count before
+// calling Writer.Flush.
 func (g *RowGroup) Add(records []byte) {
 	last := len(g.chunks) - 1
 	if last < 0 || len(g.chunks[last])+len(records) > sortChunkBytes {
@@ -114,12 +116,14 @@ const sortChunkBytes = 8 * BlockBytes
 // Bytes returns the size of the records in the group.
 func (g *RowGroup) Bytes() int64 { return int64(g.bytes) }
 
-// Flush writes the blocks of a group from NewSorter, and empties it. Call it after BeginProjection. A topic's records
-// must be later than those that the projection has already.
-func (w *Writer) Flush(g *RowGroup) {
+// Flush writes the blocks of a group from NewSorter, and empties it. Its slices divide the seqs from first to last. A
+// topic's records must be later than those that the row groups have already, or after BeginProjection, than those that
+// the projection has.
+func (w *Writer) Flush(g *RowGroup, first, last uint64) {
 	if len(g.records) == 0 {
 		return
 	}
+	g.seqs = interval{first, last}
 	g.write(w)
 
 	for _, chunk := range g.chunks {
@@ -168,6 +172,7 @@ func (g *RowGroup) add(chunk []byte, limit int) (rest []byte) {
 
 		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(len(chunk) - len(rest)), uint32(n), i})
 		g.bytes += n
+		g.seqs = interval{cmp.Or(g.seqs.first, r.Seq()), r.Seq()}
 		rest = rest[n:]
 	}
 	g.chunks = append(g.chunks, chunk)
@@ -206,7 +211,7 @@ func (g *RowGroup) write(w *Writer) {
 	g.count()
 	g.file.sort(g.present, g.step)
 	// Small neighbouring topics form a set that shares blocks, because tiny blocks compress badly.
-	heads := g.share(g.present)
+	heads := g.share(g.present, w.rule())
 	if len(g.present) == w.topics.len() {
 		w.sorted = g.present
 	}
@@ -225,7 +230,7 @@ func (g *RowGroup) write(w *Writer) {
 // prefetched. It reuses a buffer, and returns it.
 func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte) []byte {
 	set := records[:n]
-	if g.projected {
+	if g.merged {
 		slices.SortFunc(set, func(a, b recordRef) int { return cmp.Compare(g.seq(a), g.seq(b)) })
 	}
 
@@ -234,7 +239,7 @@ func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte
 		bytes += int(r.size)
 		shared = shared || r.topic != set[0].topic
 	}
-	seqs, sliceCount := g.seqs(w), g.rule().slices(shared, bytes, n)
+	sliceCount := w.rule().slices(shared, bytes, n)
 
 	block := buffer[:0]
 	var sliceEnd uint64
@@ -249,7 +254,7 @@ func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte
 			block = block[:0]
 		}
 		if len(block) == 0 {
-			sliceEnd = seqs.sliceEnd(seq, sliceCount)
+			sliceEnd = g.seqs.sliceEnd(seq, sliceCount)
 		}
 		block = append(block, r...)
 	}
@@ -261,16 +266,9 @@ func (g *RowGroup) writeSet(w *Writer, records []recordRef, n int, buffer []byte
 
 func (g *RowGroup) seq(r recordRef) uint64 { return message.Record(g.record(r)).Seq() }
 
-// seqs returns the seqs that the group's slices divide.
-func (g *RowGroup) seqs(w *Writer) interval {
-	if g.projected {
-		return interval{w.header.First, w.header.Last}
-	}
-	return interval{g.seq(g.records[0]), g.seq(g.records[len(g.records)-1])}
-}
-
-func (g *RowGroup) rule() blockRule {
-	if g.projected {
+// rule returns the rule for the blocks that are being written.
+func (w *Writer) rule() blockRule {
+	if w.projecting {
 		return projectionRule
 	}
 	return rowGroupRule

@@ -19,9 +19,9 @@ func (g *RowGroup) nameOf(number int32) string { return g.file.at(number).volume
 
 // share divides the topics, which are in tree order, into sets that share blocks. It returns the first topic (the head)
 // of each set.
-func (g *RowGroup) share(topics []int32) (heads []int32) {
+func (g *RowGroup) share(topics []int32, rule blockRule) (heads []int32) {
 	for len(topics) > 0 {
-		n := g.sharers(topics)
+		n := g.sharers(topics, rule)
 		for _, i := range topics[:n] {
 			g.topics[i].head = topics[0]
 		}
@@ -34,9 +34,7 @@ func (g *RowGroup) share(topics []int32) (heads []int32) {
 // sharers returns how many of the topics, from the first on, share blocks. Of the places where the set may end, it
 // chooses the first at which the neighbours have the fewest levels in common. So the reader of a subtree loads few
 // unwanted messages, at whatever depth that subtree is.
-func (g *RowGroup) sharers(topics []int32) int {
-	rule := g.rule()
-
+func (g *RowGroup) sharers(topics []int32, rule blockRule) int {
 	best := 0                              // the best place so far, as a number of topics
 	fewest := topic.MaxLevels + 1          // how many levels the neighbours have in common there
 	most := rule.sharedSlices * BlockBytes // the size at which the search ends

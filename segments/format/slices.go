@@ -25,29 +25,27 @@ type blockRule struct {
 	// A shared block is large enough with sharedBytes in sharedRecords. The topics that share blocks need that much in
 	// each of sharedSlices. See sharing.go.
 	sharedBytes, sharedRecords, sharedSlices int
-	// An average slice has at least sliceRecords, and there are at most mostSlices.
-	sliceRecords, mostSlices int
+	// An average slice has at least sliceBytes in sliceRecords, and there are at most mostSlices.
+	sliceBytes, sliceRecords, mostSlices int
 }
 
 var (
+	// With slices of 4 KiB, 1,000 equally busy topics took 9 % more space, and publishing was a tenth slower.
 	rowGroupRule = blockRule{
 		sharedBytes: 4 << 10, sharedRecords: 16, sharedSlices: RowGroupSlices,
-		sliceRecords: 4, mostSlices: RowGroupSlices,
+		sliceBytes: 6 << 10, sliceRecords: 2, mostSlices: RowGroupSlices,
 	}
 	// The projection serves readers of few topics. Its topics have few neighbours in a block, and few blocks.
 	projectionRule = blockRule{
 		sharedBytes: 2 << 10, sharedRecords: 16, sharedSlices: 1,
-		sliceRecords: 32, mostSlices: 1 << 10,
+		sliceBytes: 8 << 10, sliceRecords: 4, mostSlices: 1 << 10,
 	}
 )
 
 // slices returns the number of slices for a set of topics that has so many bytes and records.
-//
-// A topic with blocks of its own keeps SeparateBytes in each. With blocks of half that size, 1,000 equally busy topics
-// took 9 % more space, and publishing was a tenth slower.
 func (r blockRule) slices(shared bool, bytes, records int) int {
-	sliceBytes := SeparateBytes
-	if shared && r.sharedSlices > 1 {
+	sliceBytes := r.sliceBytes
+	if shared && r.sharedSlices > 1 { // the set was chosen to have that many slices
 		sliceBytes = r.sharedBytes
 	}
 

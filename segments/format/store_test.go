@@ -18,10 +18,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fileOf generates messages from seq first on, and writes those whose topic take accepts. gatherBytes is the size of a
+// fileOf generates messages from seq first on, and writes those whose topic take accepts. groupBytes is the size of a
 // row group. It returns the file and its records.
 func fileOf(
-	t testing.TB, gatherBytes int, first uint64, messages, payload int, take func(name string) bool,
+	t testing.TB, groupBytes int, first uint64, messages, payload int, take func(name string) bool,
 ) ([]byte, []message.Record) {
 	t.Helper()
 	table := topic.NewTable()
@@ -43,7 +43,7 @@ func fileOf(
 	w := NewWriter(&out, h)
 	g := newRowGroup(w, table.Name, func() {})
 	for _, r := range in {
-		for padded := message.AppendPadded(nil, r); len(g.add(padded, gatherBytes)) > 0; g = newRowGroup(w, table.Name,
+		for padded := message.AppendPadded(nil, r); len(g.add(padded, groupBytes)) > 0; g = newRowGroup(w, table.Name,
 			func() {}) {
 			g.write(w)
 		}

@@ -132,7 +132,8 @@ type Job struct {
 	Only []Hash `json:"only,omitempty"`
 	// Erases is true if the job is part of an erasure. Its new files then count in that erasure's statistics.
 	Erases bool `json:"erases,omitzero"`
-	// GatherBytes limits the records of the ranges whose medium topics are gathered. 0 means segments.MaxGatherBytes.
+	// GatherBytes limits the records of the segments whose medium topics are put side by side. A merge of no more than
+	// that writes no projection. 0 means segments.MaxGatherBytes.
 	GatherBytes int64 `json:"gather_bytes,omitzero"`
 	// Overtakes is the log index of an active job beside which this one may run, or 0.
 	Overtakes uint64 `json:"overtakes,omitzero"`

@@ -144,7 +144,7 @@ func (c *Scan) cacheable(e extent) bool {
 		return true
 	}
 
-	// Large readers of quiet topics are seldom at the same place. They would only fill the heap, and evict the busy topics.
+	// Two large readers seldom need the same shared block at the same time. Caching it would only evict a busy topic.
 	return e.Topics == 1
 }
 
@@ -154,7 +154,7 @@ func (c *Scan) cached(e extent) bool {
 }
 
 // misses reports whether the heads of a block show that it has no record in the window. That is true of most blocks if
-// a short window lies in a large row group. misses doesn't look if the block probably has such a record.
+// a window is much shorter than a slice. misses doesn't look if the block probably has such a record.
 func (c *Scan) misses(e extent, stored []byte) bool {
 	first, last := max(e.First, c.start()), min(e.Last, c.loading.end)
 	if uint64(e.Count)*uint64(last-first+1) > uint64(e.Last-e.First) {

@@ -15,11 +15,12 @@ const smallWindow = 256 << 10
 // of one tenant get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
 // A window holds the messages that a scan has loaded to sort them by seq: for a reader of everything, a slice of 4 MiB
-// (format/slices.go). A scan reserves an estimate before it loads a window, corrects it afterwards, and releases it with
-// the last message. With a budget of 512 MiB, about 100 such windows fit.
+// (format/slices.go). A scan reserves an estimate before it loads a window, corrects it afterwards, and releases it
+// with the last message. With a budget of 512 MiB, about 100 such windows fit.
 //
 // If there are more readers, fast ones take turns, which costs no work. But a slow one would keep the others waiting
-// while the processors are idle. So it gets only its share of the budget (Query.Slow), and decodes blocks more than once.
+// while the processors are idle. So it gets only its share of the budget (Query.Slow), and decodes blocks more than
+// once.
 //
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client
 // that its subscription is alive.
@@ -140,11 +141,14 @@ func (b *Budget) resize(r *reservation, bytes int64) {
 	b.grant()
 }
 
-// share returns how much memory each reader can have, including one that is about to ask.
+// share returns how much memory a slow reader may ask for. That is an equal part for each reader, unless memory is
+// plentiful.
 func (b *Budget) share() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.limit / int64(b.readers+1)
+
+	equal := b.limit / int64(b.readers+1)
+	return max(equal, b.limit/2-b.used)
 }
 
 // windowLimit returns how much memory the next window should take at most.
@@ -203,9 +207,6 @@ func (c *Scan) Waiting() <-chan struct{} {
 	}
 	return c.reservation.granted
 }
-
-// Loaded reports whether the scan has a window whose records haven't all been emitted.
-func (c *Scan) Loaded() bool { return c.w != nil }
 
 // BlocksOthers reports whether the scan has memory from the budget while other scans are waiting for some.
 func (c *Scan) BlocksOthers() bool {

@@ -31,6 +31,20 @@ func TestTenantWithLeastMemoryGoesFirst(t *testing.T) {
 	must.Equal(t, len(b.tenants), 0)
 }
 
+func TestShareOfASlowReader(t *testing.T) {
+	b := NewBudget(1000)
+	for range 99 {
+		b.request(0, 1)
+	}
+	must.Equal(t, b.share(), 401) // small readers leave it much memory
+
+	large := b.request(0, 800)
+	must.Equal(t, b.share(), 9)
+
+	b.release(large)
+	must.Equal(t, b.share(), 401)
+}
+
 func TestOnlyLargeWindowsWait(t *testing.T) {
 	f := newFixture(t)
 	f.Budget = NewBudget(smallWindow)
@@ -43,7 +57,7 @@ func TestOnlyLargeWindowsWait(t *testing.T) {
 	must.Get(first.Load())
 	must.Get(second.Load())
 	must.Equal(t, first.BlocksOthers(), true)
-	must.Equal(t, second.Loaded(), false)
+	must.Equal(t, second.Waiting() != nil, true)
 
 	must.Equal(t, f.drain(f.open(f.query("quiet"), r)), []uint64{3})
 

@@ -162,13 +162,22 @@ func (c *Scan) estimate(end uint32) (e estimate) {
 	return e
 }
 
-// wasteShare: a window ends early if that adds at most 1/wasteShare to the work of decoding.
-const wasteShare = 8
+// A window ends early if that adds at most 1/wasteShare to the work of decoding. For a slow reader, the alternative is
+// to halve the window at an arbitrary seq, so it accepts more.
+const wasteShare, slowWasteShare = 8, 2
 
-// endEarly returns the first good end of a window, given an end that none of its blocks crosses. A block that crosses
-// an earlier end is decoded again for the following window, so an end is good if few bytes cross it. For example, one
-// topic with a single block for its whole row group must not make the window take all four slices.
+// endEarly looks for an earlier end of a window, which has these blocks and would otherwise end at the seq end.
+//
+// For example, one quiet topic has a single block for its whole row group, and so overlaps all four slices. But the
+// window should end with the first slice, although that block must then be decoded again for the next window. So an end
+// is good if the blocks that cross it have few bytes, compared with those that lie before it.
 func (c *Scan) endEarly(blocks []extent, end uint32) uint32 {
+	// Choosing a window takes time for each of the blocks. So if there are very many, their windows must not be tiny.
+	least := max(int64(c.Window), 2*extentBytes*int64(len(blocks)))
+	share := int64(wasteShare)
+	if c.q.Slow {
+		share = slowWasteShare
+	}
 	byLast := slices.SortedFunc(slices.Values(blocks), func(a, b extent) int { return cmp.Compare(a.Last, b.Last) })
 
 	var begun, ended int64 // the size of the blocks that begin before b, and of those that also end before it
@@ -176,7 +185,7 @@ func (c *Scan) endEarly(blocks []extent, end uint32) uint32 {
 		for ; byLast[0].Last < b.First; byLast = byLast[1:] {
 			ended += int64(byLast[0].Bytes)
 		}
-		if crossing := begun - ended; ended >= int64(c.Window) && crossing <= ended/wasteShare {
+		if crossing := begun - ended; ended >= least && crossing <= ended/share {
 			return b.First - 1
 		}
 		begun += int64(b.Bytes)

@@ -19,7 +19,7 @@ import (
 //   - So do 1,000 accounts from all over the tree, since each of them saves nearly as much.
 //   - 1,000 neighbouring accounts save only 319 reads, but have 54 MB. They take the row groups.
 //   - An account that starts in the last row group saves nothing.
-//   - Every tenth account has 540 MB, which is too much for a window.
+//   - Every tenth account has 540 MB, and the projection would need a block of each of them in memory.
 
 // Order says which copy of a scattered topic the scans read.
 type Order int
@@ -35,14 +35,15 @@ const (
 	// readCostBytes is how many bytes of records cost about as much as one more read. A common cloud volume allows 3,000
 	// reads and 125 MiB per second. This is only an estimate of the reader: tuning it changes no file.
 	readCostBytes = 64 << 10
-	// The messages that a scan reads with the projection must fit into 1/projectionShare of the Budget.
+	// The messages that a scan reads with the projection must fit into 1/projectionShare of the Budget. If their topics
+	// are too small for slices, they are all one window.
 	projectionShare = 2
 	// These serve to estimate that size where the topic index doesn't tell it. A block that quiet topics share decodes to
 	// about sharedBlockBytes, and a whole file to about expansion times its size.
 	sharedBlockBytes = 4 << 10
 	expansion        = 4
-	// A scan of the projection needs about sliceBytes of each topic at a time.
-	sliceBytes = 12 << 10
+	// A scan of the projection needs one slice of each topic at a time, which has at least about this size.
+	sliceBytes, sliceMessages = 12 << 10, 6
 )
 
 // projectedRead describes how a scan reads a file with its projection.
@@ -75,7 +76,7 @@ func (c *Scan) planProjected(p *part, t *format.Topic) {
 		// A read of a part of the range also decodes the rest of the blocks in which it begins and ends.
 		wanted := portion(t.Bytes, t.First, t.Last, c.end+1, c.likelyLast()).Estimate
 		p.projected.bytes += int64(min(wanted+format.BlockBytes, t.Bytes))
-		c.sliceBytes += int64(min(t.Bytes, sliceBytes))
+		c.sliceBytes += int64(min(t.Bytes, max(sliceBytes, sliceMessages*t.Bytes/t.Messages)))
 		p.projected.topics = append(p.projected.topics, t.ID)
 	}
 }

@@ -59,7 +59,7 @@ func TestCounterDropsForgotten(t *testing.T) {
 	}
 }
 
-// TestCounterUsesWhatItLoads has a budget that is smaller than a row group. Each call would decode the group again.
+// TestCounterUsesWhatItLoads has a budget that is smaller than a window. Each call would decode the window again.
 func TestCounterUsesWhatItLoads(t *testing.T) {
 	l := newLeader(t)
 	for range 40 { // more than the tip holds
@@ -73,7 +73,8 @@ func TestCounterUsesWhatItLoads(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := newCounter(l.Source, retention.Rule{Filter: "a/**", KeepLast: 1})
-	if _, err := c.count(t.Context(), l.History.End(), countBytes); err != nil || c.position != file.Last {
-		t.Errorf("the counter is at seq %d (%v), want %d", c.position, err, file.Last)
+	const windowEnd = 8 // a window has 512 KiB
+	if _, err := c.count(t.Context(), l.History.End(), countBytes); err != nil || c.position != windowEnd {
+		t.Errorf("the counter is at seq %d (%v), want %d", c.position, err, windowEnd)
 	}
 }
