@@ -20,8 +20,16 @@ const crowdLong = `Rehearse a mass restart. Many clients start at once, each wit
 one topic of a history, and stays subscribed while new messages keep coming for it. Every
 message is checked. The exit code is 1 if a client fails or gets a wrong message.
 
-With --shape everything, one client recovers all topics of the same history. With the following
-shapes, there is no history, and the clients' own topics are busy:
+That is the shape restart. With --shape everything, one client recovers all topics of that history.
+
+With --shape services, 40 clients recover large parts of a long history, each at the speed of an
+application. The history has 10 million messages in 100,000 topics, so that the nodes must read
+their files. Each service reads a subtree (--share) from its own starting point, and stops after
+--for. The speeds range from 0.5 to 1.5 times --speed. The report says how many messages the
+services handled per second, what share of the time they waited for messages, and how long their
+first message took.
+
+With the following shapes, there is no history, and the clients' own topics are busy:
 
   catch-up  3,000 clients each read 0.1 % of 50,000 messages per second, in 100,000 topics
   fan-out   2,000 clients start 5 ms apart, and all read the same 200 messages per second
@@ -31,24 +39,25 @@ Use --clients, --rate and --topics to change these numbers. The clients start ab
 seconds behind (1.5 times --baseline), and have a minute (--timeout) to get within a second
 of the publisher's schedule. Two such drills at the same time need different --topic values.
 
-The report says when half and all of the clients were live, and counts errors and elections.
-It also has the latencies of a publisher and of a subscriber that was live already, before
-and during the recovery. A latency counts from when its message was due. These two clients use
-gRPC from a second process, so they share only the machine with the crowd. If its processors
+Except for services, the report says when half and all of the clients were live. It counts errors
+and elections, and has the latencies of a publisher and of a subscriber that was live already,
+before and during the recovery. A latency counts from when its message was due. These two clients
+use gRPC from a second process, so they share only the machine with the crowd. If its processors
 are all busy, the figures include the wait for them. So use a machine that runs no node.
 
 The drill reads and writes only below --topic, and deletes nothing. But its load is real: it
 can slow down other clients, and its messages count towards quotas and retention limits.
-Later runs with the same --messages, --topics and --size reuse the history. To remove
-everything, run "chorale delete 'bench/crowd/**'".`
+Later runs with the same --messages, --topics and --size reuse the history. Services have a
+separate one. To remove everything, run "chorale delete 'bench/crowd/**'".`
 
 // These shapes recover a history. The other shapes are in crowd.Shapes.
 const (
 	restartShape    = "restart"    // each client reads one topic
 	everythingShape = "everything" // each client reads all topics
+	servicesShape   = "services"   // each client reads a large subtree slowly
 )
 
-const shapeNames = "restart, everything, catch-up, fan-out, shared"
+const shapeNames = "restart, everything, services, catch-up, fan-out, shared"
 
 // crowdCmd is "chorale bench crowd". It starts its own program a second time, with asProbe set. That process, the
 // probe, publishes the new messages and measures their latencies.
@@ -62,10 +71,19 @@ type crowdCmd struct {
 	http    []string
 	fresh   bool
 	asProbe bool
+
+	// These are only for the shape services.
+	services crowd.Services
+	share    cli.Choice
 }
 
 func newCrowdCmd() *cobra.Command {
-	c := crowdCmd{size: 128, options: crowd.Options{Baseline: 4 * time.Second, Timeout: 10 * time.Minute}}
+	c := crowdCmd{
+		size:     128,
+		options:  crowd.Options{Baseline: 4 * time.Second, Timeout: 10 * time.Minute},
+		services: crowd.Services{For: 30 * time.Second},
+		share:    cli.Choice{Value: shares[0], Allowed: shares},
+	}
 	cmd := &cobra.Command{
 		Use:   "crowd",
 		Short: "Restart a crowd of clients while publishing goes on",
@@ -73,6 +91,7 @@ func newCrowdCmd() *cobra.Command {
 		Example: `  chorale bench crowd                                 # 1,000 clients recover 100 messages each
   chorale bench crowd --clients 5000 --messages 40000000
   chorale bench crowd --rate 0                        # on a quiet cluster, for comparison
+  chorale bench crowd --shape services --clients 200 --share 10% --speed 4000
   chorale bench crowd --shape catch-up --rate 20000
   chorale bench crowd --over-http n1:7071,n2:7071,n3:7071`,
 		Args: cobra.NoArgs,
@@ -81,7 +100,7 @@ func newCrowdCmd() *cobra.Command {
 	c.AddFlags(cmd)
 
 	f := cmd.Flags()
-	f.StringVar(&c.shape, "shape", restartShape, shapeNames)
+	f.StringVar(&c.shape, "shape", restartShape, "what the clients read, as described above")
 	f.IntVar(&c.clients, "clients", 1000, "number of clients")
 	f.IntVar(&c.history.Messages, "messages", 1_000_000, "number of messages in the history")
 	f.IntVar(&c.history.Topics, "topics", 10_000, "number of topics")
@@ -92,6 +111,9 @@ func newCrowdCmd() *cobra.Command {
 	f.Var(&cli.Addresses{List: &c.http}, "over-http", "let the crowd use these HTTP addresses instead of gRPC")
 	f.Var(cli.PositiveDuration(&c.options.Baseline), "baseline", "how long to measure before the crowd starts")
 	f.Var(cli.PositiveDuration(&c.options.Timeout), "timeout", "time after which a waiting client has failed")
+	f.Var(&c.share, "share", "how much of the history each service reads")
+	f.IntVar(&c.services.Speed, "speed", 20_000, "messages per second that a service can handle")
+	f.Var(cli.PositiveDuration(&c.services.For), "for", "how long the services read")
 	f.BoolVar(&c.asProbe, crowd.ProbeFlag, false, "be the second process of a drill")
 	f.Lookup(crowd.ProbeFlag).Hidden = true
 	return cmd
@@ -142,10 +164,14 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 		if err := c.prepareHistory(cmd, conn); err != nil {
 			return fmt.Errorf("prepare the history: %w", err)
 		}
+	}
+	switch c.shape {
+	case restartShape:
 		o.Parts = c.history.Parts(c.clients)
-		if c.shape == everythingShape {
-			o.Parts = slices.Repeat([]crowd.Part{c.history.Whole()}, c.clients)
-		}
+	case everythingShape:
+		o.Parts = slices.Repeat([]crowd.Part{c.history.Whole()}, c.clients)
+	case servicesShape:
+		return c.runServices(cmd, conn, o)
 	}
 
 	fmt.Fprintf(stderr, "Measuring the usual latencies, and then starting %s.\n", cli.Plural(c.clients, "client"))
@@ -160,7 +186,14 @@ func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) erro
 
 // applyShape combines the numbers of a shape with the flags that the user has set.
 func (c *crowdCmd) applyShape(cmd *cobra.Command) error {
+	if c.shape == servicesShape {
+		return c.applyServicesShape(cmd)
+	}
+
 	given := cmd.Flags().Changed
+	if given("share") || given("speed") || given("for") {
+		return cli.Usagef("--share, --speed and --for are only for services: leave them out, or add --shape services")
+	}
 	if c.shape == everythingShape && !given("clients") {
 		c.clients = 1
 	}

@@ -1,6 +1,7 @@
 // Package crowd is a drill for a mass restart. Many clients connect at once, recover their part of a history, and stay
 // subscribed while publishing goes on. Each client compares every message with what was published.
 // A busy crowd has no history. It catches up with new messages, of which it gets many; see Shapes.
+// A crowd of services reads large parts of a history slowly, and ends after a fixed time; see Services.
 package crowd
 
 import (
@@ -23,7 +24,9 @@ type Options struct {
 	// Parts has what each client recovers, so its length is the size of the crowd.
 	Parts []Part
 	// Shape, if not nil, makes it a busy crowd, and replaces Parts and Rate.
-	Shape     *Shape
+	Shape *Shape
+	// Services, if not nil, makes it a crowd of services, and replaces Parts. They don't read the new messages.
+	Services  *Services
 	Transport Transport
 
 	// Prefix is the subtree for new messages. The drill writes nowhere else.
@@ -53,10 +56,7 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the topics: %w", err)
 	}
-	if stream.Busy {
-		o.Parts = make([]Part, stream.Clients)
-	}
-	topics := stream.names()
+	crowd := newCrowd(o, stream)
 
 	termBefore := raftTerm(ctx, c)
 	// The probe publishes the new messages. startProbe returns when it has measured the baseline.
@@ -67,14 +67,11 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 
 	limited, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("not done after %v", o.Timeout))
 	defer cancel()
-	begun := time.Now().Add(-stream.crowdStart())
-	crowd := &crowd{Options: o, stream: &schedule{liveStream: stream, topics: topics, begun: begun}}
-	crowd.start(limited)
-	crowd.recovering.Wait()
+	crowd.recover(limited)
 
 	// The probe now publishes an end marker for each subtree, at which its clients stop.
 	latencies, err := probe.finish()
-	crowd.running.Wait()
+	report := crowd.finish()
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -82,7 +79,7 @@ func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
 		return nil, err
 	}
 
-	report := crowd.report(latencies)
+	report.Latencies = latencies
 	if termAfter := raftTerm(ctx, c); termBefore > 0 && termAfter >= termBefore {
 		report.Elections = new(termAfter - termBefore)
 	}
@@ -101,13 +98,46 @@ func prepareStream(ctx context.Context, c *client.Client, o Options) (s liveStre
 
 	// Each drill has a new topic for each client, so that it doesn't add to what the next one recovers.
 	n := len(o.Parts)
+	if o.Services != nil {
+		n = o.Services.Clients
+	}
 	shape := Shape{Clients: n, Rate: o.Rate, Topics: n, Subtrees: n}
 	s.Stream = Stream{Shape: shape, Root: o.Prefix + "/live/" + randomID(), Size: o.Size}
 	return s, nil
 }
 
-// crowd is the set of running clients.
-type crowd struct {
+// crowd is the clients of a drill.
+type crowd interface {
+	// recover starts the clients, and returns when the time that the probe must measure is over.
+	recover(ctx context.Context)
+	// finish waits until all clients have ended.
+	finish() *Report
+}
+
+func newCrowd(o Options, stream liveStream) crowd {
+	if o.Services != nil {
+		return &serviceCrowd{Options: o}
+	}
+	if stream.Busy {
+		o.Parts = make([]Part, stream.Clients)
+	}
+	return &liveCrowd{Options: o, stream: &schedule{liveStream: stream, topics: stream.names()}}
+}
+
+// serviceCrowd is a crowd whose clients end by themselves.
+type serviceCrowd struct {
+	Options
+	report *Report
+}
+
+func (c *serviceCrowd) recover(ctx context.Context) {
+	c.report = c.Services.Run(ctx, func(ctx context.Context, s *Service) error { return s.Follow(ctx, c.Transport) })
+}
+
+func (c *serviceCrowd) finish() *Report { return c.report }
+
+// liveCrowd is a crowd whose clients become live, and stay subscribed until the probe's end markers.
+type liveCrowd struct {
 	Options
 	stream *schedule
 
@@ -122,8 +152,10 @@ type crowd struct {
 	errors    []string
 }
 
-// start starts all clients at the same moment, unless the shape spreads them.
-func (c *crowd) start(ctx context.Context) {
+// recover starts all clients at the same moment, unless the shape spreads them.
+func (c *liveCrowd) recover(ctx context.Context) {
+	c.stream.begun = time.Now().Add(-c.stream.crowdStart())
+
 	gate := make(chan struct{})
 	c.recovering.Add(len(c.Parts))
 	for i := range c.Parts {
@@ -136,11 +168,17 @@ func (c *crowd) start(ctx context.Context) {
 
 	c.begun = time.Now()
 	close(gate)
+	c.recovering.Wait()
 }
 
-func (c *crowd) runClient(ctx context.Context, i int) {
+func (c *liveCrowd) finish() *Report {
+	c.running.Wait()
+	return c.report()
+}
+
+func (c *liveCrowd) runClient(ctx context.Context, i int) {
 	m := &member{index: i, part: c.Parts[i], stream: c.stream, onLive: c.countLive}
-	err := c.Transport.follow(ctx, m)
+	retries, err := c.Transport.follow(ctx, i, m)
 	if err != nil && ctx.Err() != nil {
 		err = fmt.Errorf("%w, with %d of %d old messages and %d new ones",
 			context.Cause(ctx), m.oldMessages, m.part.Messages, m.newMessages)
@@ -152,13 +190,14 @@ func (c *crowd) runClient(ctx context.Context, i int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.messages += m.oldMessages + m.newMessages
-	c.retries += m.retries
+	c.retries += retries
 	if err != nil {
-		c.errors = append(c.errors, fmt.Sprintf("client %d (%s): %v", i, m.filters()[0], err))
+		filters, _ := m.subscription()
+		c.errors = append(c.errors, fmt.Sprintf("client %d (%s): %v", i, filters[0], err))
 	}
 }
 
-func (c *crowd) countLive() {
+func (c *liveCrowd) countLive() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

@@ -14,7 +14,7 @@ import (
 
 // newTestMember returns the second of two clients. Its old and its new messages both have the numbers 1 and 3.
 func newTestMember() *member {
-	h := History{Prefix: "p", Messages: 5, Topics: 2, Size: MinSize, id: "x"}
+	h := History{Prefix: "p", Messages: 5, Topics: 2, Size: MinSize, ID: "x"}
 	s := liveStream{Stream: Stream{Shape: Shape{Topics: 2, Subtrees: 2}, Root: "p/live", Size: MinSize}}
 	return &member{index: 1, part: h.Parts(2)[1], stream: &schedule{liveStream: s, topics: s.names()}, onLive: func() {}}
 }
@@ -28,13 +28,13 @@ func TestBusyMemberIsLiveOnlyNearTheEnd(t *testing.T) {
 		if err := m.caughtUp(); err != nil || m.live {
 			t.Fatalf("4 s behind: live is %v, error %v", m.live, err)
 		}
-		if err := m.receive(1, "p/000001/0", s.AppendPayload(nil, 1)); err != nil || m.live {
+		if err := m.Receive(1, "p/000001/0", s.AppendPayload(nil, 1)); err != nil || m.live {
 			t.Fatalf("2 s behind: live is %v, error %v", m.live, err)
 		}
-		if m.receive(2, "p/000001/0", s.AppendPayload(nil, 3)) == nil {
+		if m.Receive(2, "p/000001/0", s.AppendPayload(nil, 3)) == nil {
 			t.Fatal("no error for the wrong topic of the right subtree")
 		}
-		if err := m.receive(2, "p/000001/1", s.AppendPayload(nil, 3)); err != nil || !m.live {
+		if err := m.Receive(2, "p/000001/1", s.AppendPayload(nil, 3)); err != nil || !m.live {
 			t.Fatalf("not behind: live is %v, error %v", m.live, err)
 		}
 	})
@@ -45,7 +45,7 @@ func TestMemberNoticesEachMistake(t *testing.T) {
 		m := newTestMember()
 		payload := func(n int) []byte { return appendPayload(nil, n, MinSize) }
 		message := func(topic string, payload []byte) func() error {
-			return func() error { return m.receive(1, topic, payload) }
+			return func() error { return m.Receive(1, topic, payload) }
 		}
 		steps := map[string]func() error{
 			"old1":    message(m.part.Filter, payload(1)),
@@ -88,10 +88,9 @@ func TestHTTPResumesUntilAnErrorIsFinal(t *testing.T) {
 	}))
 	defer server.Close()
 
-	m := newTestMember()
-	err := HTTP{Addresses: []string{server.Listener.Addr().String()}}.follow(t.Context(), m)
-	if !strings.Contains(fmt.Sprint(err), "DENIED") || m.retries != 2 {
-		t.Errorf("got %v after %d retries, want DENIED after 2", err, m.retries)
+	retries, err := HTTP{Addresses: []string{server.Listener.Addr().String()}}.follow(t.Context(), 0, newTestMember())
+	if !strings.Contains(fmt.Sprint(err), "DENIED") || retries != 2 {
+		t.Errorf("got %v after %d retries, want DENIED after 2", err, retries)
 	}
 }
 

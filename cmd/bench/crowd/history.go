@@ -34,20 +34,43 @@ func appendPayload(buf []byte, n, size int) []byte {
 	return append(buf, text()[n*stride%textBytes:][:end-len(buf)]...)
 }
 
-// History is a generated history, whose messages go to its topics in turn. Call Find or Publish first.
+// History is a generated history, whose messages go to its topics in turn.
 type History struct {
 	Prefix                 string
 	Messages, Topics, Size int
+	// Nested arranges the topics in three levels of ten subtrees each, so that Subtrees can divide them.
+	Nested bool
 
-	id string
+	// ID is a level of the topics that tells histories apart. Find and Publish set it.
+	ID string
 }
 
 // marker returns the topic that has the ID of the newest complete history with these dimensions.
 func (h *History) marker() string {
-	return fmt.Sprintf("%s/complete/%d-%d-%d", h.Prefix, h.Messages, h.Topics, h.Size)
+	marker := fmt.Sprintf("%s/complete/%d-%d-%d", h.Prefix, h.Messages, h.Topics, h.Size)
+	if h.Nested {
+		marker += "-nested"
+	}
+	return marker
 }
 
-func (h *History) topic(i int) string { return fmt.Sprintf("%s/history/%s/%06d", h.Prefix, h.id, i) }
+func (h *History) topic(i int) string {
+	subtrees := 1
+	if h.Nested {
+		subtrees = 1000
+	}
+	return fmt.Sprintf("%s/%06d", h.subtreeRoot(i, subtrees), i)
+}
+
+// subtreeRoot returns the root of the subtree that has topic i, at the level with so many subtrees. The levels are the
+// digits of i from the right: topic 4321 is in 1, in 1/2 and in 1/2/3. So the messages also go to the subtrees in turn.
+func (h *History) subtreeRoot(i, subtrees int) string {
+	root := h.Prefix + "/history/" + h.ID
+	for unit := 1; unit < subtrees; unit *= 10 {
+		root += "/" + strconv.Itoa(i/unit%10)
+	}
+	return root
+}
 
 func (h *History) allTopics() []string {
 	topics := make([]string, h.Topics)
@@ -66,7 +89,7 @@ func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	h.id = string(marker.Payload)
+	h.ID = string(marker.Payload)
 
 	// Retention deletes the oldest messages first, so the marker can outlive the start of its history.
 	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{h.topic(0)}, Until: client.AtTip()})
@@ -82,9 +105,30 @@ func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
 	return err == nil && first.Prev == 0, err
 }
 
+// FirstTopicSeqs returns the seqs of the messages in the first topic. They can't be computed, because other clients may
+// have published at the same time.
+func (h *History) FirstTopicSeqs(ctx context.Context, c *client.Client) (seqs []uint64, err error) {
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{h.topic(0)}, Until: client.AtTip()})
+	if err != nil {
+		return nil, err
+	}
+	defer sub.Close()
+
+	for d, err := range sub.Messages(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		seqs = append(seqs, d.Seq)
+	}
+	if want := share(h.Messages, h.Topics, 0); len(seqs) != want {
+		return nil, fmt.Errorf("%s has %d messages, want %d", h.topic(0), len(seqs), want)
+	}
+	return seqs, nil
+}
+
 // Publish writes the history to new topics. It calls progress with the number of messages since the last call.
 func (h *History) Publish(ctx context.Context, c *client.Client, progress func(messages int)) error {
-	h.id = randomID()
+	h.ID = randomID()
 	if _, err := publishInTurn(ctx, c, h.allTopics(), h.Messages, h.Size, progress); err != nil {
 		return err
 	}
@@ -95,7 +139,7 @@ func (h *History) Publish(ctx context.Context, c *client.Client, progress func(m
 		return err
 	}
 	defer publisher.Close(ctx)
-	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.id)}).Wait(ctx)
+	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.ID)}).Wait(ctx)
 	return err
 }
 
@@ -156,15 +200,24 @@ func (h *History) Parts(clients int) []Part {
 }
 
 // Whole returns the part that has all messages of the history. Several clients can share it.
-func (h *History) Whole() Part {
+func (h *History) Whole() Part { return h.Subtrees(1)[0] }
+
+// Subtrees divides the history into equal parts. Their count must be 1, or for a nested history also 10, 100 or 1,000.
+// The number of topics must be a multiple of it.
+func (h *History) Subtrees(count int) []Part {
 	topics := h.allTopics()
-	return Part{
-		Filter:   fmt.Sprintf("%s/history/%s/**", h.Prefix, h.id),
-		Messages: h.Messages,
-		Message: func(n int, buf []byte) (string, []byte) {
-			return topics[n%len(topics)], appendPayload(buf, n, h.Size)
-		},
+	parts := make([]Part, count)
+	for i := range parts {
+		parts[i] = Part{
+			Filter:   h.subtreeRoot(i, count) + "/**",
+			Messages: share(h.Messages, count, i),
+			Message: func(n int, buf []byte) (string, []byte) {
+				number := i + n*count
+				return topics[number%len(topics)], appendPayload(buf, number, h.Size)
+			},
+		}
 	}
+	return parts
 }
 
 // share returns how many messages the topic with this index gets, if the messages go to the topics in turn.

@@ -33,26 +33,27 @@ type member struct {
 	stream *schedule
 	onLive func()
 
-	oldMessages, newMessages int // received and correct
-	retries                  int
+	oldMessages, newMessages int  // received and correct
 	notified                 bool // the node has said that the subscription is live
 	live, done               bool
 	want                     []byte
 }
 
-func (m *member) filters() []string {
+func (m *member) subscription() (filters []string, after uint64) {
 	live := m.stream.Filter(m.stream.SubtreeOf(m.index))
 	if m.stream.Busy {
-		return []string{live}
+		return []string{live}, m.stream.After
 	}
-	return []string{m.part.Filter, live}
+	return []string{m.part.Filter, live}, 0
 }
+
+func (m *member) Done() bool { return m.done }
 
 // nextNew returns the number of the next new message for this client.
 func (m *member) nextNew() int { return m.stream.SubtreeOf(m.index) + m.newMessages*m.stream.Subtrees }
 
-// receive checks the next message.
-func (m *member) receive(seq uint64, topic string, payload []byte) error {
+// Receive checks the next message.
+func (m *member) Receive(seq uint64, topic string, payload []byte) error {
 	wantTopic, counter := m.stream.topics[m.nextNew()%m.stream.Topics], &m.newMessages
 	switch {
 	case m.oldMessages < m.part.Messages:
@@ -65,12 +66,16 @@ func (m *member) receive(seq uint64, topic string, payload []byte) error {
 	}
 
 	if topic != wantTopic || !bytes.Equal(payload, m.want) {
-		return fmt.Errorf("wrong message at seq %d: got %s %.24q (%d bytes), want %s %.24q (%d bytes)",
-			seq, topic, payload, len(payload), wantTopic, m.want, len(m.want))
+		return wrongMessage(seq, topic, payload, wantTopic, m.want)
 	}
 	*counter++
 	m.updateLive()
 	return nil
+}
+
+func wrongMessage(seq uint64, topic string, payload []byte, wantTopic string, wantPayload []byte) error {
+	return fmt.Errorf("wrong message at seq %d: got %s %.24q (%d bytes), want %s %.24q (%d bytes)",
+		seq, topic, payload, len(payload), wantTopic, wantPayload, len(wantPayload))
 }
 
 // end checks the end marker. It says how many new messages were sent to this client, which reveals a loss of the last

@@ -18,10 +18,21 @@ import (
 
 // Transport is how the clients of a crowd reach the cluster: GRPC or HTTP.
 type Transport interface {
-	// A member is one client of the crowd. It checks each message, and is done when the publisher's end marker has
-	// arrived.
-	// follow subscribes on a new connection, and passes what arrives to m until m is done.
-	follow(ctx context.Context, m *member) error
+	// follow subscribes on a new connection, and passes what arrives to s until s is done. The index is the client's
+	// number in the crowd.
+	follow(ctx context.Context, index int, s subscriber) (retries int, err error)
+}
+
+// subscriber is one client of a crowd, without its transport: a member or a Service.
+type subscriber interface {
+	// subscription returns what the client reads. If after is 0, it starts with the oldest message.
+	subscription() (filters []string, after uint64)
+	// Receive checks the next message.
+	Receive(seq uint64, topic string, payload []byte) error
+	// caughtUp handles the node's notice that the subscription is live.
+	caughtUp() error
+	// Done reports whether the client needs no more messages.
+	Done() bool
 }
 
 // GRPC uses the Go client.
@@ -30,7 +41,12 @@ type GRPC struct {
 	Options   client.Options
 }
 
-func (g GRPC) follow(ctx context.Context, m *member) error {
+// follow counts no retries, because the Go client hides them.
+func (g GRPC) follow(ctx context.Context, _ int, s subscriber) (retries int, err error) {
+	return 0, g.subscribe(ctx, s)
+}
+
+func (g GRPC) subscribe(ctx context.Context, s subscriber) error {
 	c, err := client.Dial(g.Addresses, g.Options)
 	if err != nil {
 		return err
@@ -40,33 +56,33 @@ func (g GRPC) follow(ctx context.Context, m *member) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	onLive := func() {
-		if err := m.caughtUp(); err != nil {
+		if err := s.caughtUp(); err != nil {
 			fail(err)
 		}
 	}
 
+	filters, after := s.subscription()
 	from := client.First()
-	if m.stream.Busy {
-		from = client.AfterSeq(m.stream.After)
+	if after > 0 {
+		from = client.AfterSeq(after)
 	}
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: m.filters(), From: from, OnLive: onLive})
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: filters, From: from, OnLive: onLive})
 	if err != nil {
 		return err
 	}
 
-	for !m.done {
+	for {
 		batch, err := sub.NextBatch(ctx)
 		if err = cmp.Or(context.Cause(ctx), err); err != nil {
 			return err
 		}
 		for d := range batch.All() {
-			if err := m.receive(d.Seq, d.Topic, d.Payload); err != nil {
+			if err := s.Receive(d.Seq, d.Topic, d.Payload); err != nil || s.Done() {
 				return err
 			}
 		}
 		batch.Release()
 	}
-	return nil
 }
 
 // HTTP uses the HTTP API, as its reference tells applications to. After a broken connection or an error that allows a
@@ -109,33 +125,34 @@ func (h HTTP) Check(ctx context.Context, filter string) error {
 	return nil
 }
 
-func (h HTTP) follow(ctx context.Context, m *member) error {
-	query := url.Values{"filter": m.filters(), "report_live": {"true"}}
-	if m.stream.Busy {
-		query.Set("from", fmt.Sprint(m.stream.After+1))
+func (h HTTP) follow(ctx context.Context, index int, s subscriber) (retries int, err error) {
+	filters, after := s.subscription()
+	query := url.Values{"filter": filters, "report_live": {"true"}}
+	if after > 0 {
+		query.Set("from", fmt.Sprint(after+1))
 	}
 
 	handle := func(e event) (done bool, err error) {
 		switch e.Event {
 		case "message":
-			err = m.receive(e.Seq, e.Topic, []byte(e.Payload))
+			err = s.Receive(e.Seq, e.Topic, []byte(e.Payload))
 		case "live":
-			err = m.caughtUp()
+			err = s.caughtUp()
 		}
 		if e.Position != "" {
 			query.Del("from")
 			query.Set("position", e.Position)
 		}
-		return m.done, err
+		return s.Done(), err
 	}
 
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		address := h.Addresses[(m.index+m.retries)%len(h.Addresses)]
+		address := h.Addresses[(index+retries)%len(h.Addresses)]
 		err := h.subscribe(ctx, address, query, handle)
 		if !errors.As(err, new(retryable)) || !wait.Sleep(ctx, rand.N(backoff)) {
-			return err
+			return retries, err
 		}
-		m.retries++
+		retries++
 	}
 }
 
