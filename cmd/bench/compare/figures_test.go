@@ -138,6 +138,13 @@ func TestPublishAlone(t *testing.T) {
 	}
 }
 
+// TestPublishServicesAlone fails if the title of the row in the README differs from the one in summaryRows.
+func TestPublishServicesAlone(t *testing.T) {
+	if err := exampleFigures(t).publishAlone(copyPages(t), []string{"services"}); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestPublishRefuses(t *testing.T) {
 	for name, spoil := range map[string]func(figures){
 		"a missing part":  func(f figures) { delete(f, "tip") },

@@ -7,6 +7,7 @@
 // The scenarios catch-up and fan-out compare single servers of Chorale, JetStream and core NATS, which stores nothing.
 // The scenario entities compares three nodes and one node of Chorale with one server of PostgreSQL.
 // The scenario large compares single servers of Chorale and PostgreSQL, each with a reader in Go and one in Python.
+// The scenario services compares the same two servers, each with a crowd of slow readers of large subtrees.
 //
 // `compare figures` runs all comparisons whose results are published: see figures.go.
 package main
@@ -51,6 +52,7 @@ var systemsOf = map[string][]string{
 	"fan-out":  slices.Collect(maps.Keys(busySystems)),
 	"entities": {"chorale", "chorale-single", "postgres"},
 	"large":    {"chorale", "postgres"},
+	"services": {"chorale", "postgres"},
 	"tip":      {"chorale"},
 	"split":    {"chorale"},
 }
@@ -80,6 +82,7 @@ type comparison struct {
 	run                run
 	crowd              crowd
 	large              largeRecovery
+	firm               firm
 }
 
 // programs has the paths of the servers.
@@ -94,10 +97,10 @@ func parseComparison(args []string) (*comparison, error) {
 		"systems to compare, separated by commas")
 	f.IntVar(&c.rounds, "rounds", 3, "number of rounds; the report shows the medians")
 	f.DurationVar(&c.run.busy, "for", 5*time.Second, "duration of each load, and of the pause before recoveries")
-	f.IntVar(&c.run.total, "messages", 3_000_000, "messages to publish in recover, crowd, large and entities")
+	f.IntVar(&c.run.total, "messages", 3_000_000, "messages to publish in recover, crowd, large, services and entities")
 	f.IntVar(&c.run.backlog, "backlog", 500_000, "messages for each group")
 	f.Float64Var(&c.run.scale, "scale", 1,
-		"multiply by this the clients and the rate of catch-up and fan-out, and the data of tip and split")
+		"multiply by this the clients of services, the load of catch-up and fan-out, and the data of tip and split")
 	f.IntVar(&c.run.warmUpMiB, "warm-up", 300, "in publish, the `MiB` that a new cluster receives before the measurement")
 	f.StringVar(&c.run.only, "only", "",
 		"in publish, live, recover, groups and entities, run only the loads whose name contains this")
@@ -146,6 +149,7 @@ func runComparison(args []string) error {
 	}
 	defer os.RemoveAll(dir)
 	defer c.large.stop()
+	defer c.firm.stop()
 	if err := c.prepare(dir); err != nil {
 		return err
 	}
@@ -203,6 +207,11 @@ func (c *comparison) prepare(dir string) (err error) {
 			return err
 		}
 	}
+	if slices.Contains(c.scenarios, "services") {
+		if err := c.firm.prepare(c.programs, dir, c.run.total); err != nil {
+			return err
+		}
+	}
 	if slices.Contains(c.scenarios, "crowd") {
 		return c.crowd.prepare(c.programs, dir, c.run.total)
 	}
@@ -234,6 +243,8 @@ func (c *comparison) measure(scenario, name, dir string) error {
 		return c.crowd.run(context.Background(), name, r.add)
 	case "large":
 		return c.large.run(name, r.add)
+	case "services":
+		return c.firm.run(name, r)
 	case "catch-up", "fan-out":
 		return inNewDir(dir, func() error { return r.busyCrowd(scenario, name, c.programs, dir) })
 	case "entities":

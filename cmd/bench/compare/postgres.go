@@ -26,7 +26,7 @@ import (
 )
 
 // This file is PostgreSQL's side of the scenario crowd, in which many clients each recover one account at once. The
-// scenarios entities and large use the same kind of server and table.
+// scenarios entities, large and services use the same kind of server and table.
 
 // poolSize is the number of connections that the clients share. PostgreSQL needs a process for each.
 const poolSize = 50
@@ -184,8 +184,10 @@ func (p *postgres) exec(ctx context.Context, sql string) error {
 
 const columns = "(seq bigint, topic text, payload text)"
 
-// byTopic is the index for readers of single topics.
-const byTopic = "(topic, seq) include (payload)"
+const (
+	byTopic = "(topic, seq) include (payload)" // the index for readers of single topics
+	bySeq   = "(seq) include (topic, payload)" // the index for readers of a whole table
+)
 
 // table describes a table with a covering index.
 type table struct {

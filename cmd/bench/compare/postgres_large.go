@@ -29,7 +29,7 @@ func (p *postgresDesks) Fill(ctx context.Context, dir string, s *deskStream, las
 	}
 
 	for desk := range uint64(desks) {
-		t := table{name: "desk" + strconv.FormatUint(desk, 10), index: "(seq) include (topic, payload)", fillFactor: 100}
+		t := table{name: "desk" + strconv.FormatUint(desk, 10), index: bySeq, fillFactor: 100}
 		err := p.createTable(ctx, t, func(rows *copyWriter) {
 			var topic string
 			var payload []byte

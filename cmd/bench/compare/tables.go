@@ -55,6 +55,11 @@ var parts = []part{
 		small: "-messages 200000",
 	},
 	{
+		name: "services", takes: 5 * time.Minute, table: servicesTable,
+		args:  "-scenarios services -systems chorale,postgres -messages 12000000 -for 15s -rounds 3",
+		small: "-messages 300000 -scale 0.1 -for 1s",
+	},
+	{
 		name: "busy", takes: time.Minute, table: busyTable,
 		args:  "-scenarios catch-up,fan-out -systems chorale,nats -for 5s -rounds 1",
 		small: "-scale 0.02 -for 500ms",
@@ -242,6 +247,22 @@ func largeTable(r *record) string {
 	return t.String()
 }
 
+func servicesTable(r *record) string {
+	var tables []string
+	for _, c := range serviceCrowds {
+		corner := fmt.Sprintf("%d services read %s, at %s messages per second each",
+			c.clients, c.reads, count(float64(c.speed)))
+		t := newSystemsTable(r, corner, column{"chorale", "Chorale, one node"}, postgresColumn)
+		t.row("messages per second, together", c.label()+servicesRate, higherWins(rounded))
+		t.row("share of the time that the median service waits", c.label()+servicesWaiting, lowerWins(percent))
+		t.row("time until the last service has its first message", c.label()+servicesFirstMessage, lowerWins(seconds))
+		t.row("CPU time of the server per handled message", c.label()+servicesCPU, lowerWins(microseconds))
+		t.row("memory of the server, without page cache and shared buffers", c.label()+servicesMemory, lowerWins(mebibytes))
+		tables = append(tables, t.String())
+	}
+	return strings.Join(tables, "\n\n")
+}
+
 func busyTable(r *record) string {
 	t := newSystemsTable(r, "", choraleColumn, coreColumn)
 	for _, shape := range []string{"catch-up", "fan-out"} {
@@ -330,7 +351,7 @@ type summaryRow struct {
 	cells []string
 }
 
-// summaryRows returns the same rows, whoever wins them: three for recovery, which Chorale is built for, and three for
+// summaryRows returns the same rows, whoever wins them: four for recovery, which Chorale is built for, and three for
 // the work at which its design is weakest. The README says that each figure is the median of three rounds.
 func (f figures) summaryRows() (rows []summaryRow) {
 	// A title links to its section with the words in brackets. The first column is Chorale's.
@@ -355,6 +376,9 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"large", largeLabel("Go")+largeTime, lowerWins(seconds), choraleColumn, indexed)
 	row("the same [in Python]", "one-large-recovery", "1",
 		"large", largeLabel("Python")+largeTime, lowerWins(seconds), choraleColumn, indexed)
+	row("[40 services recover] a long history at once: messages per second, of the 800,000 that they can handle",
+		"many-large-recoveries", "1",
+		"services", readersOfAll.label()+servicesRate, higherWins(rounded), choraleColumn, indexed)
 
 	row("[publish] messages of 1 KiB under a lasting load, per second", "publishing", "3",
 		"lasting", "publish 1024 B: messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
