@@ -144,8 +144,8 @@ func (c *Scan) cacheable(e extent) bool {
 		return true
 	}
 
-	// Two large readers seldom need the same shared block at the same time. Caching it would only evict a busy topic.
-	return e.Topics == 1
+	// Two large readers seldom need the same block of quiet topics at the same time. It would only evict a busy topic.
+	return e.Topics == 1 && !e.Projected
 }
 
 // cached reports whether the scan can take a block from the cache.
