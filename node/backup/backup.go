@@ -25,7 +25,7 @@ import (
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/files"
-	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 	"chorale/segments/objects/fence"
 
 	"filippo.io/age"
@@ -337,18 +337,24 @@ func Verify(
 	ctx context.Context, fsys disk.FS, open OpenObjectStore, report func(done, total int64), identities ...age.Identity,
 ) (Description, []BadFile, error) {
 	d, saved, err := complete(fsys, identities)
-	var store objects.Store
-	if err == nil && d.LeftOutFiles > 0 {
-		store, err = open(d.ObjectStore)
-	}
 	if err != nil {
 		return d, nil, err
 	}
 
+	var client *cold.Client
+	if d.LeftOutFiles > 0 {
+		store, err := open(d.ObjectStore)
+		if err != nil {
+			return d, nil, err
+		}
+		client = cold.ForJob(store)
+		defer client.Close()
+	}
+
 	var bad []BadFile
 	for f, p := range eachFile(ctx, saved.Manifest, report) {
-		if o, stored := saved.Manifest.Bucket.Objects[f.Hash]; stored && store != nil {
-			err = checkObject(ctx, store, o.Key, f, p)
+		if o, stored := saved.Manifest.Bucket.Objects[f.Hash]; stored && client != nil {
+			err = checkObject(ctx, client, o.Key, f, p)
 		} else if d.Encryption != nil {
 			err = checkEncrypted(fsys, d.Encryption.fileName(f.Name()), identities, f, p)
 		} else {

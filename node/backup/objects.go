@@ -40,10 +40,8 @@ func (d Description) copiedFiles(m segments.Manifest) segments.Manifest {
 
 // checkListed returns an error unless the store has all objects of a manifest. If some are missing, the text in
 // adviceText is appended to the error.
-func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, adviceText string) error {
-	client := cold.Uncached(store)
-	defer client.Close()
-	lost, err := cold.Lost(ctx, m, client.List)
+func checkListed(ctx context.Context, store *cold.Client, m segments.Manifest, adviceText string) error {
+	lost, err := cold.Lost(ctx, m, store.List)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w: check the URL, the credentials and the store, and try again", store, err)
@@ -56,10 +54,8 @@ func checkListed(ctx context.Context, store objects.Store, m segments.Manifest, 
 
 // checkObject reads a data file from the object store, and verifies it. It returns fs.ErrNotExist if the object is
 // missing, and ErrDamaged if it is damaged.
-func checkObject(ctx context.Context, store objects.Store, key string, f segments.FileMeta, p *progress) error {
-	client := cold.Uncached(store)
-	defer client.Close()
-	switch err := client.Copy(ctx, key, f, p); {
+func checkObject(ctx context.Context, store *cold.Client, key string, f segments.FileMeta, p *progress) error {
+	switch err := store.Copy(ctx, key, f, p); {
 	case errors.Is(err, objects.ErrNotFound):
 		return fs.ErrNotExist
 	case errors.Is(err, cold.ErrDamaged):
@@ -132,11 +128,12 @@ func (x *takeRun) checkObjects(ctx context.Context, saved *raftfsm.Saved) error 
 	if x.ObjectStore == nil {
 		return nil
 	}
-	return checkListed(ctx, x.ObjectStore, saved.Manifest,
+	return checkListed(ctx, x.store, saved.Manifest,
 		"give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
 }
 
-// changePin calls a method of fence.Pin, unless store is nil.
+// changePin calls a method of fence.Pin, unless store is nil. It doesn't wait through an outage, because a newer run may
+// change the same pin meanwhile.
 func changePin(ctx context.Context, store objects.Store, change func(context.Context, *cold.Client) error) error {
 	if store == nil {
 		return nil

@@ -41,9 +41,7 @@ func eachFile(
 					report(before+done, total)
 				}
 			}}
-			more := yield(f, p)
-			p.end()
-			if !more {
+			if !yield(f, p) {
 				return
 			}
 			p.report(f.Bytes)
@@ -73,11 +71,4 @@ func (p *progress) restart() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.done = 0
-}
-
-// end prevents further reports by add. A read from the object store that has timed out may still call it.
-func (p *progress) end() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.size = 0
 }

@@ -45,9 +45,10 @@ type Remote struct {
 	runID  string          // what this run has written to LockFile
 }
 
-// OpenRemote returns the backup in a store, for reading. All requests fail when ctx ends. The caller must call Close.
+// OpenRemote returns the backup in a store, for reading. Its requests wait through an outage, until ctx ends. The
+// caller must call Close.
 func OpenRemote(ctx context.Context, store objects.Store) *Remote {
-	return &Remote{ctx: ctx, client: cold.Uncached(store), staged: map[string]bool{}}
+	return &Remote{ctx: ctx, client: cold.ForJob(store), staged: map[string]bool{}}
 }
 
 // Close releases the connection to the store.
@@ -68,21 +69,25 @@ func (s *Remote) Lock(stagingDir disk.FS) error {
 	if errors.Is(err, cold.ErrDamaged) { // Put has read back another run's ID
 		return ErrTakenOver
 	}
+	s.client.GuardChanges(s.checkLock)
 	return objectStoreError(err)
 }
 
-// checkLock returns ErrTakenOver unless LockFile still has this run's ID. It is called before each change.
+// checkLock returns ErrTakenOver unless LockFile still has this run's ID. It is called before each attempt at a change.
 func (s *Remote) checkLock() error {
 	b, err := s.client.ReadPart(s.ctx, LockFile, 0, int64(len(s.runID))+1)
 	if errors.Is(err, objects.ErrNotFound) || (err == nil && string(b) != s.runID) {
 		return ErrTakenOver
 	}
-	return objectStoreError(err)
+	return err
 }
 
 func objectStoreError(err error) error {
-	if err == nil {
+	switch {
+	case err == nil:
 		return nil
+	case errors.Is(err, ErrTakenOver):
+		return ErrTakenOver
 	}
 	return &objectStoreFailure{err}
 }
@@ -125,9 +130,6 @@ func (s *Remote) Rename(oldName, newName string) error {
 
 	size, err := f.Size()
 	if err == nil {
-		err = s.checkLock()
-	}
-	if err == nil {
 		err = objectStoreError(s.client.Put(s.ctx, newName, f, size))
 	}
 	if errors.Is(err, cold.ErrDamaged) && path.Dir(newName) == dataDir { // the next run would keep it without reading it
@@ -145,8 +147,8 @@ func (s *Remote) Remove(name string) error {
 		delete(s.staged, name)
 		return s.local.Remove(name)
 	}
-	if err := s.checkLock(); err != nil {
-		return err
+	if s.local == nil {
+		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrPermission}
 	}
 	return objectStoreError(s.client.Delete(s.ctx, name))
 }

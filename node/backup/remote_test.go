@@ -9,8 +9,10 @@ import (
 	"path"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/wait"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
 )
@@ -67,7 +69,8 @@ func TestRemoteFaults(t *testing.T) {
 			c.afterState = func() { store.Set(fault) }
 			_, err := c.take(to)
 			store.Set(faulty.None)
-			if seq := checkIntact(t, reading(t, store)); err == nil && seq != 40 || (err == nil) != (fault == faulty.Slow) {
+			passes := fault == faulty.Slow || fault == faulty.Throttling || fault == faulty.Flaky
+			if seq := checkIntact(t, reading(t, store)); err == nil && seq != 40 || (err == nil) != passes {
 				t.Errorf("%s: got %v, and a backup up to seq %d", fault, err, seq)
 			}
 			c.afterState = nil
@@ -103,13 +106,58 @@ func TestDamagedUpload(t *testing.T) {
 
 // TestOutageIsNoDamage checks that Verify doesn't blame the backup if the store fails.
 func TestOutageIsNoDamage(t *testing.T) {
-	c, store := newCluster(t, 1), newBucket()
-	c.publish(40)
-	c.mustTake(locked(t, store))
-	_, bad, err := Verify(t.Context(), reading(t, store), nil, func(int64, int64) { store.Set(faulty.Unreachable) })
-	if len(bad) > 0 || !errors.As(err, new(*objectStoreFailure)) || errors.Is(err, ErrDamaged) {
-		t.Errorf("got %v, %v", bad, err)
+	synctest.Test(t, func(t *testing.T) {
+		c, store := newCluster(t, 1), newBucket()
+		c.publish(40)
+		c.mustTake(locked(t, store))
+		_, bad, err := Verify(t.Context(), reading(t, store), nil, func(int64, int64) { store.Set(faulty.Unreachable) })
+		if len(bad) > 0 || !errors.As(err, new(*objectStoreFailure)) || errors.Is(err, ErrDamaged) {
+			t.Errorf("got %v, %v", bad, err)
+		}
+	})
+}
+
+func TestBackupWaitsThroughAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, store := newCluster(t, 1), newBucket()
+		c.publish(40)
+		c.afterState = func() {
+			store.Set(faulty.Unreachable)
+			time.AfterFunc(5*time.Minute, func() { store.Set(faulty.None) })
+		}
+		if taken, err := c.take(locked(t, store)); err != nil || taken.States != 1 {
+			t.Errorf("got %v after %d states", err, taken.States)
+		}
+		checkIntact(t, reading(t, store))
+	})
+}
+
+// noDeletes fails each Delete until its channel is closed.
+type noDeletes struct {
+	objects.Store
+	until chan struct{}
+}
+
+func (s noDeletes) Delete(ctx context.Context, key string) error {
+	if !wait.Closed(s.until) {
+		return errors.New("connection reset")
 	}
+	return s.Store.Delete(ctx, key)
+}
+
+// TestTakenOverDuringAnOutage checks that a run doesn't repeat a change after a newer run has begun.
+func TestTakenOverDuringAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := noDeletes{newBucket(), make(chan struct{})}
+		older := locked(t, store)
+		time.AfterFunc(time.Minute, func() {
+			locked(t, store)
+			close(store.until)
+		})
+		if err := older.Remove("needed"); !errors.Is(err, ErrTakenOver) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 // TestTakenOver checks that an older run can't replace or delete what a newer one has written.

@@ -12,6 +12,7 @@ import (
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/manifest"
+	"chorale/segments/objects/cold"
 	"chorale/segments/objects/fence"
 
 	"filippo.io/age"
@@ -98,7 +99,10 @@ func (r Restore) checkObjects(ctx context.Context, d Description, saved *raftfsm
 	if err != nil {
 		return err
 	}
-	if err := checkListed(ctx, store, saved.Manifest,
+	client := cold.Uncached(store)
+	defer client.Close()
+
+	if err := checkListed(ctx, client, saved.Manifest,
 		"if the objects have moved, name the new place with --object-store; otherwise use a newer backup"); err != nil {
 		return fmt.Errorf("no cluster was created: %w", err)
 	}

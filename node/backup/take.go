@@ -18,6 +18,7 @@ import (
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 
 	"filippo.io/age"
 )
@@ -96,6 +97,7 @@ type Taken struct {
 type takeRun struct {
 	Take
 	old        *Description // of the previous backup, or nil
+	store      *cold.Client // nil without an ObjectStore
 	encryption *Encryption
 	out        Taken
 	pinName    string          // "" without an ObjectStore
@@ -111,6 +113,10 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	t.Pause = cmp.Or(t.Pause, time.Second)
 	x := &takeRun{Take: t, done: make(map[string]bool)}
 	x.neededByOld = sync.OnceValues(x.readNeededByOld)
+	if t.ObjectStore != nil {
+		x.store = cold.ForJob(t.ObjectStore)
+		defer x.store.Close()
+	}
 	if err := x.prepare(); err != nil {
 		return Taken{}, err
 	}

@@ -4,6 +4,7 @@
 package files
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -41,9 +42,14 @@ type File struct {
 // to its methods must be sorted by offset.
 type Remote interface {
 	disk.File
-	format.PartReader
+	// ReadParts implements format.PartReader. The parts needn't be neighbours: buf gets their bytes without the gaps.
+	ReadParts(parts []format.Part, buf []byte) error
 	// Prefetch starts to fetch parts into the cache.
 	Prefetch(parts []format.Part)
+	// Hurry is like Prefetch, but passes the requests that wait in the queue. It is for a few small parts.
+	Hurry(parts []format.Part)
+	// ForJob returns a handle whose ReadParts waits through an outage of the store, until ctx ends.
+	ForJob(ctx context.Context) Remote
 	// Cost returns what it would take to fetch the parts that aren't cached.
 	Cost(parts []format.Part) (requests, bytes uint64)
 }
@@ -65,6 +71,13 @@ type MissingError struct {
 	Meta     manifest.FileMeta
 	Position uint64
 	Cause    error // why the object store didn't supply the file, or nil
+	Outage   bool  // the cause is a failure of the store, not a lost or damaged object
+}
+
+// IsOutage reports whether a read has failed because the object store has.
+func IsOutage(err error) bool {
+	missing, ok := errors.AsType[*MissingError](err)
+	return ok && missing.Outage
 }
 
 // Error implements error.

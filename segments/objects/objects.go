@@ -10,15 +10,33 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"slices"
+	"syscall"
+	"time"
 
 	"chorale/internal/disk"
 )
 
-// ErrNotFound means that the store works, but has no object with that key.
-var ErrNotFound = errors.New("the object doesn't exist")
+// MaxOutage is how long a job, such as an upload, a rewrite or a backup, waits for a store that doesn't answer. Without
+// a limit, a scheduled backup would never report a failure.
+const MaxOutage = 15 * time.Minute
+
+var (
+	// ErrNotFound means that the store works, but has no object with that key.
+	ErrNotFound = errors.New("the object doesn't exist")
+	// ErrRefused means that the store works, but won't do what was asked, for example with these credentials.
+	ErrRefused = errors.New("refused")
+)
+
+// IsRefusal reports whether an error of a Store will last until an operator acts, so that waiting is useless.
+func IsRefusal(err error) bool {
+	refusals := []error{ErrRefused, fs.ErrPermission, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS}
+	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
+}
 
 // Store holds objects. A key is a relative path with slashes. Errors never contain credentials. A Store is safe for
 // concurrent use. If a method is blocked in the operating system, it may return long after its context has ended.
+// A Store repeats no request; package cold does.
 type Store interface {
 	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has
 	// returned size bytes.
@@ -31,6 +49,20 @@ type Store interface {
 	Delete(ctx context.Context, key string) error
 	// String returns the URL of the store.
 	String() string
+}
+
+// Multipart is a Store that takes large objects only in parts. The object appears when CompleteParts succeeds.
+type Multipart interface {
+	// PartBytes returns the size of the parts of an object, except for the last. If that is the whole size, use Put.
+	PartBytes(size int64) int64
+	// BeginParts starts an upload, and returns its ID.
+	BeginParts(ctx context.Context, key string) (id string, err error)
+	// PutPart creates or replaces a part. The first has the number 1.
+	PutPart(ctx context.Context, key, id string, number int, r io.Reader, size int64) (tag string, err error)
+	// CompleteParts joins the parts, given the tag of each.
+	CompleteParts(ctx context.Context, key, id string, tags []string) error
+	// AbortParts deletes the parts of an upload that won't be completed.
+	AbortParts(ctx context.Context, key, id string) error
 }
 
 // Dir is a Store in a directory that all nodes share. The directory must exist. If it doesn't, its file system probably

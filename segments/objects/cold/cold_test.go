@@ -29,6 +29,8 @@ func (g getter) Get(_ context.Context, _ string, off, n int64) (io.ReadCloser, e
 	return io.NopCloser(strings.NewReader(g.get(off, n))), nil
 }
 
+func (getter) String() string { return "file:///getter" }
+
 const indexBytes = 64 << 10
 
 func newObject(t *testing.T, get func(off, n int64) string) *object {
@@ -77,7 +79,7 @@ func TestDamageIsReportedUntilItIsRepaired(t *testing.T) {
 	}
 }
 
-// trickle is a store with one object of zeros. It moves a MiB per second, and hangs after hangAt bytes.
+// trickle is a store with one object of zeros. It moves a MiB per second, and hangs at the offset hangAt.
 type trickle struct {
 	objects.Store
 	hangAt int64
@@ -87,13 +89,13 @@ type zeros struct{}
 
 func (zeros) ReadAt(b []byte, _ int64) (int, error) { clear(b); return len(b), nil }
 
-func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, n int64) error {
+func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, off, n int64) error {
 	for done := int64(0); done < n; done += 1 << 20 {
-		if done == s.hangAt {
+		if off+done == s.hangAt {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		if _, err := io.CopyN(w, r, 1<<20); err != nil {
+		if _, err := io.CopyN(w, r, min(1<<20, n-done)); err != nil {
 			return err
 		}
 		wait.Sleep(ctx, time.Second)
@@ -102,26 +104,28 @@ func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, n int64) er
 }
 
 func (s trickle) Put(ctx context.Context, _ string, r io.Reader, size int64) error {
-	return s.copy(ctx, io.Discard, r, size)
+	return s.copy(ctx, io.Discard, r, 0, size)
 }
 
-func (s trickle) Get(ctx context.Context, _ string, _, n int64) (io.ReadCloser, error) {
+func (s trickle) Get(ctx context.Context, _ string, off, n int64) (io.ReadCloser, error) {
 	r, w := io.Pipe()
-	go func() { w.CloseWithError(s.copy(ctx, w, io.NewSectionReader(zeros{}, 0, n), n)) }()
+	go func() { w.CloseWithError(s.copy(ctx, w, io.NewSectionReader(zeros{}, 0, n), off, n)) }()
 	return r, nil
 }
 
 // TestLargeTransfers checks that a transfer may take long, but not hang for long. The clock is that of the bubble.
 func TestLargeTransfers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := manifest.FileMeta{Bytes: 3 * stepBytes, Hash: sha256.Sum256(make([]byte, 3*stepBytes))}
-		if _, err := Uncached(trickle{hangAt: -1}).Upload(t.Context(), "key", f, zeros{}); err != nil {
-			t.Errorf("a slow upload: %v", err)
+		const size = 3 * bufferedBytes
+		f := manifest.FileMeta{Bytes: size, Hash: sha256.Sum256(make([]byte, size))}
+		slow := Uncached(trickle{hangAt: -1})
+		if _, err := slow.Upload(t.Context(), "key", f, zeros{}); err != nil || slow.Stats().Errors > 0 {
+			t.Errorf("a slow upload: %v, and %d failed requests", err, slow.Stats().Errors)
 		}
 		f.Bytes = 16 << 30
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
-		c := Uncached(trickle{hangAt: stepBytes + 1<<20})
+		c := Uncached(trickle{hangAt: 2 << 20})
 		_, err := c.Upload(ctx, "key", f, zeros{})
 		for _, err := range []error{err, c.Verify(ctx, "key", f)} {
 			if err == nil || !strings.Contains(err.Error(), "didn't answer") {
@@ -137,6 +141,8 @@ type unlistable struct {
 	objects.Store
 	down atomic.Bool
 }
+
+func (*unlistable) String() string { return "file:///unlistable" }
 
 func (s *unlistable) Get(_ context.Context, key string, _, _ int64) (io.ReadCloser, error) {
 	switch {
@@ -156,7 +162,7 @@ func TestStoreThatDeniesMissingKeys(t *testing.T) {
 		defer c.Close()
 		read := func(key string) error {
 			_, err := (&object{c, key, manifest.FileMeta{Bytes: 1}}).ReadAt(make([]byte, 1), 0)
-			time.Sleep(2 * probeEvery)
+			time.Sleep(2 * maxPause)
 			return err
 		}
 		store.down.Store(true)
@@ -164,7 +170,7 @@ func TestStoreThatDeniesMissingKeys(t *testing.T) {
 			t.Fatal("a read succeeded during the outage")
 		}
 		store.down.Store(false)
-		time.Sleep(2 * probeEvery)
+		time.Sleep(2 * maxPause)
 		if problem := c.Stats().Problem; problem != "" || read("key") != nil {
 			t.Errorf("reads fail after the outage: %s", problem)
 		}
@@ -172,7 +178,7 @@ func TestStoreThatDeniesMissingKeys(t *testing.T) {
 		store.down.Store(true)
 		_ = read("lost")
 		store.down.Store(false)
-		time.Sleep(2 * probeEvery)
+		time.Sleep(2 * maxPause)
 		if problem := c.Stats().Problem; !strings.Contains(problem, "access denied") {
 			t.Errorf("the problem is %q, want the latest answer", problem)
 		}

@@ -1,88 +1,78 @@
 package cold
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
+	"time"
 
-	"chorale/segments/objects"
+	"chorale/segments/manifest"
 )
 
-// This file reads and writes objects that the manifest has no checksums for, such as the records of package fence.
-// Those say who may delete a cluster's objects, and which ones backups need. The store isn't trusted, so a write is
-// read back. Each request has a timeout, which a "steps" writer renews while the transfer makes progress.
+// This file lists and deletes objects. It also reads and writes those that the manifest has no checksums for, such as
+// the records of package fence. Those say who may delete a cluster's objects, and which ones backups need. The store
+// isn't trusted, so a write is read back.
+
+// listTimeout is for a whole listing, which takes a request for each 1,000 objects, and shows no progress.
+const listTimeout = 20 * time.Second
 
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.
 func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte, error) {
-	var absent atomic.Bool // which doesn't count as a failed request
-	c.count(func(s *Stats) { s.Gets++ })
-	b, err := call(ctx, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
+	r := request{what: "read " + key, caller: c.caller, timeout: c.readTimeout()}
+	b, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) ([]byte, error) {
+		c.count(func(s *Stats) { s.Gets++ })
 		body, err := c.store.Get(ctx, key, off, n)
-		if errors.Is(err, objects.ErrNotFound) {
-			absent.Store(true)
-			return nil, nil
-		} else if err != nil {
+		if err != nil {
 			return nil, err
 		}
 		defer body.Close()
-		return io.ReadAll(io.LimitReader(body, n))
+		return io.ReadAll(io.TeeReader(io.LimitReader(body, n), progress))
 	})
-
-	if absent.Load() {
-		err = objects.ErrNotFound
-	}
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", key, err)
+		return nil, fmt.Errorf("%s: %w", r.what, err)
 	}
 	return b, nil
 }
 
 // Put writes an object of size > 0 bytes, and reads it back. It returns ErrDamaged if it gets other bytes.
 func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size int64) error {
-	c.count(func(s *Stats) { s.Others++ })
-	_, err := callInSteps(ctx, c, timeoutFor(min(size, stepBytes)), func(ctx context.Context, extend func()) (any, error) {
-		sent, stored := sha256.New(), sha256.New()
-		if _, err := io.Copy(io.MultiWriter(&steps{ctx: ctx, extend: extend}, sent),
-			io.NewSectionReader(source, 0, size)); err != nil {
-			return nil, err
-		}
+	sum := sha256.New()
+	if _, err := io.Copy(sum, io.NewSectionReader(source, 0, size)); err != nil {
+		return fmt.Errorf("upload %s: %w", key, err)
+	}
 
-		body := &seekingSteps{io.NewSectionReader(source, 0, size), steps{ctx: ctx, extend: extend}}
-		if err := c.store.Put(ctx, key, body, size); err != nil {
-			return nil, err
-		}
+	f := manifest.FileMeta{Bytes: size, Hash: manifest.Hash(sum.Sum(nil))}
+	if err := c.upload(ctx, c.caller, key, f, source); err != nil {
+		return err
+	}
+	return c.download(ctx, c.caller, key, f, io.Discard)
+}
 
-		extend()
-		if err := c.getAll(ctx, key, size, io.MultiWriter(&steps{ctx: ctx, extend: extend}, stored)); err != nil {
-			return nil, err
-		}
-		if !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {
-			return nil, fmt.Errorf("%w: it differs from what was sent", ErrDamaged)
-		}
-		return nil, nil
+// Delete deletes an object.
+func (c *Client) Delete(ctx context.Context, key string) error {
+	r := request{what: "delete " + key, caller: c.caller, timeout: c.readTimeout(), check: c.mayChange}
+	_, err := do(ctx, c, r, func(ctx context.Context, _ io.Writer) (any, error) {
+		c.count(func(s *Stats) { s.Others++ })
+		return nil, c.store.Delete(ctx, key)
 	})
 	if err != nil {
-		return fmt.Errorf("upload %s: %w", key, err)
+		return fmt.Errorf("%s: %w", r.what, err)
 	}
 	return nil
 }
 
-// seekingSteps counts the bytes that are read, which extends the timeout of an upload that makes progress. Unlike an
-// io.TeeReader it can seek, so a Store can retry a failed request.
-type seekingSteps struct {
-	io.ReadSeeker
-	steps steps
-}
-
-func (s *seekingSteps) Read(b []byte) (int, error) {
-	n, err := s.ReadSeeker.Read(b)
-	if _, ended := s.steps.Write(b[:n]); ended != nil {
-		return 0, ended
+// List is like objects.Store.List.
+func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error) {
+	r := request{what: "list the objects", caller: c.caller, timeout: listTimeout}
+	sizes, err := do(ctx, c, r, func(ctx context.Context, _ io.Writer) (map[string]int64, error) {
+		sizes, err := c.store.List(ctx, dir)
+		c.count(func(s *Stats) { s.Others += int64(1 + len(sizes)/1000) })
+		return sizes, err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", r.what, err)
 	}
-	return n, err
+	return sizes, nil
 }

@@ -2,10 +2,12 @@ package cold
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"chorale/internal/message"
@@ -20,8 +22,8 @@ import (
 // verified parts are cached on the local disk.
 
 const (
-	// maxRequests is how many reads run at a time.
-	maxRequests = 64
+	// maxRequests is how many reads run at a time. Urgent ones have a queue of their own.
+	maxRequests, maxUrgentRequests = 64, 16
 	// maxRun limits the bytes of neighbouring parts that one request reads.
 	maxRun = 1 << 20
 	// maxGap is how many unwanted bytes between two parts are fetched to save a request.
@@ -64,7 +66,8 @@ type load struct {
 	parts []format.Part
 	bytes int64
 	done  chan struct{} // closed when data or err is set
-	data  []byte
+	data  []byte        // the bytes of the parts, without the gaps between them
+	ends  []int         // where each part ends in data
 	err   error
 }
 
@@ -74,13 +77,26 @@ func (l *load) takes(p format.Part) bool {
 	return gap >= 0 && gap <= maxGap && l.bytes+gap+p.Bytes <= maxRun
 }
 
-// withoutGaps returns the bytes of the parts.
-func (l *load) withoutGaps() []byte {
-	b := make([]byte, 0, len(l.data))
+// keep sets l.data, given the response.
+func (l *load) keep(response []byte) {
+	l.data = make([]byte, 0, totalBytes(l.parts))
 	for _, p := range l.parts {
-		b = append(b, l.data[p.Off-l.parts[0].Off:][:p.Bytes]...)
+		l.data = append(l.data, response[p.Off-l.parts[0].Off:][:p.Bytes]...)
+		l.ends = append(l.ends, len(l.data))
 	}
-	return b
+}
+
+// bytesOf returns the bytes of one of the parts.
+func (l *load) bytesOf(p format.Part) []byte {
+	i, _ := slices.BinarySearchFunc(l.parts, p, func(a, b format.Part) int { return cmp.Compare(a.Off, b.Off) })
+	return l.data[l.ends[i]-int(l.parts[i].Bytes) : l.ends[i]]
+}
+
+func totalBytes(parts []format.Part) (sum int64) {
+	for _, p := range parts {
+		sum += p.Bytes
+	}
+	return sum
 }
 
 // plan groups parts into requests. In the results, loadOf[i] is the load that fetches parts[i], or nil if that part is
@@ -106,8 +122,8 @@ func (o *object) plan(parts []format.Part) (loadOf, newLoads []*load) {
 }
 
 // start begins to fetch the parts that are neither cached nor already being fetched. It returns the load of
-// each part, as plan does.
-func (o *object) start(parts []format.Part) []*load {
+// each part, as plan does. Each new request waits for one of the given slots.
+func (o *object) start(parts []format.Part, slots chan struct{}) []*load {
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
 
@@ -116,41 +132,45 @@ func (o *object) start(parts []format.Part) []*load {
 		for _, p := range l.parts {
 			o.c.loading[o.keyOf(p)] = l
 		}
-		go o.run(l)
+		go o.run(l, slots)
 	}
 	return of
 }
 
-func (o *object) run(l *load) {
-	first := l.parts[0].Off
-	l.data, l.err = o.fetch(first, l.bytes, l.parts)
+func (o *object) run(l *load, slots chan struct{}) {
+	var response []byte
+	response, l.err = o.fetchInSlot(slots, l.parts[0].Off, l.bytes, l.parts)
 	if l.err == nil {
-		o.c.cache.put(o.keyOf, l.parts, l.withoutGaps())
+		l.keep(response)
+		o.c.cache.put(o.keyOf, l.parts, l.data)
 	}
 
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
-	o.c.stats.Fetched += int64(len(l.data))
+	o.c.stats.Fetched += int64(len(response))
 	for _, p := range l.parts {
 		delete(o.c.loading, o.keyOf(p))
 	}
 	close(l.done)
 }
 
+// fetchInSlot is fetch for a reader. It keeps its slot during the pauses between its attempts, so a store that throttles
+// gets fewer requests.
+func (o *object) fetchInSlot(slots chan struct{}, off, n int64, parts []format.Part) ([]byte, error) {
+	slots <- struct{}{}
+	defer func() { <-slots }()
+	return o.fetch(o.c.life, request{caller: reader, check: func() error { return o.c.checkDown(o.key) }}, off, n, parts)
+}
+
 // fetch reads n bytes in one request, and verifies the checksums of the given parts. The error is a
 // *files.MissingError.
-func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
+func (o *object) fetch(ctx context.Context, r request, off, n int64, parts []format.Part) ([]byte, error) {
 	c := o.c
-	c.slots <- struct{}{}
-	defer func() { <-c.slots }()
-	if err := c.checkDown(o.key); err != nil {
-		return nil, o.missing(err)
-	}
-
-	begin := time.Now()
-	data, err := call(c.life, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
-		b := bytes.NewBuffer(make([]byte, 0, n+bytes.MinRead))
-		if err := c.get(ctx, o.key, off, n, b); err != nil {
+	r.what = "read " + o.key
+	r.timeout = c.readTimeout()
+	data, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) ([]byte, error) {
+		b := bytes.NewBuffer(make([]byte, 0, n))
+		if err := c.get(ctx, o.key, off, n, io.MultiWriter(b, progress)); err != nil {
 			return nil, err
 		}
 		for _, p := range parts {
@@ -160,19 +180,12 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 		}
 		return b.Bytes(), nil
 	})
+
 	if err != nil || len(parts) > 0 { // a read without checksums doesn't prove that the object is intact
 		if err := c.noteRead(o.key, off, n, err); err != nil {
 			return nil, o.missing(err)
 		}
 	}
-
-	c.count(func(s *Stats) {
-		if took := time.Since(begin); s.Latency == 0 {
-			s.Latency = took
-		} else {
-			s.Latency += (took - s.Latency) / 16
-		}
-	})
 	return data, nil
 }
 
@@ -189,28 +202,37 @@ func (e partError) Error() string {
 func (partError) Unwrap() error { return ErrDamaged }
 
 func (o *object) missing(cause error) error {
-	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause}
+	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause, Outage: !IsBad(cause)}
 }
 
-// ReadParts implements format.PartReader.
+// ReadParts implements files.Remote.
 func (o *object) ReadParts(parts []format.Part, buf []byte) error {
+	return o.readParts(o.c.life, parts, buf)
+}
+
+// readParts waits until ctx ends. Its requests go on even then, because other readers may share them.
+func (o *object) readParts(ctx context.Context, parts []format.Part, buf []byte) error {
 	o.c.count(func(s *Stats) { s.Needed += int64(len(buf)) })
-	for i, l := range o.start(parts) {
-		p := parts[i]
-		dst := buf[p.Off-parts[0].Off:][:p.Bytes]
-		for l == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
-			l = o.start(parts[i:])[0]
+	loads := o.start(parts, o.c.slots)
+	for i, p := range parts {
+		dst := buf[:p.Bytes]
+		buf = buf[p.Bytes:]
+		for loads[i] == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
+			for k, l := range o.start(parts[i:], o.c.slots) {
+				loads[i+k] = cmp.Or(loads[i+k], l)
+			}
 		}
 
-		switch {
+		switch l := loads[i]; {
 		case l == nil: // the cache has filled dst
-		case !wait.For(o.c.life, l.done):
+		case !wait.For(ctx, l.done):
 			return o.missing(errors.New("the node is shutting down"))
 		case l.err != nil:
 			return l.err
 		default:
-			copy(dst, l.data[p.Off-l.parts[0].Off:])
+			copy(dst, l.bytesOf(p))
 		}
+		loads[i] = nil // frees the load's bytes after its last part
 	}
 	return nil
 }
@@ -221,8 +243,38 @@ func (o *object) Prefetch(parts []format.Part) {
 	useful := o.c.down == nil && len(o.c.loading) < maxLoading
 	o.c.mu.Unlock()
 	if useful {
-		o.start(parts)
+		o.start(parts, o.c.slots)
 	}
+}
+
+// Hurry implements files.Remote.
+func (o *object) Hurry(parts []format.Part) { o.start(parts, o.c.urgentSlots) }
+
+// ForJob implements files.Remote.
+func (o *object) ForJob(ctx context.Context) files.Remote { return jobObject{o, ctx} }
+
+// jobObject is an object whose reads wait through an outage.
+type jobObject struct {
+	*object
+	ctx context.Context
+}
+
+// ReadParts shares the cache and the requests of the readers. If those give up, it makes a request of its own.
+func (o jobObject) ReadParts(parts []format.Part, buf []byte) error {
+	err := o.readParts(o.ctx, parts, buf)
+	if !files.IsOutage(err) {
+		return err
+	}
+
+	first, last := parts[0], parts[len(parts)-1]
+	response, err := o.fetch(o.ctx, request{caller: job}, first.Off, last.Off+last.Bytes-first.Off, parts)
+	if err != nil {
+		return err
+	}
+	l := load{parts: parts}
+	l.keep(response)
+	copy(buf, l.data)
+	return nil
 }
 
 // Cost implements files.Remote.
@@ -240,7 +292,7 @@ func (o *object) Cost(parts []format.Part) (requests, bytes uint64) {
 // check the file's hash.
 func (o *object) ReadAt(b []byte, off int64) (n int, err error) {
 	if want := min(int64(len(b)), o.meta.Bytes-off); want > 0 {
-		data, err := o.fetch(off, want, nil)
+		data, err := o.fetchInSlot(o.c.slots, off, want, nil)
 		if err != nil {
 			return 0, err
 		}

@@ -3,8 +3,10 @@ package faulty
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -25,6 +27,7 @@ const (
 	Hanging     Fault = "hanging"     // no request is answered
 	Slow        Fault = "slow"        // each request takes a second
 	Throttling  Fault = "throttling"  // every third request fails
+	Flaky       Fault = "flaky"       // single requests fail, each in another way; see mishaps
 	Full        Fault = "full"        // Put fails
 	Forgetful   Fault = "forgetful"   // Put of a new key succeeds, but stores nothing
 	Garbling    Fault = "garbling"    // Put of a new key succeeds, but flips a bit
@@ -40,8 +43,23 @@ const garbledBit, damagedBit = 1, 2
 
 // Faults lists all faults except None.
 var Faults = []Fault{
-	Unreachable, Hanging, Slow, Throttling, Full, Forgetful, Garbling, Damaged, Swapped, Empty, Rangeless,
+	Unreachable, Hanging, Slow, Throttling, Flaky, Full, Forgetful, Garbling, Damaged, Swapped, Empty, Rangeless,
 }
+
+// These happen only to single requests.
+const (
+	brokenBody Fault = "broken body" // the bytes of a Get or a Put end in the middle
+	stuckBody  Fault = "stuck body"  // they stop in the middle, until the caller gives up
+	lostAnswer Fault = "lost answer" // a Put or a Delete takes effect, but fails
+	slowDown   Fault = "slow down"   // the request fails at once
+)
+
+// A Flaky store fails one of flakyEvery requests, with one of the mishaps after the other.
+const flakyEvery = 4
+
+var mishaps = []Fault{brokenBody, slowDown, stuckBody, Unreachable, lostAnswer, Hanging}
+
+var errReset = errors.New("connection reset")
 
 // Store is an objects.Store with a fault that can change at any time.
 type Store struct {
@@ -56,10 +74,15 @@ func (s *Store) Set(f Fault) { s.fault.Store(f) }
 // begin applies the faults that affect all kinds of requests, and returns the current fault.
 func (s *Store) begin(ctx context.Context) (Fault, error) {
 	f, _ := s.fault.Load().(Fault)
-	switch n := s.requests.Add(1); {
+	n := s.requests.Add(1)
+	if f == Flaky && n%flakyEvery == 0 {
+		f = mishaps[n/flakyEvery%int64(len(mishaps))]
+	}
+
+	switch {
 	case f == Unreachable:
 		return f, errors.New("connection refused")
-	case f == Throttling && n%3 == 0:
+	case f == slowDown, f == Throttling && n%3 == 0:
 		return f, errors.New("slow down")
 	case f == Hanging:
 		<-ctx.Done()
@@ -69,6 +92,31 @@ func (s *Store) begin(ctx context.Context) (Fault, error) {
 	return f, ctx.Err()
 }
 
+// interrupt returns a body of the given size as it arrives with a fault.
+func interrupt(ctx context.Context, f Fault, body io.Reader, size int64) io.Reader {
+	if f != brokenBody && f != stuckBody {
+		return body
+	}
+	return io.MultiReader(io.LimitReader(body, size/2), readerFunc(func([]byte) (int, error) {
+		if f == stuckBody {
+			<-ctx.Done()
+		}
+		return 0, cmp.Or(ctx.Err(), errReset)
+	}))
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(b []byte) (int, error) { return f(b) }
+
+// answer returns the result of a change as it arrives with a fault.
+func answer(f Fault, err error) error {
+	if f == lostAnswer {
+		return errReset
+	}
+	return err
+}
+
 // Put implements objects.Store.
 func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	f, err := s.begin(ctx)
@@ -76,10 +124,10 @@ func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 		return err
 	}
 	if f == Full {
-		return errors.New("no space left")
+		return fmt.Errorf("%w: no space left", objects.ErrRefused)
 	}
 	if f != Forgetful && f != Garbling {
-		return s.Store.Put(ctx, key, r, size)
+		return answer(f, s.Store.Put(ctx, key, interrupt(ctx, f, r, size), size))
 	}
 
 	b, err := io.ReadAll(r)
@@ -115,8 +163,14 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	}
 
 	body, err := s.Store.Get(ctx, key, off, n)
-	if err != nil || f != Damaged {
-		return body, err
+	if err != nil {
+		return nil, err
+	}
+	if f != Damaged {
+		return struct {
+			io.Reader
+			io.Closer
+		}{interrupt(ctx, f, body, n), body}, nil
 	}
 	defer body.Close()
 
@@ -137,8 +191,9 @@ func (s *Store) List(ctx context.Context, dir string) (map[string]int64, error) 
 
 // Delete implements objects.Store.
 func (s *Store) Delete(ctx context.Context, key string) error {
-	if _, err := s.begin(ctx); err != nil {
+	f, err := s.begin(ctx)
+	if err != nil {
 		return err
 	}
-	return s.Store.Delete(ctx, key)
+	return answer(f, s.Store.Delete(ctx, key))
 }

@@ -2,7 +2,6 @@
 package s3
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,8 +10,8 @@ import (
 	"net/http"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
-	"time"
 
 	"chorale/segments/objects"
 
@@ -22,13 +21,11 @@ import (
 )
 
 const (
-	// maxSinglePut is the largest object that S3 accepts in one request. Put uses a multipart upload only for larger
-	// objects, because a failed multipart upload leaves hidden parts that cost money.
+	// maxSinglePut is the largest object that S3 accepts in one request. Only larger objects get a multipart
+	// upload, because a failed multipart upload leaves hidden parts that cost money.
 	maxSinglePut = 5 << 30
 	// A multipart upload keeps one part in memory. Parts are larger only if maxParts of them wouldn't be enough.
 	partBytes, maxParts = 16 << 20, 10000
-	abortTimeout        = 10 * time.Second
-	attempts            = 4   // per request, if the service is throttling or fails
 	idleConns           = 128 // more than the number of concurrent requests that a node makes
 )
 
@@ -72,7 +69,8 @@ func Open(u *url.URL) (objects.Store, error) {
 		Creds: credentials.NewChainCredentials([]credentials.Provider{
 			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},
 		}),
-		Secure: endpoint.Scheme == "https", Region: region, Transport: transport, MaxRetries: attempts,
+		Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
+		MaxRetries: 1, // this counts the first attempt
 	})
 	if err != nil {
 		return nil, err
@@ -83,10 +81,6 @@ func Open(u *url.URL) (objects.Store, error) {
 func (s *store) String() string { return s.url }
 
 func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
-	if size > s.maxSinglePut {
-		return describe(s.putParts(ctx, s.prefix+key, r, size))
-	}
-
 	// The payload isn't signed, because callers read the object back and compare its hash.
 	_, err := s.client.Client.PutObject(ctx, s.bucket, s.prefix+key, r, size, minio.PutObjectOptions{
 		DisableMultipart: true, DisableContentSha256: true,
@@ -94,38 +88,40 @@ func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 	return describe(err)
 }
 
-// putParts makes a multipart upload. If it fails, it deletes the parts, even if ctx has ended. PutObject would leave
-// them behind in that case, which includes each change of the leader.
-func (s *store) putParts(ctx context.Context, key string, r io.Reader, size int64) (err error) {
-	id, err := s.client.NewMultipartUpload(ctx, s.bucket, key, minio.PutObjectOptions{})
-	if err != nil {
-		return err
+// PartBytes implements objects.Multipart.
+func (s *store) PartBytes(size int64) int64 {
+	if size <= s.maxSinglePut {
+		return size
 	}
-	defer func() {
-		if err != nil {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
-			defer cancel()
-			_ = s.client.AbortMultipartUpload(ctx, s.bucket, key, id) // the upload's error says more
-		}
-	}()
+	return max(partBytes, size/maxParts+1)
+}
 
-	var parts []minio.CompletePart
-	buf := make([]byte, max(partBytes, size/maxParts+1))
-	for left := size; left > 0; left -= int64(len(buf)) {
-		buf = buf[:min(left, int64(len(buf)))]
-		if _, err := io.ReadFull(r, buf); err != nil {
-			return err
-		}
-		part, err := s.client.PutObjectPart(ctx, s.bucket, key, id, len(parts)+1, bytes.NewReader(buf), int64(len(buf)),
-			minio.PutObjectPartOptions{DisableContentSha256: true})
-		if err != nil {
-			return err
-		}
-		parts = append(parts, minio.CompletePart{PartNumber: len(parts) + 1, ETag: part.ETag})
+// BeginParts implements objects.Multipart.
+func (s *store) BeginParts(ctx context.Context, key string) (string, error) {
+	id, err := s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+key, minio.PutObjectOptions{})
+	return id, describe(err)
+}
+
+// PutPart implements objects.Multipart.
+func (s *store) PutPart(ctx context.Context, key, id string, number int, r io.Reader, size int64) (string, error) {
+	o := minio.PutObjectPartOptions{DisableContentSha256: true}
+	part, err := s.client.PutObjectPart(ctx, s.bucket, s.prefix+key, id, number, r, size, o)
+	return part.ETag, describe(err)
+}
+
+// CompleteParts implements objects.Multipart.
+func (s *store) CompleteParts(ctx context.Context, key, id string, tags []string) error {
+	parts := make([]minio.CompletePart, len(tags))
+	for i, tag := range tags {
+		parts[i] = minio.CompletePart{PartNumber: i + 1, ETag: tag}
 	}
+	_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+key, id, parts, minio.PutObjectOptions{})
+	return describe(err)
+}
 
-	_, err = s.client.CompleteMultipartUpload(ctx, s.bucket, key, id, parts, minio.PutObjectOptions{})
-	return err
+// AbortParts implements objects.Multipart.
+func (s *store) AbortParts(ctx context.Context, key, id string) error {
+	return describe(s.client.AbortMultipartUpload(ctx, s.bucket, s.prefix+key, id))
 }
 
 func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
@@ -140,7 +136,8 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	}
 	if err == nil && !isRange(header, info.Size, off, n) {
 		body.Close()
-		return nil, errors.New("the service, or a proxy before it, ignores the header Range, which readers need")
+		return nil, fmt.Errorf("%w: the service, or a proxy before it, ignores the header Range, which readers need",
+			objects.ErrRefused)
 	}
 	return body, describe(err)
 }
@@ -181,7 +178,24 @@ func describe(err error) error {
 		return err
 	case response.Code == minio.NoSuchKey:
 		return objects.ErrNotFound
+	case isRefusal(response):
+		return fmt.Errorf("%w: the service answered %s (HTTP status %d)",
+			objects.ErrRefused, response.Code, response.StatusCode)
 	default:
 		return fmt.Errorf("the service answered %s (HTTP status %d)", response.Code, response.StatusCode)
 	}
+}
+
+// These mean a passing failure, although their status blames the request. minio-go has such lists, but doesn't export
+// them. 499 is from nginx.
+var (
+	passingStatuses = []int{http.StatusRequestTimeout, http.StatusTooManyRequests, 499}
+	passingCodes    = []string{"RequestTimeout", "IncompleteBody", "ExpiredToken", "Throttling", "ThrottlingException"}
+)
+
+// isRefusal reports whether the service would give the same answer later.
+func isRefusal(r minio.ErrorResponse) bool {
+	blamesRequest := r.StatusCode >= http.StatusMultipleChoices && r.StatusCode < http.StatusInternalServerError
+	passes := slices.Contains(passingStatuses, r.StatusCode) || slices.Contains(passingCodes, r.Code)
+	return (blamesRequest && !passes) || r.StatusCode == http.StatusInsufficientStorage
 }

@@ -2,6 +2,7 @@ package s3
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +18,9 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/must"
+	"chorale/segments/manifest"
 	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
@@ -104,18 +107,19 @@ func TestStores(t *testing.T) {
 	}
 }
 
-func TestThrottlingIsRetried(t *testing.T) {
-	var gets atomic.Int32
-	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
-		throttle := r.Method == http.MethodGet && gets.Add(1) == 1
-		if throttle {
-			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
+// TestAnswersAreClassified also checks that the library repeats no request, because package cold does.
+func TestAnswersAreClassified(t *testing.T) {
+	for code, status := range map[string]int{"SlowDown": 503, "RequestTimeout": 400, "AccessDenied": 403} {
+		var gets atomic.Int32
+		s := serve(t, func(w http.ResponseWriter, _ *http.Request) bool {
+			gets.Add(1)
+			http.Error(w, "<Error><Code>"+code+"</Code></Error>", status)
+			return true
+		})("bucket")
+		_, err := get(t, s, "a/1", 0, 1)
+		if err == nil || objects.IsRefusal(err) != (code == "AccessDenied") || gets.Load() != 1 {
+			t.Errorf("%s: got %v after %d requests", code, err, gets.Load())
 		}
-		return throttle
-	})("bucket")
-	must.OK(t, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1))
-	if got, err := get(t, s, "a/1", 0, 1); got != "x" || gets.Load() != 2 {
-		t.Errorf("got %q, %v after %d requests", got, err, gets.Load())
 	}
 }
 
@@ -145,19 +149,20 @@ func TestErrorsHaveNoCredentials(t *testing.T) {
 	}
 }
 
-// cancelling is a reader that ends a context.
-type cancelling func()
-
-func (cancel cancelling) Read([]byte) (int, error) {
-	cancel()
-	return 0, context.Canceled
-}
-
 // TestMultipart checks that a part is retried, and that an upload that is cancelled leaves no parts.
 func TestMultipart(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
 	var puts atomic.Int32
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
-		throttle := r.Method == http.MethodPut && puts.Add(1) == 2
+		if r.Method != http.MethodPut {
+			return false
+		}
+		n := puts.Add(1)
+		if n == 5 {
+			cancel()
+		}
+		throttle := n == 2 || n == 5
 		if throttle {
 			_, _ = io.Copy(io.Discard, r.Body)
 			http.Error(w, "<Error><Code>SlowDown</Code></Error>", http.StatusServiceUnavailable)
@@ -167,13 +172,15 @@ func TestMultipart(t *testing.T) {
 	s.maxSinglePut = 1
 	data := strings.Repeat("0123456", partBytes/7+100)
 	size := int64(len(data))
-	must.OK(t, s.Put(t.Context(), "a/1", strings.NewReader(data), size))
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader(data[1:]), cancelling(cancel)), size) == nil {
+	f := manifest.FileMeta{Bytes: size, Hash: sha256.Sum256([]byte(data))}
+	client := cold.Uncached(s)
+	defer client.Close()
+	_, err := client.Upload(ctx, "a/1", f, strings.NewReader(data))
+	must.OK(t, err)
+	if _, err := client.Upload(ctx, "a/1", f, strings.NewReader(data)); err == nil {
 		t.Error("an incomplete object was accepted")
 	}
-	if got, err := get(t, s, "a/1", 0, size+1); got != data || puts.Load() != 4 {
+	if got, err := get(t, s, "a/1", 0, size+1); got != data || puts.Load() != 5 {
 		t.Errorf("got %d of %d bytes after %d parts: %v", len(got), size, puts.Load(), err)
 	}
 	left, err := s.client.ListMultipartUploads(t.Context(), "bucket", "", "", "", "", 10)

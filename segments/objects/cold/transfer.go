@@ -1,0 +1,253 @@
+package cold
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"chorale/segments/files"
+	"chorale/segments/format"
+	"chorale/segments/manifest"
+	"chorale/segments/objects"
+)
+
+// This file uploads and downloads whole objects. After a failure, a download continues at the byte where it broke. S3
+// can't continue a PUT, so an upload repeats the object, or one part of it if the object is very large.
+
+const (
+	// copyBytes is how much of a file an upload reads at once. The source can be another object.
+	copyBytes = 4 << 20
+	// verifyRanges is in how many requests an object is verified: its start, its middle and its end. Readers ask for
+	// ranges, and a store or a proxy that returns whole objects correctly can still get those wrong.
+	verifyRanges = 3
+
+	// A store confirms an upload only when the bytes are durable, and shows no progress until then. So an upload's timeout
+	// is putTimeout, plus the time that up to bufferedBytes need at minPutRate bytes per second.
+	putTimeout    = 8 * time.Second
+	bufferedBytes = 32 << 20
+	minPutRate    = 512 << 10
+)
+
+// Verify reads a whole object and compares it with the hash of its file. It waits through an outage. Use IsBad to tell
+// a lost or damaged object from a failure of the store.
+func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) error {
+	return c.Copy(ctx, key, f, io.Discard)
+}
+
+// Copy is like Verify, but also writes the bytes to w before they are verified. w may fail only if ctx has ended.
+func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io.Writer) error {
+	if err := c.download(ctx, job, key, f, w); err != nil {
+		return err
+	}
+	return c.noteRead(key, 0, f.Bytes, nil)
+}
+
+// download copies a whole object to w, and then checks its hash.
+func (c *Client) download(ctx context.Context, who caller, key string, f manifest.FileMeta, w io.Writer) error {
+	r := request{what: "verify " + key, caller: who, timeout: c.readTimeout(), resumes: true}
+	sum := files.NewDigest()
+	to := &sink{w: io.MultiWriter(sum, w)}
+	defer to.offset() // waits for the Write of an attempt that was overdue
+
+	for end := int64(0); end < f.Bytes; {
+		end = min(end+f.Bytes/verifyRanges+1, f.Bytes)
+		rangeEnd := end // an overdue attempt can outlast this round
+		_, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
+			off := to.offset()
+			if off >= rangeEnd {
+				return nil, nil
+			}
+			return nil, c.get(ctx, key, off, rangeEnd-off, io.MultiWriter(to.during(ctx), progress))
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", r.what, err)
+		}
+	}
+
+	if err := sum.Check(f); err != nil {
+		return fmt.Errorf("%s: %w: it has %w", r.what, ErrDamaged, err)
+	}
+	return nil
+}
+
+// sink is the destination of a download, which all attempts share. An overdue attempt may wake up while the next one
+// runs, so each can write only until its context ends.
+type sink struct {
+	mu      sync.Mutex
+	w       io.Writer
+	written int64
+}
+
+func (s *sink) offset() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.written
+}
+
+// during returns the writer for the attempt with the given context.
+func (s *sink) during(ctx context.Context) io.Writer {
+	return writerFunc(func(b []byte) (int, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if ctx.Err() != nil {
+			return 0, context.Cause(ctx)
+		}
+
+		n, err := s.w.Write(b)
+		s.written += int64(n)
+		return n, err
+	})
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
+
+// Upload writes a file to the store and verifies the object. It waits through an outage. A damaged source never
+// replaces an existing object.
+func (c *Client) Upload(
+	ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt,
+) (manifest.Object, error) {
+	if err := c.upload(ctx, job, key, f, source); err != nil {
+		return manifest.Object{}, err
+	}
+
+	footer := make([]byte, format.FooterBytes)
+	if n, err := source.ReadAt(footer, f.Bytes-format.FooterBytes); n < len(footer) {
+		return manifest.Object{}, fmt.Errorf("upload %s: %w", key, err)
+	}
+	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
+}
+
+// upload writes an object, unless the source has the wrong hash.
+func (c *Client) upload(ctx context.Context, who caller, key string, f manifest.FileMeta, source io.ReaderAt) error {
+	timeout := putTimeout + time.Duration(min(f.Bytes, bufferedBytes)/minPutRate)*time.Second
+	r := request{what: "upload " + key, caller: who, timeout: timeout, check: c.mayChange}
+
+	var err error
+	if store, ok := c.store.(objects.Multipart); ok && store.PartBytes(f.Bytes) < f.Bytes {
+		err = c.uploadParts(ctx, r, store, key, newCheckedReader(source, f))
+	} else {
+		_, err = do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
+			c.count(func(s *Stats) { s.Others++ })
+			from := newCheckedReader(source, f)
+			return nil, from.explain(c.store.Put(ctx, key, io.TeeReader(from, progress), f.Bytes))
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", r.what, err)
+	}
+
+	c.count(func(s *Stats) { s.Sent += f.Bytes })
+	return nil
+}
+
+// uploadParts makes a multipart upload, in which each part is a request of its own.
+func (c *Client) uploadParts(
+	ctx context.Context, r request, store objects.Multipart, key string, from *checkedReader,
+) (err error) {
+	send := func(ctx context.Context, r request, try attemptFunc[string]) (string, error) {
+		c.count(func(s *Stats) { s.Others++ })
+		return do(ctx, c, r, try)
+	}
+
+	id, err := send(ctx, r, func(ctx context.Context, _ io.Writer) (string, error) { return store.BeginParts(ctx, key) })
+	if err != nil {
+		return err
+	}
+
+	// The parts of a failed upload are hidden, and cost money. So delete them even if ctx has ended, as it does with each
+	// change of the leader.
+	defer func() {
+		if err != nil {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), downAfter)
+			defer cancel()
+			abort := func(ctx context.Context, _ io.Writer) (string, error) { return "", store.AbortParts(ctx, key, id) }
+			_, _ = send(ctx, request{timeout: shortTimeout}, abort) // the upload's error says more
+		}
+	}()
+
+	var tags []string
+	size := from.file.Bytes
+	for left := size; left > 0; {
+		number := len(tags) + 1
+		part := make([]byte, min(left, store.PartBytes(size))) // an overdue attempt may still read the one before
+		if _, err := io.ReadFull(from, part); err != nil {
+			return err
+		}
+
+		tag, err := send(ctx, r, func(ctx context.Context, progress io.Writer) (string, error) {
+			return store.PutPart(ctx, key, id, number, io.TeeReader(bytes.NewReader(part), progress), int64(len(part)))
+		})
+		if err != nil {
+			return err
+		}
+		tags = append(tags, tag)
+		left -= int64(len(part))
+	}
+
+	_, err = send(ctx, r, func(ctx context.Context, _ io.Writer) (string, error) {
+		return "", store.CompleteParts(ctx, key, id, tags)
+	})
+	return err
+}
+
+// checkedReader hashes a file while it is being read. If the hash is wrong, it returns an error instead of
+// the file's last bytes.
+type checkedReader struct {
+	r    io.Reader
+	file manifest.FileMeta
+	sum  *files.Digest
+	read int64
+
+	mu  sync.Mutex // an HTTP client may still be reading after its request has failed
+	err error
+}
+
+func newCheckedReader(source io.ReaderAt, f manifest.FileMeta) *checkedReader {
+	r := bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes)))
+	return &checkedReader{r: r, file: f, sum: files.NewDigest()}
+}
+
+func (r *checkedReader) Read(b []byte) (int, error) {
+	n, err := r.r.Read(b)
+	_, _ = r.sum.Write(b[:n])
+	r.read += int64(n)
+	if r.read == r.file.Bytes || err == io.EOF {
+		if bad := r.sum.Check(r.file); bad != nil {
+			err = bad
+		}
+	}
+	if err == nil || err == io.EOF {
+		return n, err
+	}
+
+	// If the source is another object, its error already says what is wrong. An outage then fails this attempt like any.
+	missing, remote := errors.AsType[*files.MissingError](err)
+	switch {
+	case !remote:
+		err = sourceError{fmt.Errorf("%w: %w", ErrBadSource, err)}
+	case !missing.Outage:
+		err = sourceError{err}
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = err
+	return 0, err
+}
+
+// explain returns the source's error if reading has failed. Otherwise it returns err.
+func (r *checkedReader) explain(err error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err != nil {
+		return r.err
+	}
+	return err
+}
