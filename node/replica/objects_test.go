@@ -161,7 +161,9 @@ func TestJobWaitsForTheStore(t *testing.T) {
 // TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is
 // served, and that the cluster catches up afterwards.
 func TestStoreFaults(t *testing.T) {
-	readable := []faulty.Fault{faulty.Slow, faulty.Full, faulty.Forgetful, faulty.Garbling}
+	readable := []faulty.Fault{
+		faulty.Slow, faulty.Throttling, faulty.Flaky, faulty.Full, faulty.Forgetful, faulty.Garbling,
+	}
 	for _, fault := range faulty.Faults {
 		t.Run(string(fault), func(t *testing.T) {
 			inBubble(t, 1, tiering, func(c *cluster) {
@@ -176,22 +178,22 @@ func TestStoreFaults(t *testing.T) {
 				stored := n.replica.Status().History.ColdBytes
 				c.traffic(c.leader(), 6)
 				pass(30 * time.Second)
-				// these succeed in the end
-				if s := n.replica.Status(); fault != faulty.Slow && fault != faulty.Throttling && fault != faulty.Garbling {
+				uploadsSucceed := []faulty.Fault{faulty.Slow, faulty.Throttling, faulty.Flaky, faulty.Garbling}
+				if s := n.replica.Status(); !slices.Contains(uploadsSucceed, fault) {
 					if s.History.ColdBytes != stored || !strings.Contains(fmt.Sprint(s.Objects.Problems), "since 2000-01-01T") ||
 						s.Backlog > 0 {
 						t.Errorf("%d bytes are cold, before %d; backlog %d; problems: %q",
 							s.History.ColdBytes, stored, s.Backlog, s.Objects.Problems)
 					}
 				}
-				if fault != faulty.Throttling && len(n.read(uint64(len(want)), "**")) != 120 {
+				if len(n.read(uint64(len(want)), "**")) != 120 {
 					t.Error("new messages are missing")
 				}
 				_, err := n.tryRead()
 				switch text := fmt.Sprint(err); {
 				case slices.Contains(readable, fault) && err != nil:
 					t.Error(err)
-				case slices.Contains(readable, fault), fault == faulty.Throttling && err == nil:
+				case slices.Contains(readable, fault):
 				case !errors.Is(err, segments.ErrNotHere) || !strings.Contains(text, "are in the object store") ||
 					!strings.Contains(text, "since 2000-01-01T"):
 					t.Errorf("got %v", err)

@@ -12,6 +12,7 @@ import (
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
+	"chorale/segments/objects/faulty"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -66,6 +67,25 @@ func TestTransferIsOvertaken(t *testing.T) {
 			if ol.noteProblem(task, err) {
 				t.Errorf("%s: %v", task, err)
 			}
+		}
+	})
+}
+
+// TestWaitingUploadEndsWithItsFile checks that an outage doesn't keep a replaced file on the disk.
+func TestWaitingUploadEndsWithItsFile(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		store := &faulty.Store{Store: objects.Dir{FS: disk.NewMem(2)}}
+		client := cold.Uncached(store)
+		defer client.Close()
+		ol := w.offloader(client)
+		_, err := ol.upload(t.Context(), w.files[0], "first")
+		w.must(err)
+
+		store.Set(faulty.Unreachable)
+		began := time.Now()
+		time.AfterFunc(time.Minute, func() { w.compact(w.files[2:4]) })
+		if _, err := ol.upload(t.Context(), w.files[2], "second"); err == nil || time.Since(began) != time.Minute {
+			t.Errorf("got %v after %v", err, time.Since(began))
 		}
 	})
 }
