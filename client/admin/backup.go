@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/wait"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -20,6 +21,10 @@ import (
 
 // stateTimeout is how long a node may take to capture its state.
 const stateTimeout = time.Minute
+
+// While the nodes can't reach their object store, ReadFile asks them again after outagePause, for up to maxOutage. That
+// is as long as a node's own jobs wait.
+const outagePause, maxOutage = time.Second, 15 * time.Minute
 
 // ReadState writes the replicated state of a node to w. It returns the first response, which describes the node.
 func (a *Admin) ReadState(ctx context.Context, w io.Writer) (from *api.ReadStateResponse, _ error) {
@@ -38,14 +43,33 @@ func (a *Admin) ReadState(ctx context.Context, w io.Writer) (from *api.ReadState
 }
 
 // ReadFile writes a data file to w. The file is identified by its SHA-256, and the caller must check the data against
-// it. If a node fails, the download continues from the next node. The error is fs.ErrNotExist if no running node has
-// the file.
+// it. If a node fails, the download continues from the next node. It also continues after an outage of the nodes'
+// object store. The error is fs.ErrNotExist if no running node has the file.
 func (a *Admin) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
 	d := download{stub: a.stub, hash: hash[:], to: w}
-	var failure, unreached error
-	lacking := false
+	for advanced := time.Now(); ; {
+		before := d.offset
+		err := d.continueAtAny(ctx, a.conn.Nodes())
+		if d.offset > before {
+			advanced = time.Now()
+		}
 
-	for _, address := range a.conn.Nodes() {
+		if err == nil || !d.storeDown || time.Since(advanced) > maxOutage {
+			return err
+		}
+		if !wait.Sleep(ctx, outagePause) {
+			return ctx.Err()
+		}
+	}
+}
+
+// continueAtAny asks one node after the other for the rest of the file.
+func (d *download) continueAtAny(ctx context.Context, addresses []string) error {
+	var failure, unreached error
+	lacking, storeDown := false, false
+	d.storeDown = false
+
+	for _, address := range addresses {
 		switch err := d.continueAt(ctx, address); {
 		case d.failed != nil:
 			return d.failed
@@ -57,8 +81,10 @@ func (a *Admin) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error 
 			unreached = err
 		default:
 			failure = err
+			storeDown = storeDown || api.Detail(err, api.OutageKey) == "true"
 		}
 	}
+	d.storeDown = storeDown
 
 	// A node that failed during the call may have the file, so its error counts more than another node's "not found".
 	switch {
@@ -77,6 +103,7 @@ type download struct {
 	to           io.Writer
 	offset, size uint64
 	failed       error // of the writer
+	storeDown    bool  // the last round has failed, and a node has blamed its object store
 }
 
 // continueAt asks one node for the rest of the file.

@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -25,6 +26,7 @@ type store struct {
 	refuses error
 	file    string
 	breaks  int // a file breaks off before this byte, if it is above 0
+	outages int // how many times it then blames its object store, before it continues
 	asked   int
 	address string // set by serve
 }
@@ -54,6 +56,12 @@ func (n *store) ReadFile(q *api.FetchFileRequest, s grpc.ServerStreamingServer[a
 		return status.Error(codes.NotFound, "no such file")
 	}
 	for i := int(q.Offset); i < len(n.file); i++ {
+		if n.outages > 0 && i >= n.breaks {
+			n.outages, n.breaks = n.outages-1, 0
+			down := &errdetails.ErrorInfo{Reason: "MISSING_FILE", Metadata: map[string]string{api.OutageKey: "true"}}
+			answer, _ := status.New(codes.Unavailable, "the store is down").WithDetails(down)
+			return answer.Err()
+		}
 		if n.breaks > 0 && i >= n.breaks {
 			return status.Error(codes.Unavailable, "the node ends")
 		}
@@ -158,3 +166,12 @@ func TestReadFile(t *testing.T) {
 type failing struct{ error }
 
 func (f failing) Write([]byte) (int, error) { return 0, f.error }
+
+func TestReadFileWaitsForTheObjectStore(t *testing.T) {
+	const file = "a data file"
+	var w bytes.Buffer
+	from := serve(t, &store{}, &store{file: file, breaks: 4, outages: 1})
+	if err := from.ReadFile(t.Context(), [32]byte{1}, &w); err != nil || w.String() != file {
+		t.Errorf("%q: %v", w.String(), err)
+	}
+}

@@ -174,6 +174,7 @@ func (s *core) toError(err error) error {
 	case errors.As(err, &missing):
 		return s.tryOthers("MISSING_FILE", err.Error(), map[string]string{
 			"file": missing.Meta.Name(), "position": strconv.FormatUint(missing.Position, 10),
+			api.OutageKey: strconv.FormatBool(missing.Outage),
 		})
 	case errors.Is(err, replica.ErrNotLeader) && !errors.Is(err, replica.ErrUnknown):
 		return s.noLeader(err.Error())
