@@ -341,11 +341,13 @@ func first(tasks []Task) Task {
 }
 
 // overtaker returns a merge that may run beside the active job. That job can take minutes, in which hundreds of
-// segments would pile up. So a much smaller merge of later ranges doesn't wait for it.
+// segments would pile up. So a much smaller merge of later ranges doesn't wait for it. Nor does a larger one, if the
+// active job is itself waiting for an input, as during an outage of the object store.
 func (p *planner) overtaker(possible []Task) Task {
 	active, end := p.active()
+	isStuck := slices.ContainsFunc(p.Ranges, func(r Range) bool { return r.Active && r.Missing })
 	return first(slices.DeleteFunc(possible, func(t Task) bool {
-		return t.From < end || t.Bytes(p.Ranges) > active.bytes/overtakingShare
+		return t.From < end || (!isStuck && t.Bytes(p.Ranges) > active.bytes/overtakingShare)
 	}))
 }
 
