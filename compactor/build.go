@@ -92,6 +92,8 @@ type Work struct {
 // depends only on the job, the trim points and the messages, so all nodes agree on it. Build leaves out expired and
 // deleted messages: trimPoint returns the first seq to keep of each topic. jobIndex is the job's log index.
 //
+// Build waits through an outage of the object store. If that lasts too long, see segments.IsOutage.
+//
 // After an interruption, call Build again: it doesn't rewrite finished files. Builds with common seqs must not run at
 // the same time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible
 // errors are ErrImpossible, disk errors, and errors from ctx or the pace callback.
@@ -106,7 +108,7 @@ func Build(
 
 	return history.Merge(segments.MergeOptions{
 		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, GatherBytes: job.GatherBytes,
-		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield, Allocate: w.Allocate,
+		TrimPoint: trimPoint, Parallel: w.Parallel, Yield: w.Yield, Allocate: w.Allocate, Context: ctx,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})
 }

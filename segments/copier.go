@@ -27,9 +27,10 @@ type copier struct {
 	inputHasProjection bool // the rewrite of such a file must write one too
 
 	// The current input:
-	in     *file
-	topics []keptTopic
-	pages  []*keptPage // by page of the block index; nil if none of its blocks is needed
+	in         *file
+	topics     []keptTopic
+	pages      []*keptPage // by page of the block index; nil if none of its blocks is needed
+	prefetcher *blockPrefetcher
 
 	// buffers
 	entries         []format.Topic
@@ -78,8 +79,10 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 	c.inputHasProjection = c.inputHasProjection || d.HasProjection()
 	c.pages = make([]*keptPage, len(d.BlockPages))
 	c.topics = c.topics[:0]
-	for from, to := d.PageOf(s.From), d.PageOf(s.To)+1; from < to; from += topicPagesAtOnce {
+	first, to := d.PageOf(s.From), d.PageOf(s.To)+1
+	for from := first; from < to; from += topicPagesAtOnce {
 		c.o.Yield()
+		prefetchTopics(c.in, d, first, from, to)
 		c.entries, err = c.in.Topics(c.entries[:0], r, d, from, min(from+topicPagesAtOnce, to))
 		if err != nil {
 			return err
@@ -91,6 +94,10 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		}
 	}
 
+	c.prefetcher = newBlockPrefetcher(c.in, r, d, c.pages)
+	if err := c.prefetcher.advance(0); err != nil {
+		return err
+	}
 	for number, page := range c.pages {
 		if page == nil {
 			continue
@@ -188,6 +195,9 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block, kept *keptPage
 			return err
 		}
 
+		if err := c.prefetcher.advance(size); err != nil {
+			return err
+		}
 		c.stored = slices.Grow(c.stored[:0], int(size))[:size]
 		if err := c.in.ReadParts(r, parts[:n], c.stored); err != nil {
 			return err

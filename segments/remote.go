@@ -19,6 +19,9 @@ type Cold interface {
 	Failing() bool
 }
 
+// IsOutage reports whether an ErrNotHere is due to a failure of the object store, not to a lost or damaged object.
+func IsOutage(err error) bool { return files.IsOutage(err) }
+
 // InstallObjectEdit applies a committed edit of the list of objects. All nodes refuse the same edits.
 func (h *History) InstallObjectEdit(e ObjectEdit) error {
 	next, err := h.Manifest().ApplyObjectEdit(e)

@@ -93,6 +93,7 @@ func (l *topicList) fill() error {
 		}
 
 		from := l.page
+		prefetchTopics(f, l.dir, 0, from, len(l.dir.TopicPages))
 		l.page = min(from+topicPagesAtOnce, len(l.dir.TopicPages))
 		l.buf, err = f.Topics(l.buf[:0], r, l.dir, from, l.page)
 		l.topics = l.buf

@@ -30,8 +30,8 @@ const FailurePause = compactor.LeastPauseAfterFailure
 // continue with other ranges.
 const repairWait = time.Minute
 
-// repairRetry is how often a waiting job tries again if no file arrives. Nothing tells it when the object store is
-// back.
+// repairRetry is how often a waiting job tries again if no file arrives. Nothing tells it when an operator has
+// restored a lost or damaged object.
 const repairRetry = 2 * time.Second
 
 // A job writes one store at a time for every processorsPerStore processors. The others are left to publishers and
@@ -242,6 +242,9 @@ func (b *Builder) tryBuild(ctx context.Context, x *build) (missing, err error) {
 	case errors.Is(err, compactor.ErrImpossible), errors.Is(err, syscall.ENOSPC), disk.IsShortage(err):
 		b.Log.Error("compaction job failed", "job", job.Index, "error", err)
 		b.Builds.SetResult(Result{Job: job.Index, Failed: err, Took: time.Since(begin)})
+	case segments.IsOutage(err): // the job has waited already. It reports no duration, which would lengthen the pause
+		b.Log.Error("compaction job failed", "job", job.Index, "error", err)
+		b.Builds.SetResult(Result{Job: job.Index, Failed: segments.ErrNotHere})
 	case errors.Is(err, segments.ErrNotHere), errors.Is(err, segments.ErrCorrupt):
 		return err, nil
 	default:
