@@ -1,6 +1,10 @@
 package segments
 
-import "chorale/segments/scan"
+import (
+	"slices"
+
+	"chorale/segments/scan"
+)
 
 // This file is a reader's read-ahead across ranges. A range is one segment or one sorted run, and a scan reads one
 // range.
@@ -8,6 +12,9 @@ import "chorale/segments/scan"
 // To open a scan, a reader needs a file's directory, then pages of the topic index, then pages of the block index, and
 // only then its first blocks. A reader of a quiet topic finds few messages in each range, and would spend its time
 // waiting for these reads. So while it reads one range, other goroutines already open the scans of the next ones.
+//
+// A reader never waits for the object store inside Read. If it needs something from there, it hands its scan to another
+// goroutine, puts it at the front of the ranges that are opened ahead, and returns. Reader.Waiting is then true.
 
 // At most this many ranges are opened ahead. The limit is higher for ranges in the object store, whose reads are
 // slower.
@@ -19,9 +26,11 @@ const leastAheadBytes = 256 << 10
 
 // ahead is the state of a reader's read-ahead.
 type ahead struct {
-	ranges []*scan.Early // the scans that have been opened ahead, or are being opened; ascending by seq
-	end    uint64        // last seq of the ranges that have been considered
-	depth  int           // how many ranges to open ahead, or 0 before the reader has opened one
+	ranges  []*scan.Early // the scans that have been opened ahead, or are being opened; ascending by seq
+	awaited *scan.Early   // ranges[0] if the reader is waiting for it, or else nil
+	end     uint64        // last seq of the ranges that have been considered
+	depth   int           // how many ranges to open ahead, or 0 before the reader has opened one
+	adapted uint64        // last seq of the range for which depth was set
 	// worthwhile says whether to open local ranges ahead, too. It is true if the range that the reader opened last had to
 	// read its indexes from files, or had at least leastAheadBytes for the reader.
 	worthwhile bool
@@ -33,18 +42,31 @@ func (a *ahead) adapt(bytes int) {
 	a.depth = max(min(max(4*a.depth, localRangesAhead), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
 }
 
-// takeOpenedAhead removes and returns the scan for the reader's next seq, if that was opened ahead, or else returns
-// nil. It discards the scans of the ranges that the reader has skipped.
-func (r *Reader) takeOpenedAhead() *scan.Early {
-	for a := &r.ahead; len(a.ranges) > 0 && a.ranges[0].After <= r.pos; {
-		e := a.ranges[0]
-		a.ranges = a.ranges[1:]
-		if e.Last > r.pos {
-			return e
+// openedAhead returns the scan for the reader's next seq if that was opened ahead, or else nil. It discards the scans of
+// the ranges that the reader has skipped.
+func (r *Reader) openedAhead() *scan.Early {
+	for a := &r.ahead; len(a.ranges) > 0 && a.ranges[0].After <= r.pos; a.pop().Discard() {
+		if a.ranges[0].Last > r.pos {
+			return a.ranges[0]
 		}
-		e.Discard()
 	}
 	return nil
+}
+
+func (a *ahead) pop() *scan.Early {
+	e := a.ranges[0]
+	a.ranges, a.awaited = a.ranges[1:], nil
+	return e
+}
+
+// await calls start, and makes the reader wait for the result. It does nothing if this Read has messages to return. A
+// slow client takes long for those, and the download would keep its memory meanwhile.
+func (r *Reader) await(out *scan.Output, start func() *scan.Early) {
+	if out.Count == 0 {
+		r.ahead.awaited = start()
+		r.ahead.ranges = slices.Insert(r.ahead.ranges, 0, r.ahead.awaited)
+		r.scan = nil
+	}
 }
 
 // readAhead starts to open the ranges after a seq. It ignores errors, because the reader gets them when it reaches the

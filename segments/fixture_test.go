@@ -2,6 +2,7 @@ package segments
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -180,11 +181,12 @@ func (s *stream) read(t testing.TB, f *topic.Filters, after uint64, limit int) (
 	r := s.log.NewReader(topic.NewSelection(s.table, f), after)
 	defer r.Close()
 	for at := after; at < s.log.End(); {
+		must.OK(t, r.Wait(context.Background()))
 		b, p, err := r.Read(nil, limit)
 		if p.Scanned < at {
 			t.Fatalf("scanned goes from %d back to %d", at, p.Scanned)
 		}
-		if p.Scanned == at && err == nil {
+		if p.Scanned == at && err == nil && r.ahead.awaited == nil {
 			t.Fatalf("no progress at %d of %d", at, s.log.End())
 		}
 		at = p.Scanned

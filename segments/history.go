@@ -63,8 +63,8 @@ type Options struct {
 	Topics *topic.Table
 
 	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to
-	// decode blocks in parallel. Reader.Close waits until these functions have returned. Restore uses Go to open many
-	// files at once.
+	// decode blocks in parallel. Reader.Close waits until these functions have returned, unless they wait for the object
+	// store. Restore uses Go to open many files at once.
 	Go func(func())
 	// Processors, if not nil, returns how many processors readers may use now to decode blocks in parallel. It needs Go.
 	Processors func() int
@@ -83,7 +83,7 @@ type Options struct {
 	NewYield func(ctx context.Context) (yield func())
 	// Compressor is nil, except in tests.
 	Compressor Compressor
-	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
+	// Cold reads files from the object store. It needs Go. If it is nil, this node needs a copy of every file.
 	Cold Cold
 
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
@@ -147,6 +147,10 @@ const DefaultCacheBytes = 64 << 20
 // DefaultWindowBytes is the default of Options.WindowBytes. It is enough for 100 readers of everything.
 const DefaultWindowBytes = 512 << 20
 
+// With an object store, 1/downloadShare of Options.WindowBytes is set aside for scan.Scanner.Downloads. By default, that
+// is enough for the 64 requests of 1 MiB that a node runs at a time.
+const downloadShare = 8
+
 // Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.
 func Open(o Options) (*History, error) {
 	if o.Warn == nil {
@@ -170,10 +174,16 @@ func Open(o Options) (*History, error) {
 		builders:    make(chan struct{}, o.Builders),
 		wake:        wait.NewSignal(),
 	}
+	windows := cmp.Or(o.WindowBytes, DefaultWindowBytes)
+	downloads := windows / downloadShare
+	if o.Cold != nil {
+		windows -= downloads
+	}
 	h.scanner = scan.Scanner{
-		Cache:  scan.NewCache(cmp.Or(o.CacheBytes, DefaultCacheBytes)),
-		Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),
-		Window: scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
+		Cache:     scan.NewCache(cmp.Or(o.CacheBytes, DefaultCacheBytes)),
+		Budget:    scan.NewBudget(windows),
+		Downloads: scan.NewBudget(downloads),
+		Window:    scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
 	}
 	h.view.Store(&view{})
 

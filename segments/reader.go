@@ -181,7 +181,7 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress
 	}
-	return r.openRange(v)
+	return r.openRange(v, out)
 }
 
 func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
@@ -208,18 +208,28 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	return spent
 }
 
-// openRange starts a scan of the files that have the next message.
-func (r *Reader) openRange(v *view) (int64, error) {
+// openRange sets r.scan to a scan of the files that have the next message, unless it must wait for the object store.
+func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
 	before, readBefore := r.q.BytesExamined, r.q.BytesRead
 	r.q.End = r.end
-	early := r.takeOpenedAhead()
 	x, _, err := r.choose(v, r.pos+1)
-	if early != nil {
+
+	if early := r.openedAhead(); early != nil {
 		r.readAhead(v, early.Last)
-		r.scan = early.Take(r.q)
+		if early.Remote() && early.Waiting() != nil {
+			r.ahead.awaited = early
+			return 0, nil
+		}
+
+		// If the reader hasn't waited for it, an error may be old. The range is then opened again.
+		awaited := early == r.ahead.awaited
+		var failed error
+		r.scan, failed = r.ahead.pop().Take(r.q)
+		if awaited && failed != nil {
+			err = failed
+		}
 	}
 
-	// The range wasn't opened early, or that has failed.
 	if r.scan == nil && err == nil {
 		if len(x.Files) == 0 {
 			r.pos = x.Last
@@ -227,6 +237,10 @@ func (r *Reader) openRange(v *view) (int64, error) {
 			return 1, nil
 		}
 		r.readAhead(v, x.Last)
+		if x.Remote() {
+			r.await(out, func() *scan.Early { return r.h.scanner.OpenRemote(r.q, x, r.pos) })
+			return 0, nil
+		}
 		r.scan, err = r.h.scanner.Open(r.q, x, r.pos, scan.AheadBytes)
 	}
 
@@ -239,14 +253,12 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	}
 
 	r.scan.Skip(r.pos)
-	r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
-	r.ahead.worthwhile = r.q.BytesRead > readBefore || r.scan.Ahead() >= leastAheadBytes
-
-	cost := int64(1)
-	if x.Remote() {
-		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
+	if isNewRange := r.ahead.adapted != x.Last; isNewRange {
+		r.ahead.adapted = x.Last
+		r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
+		r.ahead.worthwhile = r.q.BytesRead > readBefore || r.scan.Ahead() >= leastAheadBytes
 	}
-	return r.q.BytesExamined - before + cost, nil
+	return r.q.BytesExamined - before + 1, nil
 }
 
 // choose picks the files of the range at seq that may contain wanted messages. It also returns the total number of
@@ -294,6 +306,11 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	r.q.End = r.end
 	if r.pos < r.loaded { // a window that was given back must end where it did, or it would count again
 		r.q.End = r.loaded
+	}
+
+	if c.NeedsDownload() {
+		r.await(out, c.Download)
+		return 0, nil
 	}
 
 	before, end := r.q.BytesExamined, c.End()

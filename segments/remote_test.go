@@ -124,6 +124,7 @@ func (s coldStream) readTopic(i int) error {
 	r := s.log.NewReader(s.selection(fmt.Sprintf("t%d/**", i)), 0)
 	defer r.Close()
 	for p := (message.Progress{}); p.Scanned < s.log.End(); {
+		_ = r.Wait(context.Background())
 		records, progress, err := r.Read(nil, 64<<10)
 		for got := range message.Records(records) {
 			if !slices.Equal(got, s.all[i]) {
@@ -211,6 +212,7 @@ func TestCacheKeepsWhatIsUsed(t *testing.T) {
 				r.StopAt(after + 4)
 				for p := (message.Progress{}); p.Scanned < after+4; {
 					var err error
+					must.OK(t, r.Wait(t.Context()))
 					_, p, err = r.Read(nil, 1<<20)
 					must.OK(t, err)
 				}
@@ -262,6 +264,7 @@ func TestSingleMessagesFromTheStore(t *testing.T) {
 		defer r.Close()
 		r.Only(oneTopic{message.Record(s.all[0]).Topic()})
 		for p := (message.Progress{}); p.Scanned < s.log.End(); {
+			must.OK(t, r.Wait(t.Context()))
 			records, progress, err := r.Read(nil, 64<<10)
 			must.OK(t, err)
 			for got := range message.Records(records) {

@@ -70,7 +70,7 @@ func (r *Reader) checkStall() {
 		s.idle, s.blocking = 0, 0
 	case s.queued == nil || !s.queued():
 		s.idle++
-		if r.scan != nil && r.scan.BlocksOthers() {
+		if r.blocksOthers() {
 			s.blocking++
 		}
 	}
@@ -93,6 +93,14 @@ func (r *Reader) checkStall() {
 	release()
 }
 
+// blocksOthers reports whether other readers wait for memory that this one has. The caller holds r.mu.
+func (r *Reader) blocksOthers() bool {
+	if r.scan != nil {
+		return r.scan.BlocksOthers()
+	}
+	return r.ahead.awaited != nil && r.ahead.awaited.BlocksOthers()
+}
+
 // keepsOldFiles reports whether an erasure waits for the reader, or the reader has local files that the history no
 // longer uses. The caller holds r.mu.
 func (r *Reader) keepsOldFiles() bool {
@@ -109,12 +117,30 @@ func (r *Reader) keepsOldFiles() bool {
 	return r.detached != r.h.detached.Load() || slices.ContainsFunc(kept, isOld)
 }
 
-// Waiting reports whether the reader can't continue until other readers have given memory back; see
-// Options.WindowBytes.
+// Waiting reports whether the reader can't continue until the object store has answered, or until other readers have
+// given memory back; see Options.WindowBytes.
 func (r *Reader) Waiting() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.scan != nil && r.scan.Waiting() != nil
+	return r.waitingFor() != nil
+}
+
+// WaitingForStore reports whether Waiting is true because of the object store.
+func (r *Reader) WaitingForStore() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.scan == nil && r.waitingFor() != nil
+}
+
+// waitingFor returns a channel that is closed when the reader can continue, or nil if it can now. The caller holds r.mu.
+func (r *Reader) waitingFor() <-chan struct{} {
+	switch {
+	case r.scan != nil:
+		return r.scan.Waiting()
+	case r.ahead.awaited != nil:
+		return r.ahead.awaited.Waiting()
+	}
+	return nil
 }
 
 // Wait blocks while Waiting is true. If ctx ends first, Wait returns its error, and the reader keeps its place in the
@@ -138,9 +164,7 @@ func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.scan != nil {
-		granted = r.scan.Waiting()
-	}
+	granted = r.waitingFor()
 
 	// A Wait that returns at once isn't a use of the reader. An idle subscription calls it after each keep-alive, and
 	// would keep its files for ever.

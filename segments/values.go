@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/internal/wait"
 	"chorale/segments/files"
 	"chorale/segments/scan"
 )
@@ -21,7 +23,7 @@ var valueStepBytes int64 = scanBudget
 // ValueSearch finds the seq of the last message of some topics at or before a seq. It goes backwards through the
 // history, and stops when it has found all. It reads the topic indexes on its way, and at most one block per topic.
 //
-// It holds no files between steps, and needs no Close. It is not safe for concurrent use.
+// It holds no files after a step, and needs no Close. It is not safe for concurrent use.
 type ValueSearch struct {
 	r      *Reader // chooses files, and counts bytes
 	values scan.Values
@@ -31,6 +33,21 @@ type ValueSearch struct {
 	// The search of the range at s.pos continues in this file, at this page of its topic index.
 	file Hash
 	page int
+
+	running *fileSearch // nil unless another goroutine searches a file in the object store
+}
+
+// fileSearch is one step of the search in a file.
+type fileSearch struct {
+	x     scan.Range
+	index int // in x.Files
+	q     *scan.Query
+
+	// The results are valid when done is closed.
+	done     chan struct{}
+	found    map[uint32]uint64
+	nextPage int
+	err      error
 }
 
 // NewValueSearch returns a search in the seqs (after, at]. The history must have reached the seq at. The keys of seqs
@@ -51,45 +68,58 @@ func (s *ValueSearch) Done() bool { return s.values.Missing == 0 || s.pos <= s.a
 // BytesExamined returns how many bytes of indexes, blocks and memtables the search has examined.
 func (s *ValueSearch) BytesExamined() int64 { return s.r.BytesExamined() }
 
-// Continue searches for about as long as one Reader.Read takes. The errors are ErrNotHere, ErrCorrupt and disk errors.
-// The caller may call Continue again after an error.
-func (s *ValueSearch) Continue() error {
-	for spent := int64(0); spent < scanBudget && !s.Done(); {
-		before := s.BytesExamined()
-		remote, err := s.step()
-		if err != nil && !errors.Is(err, files.ErrDropped) { // after ErrDropped, the next step uses a newer view
-			return err
-		}
-
-		spent += s.BytesExamined() - before + 1
-		if remote { // it can take long, even if it has few bytes
-			spent += scanBudget / 16
-		}
+// Wait blocks while the search is waiting for the object store. If ctx ends first, Wait returns its error.
+func (s *ValueSearch) Wait(ctx context.Context) error {
+	if s.waiting() && !wait.For(ctx, s.running.done) {
+		return ctx.Err()
 	}
 	return nil
 }
 
-// step searches a part of a memtable or of a file. It reports whether it has used the object store.
-func (s *ValueSearch) step() (remote bool, err error) {
+func (s *ValueSearch) waiting() bool { return s.running != nil && !wait.Closed(s.running.done) }
+
+// Continue searches for about as long as one Reader.Read takes. It returns instead of waiting for the object store, so
+// call Wait before it. The errors are ErrNotHere, ErrCorrupt and disk errors. The caller may call Continue again after
+// an error.
+func (s *ValueSearch) Continue() error {
+	for spent := int64(0); spent < scanBudget && !s.Done() && !s.waiting(); {
+		before := s.BytesExamined()
+		err := s.step()
+		if err != nil && !errors.Is(err, files.ErrDropped) { // after ErrDropped, the next step uses a newer view
+			return err
+		}
+		spent += s.BytesExamined() - before + 1
+	}
+	return nil
+}
+
+// step searches a part of a memtable or of a file.
+func (s *ValueSearch) step() error {
+	if f := s.running; f != nil {
+		s.running = nil
+		s.r.q.Join(f.q)
+		return s.finish(f)
+	}
+
 	end, v := s.r.h.visible()
 	if m, _ := v.memtableAt(s.pos, end); m != nil && s.pos <= end {
 		s.searchChunk(m)
-		return false, nil
+		return nil
 	}
 
 	if s.pos < v.manifest.Oldest() {
 		s.pos = 0
-		return false, nil
+		return nil
 	}
 	if s.pos > end || v.manifest.Find(s.pos) == len(v.files) {
-		return false, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, s.pos)
+		return fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, s.pos)
 	}
 
 	x, _, err := s.r.choose(v, s.pos)
 	if err != nil {
-		return false, err
+		return err
 	}
-	return x.Remote(), s.searchFile(x)
+	return s.searchFile(x)
 }
 
 // searchChunk searches the chunk of a memtable that has the seq s.pos.
@@ -115,26 +145,48 @@ func (s *ValueSearch) searchChunk(m *memtable) {
 // searchFile continues the search of a range. If a merge has replaced the files since the last step, it begins the
 // range again.
 func (s *ValueSearch) searchFile(x scan.Range) error {
+	if len(x.Files) == 0 {
+		s.pos = x.First - 1
+		return nil
+	}
 	i := slices.IndexFunc(x.Files, func(f *file) bool { return f.Meta.Hash == s.file })
 	if i < 0 {
 		i, s.page = 0, 0
 	}
 
-	if len(x.Files) > 0 {
-		page, err := s.r.h.scanner.FindValues(s.r.q, x, x.Files[i], s.page, &s.values, valueStepBytes)
-		if err != nil {
-			return err
-		}
-		s.page = page
-		if page == 0 { // the file is done
-			i++
-		}
+	f := &fileSearch{x: x, index: i, q: s.r.q, done: make(chan struct{})}
+	search := func() {
+		defer close(f.done)
+		f.found, f.nextPage, f.err = s.r.h.scanner.FindValues(f.q, x, x.Files[i], s.page, &s.values, valueStepBytes)
+	}
+	if x.Files[i].Remote == nil {
+		search()
+		return s.finish(f)
 	}
 
-	if i < len(x.Files) {
-		s.file = x.Files[i].Meta.Hash
+	f.q = f.q.Fork()
+	s.running = f
+	s.r.h.scanner.Go(search)
+	return nil
+}
+
+// finish records the results of a step in a file.
+func (s *ValueSearch) finish(f *fileSearch) error {
+	if f.err != nil {
+		return f.err
+	}
+	s.values.Add(f.found)
+
+	next := f.index
+	s.page = f.nextPage
+	if s.page == 0 { // the file is done
+		next++
+	}
+
+	if next < len(f.x.Files) {
+		s.file = f.x.Files[next].Meta.Hash
 	} else {
-		s.pos = x.First - 1
+		s.pos = f.x.First - 1
 		s.file = Hash{}
 	}
 	return nil

@@ -40,8 +40,7 @@ func TestValueSearch(t *testing.T) {
 				if steps == 2 && round == 3 {
 					s.compact(t, 0, 5, s.cuts(3))
 				}
-				_, err := search.step()
-				must.OK(t, err)
+				must.OK(t, search.step())
 			}
 			for id, seq := range want {
 				if got[id] != seq {

@@ -2,9 +2,7 @@ package scan
 
 import (
 	"cmp"
-	"errors"
 	"slices"
-	"sync/atomic"
 
 	"chorale/internal/disk"
 	"chorale/segments/files"
@@ -12,7 +10,8 @@ import (
 )
 
 // This file hides the latency of the disk and the object store in two ways. A scan requests (prefetches) indexes and
-// blocks before it reads them. And a reader opens the scans of its next ranges early, in other goroutines.
+// blocks before it reads them. And a reader opens the scans of its next ranges early, in other goroutines
+// (early.go).
 //
 // A part is one file of the scan, but a format.Part is a range of bytes in a file. An extent is a wanted block.
 
@@ -23,8 +22,12 @@ const AheadBytes = 32 << 20
 // prefetch starts to load parts of a file, sorted by offset, into the page cache or the cache of the object store. It
 // ignores errors, because the scan gets them when it reads the parts.
 func (c *Scan) prefetch(p *part, parts []format.Part) {
-	if p.file.Remote != nil && len(parts) > 0 {
-		p.file.Remote.Prefetch(parts)
+	if remote := p.file.Remote; remote != nil {
+		if c.q.urgent {
+			remote.Hurry(parts)
+		} else {
+			remote.Prefetch(parts)
+		}
 		return
 	}
 
@@ -167,9 +170,6 @@ func worthRequesting(blocks []extent) bool {
 	reads := 1
 	for i := 1; i < len(blocks) && reads <= fewReads; i++ {
 		before, e := blocks[i-1], blocks[i]
-		if e.part.file.Remote != nil {
-			return true
-		}
 		if adjacent := e.part == before.part && e.Off == before.Off+int64(before.Stored); !adjacent {
 			reads++
 		}
@@ -248,71 +248,6 @@ func (c *Scan) eachFile(blocks []extent, use func(*part, []format.Part)) {
 
 func inFileOrder(a, b extent) int {
 	return cmp.Or(cmp.Compare(a.part.number, b.part.number), cmp.Compare(a.Off, b.Off))
-}
-
-// Early is a scan that another goroutine opens before the reader needs it. Call either Take or Discard, once.
-type Early struct {
-	Range
-	After uint64 // the scan covers the seqs (After, Last]
-
-	q         Query // counts the bytes that the other goroutine reads
-	opened    chan *Scan
-	discarded atomic.Bool
-}
-
-// OpenEarly is like Open, but works in the background, and also requests the blocks. Scanner.Go must be set.
-func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
-	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
-	e := &Early{Range: r, After: pos, opened: make(chan *Scan, 1)}
-	e.q = Query{Only: q.Only, Until: q.Until, End: q.End, Slow: q.Slow, filters: q.filters}
-	e.q.Yield = func() error {
-		if e.discarded.Load() {
-			return errDiscarded
-		}
-		return nil
-	}
-
-	s.Go(func() {
-		e.opened <- s.openAndPrefetch(&e.q, r, pos, ahead)
-	})
-	return e
-}
-
-// openAndPrefetch returns nil after an error. If the reader needs the range, it tries again and gets the error itself.
-func (s *Scanner) openAndPrefetch(q *Query, r Range, pos uint64, ahead int) *Scan {
-	c, err := s.Open(q, r, pos, ahead)
-	if err != nil {
-		return nil
-	}
-
-	defer c.closeHandles()
-	if c.prefetchBlocks(ahead) != nil {
-		c.Close()
-		return nil
-	}
-	return c
-}
-
-// Take waits for the scan and returns it, or nil if opening has failed.
-func (e *Early) Take(q *Query) *Scan {
-	c := <-e.opened
-	q.BytesRead += e.q.BytesRead
-	q.BytesExamined += e.q.BytesExamined
-	if c != nil {
-		c.q = q
-	}
-	return c
-}
-
-// errDiscarded ends the opening of a scan that nobody wants.
-var errDiscarded = errors.New("the scan was discarded")
-
-// Discard stops the opening of the scan after its current read, and closes the scan.
-func (e *Early) Discard() {
-	e.discarded.Store(true)
-	if c := <-e.opened; c != nil {
-		c.Close()
-	}
 }
 
 // Remote reports whether some files of the range are read from the object store.

@@ -23,7 +23,8 @@ func TestOpenEarly(t *testing.T) {
 	f.Cache.Clear()
 
 	q := f.query("*/x")
-	c := f.OpenEarly(q, r, 1, AheadBytes).Take(q)
+	c, err := f.OpenEarly(q, r, 1, AheadBytes).Take(q)
+	must.OK(t, err)
 	must.Equal(t, f.drain(c), []uint64{2, 5})
 	must.Equal(t, q.BytesRead, ordinary.BytesRead)
 	must.Equal(t, q.BytesExamined, ordinary.BytesExamined)
@@ -48,7 +49,9 @@ func TestOnlyEarlyScansPrefetch(t *testing.T) {
 
 	q := f.query("*/x")
 	must.Equal(t, requested(f.open(q, r)), []bool{false, false})
-	must.Equal(t, requested(f.OpenEarly(q, r, 0, AheadBytes).Take(q)), []bool{true, true})
+	early, err := f.OpenEarly(q, r, 0, AheadBytes).Take(q)
+	must.OK(t, err)
+	must.Equal(t, requested(early), []bool{true, true})
 }
 
 func TestOpenEarlyWithMissingFile(t *testing.T) {
@@ -56,7 +59,7 @@ func TestOpenEarlyWithMissingFile(t *testing.T) {
 	must.OK(t, f.fs.Remove(r.Files[1].Path))
 
 	q := f.query("**")
-	if f.OpenEarly(q, r, 0, AheadBytes).Take(q) != nil {
+	if c, err := f.OpenEarly(q, r, 0, AheadBytes).Take(q); c != nil || err == nil {
 		t.Fatal("got a scan although a file is missing")
 	}
 

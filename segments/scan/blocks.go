@@ -251,6 +251,11 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 // neighbouring blocks that follow. The read stops at the first block that is decoded or cached.
 func (d *decoder) block(pieces []piece) ([]byte, error) {
 	e := pieces[0].extent
+	if e.part.file.Remote != nil {
+		d.read += int64(e.Stored)
+		return d.scan.download.stored[key{e.part.file, e.Off}], nil
+	}
+
 	if e.part != d.part || e.Off < d.off || e.Off >= d.off+int64(len(*d.stored)) {
 		parts, size := append(d.parts[:0], e.Part()), int64(e.Stored)
 		for _, s := range pieces[1:] {

@@ -208,10 +208,13 @@ func (c *Scan) Waiting() <-chan struct{} {
 	return c.reservation.granted
 }
 
-// BlocksOthers reports whether the scan has memory from the budget while other scans are waiting for some.
+// BlocksOthers reports whether the scan has memory from a budget while other scans are waiting for some.
 func (c *Scan) BlocksOthers() bool {
 	_, waiting := c.Budget.Stats()
-	return waiting > 0 && c.reservation != nil && c.Waiting() == nil
+	if c.Waiting() != nil { // that isn't its reader's fault
+		return false
+	}
+	return (waiting > 0 && c.reservation != nil) || c.blocksDownloads()
 }
 
 func isClosed(c <-chan struct{}) bool {

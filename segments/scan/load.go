@@ -36,6 +36,7 @@ type loading struct {
 
 // Load works on the next window, and returns the size of the blocks that it has decoded, in bytes. A large window takes
 // several calls; End advances with the last one. If the scan must wait for memory, Load loads nothing; see Waiting.
+// Load never waits for the object store; see NeedsDownload.
 func (c *Scan) Load() (int64, error) {
 	defer c.closeHandles()
 	if c.loading == nil {
@@ -45,7 +46,7 @@ func (c *Scan) Load() (int64, error) {
 	}
 
 	l := c.loading
-	if ahead, _ := leading(l.blocks, AheadBytes); worthRequesting(ahead) {
+	if ahead, _ := leading(l.blocks, AheadBytes); !c.remote && worthRequesting(ahead) {
 		c.request(ahead)
 	}
 
@@ -75,7 +76,7 @@ func leading(blocks []extent, bytes int64) (first []extent, size int64) {
 }
 
 // beginWindow chooses the next window and sets c.loading, unless the scan must wait for memory.
-func (c *Scan) beginWindow() error {
+func (c *Scan) beginWindow() (err error) {
 	if c.w != nil {
 		c.dropWindow()
 	}
@@ -83,10 +84,28 @@ func (c *Scan) beginWindow() error {
 		return nil
 	}
 
+	var end uint32
+	if c.remote {
+		c.dropPassed()
+		end = c.fitIntoMemory(c.download.end)
+	} else if end, err = c.chooseWindow(); err != nil {
+		return err
+	}
+
+	if c.reserve(c.estimate(end)) {
+		c.loadUpTo(end)
+	} else if len(c.blocks) > idleBlocks && !c.remote { // a download has reserved the list
+		c.rewind() // a waiting scan has no budget for so long a list
+	}
+	return nil
+}
+
+// chooseWindow returns the last seq of the next window. It reads as much of the block index as that takes.
+func (c *Scan) chooseWindow() (uint32, error) {
 	c.dropPassed()
 	n, _, err := c.next(c.Window, unlimited)
 	if err != nil {
-		return err
+		return 0, err
 	}
 
 	// End before the first block that wasn't taken, even if its page of the block index hasn't been read yet.
@@ -104,14 +123,7 @@ func (c *Scan) beginWindow() error {
 	if closesEarlier && c.estimate(end).bytes > c.leastWindow() {
 		end = uint32(c.q.End - c.first)
 	}
-	end = c.fitIntoMemory(end)
-
-	if c.reserve(c.estimate(end)) {
-		c.loadUpTo(end)
-	} else if len(c.blocks) > idleBlocks {
-		c.rewind() // a waiting scan has no budget for so long a list
-	}
-	return nil
+	return c.fitIntoMemory(end), nil
 }
 
 // dropPassed removes the blocks that end before the next window from c.blocks.
@@ -239,6 +251,10 @@ func (c *Scan) finishWindow() error {
 	c.dropPassed()
 	if c.reservation != nil {
 		c.Budget.resize(c.reservation, c.w.memory()+int64(len(c.blocks))*extentBytes)
+	}
+	if c.remote { // the next download reads ahead
+		c.dropDownload()
+		return nil
 	}
 	return c.keepAhead()
 }

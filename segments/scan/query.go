@@ -33,6 +33,10 @@ type Query struct {
 	sel      *topic.Selection
 	filters  *topic.Filters
 	thinning int64 // at most one in this many decoded bytes was wanted in the last large window
+	urgent   bool  // its requests to the object store pass the queue; see SeekTime
+
+	// For a fork, the counts at which it began:
+	forkedRead, forkedExamined int64
 
 	// For Explain:
 	indexBytes, cachedIndexBytes int64
@@ -52,6 +56,21 @@ type Wanted interface {
 // NewQuery returns a query for the selected topics.
 func NewQuery(sel *topic.Selection) *Query {
 	return &Query{sel: sel, filters: sel.Filters(), Until: math.MaxUint64}
+}
+
+// Fork returns a copy of the query for another goroutine. The copy can't load windows, because it lacks the
+// topic.Selection, which is not safe for concurrent use. It has no Yield either.
+func (q *Query) Fork() *Query {
+	fork := *q
+	fork.sel, fork.Yield = nil, nil
+	fork.forkedRead, fork.forkedExamined = q.BytesRead, q.BytesExamined
+	return &fork
+}
+
+// Join adds the bytes that a fork has read and examined.
+func (q *Query) Join(fork *Query) {
+	q.BytesRead += fork.BytesRead - fork.forkedRead
+	q.BytesExamined += fork.BytesExamined - fork.forkedExamined
 }
 
 func (q *Query) yield() error {

@@ -41,6 +41,7 @@ type Scan struct {
 	wantedBytes int64  // estimated size of the wanted records; see order.go
 	sliceBytes  int64  // how much of that a scan of the projection would need at once
 	parts       []*part
+	remote      bool // some of the files are read from the object store
 
 	// The position in the block indexes:
 	allPages []pageRef // pages of the block index with wanted blocks, sorted by first seq
@@ -53,6 +54,7 @@ type Scan struct {
 	reservation *reservation // of the memory for the window, or nil
 	w           *window      // nil between windows
 	loading     *loading     // nil unless the window is incomplete
+	download    *download    // of a remote scan; nil once the window is loaded
 }
 
 // part is a file that may have wanted messages. The scan calls Ref on the file, so that it stays on disk.
@@ -125,7 +127,7 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 
 // refFiles returns a scan that protects its files from deletion and has their directories.
 func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
-	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, end: pos}
+	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, remote: r.Remote(), end: pos}
 	for i, f := range r.Files {
 		if err := f.Ref(); err != nil {
 			c.Close()
@@ -198,6 +200,7 @@ func (c *Scan) Close() {
 		_ = p.file.Unref() // the reader doesn't care if a dropped file can't be deleted
 	}
 	c.dropWindow()
+	c.dropDownload()
 }
 
 // Files returns the files that the scan keeps on the disk.

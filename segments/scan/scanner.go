@@ -18,8 +18,10 @@ type Scanner struct {
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
 	Order  Order
+	// Downloads limits the compressed blocks that scans have fetched for their next windows; see download.go.
+	Downloads *Budget
 
-	// Go, if not nil, runs a function in a new goroutine.
+	// Go, if not nil, runs a function in a new goroutine. Files in the object store need it.
 	Go func(func())
 	// Processors, if not nil, returns how many processors all scans together may use now. It needs Go.
 	Processors func() int

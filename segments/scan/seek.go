@@ -10,7 +10,11 @@ import "chorale/segments/format"
 // message. If the messages around that time were removed, their times are unknown, and the result lies between low and
 // high. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
 // the bytes read.
+//
+// A subscription can't send keep-alives before it knows where it starts. So the few requests of a seek don't queue
+// behind those of a crowd.
 func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err error) {
+	q.urgent = true
 	c, err := s.refFiles(q, r, r.First-1)
 	if err != nil {
 		return 0, 0, err

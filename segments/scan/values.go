@@ -38,15 +38,17 @@ func (v *Values) Add(seqs map[uint32]uint64) {
 }
 
 // FindValues searches one file of the range r. The sought topics must have no messages between the end of the range and
-// v.At. FindValues begins at a page of the topic index, and returns the page at which to continue, or 0 if the file is
-// done. It stops after about limit bytes. The errors are those of Open.
+// v.At. FindValues begins at a page of the topic index, and stops after about limit bytes. It returns the argument for
+// v.Add, and the page at which to continue, or 0 if the file is done. It doesn't change v. The errors are those of Open.
 //
 // The index has each topic's last seq in the file. If that is after v.At, FindValues reads the heads of the records in
 // one block of the topic. It decompresses nothing.
-func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Values, limit int64) (int, error) {
+func (s *Scanner) FindValues(
+	q *Query, r Range, f *files.File, page int, v *Values, limit int64,
+) (found map[uint32]uint64, nextPage int, err error) {
 	c, err := s.refFiles(q, Range{First: r.First, Last: r.Last, Files: []*files.File{f}}, r.First-1)
 	if err != nil {
-		return 0, err
+		return nil, 0, err
 	}
 	defer c.Close()
 
@@ -61,20 +63,18 @@ func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Valu
 	c.prefetchTopics(x.part, pages[:min(len(pages), pagesAhead)])
 	for n := 0; n < pagesAhead && len(pages) > 0 && (n == 0 || q.BytesExamined < limit); n++ {
 		if err := c.eachTopicIn(x.part, q.filters, pages[0], x.visit); err != nil {
-			return 0, err
+			return nil, 0, err
 		}
 		pages = pages[1:]
 	}
 
 	if err := x.readHeads(); err != nil {
-		return 0, err
+		return nil, 0, err
 	}
-	v.Add(x.found)
-
-	if len(pages) == 0 {
-		return 0, nil
+	if len(pages) > 0 {
+		nextPage = pages[0]
 	}
-	return pages[0], nil
+	return x.found, nextPage, nil
 }
 
 // valueSearch is the state of one call of FindValues.
@@ -82,7 +82,7 @@ type valueSearch struct {
 	scan   *Scan
 	part   *part
 	values *Values
-	found  map[uint32]uint64      // the highest seq so far, for each topic that has chosen a block
+	found  map[uint32]uint64      // the highest seq so far, for each sought topic of the file
 	chosen map[*format.Block]bool // the blocks in toRead
 	toRead []extent
 
@@ -96,8 +96,7 @@ func (x *valueSearch) visit(t *format.Topic) error {
 		return nil
 	}
 	if t.Last <= at {
-		x.values.Seqs[t.ID] = t.Last
-		x.values.Missing--
+		x.found[t.ID] = t.Last
 		return nil
 	}
 

@@ -1,0 +1,185 @@
+package segments
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/internal/must"
+	"chorale/segments/objects/faulty"
+	"chorale/segments/scan"
+)
+
+// These tests are about waiting for the object store. Their time is virtual.
+
+// addSegment adds a segment of messages that don't compress, in 50 topics.
+func (s coldStream) addSegment(t *testing.T, messages, size int) {
+	s.log.SetTarget(1 << 30)
+	random := rand.NewChaCha8([32]byte{byte(len(s.log.Files()))})
+	for i := range messages {
+		payload := make([]byte, size)
+		_, _ = random.Read(payload)
+		s.publishPayload(fmt.Sprint("t/", i%50), payload)
+	}
+	s.log.Publish()
+	must.OK(t, s.log.Cut())
+	s.build(t)
+}
+
+// TestReadNeverWaitsForTheStore uses caches that keep everything, and nothing.
+func TestReadNeverWaitsForTheStore(t *testing.T) {
+	for _, cacheBytes := range []int64{64 << 20, 16} {
+		inCold(t, 0, cacheBytes, func(t *testing.T, s coldStream) {
+			for i := range 3 {
+				s.addSegment(t, 1000, 3000)
+				s.evict(t, s.log.Manifest().Files[i])
+			}
+			s.log.scanner.Window = 256 << 10
+			s.log.scanner.Downloads = scan.NewBudget(1 << 20)
+			s.store.Set(faulty.Flaky)
+
+			var crowd sync.WaitGroup
+			for _, filter := range []string{"**", "**", "**", "t/*", "t/7"} {
+				crowd.Go(func() {
+					r := s.log.NewReader(s.selection(filter), 0)
+					defer r.Close()
+					var got []uint64
+					for at := uint64(0); at < s.log.End(); _ = r.Wait(t.Context()) {
+						began := time.Now()
+						records, p, err := r.Read(nil, 64<<10)
+						if took := time.Since(began); took > 0 || err != nil {
+							t.Errorf("%s: Read took %v: %v", filter, took, err)
+							return
+						}
+						got, at = append(got, s.seqs(t, records, p.Count)...), p.Scanned
+					}
+					if want := s.want(filters(t, filter), 0); !slices.Equal(got, want) {
+						t.Errorf("%s: got %d messages, want %d", filter, len(got), len(want))
+					}
+				})
+			}
+			crowd.Wait()
+
+			if used, _ := s.log.scanner.Downloads.Stats(); used > 0 {
+				t.Errorf("downloads still have %d bytes", used)
+			}
+		})
+	}
+}
+
+func TestHangingStoreLeavesTheWindowsToOthers(t *testing.T) {
+	inCold(t, 0, 16, func(t *testing.T, s coldStream) {
+		s.addSegment(t, 1000, 3000)
+		s.evict(t, s.log.Manifest().Files[0])
+		s.addSegment(t, 1000, 3000)
+		s.log.scanner.Budget = scan.NewBudget(8 << 20)
+		s.log.scanner.Downloads = scan.NewBudget(8 << 20)
+		s.expect(t, 0, 64<<10, "**") // the indexes are now in memory, so the readers hang at their blocks
+
+		s.store.Set(faulty.Hanging)
+		ctx, leave := context.WithCancel(t.Context())
+		var crowd sync.WaitGroup
+		for range 20 {
+			crowd.Go(func() {
+				r := s.log.NewReader(s.selection("**"), 0)
+				defer r.Close()
+				for err := error(nil); err == nil && r.Wait(ctx) == nil; {
+					_, _, err = r.Read(nil, 64<<10)
+				}
+			})
+		}
+		synctest.Wait()
+
+		began := time.Now()
+		if used, _ := s.log.scanner.Budget.Stats(); used > 0 {
+			t.Errorf("the readers have %d bytes of windows while they wait", used)
+		}
+		s.expect(t, 1000, 64<<10, "**")
+		leave()
+		crowd.Wait()
+		if took := time.Since(began); took > 0 {
+			t.Errorf("reading local files, and closing the other readers, took %v", took)
+		}
+
+		time.Sleep(time.Minute)
+		if used, waiting := s.log.scanner.Downloads.Stats(); used > 0 || waiting > 0 {
+			t.Errorf("downloads still have %d bytes, and %d wait", used, waiting)
+		}
+	})
+}
+
+func TestAbandonedDownloadIsGivenBack(t *testing.T) {
+	inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
+		s.addSegment(t, 1000, 3000)
+		s.evict(t, s.log.Manifest().Files[0])
+		s.log.o.AfterFunc = time.AfterFunc
+		s.log.scanner.Downloads = scan.NewBudget(1)
+
+		stuck := s.log.NewReader(s.selection("**"), 0)
+		defer stuck.Close()
+		_, _, err := stuck.Read(nil, 64<<10)
+		must.OK(t, err)
+		must.OK(t, stuck.Wait(t.Context()))
+
+		began := time.Now()
+		s.expect(t, 0, 64<<10, "**")
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the other reader took %v", took)
+		}
+	})
+}
+
+func TestValueSearchNeverWaitsForTheStore(t *testing.T) {
+	inCold(t, 5, 1<<20, func(t *testing.T, s coldStream) {
+		id := s.id("t1/x")
+		seqs := map[uint32]uint64{id: 0}
+		search := s.log.NewValueSearch(s.selection("**"), Owner{}, 0, 13, seqs)
+		for ; !search.Done(); _ = search.Wait(t.Context()) {
+			began := time.Now()
+			if err := search.Continue(); err != nil || time.Since(began) > 0 {
+				t.Fatalf("a step took %v: %v", time.Since(began), err)
+			}
+		}
+		must.Equal(t, seqs[id], 10)
+	})
+}
+
+// TestRewriteOfColdFiles checks that a rewrite reads ahead, and waits through an outage.
+func TestRewriteOfColdFiles(t *testing.T) {
+	for _, outage := range []time.Duration{0, 5 * time.Minute} {
+		inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
+			s.addSegment(t, 1000, 30_000)
+			input := s.log.Manifest().Files[0]
+			s.evict(t, input)
+			s.store.reset()
+
+			reads := 0
+			began := time.Now()
+			_, err := s.log.Merge(MergeOptions{
+				Context:   t.Context(),
+				Inputs:    []FileMeta{input},
+				TrimPoint: func(uint32, string) uint64 { return 2 },
+				Pace: func(int64) error {
+					if reads++; reads == 5 && outage > 0 {
+						s.store.Set(faulty.Unreachable)
+						time.AfterFunc(outage, func() { s.store.Set(faulty.None) })
+					}
+					return nil
+				},
+			})
+			must.OK(t, err)
+
+			// Without read-ahead, each of the 30 MB would take one round trip.
+			if took := time.Since(began); outage == 0 && took > 10*distance {
+				t.Errorf("the rewrite took %d round trips", took/distance)
+			} else if took < outage {
+				t.Errorf("the rewrite took only %v", took)
+			}
+		})
+	}
+}
