@@ -15,6 +15,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
+	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/segments"
@@ -188,7 +189,9 @@ func (a *AdmittedRead) readPage(ctx context.Context, q topicRequest, last uint64
 
 	for began := time.Now(); ; {
 		records, err := reader.Next(ctx, (*buffer)[:0], crowdBatchBytes)
-		if err != nil {
+		if errors.Is(err, recovery.ErrSlowStore) && len(page) > 0 {
+			return page, nil
+		} else if err != nil {
 			return nil, err
 		}
 

@@ -77,6 +77,11 @@ type sender struct {
 	charged  int64 // bytes of the cursor and of named that are charged to the call
 	limit    int   // bytes per batch
 
+	// A read is interrupted if it has returned only to wait for memory or for the object store. It keeps what it has
+	// prepaid, and doesn't queue for the quota again. Otherwise it could lose its download before each of its turns.
+	interrupted bool
+	prepaid     int64
+
 	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
 	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
 	recovering bool
@@ -130,7 +135,7 @@ func (d *sender) run(ctx context.Context) error {
 
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, readErr := d.next(ctx)
-		d.admitted.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
+		d.settle(d.sub.BytesExamined() - examined)
 		if d.recovering && !d.lateness.wasLive { // a live subscription that has fallen behind stays ahead of a crowd
 			d.admitted.recovery.Delivered(len(frame.RecordBytes()))
 		}
@@ -167,10 +172,14 @@ func (d *sender) run(ctx context.Context) error {
 
 // acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response.
 func (d *sender) acquire(ctx context.Context) error {
-	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
-	if err := d.admitted.Take(ctx, d.prepaidBytes(), d.keepAlive); err != nil {
-		return err
+	if !d.interrupted {
+		d.progress.Begin(api.SubscriptionStatus_THROTTLED)
+		d.prepaid = d.prepaidBytes()
+		if err := d.admitted.Take(ctx, d.prepaid, d.keepAlive); err != nil {
+			return err
+		}
 	}
+	d.interrupted = false
 
 	task := d.live
 	if d.recovering {
@@ -199,6 +208,14 @@ func (d *sender) prepaidBytes() int64 {
 		return int64(d.limit)
 	}
 	return 0
+}
+
+// settle charges the quota for the bytes that a read has examined.
+func (d *sender) settle(examined int64) {
+	if !d.interrupted {
+		examined -= d.prepaid
+	}
+	d.admitted.Charge(examined)
 }
 
 // awaitPermit waits until admission control lets a task of the subscription run.
@@ -336,7 +353,9 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 	limit := crowdedBatchBytes(d.limit, d.node.Metrics.Recovering.Load())
 	buffer := api.Buffers.Get(limit)
 	end := min(d.end(), d.sub.Head())
+	before := d.sub.Position()
 	records, p, err := d.readAlive(ctx, (*buffer)[:0], limit)
+	d.interrupted = d.sub.Position() == before && d.sub.Waiting()
 	*buffer = records
 	d.behind = d.sub.Position() < end || d.sub.FindingValues()
 	if !d.behind {
@@ -367,8 +386,8 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 	return frame, p.Count, err
 }
 
-// readAlive calls Subscription.Next, and keepAlive whenever that is due. Loading a window from a slow disk or from
-// the object store can take longer than the client waits.
+// readAlive calls Subscription.Next, and keepAlive whenever that is due. Loading a window from a slow disk can take
+// longer than the client waits.
 func (d *sender) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if !d.sub.InHistory() {
 		return d.sub.Next(ctx, dst, limit)

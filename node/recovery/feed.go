@@ -24,7 +24,7 @@ import (
 const (
 	// A feed reads feedBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
 	feedBytes, fillBytes = 128 << 10, 16 << 20
-	// It also stops after fillTime. The object store can take long for a few bytes, and the client expects a response.
+	// It also stops after fillTime. A slow disk can take long for a few bytes, and the client expects a response.
 	fillTime = 250 * time.Millisecond
 	// Once the queues of a shared scan have maxLargeBytes of records that are too large for them, each cursor reads its
 	// own.

@@ -3,8 +3,10 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"chorale/internal/message"
 	"chorale/internal/retention"
@@ -30,7 +32,13 @@ type Source struct {
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, endSeq uint64, ok bool)
 	// Owner says how the cursors share the node with others when they read files.
 	Owner segments.Owner
+	// MaxStoreWait, unless it is 0, limits each wait of Next for the object store. It is for a caller that can't send
+	// keep-alives. Next then fails with ErrSlowStore.
+	MaxStoreWait time.Duration
 }
+
+// ErrSlowStore means that the caller should try again. What the object store has sent so far is then in the cache.
+var ErrSlowStore = errors.New("the object store is slow, or too many reads are waiting for it: try again")
 
 // yield is called between the steps of long work. After an error, the work must stop.
 func (s *Source) yield() error {
@@ -113,7 +121,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 
 func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if c.sharedReader == nil {
-		if err := c.AwaitMemory(ctx); err != nil {
+		if err := c.awaitWithinLimit(ctx); err != nil {
 			return dst, message.Progress{Scanned: c.pos}, err
 		}
 	}
@@ -146,8 +154,7 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
 
-		awaitsMemory := func() bool { return c.history != nil && c.history.Waiting() }
-		if err != nil || c.pos > before || c.sharedReader != nil || awaitsMemory() {
+		if err != nil || c.pos > before || c.sharedReader != nil || c.Waiting() {
 			return dst, p, err
 		}
 
@@ -163,16 +170,37 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 	}
 }
 
-// AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens,
-// and waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
+// Waiting reports whether the cursor's next read of files must wait for memory or for the object store.
+func (c *Cursor) Waiting() bool { return c.history != nil && c.history.Waiting() }
+
+// awaitWithinLimit is AwaitReady with Source.MaxStoreWait.
+func (c *Cursor) awaitWithinLimit(ctx context.Context) error {
+	if c.source.MaxStoreWait == 0 || c.history == nil || !c.history.WaitingForStore() {
+		return c.AwaitReady(ctx)
+	}
+
+	limited, cancel := context.WithTimeout(ctx, c.source.MaxStoreWait)
+	defer cancel()
+	if c.AwaitReady(limited) != nil {
+		return cmp.Or(ctx.Err(), ErrSlowStore)
+	}
+	return nil
+}
+
+// AwaitReady blocks while the cursor waits for the object store, or while other cursors have all the memory for reading
+// files. Next returns early when that happens, so that its caller can release what it holds, and waits at its next
+// call. Call AwaitReady first to wait with another deadline. The error is that of ctx.
 //
 // After Share, it also blocks while other slots must go first. Next doesn't wait for those.
-func (c *Cursor) AwaitMemory(ctx context.Context) error {
+func (c *Cursor) AwaitReady(ctx context.Context) error {
 	if c.sharedReader != nil {
 		return c.awaitSharedScan(ctx)
 	}
 	if c.history != nil {
 		return c.history.Wait(ctx)
+	}
+	if c.latest != nil && c.latest.search != nil {
+		return c.latest.search.Wait(ctx)
 	}
 	return nil
 }

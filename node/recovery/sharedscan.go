@@ -123,7 +123,7 @@ type sharedReader struct {
 }
 
 // Share lets the cursor of a slot catch up together with others. Next can then return without progress; see
-// AwaitMemory.
+// AwaitReady.
 func (c *Cursor) Share(all *SharedScans, s Sharing) {
 	if s.Key != nil && c.filters.Slot().Count > 1 {
 		c.sharedScans, c.sharing = all, s
@@ -399,7 +399,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 
 	for pause := gatherWait; !c.served() && r.through == c.pos; pause = min(2*pause, patience/2) {
 		if f := c.chooseFeed(); f != nil {
-			return c.drive(f, func() error { return f.cursor.AwaitMemory(ctx) })
+			return c.drive(f, func() error { return f.cursor.AwaitReady(ctx) })
 		}
 		if err := ctx.Err(); err != nil {
 			return err

@@ -67,7 +67,7 @@ func TestSlotsReadOnce(t *testing.T) {
 					defer s.Close()
 					for read := 0; s.pos < messages; {
 						before := s.pos
-						must.OK(t, s.AwaitMemory(t.Context()))
+						must.OK(t, s.AwaitReady(t.Context()))
 						must.OK(t, g.next(t.Context(), s, 2048))
 						if s.pos > before {
 							time.Sleep(pause(slot, read))
@@ -139,7 +139,7 @@ func TestSlotReturnsFromSlowFiles(t *testing.T) {
 		s := g.open(0, 2, 1<<20, 0)
 		defer s.Close()
 		for s.pos == 0 {
-			must.OK(t, s.AwaitMemory(t.Context()))
+			must.OK(t, s.AwaitReady(t.Context()))
 			must.OK(t, g.next(t.Context(), s, 1<<20))
 		}
 		if s.pos > 500 {
@@ -178,7 +178,7 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 			readers.Go(func() {
 				defer s.Close()
 				for s.pos < messages {
-					must.OK(t, s.AwaitMemory(t.Context()))
+					must.OK(t, s.AwaitReady(t.Context()))
 					most[slot] = max(most[slot], g.charged.Load())
 					time.Sleep(time.Millisecond)
 					must.OK(t, g.next(t.Context(), s, 4096))
@@ -219,7 +219,7 @@ func runSharedScan(rt *rapid.T) {
 	all := []*subscriber{open(), open(), open(), open(), open()}
 	read := func(s *subscriber, limit int) {
 		if s.pos < uint64(len(g.all)) {
-			must.OK(rt, s.AwaitMemory(rt.Context()))
+			must.OK(rt, s.AwaitReady(rt.Context()))
 			must.OK(rt, g.next(rt.Context(), s, limit))
 		}
 	}

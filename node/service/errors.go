@@ -17,6 +17,7 @@ import (
 	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/groups"
+	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -152,6 +153,8 @@ func (s *core) toError(err error) error {
 	case errors.As(err, &throttled):
 		millis := strconv.FormatInt(throttled.RetryAfter.Milliseconds()+1, 10)
 		return newError(Exhausted, api.ReasonQuota, err.Error(), map[string]string{api.RetryAfterKey: millis})
+	case errors.Is(err, recovery.ErrSlowStore):
+		return newError(Exhausted, api.ReasonQuota, err.Error(), map[string]string{api.RetryAfterKey: "1000"})
 	case errors.Is(err, quota.ErrExceeded), errors.Is(err, raftfsm.ErrErasuresFull),
 		errors.Is(err, raftfsm.ErrDeletionsFull):
 		return newError(Exhausted, api.ReasonQuota, err.Error(), nil)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"chorale/internal/topic"
+	"chorale/node/admission/quota"
 	"chorale/node/recovery"
 	"chorale/node/status"
 	"chorale/node/status/failure"
@@ -63,6 +64,14 @@ func (st *Stream) Source() recovery.Source { return st.source }
 func (st *Stream) sourceFor(o segments.Owner) recovery.Source {
 	s := st.source
 	s.Owner = o
+	return s
+}
+
+// silentSourceFor is like sourceFor, for a read whose client hears nothing until it has ended. If the object store is
+// slow, the client is told to try again before it would take the node for dead.
+func (st *Stream) silentSourceFor(o segments.Owner) recovery.Source {
+	s := st.sourceFor(o)
+	s.MaxStoreWait = quota.LongWait
 	return s
 }
 

@@ -75,7 +75,7 @@ func (s *Subscription) Wait(ctx context.Context) error {
 	if s.ended() || s.position < s.scanned() {
 		return nil
 	}
-	if err := s.cursor.AwaitMemory(ctx); err != nil {
+	if err := s.cursor.AwaitReady(ctx); err != nil {
 		return err
 	}
 	if !s.bounded {
@@ -199,6 +199,9 @@ func (s *Subscription) Epoch(position uint64) uint64 {
 
 // FindingValues reports whether Next may read much without moving Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
+
+// Waiting reports whether Next must wait for memory or for the object store.
+func (s *Subscription) Waiting() bool { return s.cursor.Waiting() }
 
 // InHistory reports whether the next message that may match is older than the tip.
 func (s *Subscription) InHistory() bool { return s.cursor.Done()+1 < s.source.Tip.First() }

@@ -47,14 +47,14 @@ func (st *Stream) ReadTopic(name string, after, last uint64, o segments.Owner) (
 		return nil, err
 	}
 
-	cursor := recovery.NewCursor(st.sourceFor(o), filters, after)
+	cursor := recovery.NewCursor(st.silentSourceFor(o), filters, after)
 	cursor.EndAt(last)
 	return &TopicReader{stream: st, name: name, cursor: cursor, after: after, last: last}, nil
 }
 
 // Next appends padded records to dst, like recovery.Cursor.Next. If the oldest messages of the part are no longer
-// kept, it begins with the first that is. Errors are ErrTrimmed, segments.ErrNotHere, segments.ErrCorrupt, and that
-// of ctx.
+// kept, it begins with the first that is. Errors are ErrTrimmed, segments.ErrNotHere, segments.ErrCorrupt,
+// recovery.ErrSlowStore, and that of ctx.
 func (r *TopicReader) Next(ctx context.Context, dst []byte, limit int) ([]byte, error) {
 	start := len(dst)
 	dst, _, err := r.cursor.Next(ctx, dst, limit)

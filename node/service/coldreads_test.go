@@ -1,0 +1,125 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/node/admission/quota"
+	"chorale/node/service/servicetest"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
+)
+
+// slowStore adds a delay to each Get.
+type slowStore struct {
+	faulty.Store
+	delay atomic.Int64
+}
+
+func (s *slowStore) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
+	wait.Sleep(ctx, time.Duration(s.delay.Load()))
+	return s.Store.Get(ctx, key, off, n)
+}
+
+// coldMessages is how many messages the topics cold/0 and cold/1 have together.
+const coldMessages = 20
+
+// withColdTopics runs a test in virtual time, with a node whose first messages are only in the object store.
+func withColdTopics(t *testing.T, test func(*rig, *slowStore)) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &slowStore{Store: faulty.Store{Store: objects.Dir{FS: disk.NewMem(2), URL: "file:///bucket"}}}
+		r := newRigOn(t, servicetest.Cold(t, store))
+		noise := make([]byte, 70<<10) // it doesn't compress
+		_, _ = rand.NewChaCha8([32]byte{}).Read(noise)
+		for i := range coldMessages {
+			r.Publish(string(noise[i<<10:][:20<<10]), fmt.Sprint("cold/", i%2))
+		}
+		for range 20 { // these push the others out of the tip
+			r.Publish(string(noise), "other")
+		}
+		time.Sleep(time.Minute)
+		if r.Status().History.ColdBytes == 0 {
+			t.Fatal("no file is cold")
+		}
+		test(r, store)
+	})
+}
+
+// TestStoreNeverSilencesARead lets each kind of read meet a slow store, and one that hangs.
+func TestStoreNeverSilencesARead(t *testing.T) {
+	latest := &api.SubscribeRequest_FromLatest{FromLatest: true}
+	for name, c := range map[string]struct {
+		q    *api.SubscribeRequest
+		want int
+	}{
+		"forward":     {&api.SubscribeRequest{UntilTip: true}, coldMessages},
+		"backward":    {&api.SubscribeRequest{Backward: true}, coldMessages},
+		"search":      {&api.SubscribeRequest{UntilTip: true, Where: "seq > 10"}, coldMessages - 10},
+		"latest":      {&api.SubscribeRequest{UntilTip: true, Start: latest}, 2},
+		"past values": {&api.SubscribeRequest{Until: api.AtSeq(5), Start: latest}, 2},
+	} {
+		for _, fault := range []faulty.Fault{faulty.None, faulty.Hanging} {
+			withColdTopics(t, func(r *rig, store *slowStore) {
+				store.delay.Store(int64(1800 * time.Millisecond))
+				store.Set(fault)
+				q := c.q.ShallowCopy()
+				q.Filters = []string{"cold/*"}
+
+				heard, silence, got := time.Now(), time.Duration(0), 0
+				err := Read.Do(r.t.Context(), r.root, q, func(response *api.ReadResponse) error {
+					heard, silence = time.Now(), max(silence, time.Since(heard))
+					got += len(response.Messages)
+					return nil
+				})
+				if silence = max(silence, time.Since(heard)); silence > 2*api.KeepAlive {
+					t.Errorf("%s, %q: the client heard nothing for %v", name, fault, silence)
+				}
+
+				namesStore := kindOf(err) == Unavailable && strings.Contains(err.Error(), "file:///bucket")
+				if (fault == faulty.None && (err != nil || got != c.want)) || (fault != faulty.None && !namesStore) {
+					t.Errorf("%s, %q: got %d of %d messages, and %v", name, fault, got, c.want, err)
+				}
+			})
+		}
+	}
+}
+
+// TestSilentReadsAreToldToComeBack covers the reads that can't send keep-alives while they wait for the store.
+func TestSilentReadsAreToldToComeBack(t *testing.T) {
+	for name, read := range map[string]func(*rig) error{
+		"load": func(r *rig) error {
+			_, err := Load.Do(r.t.Context(), r.root, &api.LoadRequest{Topic: "cold/0"})
+			return err
+		},
+		"last": func(r *rig) error {
+			last := &api.SubscribeRequest_FromLast{FromLast: 1}
+			_, err := r.drain(&api.SubscribeRequest{Filters: []string{"cold/0"}, Start: last, UntilTip: true})
+			return err
+		},
+	} {
+		withColdTopics(t, func(r *rig, store *slowStore) {
+			store.Set(faulty.Hanging)
+			began := time.Now()
+			err := read(r)
+			if kindOf(err) != Exhausted || !strings.Contains(err.Error(), "object store") || time.Since(began) > quota.LongWait {
+				t.Errorf("%s: got %v after %v", name, err, time.Since(began))
+			}
+
+			store.Set(faulty.None)
+			time.Sleep(time.Minute)
+			if err := read(r); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
