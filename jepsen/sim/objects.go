@@ -62,12 +62,19 @@ func (s storeOf) List(ctx context.Context, dir string) (map[string]int64, error)
 	return sizes, err
 }
 
-// harmStore makes the object store misbehave from time to time, until ctx ends. It also lets random
-// nodes delete orphans.
+// harmStore makes the object store misbehave from time to time, until ctx ends. In half of the runs, single requests
+// also fail in between. harmStore also lets random nodes delete orphans.
 func (c *cluster) harmStore(ctx context.Context) {
+	if !c.plan.stored {
+		return
+	}
 	rng := c.rng("store", 0)
-	pause := func() bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second)))) }
-	for c.plan.stored && pause() {
+	pause := func(limit time.Duration) bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(limit)))) }
+	usual := pick(rng, faulty.None, faulty.Flaky)
+	c.store.Set(usual)
+	defer c.store.Set(faulty.None)
+
+	for pause(3 * time.Second) {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
 			x, _ := p.replica.Offloader().Inventory(ctx, true)
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
@@ -76,9 +83,9 @@ func (c *cluster) harmStore(ctx context.Context) {
 		fault := pick(rng, faulty.Faults...)
 		c.fault("the object store is %s", fault)
 		c.store.Set(fault)
-		pause()
+		pause(pick(rng, 3*time.Second, 3*time.Second, 20*time.Second)) // only after 8 s does a store count as down
 		c.note("the object store works again")
-		c.store.Set(faulty.None)
+		c.store.Set(usual)
 	}
 }
 
