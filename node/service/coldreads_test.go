@@ -13,6 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/admission/quota"
 	"chorale/node/service/servicetest"
@@ -92,6 +93,21 @@ func TestStoreNeverSilencesARead(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestGroupCatchesUpFromASlowStore has slots that share one scan.
+func TestGroupCatchesUpFromASlowStore(t *testing.T) {
+	withColdTopics(t, func(r *rig, store *slowStore) {
+		store.delay.Store(int64(1800 * time.Millisecond))
+		config := &api.GroupConfig{Name: "g", Filters: []string{"cold/*"}, Slots: 4}
+		stream := open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: config, Deliver: true})
+		for got, heard := 0, time.Now(); got < coldMessages; heard = time.Now() {
+			got += len(must.Get(stream.Recv()).GetDelivered().GetRead().GetMessages())
+			if silence := time.Since(heard); silence > 2*api.KeepAlive {
+				t.Fatalf("the member heard nothing for %v", silence)
+			}
+		}
+	})
 }
 
 // TestSilentReadsAreToldToComeBack covers the reads that can't send keep-alives while they wait for the store.
