@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"slices"
 	"strings"
 	"sync"
@@ -106,8 +107,9 @@ func (s coldStream) evict(t *testing.T, m FileMeta) {
 	must.OK(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
 	s.log.Evict(m, o.Key)
 	_, err = s.log.BuildOne()
-	if left, _ := s.disk.List("data"); len(left) > 0 || err != nil {
-		t.Fatalf("%d files are left: %v", len(left), err)
+	left, _ := s.disk.List("data")
+	if slices.ContainsFunc(left, func(e fs.FileInfo) bool { return e.Name() == m.Name() }) || err != nil {
+		t.Fatalf("the file is still on the disk: %v", err)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/must"
+	"chorale/segments/format"
 	"chorale/segments/objects/faulty"
 	"chorale/segments/scan"
 )
@@ -146,6 +147,38 @@ func TestValueSearchNeverWaitsForTheStore(t *testing.T) {
 			}
 		}
 		must.Equal(t, seqs[id], 10)
+	})
+}
+
+// TestRequestsOfEverything reads a run with many stores and small blocks, of which each window needs a few per store.
+func TestRequestsOfEverything(t *testing.T) {
+	inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
+		const segments, topics, stores = 24, 400, 16
+		s.log.SetTarget(1 << 30)
+		s.gatherBytes = 1
+		for range segments {
+			for i := range topics {
+				s.publish(fmt.Sprintf("t/%03d", i), format.SeparateBytes)
+			}
+			s.log.Publish()
+			must.OK(t, s.log.Cut())
+			s.build(t)
+		}
+		var cuts []string
+		for i := 1; i < stores; i++ {
+			cuts = append(cuts, fmt.Sprintf("t/%03d", i*topics/stores))
+		}
+		s.compact(t, 0, segments, cuts)
+		for _, m := range s.log.Manifest().Files {
+			s.evict(t, m)
+		}
+
+		s.store.reset()
+		s.expect(t, 0, 1<<20, "**")
+		if want := 5 * stores; s.store.requests > want {
+			t.Errorf("%d requests, want at most %d: the directory, the block index and one for each of its pages",
+				s.store.requests, want)
+		}
 	})
 }
 

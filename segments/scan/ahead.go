@@ -193,11 +193,17 @@ func (c *Scan) request(blocks []extent) {
 	c.eachFile(c.appendBetween(fresh), c.prefetchParts)
 }
 
+// leastRequest is about how many bytes the object store sends in a fifth of the time that any request takes.
+const leastRequest = 512 << 10
+
 // appendBetween appends the blocks of later windows that lie between the given blocks, and marks them as requested.
 //
 // The blocks of a topic lie side by side: those of four slices, and for a medium topic, those of eight segments. So one
 // window needs only every fourth block of that part of the file, or fewer, and the next windows need the others.
 // Requesting them all now takes a few large reads, instead of one for each block.
+//
+// In the object store, it also appends the blocks that follow, up to leastRequest. A run can have 32 stores, and each
+// has only a small piece of the next windows.
 func (c *Scan) appendBetween(blocks []extent) []extent {
 	if len(blocks) == 0 {
 		return blocks
@@ -211,6 +217,11 @@ func (c *Scan) appendBetween(blocks []extent) []extent {
 		in.from = min(cmp.Or(in.from, e.Off), e.Off)
 		in.to = max(in.to, e.Off)
 		newest = max(newest, e.First)
+	}
+	for i, p := range c.parts {
+		if in := &offsets[i]; p.file.Remote != nil && in.to > 0 {
+			in.to = max(in.to, in.from+leastRequest)
+		}
 	}
 	if c.loading != nil {
 		newest = c.loading.end // Load requests the other blocks of its window itself

@@ -48,6 +48,8 @@ type Scan struct {
 	pages    []pageRef // those that are still to be read
 	blocks   []extent  // wanted blocks from the other pages, still to be loaded; sorted by first seq
 	ahead    int       // decoded size of the blocks that Open has looked up
+	// In the object store, the pages that begin before this relative seq have been requested.
+	pagesRequested uint32
 
 	// The current window:
 	end         uint64       // its last seq; while it is being loaded, that of the previous one
@@ -300,6 +302,7 @@ func (c *Scan) nextPages(reach uint32) (n, blocks int) {
 // readPages moves the wanted blocks of the next n pages to c.blocks. They must all belong after the first numSorted
 // blocks.
 func (c *Scan) readPages(n, numSorted int) error {
+	c.requestRemotePages(n)
 	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool { return r.last < c.start() })
 	c.pages = c.pages[n:]
 	c.prefetchPages(batch)
@@ -324,6 +327,24 @@ func (c *Scan) readPages(n, numSorted int) error {
 // remoteGap is how many unwanted bytes of a block index are fetched from the object store to save a request. They are
 // cached, and serve the readers of other topics.
 const remoteGap = 256 << 10
+
+// remotePagesAhead is how many pages of the block indexes a scan requests from the object store at a time: about 2 MiB.
+const remotePagesAhead = 512
+
+// requestRemotePages requests many of c.pages, unless the next n are requested already. A reader of everything needs
+// the pages of all stores in turn, so it would otherwise make a request for each page, and wait for it.
+func (c *Scan) requestRemotePages(n int) {
+	if !c.remote || n == 0 || c.pages[n-1].first < c.pagesRequested {
+		return
+	}
+
+	lastNeeded := min(c.likelyLast(), c.q.Until)
+	pages := slices.Clone(c.pages[:min(len(c.pages), max(n, remotePagesAhead))])
+	c.pagesRequested = pages[len(pages)-1].first + 1
+	c.prefetchPages(slices.DeleteFunc(pages, func(r pageRef) bool {
+		return r.last < c.start() || c.first+uint64(r.first) > lastNeeded
+	}))
+}
 
 // prefetchPages requests pages of block indexes. It sorts the slice by file and offset.
 func (c *Scan) prefetchPages(pages []pageRef) {
