@@ -27,7 +27,7 @@ import (
 //  4. The oldest due merge goes first, and takes turns with the rewrites that free expired messages (rewrite.go). An
 //     optional merge starts only if compaction is idle, which means that no other job is active or could start (next).
 //     While a job is active, a due merge of later ranges with at most a quarter of its bytes may run beside it
-//     (overtaker).
+//     (overtaker), or one of any size if that job waits for an input.
 //  5. A merge waits if an input is unavailable, if it has just failed, or if it might touch the reserve of the disks
 //     (waitReason). Smaller merges beside it go on, and the backlog still counts it.
 //  6. If segments pile up, merges get more urgent, and then publishers are slowed down (pressure).
