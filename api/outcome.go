@@ -48,7 +48,8 @@ func Detail(err error, key string) string {
 	return ""
 }
 
-// OutageKey is a key for Detail. Its value is "true" if a file is missing because the node can't reach the object store.
+// OutageKey is a key for Detail. Its value is "true" if a file is missing because the node can't reach the object
+// store.
 const OutageKey = "object_store_down"
 
 // ReasonPolicyChanged means that a retention policy has changed after the version in the request.

@@ -42,8 +42,8 @@ func (a *ahead) adapt(bytes int) {
 	a.depth = max(min(max(4*a.depth, localRangesAhead), scan.AheadBytes/max(bytes, 1), remoteRangesAhead), 1)
 }
 
-// openedAhead returns the scan for the reader's next seq if that was opened ahead, or else nil. It discards the scans of
-// the ranges that the reader has skipped.
+// openedAhead returns the scan for the reader's next seq if that was opened ahead, or else nil. It discards the scans
+// of the ranges that the reader has skipped.
 func (r *Reader) openedAhead() *scan.Early {
 	for a := &r.ahead; len(a.ranges) > 0 && a.ranges[0].After <= r.pos; a.pop().Discard() {
 		if a.ranges[0].Last > r.pos {

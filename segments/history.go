@@ -147,8 +147,8 @@ const DefaultCacheBytes = 64 << 20
 // DefaultWindowBytes is the default of Options.WindowBytes. It is enough for 100 readers of everything.
 const DefaultWindowBytes = 512 << 20
 
-// With an object store, 1/downloadShare of Options.WindowBytes is set aside for scan.Scanner.Downloads. By default, that
-// is enough for the 64 requests of 1 MiB that a node runs at a time.
+// With an object store, 1/downloadShare of Options.WindowBytes is set aside for scan.Scanner.Downloads. By default,
+// that is enough for the 64 requests of 1 MiB that a node runs at a time.
 const downloadShare = 8
 
 // Open opens the directory of data files and deletes unfinished files. The manifest is empty until Restore or Install.

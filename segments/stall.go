@@ -132,7 +132,8 @@ func (r *Reader) WaitingForStore() bool {
 	return r.scan == nil && r.waitingFor() != nil
 }
 
-// waitingFor returns a channel that is closed when the reader can continue, or nil if it can now. The caller holds r.mu.
+// waitingFor returns a channel that is closed when the reader can continue, or nil if it can now. The caller holds
+// r.mu.
 func (r *Reader) waitingFor() <-chan struct{} {
 	switch {
 	case r.scan != nil:

@@ -132,8 +132,8 @@ func (x *takeRun) checkObjects(ctx context.Context, saved *raftfsm.Saved) error 
 		"give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
 }
 
-// changePin calls a method of fence.Pin, unless store is nil. It doesn't wait through an outage, because a newer run may
-// change the same pin meanwhile.
+// changePin calls a method of fence.Pin, unless store is nil. It doesn't wait through an outage, because a newer run
+// may change the same pin meanwhile.
 func changePin(ctx context.Context, store objects.Store, change func(context.Context, *cold.Client) error) error {
 	if store == nil {
 		return nil

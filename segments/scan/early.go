@@ -87,7 +87,8 @@ func (e *Early) Take(q *Query) (*Scan, error) {
 func (e *Early) Discard() {
 	close(e.discarded)
 	finish := func() {
-		if <-e.done; e.scan != nil {
+		<-e.done
+		if e.scan != nil {
 			e.scan.Close()
 		}
 	}

@@ -39,7 +39,8 @@ func (v *Values) Add(seqs map[uint32]uint64) {
 
 // FindValues searches one file of the range r. The sought topics must have no messages between the end of the range and
 // v.At. FindValues begins at a page of the topic index, and stops after about limit bytes. It returns the argument for
-// v.Add, and the page at which to continue, or 0 if the file is done. It doesn't change v. The errors are those of Open.
+// v.Add, and the page at which to continue, or 0 if the file is done. It doesn't change v. The errors are those of
+// Open.
 //
 // The index has each topic's last seq in the file. If that is after v.At, FindValues reads the heads of the records in
 // one block of the topic. It decompresses nothing.

@@ -154,8 +154,8 @@ func (o *object) run(l *load, slots chan struct{}) {
 	close(l.done)
 }
 
-// fetchInSlot is fetch for a reader. It keeps its slot during the pauses between its attempts, so a store that throttles
-// gets fewer requests.
+// fetchInSlot is fetch for a reader. It keeps its slot during the pauses between its attempts, so a store that
+// throttles gets fewer requests.
 func (o *object) fetchInSlot(slots chan struct{}, off, n int64, parts []format.Part) ([]byte, error) {
 	slots <- struct{}{}
 	defer func() { <-slots }()
