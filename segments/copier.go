@@ -94,7 +94,7 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 		}
 	}
 
-	c.prefetcher = newBlockPrefetcher(c.in, r, d, c.pages)
+	c.prefetcher = newBlockPrefetcher(c.in, r, d, c.pages, mergeAheadBytes/int64(c.parallel))
 	if err := c.prefetcher.advance(0); err != nil {
 		return err
 	}

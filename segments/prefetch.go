@@ -11,9 +11,9 @@ import (
 // Local files need none of this, because the operating system reads ahead.
 
 const (
-	// mergeAheadBytes is how many bytes of blocks a copier requests before it needs them. It asks for more when half of
-	// them are used up, so that the requests are large.
-	mergeAheadBytes = 16 << 20
+	// mergeAheadBytes is how many bytes of blocks a merge requests before it needs them: half of the smallest cache. The
+	// stores that are written at the same time share them.
+	mergeAheadBytes = 32 << 20
 	// pagesAhead is how many pages of an index are requested at a time.
 	pagesAhead = 4 * topicPagesAtOnce
 )
@@ -33,37 +33,51 @@ func prefetchTopics(f *file, d *format.Directory, first, at, end int) {
 }
 
 // blockPrefetcher goes through the kept blocks of an input in the same order as the copier, but ahead of it.
+//
+// It then goes on with the rest of the input's projection. The copier needs that next, but in spans of a few MiB, and
+// would wait at the start of each.
 type blockPrefetcher struct {
-	in   *file
-	r    io.ReaderAt
-	dir  *format.Directory
-	kept []*keptPage // like copier.pages
+	in    *file
+	r     io.ReaderAt
+	dir   *format.Directory
+	kept  []*keptPage // like copier.pages
+	limit int64       // of ahead
 
-	pages     []int         // the numbers of the pages of the block index that have kept blocks
+	pages     []int         // the numbers of the pages of the block index that have needed blocks
 	pagesRead int           // how many of them have been looked up
 	blocks    []format.Part // looked up, but not yet requested
 	ahead     int64         // bytes that are requested, but not yet read by the copier
 }
 
-func newBlockPrefetcher(in *file, r io.ReaderAt, d *format.Directory, kept []*keptPage) *blockPrefetcher {
-	p := &blockPrefetcher{in: in, r: r, dir: d, kept: kept}
+func newBlockPrefetcher(in *file, r io.ReaderAt, d *format.Directory, kept []*keptPage, limit int64) *blockPrefetcher {
+	p := &blockPrefetcher{in: in, r: r, dir: d, kept: kept, limit: limit}
+	if in.Remote == nil {
+		return p
+	}
+
 	for number, page := range kept {
-		if page != nil && in.Remote != nil {
+		if page != nil {
+			p.pages = append(p.pages, number)
+		}
+	}
+	if len(p.pages) > 0 {
+		for number := max(p.pages[len(p.pages)-1]+1, d.RowGroupPages()); number < len(kept); number++ {
 			p.pages = append(p.pages, number)
 		}
 	}
 	return p
 }
 
-// advance requests further blocks, before the copier reads the given number of bytes.
+// advance requests further blocks, before the copier reads the given number of bytes. It waits until half of
+// the requested ones are used up, so that the requests are large.
 func (p *blockPrefetcher) advance(bytes int64) error {
 	p.ahead -= bytes
-	if p.in.Remote == nil || p.ahead > mergeAheadBytes/2 {
+	if p.in.Remote == nil || p.ahead > p.limit/2 {
 		return nil
 	}
 
 	var batch []format.Part
-	for p.ahead < mergeAheadBytes && (len(p.blocks) > 0 || p.pagesRead < len(p.pages)) {
+	for p.ahead < p.limit && (len(p.blocks) > 0 || p.pagesRead < len(p.pages)) {
 		if len(p.blocks) == 0 {
 			if err := p.readPage(); err != nil {
 				return err
@@ -78,7 +92,7 @@ func (p *blockPrefetcher) advance(bytes int64) error {
 	return nil
 }
 
-// readPage looks up the kept blocks of the next page.
+// readPage looks up the needed blocks of the next page.
 func (p *blockPrefetcher) readPage() error {
 	if p.pagesRead%pagesAhead == 0 {
 		var parts []format.Part
@@ -93,7 +107,8 @@ func (p *blockPrefetcher) readPage() error {
 	p.pagesRead++
 	blocks, err := p.in.Blocks(nil, p.r, p.dir, number, number+1)
 	for i, b := range blocks {
-		if len(p.kept[number][i]) > 0 {
+		isKept := p.kept[number] != nil && len(p.kept[number][i]) > 0
+		if isKept || b.Projected {
 			p.blocks = append(p.blocks, b.Part())
 		}
 	}

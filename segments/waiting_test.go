@@ -182,11 +182,13 @@ func TestRequestsOfEverything(t *testing.T) {
 	})
 }
 
-// TestRewriteOfColdFiles checks that a rewrite reads ahead, and waits through an outage.
+// TestRewriteOfColdFiles checks that a rewrite reads its input once, reads ahead, and waits through an outage.
 func TestRewriteOfColdFiles(t *testing.T) {
 	for _, outage := range []time.Duration{0, 5 * time.Minute} {
 		inCold(t, 0, 64<<20, func(t *testing.T, s coldStream) {
 			s.addSegment(t, 1000, 30_000)
+			s.addSegment(t, 1000, 30_000)
+			s.compact(t, 0, 2, nil)
 			input := s.log.Manifest().Files[0]
 			s.evict(t, input)
 			s.store.reset()
@@ -207,8 +209,12 @@ func TestRewriteOfColdFiles(t *testing.T) {
 			})
 			must.OK(t, err)
 
-			// Without read-ahead, each of the 30 MB would take one round trip.
-			if took := time.Since(began); outage == 0 && took > 10*distance {
+			if reads > 80 {
+				t.Errorf("the rewrite has made %d reads of 1 MiB, for 60 MB", reads)
+			}
+
+			// Without read-ahead, each of the 60 MB would take one round trip.
+			if took := time.Since(began); outage == 0 && took > 15*distance {
 				t.Errorf("the rewrite took %d round trips", took/distance)
 			} else if took < outage {
 				t.Errorf("the rewrite took only %v", took)
