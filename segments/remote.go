@@ -98,6 +98,17 @@ func (h *History) Evictable() (out []FileMeta) {
 	return out
 }
 
+// ColdOrEvictable lists the files that this node reads from the object store, or soon will, newest first.
+func (h *History) ColdOrEvictable() (out []FileMeta) {
+	v := h.view.Load()
+	for i, m := range slices.Backward(v.manifest.Files) {
+		if m.Last < v.localFrom && v.remote[i] != nil {
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
 // supersededFile returns the file with this hash in a superseded range, or nil. A merge can leave a store unchanged, so
 // that it belongs to both the old and the new range. It must stay on the disk until the old range is dropped.
 func (v *view) supersededFile(h Hash) *file {

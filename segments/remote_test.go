@@ -226,7 +226,7 @@ func TestCacheKeepsWhatIsUsed(t *testing.T) {
 		for _, e := range slabs {
 			onDisk += e.Size()
 		}
-		if s.store.repeated > 0 || s.store.bytes < 2*limit || onDisk > limit+limit/8 {
+		if s.store.repeated > 0 || s.store.bytes < 2*limit || onDisk > limit {
 			t.Errorf("%d bytes fetched, %d repeated, %d on the disk", s.store.bytes, s.store.repeated, onDisk)
 		}
 	})

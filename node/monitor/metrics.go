@@ -166,6 +166,9 @@ var statusMetrics = []statusMetric{
 		"Bytes of data files that this node reads from the object store instead of keeping a copy.", func(s stats) int64 {
 			return s.History.ColdBytes
 		}),
+	number("object_store_uncached_index_bytes",
+		"Bytes of the indexes of cold files that this node has yet to fetch, or that don't fit into its cache.",
+		func(s stats) int64 { return s.Objects.UncachedIndexes }),
 	number("object_store_needed_bytes_total",
 		"Bytes that readers have needed from files in the object store, whether they were cached or not.",
 		func(s stats) int64 { return s.Objects.Needed }),

@@ -52,7 +52,8 @@ func (r *Replica) Run(ctx context.Context) error {
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.watchProgress,
 		r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics, r.purger.Run,
-		r.files.Repair, r.files.Scrub, r.files.Watch, r.offloader.Evict, r.offloader.WatchObjects,
+		r.files.Repair, r.files.Scrub, r.files.Watch,
+		r.offloader.Evict, r.offloader.WatchObjects, r.offloader.CacheIndexes,
 	} {
 		tasks.Go(func() {
 			if err := throughShortages(r.life, r.log, task); err != nil {

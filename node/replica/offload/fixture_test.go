@@ -24,24 +24,27 @@ const cluster = "0123456789abcdef0123456789abcdef"
 
 // fixture is the history of one node, with five segments.
 type fixture struct {
-	t     *testing.T
-	log   *segments.History
-	files []segments.FileMeta
+	t      *testing.T
+	disk   *disk.Mem
+	topics *topic.Table
+	log    *segments.History
+	files  []segments.FileMeta
 }
 
 func inBubble(t *testing.T, f func(t *testing.T, w *fixture)) {
-	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t)) })
+	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t, nil)) })
 }
 
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T, remote segments.Cold) *fixture {
 	const perSegment = 10
-	topics := topic.NewTable()
-	options := segments.Options{FS: disk.NewMem(1).Mount(), Dir: "segments", Topics: topics, MaxSealed: 2}
-	w := &fixture{t: t, log: must.Get(segments.Open(options))}
+	w := &fixture{t: t, disk: disk.NewMem(1), topics: topic.NewTable()}
+	w.log = must.Get(segments.Open(segments.Options{
+		FS: w.disk.Mount(), Dir: "segments", Topics: w.topics, MaxSealed: 2, Cold: remote, Go: func(f func()) { go f() },
+	}))
 
 	last := make(map[uint32]uint64)
 	for i := range 5 * perSegment {
-		id, _ := topics.Intern(fmt.Appendf(nil, "a/b/t%d", i%5))
+		id, _ := w.topics.Intern(fmt.Appendf(nil, "a/b/t%d", i%5))
 		r := message.NewRecord(message.Draft{Payload: []byte("payload")}, id, uint64(i+1), last[id], int64(i))
 		last[id] = r.Seq()
 		w.log.Append(r)

@@ -41,7 +41,7 @@ type Options struct {
 	// VerifyFile reads a local file, and has it repaired if it is damaged.
 	VerifyFile func(context.Context, segments.FileMeta) error
 
-	// CaughtUp is closed when the node has caught up with the log. WatchObjects begins then.
+	// CaughtUp is closed when the node has caught up with the log. WatchObjects and CacheIndexes begin then.
 	CaughtUp <-chan struct{}
 	// MayDeleteFiles is closed when the node has applied enough of its log to delete files. Evict begins then.
 	MayDeleteFiles <-chan struct{}
@@ -55,7 +55,7 @@ type Offloader struct {
 	problems map[string]cold.Failure // by task
 }
 
-// New returns an Offloader. The caller must run Evict and WatchObjects, and Upload while the node leads.
+// New returns an Offloader. The caller must run Evict, WatchObjects and CacheIndexes, and Upload while the node leads.
 func New(o Options) *Offloader { return &Offloader{o: o, problems: map[string]cold.Failure{}} }
 
 // repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history

@@ -17,7 +17,8 @@ import (
 // orphans: objects that the manifest no longer lists. erasure.Purger calls the Purge methods until they succeed. A
 // backup can pin orphans, which delays the erasure up to a deadline.
 
-// PurgeCache durably deletes the cache of the object store, also if an earlier start of the node has left it.
+// PurgeCache durably deletes the cache of the object store, also if an earlier start of the node has left it. Only the
+// indexes of the manifest's files stay, because those files have nothing that was erased.
 func (ol *Offloader) PurgeCache() error {
 	if ol.o.Client == nil {
 		return cold.DeleteCache(ol.o.Root)

@@ -68,15 +68,16 @@ type Stats struct {
 	Sent            int64 // bytes
 	Needed, Fetched int64 // bytes of indexes and blocks: what readers have asked for, and what was fetched for them
 	CacheBytes      int64
+	UncachedIndexes int64         // bytes of the indexes of cold files that are in no index file of the cache
 	Latency         time.Duration // moving average of the duration of a read
 	BadObjects      int           // objects that were lost or damaged when they were last needed
 	Problem         string        // why reads fail or a job waits, or ""
 }
 
 // New returns a client whose cache keeps up to cacheBytes in the directory CacheDir. It deletes the previous cache.
-// The index of the cache takes up to about indexBytes of memory. Call Close to end all requests.
-func New(store objects.Store, fsys disk.FS, cacheBytes, indexBytes int64) (*Client, error) {
-	cache, err := openCache(fsys, cacheBytes, indexBytes)
+// The cache takes up to about memoryBytes of memory. Call Close to end all requests.
+func New(store objects.Store, fsys disk.FS, cacheBytes, memoryBytes int64) (*Client, error) {
+	cache, err := openCache(fsys, cacheBytes, memoryBytes)
 	if err != nil {
 		return nil, fmt.Errorf("open the cache of the object store: %w", err)
 	}
@@ -131,6 +132,7 @@ func (c *Client) Stats() Stats {
 
 	s := c.stats
 	s.CacheBytes = c.cache.size()
+	s.UncachedIndexes = c.cache.uncachedIndexBytes()
 	s.BadObjects = len(c.bad)
 
 	var oldest time.Time
@@ -157,6 +159,13 @@ func (c *Client) Failing() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.down != nil || len(c.bad) > 0
+}
+
+// Down reports whether reads fail at once, because the store doesn't answer them.
+func (c *Client) Down() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.down != nil
 }
 
 func (c *Client) count(update func(*Stats)) {

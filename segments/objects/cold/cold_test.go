@@ -31,10 +31,10 @@ func (g getter) Get(_ context.Context, _ string, off, n int64) (io.ReadCloser, e
 
 func (getter) String() string { return "file:///getter" }
 
-const indexBytes = 64 << 10
+const memoryBytes = 64 << 10
 
 func newObject(t *testing.T, get func(off, n int64) string) *object {
-	c, err := New(getter{get: get}, disk.OS(t.TempDir()), 1<<20, indexBytes)
+	c, err := New(getter{get: get}, disk.OS(t.TempDir()), 1<<20, memoryBytes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,8 +194,8 @@ func TestSmallPartsDontFillTheMemory(t *testing.T) {
 	for off := range int64(2000) {
 		o.c.cache.put(o.keyOf, []format.Part{{Off: off, Bytes: 1}}, []byte{0})
 	}
-	if bytes := len(o.c.cache.places) * bytesPerPart; bytes > indexBytes || bytes < indexBytes/2 {
-		t.Errorf("the index has %d bytes, want nearly %d", bytes, indexBytes)
+	if bytes := len(o.c.cache.places) * bytesPerPart; bytes > memoryBytes || bytes < memoryBytes/2 {
+		t.Errorf("the cache takes %d bytes of memory, want nearly %d", bytes, memoryBytes)
 	}
 }
 
