@@ -24,7 +24,8 @@ at 5s object-store for=1.5s progress=yes how=whole
 at 7s object-store for=1.5s progress=yes how=flip
 at 9s object-store for=1.5s progress=yes how=mute
 at 11s object-store for=1.5s progress=yes how=hang
-at 13s object-store for=1.5s progress=yes how=busy`
+at 13s object-store for=1.5s progress=yes how=busy
+at 15s object-store for=4s progress=yes how=flaky`
 
 const everyFile = "file={data,log,vote,snapshot,snapshot-meta,identity}"
 

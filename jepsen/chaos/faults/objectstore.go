@@ -29,25 +29,30 @@ func init() {
 			"  mute    requests take effect, but the connection breaks before the answer\n" +
 			"  forget  uploads are confirmed, but not stored\n" +
 			"  flip    downloads have a flipped bit\n" +
-			"  whole   a request for a range gets the whole object",
+			"  whole   a request for a range gets the whole object\n" +
+			"  flaky   every fifth request fails: its response breaks off, it hangs, or it gets the status 503 or 500",
 		Needs:   testbed.Objects,
 		Longest: 8 * time.Second,
 		Options: []Option{
-			{Name: "how", Help: "the way to fail", Values: []string{"busy", "hang", "mute", "forget", "flip", "whole"}},
+			{
+				Name: "how", Help: "the way to fail",
+				Values: []string{"busy", "hang", "mute", "forget", "flip", "whole", "flaky"},
+			},
 		},
 		Inject: func(ctx context.Context, e *Event) error {
 			how := e.Options["how"]
 			ended := make(chan struct{})
 			defer close(ended)
 
-			var requests atomic.Int64
+			var all, requests atomic.Int64
 			defer e.Cluster.Intercept(func(w http.ResponseWriter, r *http.Request, store http.Handler) {
-				if !harms(how, r) {
+				failure := failureOf(how, r, all.Add(1)-1)
+				if failure == "" {
 					store.ServeHTTP(w, r)
 					return
 				}
 				requests.Add(1)
-				failRequest(how, ended, w, r, store)
+				failRequest(failure, ended, w, r, store)
 			})()
 
 			if err := e.Wait(); err != nil {
@@ -64,6 +69,23 @@ func init() {
 			return nil
 		},
 	})
+}
+
+// With how=flaky, one request in flakyEvery fails, and flakyFailures take turns. A real store fails far fewer, but a
+// fault sees only a few hundred requests.
+const flakyEvery = 5
+
+var flakyFailures = []string{"break", "hang", "busy", "error"}
+
+// failureOf returns how a request fails, or "" if it doesn't. The fault has seen n requests before it.
+func failureOf(how string, r *http.Request, n int64) string {
+	switch {
+	case how == "flaky" && n%flakyEvery == 0:
+		return flakyFailures[int(n/flakyEvery)%len(flakyFailures)]
+	case how != "flaky" && harms(how, r):
+		return how
+	}
+	return ""
 }
 
 // harms reports whether a way to fail applies to a request.
@@ -84,6 +106,16 @@ func failRequest(how string, ended <-chan struct{}, w http.ResponseWriter, r *ht
 	case "busy":
 		w.WriteHeader(http.StatusServiceUnavailable)
 		fmt.Fprint(w, "<Error><Code>SlowDown</Code><Message>The store is busy.</Message></Error>")
+	case "error":
+		w.WriteHeader(http.StatusInternalServerError)
+		fmt.Fprint(w, "<Error><Code>InternalError</Code><Message>Please try again.</Message></Error>")
+	case "break":
+		body := answerHeader(w, r, store)
+		_, _ = w.Write(body[:len(body)/2]) // the node may have given up
+		if len(body) > 0 {
+			_ = http.NewResponseController(w).Flush()
+		}
+		panic(http.ErrAbortHandler) // closes the connection
 	case "hang":
 		<-ended
 		store.ServeHTTP(w, r)
@@ -93,17 +125,22 @@ func failRequest(how string, ended <-chan struct{}, w http.ResponseWriter, r *ht
 	case "forget":
 		w.Header().Set("ETag", `"0"`)
 	case "flip":
-		answer := httptest.NewRecorder()
-		store.ServeHTTP(answer, r)
-		body := answer.Body.Bytes()
+		body := answerHeader(w, r, store)
 		if len(body) > 0 {
 			body[len(body)/2] ^= 1
 		}
-		maps.Copy(w.Header(), answer.Header())
-		w.WriteHeader(answer.Code)
 		_, _ = w.Write(body) // the node may have given up
 	case "whole":
 		r.Header.Del("Range")
 		store.ServeHTTP(w, r)
 	}
+}
+
+// answerHeader passes a request to the store. It writes the header of the response, and returns the body.
+func answerHeader(w http.ResponseWriter, r *http.Request, store http.Handler) (body []byte) {
+	answer := httptest.NewRecorder()
+	store.ServeHTTP(answer, r)
+	maps.Copy(w.Header(), answer.Header())
+	w.WriteHeader(answer.Code)
+	return answer.Body.Bytes()
 }
