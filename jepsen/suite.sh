@@ -73,9 +73,10 @@ case $name in
     run jepsen/e2e -parallel 1 -v -run 'TestLife$|TestMembers$' . -rate 5000 -rounds 20 -calm 3s -gap 2s "$@" ;;
   mutations) ## the simulation finds all planted bugs
     run jepsen/mutations -v . "$@" ;;
-  objects) ## 4 GiB move to a real S3 server, and are read from there; ARGS='-history 102400 -local 5120'
-    tool versitygw
-    run cmd/bench/objectstore -timeout 3h -v . -chorale "$bin/chorale" -versitygw "$bin/tools/versitygw" "$@" ;;
+  objects) ## 4 GiB move to a real S3 server, and are read from there; ARGS='-history 102400 -local 5120'; SUITE_BUCKET=URL uses yours
+    [ -n "${SUITE_BUCKET-}" ] || tool versitygw
+    run cmd/bench/objectstore -timeout 3h -v . -chorale "$bin/chorale" -versitygw "$bin/tools/versitygw" \
+      -bucket "${SUITE_BUCKET-}" "$@" ;;
   packages) ## the packages under systemd (needs root, debootstrap, systemd-nspawn, ip, ssh-keygen)
     for version in 0.0.1 0.0.2; do
       make release VERSION=$version TARGETS="linux/$($GO env GOARCH)" ARTIFACTS='deb rpm' OUT=bin/packages/$version
@@ -106,7 +107,8 @@ case $name in
   short) ## short versions of alerts, console, interop, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=
-    timed objects -run TestObjectStore -history 256 -local 128 -rounds 1 || failed=' objects'
+    timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
+      -kept 16 -clients 300 -outage 3s || failed=' objects'
     # planted waits most of the time, so it runs beside the others.
     if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
     for suite in alerts 'console -topics 20000' interop; do

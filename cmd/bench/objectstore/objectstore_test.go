@@ -1,5 +1,5 @@
-// Package objectstore runs three nodes against a real S3-compatible server, and measures reads from
-// it. Use `make suite NAME=objects`.
+// Package objectstore runs nodes against a real S3-compatible server, or against your own bucket, and measures reads
+// from it. Use `make suite NAME=objects`.
 package objectstore
 
 import (
@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,6 +34,7 @@ import (
 var (
 	chorale = flag.String("chorale", "", "the `binary` under test")
 	server  = flag.String("versitygw", "", "the `binary` of the S3 server")
+	bucket  = flag.String("bucket", "", "use the bucket at this `URL` instead, with your own credentials")
 	history = flag.Int("history", 4096, "MiB of payloads to publish; the run needs 2.5 times as much disk space")
 	local   = flag.Int("local", 205, "MiB of history on each node, at least 128")
 	latency = flag.Duration("latency", 20*time.Millisecond, "added to each request to the store")
@@ -46,14 +46,12 @@ const (
 	payloadBytes = 1024
 	subtrees     = 100 // each has 10 topics and 1 % of the messages
 	minLocal     = 128 // MiB; whatever its limit, a node keeps up to eight segments that wait for their first merge
-	accessKey    = "TESTACCESSKEY"
-	secretKey    = "test-secret-key"
 )
 
 type run struct {
 	*testing.T
 	*procs.Cluster
-	proxy    *proxy
+	store
 	flags    []string // for the object store
 	dir      string   // of the nodes
 	local    int      // MiB on each node
@@ -75,36 +73,6 @@ func (r *run) until(what string, done func() bool) {
 	defer cancel()
 	if !wait.Until(ctx, 200*time.Millisecond, done) {
 		r.check(fmt.Errorf("timed out waiting until %s", what))
-	}
-}
-
-// startStore starts the S3 server and the proxy.
-func (r *run) startStore(dir string) {
-	ports, err := procs.FreePorts(1)
-	r.check(err)
-	r.check(os.Mkdir(filepath.Join(dir, "bucket"), 0o750))
-	cmd := exec.CommandContext(r.Context(), *server, "--quiet", "--keep-alive", "--access", accessKey, "--secret",
-		secretKey, "--port", ports[0], "posix", dir)
-	// The server shares the cores with the nodes. By default, it allocates 1 MiB for each request, and needs more
-	// CPU time than they do.
-	cmd.Env = append(os.Environ(), "VGW_POSIX_IO_BUFFER_SIZE=65536", "GOGC=400")
-	cmd.Stderr = os.Stderr
-	r.check(cmd.Start())
-	r.Cleanup(func() { _ = cmd.Wait() })
-	r.until("the S3 server listens", func() bool {
-		c, err := net.Dial("tcp", ports[0])
-		return err == nil && c.Close() == nil
-	})
-	front, err := net.Listen("tcp", "127.0.0.1:0")
-	r.check(err)
-	r.Cleanup(func() { front.Close() })
-	r.proxy = &proxy{server: ports[0], ranges: map[string][][2]int64{}}
-	go r.proxy.serve(front)
-	r.Setenv("AWS_ACCESS_KEY_ID", accessKey)
-	r.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
-	r.flags = []string{
-		"--object-store", "s3://bucket/history?region=us-east-1&endpoint=http://" + front.Addr().String(), "--local-history",
-		fmt.Sprint(r.local, "MiB"),
 	}
 }
 
@@ -213,7 +181,7 @@ func (r *run) settle(nodes ...*procs.Node) {
 	}
 	idle := 0
 	r.until("the store is idle", func() bool {
-		if requests, _, _ := r.proxy.take(); requests > 0 {
+		if requests, _, _ := r.take(); requests > 0 {
 			idle = 0
 		}
 		idle++
@@ -230,13 +198,14 @@ func summary(d []time.Duration) string {
 // restartIdle restarts a node, and gives it time to finish the work of its start.
 func (r *run) restartIdle(n *procs.Node) {
 	r.restart(n)
+	r.awaitIndexes(n)
 	<-time.After(time.Second)
-	r.proxy.take()
+	r.take()
 }
 
 // compare reads subtrees from a node that has all files and from one that has few. It reads only the messages that are
-// cold on the second node. A node has just started before its first read, so it has no index in memory and no
-// connection to the store.
+// cold on the second node. A node has just started before its first read, so it has no block in its caches, and no
+// index in memory.
 func (r *run) compare(all, few *procs.Node) {
 	var fromDisk, fromPageCache, fromStore, withIndexes, fromCache []time.Duration
 	s := r.status(few)
@@ -254,7 +223,7 @@ func (r *run) compare(all, few *procs.Node) {
 		}
 		r.restartIdle(few)
 		delivered := measure(&fromStore, few, i)
-		requests, fetched, _ := r.proxy.take()
+		requests, fetched, _ := r.take()
 		ratio := float64(fetched) / float64(delivered)
 		r.Logf("1 %% subtree: %d requests, %d bytes fetched for %d bytes of payloads: %.3f",
 			requests, fetched, delivered, ratio)
@@ -271,8 +240,8 @@ func (r *run) compare(all, few *procs.Node) {
 	r.Logf("then another subtree: %s", summary(withIndexes))
 }
 
-// crowd checks that 32 clients share their requests.
-func (r *run) crowd(few *procs.Node) {
+// shareRequests checks that 32 clients share their requests.
+func (r *run) shareRequests(few *procs.Node) {
 	r.restartIdle(few)
 	var clients sync.WaitGroup
 	begin := time.Now()
@@ -281,7 +250,7 @@ func (r *run) crowd(few *procs.Node) {
 		clients.Go(func() { r.read(c, 50) })
 	}
 	clients.Wait()
-	requests, fetched, repeated := r.proxy.take()
+	requests, fetched, repeated := r.take()
 	r.Logf("32 clients: %v, %d requests, %d bytes, %d repeated",
 		time.Since(begin).Round(time.Millisecond), requests, fetched, repeated)
 	if repeated > 0 {
@@ -289,21 +258,21 @@ func (r *run) crowd(few *procs.Node) {
 	}
 }
 
-// outage checks that a node says since when the store fails, and recovers.
+// outage checks that a node says since when the store fails, and that its reader continues afterwards.
 func (r *run) outage(n *procs.Node) {
+	if *bucket != "" {
+		return
+	}
+
 	r.proxy.down.Store(true)
-	ctx, cancel := context.WithTimeout(r.Context(), 15*time.Second)
-	defer cancel()
-	var failed error
-	for _, failed = range admin.New(r.dial(n)).Explain(ctx, client.SubscribeOptions{Filters: []string{"app/s60/**"}}) {
-	}
-	problems := r.status(n).ObjectStore.Problems
-	r.Logf("during an outage: %v; %q", failed, problems)
-	if len(problems) == 0 {
-		r.Error("the node reports no problem")
-	}
-	r.proxy.down.Store(false)
-	r.read(r.dial(n), 60)
+	var reader sync.WaitGroup
+	c := r.dial(n)
+	reader.Go(func() { r.read(c, 60) })
+	defer reader.Wait()
+	defer r.proxy.down.Store(false)
+
+	r.until("the node reports the outage", func() bool { return len(r.status(n).ObjectStore.Problems) > 0 })
+	r.Logf("during an outage: %q", r.status(n).ObjectStore.Problems)
 }
 
 func (r *run) join() *procs.Node {
@@ -325,7 +294,7 @@ func (r *run) join() *procs.Node {
 // checkNoCredentials takes a backup, and searches it and all files of the nodes for the
 // credentials. It skips data files.
 func (r *run) checkNoCredentials() {
-	r.check(r.command("backup", filepath.Join(r.dir, "backup"), "--leave-in", r.flags[1]))
+	r.check(r.command("backup", filepath.Join(r.dir, "backup"), "--leave-in", r.url))
 	r.check(r.command("objects", "--json"))
 	r.check(r.command("status", "--json"))
 	r.Stop()
@@ -350,7 +319,9 @@ func (r *run) checkNoCredentials() {
 }
 
 func hasCredentials(b []byte) bool {
-	return bytes.Contains(b, []byte(accessKey)) || bytes.Contains(b, []byte(secretKey))
+	return slices.ContainsFunc([]string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}, func(name string) bool {
+		return os.Getenv(name) != "" && bytes.Contains(b, []byte(os.Getenv(name)))
+	})
 }
 
 // command runs a command of chorale against the first node.
@@ -365,23 +336,45 @@ func (r *run) command(args ...string) error {
 	return nil
 }
 
-// start starts the S3 server and three nodes that don't use it yet. The sizes are in MiB.
-func start(t *testing.T, history, local int) *run {
-	if *server == "" {
+// newRun starts the S3 server, and prepares nodes with the given flags.
+func newRun(t *testing.T, nodes int, flags ...string) *run {
+	if *chorale == "" {
 		t.Skip("run make suite NAME=objects")
 	}
-	if local < minLocal {
-		t.Fatalf("-local is %d, want at least %d: a node can't keep less", local, minLocal)
-	}
-	r := &run{T: t, dir: t.TempDir(), messages: uint64(history) << 20 / payloadBytes, local: local}
+	r := &run{T: t, dir: t.TempDir()}
 	var err error
-	r.Cluster, err = procs.New(*chorale, r.dir, 3, "--tip-size", "4MiB", "--snapshot-size", "64MiB")
+	r.Cluster, err = procs.New(*chorale, r.dir, nodes, flags...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.startStore(t.TempDir())
+
+	if *bucket == "" {
+		r.startStore(t.TempDir())
+	} else {
+		r.useBucket()
+	}
 	t.Cleanup(r.Stop)
-	r.check(r.Start(t.Context()))
+	return r
+}
+
+// startWith starts the nodes with more flags, which nodes that join later don't get.
+func (r *run) startWith(flags ...string) {
+	for _, n := range r.Nodes {
+		n.Flags = append(n.Flags, flags...)
+	}
+	r.check(r.Start(r.Context()))
+}
+
+// start starts three nodes for a history of subtrees. They don't use the store yet. The sizes are in MiB.
+func start(t *testing.T, history, local int) *run {
+	if local < minLocal {
+		t.Fatalf("-local is %d, want at least %d: a node can't keep less", local, minLocal)
+	}
+	r := newRun(t, 3, "--tip-size", "4MiB", "--snapshot-size", "64MiB")
+	r.messages = uint64(history) << 20 / payloadBytes
+	r.local = local
+	r.flags = r.storeFlags(local)
+	r.startWith()
 	return r
 }
 
@@ -402,7 +395,7 @@ func TestObjectStore(t *testing.T) {
 	r.settle(r.Nodes[:2]...)
 	t.Logf("the old files had moved after %v", time.Since(begin).Round(time.Second))
 	r.compare(r.Nodes[2], r.Nodes[0])
-	r.crowd(r.Nodes[0])
+	r.shareRequests(r.Nodes[0])
 	r.outage(r.Nodes[0])
 	r.restart(r.Nodes[2], r.flags...)
 	r.settle(r.Nodes...)

@@ -13,15 +13,55 @@ import (
 	"time"
 )
 
-// proxy delays and counts the requests to the S3 server. It shares the cores with the nodes, so it must be cheap: it
-// leaves the responses to the kernel.
+// proxy delays, counts and fails the requests to the S3 server. It shares the cores with the nodes, so it must be
+// cheap: it leaves the responses to the kernel.
 type proxy struct {
 	server string // address
 	down   atomic.Bool
+	flaky  atomic.Bool // one request in failEvery fails
+
+	flakyRequests atomic.Int64
 
 	mu     sync.Mutex
 	ranges map[string][][2]int64 // first and last byte of each read, by object
 }
+
+const failEvery = 100
+
+// failures are the ways in which a single request fails. They take turns, and the connection is closed afterwards.
+var failures = []func(p *proxy, node net.Conn, r *http.Request){
+	(*proxy).breakOff,
+	func(_ *proxy, node net.Conn, _ *http.Request) { _, _ = io.Copy(io.Discard, node) }, // hangs until the node gives up
+	refusal(http.StatusServiceUnavailable, "SlowDown"),
+	refusal(http.StatusInternalServerError, "InternalError"),
+}
+
+// refusal returns a failure that answers with an error of S3.
+func refusal(status int, code string) func(*proxy, net.Conn, *http.Request) {
+	return func(_ *proxy, node net.Conn, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		fmt.Fprintf(node, "HTTP/1.1 %d %s\r\nConnection: close\r\n\r\n<Error><Code>%s</Code></Error>",
+			status, http.StatusText(status), code)
+	}
+}
+
+// breakOff passes a request on, but returns only the first half of the response.
+func (p *proxy) breakOff(node net.Conn, r *http.Request) {
+	server, err := net.Dial("tcp", p.server)
+	if err != nil {
+		return
+	}
+	defer server.Close()
+
+	r.Close = true // so that the response ends with the connection
+	if r.Write(server) == nil {
+		response, _ := io.ReadAll(server)
+		_, _ = node.Write(response[:len(response)/2])
+	}
+}
+
+// failed returns how many single requests have failed.
+func (p *proxy) failed() int64 { return p.flakyRequests.Load() / failEvery }
 
 // serve runs until the listener is closed.
 func (p *proxy) serve(l net.Listener) {
@@ -60,6 +100,13 @@ func (p *proxy) forward(node net.Conn) {
 			p.mu.Unlock()
 		}
 		<-time.After(*latency)
+
+		if p.flaky.Load() {
+			if n := p.flakyRequests.Add(1); n%failEvery == 0 {
+				failures[int(n/failEvery)%len(failures)](p, node, r)
+				return
+			}
+		}
 		err = r.Write(server)
 	}
 }
