@@ -3,6 +3,7 @@
 package cold
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,6 +44,8 @@ type Client struct {
 	lastRead time.Time            // when the store last answered a reader
 	down     *Failure             // nil unless the store is down; only the probe resets it
 	wanted   string               // the key that a reader asked for last; see probe
+	lastGood string               // the key that was last read successfully; see probe
+	refused  *Failure             // nil unless the store has refused a reader, and has served no request since
 	waiting  map[*request]Failure // the requests of jobs that are waiting for the store
 	bad      map[string]Failure   // lost or damaged objects, by key
 	stats    Stats
@@ -148,8 +151,8 @@ func (c *Client) Stats() Stats {
 	for r, f := range c.waiting {
 		report(r.what, f)
 	}
-	if c.down != nil {
-		s.Problem = fmt.Sprintf("can't read from the object store %v", c.down)
+	if f := cmp.Or(c.down, c.refused); f != nil {
+		s.Problem = fmt.Sprintf("can't read from the object store %v", f)
 	}
 	return s
 }
@@ -187,7 +190,14 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 	if err == io.EOF {
 		return fmt.Errorf("%w: it ends before byte %d", ErrDamaged, off+n)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastGood = key
+	return nil
 }
 
 // IsBad reports whether an error concerns one object, not the whole store.

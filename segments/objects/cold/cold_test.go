@@ -179,10 +179,6 @@ func TestStoreThatDeniesMissingKeys(t *testing.T) {
 		_ = read("lost")
 		store.down.Store(false)
 		time.Sleep(2 * maxPause)
-		if problem := c.Stats().Problem; !strings.Contains(problem, "access denied") {
-			t.Errorf("the problem is %q, want the latest answer", problem)
-		}
-		_ = read("key") // tells the client what to ask for
 		if err := read("key"); err != nil {
 			t.Errorf("a lost object blocks another one: %v", err)
 		}

@@ -58,8 +58,8 @@ type caller int
 const (
 	// A command gives up after downAfter. It is short work that an operator awaits, or that a loop does again anyway.
 	command caller = iota
-	// A reader gives up when the store is down. Only its failures can mean that, because a store may refuse other
-	// requests and still serve reads, for example if it is full.
+	// A reader gives up when the store is down, or refuses the read. Only a reader's failures can mean that the store is
+	// down, because a store may fail other requests and still serve reads, for example if it is full.
 	reader
 	// A job has work to lose, so it waits for objects.MaxOutage. It doesn't wait for a store that has refused the
 	// request, or that has never answered, because then the URL or the credentials are probably wrong.
@@ -213,6 +213,7 @@ func (c *Client) noteAnswer(who caller, took time.Duration) {
 	defer c.mu.Unlock()
 
 	c.reached = true
+	c.refused = nil
 	if who == reader || who == probe {
 		c.lastRead = time.Now()
 		average := cmp.Or(c.stats.Latency, took)
@@ -239,6 +240,12 @@ func (c *Client) noteFailure(r *request, err error) error {
 		return nil
 	case errors.Is(err, ErrDamaged): // it isn't the network that changes the bytes
 		return err
+	case objects.IsRefusal(err): // the store isn't down, and may well serve other objects
+		if r.caller != reader {
+			return err
+		}
+		c.refused = &Failure{Since: cmp.Or(c.refused, &failure).Since, Err: fmt.Errorf("%s: %w", r.what, err)}
+		return c.unreadable(c.refused)
 	case r.caller == reader:
 		if c.down == nil && min(failing, time.Since(c.lastRead)) >= downAfter {
 			c.down = &failure
@@ -248,8 +255,6 @@ func (c *Client) noteFailure(r *request, err error) error {
 			return c.unreadable(&failure)
 		}
 		return c.unreadable(c.down)
-	case objects.IsRefusal(err):
-		return err
 	case failing < downAfter:
 		return nil
 	case r.caller == job && c.reached && failing < objects.MaxOutage:
@@ -286,18 +291,23 @@ func (c *Client) checkDown(key string) error {
 
 // probe requests one byte of an object until the store answers, which ends the outage.
 //
-// It asks for the object that a reader wanted last, so it needs no other rights than reads do. A made-up key wouldn't
-// work: without the right to list, S3 answers "access denied" instead of "not found".
+// It alternates between the object that was last read successfully and the one that a reader wanted last. With only the
+// second, one object that always fails would keep the whole store down. A made-up key wouldn't do: without the right
+// to list, S3 answers "access denied" instead of "not found".
 func (c *Client) probe() {
+	attempts := 0 // guarded by c.mu
 	r := request{caller: probe, timeout: shortTimeout}
 	_, _ = do(c.life, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
 		c.mu.Lock()
-		key := c.wanted
+		keys := [2]string{cmp.Or(c.lastGood, c.wanted), c.wanted}
+		key := keys[attempts%len(keys)]
+		attempts++
 		c.mu.Unlock()
 
-		if err := c.get(ctx, key, 0, 1, progress); !IsBad(err) {
-			return nil, err
+		err := c.get(ctx, key, 0, 1, progress)
+		if answered := IsBad(err) || objects.IsRefusal(err); answered {
+			return nil, nil
 		}
-		return nil, nil
+		return nil, err
 	})
 }

@@ -32,12 +32,16 @@ type bucket struct {
 	data []byte
 
 	before   func(off, n int64) error // may delay or fail a Get
+	broken   error                    // the result of each Get of the key "broken"
 	gets     atomic.Int64
 	received atomic.Int64 // bytes
 }
 
 func (b *bucket) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
 	b.gets.Add(1)
+	if key == "broken" {
+		return nil, b.broken
+	}
 	if b.before != nil {
 		if err := b.before(off, n); err != nil {
 			return nil, err
@@ -165,6 +169,20 @@ func TestStoreThatAnswersOthersIsNotDown(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
+}
+
+func TestOneObjectDoesntKeepTheStoreDown(t *testing.T) {
+	for _, failure := range []error{objects.ErrRefused, errors.New("internal error")} {
+		withBucket(t, func(t *testing.T, b *bucket) {
+			b.broken = failure
+			if err := b.read(&object{b.c, "broken", b.meta}, 0); err == nil {
+				t.Fatalf("%v: the read has succeeded", failure)
+			}
+			synctest.Wait()
+			must.OK(t, b.read(b.object, 0))
+			must.Equal(t, b.c.Stats().Problem, "")
+		})
+	}
 }
 
 func TestSlowStoreGetsLongerTimeouts(t *testing.T) {
