@@ -71,7 +71,7 @@ type MissingError struct {
 	Meta     manifest.FileMeta
 	Position uint64
 	Cause    error // why the object store didn't supply the file, or nil
-	Outage   bool  // the cause is a failure of the store, not a lost or damaged object
+	Outage   bool  // the cause is a failure of the store, not a refusal or a lost or damaged object
 }
 
 // IsOutage reports whether a read has failed because the object store has.

@@ -15,6 +15,7 @@ import (
 	"chorale/segments/files"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
+	"chorale/segments/objects"
 )
 
 // This file lets a scan read an object like a local file. A "part" is a block or a piece of an index, with its
@@ -202,7 +203,8 @@ func (e partError) Error() string {
 func (partError) Unwrap() error { return ErrDamaged }
 
 func (o *object) missing(cause error) error {
-	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause, Outage: !IsBad(cause)}
+	needsOperator := IsBad(cause) || objects.IsRefusal(cause)
+	return &files.MissingError{Meta: o.meta, Position: o.meta.First, Cause: cause, Outage: !needsOperator}
 }
 
 // ReadParts implements files.Remote.

@@ -185,6 +185,21 @@ func TestOneObjectDoesntKeepTheStoreDown(t *testing.T) {
 	}
 }
 
+// TestRefusalIsNoOutage matters to a backup, which waits if a node reports an outage.
+func TestRefusalIsNoOutage(t *testing.T) {
+	withBucket(t, func(t *testing.T, b *bucket) {
+		b.before = func(_, _ int64) error { return objects.ErrRefused }
+		began := time.Now()
+		_, err := b.ReadAt(make([]byte, 1), 0)
+		if err == nil || files.IsOutage(err) || time.Since(began) > time.Second {
+			t.Fatalf("got %v after %v", err, time.Since(began))
+		}
+		if problem := b.c.Stats().Problem; !strings.Contains(problem, "refused") {
+			t.Errorf("the problem is %q", problem)
+		}
+	})
+}
+
 func TestSlowStoreGetsLongerTimeouts(t *testing.T) {
 	withBucket(t, func(t *testing.T, b *bucket) {
 		b.before = func(_, _ int64) error { time.Sleep(3 * time.Second); return nil }
