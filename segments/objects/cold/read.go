@@ -228,6 +228,9 @@ func (o *object) readParts(ctx context.Context, parts []format.Part, buf []byte)
 		switch l := loads[i]; {
 		case l == nil: // the cache has filled dst
 		case !wait.For(ctx, l.done):
+			if o.c.life.Err() == nil {
+				return o.missing(errors.New("the job that reads them was canceled"))
+			}
 			return o.missing(errors.New("the node is shutting down"))
 		case l.err != nil:
 			return l.err
