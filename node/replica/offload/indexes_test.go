@@ -278,6 +278,19 @@ func TestDamagedIndexFileIsReplaced(t *testing.T) {
 	})
 }
 
+func TestIndexFilesOutlastALackOfFileDescriptors(t *testing.T) {
+	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
+		n.makeCold(n.uploads)
+		n.run(n.CacheIndexes)
+		time.Sleep(time.Second)
+
+		n.must(n.cache.Fault("on open *.index fail EMFILE"))
+		n.read()
+		n.cache.ClearFaults()
+		must.Equal(t, n.indexed(), []int{0, 1, 2, 3, 4})
+	})
+}
+
 // TestErasureReachesTheIndexes replaces one file whose indexes are cached, and one whose indexes are being fetched.
 func TestErasureReachesTheIndexes(t *testing.T) {
 	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {

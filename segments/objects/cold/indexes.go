@@ -144,10 +144,14 @@ func writeUnsynced(fsys disk.FS, name string, b []byte) error {
 	return err
 }
 
-// getIndex reads a part at an offset of an index file into dst. If that fails, it deletes the file and returns false.
-// It opens the file each time, because there can be more index files than file descriptors.
+// getIndex reads a part at an offset of an index file into dst. If that fails, it returns false, and deletes a file
+// that is lost or damaged. It opens the file each time, because there can be more index files than file descriptors.
 func (c *cache) getIndex(file manifest.Hash, off int64, sum uint32, dst []byte) bool {
-	if f, err := c.fs.Open(indexPath(file)); err == nil {
+	f, err := c.fs.Open(indexPath(file))
+	if disk.IsShortage(err) { // a crowd can use up the file descriptors, just when it needs the indexes most
+		return false
+	}
+	if err == nil {
 		n, _ := f.ReadAt(dst, off)
 		_ = f.Close()
 		if n == len(dst) && message.Sum(dst) == sum {

@@ -138,6 +138,20 @@ func (o *object) start(parts []format.Part, slots chan struct{}) []*load {
 	return of
 }
 
+// startDespiteCache is like start for one part, but also fetches the part if it is cached.
+func (o *object) startDespiteCache(p format.Part) *load {
+	o.c.mu.Lock()
+	defer o.c.mu.Unlock()
+
+	l := o.c.loading[o.keyOf(p)]
+	if l == nil {
+		l = &load{parts: []format.Part{p}, bytes: p.Bytes, done: make(chan struct{})}
+		o.c.loading[o.keyOf(p)] = l
+		go o.run(l, o.c.slots)
+	}
+	return l
+}
+
 func (o *object) run(l *load, slots chan struct{}) {
 	var response []byte
 	response, l.err = o.fetchInSlot(slots, l.parts[0].Off, l.bytes, l.parts)
@@ -219,9 +233,12 @@ func (o *object) readParts(ctx context.Context, parts []format.Part, buf []byte)
 	for i, p := range parts {
 		dst := buf[:p.Bytes]
 		buf = buf[p.Bytes:]
-		for loads[i] == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
+		if loads[i] == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
 			for k, l := range o.start(parts[i:], o.c.slots) {
 				loads[i+k] = cmp.Or(loads[i+k], l)
+			}
+			if loads[i] == nil { // the cache still has the part, but can't open its file now
+				loads[i] = o.startDespiteCache(p)
 			}
 		}
 
