@@ -25,9 +25,20 @@ import (
 const (
 	// Index files take at most 1/indexShare of the cache.
 	indexShare = 2
+	// They also leave readAheadBytes to the slabs. Readers and merges request 32 MiB ahead, and those bytes must still be
+	// in the cache when they are needed. Only tests have a cache that is smaller than this.
+	readAheadBytes = 64 << 20
 	// maxIndexBytes limits one index file, because it is verified in memory.
 	maxIndexBytes = 64 << 20
 )
+
+// indexRoom returns how many bytes of a cache the index files may take.
+func indexRoom(cacheBytes int64) int64 {
+	if cacheBytes < readAheadBytes {
+		return cacheBytes / indexShare
+	}
+	return min(cacheBytes/indexShare, cacheBytes-readAheadBytes)
+}
 
 // span is a range of bytes in a data file. The zero value is empty.
 type span struct{ off, bytes int64 }
@@ -45,7 +56,7 @@ func indexPath(file manifest.Hash) string { return fmt.Sprintf("%s/%x.index", Ca
 // ChooseIndexes decides which of the cold files get an index file, and deletes all other index files. It returns the
 // chosen files that have none yet, which the caller should pass to CopyIndexes.
 func (c *Client) ChooseIndexes(newestFirst []manifest.FileMeta, b manifest.Bucket) (missing []manifest.FileMeta) {
-	room := c.cache.limit / indexShare
+	room := indexRoom(c.cache.limit)
 	tooLarge := min(room, maxIndexBytes) + 1
 
 	// After the first file that doesn't fit, room stays negative. If a smaller and older file could take the rest, its
