@@ -102,7 +102,8 @@ func (h *History) Evictable() (out []FileMeta) {
 func (h *History) ColdOrEvictable() (out []FileMeta) {
 	v := h.view.Load()
 	for i, m := range slices.Backward(v.manifest.Files) {
-		if m.Last < v.localFrom && v.remote[i] != nil {
+		// A new node also reads the files within its local history from the store, until it has copied them.
+		if v.remote[i] != nil && (v.files[i] == nil || m.Last < v.localFrom) {
 			out = append(out, m)
 		}
 	}

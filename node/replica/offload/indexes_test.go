@@ -197,6 +197,19 @@ func TestIndexesWaitUntilTheNodeIsReady(t *testing.T) {
 	})
 }
 
+func TestIndexesOfFilesThatAreNotCopiedYet(t *testing.T) {
+	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
+		// All files are within the local history, but the node lacks one.
+		n.must(n.log.InstallObjectEdit(segments.ObjectEdit{Add: n.uploads}))
+		n.log.Evict(n.files[3], n.uploads[3].Key)
+		n.build()
+
+		n.run(n.CacheIndexes)
+		time.Sleep(time.Second)
+		must.Equal(t, n.indexed(), []int{3})
+	})
+}
+
 // TestSmallCacheKeepsTheNewestIndexes reads far more than the cache holds.
 func TestSmallCacheKeepsTheNewestIndexes(t *testing.T) {
 	var cacheBytes int64
