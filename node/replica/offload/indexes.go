@@ -3,6 +3,7 @@ package offload
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"chorale/internal/wait"
@@ -21,6 +22,20 @@ type attempts struct {
 	next  time.Time
 }
 
+// choice is the result of cold.Client.ChooseIndexes. That decodes the footer of every cold file, so it isn't repeated
+// without a reason.
+type choice struct {
+	files         []segments.FileMeta
+	complete      bool  // all chosen files had an index file
+	uncachedBytes int64 // rises if the cache deletes a damaged index file
+}
+
+// stillHolds reports whether a new choice would find nothing to do.
+func (c choice) stillHolds(files []segments.FileMeta, uncachedBytes int64) bool {
+	sameFile := func(a, b segments.FileMeta) bool { return a.Hash == b.Hash }
+	return c.complete && c.uncachedBytes == uncachedBytes && slices.EqualFunc(c.files, files, sameFile)
+}
+
 // CacheIndexes runs until ctx ends. It copies the indexes of the newest cold files into the cache, so that a reader
 // needs the object store only for its blocks; see segments/objects/cold/indexes.go.
 //
@@ -33,10 +48,17 @@ func (ol *Offloader) CacheIndexes(ctx context.Context) error {
 	}
 
 	tried := map[segments.Hash]attempts{}
+	var last choice
 	ol.repeat(ctx, "cache the indexes", func() (bool, error) {
 		files := s.History.ColdOrEvictable()
+		uncached := s.Client.Stats().UncachedIndexes
+		if last.stillHolds(files, uncached) {
+			return false, nil
+		}
+
 		bucket := s.History.Manifest().Bucket
 		missing := s.Client.ChooseIndexes(files, bucket)
+		last = choice{files: files, complete: len(missing) == 0, uncachedBytes: uncached}
 		maps.DeleteFunc(tried, func(file segments.Hash, _ attempts) bool { return bucket.Objects[file].Key == "" })
 
 		// The network first belongs to the files that the node needs to become ready.
