@@ -111,15 +111,11 @@ func (r *run) take() (requests, bytes, repeated int64) {
 // awaitIndexes waits until a node has cached the indexes of all its cold files.
 func (r *run) awaitIndexes(n *procs.Node) {
 	r.until(n.Name+" has cached the indexes", func() bool {
-		// The metric is also 0 before the node has looked at its files, so ask for the size of the cache first.
-		s := r.status(n).GetObjectStore()
-		hasBegun := s.GetColdBytes() == 0 || s.GetCacheBytes() > 0
-
 		response, err := http.Get("http://" + n.HTTP + "/metrics")
 		r.check(err)
 		defer response.Body.Close()
 		metrics, err := io.ReadAll(response.Body)
 		r.check(err)
-		return hasBegun && strings.Contains(string(metrics), "\nchorale_object_store_uncached_index_bytes 0\n")
+		return strings.Contains(string(metrics), "\nchorale_object_store_uncached_index_bytes 0\n")
 	})
 }

@@ -258,7 +258,11 @@ func (ol *Offloader) Status() (s Status) {
 		return s
 	}
 
+	chosen := ol.indexesChosen.Load()
 	s.Stats = c.Stats()
+	if !chosen { // 0 would tell an operator that a new node has all indexes already
+		s.UncachedIndexes = cold.IndexBytes(ol.o.History.ColdOrEvictable(), m.Bucket)
+	}
 	s.URL = c.String()
 	s.Objects = len(m.Bucket.Objects)
 	cluster := ol.o.Cluster()

@@ -160,9 +160,10 @@ func TestEvictionKeepsTheIndexes(t *testing.T) {
 func TestNewNodeFetchesTheNewestIndexesFirst(t *testing.T) {
 	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
 		n.makeCold(n.uploads)
+		atStart := n.Status().UncachedIndexes
 		n.run(n.CacheIndexes)
 		synctest.Wait()
-		if n.Status().UncachedIndexes == 0 {
+		if atStart == 0 || n.Status().UncachedIndexes != atStart {
 			t.Error("the node reports no uncached indexes before it has fetched them")
 		}
 

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/disk"
@@ -50,6 +51,8 @@ type Options struct {
 // Offloader does one node's work on the object store. It is safe for concurrent use.
 type Offloader struct {
 	o Options
+
+	indexesChosen atomic.Bool // CacheIndexes has told the client which files are cold
 
 	mu       sync.Mutex              // guards problems
 	problems map[string]cold.Failure // by task

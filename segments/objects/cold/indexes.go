@@ -53,6 +53,16 @@ func indexSpan(f *format.File) span {
 
 func indexPath(file manifest.Hash) string { return fmt.Sprintf("%s/%x.index", CacheDir, file[:]) }
 
+// IndexBytes returns the size of the indexes of the given files.
+func IndexBytes(of []manifest.FileMeta, b manifest.Bucket) (bytes int64) {
+	for _, meta := range of {
+		if f, err := b.Objects[meta.Hash].Open(meta); err == nil {
+			bytes += indexSpan(f).bytes
+		}
+	}
+	return bytes
+}
+
 // ChooseIndexes decides which of the cold files get an index file, and deletes all other index files. It returns the
 // chosen files that have none yet, which the caller should pass to CopyIndexes.
 func (c *Client) ChooseIndexes(newestFirst []manifest.FileMeta, b manifest.Bucket) (missing []manifest.FileMeta) {
