@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"chorale/internal/wait"
 	"chorale/node/status/failure"
 	"chorale/segments"
 	"chorale/segments/manifest"
@@ -167,22 +166,6 @@ func (ol *Offloader) unlessReplaced(f segments.FileMeta, err error) error {
 	return err
 }
 
-// whileListed returns a context that also ends when a file leaves the manifest. A transfer can wait for the store for
-// minutes. It must not keep a replaced file on the disk for that long, or write the object of an erased one afterwards.
-func (ol *Offloader) whileListed(ctx context.Context, f segments.FileMeta) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	go func() {
-		defer cancel()
-		for {
-			changed := ol.o.History.Changed()
-			if ol.o.History.Manifest().Index(f) < 0 || !wait.For(ctx, changed) {
-				return
-			}
-		}
-	}()
-	return ctx, cancel
-}
-
 // upload writes a file to the store and verifies the object. If the local file is damaged, it gets repaired.
 func (ol *Offloader) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
 	source, _, err := ol.o.History.OpenFile(f.Hash)
@@ -191,9 +174,11 @@ func (ol *Offloader) upload(ctx context.Context, f segments.FileMeta, key string
 	}
 	defer source.Close()
 
-	ctx, cancel := ol.whileListed(ctx, f)
-	defer cancel()
-	o, err := ol.o.Client.Upload(ctx, key, f, source)
+	// An upload can wait for the store for minutes, and must not keep a replaced file on the disk for that long. But it
+	// must keep the file while a request runs. An erasure waits for the file to go, and then lists the store. It would
+	// miss an object that appears later.
+	listed := func() bool { return ol.o.History.Manifest().Index(f) >= 0 }
+	o, err := ol.o.Client.UploadWhile(ctx, listed, key, f, source)
 	if errors.Is(err, cold.ErrBadSource) {
 		_ = ol.o.VerifyFile(ctx, f) // gets the file replaced; err already reports the damage
 	}

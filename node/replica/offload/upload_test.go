@@ -1,13 +1,17 @@
 package offload
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/node/status/failure"
 	"chorale/segments"
 	"chorale/segments/objects"
@@ -84,8 +88,36 @@ func TestWaitingUploadEndsWithItsFile(t *testing.T) {
 		store.Set(faulty.Unreachable)
 		began := time.Now()
 		time.AfterFunc(time.Minute, func() { w.compact(w.files[2:4]) })
-		if _, err := ol.upload(t.Context(), w.files[2], "second"); err == nil || time.Since(began) != time.Minute {
+		if _, err := ol.upload(t.Context(), w.files[2], "second"); err == nil || time.Since(began) > 2*time.Minute {
 			t.Errorf("got %v after %v", err, time.Since(began))
 		}
+	})
+}
+
+// lateStore creates an object some seconds after it has received the bytes, even if the caller has given up.
+type lateStore struct{ objects.Store }
+
+func (s lateStore) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+	b, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	time.Sleep(5 * time.Second)
+	return s.Store.Put(context.WithoutCancel(ctx), key, bytes.NewReader(b), size)
+}
+
+// TestNoObjectAppearsAfterItsUpload matters to an erasure, which lists the store once the upload has released its file.
+func TestNoObjectAppearsAfterItsUpload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFixture(t, nil)
+		store := lateStore{objects.Dir{FS: disk.NewMem(2)}}
+		client := cold.Uncached(store)
+		defer client.Close()
+
+		time.AfterFunc(time.Second, func() { w.compact(w.files[2:4]) })
+		_, _ = w.offloader(client).upload(t.Context(), w.files[2], "key")
+		listed := must.Get(store.List(t.Context(), "."))
+		time.Sleep(time.Minute)
+		must.Equal(t, len(must.Get(store.List(t.Context(), "."))), len(listed))
 	})
 }

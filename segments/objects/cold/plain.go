@@ -44,10 +44,11 @@ func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size i
 	}
 
 	f := manifest.FileMeta{Bytes: size, Hash: manifest.Hash(sum.Sum(nil))}
-	if err := c.upload(ctx, c.caller, key, f, source); err != nil {
+	r := request{caller: c.caller}
+	if err := c.upload(ctx, r, key, f, source); err != nil {
 		return err
 	}
-	return c.download(ctx, c.caller, key, f, io.Discard)
+	return c.download(ctx, r, key, f, io.Discard)
 }
 
 // Delete deletes an object.

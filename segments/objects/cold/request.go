@@ -77,6 +77,8 @@ type request struct {
 	resumes bool
 	// check, if not nil, is called before each attempt. Its error ends the request.
 	check func() error
+	// wanted, if not nil, is called before a failed attempt is repeated. False ends the request.
+	wanted func() bool
 
 	// Only do uses these fields.
 	failures int       // in a row
@@ -126,6 +128,9 @@ func do[T any](ctx context.Context, c *Client, r request, try attemptFunc[T]) (n
 		pause := doubled(minPause, r.failures-1, maxPause)
 		if !wait.Sleep(ctx, pause/2+rand.N(pause/2)) {
 			return none, context.Cause(ctx)
+		}
+		if r.wanted != nil && !r.wanted() {
+			return none, err
 		}
 	}
 }

@@ -41,15 +41,23 @@ func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) er
 
 // Copy is like Verify, but also writes the bytes to w before they are verified. w may fail only if ctx has ended.
 func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io.Writer) error {
-	if err := c.download(ctx, job, key, f, w); err != nil {
+	return c.copy(ctx, request{caller: job}, key, f, w)
+}
+
+// copy is like download, but also removes the mark of a bad object.
+func (c *Client) copy(ctx context.Context, r request, key string, f manifest.FileMeta, w io.Writer) error {
+	if err := c.download(ctx, r, key, f, w); err != nil {
 		return err
 	}
 	return c.noteRead(key, 0, f.Bytes, nil)
 }
 
-// download copies a whole object to w, and then checks its hash.
-func (c *Client) download(ctx context.Context, who caller, key string, f manifest.FileMeta, w io.Writer) error {
-	r := request{what: "verify " + key, caller: who, timeout: c.readTimeout(), resumes: true}
+// download copies a whole object to w, and then checks its hash. r says how long to keep trying.
+func (c *Client) download(ctx context.Context, r request, key string, f manifest.FileMeta, w io.Writer) error {
+	r.what = "verify " + key
+	r.timeout = c.readTimeout()
+	r.resumes = true
+
 	sum := files.NewDigest()
 	to := &sink{w: io.MultiWriter(sum, w)}
 	defer to.offset() // waits for the Write of an attempt that was overdue
@@ -113,7 +121,16 @@ func (f writerFunc) Write(b []byte) (int, error) { return f(b) }
 func (c *Client) Upload(
 	ctx context.Context, key string, f manifest.FileMeta, source io.ReaderAt,
 ) (manifest.Object, error) {
-	if err := c.upload(ctx, job, key, f, source); err != nil {
+	return c.UploadWhile(ctx, nil, key, f, source)
+}
+
+// UploadWhile is like Upload, but repeats a failed request only while wanted returns true. Unlike the end of ctx, that
+// never abandons a running request, which could then create the object after UploadWhile has returned.
+func (c *Client) UploadWhile(
+	ctx context.Context, wanted func() bool, key string, f manifest.FileMeta, source io.ReaderAt,
+) (manifest.Object, error) {
+	r := request{caller: job, wanted: wanted}
+	if err := c.upload(ctx, r, key, f, source); err != nil {
 		return manifest.Object{}, err
 	}
 
@@ -121,13 +138,14 @@ func (c *Client) Upload(
 	if n, err := source.ReadAt(footer, f.Bytes-format.FooterBytes); n < len(footer) {
 		return manifest.Object{}, fmt.Errorf("upload %s: %w", key, err)
 	}
-	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
+	return manifest.Object{Key: key, Footer: footer}, c.copy(ctx, r, key, f, io.Discard)
 }
 
-// upload writes an object, unless the source has the wrong hash.
-func (c *Client) upload(ctx context.Context, who caller, key string, f manifest.FileMeta, source io.ReaderAt) error {
-	timeout := putTimeout + time.Duration(min(f.Bytes, bufferedBytes)/minPutRate)*time.Second
-	r := request{what: "upload " + key, caller: who, timeout: timeout, check: c.mayChange}
+// upload writes an object, unless the source has the wrong hash. r says how long to keep trying.
+func (c *Client) upload(ctx context.Context, r request, key string, f manifest.FileMeta, source io.ReaderAt) error {
+	r.what = "upload " + key
+	r.timeout = putTimeout + time.Duration(min(f.Bytes, bufferedBytes)/minPutRate)*time.Second
+	r.check = c.mayChange
 
 	var err error
 	if store, ok := c.store.(objects.Multipart); ok && store.PartBytes(f.Bytes) < f.Bytes {
