@@ -158,6 +158,41 @@ func TestJobWaitsForTheStore(t *testing.T) {
 	}
 }
 
+// TestFinishedJobStopsWaitingForTheStore has one node that can't reach the store, while the others complete a job.
+func TestFinishedJobStopsWaitingForTheStore(t *testing.T) {
+	inBubble(t, 3, tiering, func(c *cluster) {
+		store := newBucket()
+		c.traffic(c.leader(), 4)
+		c.useStore(store)
+		c.evicted(c.nodes...)
+
+		cutOff := c.nodes[(slices.Index(c.nodes, c.leader())+1)%len(c.nodes)]
+		unreachable := &faulty.Store{Store: store.Store}
+		cutOff.restartWith(unreachable, cutOff.settings.LocalHistory)
+		pass(time.Minute) // a job waits only for a store that has answered before
+		unreachable.Set(faulty.Unreachable)
+
+		leader := c.leader().replica
+		store.Set(faulty.Slow)                              // so the job is still active when the last node begins it
+		job := segments.Job{Cuts: []string{"part0/topic3"}} // so the outputs differ from the inputs
+		for _, f := range leader.history.Manifest().Ranges()[0].Files {
+			job.Inputs = append(job.Inputs, f.Hash)
+		}
+		if result, err := leader.raft.Commit(context.Background(), raftfsm.Encode(job)); err != nil || result.Err != nil {
+			t.Fatal(err, result.Err)
+		}
+		pass(time.Minute)
+
+		output := cutOff.replica.history.Manifest().Files[0]
+		if slices.Contains(job.Inputs, output.Hash) {
+			t.Fatal("the other nodes haven't completed the job")
+		}
+		if cutOff.replica.builds.IsBuilding(output) {
+			t.Error("the node is still waiting for the store")
+		}
+	})
+}
+
 // TestStoreFaults checks for each fault that no node deletes a file that the store can't supply, that nothing wrong is
 // served, and that the cluster catches up afterwards.
 func TestStoreFaults(t *testing.T) {

@@ -276,6 +276,7 @@ func (r *Replica) createDuties() {
 		Builds:         r.builds,
 		Admission:      r.env.Admission,
 		Rate:           s.CompactRate,
+		StoreFails:     func() bool { return r.cold != nil && r.cold.Stats().Problem != "" },
 		MayDeleteFiles: r.mayDeleteFiles.Done(),
 		CaughtUp:       r.caughtUp.Done(),
 		Log:            r.log,

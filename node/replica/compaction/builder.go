@@ -55,7 +55,9 @@ type Builder struct {
 	Admission *admission.Queue
 	// MayDeleteFiles is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
 	MayDeleteFiles, CaughtUp <-chan struct{}
-	Log                      hclog.Logger
+	// StoreFails reports whether this node has a problem with its object store.
+	StoreFails func() bool
+	Log        hclog.Logger
 
 	throttle *compactor.Throttle
 }
@@ -147,10 +149,19 @@ func (b *Builder) build(ctx context.Context, x *build) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	over := make(chan struct{})
+	needsStore := b.lacksAnInput(x)
 	go func() {
-		defer close(over)
 		if AwaitEnd(ctx, b.State, x.job.Index) && !b.hasStores(x) {
 			cancel()
+		}
+		close(over)
+
+		// Repair doesn't fetch a file that is being built. So a node that alone can't reach the object store would lack
+		// the stores for as long as the build waits, although the other nodes have them.
+		for needsStore && wait.Sleep(ctx, repairRetry) {
+			if b.StoreFails() {
+				cancel()
+			}
 		}
 	}()
 
@@ -190,6 +201,16 @@ func AwaitEnd(ctx context.Context, state *raftfsm.FSM, job uint64) bool {
 		}
 	}
 	return true
+}
+
+// lacksAnInput reports whether an input of a build isn't on this node's disk.
+func (b *Builder) lacksAnInput(x *build) bool {
+	for _, f := range b.History.Files() {
+		if !f.Here && slices.Contains(x.job.Inputs, f.Hash) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasStores reports whether the manifest has an output of a build. When its job is over, that tells whether it was
