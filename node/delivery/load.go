@@ -15,6 +15,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
@@ -130,6 +131,7 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 	}
 
 	out := &api.LoadResponse{Stale: stale}
+	storeDeadline := time.Now().Add(quota.LongWait)
 	for {
 		version := n.Replica.State().LastSeqOf(q.name)
 		if version <= q.after {
@@ -137,7 +139,7 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 			return out, c.CheckValid()
 		}
 
-		out.Messages, err = admitted.readPage(ctx, q, version)
+		out.Messages, err = admitted.readPage(ctx, q, version, storeDeadline)
 		if errors.Is(err, subscription.ErrTrimmed) {
 			continue // read what is left
 		}
@@ -152,7 +154,9 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 }
 
 // readPage returns one or more consecutive messages of a topic, up to the seq last at most.
-func (a *AdmittedRead) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
+func (a *AdmittedRead) readPage(
+	ctx context.Context, q topicRequest, last uint64, storeDeadline time.Time,
+) (page []*api.Delivery, err error) {
 	// The read begins before all recoveries, like a subscription that opens. Most end within their first permit.
 	task := a.newTask(admission.Start)
 	if crowded := a.node.topicReads.Load() > int64(fewTopicReads*runtime.GOMAXPROCS(0)); !crowded {
@@ -174,7 +178,7 @@ func (a *AdmittedRead) readPage(ctx context.Context, q topicRequest, last uint64
 	if q.onlyLast {
 		q.after = last - 1
 	}
-	reader, err := a.node.Replica.Stream().ReadTopic(q.name, q.after, last, owner)
+	reader, err := a.node.Replica.Stream().ReadTopic(q.name, q.after, last, owner, storeDeadline)
 	if err != nil {
 		return nil, err
 	}

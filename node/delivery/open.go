@@ -9,6 +9,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/monitor"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
@@ -163,6 +164,7 @@ func (n *Node) Open(
 		HistoryEnd:    at.HistorySeq,
 		Epoch:         at.Epoch,
 		Owner:         owner,
+		StoreDeadline: time.Now().Add(quota.LongWait),
 		AdmitSearch:   func() (func(int64), error) { return admitted.Search(ctx) },
 	}
 	if group := q.Slot.GetGroup(); group != "" {

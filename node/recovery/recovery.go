@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"chorale/internal/message"
@@ -32,13 +33,15 @@ type Source struct {
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, endSeq uint64, ok bool)
 	// Owner says how the cursors share the node with others when they read files.
 	Owner segments.Owner
-	// MaxStoreWait, unless it is 0, limits each wait of Next for the object store. It is for a caller that can't send
-	// keep-alives. Next then fails with ErrSlowStore.
-	MaxStoreWait time.Duration
+	// StoreDeadline, unless it is zero, is when Next stops waiting for the object store, and fails with ErrSlowStore. It
+	// is for a caller that can't send keep-alives. A limit for each wait wouldn't do, because one call can need many.
+	StoreDeadline time.Time
+	// StoreURL names the object store in errors.
+	StoreURL string
 }
 
 // ErrSlowStore means that the caller should try again. What the object store has sent so far is then in the cache.
-var ErrSlowStore = errors.New("the object store is slow, or too many reads are waiting for it: try again")
+var ErrSlowStore = errors.New("the object store is slow, or too many reads are waiting for it")
 
 // yield is called between the steps of long work. After an error, the work must stop.
 func (s *Source) yield() error {
@@ -121,7 +124,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 
 func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if c.sharedReader == nil {
-		if err := c.awaitWithinLimit(ctx); err != nil {
+		if err := c.AwaitReadyInTime(ctx); err != nil {
 			return dst, message.Progress{Scanned: c.pos}, err
 		}
 	}
@@ -173,16 +176,16 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 // Waiting reports whether the cursor's next read of files must wait for memory or for the object store.
 func (c *Cursor) Waiting() bool { return c.history != nil && c.history.Waiting() }
 
-// awaitWithinLimit is AwaitReady with Source.MaxStoreWait.
-func (c *Cursor) awaitWithinLimit(ctx context.Context) error {
-	if c.source.MaxStoreWait == 0 || c.history == nil || !c.history.WaitingForStore() {
+// AwaitReadyInTime is like AwaitReady, but waits for the object store only until Source.StoreDeadline.
+func (c *Cursor) AwaitReadyInTime(ctx context.Context) error {
+	if c.source.StoreDeadline.IsZero() || c.history == nil || !c.history.WaitingForStore() {
 		return c.AwaitReady(ctx)
 	}
 
-	limited, cancel := context.WithTimeout(ctx, c.source.MaxStoreWait)
+	limited, cancel := context.WithDeadline(ctx, c.source.StoreDeadline)
 	defer cancel()
 	if c.AwaitReady(limited) != nil {
-		return cmp.Or(ctx.Err(), ErrSlowStore)
+		return cmp.Or(ctx.Err(), fmt.Errorf("can't read from %s in time: %w: try again", c.source.StoreURL, ErrSlowStore))
 	}
 	return nil
 }

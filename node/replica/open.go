@@ -236,6 +236,9 @@ func (r *Replica) createState() {
 	r.mayBeCopy = r.raft.Passive()
 
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
+	if r.cold != nil {
+		source.StoreURL = r.cold.String()
+	}
 	sharedScans := &recovery.SharedScans{Now: time.Now, After: time.After}
 	r.stream = subscription.NewStream(r, fsm, source, sharedScans, r.clock.Now, r.files.ReportMissing)
 	r.catalog = &Catalog{fsm: fsm, topics: r.topics, tip: r.tip, history: r.history}

@@ -127,7 +127,8 @@ func TestSilentReadsAreToldToComeBack(t *testing.T) {
 			store.Set(faulty.Hanging)
 			began := time.Now()
 			err := read(r)
-			if kindOf(err) != Exhausted || !strings.Contains(err.Error(), "object store") || time.Since(began) > quota.LongWait {
+			toldToComeBack := kindOf(err) == Exhausted && strings.Contains(err.Error(), "file:///bucket")
+			if !toldToComeBack || time.Since(began) > quota.LongWait {
 				t.Errorf("%s: got %v after %v", name, err, time.Since(began))
 			}
 
@@ -138,4 +139,22 @@ func TestSilentReadsAreToldToComeBack(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestSilentReadHasOneDeadline has a search that waits for the store several times, each for less than the limit.
+func TestSilentReadHasOneDeadline(t *testing.T) {
+	withColdTopics(t, func(r *rig, store *slowStore) {
+		// The node first learns that the store is slow, and so doesn't repeat the longer requests below.
+		store.delay.Store(int64(1900 * time.Millisecond))
+		_, _ = Load.Do(r.t.Context(), r.root, &api.LoadRequest{Topic: "other"})
+		store.delay.Store(int64(quota.LongWait * 3 / 5))
+
+		last := &api.SubscribeRequest_FromLast{FromLast: coldMessages}
+		q := &api.SubscribeRequest{Filters: []string{"cold/*"}, Start: last, UntilTip: true}
+
+		began := time.Now()
+		if _, err := r.drain(q); kindOf(err) != Exhausted || time.Since(began) > quota.LongWait {
+			t.Errorf("got %v after %v", err, time.Since(began))
+		}
+	})
 }

@@ -33,7 +33,7 @@ func (st *Stream) startOfLast(ctx context.Context, q Request, filters *topic.Fil
 	if err != nil {
 		return 0, err
 	}
-	after, examined, err := st.silentSourceFor(q.Owner).FindLast(ctx, filters, q.Last, end)
+	after, examined, err := st.silentSourceFor(q.Owner, q.StoreDeadline).FindLast(ctx, filters, q.Last, end)
 	done(examined)
 	// reportMissing tells repair of a file that this node lacks.
 	return after, st.reportMissing(err)

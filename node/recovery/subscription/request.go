@@ -45,6 +45,8 @@ type Request struct {
 	FindLive bool
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
+	// StoreDeadline, unless it is zero, is when the search for Last stops waiting for the object store.
+	StoreDeadline time.Time
 
 	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set.
 	// After the search, Subscribe calls done with the number of bytes that it has examined.

@@ -7,9 +7,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/internal/topic"
-	"chorale/node/admission/quota"
 	"chorale/node/recovery"
 	"chorale/node/status"
 	"chorale/node/status/failure"
@@ -68,10 +68,10 @@ func (st *Stream) sourceFor(o segments.Owner) recovery.Source {
 }
 
 // silentSourceFor is like sourceFor, for a read whose client hears nothing until it has ended. If the object store is
-// slow, the client is told to try again before it would take the node for dead.
-func (st *Stream) silentSourceFor(o segments.Owner) recovery.Source {
+// slow, the client is told at the deadline to try again, before it would take the node for dead.
+func (st *Stream) silentSourceFor(o segments.Owner, storeDeadline time.Time) recovery.Source {
 	s := st.sourceFor(o)
-	s.MaxStoreWait = quota.LongWait
+	s.StoreDeadline = storeDeadline
 	return s
 }
 

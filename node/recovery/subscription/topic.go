@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -40,14 +41,16 @@ func (st *Stream) Sync(ctx context.Context, allowStale bool) (stale bool, err er
 }
 
 // ReadTopic returns a reader of a topic's messages in (after, last]. last must be the seq of one of them. The caller
-// must close the reader.
-func (st *Stream) ReadTopic(name string, after, last uint64, o segments.Owner) (*TopicReader, error) {
+// must close the reader. It waits for the object store only until storeDeadline.
+func (st *Stream) ReadTopic(
+	name string, after, last uint64, o segments.Owner, storeDeadline time.Time,
+) (*TopicReader, error) {
 	filters, err := topic.ParseFilters(name)
 	if err != nil {
 		return nil, err
 	}
 
-	cursor := recovery.NewCursor(st.silentSourceFor(o), filters, after)
+	cursor := recovery.NewCursor(st.silentSourceFor(o, storeDeadline), filters, after)
 	cursor.EndAt(last)
 	return &TopicReader{stream: st, name: name, cursor: cursor, after: after, last: last}, nil
 }
