@@ -169,10 +169,8 @@ func (a *AdmittedRead) readPage(
 
 	// Reserve only now. While this read waited, an earlier one may have found that the responses are large.
 	call := budget.From(ctx)
-	if !call.TryReserve() {
-		if err := call.Reserve(ctx); err != nil {
-			return nil, err
-		}
+	if err := reserve(ctx, call); err != nil {
+		return nil, err
 	}
 
 	if q.onlyLast {
@@ -192,7 +190,7 @@ func (a *AdmittedRead) readPage(
 	}()
 
 	for began := time.Now(); ; {
-		records, err := reader.Next(ctx, (*buffer)[:0], crowdBatchBytes)
+		records, err := nextRecords(ctx, reader, (*buffer)[:0])
 		if errors.Is(err, recovery.ErrSlowStore) && len(page) > 0 {
 			return page, nil
 		} else if err != nil {
@@ -227,4 +225,28 @@ func (a *AdmittedRead) readPage(
 			return nil, err
 		}
 	}
+}
+
+// nextRecords is like reader.Next, but gives up the call's reservation while the reader waits. Otherwise loads that
+// wait for the object store could use up the tenant's share, and stop its other responses.
+func nextRecords(ctx context.Context, reader *subscription.TopicReader, dst []byte) ([]byte, error) {
+	if reader.Waiting() {
+		call := budget.From(ctx)
+		call.Unreserve()
+		if err := reader.Wait(ctx); err != nil {
+			return nil, err
+		}
+		if err := reserve(ctx, call); err != nil {
+			return nil, err
+		}
+	}
+	return reader.Next(ctx, dst, crowdBatchBytes)
+}
+
+// reserve waits until a call may produce a response.
+func reserve(ctx context.Context, call *budget.Call) error {
+	if call.TryReserve() {
+		return nil
+	}
+	return call.Reserve(ctx)
 }

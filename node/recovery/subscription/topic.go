@@ -79,6 +79,12 @@ func (r *TopicReader) Next(ctx context.Context, dst []byte, limit int) ([]byte, 
 	return dst, nil
 }
 
+// Waiting reports whether Next must wait for memory or for the object store.
+func (r *TopicReader) Waiting() bool { return r.cursor.Waiting() }
+
+// Wait blocks while Waiting is true. Errors are recovery.ErrSlowStore and that of ctx.
+func (r *TopicReader) Wait(ctx context.Context) error { return r.cursor.AwaitReadyInTime(ctx) }
+
 // verify checks that a record is intact, and follows the one before.
 func (r *TopicReader) verify(record message.Record) error {
 	if err := record.Check(); err != nil {
