@@ -108,7 +108,7 @@ case $name in
     export OPTIONAL=yes
     failed=
     timed objects -run 'TestObjectStore|TestCrowdDuringFailures' -history 256 -local 128 -rounds 1 \
-      -kept 16 -clients 300 -outage 3s || failed=' objects'
+      -kept 16 -clients 300 -outage 10s || failed=' objects'
     # planted waits most of the time, so it runs beside the others.
     if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
     for suite in alerts 'console -topics 20000' interop; do

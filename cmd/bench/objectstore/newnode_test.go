@@ -305,14 +305,20 @@ func TestCrowdDuringFailures(t *testing.T) {
 	c := newCrowd(n, stream, 1, last-safe*3/4, last)
 	c.start(ctx, 0, *clients/2)
 	r.until("the crowd reads from the store", func() bool { return r.status(n).ObjectStore.FetchedBytes > 0 })
-	r.proxy.down.Store(true)
-	c.start(ctx, *clients/2, *clients)
-	<-time.After(*downFor)
-	r.proxy.down.Store(false)
-	back := time.Now()
-	r.check(c.Wait())
-	r.Logf("%d clients have their %d messages %.1f s after the outage, and waited %d times. %d single requests failed",
-		*clients, c.received.Load(), time.Since(back).Seconds(), c.waits.Load(), r.proxy.failed())
+	if *bucket != "" { // the suite can't make it fail
+		c.start(ctx, *clients/2, *clients)
+		r.check(c.Wait())
+		r.Logf("%d clients have their %d messages, and waited %d times", *clients, c.received.Load(), c.waits.Load())
+	} else {
+		r.proxy.down.Store(true)
+		c.start(ctx, *clients/2, *clients)
+		<-time.After(*downFor)
+		r.proxy.down.Store(false)
+		back := time.Now()
+		r.check(c.Wait())
+		r.Logf("%d clients have their %d messages %.1f s after the outage, and waited %d times. %d single requests failed",
+			*clients, c.received.Load(), time.Since(back).Seconds(), c.waits.Load(), r.proxy.failed())
+	}
 
 	endStream()
 	r.check(steady.Wait())

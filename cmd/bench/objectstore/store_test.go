@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"chorale/jepsen/procs"
+	"chorale/segments/objects/cold"
 	"chorale/segments/objects/s3"
 )
 
@@ -69,8 +70,10 @@ func (r *run) useBucket() {
 	u, err := url.Parse(*bucket)
 	r.check(err)
 	u = u.JoinPath("chorale-suite-" + strings.ToLower(rand.Text()))
-	objects, err := s3.Open(u)
+	raw, err := s3.Open(u)
 	r.check(err)
+	objects := cold.Uncached(raw) // it repeats failed requests
+	r.Cleanup(objects.Close)
 	if _, err := objects.List(r.Context(), "."); err != nil {
 		r.Fatalf("can't list the bucket: %v. Check its URL and your credentials", err)
 	}
