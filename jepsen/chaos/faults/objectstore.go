@@ -30,7 +30,7 @@ func init() {
 			"  forget  uploads are confirmed, but not stored\n" +
 			"  flip    downloads have a flipped bit\n" +
 			"  whole   a request for a range gets the whole object\n" +
-			"  flaky   every fifth request fails: its response breaks off, it hangs, or it gets the status 503 or 500",
+			"  flaky   every fifth request breaks off, hangs, or gets the status 503 or 500",
 		Needs:   testbed.Objects,
 		Longest: 8 * time.Second,
 		Options: []Option{
