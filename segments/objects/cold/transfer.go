@@ -186,7 +186,7 @@ func (c *Client) uploadParts(
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), downAfter)
 			defer cancel()
 			abort := func(ctx context.Context, _ io.Writer) (string, error) { return "", store.AbortParts(ctx, key, id) }
-			_, _ = send(ctx, request{timeout: shortTimeout}, abort) // the upload's error says more
+			_, _ = send(ctx, request{caller: command, timeout: shortTimeout}, abort) // the upload's error says more
 		}
 	}()
 
