@@ -146,10 +146,10 @@ func BenchmarkSubscribe(b *testing.B) {
 
 // inMemory is a subscription whose frames are all there.
 func inMemory(filters *topic.Filters, frames []api.Frame) *Subscription {
-	f := &feed{ctx: ctx, frames: make(chan feedResult, len(frames))}
+	f := &fetcher{ctx: ctx, frames: make(chan fetchResult, len(frames))}
 	for _, frame := range slices.Clone(frames) {
-		f.frames <- feedResult{frame: frame}
+		f.frames <- fetchResult{frame: frame}
 	}
 	close(f.frames)
-	return &Subscription{feed: f, cancel: func() {}, verifier: verify.New(filters, 0, math.MaxUint64)}
+	return &Subscription{fetcher: f, cancel: func() {}, verifier: verify.New(filters, 0, math.MaxUint64)}
 }

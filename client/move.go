@@ -8,7 +8,7 @@ import (
 
 // This file moves an open subscription to a better node; rank.go says which nodes are better. A move must never leave
 // the subscription worse off, so it has two steps. A search probes the better nodes in the background, while messages
-// keep arriving. If one is ready, the feed resumes there between two frames, and only then closes the old stream.
+// keep arriving. If one is ready, the fetcher resumes there between two frames, and only then closes the old stream.
 //
 // A subscription with an end doesn't move. Neither does the stream of a group's member: its end would make the member
 // leave the group. The subscriptions of its slots carry the messages, and those move.
@@ -21,7 +21,7 @@ const (
 	staleSearchEvery = time.Second
 )
 
-// search looks for a better node for one stream. Only the feed's goroutine uses it.
+// search looks for a better node for one stream. Only the fetcher's goroutine uses it.
 type search struct {
 	since  time.Time     // when the stream was opened, or the last search has ended
 	pause  time.Duration // from then to the next search
@@ -33,7 +33,7 @@ func nextSearch() search {
 }
 
 // betterNode returns the node that a search has found, or nil. It starts a search if one is due, and never waits.
-func (f *feed) betterNode(s *source, stale bool) *node {
+func (f *fetcher) betterNode(s *source, stale bool) *node {
 	if s.search.result != nil {
 		select {
 		case n := <-s.search.result:
@@ -54,7 +54,7 @@ func (f *feed) betterNode(s *source, stale bool) *node {
 }
 
 // probeBetterNodes returns the best ready node that is better than the stream's, or nil.
-func (f *feed) probeBetterNodes(s *source, stale bool) *node {
+func (f *fetcher) probeBetterNodes(s *source, stale bool) *node {
 	nodes := f.client.nodes
 	nodes.mu.Lock()
 	ranking := nodes.ranked(f.key)
@@ -75,8 +75,8 @@ func (f *feed) probeBetterNodes(s *source, stale bool) *node {
 }
 
 // tryMove opens a stream on node n that continues s. It returns nil if the node refuses for any reason, such as a
-// quota. The feed then goes on with s.
-func (f *feed) tryMove(s *source, n *node) *source {
+// quota. The fetcher then goes on with s.
+func (f *fetcher) tryMove(s *source, n *node) *source {
 	f.prepareResume(s.first.Opened)
 	epoch, lastDeletion := f.resume.Epoch, f.resume.LastDeletion
 

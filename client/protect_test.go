@@ -117,8 +117,8 @@ func TestNothingIsRemembered(t *testing.T) {
 	dead.Close()
 
 	s := subscribe(t, c.dial(t, Options{}, "dead"), SubscribeOptions{Filters: []string{"a"}})
-	s.feed.waits.fail(&nodeError{node: "node9", text: "refused"})
-	s.feed.waits.serve("node9")
+	s.fetcher.waits.fail(&nodeError{node: "node9", text: "refused"})
+	s.fetcher.waits.serve("node9")
 	short, cancel := context.WithTimeout(ctx, 10*time.Millisecond)
 	defer cancel()
 	if _, err := s.Next(short); err == nil || strings.Contains(err.Error(), "node9") {

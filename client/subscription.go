@@ -181,7 +181,7 @@ type SubscribeOptions struct {
 // serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at
 // any time. The other methods are not safe for concurrent use.
 type Subscription struct {
-	feed     *feed // prefetches frames (responses) in the background, and fails over
+	fetcher  *fetcher // prefetches frames (responses) in the background, and fails over
 	cancel   context.CancelFunc
 	verifier *verify.Verifier // checks each message's prev, and so finds gaps and missing messages
 
@@ -220,12 +220,12 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	request.MaxKeepAliveMillis = uint64(c.nodes.patience.maxKeepAlive.Milliseconds())
 
-	f := &feed{
+	f := &fetcher{
 		client:  c,
 		key:     c.nodes.streamRoute().key,
 		request: request,
 		resume:  request.StartPosition(),
-		frames:  make(chan feedResult, framesAhead),
+		frames:  make(chan fetchResult, framesAhead),
 		waits:   c.newWaiter(o.OnWait),
 		until:   math.MaxUint64,
 	}
@@ -251,7 +251,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 
 	s := &Subscription{
-		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
+		fetcher: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
 		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning,
 	}
 	s.stale.Store(first.Stale)
@@ -510,7 +510,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 	s.markHandled()
 
 	for s.err == nil {
-		if s.feed.ctx.Err() != nil {
+		if s.fetcher.ctx.Err() != nil {
 			s.err = errSubscriptionClosed
 			break
 		}
@@ -545,7 +545,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 		}
 
 		select {
-		case in, ok := <-s.feed.frames:
+		case in, ok := <-s.fetcher.frames:
 			if !ok {
 				in.err = errSubscriptionClosed
 			}
@@ -554,7 +554,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 				s.current = s.verify(in)
 			}
 		case <-ctx.Done():
-			return nil, s.feed.waits.withLastError(ctx.Err())
+			return nil, s.fetcher.waits.withLastError(ctx.Err())
 		}
 	}
 
@@ -581,7 +581,7 @@ func (s *Subscription) goLive() {
 }
 
 // verify returns a frame as a batch, or nil after a violation.
-func (s *Subscription) verify(in feedResult) *Batch {
+func (s *Subscription) verify(in fetchResult) *Batch {
 	if in.first {
 		s.verifier.Switch()
 	}
@@ -608,7 +608,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)
-	s.feed.client.warn(s.onWarning, in.frame.Warning)
+	s.fetcher.client.warn(s.onWarning, in.frame.Warning)
 
 	if count == 0 {
 		in.frame.Release()

@@ -14,14 +14,14 @@ import (
 )
 
 // This file lets the slots of a group catch up together. Their topics are mixed in the same blocks, so 64 slots that
-// read alone would decode each block 64 times. In a shared scan, a feed reads once, and deals the records into one
-// bounded queue per slot. This file decides who reads and who waits; feed.go reads.
+// read alone would decode each block 64 times. In a shared scan, a fan-out reads once, and deals the records into one
+// bounded queue per slot. This file decides who reads and who waits; fanout.go reads.
 //
 //   - A cursor with an empty queue reads for the rearmost slot that it waits for. So slots with different positions
-//     meet, and their feeds merge.
+//     meet, and their fan-outs merge.
 //   - A cursor is away between two calls, while its client takes the messages. It waits for a nearby slot, unless that
 //     one is away for twice as long, plus a second. Equally slow slots stay together, and a stuck one is left behind.
-//   - A slot that is left behind opens its own feed, until it meets the others again.
+//   - A slot that is left behind opens its own fan-out, until it meets the others again.
 //   - After an error, and near the end of the stream, a cursor reads alone.
 //
 // Time only decides who reads, never what is delivered.
@@ -32,7 +32,8 @@ const (
 	// A slot waits for those that are at most reachSeqs behind it, and for at most catchUpWait at a time.
 	reachSeqs   = 4 << 20
 	catchUpWait = 5 * time.Second
-	// maxSharedReaders limits a shared scan, because each read compares all readers and feeds. Further cursors read alone.
+	// maxSharedReaders limits a shared scan, because each read compares all readers and fan-outs. Further cursors read
+	// alone.
 	maxSharedReaders = 2 * topic.MaxSlots
 	// patience is how much longer than expected a slot's client can take before the slot counts as held up.
 	patience = time.Second
@@ -41,8 +42,8 @@ const (
 	shortAbsence = patience / 4
 	// The times that a client has taken count half after halfLife.
 	halfLife = 30 * time.Second
-	// A feed opens when no slot has arrived for gatherWait, because the next slot may have a lower position.
-	// In the files, where a second feed costs more, each slot of the group adds gatherSlot.
+	// A fan-out opens when no slot has arrived for gatherWait, because the next slot may have a lower position.
+	// In the files, where a second fan-out costs more, each slot of the group adds gatherSlot.
 	gatherWait, gatherSlot = 30 * time.Millisecond, 2 * time.Millisecond
 )
 
@@ -86,9 +87,9 @@ type sharedScan struct {
 	now   func() time.Time
 	users int // guarded by SharedScans.mu
 
-	mu      sync.Mutex // guards the readers and feeds too; never held during a read
+	mu      sync.Mutex // guards the readers and fan-outs too; never held during a read
 	readers []*sharedReader
-	feeds   []*feed
+	fanOuts []*fanOut
 	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
 	arrived time.Time                      // of the newest reader
 	halved  time.Time                      // when the times of the readers were last halved
@@ -202,19 +203,19 @@ func (c *Cursor) leaveSharedScan() {
 	r.wakeNext(r.through)
 	r.mu.Unlock()
 
-	r.closeUnusedFeeds(c)
+	r.closeUnusedFanOuts(c)
 	c.sharedScans.use(r.sharedScanKey, -1)
 	r.memory.Release(int64(r.capacity) + r.pays)
 }
 
-// count lets the oldest reader pay for the feeds and the large records.
+// count lets the oldest reader pay for the fan-outs and the large records.
 func (v *sharedScan) count() {
 	if len(v.readers) == 0 {
 		return
 	}
 
 	bytes := int64(v.largeBytes+v.slotOf.Len()*2*slotPage) + v.slotOf.Bytes()
-	for _, f := range v.feeds {
+	for _, f := range v.fanOuts {
 		bytes += f.bytes
 	}
 
@@ -230,7 +231,7 @@ func (v *sharedScan) count() {
 // readShared is read for a cursor with a shared reader. It doesn't wait.
 func (c *Cursor) readShared(dst []byte, limit int) ([]byte, message.Progress, error) {
 	dst, p, done := c.readQueue(dst, limit)
-	c.sharedReader.closeUnusedFeeds(c)
+	c.sharedReader.closeUnusedFanOuts(c)
 	if done {
 		c.leaveSharedScan()
 	}
@@ -245,7 +246,7 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 
 	r.comeBack()
 	if !c.served() {
-		if f := c.chooseFeed(); f != nil {
+		if f := c.chooseFanOut(); f != nil {
 			c.fill(f)
 		}
 	}
@@ -262,7 +263,7 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 	return dst, p, len(r.queue) == 0 && c.served()
 }
 
-// served reports whether the cursor can continue without a feed: with its queue, or alone.
+// served reports whether the cursor can continue without a fan-out: with its queue, or alone.
 func (c *Cursor) served() bool {
 	r, tip := c.sharedReader, c.source.Tip
 	if len(r.queue) > 0 || r.failed {
@@ -311,7 +312,7 @@ func (r *sharedReader) dropLarge() bool {
 	return true
 }
 
-// blocks reports whether a feed must wait for room in the queue. If it needed less than half, frames would be small.
+// blocks reports whether a fan-out must wait for room in the queue. If it needed less than half, frames would be small.
 func (r *sharedReader) blocks() bool { return r.full || len(r.queue) > r.capacity/2 }
 
 // comeBack ends an absence.
@@ -353,8 +354,9 @@ func (r *sharedReader) waitsFor(o *sharedReader, now time.Time) bool {
 	return !stuckNow && !slowOverall
 }
 
-// chooseFeed returns the feed of the last reader that the cursor waits for. The result is nil if it can't be read now.
-func (c *Cursor) chooseFeed() *feed {
+// chooseFanOut returns the fan-out of the last reader that the cursor waits for. The result is nil if it can't be
+// read now.
+func (c *Cursor) chooseFanOut() *fanOut {
 	r, now := c.sharedReader, c.sharedReader.now()
 	// After a long wait, the cursor ignores the slots behind it for a while, so that they can't stop it for ever.
 	waited := now.Sub(r.advanced)
@@ -366,8 +368,8 @@ func (c *Cursor) chooseFeed() *feed {
 	hurries := now.Before(r.hurryUntil)
 	for _, o := range r.readers {
 		furtherBack := o.through < last.through && !hurries
-		blocksSameFeed := o.through == last.through && o.blocks()
-		if (furtherBack || blocksSameFeed) && r.waitsFor(o, now) {
+		blocksSameFanOut := o.through == last.through && o.blocks()
+		if (furtherBack || blocksSameFanOut) && r.waitsFor(o, now) {
 			last = o
 		}
 	}
@@ -379,14 +381,14 @@ func (c *Cursor) chooseFeed() *feed {
 	if last.through+1 < c.source.Tip.First() {
 		gather += time.Duration(r.slots) * gatherSlot
 	}
-	i := slices.IndexFunc(r.feeds, func(f *feed) bool { return f.serves(last) })
+	i := slices.IndexFunc(r.fanOuts, func(f *fanOut) bool { return f.serves(last) })
 	switch {
-	case i >= 0 && r.feeds[i].driver == nil:
-		return r.feeds[i]
+	case i >= 0 && r.fanOuts[i].driver == nil:
+		return r.fanOuts[i]
 	case i >= 0, len(r.readers) < r.slots && now.Sub(r.arrived) < gather && waited < 2*patience:
-		return nil // another cursor drives the feed, or more slots may be about to arrive
+		return nil // another cursor drives the fan-out, or more slots may be about to arrive
 	}
-	return c.openFeed(last, now)
+	return c.openFanOut(last, now)
 }
 
 // awaitSharedScan blocks until readShared has something to do.
@@ -398,7 +400,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 	defer func() { r.awaySince = r.now() }()
 
 	for pause := gatherWait; !c.served() && r.through == c.pos; pause = min(2*pause, patience/2) {
-		if f := c.chooseFeed(); f != nil {
+		if f := c.chooseFanOut(); f != nil {
 			return c.drive(f, func() error { return f.cursor.AwaitReady(ctx) })
 		}
 		if err := ctx.Err(); err != nil {

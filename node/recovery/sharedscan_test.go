@@ -187,7 +187,7 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 		}
 		readers.Wait()
 
-		// maxLargeBytes allows six records. The feeds' buffers and the records of the cursors that read come on top, and
+		// maxLargeBytes allows six records. The fan-outs' buffers and the records of the cursors that read come on top, and
 		// how many of those coincide depends on the order of the goroutines. Without the limit, most slots would have one.
 		t.Log(slices.Max(most))
 		if n := slices.Max(most); n < 2*payload || n > slots/3*payload || g.charged.Load() != 0 {

@@ -35,10 +35,10 @@ func appendEventFrame(dst []byte, event any) []byte {
 	return dst
 }
 
-// messageJSON returns a message for an event of the feed. The event fits into a frame, if the feed has frames.
-func (f *feed) messageJSON(m *api.Delivery) *api.DeliveryJSON {
+// messageJSON returns a message for an event. The event fits into a frame, if the response has frames.
+func (w *eventWriter) messageJSON(m *api.Delivery) *api.DeliveryJSON {
 	fields := m.JSON()
-	if f.format == framesType && len(m.Text) > maxFramedTextBytes {
+	if w.format == framesType && len(m.Text) > maxFramedTextBytes {
 		fields.Payload, fields.PayloadBase64 = nil, []byte(m.Text)
 	}
 	return fields

@@ -241,8 +241,8 @@ func TestEventsWithAMessageFitIntoAFrame(t *testing.T) {
 			"message": {Delivered: &api.SlotMessages{Read: &api.ReadResponse{Messages: []*api.Delivery{m}}}},
 		} {
 			w := httptest.NewRecorder()
-			f := &feed{x: &exchange{w: w}, format: framesType}
-			f.takeJoined(r)
+			events := &eventWriter{x: &exchange{w: w}, format: framesType}
+			events.takeJoined(r)
 
 			frame := w.Body.Bytes()
 			if length := number(frame, 0); length > maxBodyBytes {

@@ -245,12 +245,12 @@ func (x *exchange) join() error {
 		return err
 	}
 
-	f := &feed{x: x, format: x.streamType()}
-	f.gzip, err = x.compressor()
+	w := &eventWriter{x: x, format: x.streamType()}
+	w.gzip, err = x.compressor()
 	if err != nil {
 		return err
 	}
-	return f.finish(stream(x, service.JoinGroup, q, f.takeJoined))
+	return w.finish(stream(x, service.JoinGroup, q, w.takeJoined))
 }
 
 func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
@@ -322,10 +322,10 @@ func (c ofLease) with(fields map[string]any) map[string]any {
 
 // takeJoined writes a response of JoinGroup, and reports whether the call continues.
 // An empty response only shows that the node is alive.
-func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
+func (w *eventWriter) takeJoined(r *api.JoinGroupResponse) bool {
 	switch {
 	case r.Joined != nil:
-		f.addObject("joined", api.Object(r.Joined))
+		w.addObject("joined", api.Object(r.Joined))
 	case r.Event != nil:
 		e := r.Event
 		fields := map[string]any{}
@@ -338,41 +338,41 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 		if e.OneByOne {
 			fields["one_by_one"] = true
 		}
-		f.addObject(strings.ToLower(e.Kind.String()), ofLease{e.Slot.GetNumber(), e.Lease}.with(fields))
+		w.addObject(strings.ToLower(e.Kind.String()), ofLease{e.Slot.GetNumber(), e.Lease}.with(fields))
 	case r.Retry != nil:
-		f.addRetry(r.Retry)
+		w.addRetry(r.Retry)
 	case r.Delivered != nil:
-		f.addDelivered(ofLease{r.Delivered.Slot, r.Delivered.Lease}, r.Delivered.Read)
+		w.addDelivered(ofLease{r.Delivered.Slot, r.Delivered.Lease}, r.Delivered.Read)
 	default:
-		f.addObject("alive", map[string]any{})
+		w.addObject("alive", map[string]any{})
 	}
 
-	f.flush(false)
-	return !f.broken
+	w.flush(false)
+	return !w.broken
 }
 
 // addDelivered adds the gaps, deletions and messages of a lease, and how far the node has read.
-func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
+func (w *eventWriter) addDelivered(c ofLease, r *api.ReadResponse) {
 	pending := reports{gaps: r.Expired, deletions: r.Deletions}
 	seq := uint64(0) // of the last message
 	addEvents := func(until uint64) {
 		for event, fields, _ := pending.next(until); fields != nil; event, fields, _ = pending.next(until) {
-			f.addObject(event, c.with(fields))
+			w.addObject(event, c.with(fields))
 		}
 	}
 
 	for _, m := range r.Messages {
 		seq = m.Seq
 		addEvents(seq)
-		f.add("message", struct {
+		w.add("message", struct {
 			messageEvent
 			ofLease
-		}{messageEvent{"message", f.messageJSON(m)}, c})
+		}{messageEvent{"message", w.messageJSON(m)}, c})
 	}
 	addEvents(math.MaxUint64)
 
 	if len(r.Messages) == 0 || r.ScannedSeq > seq || r.Throttled != "" {
-		f.add("progress", struct {
+		w.add("progress", struct {
 			progress
 			ofLease
 		}{progress{Event: "progress", Seq: r.ScannedSeq, TipSeq: &r.TipSeq, Position: r.Position, Throttled: r.Throttled}, c})

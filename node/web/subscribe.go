@@ -67,55 +67,55 @@ func (x *exchange) subscribe() error {
 		return invalid("%v", err)
 	}
 
-	f := &feed{x: x, format: x.streamType(), backward: q.Backward}
-	f.id = x.lastEventID()
-	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
-	f.limit, err = x.number("limit", 1, unlimited)
+	w := &eventWriter{x: x, format: x.streamType(), backward: q.Backward}
+	w.id = x.lastEventID()
+	w.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
+	w.limit, err = x.number("limit", 1, unlimited)
 	if err != nil {
 		return err
 	}
-	f.wait = parseDuration(x.query.Get("wait"))
-	if f.wait <= 0 && x.query.Has("wait") {
+	w.wait = parseDuration(x.query.Get("wait"))
+	if w.wait <= 0 && x.query.Has("wait") {
 		return invalid("wait = %.40q: want a duration such as 30s", x.query.Get("wait"))
 	}
-	f.gzip, err = x.compressor()
+	w.gzip, err = x.compressor()
 	if err != nil {
 		return err
 	}
 
 	// The ID with which a client reconnects takes precedence over the start in its URL.
-	if f.id == endID {
+	if w.id == endID {
 		x.w.WriteHeader(http.StatusNoContent)
 		return nil
 	}
-	if f.id != "" && len(q.Filters) == 0 { // an event's ID replaces the position, but doesn't have the filters
+	if w.id != "" && len(q.Filters) == 0 { // an event's ID replaces the position, but doesn't have the filters
 		p, _ := verify.ParsePosition(q.GetPosition()) // the read reports that filters are missing
 		q.Filters = p.Filters
 	}
-	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil && q.Backward {
+	if seq, err := strconv.ParseUint(w.id, 10, 63); err == nil && q.Backward {
 		q.Until = api.AtSeq(seq)
-		f.resumesBackward = true
+		w.resumesBackward = true
 	} else if err == nil { // a program may choose its start this way
 		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq}
 		q.Epoch = 0
 		if end, ok := q.Until.GetAt().(*api.Moment_Seq); ok { // an ID beyond the end is no swapped range
 			end.Seq = max(end.Seq, seq)
 		}
-	} else if f.id != "" {
-		p, err := verify.ParsePosition(f.id)
+	} else if w.id != "" {
+		p, err := verify.ParsePosition(w.id)
 		if err != nil {
 			return invalid("Last-Event-ID: %v", err)
 		}
 		if q.GetFromLatest() && q.Until != nil { // an age would give another moment now
 			q.Until = api.AtSeq(max(p.Latest, p.Seq))
 		}
-		q.Start = &api.SubscribeRequest_Position{Position: f.id}
+		q.Start = &api.SubscribeRequest_Position{Position: w.id}
 	}
 
-	if f.format == framesType {
-		return f.finish(stream(x, service.ReadBatches, q, f.takeBatches))
+	if w.format == framesType {
+		return w.finish(stream(x, service.ReadBatches, q, w.takeBatches))
 	}
-	return f.finish(stream(x, service.Read, q, f.takeMessages))
+	return w.finish(stream(x, service.Read, q, w.takeMessages))
 }
 
 func (x *exchange) reportHandled() error {
@@ -231,8 +231,8 @@ func parseDuration(text string) time.Duration {
 	return d
 }
 
-// feed writes a subscription as NDJSON, as server-sent events, or as frames.
-type feed struct {
+// eventWriter writes a subscription as NDJSON, as server-sent events, or as frames.
+type eventWriter struct {
 	x      *exchange
 	format string // the content type
 	// backward is api.SubscribeRequest.Backward. The ID of an event is then the seq at which the read would continue.
@@ -250,8 +250,8 @@ type feed struct {
 	epoch uint64 // the last one that the client was told
 	count uint64
 
-	active time.Time // when the feed opened or had its last message
-	tip    uint64    // the end of the stream at the time f.active; f.wait applies only after the feed reaches this seq
+	active time.Time // when the response began or had its last message
+	tip    uint64    // the end of the stream at the time active; wait applies only after the response reaches this seq
 
 	buffer  []byte
 	started bool
@@ -270,27 +270,29 @@ type progress struct {
 }
 
 // takeMessages writes a response, and reports whether the subscription continues.
-func (f *feed) takeMessages(r *api.ReadResponse) bool { return f.take(r, nil) }
+func (w *eventWriter) takeMessages(r *api.ReadResponse) bool { return w.take(r, nil) }
 
 // takeBatches is like takeMessages, for a response whose messages aren't decoded.
-func (f *feed) takeBatches(r *delivery.Response) bool { return f.take(r.ReadResponse, r.Batches) }
+func (w *eventWriter) takeBatches(r *delivery.Response) bool {
+	return w.take(r.ReadResponse, r.Batches)
+}
 
 // take writes a response, whose messages are either in r or in batches.
-func (f *feed) take(r *api.ReadResponse, batches []delivery.Batch) bool {
+func (w *eventWriter) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 	// Growing a new buffer for each response took a fifth of the time of a delivery.
-	pooled := api.Buffers.Get(f.estimateEventBytes(r.Messages, batches))
-	f.buffer = (*pooled)[:0]
+	pooled := api.Buffers.Get(w.estimateEventBytes(r.Messages, batches))
+	w.buffer = (*pooled)[:0]
 	defer func() {
-		f.buffer = slices.Clone(f.buffer) // at the limit, finish writes the last events
+		w.buffer = slices.Clone(w.buffer) // at the limit, finish writes the last events
 
 		// After a failed write, HTTP/2 may still be sending from the buffer. It must not get another client's messages.
-		if !f.broken {
+		if !w.broken {
 			api.Buffers.Put(pooled)
 		}
 	}()
 
 	if r.Opened != nil {
-		f.moveTo(r.ScannedSeq, r.Position)
+		w.moveTo(r.ScannedSeq, r.Position)
 		opened := api.Object(r.Opened)
 		if r.Stale {
 			opened["stale"] = true
@@ -300,67 +302,67 @@ func (f *feed) take(r *api.ReadResponse, batches []delivery.Batch) bool {
 		}
 		opened["epoch"] = r.Epoch
 		opened["position"] = r.Position
-		f.addObject("opened", opened)
-	} else if r.Epoch != f.epoch {
-		f.addObject("epoch", map[string]any{"epoch": r.Epoch})
+		w.addObject("opened", opened)
+	} else if r.Epoch != w.epoch {
+		w.addObject("epoch", map[string]any{"epoch": r.Epoch})
 	}
-	f.epoch = r.Epoch
+	w.epoch = r.Epoch
 
 	for _, t := range r.Trimmed {
-		f.addObject("trimmed", api.Object(t))
+		w.addObject("trimmed", api.Object(t))
 	}
 	pending := reports{gaps: r.Expired, deletions: r.Deletions}
 	for _, m := range r.Messages {
-		f.addReports(&pending, m.Seq)
-		f.addMessage(m)
-		if f.count == f.limit {
+		w.addReports(&pending, m.Seq)
+		w.addMessage(m)
+		if w.count == w.limit {
 			return false
 		}
 	}
 	for i := range batches {
-		f.addReports(&pending, batches[i].First)
-		f.addBatch(&batches[i])
-		if f.count == f.limit {
+		w.addReports(&pending, batches[i].First)
+		w.addBatch(&batches[i])
+		if w.count == w.limit {
 			return false
 		}
 	}
-	f.addReports(&pending, math.MaxUint64)
+	w.addReports(&pending, math.MaxUint64)
 
-	if f.resumesBackward {
+	if w.resumesBackward {
 		r.Warning = ""
 	}
 
 	// A response without any event still becomes one, which shows the client that the stream is alive.
-	scannedFurther := r.ScannedSeq > f.seq || (f.backward && r.ScannedSeq < f.seq)
+	scannedFurther := r.ScannedSeq > w.seq || (w.backward && r.ScannedSeq < w.seq)
 	hasNotice := r.Warning != "" || r.Throttled != "" // only this event has fields for them
-	if len(f.buffer) == 0 || scannedFurther || hasNotice {
-		f.moveTo(r.ScannedSeq, r.Position)
-		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled, r.Warning})
+	if len(w.buffer) == 0 || scannedFurther || hasNotice {
+		w.moveTo(r.ScannedSeq, r.Position)
+		w.add("progress", progress{"progress", w.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled, r.Warning})
 	}
 	if r.Live {
-		f.add("live", progress{Event: "live", Seq: f.seq, Stale: r.Stale, Position: f.id})
+		w.add("live", progress{Event: "live", Seq: w.seq, Stale: r.Stale, Position: w.id})
 	}
-	f.flush(false)
+	w.flush(false)
 
 	if r.Opened != nil || len(r.Messages)+len(batches) > 0 {
-		f.active = time.Now()
-		f.tip = r.TipSeq
-		return !f.broken
+		w.active = time.Now()
+		w.tip = r.TipSeq
+		return !w.broken
 	}
-	behind := f.seq < f.tip || r.Throttled != ""
-	return !f.broken && (f.wait == 0 || behind || time.Since(f.active) < f.wait)
+	behind := w.seq < w.tip || r.Throttled != ""
+	return !w.broken && (w.wait == 0 || behind || time.Since(w.active) < w.wait)
 }
 
 // addMessage adds the event of a message.
-func (f *feed) addMessage(m *api.Delivery) {
-	f.count++
-	f.moveBeyond(m.Seq, m.Position)
+func (w *eventWriter) addMessage(m *api.Delivery) {
+	w.count++
+	w.moveBeyond(m.Seq, m.Position)
 
-	fields := f.messageJSON(m)
+	fields := w.messageJSON(m)
 	fields.Position = ""
-	f.add("message", messageEvent{"message", fields})
+	w.add("message", messageEvent{"message", fields})
 	if m.Position != "" {
-		f.addPositionField(m.Position)
+		w.addPositionField(m.Position)
 	}
 }
 
@@ -368,37 +370,37 @@ func (f *feed) addMessage(m *api.Delivery) {
 //
 // With many retention policies, a position is three times as long as the rest of a small message. Package json would
 // examine each of its bytes, but a position is escaped as in a URL, so it can be copied.
-func (f *feed) addPositionField(position string) {
+func (w *eventWriter) addPositionField(position string) {
 	ending := "}\n"
-	if f.format == sseType {
+	if w.format == sseType {
 		ending = "}\n\n"
 	}
 
-	f.buffer = append(f.buffer[:len(f.buffer)-len(ending)], `,"position":"`...)
-	f.buffer = append(f.buffer, position...)
-	f.buffer = append(f.buffer, '"')
-	f.buffer = append(f.buffer, ending...)
+	w.buffer = append(w.buffer[:len(w.buffer)-len(ending)], `,"position":"`...)
+	w.buffer = append(w.buffer, position...)
+	w.buffer = append(w.buffer, '"')
+	w.buffer = append(w.buffer, ending...)
 }
 
 // addBatch adds the frame of a batch, with as many of its messages as the limit allows.
-func (f *feed) addBatch(b *delivery.Batch) {
-	if f.limit > 0 && f.limit-f.count < uint64(b.Count) {
-		b.Truncate(int(f.limit - f.count))
+func (w *eventWriter) addBatch(b *delivery.Batch) {
+	if w.limit > 0 && w.limit-w.count < uint64(b.Count) {
+		b.Truncate(int(w.limit - w.count))
 	}
 
 	position := b.Position()
-	f.count += uint64(b.Count)
-	f.moveBeyond(b.Last, position)
-	f.buffer = appendBatchFrame(f.buffer, b, position)
+	w.count += uint64(b.Count)
+	w.moveBeyond(b.Last, position)
+	w.buffer = appendBatchFrame(w.buffer, b, position)
 }
 
 // estimateEventBytes returns about how long the events of a response with these messages are.
-func (f *feed) estimateEventBytes(messages []*api.Delivery, batches []delivery.Batch) int {
+func (w *eventWriter) estimateEventBytes(messages []*api.Delivery, batches []delivery.Batch) int {
 	const progressBytes, fieldBytes = 512, 160
 	n := progressBytes
 	for _, m := range messages {
 		n += fieldBytes + len(m.Topic) + len(m.Position) + (len(m.Text)+len(m.Payload))*4/3
-		if f.format == sseType {
+		if w.format == sseType {
 			n += len(m.Position) // it is also the ID
 		}
 	}
@@ -409,19 +411,19 @@ func (f *feed) estimateEventBytes(messages []*api.Delivery, batches []delivery.B
 }
 
 // moveTo sets the position. A backward read has only its seq.
-func (f *feed) moveTo(seq uint64, position string) {
-	f.seq, f.id = seq, position
-	if f.backward {
-		f.id = strconv.FormatUint(seq, 10)
+func (w *eventWriter) moveTo(seq uint64, position string) {
+	w.seq, w.id = seq, position
+	if w.backward {
+		w.id = strconv.FormatUint(seq, 10)
 	}
 }
 
 // moveBeyond sets the position after the message or the deletion with this seq, in the direction of the read.
-func (f *feed) moveBeyond(seq uint64, position string) {
-	if f.backward {
+func (w *eventWriter) moveBeyond(seq uint64, position string) {
+	if w.backward {
 		seq--
 	}
-	f.moveTo(seq, position)
+	w.moveTo(seq, position)
 }
 
 // reports holds the gaps and deletions of a response that aren't written yet.
@@ -452,109 +454,109 @@ func (r *reports) next(seq uint64) (event string, fields map[string]any, d *api.
 }
 
 // addReports adds the gaps and deletions that come before the message with this seq.
-func (f *feed) addReports(r *reports, seq uint64) {
+func (w *eventWriter) addReports(r *reports, seq uint64) {
 	for event, fields, d := r.next(seq); fields != nil; event, fields, d = r.next(seq) {
 		if d != nil && !d.More {
-			f.moveBeyond(d.Seq, d.Position)
+			w.moveBeyond(d.Seq, d.Position)
 		}
-		f.addObject(event, fields)
+		w.addObject(event, fields)
 	}
 }
 
 // finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes
 // nothing and returns that error.
-func (f *feed) finish(err error) error {
-	if f.broken {
+func (w *eventWriter) finish(err error) error {
+	if w.broken {
 		return nil
 	}
 
 	if err == nil {
-		end := progress{Event: "end", Seq: f.seq, Position: f.id}
-		if f.backward {
+		end := progress{Event: "end", Seq: w.seq, Position: w.id}
+		if w.backward {
 			end.Position = ""
 		}
-		f.id = endID
-		f.add("end", end)
-		f.flush(true)
+		w.id = endID
+		w.add("end", end)
+		w.flush(true)
 		return nil
 	}
 
 	// On any status but 200, EventSource gives up and hides the reason from the page.
 	p := toProblem(err)
-	if !f.started && (f.format != sseType || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
+	if !w.started && (w.format != sseType || p.status == http.StatusUnauthorized || p.status == http.StatusForbidden) {
 		return err
 	}
 
 	p.Event = "error"
 	if !p.Retry {
-		f.id = endID
+		w.id = endID
 	}
-	f.add(p.Event, p)
-	f.flush(true)
+	w.add(p.Event, p)
+	w.flush(true)
 	return nil
 }
 
-func (f *feed) addObject(event string, fields map[string]any) {
+func (w *eventWriter) addObject(event string, fields map[string]any) {
 	fields["event"] = event
-	f.add(event, fields)
+	w.add(event, fields)
 }
 
-func (f *feed) add(event string, body any) {
-	switch f.format {
+func (w *eventWriter) add(event string, body any) {
+	switch w.format {
 	case framesType:
-		f.buffer = appendEventFrame(f.buffer, body)
+		w.buffer = appendEventFrame(w.buffer, body)
 	case sseType:
-		f.addServerSent(event, body)
+		w.addServerSent(event, body)
 	default:
-		f.buffer = appendJSON(f.buffer, body)
+		w.buffer = appendJSON(w.buffer, body)
 	}
 }
 
-func (f *feed) addServerSent(event string, body any) {
-	if !f.started && len(f.buffer) == 0 {
-		if f.padded {
-			f.buffer = fmt.Appendf(f.buffer, ":%*s\n", paddingBytes, "")
+func (w *eventWriter) addServerSent(event string, body any) {
+	if !w.started && len(w.buffer) == 0 {
+		if w.padded {
+			w.buffer = fmt.Appendf(w.buffer, ":%*s\n", paddingBytes, "")
 		}
-		f.buffer = append(f.buffer, "retry: 1000\n"...)
+		w.buffer = append(w.buffer, "retry: 1000\n"...)
 	}
-	if f.id == "" { // an empty ID would erase the one that the client has
-		f.buffer = fmt.Appendf(f.buffer, "event: %s\ndata: ", event)
+	if w.id == "" { // an empty ID would erase the one that the client has
+		w.buffer = fmt.Appendf(w.buffer, "event: %s\ndata: ", event)
 	} else {
-		f.buffer = fmt.Appendf(f.buffer, "event: %s\nid: %s\ndata: ", event, f.id)
+		w.buffer = fmt.Appendf(w.buffer, "event: %s\nid: %s\ndata: ", event, w.id)
 	}
-	f.buffer = append(appendJSON(f.buffer, body), '\n')
+	w.buffer = append(appendJSON(w.buffer, body), '\n')
 }
 
 // flush sends the events that were added. If last is true, they are the end of the response.
-func (f *feed) flush(last bool) {
-	w := f.x.w
-	control := http.NewResponseController(w)
-	if !f.started {
-		f.started = true
-		w.Header().Set("X-Accel-Buffering", "no")                 // for nginx
-		w.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses the events would hold them back
-		w.Header().Set("Content-Type", f.format)
-		if f.gzip != nil {
-			w.Header().Set("Content-Encoding", compression.Name)
-			w.Header().Add("Vary", "Accept-Encoding")
+func (w *eventWriter) flush(last bool) {
+	response := w.x.w
+	control := http.NewResponseController(response)
+	if !w.started {
+		w.started = true
+		response.Header().Set("X-Accel-Buffering", "no")                 // for nginx
+		response.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses the events would hold them back
+		response.Header().Set("Content-Type", w.format)
+		if w.gzip != nil {
+			response.Header().Set("Content-Encoding", compression.Name)
+			response.Header().Add("Vary", "Accept-Encoding")
 		}
 	}
 
-	if f.gzip != nil {
-		f.buffer = f.gzip.Append(nil, f.buffer)
+	if w.gzip != nil {
+		w.buffer = w.gzip.Append(nil, w.buffer)
 		if last {
-			f.buffer = f.gzip.End(f.buffer)
+			w.buffer = w.gzip.End(w.buffer)
 		}
 	}
 
-	f.x.limitWrite()
-	_, err := w.Write(f.buffer)
-	f.buffer = nil
+	w.x.limitWrite()
+	_, err := response.Write(w.buffer)
+	w.buffer = nil
 	if last {
 		// The server sends the last event together with the end of the response. A client that stops reading at that
 		// event can then use the connection again.
 		return
 	}
-	f.broken = cmp.Or(err, control.Flush()) != nil
+	w.broken = cmp.Or(err, control.Flush()) != nil
 	control.SetWriteDeadline(time.Time{}) // with HTTP/2, the deadline would also end a stream that isn't writing
 }

@@ -279,8 +279,8 @@ func (x *exchange) refuseCaller(r route, err error) error {
 		return err
 	}
 
-	f := &feed{x: x, format: sseType, id: x.r.Header.Get("Last-Event-ID")}
-	return f.finish(err)
+	w := &eventWriter{x: x, format: sseType, id: x.r.Header.Get("Last-Event-ID")}
+	return w.finish(err)
 }
 
 // hasBody consumes the start of the body, and reports whether it says anything. Many clients send {} for nothing.

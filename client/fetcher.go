@@ -19,7 +19,7 @@ import (
 // framesAhead is how many frames are buffered for the subscriber, in addition to gRPC's flow-control window.
 const framesAhead = 2
 
-// feed reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been
+// fetcher reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been
 // read, but leaves it to the subscription to verify the messages.
 //
 // # Resuming
@@ -27,19 +27,19 @@ const framesAhead = 2
 // The next node knows nothing about the subscription, so the request must say exactly where to continue. The original
 // request won't do: "from the tip" or "until the tip" means another seq on another node, or a second later. So the
 // first node turns the start and the end into seqs, and each frame says up to which seq its node has scanned. After a
-// failure, the feed asks for what follows that seq, with the same end.
+// failure, the fetcher asks for what follows that seq, with the same end.
 //
 // For example, a subscription starts at the tip, seq 100, and its node fails after a frame with ScannedSeq 150. The
-// feed resumes after 150, even if the last matching message was 120, or the program hasn't read that frame yet. If it
-// asked for the tip again, now 180, it would lose 151 to 180. The request also names the cluster and its epoch, so that
-// a node can refuse if seq 150 belongs to another history, for example after a restore.
-type feed struct {
+// fetcher resumes after 150, even if the last matching message was 120, or the program hasn't read that frame yet. If
+// it asked for the tip again, now 180, it would lose 151 to 180. The request also names the cluster and its epoch, so
+// that a node can refuse if seq 150 belongs to another history, for example after a restore.
+type fetcher struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
 	key     uint64                // ranks the nodes
 	request *api.SubscribeRequest // for the next stream
 	resume  *api.ResumePosition   // follows the frames, and becomes the start of the request after a failure
-	frames  chan feedResult
+	frames  chan fetchResult
 	waits   *waiter   // tells the program's OnWait about outages and quotas
 	reports *reporter // tells the node how far the program is, for the lag that operators see
 
@@ -47,8 +47,8 @@ type feed struct {
 	live           uint64 // the seq at which the subscription has caught up
 }
 
-// feedResult is a frame, or the reason why there are no more.
-type feedResult struct {
+// fetchResult is a frame, or the reason why there are no more.
+type fetchResult struct {
 	frame api.Frame
 	node  string
 	first bool // this is the first frame of a gRPC stream
@@ -76,7 +76,7 @@ func (s *source) receive(frame *api.Frame) error {
 }
 
 // run passes frames to the subscription until the subscription is closed or complete, or an error can't be retried.
-func (f *feed) run(s *source) {
+func (f *fetcher) run(s *source) {
 	defer close(f.frames)
 	for {
 		f.reports.follow(s)
@@ -92,7 +92,7 @@ func (f *feed) run(s *source) {
 			return
 		}
 		if api.Reason(err) == api.ReasonTooCostly { // every node would fail at the same message
-			f.pass(feedResult{err: s.node.failure(err).full()})
+			f.pass(fetchResult{err: s.node.failure(err).full()})
 			return
 		}
 
@@ -101,7 +101,7 @@ func (f *feed) run(s *source) {
 		f.prepareResume(s.first.Opened)
 		if s, err = f.open(f.ctx, s.node); err != nil {
 			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
-				f.pass(feedResult{err: err})
+				f.pass(fetchResult{err: err})
 			}
 			return
 		}
@@ -109,7 +109,7 @@ func (f *feed) run(s *source) {
 }
 
 // prepareResume makes the request continue a stream after its last frame.
-func (f *feed) prepareResume(opened *api.Opened) {
+func (f *fetcher) prepareResume(opened *api.Opened) {
 	f.resume.Seq = f.scanned
 	f.resume.AllTrimPoints = false
 	f.resume.LatestSeq = opened.GetLatestSeq()
@@ -127,10 +127,10 @@ func (f *feed) prepareResume(opened *api.Opened) {
 }
 
 // relay passes frames on until the stream ends, or the subscription is complete or has moved to another stream.
-func (f *feed) relay(s *source) (moved *source, err error) {
+func (f *fetcher) relay(s *source) (moved *source, err error) {
 	s.search = nextSearch()
 	for first := true; f.scanned < f.until; first = false {
-		out := feedResult{node: s.node.address, first: first}
+		out := fetchResult{node: s.node.address, first: first}
 		if err := s.receive(&out.frame); err != nil {
 			return nil, err
 		}
@@ -175,7 +175,7 @@ func (f *feed) relay(s *source) (moved *source, err error) {
 }
 
 // pass gives a frame to the subscriber. It returns false if the subscription has ended.
-func (f *feed) pass(out feedResult) bool {
+func (f *fetcher) pass(out fetchResult) bool {
 	select {
 	case f.frames <- out:
 		return true
@@ -187,7 +187,7 @@ func (f *feed) pass(out feedResult) bool {
 
 // open opens a stream on some node. It tries until ctx ends or a node returns an error that isn't
 // retryable. It prefers other nodes to those that have just failed.
-func (f *feed) open(ctx context.Context, failed ...*node) (*source, error) {
+func (f *fetcher) open(ctx context.Context, failed ...*node) (*source, error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
@@ -221,7 +221,7 @@ func (f *feed) open(ctx context.Context, failed ...*node) (*source, error) {
 }
 
 // tryPatiently repeats f.try while a quota refuses the stream.
-func (f *feed) tryPatiently(ctx context.Context, n *node) (*source, error) {
+func (f *fetcher) tryPatiently(ctx context.Context, n *node) (*source, error) {
 	for {
 		s, err := f.try(ctx, n)
 		if api.RetryAfter(err) == 0 {
@@ -236,7 +236,7 @@ func (f *feed) tryPatiently(ctx context.Context, n *node) (*source, error) {
 }
 
 // try opens a stream on one node and waits for the first response. ctx limits only this wait, not the stream.
-func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
+func (f *fetcher) try(ctx context.Context, n *node) (_ *source, err error) {
 	whole, cancel := context.WithCancelCause(f.ctx)
 	s := &source{node: n, cancel: cancel}
 	unhook := context.AfterFunc(ctx, func() { cancel(ctx.Err()) })
@@ -269,7 +269,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 }
 
 // check verifies that the cluster, start and filters in a node's first response match the request.
-func (f *feed) check(n *node, o *api.Opened) error {
+func (f *fetcher) check(n *node, o *api.Opened) error {
 	if known := f.resume.ClusterId; known != "" && o.ClusterId != known {
 		return n.otherCluster(o.ClusterId, known)
 	}

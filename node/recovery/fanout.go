@@ -12,18 +12,18 @@ import (
 )
 
 // This file does the reading for a shared scan, in which the slots of a group catch up together. Each slot's cursor has
-// a sharedReader with a bounded queue. A feed reads the stream once, and deals each record into the queue of its slot.
-// A full queue stops the feed, which is the backpressure.
+// a sharedReader with a bounded queue. A fan-out reads the stream once, and deals each record into the queue of its
+// slot. A full queue stops the fan-out, which is the backpressure.
 //
-// A feed has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function says
-// otherwise, its caller holds sharedScan.mu.
+// A fan-out has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function
+// says otherwise, its caller holds sharedScan.mu.
 //
 // A reader's queue has all records of its slot up to the seq "through". A reader is away while its client takes the
 // messages. If it has failed, its cursor repeats the read alone, and gets the error itself.
 
 const (
-	// A feed reads feedBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
-	feedBytes, fillBytes = 128 << 10, 16 << 20
+	// A fan-out reads fanOutBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
+	fanOutBytes, fillBytes = 128 << 10, 16 << 20
 	// It also stops after fillTime. A slow disk can take long for a few bytes, and the client expects a response.
 	fillTime = 250 * time.Millisecond
 	// Once the queues of a shared scan have maxLargeBytes of records that are too large for them, each cursor reads its
@@ -36,8 +36,8 @@ const (
 // slotPages limits sharedScan.slotOf.
 var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 
-// feed reads several slots at once, and deals the records to the readers whose positions it passes.
-type feed struct {
+// fanOut reads several slots at once, and deals the records to the readers whose positions it passes.
+type fanOut struct {
 	slots  topic.SlotSet
 	pos    uint64  // the last seq that was dealt
 	bytes  int64   // its memory after the last read
@@ -48,14 +48,14 @@ type feed struct {
 	buffer, rest []byte // rest has the records between pos and the position of the cursor
 }
 
-// serves reports whether the feed continues exactly where the reader's queue ends.
-func (f *feed) serves(r *sharedReader) bool {
+// serves reports whether the fan-out continues exactly where the reader's queue ends.
+func (f *fanOut) serves(r *sharedReader) bool {
 	return f.pos == r.through && f.slots.Has(r.number) && !r.failed
 }
 
-// openFeed adds a feed for a reader, and for those that keep pace with it. So a slot that is held up reads alone.
-func (c *Cursor) openFeed(last *sharedReader, now time.Time) *feed {
-	f := &feed{pos: last.through}
+// openFanOut adds a fan-out for a reader, and for those that keep pace with it. So a slot that is held up reads alone.
+func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
+	f := &fanOut{pos: last.through}
 	v := last.sharedScan
 	for _, o := range v.readers {
 		if o.waitsFor(last, now) {
@@ -76,15 +76,15 @@ func (c *Cursor) openFeed(last *sharedReader, now time.Time) *feed {
 
 	filters := c.filters.InSlot(f.slots.Union(v.slots, v.keyLevels))
 	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos}
-	f.cursor.EndAt(v.nextFeed(f.pos)) // that feed will probably replace it
-	v.feeds = append(v.feeds, f)
+	f.cursor.EndAt(v.nextFanOut(f.pos)) // that fan-out will probably replace it
+	v.fanOuts = append(v.fanOuts, f)
 	return f
 }
 
-// nextFeed returns the lowest position of a feed after pos, or math.MaxUint64.
-func (v *sharedScan) nextFeed(pos uint64) uint64 {
+// nextFanOut returns the lowest position of a fan-out after pos, or math.MaxUint64.
+func (v *sharedScan) nextFanOut(pos uint64) uint64 {
 	next := uint64(math.MaxUint64)
-	for _, f := range v.feeds {
+	for _, f := range v.fanOuts {
 		if f.pos > pos {
 			next = min(next, f.pos)
 		}
@@ -92,16 +92,16 @@ func (v *sharedScan) nextFeed(pos uint64) uint64 {
 	return next
 }
 
-// closeUnusedFeeds closes the feeds that no reader needs, and counts the others. The caller doesn't hold the lock.
-func (v *sharedScan) closeUnusedFeeds(payer *Cursor) {
-	var unused []*feed
+// closeUnusedFanOuts closes the fan-outs that no reader needs, and counts the others. The caller doesn't hold the lock.
+func (v *sharedScan) closeUnusedFanOuts(payer *Cursor) {
+	var unused []*fanOut
 	v.mu.Lock()
-	for i := len(v.feeds) - 1; i >= 0; i-- {
-		f := v.feeds[i]
-		replaces := func(o *feed) bool { return o != f && o.pos == f.pos && o.slots.Covers(f.slots) }
-		if f.driver == nil && (!slices.ContainsFunc(v.readers, f.serves) || slices.ContainsFunc(v.feeds, replaces)) {
+	for i := len(v.fanOuts) - 1; i >= 0; i-- {
+		f := v.fanOuts[i]
+		replaces := func(o *fanOut) bool { return o != f && o.pos == f.pos && o.slots.Covers(f.slots) }
+		if f.driver == nil && (!slices.ContainsFunc(v.readers, f.serves) || slices.ContainsFunc(v.fanOuts, replaces)) {
 			unused = append(unused, f)
-			v.feeds = slices.Delete(v.feeds, i, i+1)
+			v.fanOuts = slices.Delete(v.fanOuts, i, i+1)
 		}
 	}
 	v.count()
@@ -113,14 +113,14 @@ func (v *sharedScan) closeUnusedFeeds(payer *Cursor) {
 	}
 }
 
-// payFor counts what a feed has examined, unless another cursor has counted it. A removed feed needs no lock.
-func (c *Cursor) payFor(f *feed) {
+// payFor counts what a fan-out has examined, unless another cursor has counted it. A removed fan-out needs no lock.
+func (c *Cursor) payFor(f *fanOut) {
 	c.examined += f.cursor.examined - f.paid
 	f.paid = f.cursor.examined
 }
 
-// drive reserves a feed, and releases the shared scan's lock while it calls use.
-func (c *Cursor) drive(f *feed, use func() error) error {
+// drive reserves a fan-out, and releases the shared scan's lock while it calls use.
+func (c *Cursor) drive(f *fanOut, use func() error) error {
 	f.driver = c
 	c.sharedReader.mu.Unlock()
 	defer func() {
@@ -131,8 +131,8 @@ func (c *Cursor) drive(f *feed, use func() error) error {
 	return use()
 }
 
-// fill reads from a feed until a queue is full, or the feed has to stop.
-func (c *Cursor) fill(f *feed) {
+// fill reads from a fan-out until a queue is full, or the fan-out has to stop.
+func (c *Cursor) fill(f *fanOut) {
 	v := c.sharedReader.sharedScan
 	from := f.pos
 	before := f.cursor.examined
@@ -160,19 +160,19 @@ func (c *Cursor) fill(f *feed) {
 }
 
 // read refills the buffer. Only the driver calls it, without the lock.
-func (f *feed) read() (err error) {
-	if cap(f.buffer) > 2*feedBytes && len(f.buffer) <= feedBytes { // the large records have ended
+func (f *fanOut) read() (err error) {
+	if cap(f.buffer) > 2*fanOutBytes && len(f.buffer) <= fanOutBytes { // the large records have ended
 		f.buffer = nil
 	}
-	f.buffer, _, err = f.cursor.read(f.buffer[:0], feedBytes)
+	f.buffer, _, err = f.cursor.read(f.buffer[:0], fanOutBytes)
 	f.rest = f.buffer
 	return err
 }
 
-// deal moves what a feed has read into the queues. It returns false if it stops at a full queue, or at another feed.
-// Feeds stop where they meet, so that one can replace the other.
-func (v *sharedScan) deal(f *feed, reader *sharedReader) (more bool) {
-	stop := v.nextFeed(f.pos)
+// deal moves what a fan-out has read into the queues. It returns false if it stops at a full queue, or at another
+// fan-out. Fan-outs stop where they meet, so that one can replace the other.
+func (v *sharedScan) deal(f *fanOut, reader *sharedReader) (more bool) {
+	stop := v.nextFanOut(f.pos)
 	to := min(stop, f.cursor.pos)
 
 	takers := make([]*sharedReader, 0, topic.MaxSlots)
