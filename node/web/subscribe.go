@@ -533,8 +533,9 @@ func (w *eventWriter) flush(last bool) {
 	control := http.NewResponseController(response)
 	if !w.started {
 		w.started = true
-		response.Header().Set("X-Accel-Buffering", "no")                 // for nginx
-		response.Header().Set("Cache-Control", "no-store, no-transform") // a proxy that compresses the events would hold them back
+		response.Header().Set("X-Accel-Buffering", "no") // for nginx
+		// A proxy that compresses the events would hold them back.
+		response.Header().Set("Cache-Control", "no-store, no-transform")
 		response.Header().Set("Content-Type", w.format)
 		if w.gzip != nil {
 			response.Header().Set("Content-Encoding", compression.Name)
