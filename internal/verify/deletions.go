@@ -16,7 +16,6 @@ import (
 // acceptDeletions verifies the events of a frame. A program may delete its own data because of one, so the event must
 // lie within the frame and within the subscription's filters.
 func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
-	v.deletions = nil
 	next := v.scanned + 1
 	for _, d := range f.Deletions {
 		covers := func(own string) bool { return topic.Covers(own, d.Filter) }
@@ -28,13 +27,20 @@ func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
 			return found(d.Seq, "a deletion has seq %d, but the next one must be from %d to %d", d.Seq, next, f.ScannedSeq)
 		case !listed && !slices.ContainsFunc(own, covers):
 			return found(d.Seq, "the deletion with seq %d is about %q, which no filter covers", d.Seq, d.Filter)
-		// An event before the subscription's start time is verified, but not delivered.
-		case d.Time.AsTime().UnixNano() >= v.from:
-			v.deletions = append(v.deletions, d)
 		}
 		next = d.Seq
 	}
+
+	v.deletions = slices.Clone(f.Deletions) // later steps remove some, and the frame must not change
 	return nil
+}
+
+// skipEarlyDeletions leaves out the events that are earlier than the subscription's start time, up to a seq. That is
+// the seq of the first message to be delivered. All later events count, even if the cluster's time was set back.
+func (v *Verifier) skipEarlyDeletions(upTo uint64) {
+	v.deletions = slices.DeleteFunc(v.deletions, func(d *api.Deletion) bool {
+		return d.Seq <= upTo && d.Time.AsTime().UnixNano() < v.from
+	})
 }
 
 // Deletions returns the events of the last frame that are to be delivered, in order.

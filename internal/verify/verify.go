@@ -82,7 +82,7 @@ type Verifier struct {
 // has a message up to that seq, whose prev reveals a gap. So the subscription must read that far.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
 	return &Verifier{
-		filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64,
+		filters: filters, start: after, after: after, until: until, scanned: after, from: started,
 		holes: holes{last: after},
 	}
 }
@@ -147,6 +147,9 @@ func (v *Verifier) Update(p *Position, f *api.Frame) {
 	p.Epoch = f.Epoch
 	p.LastDeletion = max(p.LastDeletion, f.LastDeletion)
 }
+
+// started is the start time of a Verifier that has none, or has delivered its first message.
+const started = math.MinInt64
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
 // the future, because the node then sends all new messages.
@@ -239,9 +242,13 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		if r.Time() < v.from {
 			records = rest
 			count--
-		} else {
-			v.from = math.MinInt64 // deliver all later messages, even if the time is set back
+		} else if v.from != started {
+			v.skipEarlyDeletions(r.Seq())
+			v.from = started // deliver all that follows, even if the time is set back
 		}
+	}
+	if v.from != started {
+		v.skipEarlyDeletions(f.ScannedSeq)
 	}
 	if bad := v.acceptSkipped(&skipped, v.until, &last); bad != nil {
 		return nil, 0, bad

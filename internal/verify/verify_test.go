@@ -214,6 +214,51 @@ func TestStartAt(t *testing.T) {
 	}
 }
 
+// TestStartAtSelectsOnlyTheBeginning: after the first message, a subscriber gets all deletions, even if the cluster's
+// time was set back to before its start. It makes no difference where the frames end.
+func TestStartAtSelectsOnlyTheBeginning(t *testing.T) {
+	const start = 100
+	timeOfSeq := map[uint64]int64{1: 50, 2: 60, 3: 110, 4: 70, 5: 80}
+	_, names := stream(0, 1, nil)
+	messages := map[uint64]message.Record{
+		1: message.NewRecord(message.Draft{}, 0, 1, 0, timeOfSeq[1]),
+		3: message.NewRecord(message.Draft{}, 0, 3, 1, timeOfSeq[3]),
+		5: message.NewRecord(message.Draft{}, 0, 5, 3, timeOfSeq[5]),
+	}
+
+	for frameSize := uint64(1); frameSize <= 5; frameSize++ {
+		v := New(filters(t, "**"), 0, math.MaxUint64)
+		v.StartAt(start)
+
+		var deletions []uint64
+		for after := uint64(0); after < 5; after += frameSize {
+			last := min(after+frameSize, 5)
+			var records []message.Record
+			var events []*api.Deletion
+			for seq := after + 1; seq <= last; seq++ {
+				if r, ok := messages[seq]; ok {
+					records = append(records, r)
+				} else {
+					events = append(events, &api.Deletion{Seq: seq, Filter: "other", Time: api.Timestamp(timeOfSeq[seq])})
+				}
+			}
+
+			f := frame(last, 5, names, records...)
+			f.Deletions = events
+			if _, _, bad := v.Accept(f); bad != nil {
+				t.Fatal(bad.Reason)
+			}
+			for _, d := range v.Deletions() {
+				deletions = append(deletions, d.Seq)
+			}
+		}
+
+		if !slices.Equal(deletions, []uint64{4}) {
+			t.Errorf("with frames of %d seqs, the deletions have the seqs %v, want only 4", frameSize, deletions)
+		}
+	}
+}
+
 // TestNamesOutliveChanges checks that a batch keeps its names while later frames add IDs and use them again.
 func TestNamesOutliveChanges(t *testing.T) {
 	v := New(filters(t, "**"), 0, math.MaxUint64)
