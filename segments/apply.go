@@ -133,6 +133,10 @@ func (h *History) Restore(m Manifest, next uint64) error {
 	h.open = nil
 	h.next = next
 
+	// The new view has no memtables, so the end goes back first. No reader then takes that view for complete.
+	h.endBeforeRestore.Store(max(h.endBeforeRestore.Load(), h.End()))
+	h.end.Store(min(h.End(), next-1))
+
 	var deviating []*file
 	h.mu.Lock()
 	h.change(func(v *view) {

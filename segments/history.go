@@ -113,6 +113,8 @@ type History struct {
 	// h.view is what readers see, and h.end is the newest visible seq. Readers load both with h.visible.
 	view atomic.Pointer[view]
 	end  atomic.Uint64
+	// endBeforeRestore is the highest end that a Restore has taken back. Below it, the history is incomplete.
+	endBeforeRestore atomic.Uint64
 
 	// Accessed only by the goroutine that applies the log:
 	target  int64 // size of a full memtable

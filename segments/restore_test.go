@@ -28,6 +28,34 @@ func TestExplainDuringRestore(t *testing.T) {
 	}
 }
 
+// TestSeekTimeDuringRestore asks for a time after each step of a restore. The answer is right, or there is none.
+func TestSeekTimeDuringRestore(t *testing.T) {
+	s := newStream(t, disk.NewMem(1).Mount())
+	s.entry(4, func() (string, int) { return "a", 5 })
+	afterAll := s.time + 1
+
+	refuses := func(step string) {
+		if seq, _, err := s.log.SeekTime(afterAll); !errors.Is(err, ErrNotHere) {
+			t.Errorf("after %s: got seq %d and the error %v, want ErrNotHere", step, seq, err)
+		}
+	}
+	for range 2 { // the second snapshot arrives before the node has caught up
+		must.OK(t, s.log.Restore(Manifest{}, 1))
+		refuses("Restore")
+		s.log.Append(s.all[0])
+		s.log.Publish()
+		refuses("the first message")
+	}
+
+	for _, r := range s.all[1:] {
+		s.log.Append(r)
+	}
+	s.log.Publish()
+	if seq, _, err := s.log.SeekTime(afterAll); seq != 4 || err != nil {
+		t.Errorf("after the restore: got seq %d and the error %v, want seq 4", seq, err)
+	}
+}
+
 // TestReadersDuringRestore is a stress test. A reader must never see the unwritten part of a memtable
 // that is being refilled.
 func TestReadersDuringRestore(t *testing.T) {
@@ -59,7 +87,9 @@ func TestReadersDuringRestore(t *testing.T) {
 		r.Close()
 		must.OK(t, err)
 		s.seqs(t, b, p.Count)
-		_, _, err = s.log.SeekTime(s.time)
-		must.OK(t, err)
+
+		if seq, _, err := s.log.SeekTime(s.time + 1); !errors.Is(err, ErrNotHere) && (seq != 4 || err != nil) {
+			t.Fatalf("the messages before a later time end at seq %d (%v), want 4", seq, err)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package segments
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"chorale/segments/files"
@@ -16,6 +17,9 @@ import (
 //
 // Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or
 // memtable to the next. So the search starts with the newest messages.
+//
+// The answer covers every message that was ever visible. A Restore takes messages back for a moment, and the search
+// then fails with ErrNotHere. Otherwise a read that ends at a time would end too early, and not know it.
 func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
 	after, _, examined, err = h.SeekTimeBetween(t)
 	return after, examined, err
@@ -27,6 +31,10 @@ func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, er
 	var q scan.Query
 	for {
 		end, v := h.visible()
+		if end < h.endBeforeRestore.Load() {
+			return 0, 0, q.BytesExamined, fmt.Errorf("%w: a snapshot of the state is being installed", ErrNotHere)
+		}
+
 		if after, ok := v.seekMemtables(t, end); ok {
 			return after, after, q.BytesExamined, nil
 		}
