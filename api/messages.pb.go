@@ -40,6 +40,7 @@ type Message struct {
 	// Only for Groups.Commit: the input from which the message was derived. If that input was deleted, and a later erasure
 	// matches this message's topic, the commit leaves the message out. Without input_topic, it is
 	// enough that the erasure may have removed inputs of the group. The default of input_seq is the commit's position.
+	// The commit is invalid if input_seq is after its position, or if an earlier commit has covered that input.
 	InputTopic string `protobuf:"bytes,7,opt,name=input_topic,json=inputTopic,proto3" json:"input_topic,omitempty"`
 	InputSeq   uint64 `protobuf:"varint,8,opt,name=input_seq,json=inputSeq,proto3" json:"input_seq,omitempty"`
 	// Only for Groups.Commit: this is the input with the seq input_seq itself, and the member gives up on it for this

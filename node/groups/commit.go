@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/replica/registers"
 	"chorale/node/status/failure"
@@ -32,9 +34,11 @@ type Commit struct {
 	Position *verify.Position // nil only keeps or releases the lease
 	After    *uint64          // if not nil, the position moves only if the previous commit was at this seq
 	Messages []message.Entry
-	Release  bool
-	Failure  *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
-	Letter   uint64   // the dead letter from which the messages were derived; there is then no position
+	// Request has the messages as the member has sent them, which can name their inputs. It may be nil.
+	Request *api.CommitRequest
+	Release bool
+	Failure *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
+	Letter  uint64   // the dead letter from which the messages were derived; there is then no position
 
 	// Sift, if not nil, returns the messages that no deletion has overtaken, and how many of them are dead letters. It
 	// gets the seq of the last deletion before the lease, and is called again if another one comes first.
@@ -182,6 +186,35 @@ func (c Commit) checkMove(g Group, at uint64) error {
 	if c.After != nil && *c.After != at {
 		return fmt.Errorf("%w: slot %d of %s is at seq %d, not %d: continue with the messages after seq %d",
 			ErrPositionDiffers, c.Slot, c.Group, at, *c.After, at)
+	}
+	return c.checkInputs(g, at)
+}
+
+// checkInputs refuses an output unless its input is among the messages that this commit passes for the first time.
+// Otherwise that input would get its outputs twice: from an earlier commit, or from the slot's next owner.
+//
+// For example, a commit that moves the slot from 100 to 120 can have outputs for the inputs 101 to 120. A repeat of a
+// stored commit moves nothing, and a retried dead letter has no position, so neither of them gets here.
+func (c Commit) checkInputs(g Group, at uint64) error {
+	former := g.formerWatermarks(at)
+	for i, m := range c.Request.GetMessages() {
+		if m.InputSeq == 0 {
+			continue
+		}
+		if m.InputSeq > c.Position.Seq {
+			return fmt.Errorf("%w: message %d could be stored twice, because its input (seq %d) is after the position "+
+				"(seq %d): commit the position of the last input", failure.ErrInvalid, i, m.InputSeq, c.Position.Seq)
+		}
+
+		covered := at
+		if name := inputTopic(m); m.InputSeq <= former.Highest() && topic.Validate(name) == nil {
+			covered = max(covered, former.Handled(name))
+		}
+		if m.InputSeq <= covered {
+			return fmt.Errorf("%w: message %d could be stored twice, because an earlier commit (up to seq %d) has covered "+
+				"its input (seq %d): discard the uncommitted outputs, and read the slot again from its last commit",
+				failure.ErrInvalid, i, covered, m.InputSeq)
+		}
 	}
 	return nil
 }

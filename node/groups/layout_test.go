@@ -7,8 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/node/status/failure"
 )
 
 func TestRollingDeploy(t *testing.T) {
@@ -64,6 +67,9 @@ func TestWatermarks(t *testing.T) {
 						t.Fatalf("seed %d: got seq %d of %s, want %v", seed, p.Seq, name, owed[name])
 					}
 					owed[name] = owed[name][1:]
+					if g.formerWatermarks(0).Has(name, p.Seq) {
+						t.Fatalf("seed %d: a commit would refuse the outputs of seq %d", seed, p.Seq)
+					}
 				}
 			}
 		}
@@ -104,6 +110,58 @@ func TestWatermarks(t *testing.T) {
 			t.Fatalf("seed %d: %d watermarks are left", seed, len(g.Watermarks))
 		}
 	}
+}
+
+// TestOutputsOfCoveredInputs names the input of each output. A commit must refuse those that a commit of this or of a
+// former layout has covered, and no others.
+func TestOutputsOfCoveredInputs(t *testing.T) {
+	var inSlot [2]string // a topic of each slot
+	for i := range 10 {
+		input := fmt.Sprint("orders/", i)
+		inSlot[topic.SlotOf(input, 2, 0)] = input
+	}
+
+	inCluster(t, 2, func(c *cluster) {
+		commit := func(k *client, from, to uint64, input string, seq uint64) error {
+			_, err := c.follower.Commit(c.t.Context(), c.write, anybody, Commit{
+				Group: name, Lease: k.leases[0], Position: new(position(to)), After: &from,
+				Messages: []message.Entry{{Topic: "out"}},
+				Request:  &api.CommitRequest{Messages: []*api.Message{{InputTopic: input, InputSeq: seq}}},
+			})
+			return err
+		}
+
+		old := c.joinWith(c.leader, Join{ID: "old", Layout: Layout{Filters: filters, Slots: 2}})
+		old.expect(moment, "0:Leased@0 1:Leased@0")
+		c.must(commit(old, 0, 10, inSlot[0], 10))
+		c.must(commit(old, 0, 10, inSlot[0], 10)) // a repeat
+		c.wantError("the last input again", commit(old, 10, 12, inSlot[0], 10), failure.ErrInvalid)
+		c.wantError("an input without its topic", commit(old, 10, 12, "", 3), failure.ErrInvalid)
+
+		// The input 11 is deleted while the member handles it, so the leader advances the slot. A planned layout then
+		// takes that position into a watermark.
+		g, slots, err := c.leader.State().WithSlots(name)
+		c.must(err)
+		c.must(c.leader.Advance(c.t.Context(), g, slots[:1], 15))
+		c.end.Store(100)
+		next := c.joinWith(c.leader, Join{ID: "next", Layout: Layout{Filters: filters, Slots: 1}})
+		old.expect(time.Second, "0:Release 1:Release")
+		c.must(commit(old, 10, 20, inSlot[0], 11))
+
+		_, err = old.commit(c.leader, 1, 0, 90, false)
+		c.must(err)
+		old.hangUp(true)
+		next.expect(time.Second, "0:Leased@20")
+		c.wantError("an input of the former slot 1", commit(next, 20, 95, inSlot[1], 90), failure.ErrInvalid)
+		c.must(commit(next, 20, 30, inSlot[0], 21))
+		c.must(commit(next, 30, 95, inSlot[1], 91))
+
+		first := func(Group) (verify.Position, error) { return position(0), nil }
+		c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, first))
+		next.expect(time.Second, "0:Lost 0:Leased@0")
+		c.must(commit(next, 0, 5, inSlot[1], 1))
+		c.wantOutputs(6)
+	})
 }
 
 func TestSeekIdlesNoMember(t *testing.T) {

@@ -78,10 +78,7 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 		return false
 	}
 
-	input := m.InputTopic
-	if m.Failure != "" {
-		input = m.Topic
-	}
+	input := inputTopic(m)
 	if onlyExact && input != "" && o.Deletions.SurelyDeleted(input, seq) { // reading again wouldn't return the input
 		onlyExact = false
 	}
@@ -100,6 +97,14 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 		suspect := n.Last > o.Request.GetAfterSeq()
 		return n.Erasure > 0 && counts(n) && (deleted || (suspect && n.First <= seq && o.groupReads(n)))
 	})
+}
+
+// inputTopic returns the topic of a message's input, or "". The request for a dead letter is the input itself.
+func inputTopic(m *api.Message) string {
+	if m.Failure != "" {
+		return m.Topic
+	}
+	return m.InputTopic
 }
 
 func (o *Outputs) groupReads(n *retention.Tombstone) bool {

@@ -179,6 +179,25 @@ func (g Group) describeWatermarks() (out []*api.Watermark) {
 	return out
 }
 
+// formerWatermarks returns what the slots of other layouts have handled after a seq, or nil.
+//
+// It has only what no subscription of a current lease delivers. So it lacks the watermark of the current layout, which
+// rises when a change is planned, and can then pass a message that was deleted while a member handles it. It also lacks
+// Since, which a planned layout sets to the end of the stream.
+func (g Group) formerWatermarks(after uint64) *verify.Watermarks {
+	var former []*api.Watermark
+	for _, w := range g.Watermarks {
+		if l := w.Layout; slices.Max(w.Seqs) > after && !l.equal(g.layout()) {
+			former = append(former, &api.Watermark{Filters: l.Filters, KeyLevels: uint32(l.KeyLevels), Seqs: w.Seqs})
+		}
+	}
+
+	if former == nil {
+		return nil
+	}
+	return verify.NewWatermarks(&api.Watermarks{Watermarks: former})
+}
+
 // WatermarksAfter returns what the group has dealt with after the positions of the given slots, or nil.
 func (g Group) WatermarksAfter(slots ...Slot) *api.Watermarks {
 	after := uint64(math.MaxUint64)

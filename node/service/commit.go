@@ -41,7 +41,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 
 	c := groups.Commit{
 		Group: q.Group, Slot: int(q.Slot), Lease: q.Lease, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
-		Messages: outputs.Entries, Sift: outputs.Sift,
+		Messages: outputs.Entries, Request: q, Sift: outputs.Sift,
 	}
 	if q.Failure != nil {
 		f, err := groups.ParseFailure(q.Failure)
@@ -56,9 +56,6 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	if q.Position != "" {
 		p, err := s.checkPosition(ctx, q.Position)
 		if err != nil {
-			return nil, err
-		}
-		if err := checkInputsCovered(q.Messages, p.Seq); err != nil {
 			return nil, err
 		}
 		c.Position = &p
@@ -95,18 +92,6 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		out.FirstSeq = result.Outcome.Seq
 	}
 	return out, nil
-}
-
-// checkInputsCovered refuses an output whose input is after the commit's position. The slot's next owner would handle
-// that input again, and store its outputs a second time.
-func checkInputsCovered(outputs []*api.Message, position uint64) error {
-	for i, m := range outputs {
-		if m.InputSeq > position {
-			return fmt.Errorf("%w: message %d could be stored twice, because its input (seq %d) is after the position "+
-				"(seq %d): commit the position of the last input", replica.ErrInvalid, i, m.InputSeq, position)
-		}
-	}
-	return nil
 }
 
 // readOutputs checks the messages of a commit, and turns its failures into dead letters.
