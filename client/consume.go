@@ -35,7 +35,7 @@ type ConsumeOptions struct {
 	OnDeleted func(context.Context, Deletion) error
 }
 
-// Input is a message for the handler of Consume.
+// Input is a message for the handler of Consume. Each attempt gets its own copy, so you may change or keep it.
 type Input struct {
 	Delivery
 	Slot int
@@ -46,6 +46,12 @@ type Input struct {
 	// Letter is 0, or the ID of the dead letter that is being retried. Such a message comes after later ones of its topic,
 	// so don't take its lower seq for a repeat. Experimental.
 	Letter uint64
+}
+
+// forProgram returns a copy that the program may change. The next attempt and the dead letter need the stored message.
+func (in Input) forProgram() Input {
+	in.Delivery = in.Clone()
+	return in
 }
 
 // Consume works as a member of a group until ctx ends. It passes each message of the member's slots to handle, and
@@ -132,7 +138,7 @@ func (c *Client) consume(ctx context.Context, o ConsumeOptions, handle batchHand
 // failed tells the program of a failed attempt.
 func (c *consumer) failed(in Input, err error) {
 	if c.OnFailure != nil {
-		c.OnFailure(in, err)
+		c.OnFailure(in.forProgram(), err)
 		return
 	}
 

@@ -248,9 +248,9 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Lease) error {
 	c := &Lease{
 		Slot: int(e.Slot.GetNumber()), Token: e.Lease, Position: position, Filters: e.Filters,
 		client: m.client, group: m.request.Group.Name, topics: e.Slot, timeout: m.timeout, waits: m.waits,
-		committed: position.Seq(), releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}),
-		oneByOne: e.OneByOne,
+		releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}), oneByOne: e.OneByOne,
 	}
+	c.progress = newProgress(position, c.call)
 	c.deadLetter = m.request.DeadLetter
 	c.retries = make(chan *api.Retry, 1)
 	c.owned, c.end = context.WithCancelCause(m.client.ctx) // outlives m.working, so that the last commit is possible

@@ -22,17 +22,18 @@ type Lease struct {
 	// Token is higher than that of all earlier leases on the slot's topics. Use it as a fencing token: another system
 	// that keeps the highest token per topic can refuse the writes of a former owner.
 	Token uint64
-	// Position is what was committed when the lease began. Filters are those of the group.
+	// Position is what was committed when the lease began. It doesn't follow the commits, so use Subscribe to continue.
+	// Filters are those of the group.
 	Position Position
 	Filters  []string
 
-	client    *Client
-	group     string
-	topics    *api.Slot
-	timeout   time.Duration // see GroupOptions.Timeout
-	waits     *waiter
-	committed uint64 // the seq of the slot's position
-	oneByOne  bool   // a batch hung under an earlier lease, so the handler first gets single messages
+	client   *Client
+	group    string
+	topics   *api.Slot
+	timeout  time.Duration // see GroupOptions.Timeout
+	waits    *waiter
+	progress *progress
+	oneByOne bool // a batch hung under an earlier lease, so the handler first gets single messages
 
 	owned     context.Context // ends when the lease is lost, or the work on it has ended
 	end       context.CancelCauseFunc
@@ -49,17 +50,26 @@ type Lease struct {
 // nil. If that takes longer than GroupOptions.Timeout, the lease is lost.
 func (c *Lease) Releasing() <-chan struct{} { return c.releasing }
 
-// Subscribe subscribes to the slot's messages after c.Position. It ignores the Filters, AddFilters and From of the
+// Subscribe subscribes to the slot's messages after the last commit. It ignores the Filters, AddFilters and From of the
 // options. The default Name is that of the group. It leaves out what was skipped, or handled with a former layout.
+//
+// To start over, such as after a *ConditionError, discard your uncommitted outputs, close the old subscription, and
+// call Subscribe again. If the outcome of the last commit is unknown, Subscribe first repeats that commit. So the new
+// subscription delivers exactly the inputs whose outputs aren't stored.
 func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	if o.Where != "" {
 		return nil, fmt.Errorf("%w: a group can't have a condition (Where): skip the messages in your handler", ErrInvalid)
 	}
 
+	start, reader, err := c.progress.resume(ctx)
+	if err != nil {
+		return nil, err
+	}
+
 	o.Filters, o.AddFilters = c.Filters, nil
 	o.Name = cmp.Or(o.Name, c.group)
-	o.From = Resume(c.Position)
-	o.slot = c.topics
+	o.From = Resume(start)
+	o.slot, o.reader = c.topics, reader
 	return c.client.Subscribe(ctx, o)
 }
 
@@ -72,10 +82,14 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 // therefore refuses outputs with such a position, and with one that was read from text, which may be such a position.
 // Subscription.Position is fine without outputs, or after a read that has returned no message, such as a timeout.
 //
+// Set Message.Input on each output. Commit then refuses the outputs of inputs that an earlier commit has covered.
+// Without Input, it can only refuse outputs from a subscription of Lease.Subscribe that another one has overtaken.
+//
 // It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrLeaseLost,
 // ErrNoGroup, ErrInvalid, ErrDenied, ErrRefused, *ConditionError, *ChangedError and ErrClosed. After the context's
-// error, the outcome is unknown: repeat the same commit before you make another one. ErrLeaseLost can also hide an
-// earlier attempt that has succeeded. Either way, the next owner continues after what was stored.
+// error, the outcome is unknown. If that commit had outputs, repeat it or call Subscribe again: until then, a commit of
+// another position gives ErrInvalid. ErrLeaseLost can also hide an earlier attempt that has succeeded. Either way, the
+// next owner continues after what was stored.
 func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) error {
 	if len(outputs) > 0 && !p.takesOutputs {
 		return fmt.Errorf("%w: the outputs could be stored twice, because the position may be before their inputs, as "+
@@ -88,17 +102,7 @@ func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) erro
 	if err != nil {
 		return err
 	}
-	return c.commit(ctx, p, messages)
-}
-
-// commit also sends the seq of the previous commit as a condition, so that a repeat can't store the outputs twice.
-func (c *Lease) commit(ctx context.Context, p Position, messages []*api.Message) error {
-	q := &api.CommitRequest{Position: p.short(), AfterSeq: new(c.committed), Messages: messages}
-	if err := c.call(ctx, q); err != nil {
-		return err
-	}
-	c.committed = max(c.committed, p.Seq())
-	return nil
+	return c.progress.commit(ctx, &commit{position: p, outputs: messages})
 }
 
 // encodeOutputs checks messages, and returns copies with an upper bound of their size in a batch.

@@ -36,11 +36,14 @@ type Message struct {
 	Input InputID
 }
 
-// InputID identifies the input of an output. If that input was deleted, and a later erasure matches the output's topic,
-// a commit leaves the output out. So a slow member doesn't bring erased data back.
+// InputID identifies the input of an output. If an output has several inputs, name the newest one.
 //
-// Without Topic, it is enough that the erasure may have removed inputs of the group. The default of
-// Seq is the position of the commit.
+// A commit is refused if Seq is after its position, or if an earlier commit has covered that input. So a mistake in the
+// program can't store the output twice.
+//
+// If the input was deleted, and a later erasure matches the output's topic, a commit leaves the output out. So a slow
+// member doesn't bring erased data back. Without Topic, it is enough that the erasure may have removed inputs of the
+// group. The default of Seq is the position of the commit.
 type InputID struct {
 	Topic string
 	Seq   uint64
@@ -68,7 +71,7 @@ type Delivery struct {
 	Headers []Header
 	Payload []byte
 
-	frame *verify.Position // the subscription's position in the message's frame; read-only
+	frame *Position // the subscription's position in the message's frame; read-only
 }
 
 // Position returns where a new subscription continues after this message. Save it together with the message's effect,
@@ -83,10 +86,10 @@ func (d Delivery) Position() Position {
 }
 
 // afterMessages returns the position at a seq of a frame, once a message up to that seq was delivered.
-func afterMessages(frame *verify.Position, seq uint64) Position {
-	p := frame.At(seq)
+func afterMessages(frame *Position, seq uint64) Position {
+	p := frame.inner.At(seq)
 	p.NotBefore = 0 // the start time only selects the first message
-	return Position{inner: p, takesOutputs: true}
+	return Position{inner: p, takesOutputs: true, reader: frame.reader}
 }
 
 const (
@@ -120,7 +123,7 @@ func (d Delivery) Clone() Delivery {
 	return d
 }
 
-func delivery(r message.Record, topic string, frame *verify.Position) Delivery {
+func delivery(r message.Record, topic string, frame *Position) Delivery {
 	d := Delivery{
 		Seq: r.Seq(), Prev: r.Prev(), Time: time.Unix(0, r.Time()), Topic: topic, Payload: r.Payload(), frame: frame,
 	}
@@ -139,7 +142,7 @@ type Batch struct {
 	count    int
 	topics   verify.Topics
 	scanned  uint64
-	position *verify.Position // the subscription's position in this frame; read-only, because the messages share it
+	position *Position // the subscription's position in this frame; read-only, because the messages share it
 }
 
 // Len returns the number of messages, at least 1.

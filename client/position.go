@@ -22,6 +22,8 @@ type Position struct {
 	// takesOutputs says that the position is known to cover the inputs that the program is handling, so that
 	// Lease.Commit may store outputs with it. The text form doesn't have it.
 	takesOutputs bool
+	// reader is set if the position comes from a subscription of Lease.Subscribe. The text form doesn't have it either.
+	reader *leaseReader
 }
 
 // Seq returns the seq up to which the matching messages have been delivered.

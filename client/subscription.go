@@ -174,7 +174,9 @@ type SubscribeOptions struct {
 	// As with AtTip, Subscribe waits while there is no leader, and deleted messages can move the point to a later seq.
 	OnLive func()
 
-	slot *api.Slot // set by Lease.Subscribe
+	// Lease.Subscribe sets these.
+	slot   *api.Slot
+	reader *leaseReader
 }
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
@@ -184,6 +186,7 @@ type Subscription struct {
 	fetcher  *fetcher // prefetches frames (responses) in the background, and fails over
 	cancel   context.CancelFunc
 	verifier *verify.Verifier // checks each message's prev, and so finds gaps and missing messages
+	reader   *leaseReader     // nil unless it comes from Lease.Subscribe
 
 	// The program's callbacks. Each may be nil.
 	expired  func(Gap)
@@ -252,7 +255,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 
 	s := &Subscription{
 		fetcher: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
-		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning,
+		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning, reader: o.reader,
 	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
@@ -440,7 +443,7 @@ func (s *Subscription) reportEvent() {
 	}
 
 	s.pass(d.Seq - 1)
-	d.position = &Position{inner: s.position.At(after), takesOutputs: after >= d.Seq}
+	d.position = &Position{inner: s.position.At(after), takesOutputs: after >= d.Seq, reader: s.reader}
 	s.markReceived(d.Seq)
 	s.deleted(d)
 	s.events = s.events[1:]
@@ -603,7 +606,7 @@ func (s *Subscription) verify(in fetchResult) *Batch {
 
 	s.mu.Lock()
 	s.verifier.Update(&s.position, &in.frame)
-	position := s.position
+	position := Position{inner: s.position, reader: s.reader}
 	s.mu.Unlock()
 
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
@@ -633,7 +636,7 @@ func (s *Subscription) verify(in fetchResult) *Batch {
 func (s *Subscription) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Position{inner: s.position.At(s.position.Seq), takesOutputs: s.position.Seq >= s.received}
+	return Position{inner: s.position.At(s.position.Seq), takesOutputs: s.position.Seq >= s.received, reader: s.reader}
 }
 
 // TipSeq returns the newest seq of the stream that the subscription has heard of; 0 before the first

@@ -265,7 +265,7 @@ func (w *worker) attempt(batch []step) error {
 	return w.call(&batch[0].Input, len(batch), func() error {
 		w.inputs, w.outputs = w.inputs[:0], w.outputs[:0]
 		for i := range batch {
-			w.inputs = append(w.inputs, batch[i].Input)
+			w.inputs = append(w.inputs, batch[i].forProgram())
 			w.outputs = append(w.outputs, nil)
 		}
 		defer clear(w.inputs)
@@ -377,7 +377,7 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 	if last := &steps[len(steps)-1]; last.Letter != 0 {
 		err = w.lease.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
 	} else {
-		err = w.lease.commit(ctx, *cmp.Or(last.position, new(last.Position())), outputs)
+		err = w.lease.progress.commit(ctx, &commit{position: *cmp.Or(last.position, new(last.Position())), outputs: outputs})
 	}
 
 	rejected := errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)
