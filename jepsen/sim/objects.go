@@ -54,12 +54,16 @@ type storeOf struct {
 
 // List implements objects.Store. It hides objects only from a node that knows of at least one. Another node can't tell
 // that from an empty store, and would report an erasure as done. That is a known limitation.
-func (s storeOf) List(ctx context.Context, dir string) (map[string]int64, error) {
-	sizes, err := s.Store.List(ctx, dir)
-	if p := s.m.process(); err == nil && len(sizes) == 0 && p != nil && p.replica.Offloader().Status().Objects == 0 {
-		return s.Store.Store.List(ctx, dir)
+func (s storeOf) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
+	looksEmpty := true
+	err := s.Store.List(ctx, dir, after, func(key string, size int64) {
+		looksEmpty = false
+		found(key, size)
+	})
+	if p := s.m.process(); err == nil && looksEmpty && p != nil && p.replica.Offloader().Status().Objects == 0 {
+		return s.Store.Store.List(ctx, dir, after, found)
 	}
-	return sizes, err
+	return err
 }
 
 // harmStore makes the object store misbehave from time to time, until ctx ends. In half of the runs, single requests
@@ -120,7 +124,7 @@ func (c *cluster) runCopy() error {
 		return err
 	}
 
-	sizes, err := store.List(ctx, ".")
+	sizes, err := objects.Sizes(ctx, store, ".")
 	for _, key := range pins[0].Keys {
 		if err == nil && sizes[key] == 0 {
 			return fmt.Errorf("a copy of the cluster has deleted the original's object %s", key)
@@ -161,7 +165,7 @@ func (c *cluster) eraseAll() error {
 
 // isStored reports whether the object store has a file. Nodes then decide for themselves whether they keep it.
 func (c *cluster) isStored(name string) bool {
-	sizes, _ := c.store.List(context.Background(), ".")
+	sizes, _ := objects.Sizes(context.Background(), c.store, ".")
 	for key := range sizes {
 		if strings.Contains(key, name) {
 			return true

@@ -47,7 +47,7 @@ func TestRemote(t *testing.T) {
 	if second.Kept != first.Files-1 || second.Removed != 1 || second.Copied == 0 {
 		t.Errorf("after a backup of %d files: %+v", first.Files, second)
 	}
-	if all, err := store.List(t.Context(), "."); len(all) != second.Files+3 || err != nil {
+	if all, err := objects.Sizes(t.Context(), store, "."); len(all) != second.Files+3 || err != nil {
 		t.Errorf("want %d data files, the description, the state and the lock; got %v, %v", second.Files, all, err)
 	}
 	to := &target{fs: disk.NewMem(2)}

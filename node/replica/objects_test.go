@@ -72,7 +72,7 @@ func (c *cluster) evicted(nodes ...*testNode) {
 }
 
 func keysOf(t *testing.T, s *faulty.Store) []string {
-	sizes, err := s.Store.List(context.Background(), ".")
+	sizes, err := objects.Sizes(context.Background(), s.Store, ".")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -258,7 +258,7 @@ func TestObjectsChangeAfterUpload(t *testing.T) {
 		c.useStore(store)
 		pass(time.Minute)
 		want, keys := c.sameEverywhere(), keysOf(t, store)
-		sizes, _ := store.List(context.Background(), ".")
+		sizes, _ := objects.Sizes(context.Background(), store, ".")
 		if err := errors.Join(store.Delete(context.Background(), keys[0]),
 			store.Put(context.Background(), keys[1], bytes.NewReader(make([]byte, sizes[keys[1]])),
 				sizes[keys[1]])); err != nil {

@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -43,12 +44,19 @@ type Store interface {
 	Put(ctx context.Context, key string, r io.Reader, size int64) error
 	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
-	// List returns the size of each object in a directory and its subdirectories, by key. "." is the whole store.
-	List(ctx context.Context, dir string) (map[string]int64, error)
+	// List passes the objects in a directory and its subdirectories to found, by ascending key. It begins after the
+	// given key, so a listing that has failed can continue. The directory "." is the whole store.
+	List(ctx context.Context, dir, after string, found func(key string, size int64)) error
 	// Delete deletes an object, durably. It succeeds if the object doesn't exist.
 	Delete(ctx context.Context, key string) error
 	// String returns the URL of the store.
 	String() string
+}
+
+// Sizes returns the size of each object in a directory and its subdirectories, by key.
+func Sizes(ctx context.Context, s Store, dir string) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	return sizes, s.List(ctx, dir, "", func(key string, size int64) { sizes[key] = size })
 }
 
 // Multipart is a Store that takes large objects only in parts. The object appears when CompleteParts succeeds.
@@ -127,28 +135,37 @@ func (d Dir) Get(_ context.Context, key string, off, n int64) (io.ReadCloser, er
 }
 
 // List implements Store.
-func (d Dir) List(_ context.Context, dir string) (map[string]int64, error) {
-	sizes := map[string]int64{}
-	return sizes, d.walk(dir, sizes)
-}
-
-func (d Dir) walk(dir string, sizes map[string]int64) error {
+func (d Dir) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
 	entries, err := d.FS.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.absent()
 	}
+	if err != nil {
+		return err
+	}
+
+	// The keys in the subdirectory "a" begin with "a/", so they come after the key "a.b".
+	startOfKeys := func(e fs.FileInfo) string {
+		if e.IsDir() {
+			return e.Name() + "/"
+		}
+		return e.Name()
+	}
+	slices.SortFunc(entries, func(a, b fs.FileInfo) int { return strings.Compare(startOfKeys(a), startOfKeys(b)) })
 
 	for _, e := range entries {
 		// Incidental files, such as lost+found and .nfs0001, come from the file system or from tools.
 		switch key := path.Join(dir, e.Name()); {
 		case disk.Incidental(e.Name()):
 		case e.IsDir():
-			err = errors.Join(err, d.walk(key, sizes))
-		default:
-			sizes[key] = e.Size()
+			if err := d.List(ctx, key, after, found); err != nil {
+				return err
+			}
+		case key > after:
+			found(key, e.Size())
 		}
 	}
-	return err
+	return nil
 }
 
 // Delete implements Store.

@@ -40,7 +40,7 @@ func TestPurgeOfAFaultyStore(t *testing.T) {
 					store.Set(faulty.None)
 					w.must(ol.PurgeObjects(t.Context()))
 				}
-				sizes, err := bucket.List(t.Context(), cluster)
+				sizes, err := objects.Sizes(t.Context(), bucket, cluster)
 				if err != nil || sizes[orphan] != 0 || len(sizes) != len(w.files) {
 					t.Errorf("after the purge, the store has %v, %v, want only the %d files", sizes, err, len(w.files))
 				}

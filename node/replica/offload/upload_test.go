@@ -116,8 +116,8 @@ func TestNoObjectAppearsAfterItsUpload(t *testing.T) {
 
 		time.AfterFunc(time.Second, func() { w.compact(w.files[2:4]) })
 		_, _ = w.offloader(client).upload(t.Context(), w.files[2], "key")
-		listed := must.Get(store.List(t.Context(), "."))
+		listed := must.Get(objects.Sizes(t.Context(), store, "."))
 		time.Sleep(time.Minute)
-		must.Equal(t, len(must.Get(store.List(t.Context(), "."))), len(listed))
+		must.Equal(t, len(must.Get(objects.Sizes(t.Context(), store, "."))), len(listed))
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"chorale/segments/manifest"
@@ -14,8 +15,12 @@ import (
 // the records of package fence. Those say who may delete a cluster's objects, and which ones backups need. The store
 // isn't trusted, so a write is read back.
 
-// listTimeout is for a whole listing, which takes a request for each 1,000 objects, and shows no progress.
-const listTimeout = 20 * time.Second
+const (
+	// S3 lists pageKeys objects in each response.
+	pageKeys = 1000
+	// listTimeout is for each page of a listing. A store takes longer for that than for a read.
+	listTimeout = 20 * time.Second
+)
 
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.
@@ -64,16 +69,41 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 	return nil
 }
 
-// List is like objects.Store.List.
+// List returns the size of each object in a directory and its subdirectories, by key. After a failure, it continues at
+// the key that it has reached. Otherwise a store that fails one request in 100 could never list a million objects.
 func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error) {
-	r := request{what: "list the objects", caller: c.caller, timeout: listTimeout}
-	sizes, err := do(ctx, c, r, func(ctx context.Context, _ io.Writer) (map[string]int64, error) {
-		sizes, err := c.store.List(ctx, dir)
-		c.count(func(s *Stats) { s.Others += int64(1 + len(sizes)/1000) })
-		return sizes, err
+	var (
+		mu    sync.Mutex // an overdue attempt may wake up while the next one runs
+		sizes = map[string]int64{}
+		last  string
+	)
+	shareOfStep := make([]byte, stepBytes/pageKeys+1) // so each page renews the timeout
+
+	r := request{what: "list the objects", caller: c.caller, timeout: listTimeout, resumes: true}
+	_, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
+		mu.Lock()
+		after := last
+		mu.Unlock()
+
+		c.count(func(s *Stats) { s.Others++ })
+		return nil, c.store.List(ctx, dir, after, func(key string, size int64) {
+			mu.Lock()
+			defer mu.Unlock()
+			if _, repeated := sizes[key]; repeated { // no progress, or a store that ignores "after" could loop forever
+				return
+			}
+			if _, overdue := progress.Write(shareOfStep); overdue == nil {
+				sizes[key] = size
+				last = key
+			}
+		})
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.what, err)
 	}
+
+	mu.Lock()
+	defer mu.Unlock()
+	c.count(func(s *Stats) { s.Others += int64(len(sizes) / pageKeys) })
 	return sizes, nil
 }

@@ -5,8 +5,10 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -277,6 +279,42 @@ func TestJobsDontWaitForAnOperator(t *testing.T) {
 		if _, err := ForJob(b).List(t.Context(), "."); err == nil || time.Since(began) > 2*downAfter {
 			t.Errorf("a wrong URL: got %v after %v", err, time.Since(began))
 		}
+	})
+}
+
+// largeBucket has 50 pages of objects. A page takes 5 s, and every tenth request fails.
+type largeBucket struct {
+	objects.Store
+	requests int
+}
+
+func (b *largeBucket) List(ctx context.Context, _, after string, found func(key string, size int64)) error {
+	next := 0
+	if after != "" {
+		next = must.Get(strconv.Atoi(after)) + 1
+	}
+
+	for ; next < 50*pageKeys; next++ {
+		if next%pageKeys == 0 {
+			b.requests++
+			if !wait.Sleep(ctx, 5*time.Second) || b.requests%10 == 0 {
+				return errors.New("connection reset")
+			}
+		}
+		found(fmt.Sprintf("%06d", next), 1)
+	}
+	return nil
+}
+
+func TestLongListingContinuesWhereItBroke(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &largeBucket{Store: objects.Dir{FS: disk.NewMem(1)}}
+		c := Uncached(b)
+		defer c.Close()
+
+		sizes := must.Get(c.List(t.Context(), "."))
+		must.Equal(t, len(sizes), 50*pageKeys)
+		must.Equal(t, b.requests, 55) // five have failed
 	})
 }
 

@@ -131,7 +131,7 @@ func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 	}
 
 	b, err := io.ReadAll(r)
-	sizes, _ := s.Store.List(ctx, ".")
+	sizes, _ := objects.Sizes(ctx, s.Store, ".")
 	switch {
 	case err != nil:
 		return err
@@ -155,7 +155,7 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	case f == Rangeless:
 		off = 0
 	case f == Swapped:
-		sizes, _ := s.Store.List(ctx, ".")
+		sizes, _ := objects.Sizes(ctx, s.Store, ".")
 		keys := slices.Sorted(maps.Keys(sizes))
 		if i := slices.Index(keys, key); i >= 0 {
 			key = keys[(i+1)%len(keys)]
@@ -182,11 +182,11 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 }
 
 // List implements objects.Store.
-func (s *Store) List(ctx context.Context, dir string) (map[string]int64, error) {
+func (s *Store) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
 	if f, err := s.begin(ctx); err != nil || f == Empty {
-		return map[string]int64{}, err
+		return err
 	}
-	return s.Store.List(ctx, dir)
+	return s.Store.List(ctx, dir, after, found)
 }
 
 // Delete implements objects.Store.

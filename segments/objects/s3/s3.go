@@ -151,16 +151,19 @@ func isRange(header http.Header, size, off, n int64) bool {
 	return off == 0 || size == 0 || size == n
 }
 
-func (s *store) List(ctx context.Context, dir string) (map[string]int64, error) {
-	sizes := map[string]int64{}
+func (s *store) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
 	o := minio.ListObjectsOptions{Prefix: s.prefix + strings.TrimPrefix(dir+"/", "./"), Recursive: true}
+	if after != "" {
+		o.StartAfter = s.prefix + after
+	}
+
 	for object := range s.client.ListObjectsIter(ctx, s.bucket, o) {
 		if object.Err != nil {
-			return nil, describe(object.Err)
+			return describe(object.Err)
 		}
-		sizes[strings.TrimPrefix(object.Key, s.prefix)] = object.Size
+		found(strings.TrimPrefix(object.Key, s.prefix), object.Size)
 	}
-	return sizes, ctx.Err() // the iterator stops without an error when ctx ends
+	return ctx.Err() // the iterator stops without an error when ctx ends
 }
 
 func (s *store) Delete(ctx context.Context, key string) error {

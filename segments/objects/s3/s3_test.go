@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -87,18 +88,29 @@ func TestStores(t *testing.T) {
 			t.Errorf("%s: a deleted object: %v", s, err)
 		}
 		for dir, want := range map[string]map[string]int64{"a": {"a/1": 10}, ".": {"a/1": 10, "ab/1": 10}, "b": {}} {
-			if got, err := s.List(ctx, dir); !maps.Equal(got, want) || err != nil {
+			if got, err := objects.Sizes(ctx, s, dir); !maps.Equal(got, want) || err != nil {
 				t.Errorf("%s: %s has %v, %v", s, dir, got, err)
 			}
 		}
+
+		must.OK(t, s.Put(ctx, "a.b", strings.NewReader("0"), 1))
+		ascending := []string{"a.b", "a/1", "ab/1"}
+		for i, after := range append([]string{""}, ascending...) {
+			var got []string
+			err := s.List(ctx, ".", after, func(key string, _ int64) { got = append(got, key) })
+			if !slices.Equal(got, ascending[i:]) || err != nil {
+				t.Errorf("%s: the keys after %q are %v, %v", s, after, got, err)
+			}
+		}
+		must.OK(t, s.Delete(ctx, "a.b"))
 	}
-	if got, err := at("bucket").List(ctx, "pre"); len(got) != 4 || got["pre/f/a/1"] != 10 || err != nil {
+	if got, err := objects.Sizes(ctx, at("bucket"), "pre"); len(got) != 4 || got["pre/f/a/1"] != 10 || err != nil {
 		t.Errorf("without a prefix: %v, %v", got, err)
 	}
 	// A store that is absent must not look empty.
 	for _, s := range []objects.Store{at("other"), objects.Dir{FS: disk.OS(filepath.Join(t.TempDir(), "unmounted"))}} {
 		_, getErr := get(t, s, "a/1", 0, 1)
-		_, listErr := s.List(ctx, "a")
+		_, listErr := objects.Sizes(ctx, s, "a")
 		for _, err := range []error{getErr, listErr, s.Put(ctx, "a/1", strings.NewReader("x"), 1), s.Delete(ctx, "a/1")} {
 			if err == nil || errors.Is(err, objects.ErrNotFound) {
 				t.Errorf("%s: got %v", s, err)
@@ -130,7 +142,7 @@ func TestErrorsHaveNoCredentials(t *testing.T) {
 		return true
 	})("bucket")
 	_, getErr := get(t, s, "a/1", 0, 1)
-	_, listErr := s.List(t.Context(), "a")
+	_, listErr := objects.Sizes(t.Context(), s, "a")
 	for _, err := range []error{
 		getErr, listErr, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1), s.Delete(t.Context(), "a/1"),
 	} {
