@@ -1,14 +1,19 @@
 package expiry
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
+	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/format"
 )
@@ -27,7 +32,7 @@ func TestEstimatorTakesTurns(t *testing.T) {
 		w.m.Files[id] = w.describe(w.m.Files[id])
 		risen = append(risen, retention.TopicPoint{ID: id, Seq: last})
 	}
-	c := Estimator{topics: w.volumes}
+	c := Estimator{indexes: w}
 	var p *retention.TrimPoints
 	for _, points := range [][]retention.TopicPoint{risen[ranges-1:], risen} { // the first round fills the cache
 		for range 4 {
@@ -77,4 +82,41 @@ func TestCounterUsesWhatItLoads(t *testing.T) {
 	if _, err := c.count(t.Context(), l.History.End(), countBytes); err != nil || c.position != windowEnd {
 		t.Errorf("the counter is at seq %d (%v), want %d", c.position, err, windowEnd)
 	}
+}
+
+// TestByteLimitWaitsForFailedKeepLast lets the proposals of KeepLast fail for a while. The history of a busy topic is
+// then still there. If the limit in bytes counted that history, it would delete the dormant topics.
+func TestByteLimitWaitsForFailedKeepLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLeader(t)
+		for i := range 10 {
+			l.publish(fmt.Sprint("a/dormant/", i), 1000)
+		}
+		for range 100 {
+			l.publish("a/busy", 1000)
+		}
+		dormantBytes := l.keptFrom("a/dormant/**", 0)
+		l.must(raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/**", Bytes: 30_000, KeepLast: 1}}})
+
+		var recovered atomic.Bool
+		options := l.Options
+		options.Propose = func(ctx context.Context, command any) error {
+			if _, isKeepLast := command.(raftfsm.TrimTopics); isKeepLast && !recovered.Load() {
+				return errors.New("the proposal wasn't committed")
+			}
+			return l.Propose(ctx, command)
+		}
+		go New(options).RunTenants(t.Context())
+
+		time.Sleep(10*checkEvery + checkEvery/2)
+		recovered.Store(true)
+		time.Sleep(10 * checkEvery)
+
+		if kept := l.keptFrom("a/dormant/**", 0); kept != dormantBytes {
+			t.Errorf("the dormant topics have %d of their %d bytes", kept, dormantBytes)
+		}
+		if kept := l.keptFrom("a/busy", 0); kept != dormantBytes/10 {
+			t.Errorf("the busy topic has %d bytes, want one message", kept)
+		}
+	})
 }
