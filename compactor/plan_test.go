@@ -154,7 +154,7 @@ func TestReclaimable(t *testing.T) {
 	} {
 		s := State{Ranges: parseRanges(t, c.ranges), FreeBytes: c.freeBytes, RewriteBytes: c.rewriteBytes}
 		s.StoreBytes = 1
-		if freed, reason := Reclaimable(s); freed != c.wantBytes || (reason != "") != c.wantWait {
+		if freed, reason := Reclaimable(s, nil); freed != c.wantBytes || (reason != "") != c.wantWait {
 			t.Errorf("%s: %d bytes are freed, and the reason is %q", c.name, freed, reason)
 		}
 	}

@@ -140,7 +140,7 @@ func (s State) rewriteOf(i int) (_ Task, waitReason string) {
 		return Task{}, rewrite + " " + waitsForFile
 	case r.RewriteFailure != nil:
 		return Task{}, fmt.Sprintf("%s has failed, and will be retried: %v", rewrite, r.RewriteFailure)
-	case s.RewriteBytes == 0:
+	case s.RewriteBytes <= 0:
 		return Task{}, rewrite + " needs more than half of the disk's reserve to be free: " +
 			"remove other files from the disks, or restart the nodes with a smaller --disk-reserve"
 	case r.LeftBytes <= s.roomForStores() && r.LeftBytes < s.RewriteBytes:
@@ -189,16 +189,35 @@ func (s State) StoresThatFit(affected []AffectedStore) (chosen []segments.Hash) 
 	return chosen
 }
 
-// Reclaimable estimates how many bytes rewrites would free, one after the other, if nothing more expired. It also says
-// why the next rewrite after those would have to wait, if one is due.
+// Reclaimable estimates how much disk space is freed if the given files are dropped, and rewrites then follow one after
+// the other, while nothing more expires. It also says why the next rewrite after those would have to wait, if one is
+// due. The dropped files must not be in Range.Affected.
 //
 // It assumes that publishers take the space that the rewrites free. So for a full disk, the result is the most that
 // can be freed, although the real rewrites stop when there is enough space.
-func Reclaimable(s State) (freedBytes int64, waitReason string) {
+func Reclaimable(s State, dropped []segments.Hash) (freedBytes int64, waitReason string) {
+	isDropped := map[segments.Hash]bool{}
+	for _, hash := range dropped {
+		isDropped[hash] = true
+	}
+
+	firstLocal := s.FirstLocal()
 	s.Ranges = slices.Clone(s.Ranges)
 	for i := range s.Ranges {
-		s.Ranges[i].Active = false // its job will end
+		r := &s.Ranges[i]
+		r.Active = false // its job will end
+		for _, f := range r.Files {
+			if !isDropped[f.Hash] {
+				continue
+			}
+			r.Bytes -= f.Bytes
+			if s.StaysOnDisk(i, firstLocal) {
+				freedBytes += f.Bytes
+			}
+		}
 	}
+
+	s.makeRoom(freedBytes)
 
 	for p := (planner{State: s}); ; {
 		task, reason := p.rewrite(nil)
@@ -215,6 +234,11 @@ func Reclaimable(s State) (freedBytes int64, waitReason string) {
 
 		r.Bytes -= freed
 		freedBytes += freed
-		p.RewriteBytes += min(freed, math.MaxInt64-p.RewriteBytes)
+		p.makeRoom(freed)
 	}
+}
+
+// makeRoom gives freed space to the next rewrites. RewriteBytes is math.MaxInt64 if the disks aren't watched.
+func (s *State) makeRoom(freedBytes int64) {
+	s.RewriteBytes = min(s.RewriteBytes, math.MaxInt64-freedBytes) + freedBytes
 }

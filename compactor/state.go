@@ -27,6 +27,7 @@ type State struct {
 	// majority of the voters.
 	FreeBytes int64
 	// RewriteBytes is the same for a rewrite. That may use half of the reserve, because it frees space.
+	// It is negative if less than half of the reserve is free.
 	RewriteBytes int64
 }
 

@@ -51,7 +51,8 @@ func (s SpaceStatus) AboveReserve() int64 {
 	return max(s.Free-s.Reserve-2*s.Reserve/margin, 0)
 }
 
-// AboveHalfReserve returns how many bytes can be written before SpaceMonitor.Spare fails.
+// AboveHalfReserve returns how many bytes can be written before SpaceMonitor.Spare fails. If Spare fails already, the
+// result is negative, and says how much must be freed first.
 func (s SpaceStatus) AboveHalfReserve() int64 {
 	switch {
 	case s.Total == 0:
@@ -59,7 +60,7 @@ func (s SpaceStatus) AboveHalfReserve() int64 {
 	case s.FreeFiles < s.reservedFiles()/2:
 		return 0
 	}
-	return max(s.Free-s.Reserve/2, 0)
+	return s.Free - s.Reserve/2
 }
 
 // Missing returns how many bytes must be freed until the disk isn't low any more.

@@ -110,11 +110,13 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 		if len(rewritten.Ranges()) != len(before.Ranges()) {
 			t.Errorf("%d ranges became %d", len(before.Ranges()), len(rewritten.Ranges()))
 		}
+		var lingering uint64 // expired messages in files that weren't rewritten
 		for i, f := range rewritten.Files {
-			// The ranges depend on when the merges ran. The odd seqs have expired, so a range that begins and ends with an
-			// even one has lost less than half, and may stay as it is.
+			// Every other message has expired, so a rewrite frees a little more or less than half. If it is less, the range
+			// may stay as it is, but only while few expired messages remain.
 			was := before.Files[i]
-			if lessThanHalf := f.First%2 == 0 && f.Last%2 == 0; lessThanHalf && f == was {
+			if f == was {
+				lingering += f.Messages / 2
 				continue
 			}
 
@@ -122,6 +124,9 @@ func TestExpiredRangesAreRewritten(t *testing.T) {
 				t.Errorf("%d messages, %d bytes of tier %d became %d, %d of tier %d",
 					was.Messages, was.Bytes, was.Tier, f.Messages, f.Bytes, f.Tier)
 			}
+		}
+		if lingering > uint64(len(others))*3/10 {
+			t.Errorf("the files have %d expired messages, and only %d others", lingering, len(others))
 		}
 		pass(10 * time.Minute)
 		if again := c.leader().replica.history.Manifest(); !slices.Equal(again.Files, rewritten.Files) {

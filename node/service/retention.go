@@ -126,25 +126,25 @@ func (s *Caller) previewRetention(
 
 // preview returns what a rule would delete. Previewing KeepLast or a subtree's size reads messages, so the caller's
 // read quotas apply to it.
-func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Deletion, error) {
+func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Preview, error) {
 	if reads := rule.KeepLast > 0 || (rule.Bytes > 0 && rule.Filter != retention.WholeStream); !reads {
 		return s.replica.AsLeader().Preview(ctx, rule)
 	}
 
 	admitted, err := s.delivery.Admit(ctx, reading{s}, []string{rule.Filter})
 	if err != nil {
-		return expiry.Deletion{}, err
+		return expiry.Preview{}, err
 	}
 	defer admitted.Release()
 	done, err := admitted.Search(ctx)
 	if err != nil {
-		return expiry.Deletion{}, err
+		return expiry.Preview{}, err
 	}
 
 	// Only one such preview runs at a time, because each can take hundreds of MiB.
 	if err := s.previewing.Acquire(ctx, 1); err != nil {
 		done(0)
-		return expiry.Deletion{}, err
+		return expiry.Preview{}, err
 	}
 	defer s.previewing.Release(1)
 	d, err := s.replica.AsLeader().Preview(ctx, rule)

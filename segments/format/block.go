@@ -105,6 +105,12 @@ func (e *blockEncoder) encode(records []byte) []byte {
 	return e.out
 }
 
+// StoredBytes returns the size that padded records have as one block of a file.
+func StoredBytes(records []byte) int {
+	var e blockEncoder
+	return len(e.encode(records))
+}
+
 // compress returns the compressed bodies, or the original bodies if compression saves too little. After several such
 // failures it stops trying for a few blocks, since neighbouring blocks tend to have similar payloads. Small blocks
 // don't count as failures.

@@ -51,6 +51,9 @@ func (t *Topic) Projected() bool { return t.end > t.projection }
 // Blocks returns the numbers of the topic's blocks in the row groups, in the order of its messages.
 func (t *Topic) Blocks() iter.Seq[uint32] { return t.blocksIn(0, t.projection) }
 
+// AllBlocks is like Blocks, but continues with the topic's blocks in the projection.
+func (t *Topic) AllBlocks() iter.Seq[uint32] { return eachBlock(t.runs) }
+
 // GatheredBlocks is like Blocks, but returns the blocks of the projection if that has the topic.
 func (t *Topic) GatheredBlocks() iter.Seq[uint32] {
 	from := uint32(0)

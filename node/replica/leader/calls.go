@@ -71,9 +71,9 @@ func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
 }
 
 // Preview returns what a policy would delete now.
-func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Deletion, error) {
+func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Preview, error) {
 	if err := c.raft.ConfirmRead(ctx); err != nil {
-		return expiry.Deletion{}, err
+		return expiry.Preview{}, err
 	}
 	d, err := c.duties.expirer().Preview(ctx, policy)
 	if err != nil {
@@ -82,14 +82,15 @@ func (c *Calls) Preview(ctx context.Context, policy retention.Rule) (expiry.Dele
 	return d, nil
 }
 
-// SpaceWarning warns if a policy would make the deletion d without freeing disk space, or without freeing as much as
-// a full disk needs. Otherwise it returns "". The text is a sentence without a full stop.
-func (c *Calls) SpaceWarning(ctx context.Context, policy retention.Rule, d expiry.Deletion) string {
+// SpaceWarning warns if a policy would delete what its preview d says without freeing disk space, or without freeing as
+// much as a full disk needs. Otherwise it returns "". The text is a sentence without a full stop.
+func (c *Calls) SpaceWarning(ctx context.Context, policy retention.Rule, d expiry.Preview) string {
 	missingBytes := c.duties.missingBytes()
-	s := c.duties.Planner.State(c.duties.History.Manifest(), nil)
+	m := c.duties.History.Manifest()
+	s := c.duties.Planner.State(m, nil)
 
 	if d.Before > 0 {
-		if relief, known := c.duties.expirer().PreviewRelief(ctx, policy, d, s); known {
+		if relief, known := c.duties.expirer().PreviewRelief(ctx, policy, d, m, s); known {
 			return spaceWarning(relief, missingBytes, s.LeastFreedBytes())
 		}
 	}

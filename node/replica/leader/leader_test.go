@@ -193,7 +193,7 @@ func TestFullDiskAndLowerLimit(t *testing.T) {
 		expect(warning(), "but publishing needs 61.5 MiB to resume")
 
 		higher := retention.Rule{Filter: "a", Bytes: 100 * segmentBytes}
-		expect((&Calls{duties: c.Duties}).SpaceWarning(t.Context(), higher, expiry.Deletion{}), "deletes nothing now")
+		expect((&Calls{duties: c.Duties}).SpaceWarning(t.Context(), higher, expiry.Preview{}), "deletes nothing now")
 
 		clear(c.health)
 		c.setFree(oneByteForRewrites)

@@ -39,8 +39,13 @@ func (l *leader) mergeFrom(from int) {
 		return
 	}
 
-	task := compactor.Task{From: from, To: len(ranges), Stores: 2}
-	l.must(must.Get(compactor.NewJob(l.t.Context(), l.History, ranges, task, compactor.Retention{})))
+	l.run(ranges, compactor.Task{From: from, To: len(ranges), Stores: 2})
+}
+
+// run carries out a task of compaction.
+func (l *leader) run(ranges []compactor.Range, task compactor.Task) {
+	r := compactor.Retention{Rules: l.State.Subtrees().PlainRules(), TrimPoints: l.State.TrimPoints()}
+	l.must(must.Get(compactor.NewJob(l.t.Context(), l.History, ranges, task, r)))
 	job, _ := l.State.Job()
 	work := compactor.Work{Pace: func(context.Context, int64) error { return nil }}
 	stores := must.Get(compactor.Build(l.t.Context(), l.History, job.Index, job.Job, job.TrimPoint(), work))

@@ -17,7 +17,7 @@ import (
 )
 
 // Retention first only hides messages, by raising a trim point: the first seq that a subtree or a topic keeps. This
-// file estimates from the files' topic indexes how much has expired, so that compactor.Plan can decide when to free the
+// file estimates from the files' indexes how much has expired, so that compactor.Plan can decide when to free the
 // space. Reading those indexes is slow, so it caches the result for each range.
 
 const (
@@ -38,14 +38,24 @@ const (
 type Estimator struct {
 	state   *raftfsm.FSM
 	history *segments.History
-	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
-	names   *topic.View                                                    // see TrimPoints.InFile
-	ranges  map[uint64]remains                                             // by first seq
+	indexes indexes            // the history, except in tests
+	ranges  map[uint64]remains // by first seq
+
+	// setRetention sets these fields.
+	points *retention.TrimPoints
+	rules  map[uint64]retention.Rule // see rulesByTrimPoint
+	names  *topic.View               // see TrimPoints.InFile
 
 	// The trim points of single topics can change every second, so the estimator recounts only a few ranges at a time. The
 	// next recount is due at turnDue, and begins with the range whose first seq is e.turn.
 	turn    uint64
 	turnDue time.Time
+}
+
+// indexes is the part of segments.History that reads the indexes of files.
+type indexes interface {
+	Volumes([]segments.FileMeta) iter.Seq2[format.TopicVolume, error]
+	KeptShare(f segments.FileMeta, trimPoint func(id uint32, name string) uint64) (float64, error)
 }
 
 // remains describes the unexpired part of a range of stores.
@@ -78,16 +88,22 @@ func filesOf(files []segments.FileMeta) segments.Hash {
 
 // NewEstimator returns an Estimator for one term of a leader.
 func NewEstimator(state *raftfsm.FSM, h *segments.History) *Estimator {
-	return &Estimator{state: state, history: h, topics: h.Volumes}
+	return &Estimator{state: state, history: h, indexes: h}
 }
 
 // Empty returns the stores whose messages have all expired. It omits the inputs of the active jobs.
 func (e *Estimator) Empty(jobs raftfsm.Jobs) []segments.Hash {
 	m := e.history.Manifest()
-	points := e.state.TrimPoints()
-	e.names = e.state.Topics() // after the points, which a topic loses when it is forgotten
-	e.update(m.Ranges(), points)
+	e.setRetention(rulesOf(e.state), e.state.TrimPoints())
+	e.update(m.Ranges(), e.points)
 	return e.empty(m.Ranges(), jobs.Seqs(m)...)
+}
+
+// setRetention says for which policies and trim points the estimates are. A preview passes those that it expects.
+func (e *Estimator) setRetention(rules []retention.Rule, points *retention.TrimPoints) {
+	e.points = points
+	e.rules = rulesByTrimPoint(rules, points)
+	e.names = e.state.Topics() // after the points, which a topic loses when it is forgotten
 }
 
 func (e *Estimator) empty(ranges []segments.Range, active ...segments.Seqs) (out []segments.Hash) {
@@ -102,11 +118,10 @@ func (e *Estimator) empty(ranges []segments.Range, active ...segments.Seqs) (out
 // Estimate sets the fields of the ranges that say what a rewrite would free. Call Empty first, because it refreshes the
 // counts.
 func (e *Estimator) Estimate(ranges []compactor.Range) {
-	rules := rulesByTrimPoint(rulesOf(e.state), e.state.TrimPoints())
 	for i, r := range ranges {
 		if x, known := e.ranges[r.Files[0].First]; known && x.files == filesOf(r.Files) {
 			ranges[i].SetAffected(x.affected)
-			ranges[i].ExpiresSoon = x.expiresSoon(r.Messages, rules, e.history.End())
+			ranges[i].ExpiresSoon = x.expiresSoon(r.LastTime-r.FirstTime, e.rules)
 		}
 	}
 }
@@ -129,13 +144,16 @@ func rulesByTrimPoint(rules []retention.Rule, p *retention.TrimPoints) map[uint6
 }
 
 // expiresSoon reports whether most of the expired bytes of a range belong to rules for which the range is short. Their
-// trim points soon pass the rest of it, and their stores can then be dropped without a rewrite. Until then, the expired
-// bytes are small beside what the rules keep. end is the last seq of the stream.
-func (x remains) expiresSoon(seqs uint64, rules map[uint64]retention.Rule, end uint64) bool {
+// trim points soon pass the rest of it, and their stores can then be dropped without a rewrite. Waiting for that costs
+// little time or space, compared with what the rules keep.
+//
+// For an age, the range's duration (in ns) counts, and not its number of seqs. A burst of large messages and the quiet
+// days after it have few seqs, but the trim point needs just as many days to pass them.
+func (x remains) expiresSoon(duration int64, rules map[uint64]retention.Rule) bool {
 	var soon uint64
 	for point, expired := range x.expiredAt {
 		rule, moves := rules[point]
-		shortForAge := rule.Age == 0 || seqs <= (end-min(point, end))/shortRangeShare
+		shortForAge := rule.Age == 0 || duration <= rule.Age/shortRangeShare
 		shortForBytes := rule.Bytes == 0 || expired <= uint64(rule.Bytes)/shortRangeShare
 		sizedForRule := rule.Filter == retention.WholeStream // see the full size of runs in compactor.Plan
 		if moves && (sizedForRule || (shortForAge && shortForBytes)) {
@@ -145,8 +163,10 @@ func (x remains) expiresSoon(seqs uint64, rules map[uint64]retention.Rule, end u
 	return soon > x.expired/2
 }
 
-// update recounts the ranges whose files or trim points have changed since the last call.
-func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
+// update recounts the ranges whose files or trim points have changed since the last call. It reports whether it has a
+// count for each. If not, the next call goes on with the others, and tries those with a missing file again.
+func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) (complete bool) {
+	complete = true
 	before := e.ranges
 	read := 0 // topic indexes
 	begin := time.Now()
@@ -180,17 +200,20 @@ func (e *Estimator) update(ranges []segments.Range, p *retention.TrimPoints) {
 
 		if !known || x.version != now || itsTurn {
 			if read >= maxLists {
+				complete = false
 				continue
 			}
 			read += len(r.Files)
 			var err error
 			if x, err = e.count(r, p); err != nil {
+				complete = false
 				continue // a file is missing and will be fetched
 			}
 			x.version, x.topicPoints = now, topicPoints
 		}
 		e.ranges[r.First] = x
 	}
+	return complete
 }
 
 // trimPointsIn builds a cache key from the trim points that affect a range.
@@ -233,40 +256,83 @@ func newestOf(tombstones []*retention.Tombstone, wanted func(*retention.Tombston
 // count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:
 // a range needs a file, so only a rewrite can replace that one by a placeholder.
 func (e *Estimator) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
-	trimPoint := p.InFile(e.names)
 	x.expiredAt = map[uint64]uint64{}
 	for _, f := range r.Files {
 		if !trimsSome(f, p) {
 			continue
 		}
 
-		var all, left uint64
-		empty, affected := true, false
-		for t, err := range e.topics([]segments.FileMeta{f}) {
-			if err != nil {
-				return x, err
-			}
-			trim := trimPoint(t.ID, t.Name)
-			kept := bytesFrom(t, trim)
-			all += t.Bytes
-			left += kept
-			empty = empty && trim > t.Last
-			affected = affected || trim > t.First
-
-			if isWithin := r.First < trim && trim <= r.Last; isWithin && trim == p.Of(t.Name) {
-				x.expiredAt[trim] += t.Bytes - kept
-			}
+		topics, err := e.sumTopics(f, p)
+		if err != nil {
+			return x, err
 		}
-
-		if empty && len(x.empty) < len(r.Files)-1 {
+		if isEmpty := topics.keptBytes+topics.dividedBytes == 0; isEmpty && len(x.empty) < len(r.Files)-1 {
 			x.empty = append(x.empty, f.Hash)
-		} else if affected {
-			leftBytes := int64(float64(f.Bytes) * float64(left) / float64(max(all, 1)))
-			x.affected = append(x.affected, compactor.AffectedStore{Hash: f.Hash, Bytes: f.Bytes, LeftBytes: leftBytes})
-			x.expired += all - left
+			continue
 		}
+		if isAffected := topics.expiredBytes+topics.dividedBytes > 0; !isAffected {
+			continue
+		}
+
+		share, err := e.indexes.KeptShare(f, p.InFile(e.names))
+		if err != nil {
+			return x, err
+		}
+		store := compactor.AffectedStore{Hash: f.Hash, Bytes: f.Bytes, LeftBytes: int64(float64(f.Bytes) * share)}
+		x.affected = append(x.affected, store)
+		x.addExpired(topics, share)
 	}
 	return x, nil
+}
+
+// topicSums adds up the record bytes of a file's topics: of those that are kept as a whole, those that have expired as
+// a whole, and those that their trim point divides.
+type topicSums struct {
+	keptBytes, expiredBytes, dividedBytes uint64
+	// These have the parts of expiredBytes and dividedBytes for each trim point of a subtree within the file's range.
+	expiredAt, dividedAt map[uint64]uint64
+}
+
+func (e *Estimator) sumTopics(f segments.FileMeta, p *retention.TrimPoints) (topicSums, error) {
+	sums := topicSums{expiredAt: map[uint64]uint64{}, dividedAt: map[uint64]uint64{}}
+	trimPoint := p.InFile(e.names)
+	for t, err := range e.indexes.Volumes([]segments.FileMeta{f}) {
+		if err != nil {
+			return sums, err
+		}
+
+		trim := trimPoint(t.ID, t.Name)
+		if trim <= t.First {
+			sums.keptBytes += t.Bytes
+			continue
+		}
+
+		total, byPoint := &sums.dividedBytes, sums.dividedAt
+		if trim > t.Last {
+			total, byPoint = &sums.expiredBytes, sums.expiredAt
+		}
+		*total += t.Bytes
+		if isOfSubtreeWithin := trim <= f.Last && trim == p.Of(t.Name); isOfSubtreeWithin {
+			byPoint[trim] += t.Bytes
+		}
+	}
+	return sums, nil
+}
+
+// addExpired adds the expired records of a file that keeps the given share of its size. What the wholly expired topics
+// don't explain is spread over the divided ones.
+func (x *remains) addExpired(topics topicSums, keptShare float64) {
+	all := float64(topics.keptBytes + topics.expiredBytes + topics.dividedBytes)
+	unexplained := max(all*(1-keptShare)-float64(topics.expiredBytes), 0)
+	shareOfDivided := min(unexplained/float64(max(topics.dividedBytes, 1)), 1)
+
+	x.expired += topics.expiredBytes + uint64(shareOfDivided*float64(topics.dividedBytes))
+	for point, bytes := range topics.expiredAt {
+		x.expiredAt[point] += bytes
+	}
+	for point, bytes := range topics.dividedAt {
+		x.expiredAt[point] += uint64(shareOfDivided * float64(bytes))
+	}
 }
 
 // trimsSome reports whether a trim point may have deleted a message of a file. If not, its topics need not be read.
@@ -290,17 +356,4 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 // mayHave reports whether a file's part of the topic tree overlaps a span.
 func mayHave(f segments.FileMeta, s topic.Span) bool {
 	return topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
-}
-
-// bytesFrom estimates how many of a topic's bytes in one file are at or after a seq. It assumes that the topic's
-// messages are spread evenly.
-func bytesFrom(t format.TopicVolume, seq uint64) uint64 {
-	switch {
-	case seq <= t.First:
-		return t.Bytes
-	case seq > t.Last:
-		return 0
-	}
-	messages := max(uint64(float64(t.Messages)*float64(t.Last-seq+1)/float64(t.Last-t.First+1)), 1)
-	return t.Bytes / t.Messages * messages
 }

@@ -27,7 +27,8 @@ type world struct {
 	broken bool // topic lists can't be read
 }
 
-func (w *world) volumes(files []segments.FileMeta) iter.Seq2[format.TopicVolume, error] {
+// Volumes implements indexes.
+func (w *world) Volumes(files []segments.FileMeta) iter.Seq2[format.TopicVolume, error] {
 	return func(yield func(format.TopicVolume, error) bool) {
 		if w.broken {
 			yield(format.TopicVolume{}, errors.New("the file is missing"))
@@ -40,6 +41,29 @@ func (w *world) volumes(files []segments.FileMeta) iter.Seq2[format.TopicVolume,
 			}
 		}
 	}
+}
+
+// KeptShare implements indexes.
+func (w *world) KeptShare(f segments.FileMeta, trimPoint func(id uint32, name string) uint64) (float64, error) {
+	var all, kept uint64
+	for _, v := range w.tables[f.Hash] {
+		all += v.Bytes
+		kept += bytesFrom(v, trimPoint(v.ID, v.Name))
+	}
+	return (float64(kept) + 0.01) / float64(all), nil // the caller rounds down
+}
+
+// bytesFrom returns how many of a topic's bytes in one file are at or after a seq. In a world, the messages of a topic
+// are spread evenly.
+func bytesFrom(t format.TopicVolume, seq uint64) uint64 {
+	switch {
+	case seq <= t.First:
+		return t.Bytes
+	case seq > t.Last:
+		return 0
+	}
+	messages := max(uint64(float64(t.Messages)*float64(t.Last-seq+1)/float64(t.Last-t.First+1)), 1)
+	return t.Bytes / t.Messages * messages
 }
 
 // describe sets the size and the first and last topic of a file from its topic list. Each byte of a
@@ -168,7 +192,7 @@ func TestEstimator(t *testing.T) {
 		for i, f := range w.m.Files {
 			w.m.Files[i] = w.describe(f)
 		}
-		c := Estimator{topics: w.volumes}
+		c := Estimator{indexes: w}
 		var p *retention.TrimPoints
 		for step := range rapid.IntRange(1, 12).Draw(t, "steps") {
 			p = p.With(retention.TrimPoint{
@@ -224,7 +248,7 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 		})
 		w.tables[h] = []format.TopicVolume{{ID: 0, Name: "a", First: i*10 + 1, Last: i*10 + 10, Messages: 10, Bytes: 400}}
 	}
-	c := Estimator{topics: w.volumes}
+	c := Estimator{indexes: w}
 	p := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a", Seq: w.m.End() + 1}})
 	for _, want := range []int{maxLists, 2 * maxLists, 2*maxLists + 1, 2*maxLists + 1} {
 		c.update(w.m.Ranges(), p)
@@ -256,7 +280,7 @@ func TestRewriteKeepsAStore(t *testing.T) {
 	}}
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "e/f", Seq: 11}})
 	for i := range 2 {
-		c := &Estimator{topics: w.volumes}
+		c := &Estimator{indexes: w}
 		for _, other := range []segments.Hash{expired, rewritten} {
 			files := []segments.FileMeta{{Hash: other}, {Hash: other}}
 			files[i].Hash = kept
@@ -269,7 +293,8 @@ func TestRewriteKeepsAStore(t *testing.T) {
 	}
 }
 
-// TestExpiresSoon has a range of 100 seqs, of which 79 have expired. It needn't be rewritten if the rest follows soon.
+// TestExpiresSoon has a range of 100 ns and 100 seqs, of which 79 have expired. It needn't be rewritten if the rest
+// follows soon.
 func TestExpiresSoon(t *testing.T) {
 	w := &world{looked: map[segments.Hash]int{}, tables: map[segments.Hash][]format.TopicVolume{
 		{}: {{Name: "a", First: 1, Last: 100, Messages: 100, Bytes: 4800}},
@@ -279,22 +304,21 @@ func TestExpiresSoon(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		rule retention.Rule
-		end  uint64
 		want bool
 	}{
-		{"an age that keeps many such ranges", retention.Rule{Filter: "a", Age: 1}, 1000, true},
-		{"an age that keeps little more", retention.Rule{Filter: "a", Age: 1}, 200, false},
-		{"the age of the whole stream", retention.Rule{Filter: "**", Age: 1}, 200, true},
-		{"a large size", retention.Rule{Filter: "a", Bytes: 48_000}, 200, true},
-		{"a small size of a quiet subtree", retention.Rule{Filter: "a", Bytes: 1000}, 1000, false},
-		{"a removed policy", retention.Rule{Filter: "a"}, 1000, false},
+		{"an age that keeps many such ranges", retention.Rule{Filter: "a", Age: 1000}, true},
+		{"an age that keeps little more", retention.Rule{Filter: "a", Age: 200}, false},
+		{"the age of the whole stream", retention.Rule{Filter: "**", Age: 200}, true},
+		{"a large size", retention.Rule{Filter: "a", Bytes: 48_000}, true},
+		{"a small size of a quiet subtree", retention.Rule{Filter: "a", Bytes: 1000}, false},
+		{"a removed policy", retention.Rule{Filter: "a"}, false},
 	} {
 		points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: c.rule.Filter, Seq: 80}})
-		e := &Estimator{topics: w.volumes}
+		e := &Estimator{indexes: w}
 		e.update(ranges, points)
 
 		x, rules := e.ranges[1], rulesByTrimPoint([]retention.Rule{c.rule}, points)
-		if got := x.expiresSoon(100, rules, c.end); got != c.want || !due(x) {
+		if got := x.expiresSoon(100, rules); got != c.want || !due(x) {
 			t.Errorf("%s: expires soon: %t; the stores: %+v", c.name, got, x.affected)
 		}
 	}

@@ -14,11 +14,10 @@ import (
 
 // This file answers dry runs of retention policies, and changes nothing. It counts from the indexes of the files where
 // it can, so each amount is an estimate with a lower and an upper bound.
-// A Deletion here is what a policy would expire or replace, not a deletion of topics.
 
-// Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes
+// Preview describes what a policy would delete: the matching messages with seq < Before. A policy with KeepLast deletes
 // only some of these messages. Before is 0 if nothing is deleted.
-type Deletion struct {
+type Preview struct {
 	Before          uint64
 	Messages, Bytes segments.Amount
 	// Examined is how many bytes of messages the preview has read.
@@ -30,17 +29,17 @@ type Deletion struct {
 }
 
 // Preview returns what a policy for a subtree or the whole stream would delete now.
-func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletion, err error) {
+func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Preview, err error) {
 	m := e.History.Manifest()
 	p := e.State.TrimPoints()
 	if d, err = e.previewTrimPoint(ctx, policy, m); err != nil {
-		return Deletion{}, err
+		return Preview{}, err
 	}
 
 	if policy.KeepLast > 0 {
 		return e.previewKeepLast(ctx, policy, d)
 	}
-	nothing := Deletion{Examined: d.Examined}
+	nothing := Preview{Examined: d.Examined}
 	if d.Before <= max(m.Oldest(), p.Of(policy.Filter), 1) {
 		return nothing, nil
 	}
@@ -71,10 +70,10 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 }
 
 // previewTrimPoint finds the trim point of a policy's limits on age and size. If the size limit needs more reading than
-// previewBudget allows, Deletion.Before is the highest trim point that is possible.
+// previewBudget allows, Preview.Before is the highest trim point that is possible.
 func (e *Expirer) previewTrimPoint(
 	ctx context.Context, policy retention.Rule, m segments.Manifest,
-) (d Deletion, err error) {
+) (d Preview, err error) {
 	if policy.Filter == retention.WholeStream {
 		d.Before = e.oldest(raftfsm.Retention{Age: policy.Age, Bytes: policy.Bytes}, m, e.Uptime())
 		d.trimPoint = d.Before
@@ -101,7 +100,7 @@ const previewBudget = 256 << 20
 // previewKeepLast counts the messages that a KeepLast policy deletes, by reading all messages that the policy matches.
 // d is the result of previewTrimPoint. If previewKeepLast can't read all messages, it assumes that the policy deletes
 // the unread ones.
-func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d Deletion) (Deletion, error) {
+func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d Preview) (Preview, error) {
 	// The counter reads up to c.position. It sums the messages that would go, and c.due gets each topic's new trim point.
 	c := newCounter(e.Source, policy)
 	end := e.History.End()
@@ -116,7 +115,7 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d 
 		d.topicPoints = append(d.topicPoints, retention.TopicPoint{ID: id, Seq: c.due[id]})
 	}
 
-	var rest Deletion
+	var rest Preview
 	if err == nil && c.position < end {
 		d.Before, d.topicPoints, d.trimPoint = end, nil, 0
 		rest, err = e.count(ctx, topic.NewSelection(e.Topics, c.filters), e.byTopic(e.State.TrimPoints(), c.position+1),
@@ -137,14 +136,14 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, d 
 
 // atMost estimates a deletion without reading files. It counts all messages before the given seq, and adds up the
 // sizes of their files.
-func atMost(m segments.Manifest, before uint64) Deletion {
+func atMost(m segments.Manifest, before uint64) Preview {
 	messages, bytes := m.Jumps.Count(m.Oldest()-1, before-1), uint64(0)
 	for _, f := range m.Files {
 		if f.First < before {
 			bytes += uint64(f.Bytes)
 		}
 	}
-	return Deletion{
+	return Preview{
 		Before:   before,
 		Messages: segments.Amount{Estimate: messages, High: messages},
 		Bytes:    segments.Amount{Estimate: bytes, High: bytes},
@@ -154,7 +153,7 @@ func atMost(m segments.Manifest, before uint64) Deletion {
 // count estimates the number and size of the selected, unexpired messages before a seq.
 func (e *Expirer) count(
 	ctx context.Context, sel *topic.Selection, p segments.TrimPoints, before uint64,
-) (left Deletion, err error) {
+) (left Preview, err error) {
 	err = e.History.Explain(sel, p, e.History.Oldest()-1, before-1, func(p segments.Plan) error {
 		left.Messages, left.Bytes = left.Messages.Plus(p.Messages), left.Bytes.Plus(p.Bytes)
 		return ctx.Err()

@@ -2,18 +2,19 @@ package expiry
 
 import (
 	"context"
-	"math"
 	"slices"
 	"time"
 
 	"chorale/compactor"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/raftfsm"
 	"chorale/segments"
 )
 
 // This file estimates how much disk space a policy would free, so that an operator doesn't delete messages in vain. It
-// asks the same Estimator and planner as the leader will, but with the trim points of a preview.
+// decides nothing itself. It gives the trim points of a preview to the code that will later free the space:
+// raftfsm.Expire and the Estimator say which files are dropped, and the planner says which are rewritten.
 
 // reliefWait limits how long an estimate reads indexes. The policy must be set even if the estimate fails.
 const reliefWait = 3 * time.Second
@@ -22,73 +23,71 @@ const reliefWait = 3 * time.Second
 type Relief struct {
 	// FreedBytes estimates how much of the data files is deleted or rewritten away soon.
 	FreedBytes int64
-	// HiddenBytes estimates how much of the policy's files belongs to removed messages, including FreedBytes.
+	// HiddenBytes estimates how much of the policy's files belongs to removed messages, which only a rewrite can free.
 	HiddenBytes int64
 	// WaitReason says why a rewrite that would free more can't start, or is "".
 	WaitReason string
 }
 
-// PreviewRelief returns what compaction would free after a policy has made the deletion d. known is false if the
+// PreviewRelief returns what compaction would free after a policy has deleted what its preview says. That includes what
+// compaction has yet to free of other expired messages. s must have the ranges of the manifest m. known is false if the
 // preview hasn't found the trim points, if a file can't be read, or if there are too many for reliefWait.
 func (e *Expirer) PreviewRelief(
-	ctx context.Context, policy retention.Rule, d Deletion, s compactor.State,
+	ctx context.Context, policy retention.Rule, preview Preview, m segments.Manifest, s compactor.State,
 ) (relief Relief, known bool) {
-	if d.trimPoint == 0 && len(d.topicPoints) == 0 {
+	if preview.trimPoint == 0 && len(preview.topicPoints) == 0 {
 		return Relief{}, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, reliefWait)
-	defer cancel()
 
-	p := e.State.TrimPoints().With(retention.TrimPoint{Filter: policy.Filter, Seq: d.trimPoint})
-	if len(d.topicPoints) > 0 {
-		p = p.WithPerTopic(p.PerTopic().With(policy.Filter, d.topicPoints))
+	points := e.State.TrimPoints().With(retention.TrimPoint{Filter: policy.Filter, Seq: preview.trimPoint})
+	if len(preview.topicPoints) > 0 {
+		points = points.WithPerTopic(points.PerTopic().With(policy.Filter, preview.topicPoints))
 	}
-	rules := rulesByTrimPoint(append(rulesOf(e.State), policy), p)
 	estimator := NewEstimator(e.State, e.History)
-	estimator.names = e.State.Topics()
+	estimator.setRetention(append(rulesOf(e.State), policy), points)
 
+	// Only the ranges that remain on the disk need a count.
+	dropped := raftfsm.Expire{Oldest: points.Of(retention.WholeStream)}.Files(m)
+	var remaining []segments.Range
 	firstLocal := s.FirstLocal()
-	for i := range s.Ranges {
-		r := &s.Ranges[i]
-		files := segments.Range{First: r.Files[0].First, Last: r.Files[0].Last, Files: filesWith(policy.Filter, r.Files)}
-		if files.First >= d.Before || !s.StaysOnDisk(i, firstLocal) {
-			continue
-		}
-		if isDropped := files.Last < p.Of(retention.WholeStream) && i < len(s.Ranges)-1; isDropped {
-			relief.FreedBytes += r.Bytes
-			r.Bytes = 0
-			continue
-		}
-
-		x, err := estimator.count(files, p)
-		if err != nil || ctx.Err() != nil {
-			return Relief{}, false
-		}
-		r.SetAffected(x.affected)
-		r.ExpiresSoon = x.expiresSoon(r.Messages, rules, e.History.End())
-		relief.HiddenBytes += r.AffectedBytes - r.LeftBytes
-		for _, f := range r.Files {
-			if slices.Contains(x.empty, f.Hash) {
-				relief.FreedBytes += f.Bytes
-				r.Bytes -= f.Bytes
-			}
+	for i, r := range m.Ranges() {
+		if s.StaysOnDisk(i, firstLocal) && !slices.Contains(dropped, r.Files[0].Hash) {
+			remaining = append(remaining, r)
 		}
 	}
+	if !estimator.countAll(ctx, remaining) {
+		return Relief{}, false
+	}
 
-	// The files that are deleted as a whole make room for the rewrites.
-	relief.HiddenBytes += relief.FreedBytes
-	s.RewriteBytes += min(relief.FreedBytes, math.MaxInt64-s.RewriteBytes)
-	rewritten, reason := compactor.Reclaimable(s)
-	relief.FreedBytes += rewritten
-	relief.WaitReason = reason
+	estimator.Estimate(s.Ranges)
+	relief.FreedBytes, relief.WaitReason = compactor.Reclaimable(s, append(dropped, estimator.empty(remaining)...))
+	relief.HiddenBytes = hiddenBytes(policy.Filter, s.Ranges)
 	return relief, true
 }
 
-// filesWith returns the files that may have topics of a policy's filter.
-func filesWith(filter string, files []segments.FileMeta) []segments.FileMeta {
-	if filter == retention.WholeStream {
-		return files
+// countAll calls update until it has counted all ranges. It gives up after reliefWait, or if a file can't be read.
+func (e *Estimator) countAll(ctx context.Context, ranges []segments.Range) bool {
+	ctx, cancel := context.WithTimeout(ctx, reliefWait)
+	defer cancel()
+
+	for counted := 0; !e.update(ranges, e.points); counted = len(e.ranges) {
+		if isStuck := len(e.ranges) == counted; isStuck || ctx.Err() != nil {
+			return false
+		}
 	}
+	return true
+}
+
+// hiddenBytes returns Relief.HiddenBytes.
+func hiddenBytes(filter string, ranges []compactor.Range) (bytes int64) {
 	span := topic.SpanOf(filter)
-	return slices.DeleteFunc(slices.Clone(files), func(f segments.FileMeta) bool { return !mayHave(f, span) })
+	for _, r := range ranges {
+		for _, store := range r.Affected {
+			i := slices.IndexFunc(r.Files, func(f segments.FileMeta) bool { return f.Hash == store.Hash })
+			if filter == retention.WholeStream || mayHave(r.Files[i], span) {
+				bytes += store.Bytes - store.LeftBytes
+			}
+		}
+	}
+	return bytes
 }

@@ -47,6 +47,12 @@ type worker struct {
 	recounts map[uint64]recount // by raftfsm.Usage.ID
 }
 
+func newWorker(o Options, reading *semaphore.Weighted, enforced *enforced) *worker {
+	return &worker{
+		Expirer: Expirer{Options: o}, reading: reading, enforced: enforced, counters: map[retention.Rule]*counter{},
+	}
+}
+
 // RunTenants applies the limits on size and on the messages per topic, and counts the stored bytes of quotas, until
 // ctx ends. That needs to read files, which can take long. So each tenant has its own worker, and a busy worker only
 // misses its own next check.
@@ -71,8 +77,7 @@ func (e *Expirer) RunTenants(ctx context.Context) {
 		for _, w := range e.divideWork() {
 			wk := idle[w.key]
 			if wk == nil {
-				wk = &worker{Expirer: Expirer{Options: e.Options}, reading: reading, enforced: enforced}
-				wk.counters = map[retention.Rule]*counter{}
+				wk = newWorker(e.Options, reading, enforced)
 			}
 			workers[w.key] = wk
 			if wk.busy.CompareAndSwap(false, true) {
