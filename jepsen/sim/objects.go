@@ -124,7 +124,7 @@ func (c *cluster) runCopy() error {
 		return err
 	}
 
-	sizes, err := objects.Sizes(ctx, store, ".")
+	sizes, err := store.List(ctx, ".")
 	for _, key := range pins[0].Keys {
 		if err == nil && sizes[key] == 0 {
 			return fmt.Errorf("a copy of the cluster has deleted the original's object %s", key)
