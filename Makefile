@@ -63,7 +63,7 @@ test: ## run the quick tests, with three simulated histories and a failover of r
 	  '  - 100 simulated histories, and the planted bugs (jepsen/sim, jepsen/mutations)' \
 	  '  - all other faults of real processes (jepsen/e2e)' \
 	  '  - most scripts of the command line, and the guides that they follow (cmd/chorale/testdata)' \
-	  '  - the clients for Python, TypeScript and Java, and the suite for all clients (client/interop, client/suite)' \
+	  '  - the clients for TypeScript and Java, Python with a cluster, and the suite for all clients (client/interop, client/suite)' \
 	  '  - the console in a browser, a real S3 server and the alert rules' \
 	  'Only make suite runs the rest, such as compat, deploy and release.'
 

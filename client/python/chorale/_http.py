@@ -24,6 +24,7 @@ class Parser:
         self.is_stream = False
         self.done = self.reusable = self._chunked = False
         self._length: int | None = None
+        self._chunk_left = 0  # the bytes of the current chunk that haven't arrived
         self._gzip: "zlib._Decompress | None" = None
         self._raw, self._line = bytearray(), bytearray()
 
@@ -62,14 +63,38 @@ class Parser:
         self.reusable = bool(self._chunked or length) and not closing
 
     def _chunks(self) -> None:
-        while not self.done and (start := self._raw.find(b"\r\n") + 2) > 1:
-            if not (size := re.match(rb"[0-9a-fA-F]+", self._raw[:start])):
-                raise Broken("the response has a malformed chunk")
-            end = start + int(size[0], 16)
-            if len(self._raw) < end + 2:
+        """Pass on the data of chunks as it arrives.
+
+        If damage has raised the size of a chunk, heartbeats could take hours to fill it. This way, the
+        next chunk's size arrives as data, and fails the checksum of a frame.
+        """
+        while self._raw and not self.done:
+            if self._chunk_left:
+                data = self._raw[: self._chunk_left]
+                del self._raw[: len(data)]
+                self._chunk_left -= len(data)
+                self._body(data, False)
+            elif not self._begin_chunk():
                 return
-            self._body(self._raw[start:end], end == start)
-            del self._raw[: end + 2]
+
+    def _begin_chunk(self) -> bool:
+        """Read the line with a chunk's size. Return False if more bytes are needed."""
+        start = 2 if self._raw.startswith(b"\r\n") else 0  # that is the end of the previous chunk
+        if (end := self._raw.find(b"\r\n", start)) < 0:
+            return False
+        if not (digits := re.match(rb"[0-9a-fA-F]+", self._raw[start:end])):
+            raise Broken("the response has a malformed chunk")
+
+        size = int(digits[0], 16)
+        length = end + (2 if size else 4)  # an empty line follows the last chunk
+        if len(self._raw) < length:
+            return False
+
+        del self._raw[:length]
+        self._chunk_left = size
+        if not size:
+            self._body(b"", True)
+        return True
 
     def _body(self, data: bytes | bytearray, last: bool) -> None:
         if self._gzip:

@@ -180,8 +180,14 @@ class Lease:
             elif self._needs_call(event):
                 return event
             else:
-                self._handled = event
+                self._pass(event)
         return None
+
+    def _pass(self, event: Event) -> None:
+        """Mark all events up to this one as handled, and unlink the earlier ones; see Event."""
+        passed, self._handled = self._handled, event
+        while passed is not event and (following := passed.next):
+            passed.next, passed = None, following
 
     def _needs_call(self, event: Event) -> bool:
         return bool(event.messages or event.deletion and self._settings.on_deleted)
@@ -208,7 +214,7 @@ class Lease:
         size = sum(map(len, outputs)) + len(m.payload) // _INPUT_WEIGHT if m else 0
         self._bytes_added += size
         self._uncommitted.append(_Handled(event.seq, event.position, outputs, size, m))
-        self._handled = event
+        self._pass(event)
         if m or len(self._uncommitted) >= _AHEAD_MESSAGES:
             self._commit_soon()
         if len(self._uncommitted) == 1:  # otherwise the commits are still under way
@@ -379,7 +385,7 @@ class Lease:
             elif event := self._handled.next:
                 if event.gaps or self._needs_call(event):
                     return
-                self._handled = event  # an idle group commits nothing
+                self._pass(event)  # an idle group commits nothing
             elif step := next(self._reading, None):
                 self._settings.cluster.log()
                 await _loop.wait(step)

@@ -149,7 +149,11 @@ def _read_request(query: Query) -> Request:
 
 @dataclass(slots=True)
 class Event:
-    """All that a subscription knows at one position. The events form a linked list."""
+    """All that a subscription knows at one position. The events form a linked list.
+
+    The reader unlinks each event that it has passed. An exception that the program keeps can refer to
+    an old event through its traceback, and would otherwise keep all later messages in memory.
+    """
 
     seq: int
     position: str  # after the last message
@@ -581,7 +585,8 @@ class Subscription:
                     self._on_deleted(event.deletion)
                 if event.warning:
                     self._on_warning(event.warning)
-                self._current = event
+                passed, self._current = self._current, event
+                passed.next = None  # see Event
                 continue
             steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
             steps = steps or self._source.follow(self._current)

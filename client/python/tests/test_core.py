@@ -26,6 +26,7 @@ import chorale.aio
 from chorale import Gap, Message, _frames, _http
 from chorale._io import Broken
 from chorale._subscribe import _read_request
+from chorale._types import position_at
 
 from .interrupt import Alarm, Interruption
 
@@ -95,6 +96,7 @@ def message(seq):
 
 
 GAP = dict(event="expired", topic="a", after=0, last=3)
+POSITION = position_at("chorale1:cluster=c", 0)  # for groups, whose members parse it
 
 
 class Script:
@@ -410,6 +412,21 @@ class SubscriptionTest(unittest.TestCase):
         s = self.read(stream(GAP), stream(GAP, message(9)), on_expired=gaps.append)
         self.assertEqual(([m.seq for m in s], gaps), ([9], [Gap("a", 0, 3)]))
 
+    def test_kept_exception_keeps_no_later_messages(self):
+        def on_expired(gap):
+            try:
+                raise KeyError
+            except KeyError as error:
+                errors.append(error)
+
+        errors, before = [], count_deliveries()
+        events = GAP, *map(message, range(4, 500))
+        subscription = Script(self, [(stream(*events), SILENCE)]).client.subscribe("**", on_expired=on_expired)
+        while next(subscription).seq < 499:
+            pass
+        self.assertEqual(len(errors), 1)
+        self.assertLess(count_deliveries() - before, 100)
+
     def test_gap_without_callback(self):
         end = dict(GAP, event="error", code="EXPIRED")
         s = self.read(stream(message(1), end), stream(end, after=1))
@@ -546,6 +563,58 @@ def rest(request):
     records = [record(seq) for seq in (1, 5, 9) if seq > after]
     batches = [batch(*records, position="p9")] if records else []
     return stream(*batches, end, after=after)
+
+
+def count_deliveries():
+    gc.collect()
+    return sum(isinstance(o, chorale.Delivery) for o in gc.get_objects())
+
+
+class ConsumerTest(unittest.TestCase):
+    def consume(self, use_asyncio, events, handle, **options):
+        """Run a member whose only slot has these events, until the handler returns True."""
+        leased = dict(event="leased", slot=0, slots=1, key_levels=0, lease=1, filters=["**"], seq=0, position=POSITION)
+
+        def respond(request):
+            if "/join/" in request:
+                return frames(dict(event="joined", cluster_id="c"), leased), SILENCE
+            return (stream(*events), SILENCE) if "/messages" in request else answer({})
+
+        def handler(m):
+            if handle(m):
+                consumer.stop()
+
+        async def async_handler(m):
+            handler(m)
+
+        script = Script(self, itertools.repeat(respond))
+        consumer = (script.aio if use_asyncio else script.client).consumer("g", "**", **options)
+        asyncio.run(consumer.run(async_handler)) if use_asyncio else consumer.run(handler)
+
+    def test_gap_comes_before_its_batch(self):
+        for use_asyncio, size in itertools.product((False, True), (1, 3)):
+            seqs, calls = range(4, 4 + size), []
+            events = GAP, batch(*map(record, seqs), position=POSITION)
+            self.consume(
+                use_asyncio, events, lambda m: calls.append(m.seq) or m.seq == seqs[-1], on_expired=calls.append
+            )
+            self.assertEqual(calls, [Gap("a", 0, 3), *seqs])
+
+    def test_kept_exception_keeps_no_later_messages(self):
+        """A traceback keeps the client's stack frames, and so the event at which it was raised."""
+
+        def handle(m):
+            if (m.seq, m.attempt) == (2, 1):
+                raise TimeoutError
+            if m.seq == 500:
+                counts.append(count_deliveries())
+            return m.seq == 500
+
+        for use_asyncio in False, True:
+            errors, counts, before = [], [], count_deliveries()
+            events = [batch(*map(record, range(seq, seq + 10)), position=POSITION) for seq in range(1, 500, 10)]
+            self.consume(use_asyncio, events, handle, on_failure=lambda _, error: errors.append(error))
+            self.assertLess(counts[0] - before, 100)
 
 
 class PublisherTest(unittest.TestCase):
@@ -724,6 +793,15 @@ class ConnectionTest(unittest.TestCase):
         parser = _http.Parser()
         parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}\n")
         self.assertRaises(Broken, parser.feed, b"")
+
+    def test_chunks_are_passed_on_as_they_arrive(self):
+        response = answer("first", "second")
+        for cut in range(1, len(response)):
+            parser = _http.Parser()
+            parser.feed(response[:cut])
+            self.assertEqual((bool(parser.lines), parser.done), (b'"first"\n' in response[:cut], False))
+            parser.feed(response[cut:])
+            self.assertEqual((parser.lines, parser.done), ([b'"first"', b'"second"'], True))
 
     def test_compressed_response(self):
         head, body = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n", gzip.compress(b"1\n22\n")
