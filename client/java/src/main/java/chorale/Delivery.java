@@ -89,6 +89,12 @@ public final class Delivery implements Event {
         return mark;
     }
 
+    /** Returns a message that shares no array with this one. */
+    Delivery copy() {
+        List<Header> copies = headers.stream().map(h -> new Header(h.key().clone(), h.value().clone())).toList();
+        return new Delivery(prev, time, topic, copies, payload.clone(), mark);
+    }
+
     /** Reads a message that isn't part of a subscription: the answer to a get or a load, or a dead letter. */
     static Delivery from(Json m) {
         ParsedTime parsed = lastTime;

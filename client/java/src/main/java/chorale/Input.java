@@ -1,7 +1,7 @@
 package chorale;
 
 /**
- * A message for a group's handler.
+ * A message for a group's handler. Each attempt gets its own copy, so you may change its bytes.
  *
  * @param slot the share of the group's topics to which the message belongs
  * @param lease a fencing token: a later owner of the topic has a higher one

@@ -11,7 +11,6 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -52,7 +51,8 @@ record Json(Map<String, Object> fields) {
         Map<String, Object> fields = new HashMap<>();
         for (String name = in.nextFieldName(); name != null; name = in.nextFieldName()) {
             in.nextToken();
-            fields.put(name, readValue(in));
+            // As text, a large payload would exceed Jackson's limit of 20,000,000 characters.
+            fields.put(name, name.endsWith("_base64") ? in.getBinaryValue() : readValue(in));
         }
         return new Json(fields);
     }
@@ -96,7 +96,7 @@ record Json(Map<String, Object> fields) {
 
     /** Returns a field that comes as text if it is UTF-8, and under another name in base64 otherwise. */
     byte[] bytes(String name, String base64Name) {
-        return has(base64Name) ? Base64.getDecoder().decode(text(base64Name)) : text(name).getBytes(UTF_8);
+        return fields.get(base64Name) instanceof byte[] bytes ? bytes : text(name).getBytes(UTF_8);
     }
 
     Json object(String name) {

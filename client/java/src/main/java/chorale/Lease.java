@@ -241,7 +241,7 @@ final class Lease {
             scope.checkOpen();
 
             commit();
-            options.onFailure.accept(event, failure);
+            options.onFailure.accept(input == null ? event : input.message().copy(), failure);
             if (input != null && givesUp(input, attempt)) {
                 commits.add(new Commits.Step(input, after, deadLetter(input.message(), failure), true));
                 commit();
@@ -283,7 +283,7 @@ final class Lease {
     private void repeatCommit(Commits.Step step, ChoraleException error) throws Stopped {
         Input input = step.input();
         for (int attempt = input.attempt(); error != null; attempt++) {
-            options.onFailure.accept(input.message(), error);
+            options.onFailure.accept(input.message().copy(), error);
             boolean becomesLetter = !step.givenUp() && givesUp(input, attempt);
             if (becomesLetter && commits.retry(step, deadLetter(input.message(), error)) == null) {
                 return;
@@ -313,7 +313,9 @@ final class Lease {
     private byte[] call(Event event, Input input) throws Exception {
         var lines = new ByteArrayOutputStream();
         if (event instanceof Delivery message) {
-            List<Message> outputs = handler.handle(input);
+            // The handler may change its input, but the next attempt and the dead letter need the stored message.
+            var copy = new Input(message.copy(), slot, token, input.attempt(), input.letter());
+            List<Message> outputs = handler.handle(copy);
             for (Message output : Objects.requireNonNull(outputs, "the handler returned null: return List.of()")) {
                 lines.writeBytes(encode(output, message));
             }

@@ -1,12 +1,15 @@
 package chorale;
 
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
+import java.io.IOException;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpHeaders;
 import java.net.http.HttpResponse;
 import java.nio.ByteBuffer;
+import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
@@ -28,5 +31,17 @@ class ResponseTest {
             }
         }
         assertEquals(1, heard.get());
+    }
+
+    @Test
+    void theLargestPayloadCanBeParsed() throws IOException {
+        byte[] payload = new byte[16 << 20];
+        Arrays.fill(payload, (byte) 'x');
+        byte[] binary = Json.line(out -> out.writeBinaryField("payload_base64", payload));
+        byte[] text = Json.line(out -> out.writeStringField("payload", "x".repeat(payload.length)));
+
+        for (byte[] line : List.of(binary, text)) {
+            assertArrayEquals(payload, Json.parse(line, 0, line.length).bytes("payload", "payload_base64"));
+        }
     }
 }
