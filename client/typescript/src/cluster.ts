@@ -64,6 +64,9 @@ const credentialCodes = ["TOKEN_EXPIRED", "UNAUTHENTICATED", "CERTIFICATE_REVOKE
 const connectionsHint = "With HTTP/1.1, all tabs share six connections per host, and each subscription takes one. " +
   "Browsers need HTTP/2: use TLS, and turn on HTTP/2 in your proxy";
 
+// These events don't show that a stream works again, because they also come before a failure that repeats.
+const preliminary = new Set(["opened", "epoch", "trimmed", "expired"]);
+
 export class Cluster {
   readonly #closing = new AbortController();
   /** It is aborted when the client begins to close. */
@@ -174,7 +177,7 @@ export class Cluster {
         justRenewed = false; // the new token can expire during a long wait, too
       }
     } finally {
-      this.notices.setWait(request, undefined);
+      if (!request.isStream) this.notices.setWait(request, undefined); // a stream can still fail at its next event
     }
   }
 
@@ -208,10 +211,11 @@ export class Cluster {
     let backoff = new Backoff();
 
     try {
-      while (true) {
+      for (let isFirst = true; ; isFirst = false) {
         let answer = await this.call(request, ranking);
         if (answer.error) throw answer.error;
         request.retryForever = true;
+        if (isFirst) this.notices.setWait(request, undefined); // the application may read its next event much later
 
         const opened = page.now();
         let end;
@@ -249,7 +253,7 @@ export class Cluster {
         if (quota) {
           throttledUntil = performance.now() + throttledMs;
           this.notices.setWait(request, {reason: "quota", error: new QuotaError(quota)});
-        } else if (performance.now() >= throttledUntil) {
+        } else if (performance.now() >= throttledUntil && events.some(({event}) => !preliminary.has(event))) {
           this.notices.setWait(request, undefined);
         }
         yield events;
