@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -167,4 +168,28 @@ func TestNoErrorOfAHandlerEndsConsume(t *testing.T) {
 	})
 	s.wantCopies(len(failures))
 	s.must(stop())
+}
+
+// TestABatchHandlerMayChangeItsInputs overwrites all inputs of a batch, and fails. Its halves get the stored messages.
+func TestABatchHandlerMayChangeItsInputs(t *testing.T) {
+	s := newShop(t)
+	s.order(0, 20)
+
+	ctx, cancel := context.WithCancel(s.ctx)
+	ended := make(chan error, 1)
+	handle := func(_ context.Context, inputs []client.Input) (outputs [][]client.Message, err error) {
+		for _, in := range inputs {
+			outputs = append(outputs, []client.Message{{Topic: "out", Payload: bytes.Clone(in.Payload)}})
+			clear(in.Payload)
+		}
+		if len(inputs) > 2 {
+			return nil, errors.New("too many")
+		}
+		return outputs, nil
+	}
+	go func() { ended <- s.c.ConsumeBatches(ctx, billing(1), handle) }()
+
+	s.wantCopies(20)
+	cancel()
+	s.must(<-ended)
 }

@@ -137,15 +137,8 @@ type faultyProxy struct {
 const frameHeadBytes, batchFrame = 16, 2
 
 func (p *faultyProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	r.RequestURI = ""
-	r.URL.Scheme = "https"
-	r.URL.Host = p.node.http[0]
-	response, err := p.node.client.Transport.RoundTrip(r)
-	if err != nil {
-		panic(http.ErrAbortHandler)
-	}
+	response := forward(p.node, w, r)
 	defer response.Body.Close()
-	maps.Copy(w.Header(), response.Header)
 	w.WriteHeader(response.StatusCode)
 
 	startsAtBacklog := strings.Contains(r.URL.Query().Get("position"), fmt.Sprintf("&seq=%d&", p.after))
@@ -160,6 +153,31 @@ func (p *faultyProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // passUntilSecondBatch copies frames, and returns that of the second batch instead of copying it.
 func passUntilSecondBatch(w io.Writer, body io.Reader) (frame []byte) {
+	for batches := 0; batches < 2; {
+		w.Write(frame)
+		frame = readFrame(body)
+		if binary.LittleEndian.Uint32(frame[4:]) == batchFrame {
+			batches++
+		}
+	}
+	return frame
+}
+
+// forward passes a proxy's request on to a node, and copies the headers of the response.
+func forward(node *httpDriver, w http.ResponseWriter, r *http.Request) *http.Response {
+	r.RequestURI = ""
+	r.URL.Scheme = "https"
+	r.URL.Host = node.http[0]
+	response, err := node.client.Transport.RoundTrip(r)
+	if err != nil {
+		panic(http.ErrAbortHandler)
+	}
+	maps.Copy(w.Header(), response.Header)
+	return response
+}
+
+// readFrame returns the next frame of a response. If there is none, it aborts the proxy's handler.
+func readFrame(body io.Reader) []byte {
 	read := func(n uint32) []byte {
 		b := make([]byte, n)
 		if _, err := io.ReadFull(body, b); err != nil {
@@ -168,15 +186,8 @@ func passUntilSecondBatch(w io.Writer, body io.Reader) (frame []byte) {
 		return b
 	}
 
-	for batches := 0; batches < 2; {
-		w.Write(frame)
-		head := read(frameHeadBytes)
-		frame = append(head, read(binary.LittleEndian.Uint32(head))...)
-		if binary.LittleEndian.Uint32(head[4:]) == batchFrame {
-			batches++
-		}
-	}
-	return frame
+	head := read(frameHeadBytes)
+	return append(head, read(binary.LittleEndian.Uint32(head))...)
 }
 
 // writeBroken writes a frame with the next fault, and reports whether the response goes on.

@@ -1,6 +1,7 @@
 package suite
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,7 +29,8 @@ type member interface {
 
 // consuming configures a member. A library makes two attempts per message. Its handler fails if the payload names one
 // of its faults, except in a retried letter. It copies the payload "foreign" to that topic, which the token can't use.
-// The payload "none" has no output.
+// The payload "none" has no output. The handler and the callback for failures overwrite their input, unless the
+// language makes it immutable.
 type consuming struct{ Group, Filter, Output, DeadLetter string }
 
 // groups breaks the connections of a member. It stores each output once, and doesn't bring a deleted group back.
@@ -72,7 +74,9 @@ func groups(s *scene) {
 // joinWithDeadLetters stores the inputs, and then starts a member, so that it gets them together.
 func (s *scene) joinWithDeadLetters(d library, payloads ...string) (inputs []event, calls <-chan event) {
 	for _, payload := range payloads {
-		inputs = append(inputs, s.put(s.message("in", payload)))
+		m := s.message("in", payload)
+		m.Header = m.Payload
+		inputs = append(inputs, s.put(m))
 	}
 
 	o := consuming{Group: s.root + "/group", Filter: s.root + "/in", Output: s.root + "/out"}
@@ -92,6 +96,18 @@ func (s *scene) awaitGroup(wantOutputs, wantLetters []string) {
 				return err
 			}
 			letters = append(letters, string(letter.Input.Payload))
+		}
+
+		// The list shows the original messages, so read the copies, too.
+		copies, err := c.Load(s.ctx, s.root+"/failed/_dead/"+s.root+"/in", client.LoadOptions{})
+		for _, m := range copies.Messages {
+			hasHeader := func(h client.Header) bool { return h.Key == "h" && bytes.Equal(h.Value, m.Payload) }
+			if bytes.Contains(m.Payload, []byte{0}) || !slices.ContainsFunc(m.Headers, hasHeader) {
+				s.t.Fatalf("a dead letter has the payload %q and the headers %q", m.Payload, m.Headers)
+			}
+		}
+		if err != nil {
+			return err
 		}
 
 		topic, err := c.Load(s.ctx, s.root+"/out", client.LoadOptions{})
@@ -180,11 +196,21 @@ var goFaults = map[string]func() error{
 func (goDriver) faults() []string { return slices.Sorted(maps.Keys(goFaults)) }
 
 func (d goDriver) consume(o consuming, report func(event)) event {
+	overwrite := func(in client.Input) {
+		clear(in.Payload)
+		for i, h := range in.Headers {
+			clear(h.Value)
+			in.Headers[i].Key = "overwritten"
+		}
+	}
 	options := client.ConsumeOptions{
 		Group:      client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}},
-		DeadLetter: o.DeadLetter, Attempts: 2, OnFailure: func(client.Input, error) {},
+		DeadLetter: o.DeadLetter, Attempts: 2, OnFailure: func(in client.Input, _ error) { overwrite(in) },
 	}
 	err := d.client.Consume(d.ctx, options, func(_ context.Context, in client.Input) ([]client.Message, error) {
+		defer overwrite(in)
+		in.Delivery = in.Clone() // for the report and the output
+
 		call, output := goDelivery(in.Delivery), client.Message{Topic: o.Output, Payload: in.Payload}
 		if in.Letter != 0 {
 			call.Kind = retried

@@ -28,6 +28,7 @@ var scenarios = []struct {
 	{name: "gaps", run: gaps, slow: true},
 	{name: "replacements", run: replacements, slow: true},
 	{name: "frames", run: frames, libraries: true, calm: true, slow: true},
+	{name: "stalls", run: stalls, libraries: true, slow: true},
 	{name: "proxies", run: proxies, libraries: true, slow: true},
 	{name: "deletions", run: deletions, calm: true},
 	{name: "retries", run: retries},

@@ -221,7 +221,7 @@ final class Driver {
 
     private Map<String, Object> consume(Json call) {
         Json o = call.object("Consuming");
-        var options = new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> {});
+        var options = new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> overwrite(event));
         if (!o.text("DeadLetter").isEmpty()) {
             options.deadLetter(o.text("DeadLetter"), 2);
         }
@@ -234,6 +234,7 @@ final class Driver {
             emit(call.text("ID"), true, event);
 
             String payload = input.message().text();
+            overwrite(input.message());
             if (FAULTS.containsKey(payload) && input.letter() == 0) {
                 return FAULTS.get(payload).handle(input);
             }
@@ -243,6 +244,16 @@ final class Driver {
             return List.of(Message.of(payload.equals("foreign") ? "foreign" : o.text("Output"), payload));
         });
         return Map.of("Kind", "end");
+    }
+
+    private static void overwrite(Event event) {
+        if (event instanceof Delivery message) {
+            Arrays.fill(message.payload(), (byte) 0);
+            for (Header header : message.headers()) {
+                Arrays.fill(header.key(), (byte) 0);
+                Arrays.fill(header.value(), (byte) 0);
+            }
+        }
     }
 
     private Map<String, Object> create(Json call) {

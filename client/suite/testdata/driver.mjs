@@ -116,6 +116,9 @@ function consume({Consuming}, report) {
     report({...delivery(input), Kind: input.letter ? "retried dead letter" : "delivered"});
 
     const payload = Buffer.from(input.payload).toString();
+    input.payload.fill(0);
+    for (const [, value] of input.headers) value.fill(0);
+
     if (failures[payload] && !input.letter) return failures[payload]();
     if (payload === "none") return undefined;
     return {topic: payload === "foreign" ? "foreign" : Consuming.Output, payload};
