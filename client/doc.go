@@ -4,8 +4,9 @@
 //	defer c.Close()
 //
 // Any node can serve any request. Each publisher or subscription uses one node at a time, and fails over to another.
-// The client learns the addresses of all nodes from the first one that answers. So one address is enough, as long as
-// that node is running when the program starts. The client spreads its work over all nodes; see Options.Nodes.
+// The client learns the addresses of all nodes from the first one that answers, and spreads its work over them; see
+// Options.Nodes. It refreshes that list only while it is in use, so an idle client can miss that all nodes were
+// replaced. Give it DNS names that you can point at new machines.
 // DialEnv takes the addresses and credentials from the environment.
 //
 // # TLS and tokens

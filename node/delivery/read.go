@@ -158,7 +158,7 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 		return err
 	}
 	if err := r.position.CheckFilters(filters.Canonical()); err != nil {
-		return fmt.Errorf("%w: %w; start after seq %d instead, or add filters with add_filter",
+		return fmt.Errorf("%w: %w; use the same filters, or start after seq %d instead",
 			replica.ErrInvalid, err, r.position.Seq)
 	}
 
