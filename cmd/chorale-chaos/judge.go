@@ -55,6 +55,7 @@ type summary struct {
 	Pauses     []pause        `json:"longest_pauses,omitempty"`
 	Takeovers  []takeover     `json:"takeovers,omitempty"`
 	Resources  []judge.Trend  `json:"resources,omitempty"` // during the soak
+	Trouble    string         `json:"trouble,omitempty"`   // why the run couldn't be carried out
 	Report     string         `json:"report"`
 	Command    string         `json:"command"`
 
@@ -99,6 +100,7 @@ func summarize(r *report.Run, dir string) summary {
 		LongestGap: r.LongestGap().Seconds(),
 		Faults:     r.Injected(),
 		Resources:  r.Evidence.Soak.Trends(),
+		Trouble:    r.Trouble,
 		Report:     filepath.Join(dir, report.PageFile),
 		Command:    r.Command,
 		headline:   r.Headline(),

@@ -40,17 +40,37 @@ func exitFor(o judge.Outcome) error {
 
 func main() { os.Exit(int(run(os.Args[1:], os.Stdout, os.Stderr))) }
 
-// run executes a command. The first interrupt stops the fault injection, and the second one kills the process.
+// stopOnError is an output that calls stop when it can't be written, for example after "| head" has ended.
+type stopOnError struct {
+	io.Writer
+	stop func()
+}
+
+func (w stopOnError) Write(b []byte) (int, error) {
+	n, err := w.Writer.Write(b)
+	if err != nil {
+		w.stop()
+	}
+	return n, err
+}
+
+// run executes a command. A signal or a closed output stops the faults, and the run is still judged and saved. Only a
+// second Ctrl-C kills the process, because the other signals often come twice: from a shell, and from the terminal.
 func run(args []string, out, errs io.Writer) exitCode {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, release := signal.NotifyContext(context.Background(), netns.StopSignals()...)
+	defer release()
+	context.AfterFunc(ctx, func() { signal.Reset(os.Interrupt) })
+
+	// SIGPIPE must not kill the process. It can't stop the run either, because each broken connection raises it, too.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	context.AfterFunc(ctx, stop)
 
 	root := newRootCmd()
 	root.SetArgs(args)
 	stdout := cli.Watch(out)
 	root.SetOut(stdout)
-	root.SetErr(errs)
+	root.SetErr(stopOnError{errs, stop})
 
 	// An error before the command has started comes from its flags or arguments.
 	started := false
@@ -98,7 +118,7 @@ Exit codes:
   1  an invariant is broken
   2  wrong usage
   3  an invariant couldn't be checked, or a fault or a hook had no effect
-  4  the run couldn't be carried out`
+  4  the run couldn't be carried out, for example because a hook has failed`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # random faults for two minutes
@@ -146,6 +166,8 @@ const attachLong = `To test an existing cluster, give the API addresses of all i
 
   chorale-chaos run --attach n1.test:7070,n2.test:7070,n3.test:7070 --hooks cluster.hooks
 
+The hooks for Chorale's Compose file are in deploy/compose.hooks. deploy/compose.md has the command.
+
 Never attach to a cluster whose data you need. The run publishes to a new subtree, chaos-ID/**,
 and leaves its messages there. Retention must not delete them during the run. Other clients may
 use the cluster meanwhile. If you use a token, it needs the admin right for **.`
@@ -166,9 +188,16 @@ Leave out the scenario 'application' for random faults. The flags also work with
 --check  runs once, after the load has ended and all consumer groups have caught up. It must wait
          for other work itself. Its exit code decides the invariant 'application'.
 
-The faults begin after the application's first message. Each wait takes at most --settle.
+The faults begin when the application has published a message, and each --exec has connected.
+Each wait takes at most --settle.
 If --exec or --load fails, it starts again. If it always ends right after its start, the verdict
 is unknown. The output of each command is in the run's directory, and its end is in the report.
+
+Faults reach all processes that a command starts, also through wrappers such as timeout or setsid,
+and as daemons. None of them outlives the tool. But faults can't reach a program that a service
+starts for the command, as with docker run, systemd-run or ssh. So a fault counts only if one of the
+command's own processes has a TCP connection to a node within 5 s. If all faults of a command miss
+it, the run can't pass. Start a program that isn't a client in the same command as its client.
 
 The commands start in the current directory. Use single quotes, so that they see these variables:
 

@@ -30,8 +30,9 @@ scenarios. 'chorale-chaos help scenarios' shows the format.
 
 Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
 report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
-contains the nodes' data if an invariant has failed or is unknown. Ctrl-C stops the faults early,
-but the invariants are still checked. Such a run can fail, but not pass.`
+contains the nodes' data if an invariant has failed or is unknown. Ctrl-C, SIGTERM or a lost
+terminal stop the faults early, but the invariants are still checked. Such a run can fail, but not
+pass.`
 
 const runExample = `  chorale-chaos run --faults kill,partition --duration 30s
   chorale-chaos run blackout --binary ./chorale --count 10
@@ -167,11 +168,19 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 		fmt.Fprintf(cmd.ErrOrStderr(), "Run %d of %d: seed %d, %s\n",
 			i+1, c.count, s.Seed, cli.Plural(len(plan.Events), "fault"))
 		r, dir, err := c.run(cmd, plan)
-		if err == nil {
-			err = cli.Report(cmd.OutOrStdout(), summarize(r, dir), c.json)
+		if r == nil {
+			return err
 		}
-		if err != nil || r.Judgment.Outcome == judge.Failed {
-			return cmp.Or[error](err, exitFailed)
+
+		err = errors.Join(err, cli.Report(cmd.OutOrStdout(), summarize(r, dir), c.json))
+		if r.Judgment.Outcome == judge.Failed { // that matters more than any trouble of the tool
+			if err != nil {
+				fmt.Fprintln(cmd.ErrOrStderr(), "chorale-chaos:", err)
+			}
+			return exitFailed
+		}
+		if err != nil {
+			return err
 		}
 		worst = judge.Worse(worst, r.Judgment.Outcome)
 	}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -172,8 +173,9 @@ func (s *setup) prepareAttach() (err error) {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}
 
-	s.Attach = &testbed.Attachment{Addresses: s.attach, Hooks: hooks, Dialer: dialer}
-	return nil
+	dir, err := filepath.Abs(filepath.Dir(s.hooks))
+	s.Attach = &testbed.Attachment{Addresses: s.attach, Hooks: hooks, HooksDir: dir, Dialer: dialer}
+	return err
 }
 
 // confirm asks before the first run on an attached cluster.
@@ -186,7 +188,7 @@ func (s *setup) confirm(cmd *cobra.Command) error {
 }
 
 // run runs a planned scenario in a new directory, and saves the result there. The data directories remain if an
-// invariant has failed or is unknown.
+// invariant has failed or is unknown. Like chaos.Run, it can return both a run and an error.
 func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, dir string, err error) {
 	if err := os.MkdirAll(s.out, 0o755); err != nil {
 		return nil, "", err
@@ -195,16 +197,17 @@ func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, 
 		return nil, "", err
 	}
 
-	if r, err = chaos.Run(cmd.Context(), plan, dir, s.Options); err != nil {
+	r, err = chaos.Run(cmd.Context(), plan, dir, s.Options)
+	if r == nil {
 		return nil, dir, fmt.Errorf("%w\nThe logs are in %s", err, dir)
 	}
 
 	r.Command = s.command(cmd, filepath.Join(dir, report.ScenarioFile))
-	if r.Judgment.Outcome == judge.Passed {
+	if err == nil && r.Judgment.Outcome == judge.Passed {
 		err = chaos.RemoveData(dir)
 	}
 	s.link(dir)
-	return r, dir, cmp.Or(r.Save(dir), err)
+	return r, dir, errors.Join(err, r.Save(dir))
 }
 
 // link makes "latest" point to a run. It ignores errors, because the link is only a convenience.

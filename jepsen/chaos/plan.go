@@ -52,7 +52,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	}
 
 	rng := rand.New(rand.NewPCG(s.Seed, 1))
-	drawn := draw(random, s.Duration, c.Application != nil, rng)
+	drawn := draw(random, s.Duration, c, rng)
 	s.Optional = optional(s, drawn)
 	for _, name := range s.Optional {
 		if _, err := faults.Named(name); err != nil {
@@ -136,11 +136,11 @@ func pick[T any](rng *rand.Rand, list []T) T { return list[rng.IntN(len(list))] 
 
 // draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults in
 // the list take turns at being the first fault of a round, in random order. If the run has an application, every
-// second round begins with a fault that hits it.
-func draw(list []*faults.Fault, duration time.Duration, application bool, rng *rand.Rand) (out []scenario.Event) {
+// second round begins with a fault that hits it. On an attached cluster, only one fault of a round hits nodes.
+func draw(list []*faults.Fault, duration time.Duration, c testbed.Config, rng *rand.Rand) (out []scenario.Event) {
 	decks := []*deck{{faults: list}}
 	own := slices.DeleteFunc(slices.Clone(list), func(f *faults.Fault) bool { return !f.HitsConsumer() })
-	if application && len(own) > 0 {
+	if c.Application != nil && len(own) > 0 {
 		decks = append(decks, &deck{faults: own})
 	}
 
@@ -148,8 +148,11 @@ func draw(list []*faults.Fault, duration time.Duration, application bool, rng *r
 		round := []*faults.Fault{decks[0].next(rng)}
 		slices.Reverse(decks) // the other deck begins the next round
 		for range rng.IntN(3) {
+			f := pick(rng, list)
 			// A fault is marked Alone if even a correct cluster may fail when it overlaps with others.
-			if f := pick(rng, list); !f.Alone && !round[0].Alone && !slices.Contains(round, f) {
+			alone := f.Alone || round[0].Alone
+			hooksOverlap := c.Attach != nil && f.HitsNodes() && slices.ContainsFunc(round, (*faults.Fault).HitsNodes)
+			if !alone && !hooksOverlap && !slices.Contains(round, f) {
 				round = append(round, f)
 			}
 		}

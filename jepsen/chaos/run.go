@@ -57,7 +57,7 @@ type run struct {
 	traffic  *traffic.Traffic
 
 	abort  context.CancelFunc // ends the faults and the backups
-	broken context.Context    // ends when a node is in a crash loop
+	broken context.Context    // ends when a node is in a crash loop, or a fault can't be undone
 	giveUp context.CancelFunc // ends r.broken
 
 	application *testbed.RunningApplication // nil without one
@@ -70,6 +70,8 @@ type run struct {
 
 // Run runs a scenario that Plan has returned, with data directories and logs in dir. If ctx ends, Run undoes the faults
 // and still judges the run. An error means that the run couldn't be carried out, and says nothing about the invariants.
+// If the trouble came after the start, such as a hook that failed, Run also returns the judged run. That run can't
+// pass, but it can show a broken invariant.
 //
 // The program must have called netns.Enter, unless the cluster is attached: an existing one that Run doesn't start.
 func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *report.Run, err error) {
@@ -100,6 +102,9 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
 	if err != nil {
+		if o.Attach != nil {
+			return nil, fmt.Errorf("attach to the cluster: %w", err)
+		}
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
 	r.describe(starting)
@@ -136,11 +141,11 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	backups.Wait()
 	r.finish(context.WithoutCancel(ctx))
 	if r.trouble != nil {
-		return nil, r.trouble
+		r.out.Trouble = r.trouble.Error()
 	}
 
 	r.out.Judge()
-	return r.out, nil
+	return r.out, r.trouble
 }
 
 // needs reports whether a fault of the scenario has the given need.
@@ -224,7 +229,7 @@ func (r *run) limit(ctx context.Context, extra time.Duration) (context.Context, 
 
 // await calls f, which waits for the cluster to do something, with the time limit from r.limit. If f times out, await
 // records a stall, which counts against the cluster unless the machine is overloaded. Any other error is trouble of the
-// tool, and leaves the run without a verdict. Both end the faults. It returns whether f succeeded.
+// tool, so the run can't pass. Both end the faults. It returns whether f succeeded.
 func (r *run) await(ctx context.Context, extra time.Duration, what string, f func(context.Context) error) bool {
 	ctx, cancel := r.limit(ctx, extra)
 	defer cancel()
@@ -236,6 +241,11 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	switch {
 	case err == nil:
 		return true
+	case r.Attach != nil && r.trouble != nil && ctx.Err() != nil:
+		// If the hook "resume" has failed, the node is still frozen. Don't blame the cluster, and don't wait long again.
+		note := history.Note{At: r.rec.Now(), Text: what + ": not done, perhaps because a fault wasn't undone"}
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note, Excused: true})
+		r.giveUp()
 	case r.broken.Err() != nil && ctx.Err() != nil:
 		note := history.Note{At: r.rec.Now(), Text: what + ": not done, because a node can't run"}
 		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note})
@@ -244,7 +254,7 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 		text := fmt.Sprintf("%s: not done within %v%s: %s",
 			what, r.Settle, remark, strings.ReplaceAll(err.Error(), "\n", "; "))
 		note := history.Note{At: r.rec.Now(), Text: text}
-		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note, Overloaded: remark != ""})
+		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note, Excused: remark != ""})
 		r.progress("%s", text)
 	default:
 		r.trouble = errors.Join(r.trouble, fmt.Errorf("%s: %w", what, err))

@@ -27,6 +27,9 @@ import (
 // cluster, and nothing else starts until it has ended.
 // The exceptions exist because even a correct cluster may fail if such faults overlap.
 //
+// On an attached cluster, all faults of nodes are serial, and wait for a ready cluster. So the user's hooks needn't
+// handle a node that another fault has hit, and no other fault can pass for the effect of a hook that does nothing.
+//
 // A wait shifts the rest of the scenario. If a serial event at 5 s starts 3 s late, the event at 6 s starts at 9 s.
 // Otherwise, all overdue events would start at once.
 func (r *run) schedule(ctx context.Context) {
@@ -41,8 +44,11 @@ func (r *run) schedule(ctx context.Context) {
 			return
 		}
 
-		if f.Serial {
+		if exclusive := r.Attach != nil && f.HitsNodes() && !f.Alone; f.Serial || exclusive {
 			serial.Wait()
+			if exclusive && ctx.Err() == nil {
+				r.await(ctx, 0, "recover before "+f.Name, r.cluster.AwaitStable)
+			}
 			if base = time.Now().Add(-e.At); ctx.Err() == nil {
 				serial.Add(1)
 				active.Go(func() { defer serial.Done(); r.inject(ctx, f, e) })
@@ -56,7 +62,7 @@ func (r *run) schedule(ctx context.Context) {
 		}
 
 		active.Wait()
-		if ctx.Err() == nil && r.await(ctx, 0, "recover before "+f.Name, r.cluster.AwaitReady) {
+		if ctx.Err() == nil && r.await(ctx, 0, "recover before "+f.Name, r.cluster.AwaitStable) && ctx.Err() == nil {
 			r.inject(ctx, f, e)
 		}
 		base = time.Now().Add(-e.At - e.For)
@@ -119,10 +125,14 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 			},
 		})
 
-		if onlyNoEffect(err) && ctx.Err() == nil {
+		switch {
+		case onlyNoEffect(err) && ctx.Err() == nil:
 			done.NoEffect = true
 			notef("%s had no effect", e.Fault)
 			return nil
+		case err != nil && !errors.Is(err, context.DeadlineExceeded):
+			done.NoEffect = true // nobody knows how far it got
+			notef("%v", err)
 		}
 		return err
 	})

@@ -43,7 +43,7 @@ func TestApplication(t *testing.T) {
 			const args = " $CHAOS_DIR/bank.db $CHAOS_HTTP"
 			r := planAndRun(t, "rate 20\nduration 8s\nat 3s consumer-pause for=200ms\nat 4s kill leader for=200ms\n"+
 				"at 5s consumer-kill for=200ms", testbed.Config{Binary: chorale, Application: &testbed.Application{
-				Exec: []string{"python3 " + worker + args},
+				Exec: []string{"timeout 600 python3 " + worker + args},
 				Load: "until chorale groups show bank/balances; do sleep 1; done; " +
 					"exec python3 " + example + "pay.py $CHAOS_HTTP",
 				Check: "python3 " + example + "check.py" + args,

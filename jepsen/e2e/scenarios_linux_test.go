@@ -15,6 +15,7 @@ import (
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
+	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
 )
 
@@ -37,7 +38,8 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// TestAttach pauses a node of an existing cluster with hooks, while the cluster has other clients.
+// TestAttach pauses a node of an existing cluster with hooks, while the cluster has other clients. The scenario's two
+// faults overlap, but their hooks must not. The last hook fails after its work, and the run must still be judged.
 func TestAttach(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, chorale, smallFiles...)
@@ -45,13 +47,17 @@ func TestAttach(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "hooks")
 	a := &testbed.Attachment{Hooks: testbed.Hooks{
 		"pause":  fmt.Sprintf("kill -STOP %d && echo pause $NODE $HOST:$PORT >> %s", c.Nodes[1].PID(), log),
-		"resume": fmt.Sprintf("kill -CONT %d && echo resume >> %s", c.Nodes[1].PID(), log),
+		"resume": fmt.Sprintf("kill -CONT %d && echo resume >> %s && [ $(wc -l < %[2]s) = 2 ]", c.Nodes[1].PID(), log),
 	}}
 	for _, n := range c.Nodes {
 		a.Addresses = append(a.Addresses, n.API)
 	}
-	runScenario(t, "rate 50\nat 500ms pause n2 for=1s\nat 600ms pause n2 for=1s", testbed.Config{Attach: a})
-	if got, _ := os.ReadFile(log); !strings.HasPrefix(string(got), "pause n2 "+c.Nodes[1].API+"\nresume\n") {
+
+	r := runScenario(t, "rate 50\nat 500ms pause n2 for=200ms\nat 600ms pause n2 for=200ms", testbed.Config{Attach: a})
+	if !strings.Contains(r.Trouble, "the hook resume failed for n2") || r.Judgment.Outcome == judge.Passed {
+		t.Errorf("got %q and the trouble %q", r.Headline(), r.Trouble)
+	}
+	if got, _ := os.ReadFile(log); string(got) != strings.Repeat("pause n2 "+c.Nodes[1].API+"\nresume\n", 2) {
 		t.Errorf("the hooks wrote %q", got)
 	}
 	ctx, cancel := c.context()
@@ -131,7 +137,7 @@ func planAndRun(t *testing.T, text string, config testbed.Config) *report.Run {
 			t.Logf("%5.1f s  %s", at.Seconds(), text)
 		},
 	})
-	if err != nil {
+	if hookMayFail := config.Attach != nil && r != nil; err != nil && !hookMayFail { // TestAttach checks r.Trouble
 		t.Fatal(err)
 	}
 	return r

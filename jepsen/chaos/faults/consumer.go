@@ -36,6 +36,10 @@ func registerForConsumers(f Fault, inject func(context.Context, *Event, *testbed
 		if !victim.Runs() {
 			return ErrNoEffect
 		}
+		if err := victim.AwaitReachable(ctx); err != nil {
+			e.Unconfirmed(err)
+			return nil
+		}
 		return inject(ctx, e, victim)
 	}
 	register(f)

@@ -51,6 +51,9 @@ type Fault struct {
 	Inject func(ctx context.Context, e *Event) error
 }
 
+// HitsNodes reports whether the victims of the fault are nodes.
+func (f *Fault) HitsNodes() bool { return len(f.Targets) > 0 }
+
 // Option is a parameter of a fault.
 type Option struct {
 	Name, Help string
@@ -78,9 +81,11 @@ type Event struct {
 	Notef func(format string, args ...any)
 	// Foundf reports a broken invariant that only the fault can see. It is safe for concurrent use.
 	Foundf func(invariant, format string, args ...any)
-	// Unconfirmed reports that the nodes of an attached cluster didn't show the effect of a hook, which is the user's
-	// shell command for a fault. The fault then counts as having had no effect.
+	// Unconfirmed reports that the fault may have missed its target, for example because the nodes of an attached
+	// cluster didn't show the effect of the user's hook. The fault then counts as having had no effect.
 	Unconfirmed func(error)
+
+	effect *testbed.Effect // what confirm has seen, or nil
 }
 
 // silence kills, stops or pauses all victims at the same time, and confirms that they no longer answer.
@@ -98,7 +103,20 @@ func (e *Event) silence(ctx context.Context, how func(*testbed.Node) error) erro
 func (e *Event) confirm(ctx context.Context, effect *testbed.Effect) {
 	if err := effect.Await(ctx); err != nil {
 		e.Unconfirmed(err)
+		return
 	}
+	e.effect = effect
+}
+
+// holdThen is like waitThen, for a fault whose confirmed effect must last until it is undone. That of a kill needn't,
+// because the user's supervisor may restart the node.
+func (e *Event) holdThen(undo func() error, err error) error {
+	return e.waitThen(func() error {
+		if err := e.effect.Lasts(); err != nil {
+			e.Unconfirmed(err)
+		}
+		return undo()
+	}, err)
 }
 
 // injectAndUndo calls inject for all victims at the same time. It then waits for the duration of the

@@ -37,7 +37,7 @@ func init() {
 			if err == nil {
 				e.confirm(ctx, effect)
 			}
-			return e.waitThen(mend, err)
+			return e.holdThen(mend, err)
 		},
 	})
 }

@@ -17,9 +17,9 @@ func init() {
 		Targets: anyNodes,
 		Inject: func(ctx context.Context, e *Event) error {
 			resume := func() error { return testbed.Each(e.Nodes, (*testbed.Node).Resume) }
-			// silence pauses all victims (e.Nodes) together. waitThen resumes them after the fault's duration, or at once if
+			// silence pauses all victims (e.Nodes) together. holdThen resumes them after the fault's duration, or at once if
 			// that has failed. Each fault must undo itself, so that any part of a scenario can run without the rest.
-			return e.waitThen(resume, e.silence(ctx, (*testbed.Node).Pause))
+			return e.holdThen(resume, e.silence(ctx, (*testbed.Node).Pause))
 		},
 	})
 }

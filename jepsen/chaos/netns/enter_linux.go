@@ -52,11 +52,20 @@ func explain(err error) error {
 	return fmt.Errorf("%w: run as root, or allow user namespaces", err)
 }
 
-// runChild runs cmd and passes SIGTERM on to it. It doesn't pass on SIGINT, because a terminal sends
+// StopSignals returns the signals that ask a program to end. SIGHUP isn't among them under nohup.
+func StopSignals() []os.Signal {
+	signals := []os.Signal{os.Interrupt, syscall.SIGTERM, syscall.SIGQUIT}
+	if !signal.Ignored(syscall.SIGHUP) {
+		signals = append(signals, syscall.SIGHUP)
+	}
+	return signals
+}
+
+// runChild runs cmd and passes the StopSignals on to it. It doesn't pass on SIGINT, because a terminal sends
 // Ctrl-C to the child too.
 func runChild(cmd *exec.Cmd) error {
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	signal.Notify(signals, StopSignals()...)
 	defer close(signals)
 	defer signal.Stop(signals)
 
@@ -66,7 +75,7 @@ func runChild(cmd *exec.Cmd) error {
 
 	go func() {
 		for s := range signals {
-			if s == syscall.SIGTERM {
+			if s != os.Interrupt {
 				_ = cmd.Process.Signal(s) // it may have exited
 			}
 		}

@@ -36,8 +36,9 @@ type Run struct {
 	Topics      string        `json:"topics"` // a filter for everything that the run published
 	Environment []string      `json:"environment"`
 
-	Planned int      `json:"planned"` // how many faults the scenario has
-	Stopped bool     `json:"stopped"` // before the end of the scenario
+	Planned int      `json:"planned"`           // how many faults the scenario has
+	Stopped bool     `json:"stopped"`           // before the end of the scenario
+	Trouble string   `json:"trouble,omitempty"` // why the tool couldn't carry out the scenario
 	Events  []*Event `json:"events"`
 	Logs    []Log    `json:"logs"`
 
@@ -123,22 +124,30 @@ func Load(dir string) (*Run, error) {
 	return r, nil
 }
 
-// Judge sets r.Judgment. A run doesn't pass if it was stopped early, or if its faults lacked an effect.
+// Judge sets r.Judgment. A run doesn't pass if it was stopped early or had trouble, or if its faults lacked an effect.
 func (r *Run) Judge() {
 	r.Judgment = judge.Judge(r.Evidence)
-	if r.Stopped || r.missingEffect() != "" {
+	if r.Stopped || r.Trouble != "" || r.missingEffect() != "" {
 		r.Judgment.Outcome = judge.Worse(r.Judgment.Outcome, judge.Unknown)
 	}
 }
 
 // missingEffect says why the run hasn't tested what its scenario asks for, or returns "". Each kind of fault must have
 // an effect once, unless it is optional. A hook must work each time, or it may be broken for one of the nodes.
+// Each program that faults were meant for must be hit once, or a second --exec that escapes them all would pass.
 // A hook is the user's shell command that injects a fault into an existing cluster.
 func (r *Run) missingEffect() string {
 	injected := r.Injected()
 	for _, e := range r.Events {
 		if e.IdleHook {
 			return "the hook for " + e.label() + " had no effect"
+		}
+	}
+
+	for _, e := range r.Events {
+		hit := func(other *Event) bool { return other.Consumer == e.Consumer && !other.NoEffect }
+		if e.Consumer != "" && !slices.ContainsFunc(r.Events, hit) {
+			return "no fault reached " + e.Consumer
 		}
 	}
 
@@ -159,6 +168,9 @@ func (r *Run) Headline() string {
 	case judge.Failed:
 		return "Failed: " + strings.Join(j.With(judge.Failed), ", ")
 	case judge.Unknown:
+		if r.Trouble != "" {
+			return "Unknown: no invariant is broken, but the run couldn't be carried out"
+		}
 		if r.Stopped {
 			return "Unknown: nothing failed, but the run was stopped early"
 		}

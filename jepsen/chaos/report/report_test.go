@@ -16,7 +16,7 @@ import (
 // TestPage saves a run that has lost a message, loads it, and saves it again.
 func TestPage(t *testing.T) {
 	r := &Run{
-		Scenario: "seed 7\n", Command: "chorale-chaos run 'a<b'", Length: 10 * time.Second,
+		Scenario: "seed 7\n", Command: "chorale-chaos run 'a<b'", Length: 10 * time.Second, Trouble: "a hook failed",
 		Events: []*Event{
 			{Fault: "power", Line: "power all", Victims: []string{"n1", "n2"}, Began: time.Second, Ended: 3 * time.Second},
 		},
@@ -58,7 +58,7 @@ func TestPage(t *testing.T) {
 	b, _ := os.ReadFile(filepath.Join(dir, PageFile))
 	for _, want := range []string{
 		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2",
-		"n2 didn&#39;t deliver the whole stream", "cut the power",
+		"n2 didn&#39;t deliver the whole stream", "cut the power", "a hook failed",
 		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;",
 		"[ERROR] &lt;script&gt;", ">app1</text>", `class="paused"><title>app1 from 1.0 s to 2.0 s`,
 		"a soak of 4s is too short", "<td>sockets<td>0<td>1<td>2<td>3", ">sockets</text>",
@@ -82,6 +82,9 @@ func TestMissingEffect(t *testing.T) {
 		"no fault had an effect":             {optional},
 		"the fault kill never had an effect": {{Fault: "pause"}, missedKill},
 		"the hook for kill n2 had no effect": {kill, idle},
+		"no fault reached app2": {
+			{Fault: "consumer-kill", Consumer: "app1"}, {Fault: "consumer-kill", Consumer: "app2", NoEffect: true},
+		},
 	} {
 		if got := (&Run{Events: events}).missingEffect(); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,13 +44,11 @@ const (
 	startTime = 2 * time.Second
 	// maxFailures is how often a command may fail before the first fault.
 	maxFailures = 5
+	// stopWait is how long a command may take to handle SIGTERM after the check.
+	stopWait = 2 * time.Second
 	// outputBytes is how much of the end of a command's output goes into the report.
 	outputBytes = 4 << 10
 )
-
-// guarded runs the command in $1. It kills the process group if descriptor 3 is closed at its other end, so no child of
-// the command outlives the tool. After SIGTERM, the shell waits for the command, because its own end kills the group.
-const guarded = `({ trap '' TERM; read _ <&3; kill -KILL 0; } &); exec sh -c "trap 'exit 143' TERM; $1" 3<&-`
 
 // RunningApplication is an Application in one run.
 type RunningApplication struct {
@@ -179,30 +176,25 @@ func (k *command) launchShell() (*process, error) {
 	}
 	defer log.Close()
 
-	// Only the tool has the end "alive". If the tool dies, the kernel closes it, and the script kills the command.
-	guard, alive, err := os.Pipe()
+	// The keeper runs the shell. It reads the signals from its input, and kills the command when the input ends.
+	life, kill := context.WithCancel(context.Background())
+	p := &process{cmd: helperCommand(keeperName, k.Name, k.result.Line), kill: kill, ended: make(chan struct{})}
+	p.cmd.Env = append(slices.Clone(k.app.env), "CHAOS_NAME="+k.Name)
+	p.cmd.Stdout, p.cmd.Stderr = log, log
+	signals, err := p.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	defer guard.Close()
+	p.signal = func(s syscall.Signal) { _, _ = signals.Write([]byte{byte(s)}) } // the keeper may just have exited
+	context.AfterFunc(life, func() { signals.Close() })
 
-	life, kill := context.WithCancel(context.Background())
-	p := &process{
-		cmd: exec.CommandContext(life, "sh", "-c", guarded, "sh", k.result.Line), kill: kill, ended: make(chan struct{}),
-	}
-	p.cmd.Env = append(slices.Clone(k.app.env), "CHAOS_NAME="+k.Name)
-	p.cmd.Stdout, p.cmd.Stderr = log, log
-	p.cmd.ExtraFiles = []*os.File{guard}
 	if err := launch(k.host, p.cmd); err != nil {
-		alive.Close()
 		return nil, err
 	}
 
 	go func() {
 		began := time.Now()
 		err := p.cmd.Wait()
-		p.signal(syscall.SIGKILL) // its children
-		alive.Close()
 		killed := life.Err() != nil || k.stopped.Load()
 		k.record(err, killed, time.Since(began))
 		close(p.ended)
@@ -275,8 +267,13 @@ func (k *command) output() string {
 		return "" // it has never started
 	}
 	defer f.Close()
-	_, _ = f.Seek(-outputBytes, io.SeekEnd) // it fails if the file is shorter
-	end, _ := io.ReadAll(io.LimitReader(f, outputBytes))
+	return tail(f)
+}
+
+// tail returns the end of a file with the output of a command.
+func tail(f *os.File) string {
+	size, _ := f.Seek(0, io.SeekEnd)
+	end, _ := io.ReadAll(io.NewSectionReader(f, max(size-outputBytes, 0), outputBytes))
 	return strings.ToValidUTF8(strings.TrimSpace(string(end)), "")
 }
 
@@ -285,11 +282,13 @@ func (k *command) lastLine() string {
 	return output[strings.LastIndex(output, "\n")+1:]
 }
 
-// AwaitWork waits for the application's first message. Earlier faults would prove nothing about it.
+// AwaitWork waits for the application's first message. Earlier faults would prove nothing about it. That message may
+// come from the load, so AwaitWork also gives the other commands time to connect.
 func (a *RunningApplication) AwaitWork(ctx context.Context) error {
 	for wait.Sleep(ctx, sampleEvery) {
 		a.topics, _ = a.countTopics(ctx)
 		if a.topics > 0 {
+			a.awaitConnections(ctx)
 			return nil
 		}
 		for _, k := range a.commands {
@@ -307,13 +306,28 @@ func (a *RunningApplication) AwaitWork(ctx context.Context) error {
 	return errors.New("the application has published nothing: give it work with --load, or more time with --settle")
 }
 
+// awaitConnections waits until each program that faults can hit has connected to the cluster, or keeps failing. If ctx
+// ends first, the run goes on, because it may have only faults of nodes.
+func (a *RunningApplication) awaitConnections(ctx context.Context) {
+	for _, name := range a.cluster.config.Programs() {
+		k := a.command(name)
+		done := func() bool { return k.connected() || k.failures.Load() >= maxFailures }
+		if !done() {
+			a.notef("waiting for a process of %s to connect to the cluster", name)
+			wait.Until(ctx, connectionPoll, done)
+		}
+	}
+}
+
 // StopLoad sends SIGTERM to the load, and waits for it. If ctx ends first, it kills the load.
 func (a *RunningApplication) StopLoad(ctx context.Context) {
-	k := a.command(loadName)
-	if k == nil {
-		return
+	if k := a.command(loadName); k != nil {
+		k.stop(ctx)
 	}
+}
 
+// stop ends the command for good. It sends SIGTERM and waits, but kills the command if ctx ends first.
+func (k *command) stop(ctx context.Context) {
 	k.stopped.Store(true)
 	if p := k.running(); p != nil {
 		p.signal(syscall.SIGTERM)
@@ -340,7 +354,7 @@ func (a *RunningApplication) AwaitGroups(ctx context.Context) error {
 	})
 }
 
-// Check runs the check until ctx ends, and then kills the application.
+// Check runs the check until ctx ends, and then ends the application.
 func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, error) {
 	topics, _ := a.countTopics(ctx) // only for the report; the application may also have deleted its topics
 	out := &judge.Application{Topics: max(topics, a.topics)}
@@ -353,8 +367,12 @@ func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, err
 		wait.For(ctx, p.ended)
 	}
 
+	// SIGTERM comes first, because a client such as "docker run" passes it on to a worker that the tool can't kill.
+	stopping, cancel := context.WithTimeout(ctx, stopWait)
+	defer cancel()
+	wait.All(func(f func()) { go f() }, len(a.commands), func(i int) { a.commands[i].stop(stopping) })
+
 	for _, k := range a.commands {
-		k.Kill() // nothing changes its result afterwards
 		k.result.Output = k.output()
 
 		k.mu.Lock()

@@ -3,6 +3,7 @@
 package testbed
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -58,6 +60,8 @@ type Cluster struct {
 	network network
 	procs   *procs.Cluster // nil if the cluster is attached
 
+	clientPorts []int // on which clients reach the nodes
+
 	programs  []*Program
 	consumers []*consumer
 	backups   []judge.Backup
@@ -90,6 +94,8 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	var addresses []string
 	for _, n := range c.Nodes {
 		addresses = append(addresses, n.proc.API)
+		// HTTP has the next port by default. The tool doesn't know where an attached cluster really publishes it.
+		c.clientPorts = append(c.clientPorts, portOf(n.proc.API), portOf(n.proc.API)+1, portOf(n.proc.HTTP))
 		n.client, err = config.Dialer().Dial(n.proc.API)
 		if err != nil {
 			return c, err
@@ -104,31 +110,66 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 		if err := c.create(ctx); err != nil {
 			return c, err
 		}
+		if err := c.refuseWrapper(); err != nil {
+			return c, err
+		}
 	}
 
 	for _, n := range c.Nodes {
-		if n.hooks == nil {
+		if !c.attached() {
 			c.watching.Go(func() { n.supervise(c.watch) })
 		}
 		c.watching.Go(func() { c.sample(c.watch, n) })
 	}
 
-	if err := c.AwaitReady(ctx); err != nil {
-		return c, err
-	}
-	return c, admin.Eventually(ctx, c.sampledReady)
+	return c, c.AwaitStable(ctx)
 }
 
-// sampledReady returns an error unless the latest sample of each node is ready. The first Effect starts from those.
-func (c *Cluster) sampledReady() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (c *Cluster) attached() bool { return c.config.Attach != nil }
+
+// portOf returns the port of an address, or 0.
+func portOf(address string) int {
+	_, digits, _ := net.SplitHostPort(address)
+	port, _ := strconv.Atoi(digits)
+	return port
+}
+
+// AwaitStable waits until all nodes are ready, and their latest samples show that, too. An Effect starts from those
+// samples, and must not mistake the end of an earlier fault for the effect of its own.
+func (c *Cluster) AwaitStable(ctx context.Context) error {
+	if err := c.AwaitReady(ctx); err != nil {
+		return err
+	}
+
+	return admin.Eventually(ctx, func() error {
+		leader := c.Leader()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		for _, n := range c.Nodes {
+			if !c.latest[n].Ready {
+				return fmt.Errorf("%s isn't ready, or doesn't answer within %v", n.Name, sampleTimeout)
+			}
+			if c.latest[n].Term != c.latest[leader].Term {
+				return fmt.Errorf("%s doesn't follow a leader", n.Name)
+			}
+		}
+		return nil
+	})
+}
+
+// refuseWrapper returns an error if the binary is a script that runs the node as its child. Faults would hit only the
+// script.
+func (c *Cluster) refuseWrapper() (err error) {
 	for _, n := range c.Nodes {
-		if !c.latest[n].Ready {
-			return fmt.Errorf("%s isn't ready, or doesn't answer within %v", n.Name, sampleTimeout)
+		pid := n.PID()
+		isAPI := func(s socket) bool { return s.localPort == portOf(n.proc.API) }
+		if pid != 0 && len(descendants(pid)) > 0 && !slices.ContainsFunc(sockets(pid), isAPI) {
+			signalDescendants(pid, syscall.SIGKILL)
+			err = fmt.Errorf("%s runs the node as a child process, which faults can't reach: start chorale with exec",
+				c.config.Binary)
 		}
 	}
-	return nil
+	return err
 }
 
 // create makes a cluster of the empty nodes. It fails at once if one of them exits.
@@ -152,6 +193,7 @@ func (c *Cluster) attach(ctx context.Context) error {
 	}
 	defer all.Close()
 
+	var statuses []*api.GetStatusResponse
 	for _, address := range a.Addresses {
 		s, err := clientadmin.New(all).Status(ctx, address)
 		for tries := 1; err != nil && tries < attachTries; tries++ {
@@ -160,9 +202,39 @@ func (c *Cluster) attach(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		c.Nodes = append(c.Nodes, &Node{
-			Name: s.NodeId, cluster: c, hooks: a.Hooks, proc: &procs.Node{Name: s.NodeId, Host: procs.Host{API: address}},
-		})
+
+		statuses = append(statuses, s)
+		proc := &procs.Node{Name: s.NodeId, Host: procs.Host{API: address}}
+		c.Nodes = append(c.Nodes, &Node{Name: s.NodeId, cluster: c, proc: proc})
+		for _, m := range s.Members {
+			c.clientPorts = append(c.clientPorts, portOf(m.ApiAddress), portOf(m.HttpAddress))
+		}
+	}
+	return checkWholeCluster(a.Addresses, statuses)
+}
+
+// checkWholeCluster returns an error unless the addresses, whose nodes have sent the statuses, lead to each member of
+// one cluster once. With two of three nodes, the target "all" would spare one, and nobody would read its messages.
+func checkWholeCluster(addresses []string, statuses []*api.GetStatusResponse) error {
+	given := map[string]string{} // the addresses, by node ID
+	for i, s := range statuses {
+		if s.ClusterId != statuses[0].ClusterId {
+			return fmt.Errorf("%s and %s aren't in the same cluster: give --attach the nodes of one cluster",
+				addresses[0], addresses[i])
+		}
+		if first, twice := given[s.NodeId]; twice {
+			return fmt.Errorf("%s and %s are both the node %s: give --attach each node once", first, addresses[i], s.NodeId)
+		}
+		given[s.NodeId] = addresses[i]
+	}
+
+	for _, s := range statuses {
+		for _, m := range s.Members {
+			if given[m.NodeId] == "" {
+				return fmt.Errorf("--attach lacks the member %s, so the run could neither break nor check that node: "+
+					"add its API address, which it advertises as %s", m.NodeId, cmp.Or(m.ApiAddress, "unknown"))
+			}
+		}
 	}
 	return nil
 }
@@ -328,12 +400,12 @@ func (c *Cluster) Others(nodes ...*Node) []*Node {
 	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return slices.Contains(nodes, n) })
 }
 
-// Each calls f for all nodes at the same time.
-func Each(nodes []*Node, f func(*Node) error) error {
-	errs := make([]error, len(nodes))
+// Each calls f for all items, such as nodes, at the same time.
+func Each[T any](list []T, f func(T) error) error {
+	errs := make([]error, len(list))
 	var all sync.WaitGroup
-	for i, n := range nodes {
-		all.Go(func() { errs[i] = f(n) })
+	for i, item := range list {
+		all.Go(func() { errs[i] = f(item) })
 	}
 	all.Wait()
 	return errors.Join(errs...)

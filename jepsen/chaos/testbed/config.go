@@ -48,6 +48,7 @@ type Attachment struct {
 	Addresses []string // the API addresses of all nodes
 	Dialer    traffic.Dialer
 	Hooks     Hooks
+	HooksDir  string // the directory of the file with the hooks
 }
 
 // Dialer returns what connects to the cluster's nodes.

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"chorale/internal/wait"
@@ -146,6 +147,7 @@ func (k *consumer) launchMember() (*process, error) {
 
 	life, kill := context.WithCancel(context.Background())
 	p := &process{cmd: exec.CommandContext(life, "/proc/self/exe"), kill: kill, ended: make(chan struct{})}
+	p.signal = func(s syscall.Signal) { _ = p.cmd.Process.Signal(s) } // it may just have exited
 	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	p.cmd.Env = append(p.cmd.Env, consumerVariable+"="+string(encoded))
 	var stderr bytes.Buffer

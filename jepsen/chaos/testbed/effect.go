@@ -24,7 +24,7 @@ var ErrIdleHook = errors.New("the hook had no effect")
 //
 // A hook is the user's shell command for a fault. A sample is a node's answer to the regular request for its status.
 //
-// If the tool injects faults itself, it needs no proof, and the Effect is nil.
+// If the tool injects faults itself, it only needs a victim that runs. The Effect is then nil.
 type Effect struct {
 	cluster   *Cluster
 	since     int      // index of the first sample that counts
@@ -35,6 +35,10 @@ type Effect struct {
 
 // ExpectSilence returns the effect of killing, stopping or pausing nodes: they don't answer.
 func (c *Cluster) ExpectSilence(nodes []*Node) *Effect {
+	runs := func(n *Node) bool { return n.PID() != 0 }
+	if !c.attached() && !slices.ContainsFunc(nodes, runs) {
+		return &Effect{cluster: c} // no node can show it
+	}
 	return c.expect(nodes, "still answers", func(s judge.Sample) bool { return s.State == "" })
 }
 
@@ -56,7 +60,7 @@ func (c *Cluster) ExpectCut(links []Link) *Effect {
 }
 
 func (c *Cluster) expect(nodes []*Node, otherwise string, shows func(judge.Sample) bool) *Effect {
-	if c.config.Attach == nil {
+	if !c.attached() {
 		return nil
 	}
 
@@ -89,6 +93,25 @@ func (e *Effect) Await(ctx context.Context) error {
 			if !wait.Sleep(ctx, sampleEvery) {
 				return fmt.Errorf("%w: %s %s. Try the hook's command by hand", ErrIdleHook, node, e.otherwise)
 			}
+		}
+	}
+	return nil
+}
+
+// Lasts returns ErrIdleHook unless the latest samples still show the effect. One missing answer may be a coincidence on
+// a busy machine.
+func (e *Effect) Lasts() error {
+	if e == nil {
+		return nil
+	}
+
+	c := e.cluster
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for n, s := range c.latest {
+		if slices.Contains(e.affected, n.Name) && !e.shows(s) {
+			return fmt.Errorf("%w: %s %s at the end of the fault. Try the hook's command by hand",
+				ErrIdleHook, n.Name, e.otherwise)
 		}
 	}
 	return nil

@@ -3,6 +3,7 @@
 package testbed
 
 import (
+	"cmp"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -30,13 +31,15 @@ func TestEffect(t *testing.T) {
 	for name, test := range map[string]struct {
 		killed []*Node      // the fault: either these nodes should stop,
 		cut    []Link       // or these links should drop their packets
-		after  judge.Sample // the only report after the fault
+		after  judge.Sample // the first report after the fault
+		end    judge.Sample // a later one, if the effect doesn't last
 		want   string
 	}{
 		"killed":                {killed: []*Node{a}, after: sample(a, "", 0), want: seen},
 		"not killed":            {killed: []*Node{a}, after: sample(a, "follower", 1), want: missing},
 		"another node killed":   {killed: []*Node{a}, after: sample(b, "", 0), want: missing},
 		"one of two killed":     {killed: []*Node{a, b}, after: sample(a, "", 0), want: missing},
+		"silent only once":      {killed: []*Node{a}, after: sample(a, "", 0), end: sample(a, "follower", 1), want: missing},
 		"already down":          {killed: []*Node{down}, after: sample(down, "", 0), want: unobservable},
 		"cut from the leader":   {cut: []Link{{leader, a}}, after: sample(a, "candidate", 1), want: seen},
 		"cut, and new leader":   {cut: []Link{{a, leader}}, after: sample(a, "follower", 2), want: seen},
@@ -58,9 +61,14 @@ func TestEffect(t *testing.T) {
 				effect = c.ExpectCut(test.cut)
 			}
 			c.samples = append(c.samples, test.after)
+			for _, n := range c.Nodes {
+				if last := cmp.Or(test.end, test.after); n.Name == last.Node {
+					c.latest[n] = last
+				}
+			}
 
 			got := seen
-			if err := effect.Await(t.Context()); errors.Is(err, ErrIdleHook) {
+			if err := cmp.Or(effect.Await(t.Context()), effect.Lasts()); errors.Is(err, ErrIdleHook) {
 				got = missing
 			} else if err != nil {
 				got = unobservable

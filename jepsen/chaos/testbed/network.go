@@ -5,6 +5,7 @@ package testbed
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"chorale/jepsen/chaos/netns"
@@ -25,8 +26,12 @@ func Links(from, to []*Node) (out []Link) {
 	return out
 }
 
-// Between returns the links between two groups, in both directions.
-func Between(a, b []*Node) []Link { return append(Links(a, b), Links(b, a)...) }
+// Between returns the links between two groups, in both directions. It lists each link once, even if they overlap.
+func Between(a, b []*Node) []Link {
+	forward := Links(a, b)
+	backward := slices.DeleteFunc(Links(b, a), func(l Link) bool { return slices.Contains(forward, l) })
+	return append(forward, backward...)
+}
 
 // network counts the faults of each link, because faults can overlap.
 // A link works again only when its last fault has ended. With Linux's network namespaces, each node has a host of its
@@ -139,24 +144,39 @@ func (n *network) hosts(l Link) (from, to *netns.Host) {
 
 // Cut silently drops all packets on the links. Call mend, even after an error.
 func (c *Cluster) Cut(links []Link) (mend func() error, err error) {
-	n := &c.network
-	change := func(by int, hook string, local func(*netns.Network, *netns.Host, *netns.Host)) (err error) {
-		for _, l := range links {
-			before := n.cuts[l]
-			switch n.cuts[l] += by; {
-			case before != 0 && n.cuts[l] != 0: // another fault keeps the link cut
-			case n.net == nil: // an attached cluster, which the user's commands control
-				err = errors.Join(err, l.To.hooks.run(hook, l.To, l.From))
-			default:
-				from, to := n.hosts(l)
-				local(n.net, from, to)
-			}
-		}
-		return err
+	if c.attached() {
+		return c.cutWithHooks(links)
 	}
 
-	mend = func() error { return n.do(func() error { return change(-1, "mend", (*netns.Network).Mend) }) }
-	return mend, n.do(func() error { return change(1, "cut", (*netns.Network).Cut) })
+	n := &c.network
+	change := func(by int, set func(*netns.Network, *netns.Host, *netns.Host)) error {
+		for _, l := range links {
+			before := n.cuts[l]
+			n.cuts[l] += by
+			if before == 0 || n.cuts[l] == 0 { // otherwise, another fault keeps the link cut
+				from, to := n.hosts(l)
+				set(n.net, from, to)
+			}
+		}
+		return nil
+	}
+
+	mend = func() error { return n.do(func() error { return change(-1, (*netns.Network).Mend) }) }
+	return mend, n.do(func() error { return change(1, (*netns.Network).Cut) })
+}
+
+// cutWithHooks is Cut for an attached cluster. It cuts all links at the same time, because a hook can take seconds.
+func (c *Cluster) cutWithHooks(links []Link) (mend func() error, err error) {
+	var mu sync.Mutex
+	var mends []func() error
+	err = Each(links, func(l Link) error {
+		mend, err := c.config.Attach.inject("cut", "mend", l.To, l.From)
+		mu.Lock()
+		defer mu.Unlock()
+		mends = append(mends, mend)
+		return err
+	})
+	return func() error { return Each(mends, func(mend func() error) error { return mend() }) }, err
 }
 
 // Delay makes the links slow and lossy. If two faults overlap on a link, the later one sets its quality. Call

@@ -33,13 +33,13 @@ import (
 // Stop or PowerOff needs its own call of Start, and the node runs again after the last one. Pause and
 // Resume pair up in the same way.
 //
-// In an attached cluster, which the tool hasn't started, the user's shell commands (hooks) replace the signals.
+// In an attached cluster, which the tool hasn't started, the user's shell commands (hooks) replace the signals. Faults
+// must not overlap there, because a hook such as "docker unpause" fails if the node has restarted meanwhile.
 type Node struct {
 	Name string // the machine's name, and the node's first ID
 
 	cluster *Cluster
 	client  *client.Client
-	hooks   Hooks       // nil unless the cluster is attached
 	host    *netns.Host // nil without namespaces
 	// mayRefuse is true if a fault has given the node a reason to refuse its data directory. Edit resets it.
 	mayRefuse atomic.Bool
@@ -50,6 +50,7 @@ type Node struct {
 	newID  string        // replaces Name as the ID after ChangeID
 	hidden string        // the address of the API after Cluster.Hide
 	closed bool
+	undo   func() error // in an attached cluster, it runs the hook that ends the current fault
 
 	// The numbers of active faults. An effect lasts until its number is 0 again.
 	downs       int // they keep the process down
@@ -104,11 +105,11 @@ func (n *Node) Stop() error {
 }
 
 // down ends the process with the hook kill or stop, or with the corresponding signal.
-func (n *Node) down(how string) error {
+func (n *Node) down(how string) (err error) {
 	n.downs++
 	switch n.reap(); {
-	case n.hooks != nil && n.downs == 1:
-		return n.hooks.run(how, n, nil)
+	case n.cluster.attached():
+		n.undo, err = n.cluster.config.Attach.inject(how, "start", n, nil)
 	case !n.proc.Running():
 	case how == "stop":
 		n.proc.Stop()
@@ -118,7 +119,7 @@ func (n *Node) down(how string) error {
 	default:
 		_ = n.proc.Kill() // it may just have exited
 	}
-	return nil
+	return err
 }
 
 // PowerOff kills the node, and lets its disk lose unsynced changes.
@@ -149,8 +150,8 @@ func (n *Node) Start() error {
 		return nil
 	}
 
-	if n.hooks != nil {
-		return n.hooks.run("start", n, nil)
+	if n.cluster.attached() {
+		return n.undo()
 	}
 	if n.proc.Running() { // after a drain that has failed
 		return nil
@@ -177,24 +178,26 @@ func (n *Node) start() (err error) {
 }
 
 // Pause sends SIGSTOP.
-func (n *Node) Pause() error { return n.pause(1, "pause", syscall.SIGSTOP) }
+func (n *Node) Pause() error { return n.pause(1, syscall.SIGSTOP) }
 
 // Resume undoes Pause.
-func (n *Node) Resume() error { return n.pause(-1, "resume", syscall.SIGCONT) }
+func (n *Node) Resume() error { return n.pause(-1, syscall.SIGCONT) }
 
-func (n *Node) pause(by int, hook string, s syscall.Signal) error {
+func (n *Node) pause(by int, s syscall.Signal) (err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	before := n.pauses
 	switch n.pauses += by; {
 	case before != 0 && n.pauses != 0, n.downs > 0: // another fault keeps it paused, or down
-	case n.hooks != nil:
-		return n.hooks.run(hook, n, nil)
+	case n.cluster.attached() && by > 0:
+		n.undo, err = n.cluster.config.Attach.inject("pause", "resume", n, nil)
+	case n.cluster.attached():
+		err = n.undo()
 	case n.proc.Running():
 		_ = n.proc.Signal(s) // it may just have exited
 	}
-	return nil
+	return err
 }
 
 // AllowExit allows the node to exit, though not to panic. This applies to the current process, and to each process that
@@ -361,7 +364,7 @@ func (n *Node) close() (err error) {
 	if n.client != nil {
 		n.client.Close()
 	}
-	if n.hooks == nil {
+	if !n.cluster.attached() {
 		// An empty edit unmounts the disk.
 		err = errors.Join(n.Kill(), n.Edit(func(string) error { return nil }))
 	}

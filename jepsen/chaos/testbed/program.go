@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
@@ -33,18 +35,12 @@ type Program struct {
 	cuts          [2]int // by direction
 }
 
-// process is one start of a program. It leads a process group.
+// process is one start of a program.
 type process struct {
-	cmd   *exec.Cmd
-	kill  context.CancelFunc
-	ended chan struct{} // closed when the process has exited, and its end is recorded
-}
-
-// signal sends a signal to the process and its children.
-func (p *process) signal(s syscall.Signal) {
-	if !wait.Closed(p.ended) {
-		_ = syscall.Kill(-p.cmd.Process.Pid, s) // it may just have exited
-	}
+	cmd    *exec.Cmd
+	kill   context.CancelFunc
+	signal func(syscall.Signal) // it also reaches the descendants, and does nothing after the end
+	ended  chan struct{}        // closed when the process has exited, and its end is recorded
 }
 
 // newProgram returns a program that is down. Cluster.Close kills it.
@@ -81,6 +77,48 @@ func (p *Program) running() *process {
 
 // Runs reports whether the program has a process, even a frozen one.
 func (p *Program) Runs() bool { return p.running() != nil }
+
+const (
+	// connectionWait is how long a fault waits for its victim to connect, for example after a restart.
+	connectionWait = 5 * time.Second
+	// connectionPoll is short, to notice a script that connects only for single calls.
+	connectionPoll = 10 * time.Millisecond
+)
+
+// AwaitReachable returns an error unless a fault of the program would hit a client of the cluster.
+//
+// Signals reach all descendants of a command, but a command can also ask another service to do the work. Killing
+// "docker run" or "ssh" leaves the worker running, and even a buggy one would pass. The tool can't find such a worker,
+// so it demands proof of the opposite: a process that it can signal must have a connection to the cluster.
+func (p *Program) AwaitReachable(ctx context.Context) error {
+	if p.cluster.config.Application == nil { // the tool's own consumers need no proof
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, connectionWait)
+	defer cancel()
+	if !wait.Until(ctx, connectionPoll, p.connected) {
+		return fmt.Errorf("no process of %s has a connection to the cluster. If the command starts your program through "+
+			"a service such as Docker, systemd or ssh, faults can't reach it: run it directly", p.Name)
+	}
+	return nil
+}
+
+// connected reports whether a descendant of the program's keeper has a connection to the cluster.
+func (p *Program) connected() bool {
+	keeper := p.running()
+	if keeper == nil {
+		return false
+	}
+
+	// The private network has only the nodes and the application, so any connection counts there.
+	toCluster := func(s socket) bool {
+		return s.remotePort != 0 && (p.host != nil || slices.Contains(p.cluster.clientPorts, s.remotePort))
+	}
+	return slices.ContainsFunc(descendants(keeper.cmd.Process.Pid), func(pid int) bool {
+		return slices.ContainsFunc(sockets(pid), toCluster)
+	})
+}
 
 func (p *Program) state() judge.ProgramState {
 	p.mu.Lock()

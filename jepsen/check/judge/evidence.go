@@ -34,8 +34,8 @@ type Evidence struct {
 // Stall is a wait for the cluster that has timed out.
 type Stall struct {
 	history.Note
-	// Overloaded means that the machine's load can explain the timeout, which then says nothing about the cluster.
-	Overloaded bool `json:"overloaded,omitempty"`
+	// Excused means that the timeout says nothing about the cluster: the machine was overloaded, or a hook had failed.
+	Excused bool `json:"excused,omitempty"`
 }
 
 // Breach says that an invariant was broken in a way that the history doesn't show.

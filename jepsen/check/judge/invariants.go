@@ -242,7 +242,7 @@ func members(t *trial, v *Verdict) {
 func recovery(t *trial, v *Verdict) {
 	v.Checked = t.Waits
 	for _, s := range t.Stalls {
-		if s.Overloaded {
+		if s.Excused {
 			v.WhyUnknown = cmp.Or(v.WhyUnknown, s.Text)
 		} else {
 			v.add(s.At, "%s", s.Text)

@@ -242,7 +242,7 @@ func TestJudge(t *testing.T) {
 
 // overload lets a wait time out on an overloaded machine.
 func overload(e *Evidence, _ *H) {
-	e.Stalls = []Stall{{Note: history.Note{Text: "not done"}, Overloaded: true}}
+	e.Stalls = []Stall{{Note: history.Note{Text: "not done"}, Excused: true}}
 }
 
 // extend adds a message to the final streams.
