@@ -60,10 +60,10 @@ case $name in
   console) ## the console and the chat in a browser (needs chromium, node, tsc); ARGS='-topics 20000 -screenshots DIR'
     needs chromium
     run node/web/console/browsertest -timeout 30m -v . -chorale "$bin/chorale" "$@" ;;
-  deploy) ## the dashboard, the Helm chart and traces (needs docker, prometheus)
+  deploy) ## the dashboard, faults in the Compose cluster, the Helm chart and traces (needs docker, prometheus, ip)
     tool helm
     "$0" alerts
-    run deploy/container -timeout 20m . -prometheus
+    run deploy/container -timeout 20m . -prometheus -chaos
     run deploy/check -timeout 20m . "$@" ;;
   interop) ## grpcurl and other clients on a secured cluster (needs openssl, curl, chromium)
     needs openssl curl chromium

@@ -6,15 +6,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"chorale/cmd/internal/cli"
+	"chorale/internal/must"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/chaos/faults"
+	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/check/judge"
@@ -53,6 +58,45 @@ func TestInterruptedRunsDontPass(t *testing.T) {
 	root.SetArgs([]string{"run", "--binary", os.Args[0]})
 	if err := root.ExecuteContext(ctx); !errors.Is(err, exitUnknown) {
 		t.Errorf("got %v", err)
+	}
+}
+
+// TestSignals checks that each signal stops the command in an orderly way, instead of killing the process.
+func TestSignals(t *testing.T) {
+	for _, s := range netns.StopSignals() {
+		node, err := net.Listen("tcp", "127.0.0.1:0")
+		must.OK(t, err)
+		defer node.Close()
+		go func() { // the node never answers, so the command still waits
+			if c, err := node.Accept(); err == nil {
+				defer c.Close()
+				_ = syscall.Kill(os.Getpid(), s.(syscall.Signal))
+				_, _ = io.Copy(io.Discard, c)
+			}
+		}()
+
+		out, code := call("run", "--attach", node.Addr().String(), "--yes", "--out", t.TempDir())
+		if code != exitTrouble || !strings.Contains(out, "attach to the cluster") {
+			t.Errorf("%v: got %v and %q", s, code, out)
+		}
+	}
+}
+
+// TestComposeHooks checks that the hooks of the Compose file cover all faults that hooks can inject, and that a random
+// plan overlaps no faults of nodes. `make suite NAME=deploy` runs them.
+func TestComposeHooks(t *testing.T) {
+	out, code := call("run", "--dry-run", "--attach", "a:1", "--hooks", "../../deploy/compose.hooks", "--duration", "30m")
+	if code != 0 || strings.Contains(out, "needs the hooks") {
+		t.Fatalf("got %v and %q", code, out)
+	}
+
+	s, err := scenario.Parse(out[strings.Index(out, "seed "):])
+	must.OK(t, err)
+	ofNodes := slices.DeleteFunc(s.Events, func(e scenario.Event) bool { return e.Target == "" })
+	for i, e := range ofNodes[1:] {
+		if before := ofNodes[i]; e.At < before.At+before.For {
+			t.Errorf("%v overlaps %v", e, before)
+		}
 	}
 }
 

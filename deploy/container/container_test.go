@@ -4,6 +4,7 @@ package container
 import (
 	"encoding/json"
 	"flag"
+	"fmt"
 	"net/url"
 	"os"
 	"os/exec"
@@ -17,8 +18,12 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-var prometheus = flag.Bool("prometheus", false,
-	"also run the dashboard's queries, with the installed prometheus and promtool")
+// conditions are the flags that turn on the slow parts of the script.
+var conditions = map[string]*bool{
+	"prometheus": flag.Bool("prometheus", false,
+		"also run the dashboard's queries, with the installed prometheus and promtool"),
+	"chaos": flag.Bool("chaos", false, "also inject faults with compose.hooks (Linux)"),
+}
 
 // TestCompose follows deploy/compose.md. It needs a container engine but no registry.
 func TestCompose(t *testing.T) {
@@ -36,7 +41,7 @@ func TestCompose(t *testing.T) {
 	commands["dashboard"] = dashboard
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata", Cmds: commands,
-		Condition: func(string) (bool, error) { return *prometheus, nil },
+		Condition: func(name string) (bool, error) { return *conditions[name], nil },
 		Setup: func(e *testscript.Env) error {
 			if err := doctest.Setup(e, "../.."); err != nil {
 				return err
@@ -46,6 +51,12 @@ func TestCompose(t *testing.T) {
 			e.Setenv("HOME", os.Getenv("HOME")) // Docker's settings
 			e.Setenv("DOCKER_HOST", os.Getenv("DOCKER_HOST"))
 			e.Defer(func() { _ = exec.Command("sh", "-c", cleanUp, project).Run() })
+			if *conditions["chaos"] {
+				build := exec.Command("go", "build", "-o", e.WorkDir+"/image/", "chorale/cmd/chorale-chaos")
+				if out, err := build.CombinedOutput(); err != nil {
+					return fmt.Errorf("build chorale-chaos: %w\n%s", err, out)
+				}
+			}
 			return procs.Build(filepath.Join(e.WorkDir, "image", "chorale"), "")
 		},
 	})

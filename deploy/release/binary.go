@@ -147,7 +147,7 @@ func (p *project) legalFiles(b *binary) ([]file, error) {
 // It includes the files that the guides tell users to copy, and those from which other languages generate a client.
 var documentPatterns = []string{
 	":(glob)*.md", "docs/*.md", "docs/img", "docs/examples", "client/*/README.md", "jepsen/README.md",
-	"deploy/*.md", "deploy/monitoring", "deploy/proxy", "deploy/compose.yaml", "deploy/helm/chorale/values.yaml",
+	"deploy/*.md", "deploy/monitoring", "deploy/proxy", "deploy/compose*", "deploy/helm/chorale/values.yaml",
 	"deploy/packaging/cluster.conf", "deploy/packaging/chorale.service", "deploy/packaging/preinstall.sh",
 	"api/*.proto", "node/web/openapi.json",
 	":!RELEASING.md", ":!*_test.*",
