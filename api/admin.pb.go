@@ -127,7 +127,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x128\n" +
 	"\n" +
 	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWaitB\x13\n" +
-	"\x11_record_publisher2\xa2\x15\n" +
+	"\x11_record_publisher2\xf2\x15\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -162,7 +162,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\tReadState\x12\x1c.chorale.v1.ReadStateRequest\x1a\x1d.chorale.v1.ReadStateResponse0\x01\x12I\n" +
 	"\bReadFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x12C\n" +
 	"\vGetOverview\x12\x1e.chorale.v1.GetOverviewRequest\x1a\x14.chorale.v1.Overview\x12`\n" +
-	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12Q\n" +
+	"\x11ListSubscriptions\x12$.chorale.v1.ListSubscriptionsRequest\x1a%.chorale.v1.ListSubscriptionsResponse\x12N\n" +
+	"\vListTenants\x12\x1e.chorale.v1.ListTenantsRequest\x1a\x1f.chorale.v1.ListTenantsResponse\x12Q\n" +
 	"\fBrowseTopics\x12\x1f.chorale.v1.BrowseTopicsRequest\x1a .chorale.v1.BrowseTopicsResponse\x12=\n" +
 	"\tGetLayout\x12\x1c.chorale.v1.GetLayoutRequest\x1a\x12.chorale.v1.LayoutB4\n" +
 	"\n" +
@@ -216,41 +217,43 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*FetchFileRequest)(nil),             // 29: chorale.v1.FetchFileRequest
 	(*GetOverviewRequest)(nil),           // 30: chorale.v1.GetOverviewRequest
 	(*ListSubscriptionsRequest)(nil),     // 31: chorale.v1.ListSubscriptionsRequest
-	(*BrowseTopicsRequest)(nil),          // 32: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 33: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 34: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 35: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 36: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 37: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 38: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 39: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 40: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 41: chorale.v1.RecordBackupResponse
-	(*PreviewRemovalResponse)(nil),       // 42: chorale.v1.PreviewRemovalResponse
-	(*Token)(nil),                        // 43: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 44: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 45: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 46: chorale.v1.ListTokensResponse
-	(*UserToken)(nil),                    // 47: chorale.v1.UserToken
-	(*SetQuotaResponse)(nil),             // 48: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 49: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 50: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 51: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 52: chorale.v1.ListCertificatesResponse
-	(*InitResponse)(nil),                 // 53: chorale.v1.InitResponse
-	(*ListMembersResponse)(nil),          // 54: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 55: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 56: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 57: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 58: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 59: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 60: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 61: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 62: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 63: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 64: chorale.v1.ListSubscriptionsResponse
-	(*BrowseTopicsResponse)(nil),         // 65: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 66: chorale.v1.Layout
+	(*ListTenantsRequest)(nil),           // 32: chorale.v1.ListTenantsRequest
+	(*BrowseTopicsRequest)(nil),          // 33: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 34: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 35: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 36: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 37: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 38: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 39: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 40: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 41: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 42: chorale.v1.RecordBackupResponse
+	(*PreviewRemovalResponse)(nil),       // 43: chorale.v1.PreviewRemovalResponse
+	(*Token)(nil),                        // 44: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 45: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 46: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 47: chorale.v1.ListTokensResponse
+	(*UserToken)(nil),                    // 48: chorale.v1.UserToken
+	(*SetQuotaResponse)(nil),             // 49: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 50: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 51: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 52: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 53: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 54: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 55: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 56: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 57: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 58: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 59: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 60: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 61: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 62: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 63: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 64: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 65: chorale.v1.ListSubscriptionsResponse
+	(*ListTenantsResponse)(nil),          // 66: chorale.v1.ListTenantsResponse
+	(*BrowseTopicsResponse)(nil),         // 67: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 68: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.ChangeSettingsRequest.erase_interval:type_name -> google.protobuf.Duration
@@ -287,44 +290,46 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	29, // 31: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
 	30, // 32: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
 	31, // 33: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	32, // 34: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	33, // 35: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	34, // 36: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	35, // 37: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	36, // 38: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	37, // 39: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	38, // 40: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	39, // 41: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	40, // 42: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	41, // 43: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	42, // 44: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
-	43, // 45: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	44, // 46: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	44, // 47: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	45, // 48: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	46, // 49: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	47, // 50: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
-	48, // 51: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	49, // 52: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	50, // 53: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	51, // 54: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	52, // 55: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	53, // 56: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
-	54, // 57: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	55, // 58: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	56, // 59: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	57, // 60: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	58, // 61: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	59, // 62: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	60, // 63: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	61, // 64: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	62, // 65: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	63, // 66: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	64, // 67: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	65, // 68: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	66, // 69: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	36, // [36:70] is the sub-list for method output_type
-	2,  // [2:36] is the sub-list for method input_type
+	32, // 34: chorale.v1.Admin.ListTenants:input_type -> chorale.v1.ListTenantsRequest
+	33, // 35: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	34, // 36: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	35, // 37: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	36, // 38: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	37, // 39: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	38, // 40: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	39, // 41: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	40, // 42: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	41, // 43: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	42, // 44: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	43, // 45: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
+	44, // 46: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	45, // 47: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	45, // 48: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	46, // 49: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	47, // 50: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	48, // 51: chorale.v1.Admin.IssueUserToken:output_type -> chorale.v1.UserToken
+	49, // 52: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	50, // 53: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	51, // 54: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	52, // 55: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	53, // 56: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	54, // 57: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	55, // 58: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	56, // 59: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	57, // 60: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	58, // 61: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	59, // 62: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	60, // 63: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	61, // 64: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	62, // 65: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	63, // 66: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	64, // 67: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	65, // 68: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	66, // 69: chorale.v1.Admin.ListTenants:output_type -> chorale.v1.ListTenantsResponse
+	67, // 70: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	68, // 71: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	37, // [37:72] is the sub-list for method output_type
+	2,  // [2:37] is the sub-list for method input_type
 	2,  // [2:2] is the sub-list for extension type_name
 	2,  // [2:2] is the sub-list for extension extendee
 	0,  // [0:2] is the sub-list for field type_name

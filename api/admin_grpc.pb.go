@@ -53,6 +53,7 @@ const (
 	Admin_ReadFile_FullMethodName             = "/chorale.v1.Admin/ReadFile"
 	Admin_GetOverview_FullMethodName          = "/chorale.v1.Admin/GetOverview"
 	Admin_ListSubscriptions_FullMethodName    = "/chorale.v1.Admin/ListSubscriptions"
+	Admin_ListTenants_FullMethodName          = "/chorale.v1.Admin/ListTenants"
 	Admin_BrowseTopics_FullMethodName         = "/chorale.v1.Admin/BrowseTopics"
 	Admin_GetLayout_FullMethodName            = "/chorale.v1.Admin/GetLayout"
 )
@@ -154,6 +155,9 @@ type AdminClient interface {
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	// Experimental.
 	ListSubscriptions(ctx context.Context, in *ListSubscriptionsRequest, opts ...grpc.CallOption) (*ListSubscriptionsResponse, error)
+	// ListTenants returns the tenants that load each node most. The caller's token must operate the cluster.
+	// Experimental.
+	ListTenants(ctx context.Context, in *ListTenantsRequest, opts ...grpc.CallOption) (*ListTenantsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.
 	BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error)
@@ -509,6 +513,16 @@ func (c *adminClient) ListSubscriptions(ctx context.Context, in *ListSubscriptio
 	return out, nil
 }
 
+func (c *adminClient) ListTenants(ctx context.Context, in *ListTenantsRequest, opts ...grpc.CallOption) (*ListTenantsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListTenantsResponse)
+	err := c.cc.Invoke(ctx, Admin_ListTenants_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BrowseTopicsResponse)
@@ -626,6 +640,9 @@ type AdminServer interface {
 	// lists only the subscriptions of the caller's token and its descendants. The administrator of ** sees all.
 	// Experimental.
 	ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error)
+	// ListTenants returns the tenants that load each node most. The caller's token must operate the cluster.
+	// Experimental.
+	ListTenants(context.Context, *ListTenantsRequest) (*ListTenantsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.
 	BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error)
@@ -738,6 +755,9 @@ func (UnimplementedAdminServer) GetOverview(context.Context, *GetOverviewRequest
 }
 func (UnimplementedAdminServer) ListSubscriptions(context.Context, *ListSubscriptionsRequest) (*ListSubscriptionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSubscriptions not implemented")
+}
+func (UnimplementedAdminServer) ListTenants(context.Context, *ListTenantsRequest) (*ListTenantsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListTenants not implemented")
 }
 func (UnimplementedAdminServer) BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BrowseTopics not implemented")
@@ -1328,6 +1348,24 @@ func _Admin_ListSubscriptions_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ListTenants_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTenantsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListTenants(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListTenants_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListTenants(ctx, req.(*ListTenantsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_BrowseTopics_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BrowseTopicsRequest)
 	if err := dec(in); err != nil {
@@ -1490,6 +1528,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSubscriptions",
 			Handler:    _Admin_ListSubscriptions_Handler,
+		},
+		{
+			MethodName: "ListTenants",
+			Handler:    _Admin_ListTenants_Handler,
 		},
 		{
 			MethodName: "BrowseTopics",

@@ -137,7 +137,7 @@ func (x StoreFile_Place) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreFile_Place.Descriptor instead.
 func (StoreFile_Place) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{19, 0}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type GetOverviewRequest struct {
@@ -777,6 +777,207 @@ func (x *SubscriptionStatus) GetHandled() uint64 {
 	return 0
 }
 
+type ListTenantsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTenantsRequest) Reset() {
+	*x = ListTenantsRequest{}
+	mi := &file_chorale_v1_console_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTenantsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTenantsRequest) ProtoMessage() {}
+
+func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_console_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
+func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{8}
+}
+
+type ListTenantsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The ten busiest tenants of each node, the busiest first. For that order, the rates in bytes are added up, and a call
+	// counts as 16 KiB. If a node has more active tenants, their sum has the name "(others)".
+	Tenants []*TenantUsage `protobuf:"bytes,1,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	// The nodes that didn't answer. Their tenants are missing.
+	SilentNodes   []string `protobuf:"bytes,2,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTenantsResponse) Reset() {
+	*x = ListTenantsResponse{}
+	mi := &file_chorale_v1_console_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTenantsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTenantsResponse) ProtoMessage() {}
+
+func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_console_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
+func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListTenantsResponse) GetTenants() []*TenantUsage {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
+func (x *ListTenantsResponse) GetSilentNodes() []string {
+	if x != nil {
+		return x.SilentNodes
+	}
+	return nil
+}
+
+// TenantUsage is the work that one node has done for one tenant. Rates are per second, over the last 5 to 10 seconds.
+type TenantUsage struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The name of the tenant's top token. Callers that need no token count as "host ADDRESS", those with invalid
+	// credentials as "(unauthenticated)", and the nodes' own work as "(cluster)".
+	Tenant string `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// Includes refused calls. Each batch of a Publish stream counts as a call. Calls and published bytes count only on the
+	// node that the client has called, even if that forwards them to the leader.
+	CallRate float64 `protobuf:"fixed64,3,opt,name=call_rate,json=callRate,proto3" json:"call_rate,omitempty"`
+	// Bytes of batches, including refused ones.
+	PublishedByteRate float64 `protobuf:"fixed64,4,opt,name=published_byte_rate,json=publishedByteRate,proto3" json:"published_byte_rate,omitempty"`
+	// Bytes of the messages that reads of any kind have returned, before compression.
+	DeliveredByteRate float64 `protobuf:"fixed64,5,opt,name=delivered_byte_rate,json=deliveredByteRate,proto3" json:"delivered_byte_rate,omitempty"`
+	// Bytes that the node has read to answer, as the read quota counts them, and data files that it has sent.
+	ExaminedByteRate float64 `protobuf:"fixed64,6,opt,name=examined_byte_rate,json=examinedByteRate,proto3" json:"examined_byte_rate,omitempty"`
+	// The token or end user, host and subscription name with the largest share of this load, and that share from 0 to 1.
+	// Empty if the node doesn't know.
+	BusiestClient      string  `protobuf:"bytes,7,opt,name=busiest_client,json=busiestClient,proto3" json:"busiest_client,omitempty"`
+	BusiestClientShare float64 `protobuf:"fixed64,8,opt,name=busiest_client_share,json=busiestClientShare,proto3" json:"busiest_client_share,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *TenantUsage) Reset() {
+	*x = TenantUsage{}
+	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantUsage) ProtoMessage() {}
+
+func (x *TenantUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantUsage.ProtoReflect.Descriptor instead.
+func (*TenantUsage) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TenantUsage) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *TenantUsage) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *TenantUsage) GetCallRate() float64 {
+	if x != nil {
+		return x.CallRate
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetPublishedByteRate() float64 {
+	if x != nil {
+		return x.PublishedByteRate
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetDeliveredByteRate() float64 {
+	if x != nil {
+		return x.DeliveredByteRate
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetExaminedByteRate() float64 {
+	if x != nil {
+		return x.ExaminedByteRate
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetBusiestClient() string {
+	if x != nil {
+		return x.BusiestClient
+	}
+	return ""
+}
+
+func (x *TenantUsage) GetBusiestClientShare() float64 {
+	if x != nil {
+		return x.BusiestClientShare
+	}
+	return 0
+}
+
 // GroupSummaries is the answer to GET /v1/group-summaries. Over gRPC, use Groups.ListGroups.
 type GroupSummaries struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -793,7 +994,7 @@ type GroupSummaries struct {
 
 func (x *GroupSummaries) Reset() {
 	*x = GroupSummaries{}
-	mi := &file_chorale_v1_console_proto_msgTypes[8]
+	mi := &file_chorale_v1_console_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -805,7 +1006,7 @@ func (x *GroupSummaries) String() string {
 func (*GroupSummaries) ProtoMessage() {}
 
 func (x *GroupSummaries) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[8]
+	mi := &file_chorale_v1_console_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -818,7 +1019,7 @@ func (x *GroupSummaries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSummaries.ProtoReflect.Descriptor instead.
 func (*GroupSummaries) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GroupSummaries) GetGroups() []*GroupSummary {
@@ -868,7 +1069,7 @@ type GroupSummary struct {
 
 func (x *GroupSummary) Reset() {
 	*x = GroupSummary{}
-	mi := &file_chorale_v1_console_proto_msgTypes[9]
+	mi := &file_chorale_v1_console_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +1081,7 @@ func (x *GroupSummary) String() string {
 func (*GroupSummary) ProtoMessage() {}
 
 func (x *GroupSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[9]
+	mi := &file_chorale_v1_console_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +1094,7 @@ func (x *GroupSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSummary.ProtoReflect.Descriptor instead.
 func (*GroupSummary) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GroupSummary) GetName() string {
@@ -981,7 +1182,7 @@ type BrowseTopicsRequest struct {
 
 func (x *BrowseTopicsRequest) Reset() {
 	*x = BrowseTopicsRequest{}
-	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	mi := &file_chorale_v1_console_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1194,7 @@ func (x *BrowseTopicsRequest) String() string {
 func (*BrowseTopicsRequest) ProtoMessage() {}
 
 func (x *BrowseTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[10]
+	mi := &file_chorale_v1_console_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1207,7 @@ func (x *BrowseTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseTopicsRequest.ProtoReflect.Descriptor instead.
 func (*BrowseTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BrowseTopicsRequest) GetPrefix() string {
@@ -1076,7 +1277,7 @@ type BrowseTopicsResponse struct {
 
 func (x *BrowseTopicsResponse) Reset() {
 	*x = BrowseTopicsResponse{}
-	mi := &file_chorale_v1_console_proto_msgTypes[11]
+	mi := &file_chorale_v1_console_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1289,7 @@ func (x *BrowseTopicsResponse) String() string {
 func (*BrowseTopicsResponse) ProtoMessage() {}
 
 func (x *BrowseTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[11]
+	mi := &file_chorale_v1_console_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1302,7 @@ func (x *BrowseTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseTopicsResponse.ProtoReflect.Descriptor instead.
 func (*BrowseTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BrowseTopicsResponse) GetTotal() *Branch {
@@ -1160,7 +1361,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_chorale_v1_console_proto_msgTypes[12]
+	mi := &file_chorale_v1_console_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1373,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[12]
+	mi := &file_chorale_v1_console_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1386,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Area) GetSum() *Branch {
@@ -1230,7 +1431,7 @@ type Branch struct {
 
 func (x *Branch) Reset() {
 	*x = Branch{}
-	mi := &file_chorale_v1_console_proto_msgTypes[13]
+	mi := &file_chorale_v1_console_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1242,7 +1443,7 @@ func (x *Branch) String() string {
 func (*Branch) ProtoMessage() {}
 
 func (x *Branch) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[13]
+	mi := &file_chorale_v1_console_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1255,7 +1456,7 @@ func (x *Branch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Branch.ProtoReflect.Descriptor instead.
 func (*Branch) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Branch) GetName() string {
@@ -1324,7 +1525,7 @@ type GetLayoutRequest struct {
 
 func (x *GetLayoutRequest) Reset() {
 	*x = GetLayoutRequest{}
-	mi := &file_chorale_v1_console_proto_msgTypes[14]
+	mi := &file_chorale_v1_console_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1537,7 @@ func (x *GetLayoutRequest) String() string {
 func (*GetLayoutRequest) ProtoMessage() {}
 
 func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[14]
+	mi := &file_chorale_v1_console_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1550,7 @@ func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
 func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetLayoutRequest) GetSeq() uint64 {
@@ -1380,7 +1581,7 @@ type Layout struct {
 
 func (x *Layout) Reset() {
 	*x = Layout{}
-	mi := &file_chorale_v1_console_proto_msgTypes[15]
+	mi := &file_chorale_v1_console_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1593,7 @@ func (x *Layout) String() string {
 func (*Layout) ProtoMessage() {}
 
 func (x *Layout) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[15]
+	mi := &file_chorale_v1_console_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1606,7 @@ func (x *Layout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Layout.ProtoReflect.Descriptor instead.
 func (*Layout) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Layout) GetNodeId() string {
@@ -1472,7 +1673,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_chorale_v1_console_proto_msgTypes[16]
+	mi := &file_chorale_v1_console_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1685,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[16]
+	mi := &file_chorale_v1_console_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1698,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Tier) GetTier() uint32 {
@@ -1543,7 +1744,7 @@ type SortedRun struct {
 
 func (x *SortedRun) Reset() {
 	*x = SortedRun{}
-	mi := &file_chorale_v1_console_proto_msgTypes[17]
+	mi := &file_chorale_v1_console_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1756,7 @@ func (x *SortedRun) String() string {
 func (*SortedRun) ProtoMessage() {}
 
 func (x *SortedRun) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[17]
+	mi := &file_chorale_v1_console_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1769,7 @@ func (x *SortedRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SortedRun.ProtoReflect.Descriptor instead.
 func (*SortedRun) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SortedRun) GetTier() uint32 {
@@ -1627,7 +1828,7 @@ type FilesSize struct {
 
 func (x *FilesSize) Reset() {
 	*x = FilesSize{}
-	mi := &file_chorale_v1_console_proto_msgTypes[18]
+	mi := &file_chorale_v1_console_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1639,7 +1840,7 @@ func (x *FilesSize) String() string {
 func (*FilesSize) ProtoMessage() {}
 
 func (x *FilesSize) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[18]
+	mi := &file_chorale_v1_console_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1652,7 +1853,7 @@ func (x *FilesSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesSize.ProtoReflect.Descriptor instead.
 func (*FilesSize) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FilesSize) GetFiles() uint64 {
@@ -1701,7 +1902,7 @@ type StoreFile struct {
 
 func (x *StoreFile) Reset() {
 	*x = StoreFile{}
-	mi := &file_chorale_v1_console_proto_msgTypes[19]
+	mi := &file_chorale_v1_console_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1914,7 @@ func (x *StoreFile) String() string {
 func (*StoreFile) ProtoMessage() {}
 
 func (x *StoreFile) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[19]
+	mi := &file_chorale_v1_console_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1927,7 @@ func (x *StoreFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreFile.ProtoReflect.Descriptor instead.
 func (*StoreFile) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StoreFile) GetStore() *Store {
@@ -1761,7 +1962,7 @@ type Waste struct {
 
 func (x *Waste) Reset() {
 	*x = Waste{}
-	mi := &file_chorale_v1_console_proto_msgTypes[20]
+	mi := &file_chorale_v1_console_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1974,7 @@ func (x *Waste) String() string {
 func (*Waste) ProtoMessage() {}
 
 func (x *Waste) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[20]
+	mi := &file_chorale_v1_console_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1987,7 @@ func (x *Waste) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waste.ProtoReflect.Descriptor instead.
 func (*Waste) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Waste) GetMeasureTime() *timestamppb.Timestamp {
@@ -1842,7 +2043,7 @@ type WasteSample struct {
 
 func (x *WasteSample) Reset() {
 	*x = WasteSample{}
-	mi := &file_chorale_v1_console_proto_msgTypes[21]
+	mi := &file_chorale_v1_console_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +2055,7 @@ func (x *WasteSample) String() string {
 func (*WasteSample) ProtoMessage() {}
 
 func (x *WasteSample) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[21]
+	mi := &file_chorale_v1_console_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +2068,7 @@ func (x *WasteSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WasteSample.ProtoReflect.Descriptor instead.
 func (*WasteSample) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WasteSample) GetReaders() uint32 {
@@ -1933,7 +2134,7 @@ type ReaderCost struct {
 
 func (x *ReaderCost) Reset() {
 	*x = ReaderCost{}
-	mi := &file_chorale_v1_console_proto_msgTypes[22]
+	mi := &file_chorale_v1_console_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2146,7 @@ func (x *ReaderCost) String() string {
 func (*ReaderCost) ProtoMessage() {}
 
 func (x *ReaderCost) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_console_proto_msgTypes[22]
+	mi := &file_chorale_v1_console_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2159,7 @@ func (x *ReaderCost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReaderCost.ProtoReflect.Descriptor instead.
 func (*ReaderCost) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_console_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_console_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReaderCost) GetFilter() string {
@@ -2088,7 +2289,20 @@ const file_chorale_v1_console_proto_rawDesc = "" +
 	"\aSENDING\x10\x04B\x06\n" +
 	"\x04_lagB\n" +
 	"\n" +
-	"\b_handled\"\xec\x01\n" +
+	"\b_handled\"\x14\n" +
+	"\x12ListTenantsRequest\"k\n" +
+	"\x13ListTenantsResponse\x121\n" +
+	"\atenants\x18\x01 \x03(\v2\x17.chorale.v1.TenantUsageR\atenants\x12!\n" +
+	"\fsilent_nodes\x18\x02 \x03(\tR\vsilentNodes\"\xc2\x02\n" +
+	"\vTenantUsage\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x16\n" +
+	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x1b\n" +
+	"\tcall_rate\x18\x03 \x01(\x01R\bcallRate\x12.\n" +
+	"\x13published_byte_rate\x18\x04 \x01(\x01R\x11publishedByteRate\x12.\n" +
+	"\x13delivered_byte_rate\x18\x05 \x01(\x01R\x11deliveredByteRate\x12,\n" +
+	"\x12examined_byte_rate\x18\x06 \x01(\x01R\x10examinedByteRate\x12%\n" +
+	"\x0ebusiest_client\x18\a \x01(\tR\rbusiestClient\x120\n" +
+	"\x14busiest_client_share\x18\b \x01(\x01R\x12busiestClientShare\"\xec\x01\n" +
 	"\x0eGroupSummaries\x120\n" +
 	"\x06groups\x18\x01 \x03(\v2\x18.chorale.v1.GroupSummaryR\x06groups\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x12>\n" +
@@ -2222,7 +2436,7 @@ func file_chorale_v1_console_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_console_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_chorale_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_chorale_v1_console_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_chorale_v1_console_proto_goTypes = []any{
 	(SubscriptionStatus_Activity)(0),  // 0: chorale.v1.SubscriptionStatus.Activity
 	(StoreFile_Place)(0),              // 1: chorale.v1.StoreFile.Place
@@ -2234,82 +2448,86 @@ var file_chorale_v1_console_proto_goTypes = []any{
 	(*ListSubscriptionsRequest)(nil),  // 7: chorale.v1.ListSubscriptionsRequest
 	(*ListSubscriptionsResponse)(nil), // 8: chorale.v1.ListSubscriptionsResponse
 	(*SubscriptionStatus)(nil),        // 9: chorale.v1.SubscriptionStatus
-	(*GroupSummaries)(nil),            // 10: chorale.v1.GroupSummaries
-	(*GroupSummary)(nil),              // 11: chorale.v1.GroupSummary
-	(*BrowseTopicsRequest)(nil),       // 12: chorale.v1.BrowseTopicsRequest
-	(*BrowseTopicsResponse)(nil),      // 13: chorale.v1.BrowseTopicsResponse
-	(*Area)(nil),                      // 14: chorale.v1.Area
-	(*Branch)(nil),                    // 15: chorale.v1.Branch
-	(*GetLayoutRequest)(nil),          // 16: chorale.v1.GetLayoutRequest
-	(*Layout)(nil),                    // 17: chorale.v1.Layout
-	(*Tier)(nil),                      // 18: chorale.v1.Tier
-	(*SortedRun)(nil),                 // 19: chorale.v1.SortedRun
-	(*FilesSize)(nil),                 // 20: chorale.v1.FilesSize
-	(*StoreFile)(nil),                 // 21: chorale.v1.StoreFile
-	(*Waste)(nil),                     // 22: chorale.v1.Waste
-	(*WasteSample)(nil),               // 23: chorale.v1.WasteSample
-	(*ReaderCost)(nil),                // 24: chorale.v1.ReaderCost
-	nil,                               // 25: chorale.v1.GroupSummaries.StatesEntry
-	(*durationpb.Duration)(nil),       // 26: google.protobuf.Duration
-	(*Member)(nil),                    // 27: chorale.v1.Member
-	(*GetStatusResponse)(nil),         // 28: chorale.v1.GetStatusResponse
-	(*timestamppb.Timestamp)(nil),     // 29: google.protobuf.Timestamp
-	(Group_State)(0),                  // 30: chorale.v1.Group.State
-	(*Lag)(nil),                       // 31: chorale.v1.Lag
-	(*HistoryStatus)(nil),             // 32: chorale.v1.HistoryStatus
-	(*Store)(nil),                     // 33: chorale.v1.Store
+	(*ListTenantsRequest)(nil),        // 10: chorale.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),       // 11: chorale.v1.ListTenantsResponse
+	(*TenantUsage)(nil),               // 12: chorale.v1.TenantUsage
+	(*GroupSummaries)(nil),            // 13: chorale.v1.GroupSummaries
+	(*GroupSummary)(nil),              // 14: chorale.v1.GroupSummary
+	(*BrowseTopicsRequest)(nil),       // 15: chorale.v1.BrowseTopicsRequest
+	(*BrowseTopicsResponse)(nil),      // 16: chorale.v1.BrowseTopicsResponse
+	(*Area)(nil),                      // 17: chorale.v1.Area
+	(*Branch)(nil),                    // 18: chorale.v1.Branch
+	(*GetLayoutRequest)(nil),          // 19: chorale.v1.GetLayoutRequest
+	(*Layout)(nil),                    // 20: chorale.v1.Layout
+	(*Tier)(nil),                      // 21: chorale.v1.Tier
+	(*SortedRun)(nil),                 // 22: chorale.v1.SortedRun
+	(*FilesSize)(nil),                 // 23: chorale.v1.FilesSize
+	(*StoreFile)(nil),                 // 24: chorale.v1.StoreFile
+	(*Waste)(nil),                     // 25: chorale.v1.Waste
+	(*WasteSample)(nil),               // 26: chorale.v1.WasteSample
+	(*ReaderCost)(nil),                // 27: chorale.v1.ReaderCost
+	nil,                               // 28: chorale.v1.GroupSummaries.StatesEntry
+	(*durationpb.Duration)(nil),       // 29: google.protobuf.Duration
+	(*Member)(nil),                    // 30: chorale.v1.Member
+	(*GetStatusResponse)(nil),         // 31: chorale.v1.GetStatusResponse
+	(*timestamppb.Timestamp)(nil),     // 32: google.protobuf.Timestamp
+	(Group_State)(0),                  // 33: chorale.v1.Group.State
+	(*Lag)(nil),                       // 34: chorale.v1.Lag
+	(*HistoryStatus)(nil),             // 35: chorale.v1.HistoryStatus
+	(*Store)(nil),                     // 36: chorale.v1.Store
 }
 var file_chorale_v1_console_proto_depIdxs = []int32{
-	26, // 0: chorale.v1.GetOverviewRequest.max_age:type_name -> google.protobuf.Duration
+	29, // 0: chorale.v1.GetOverviewRequest.max_age:type_name -> google.protobuf.Duration
 	4,  // 1: chorale.v1.Overview.nodes:type_name -> chorale.v1.NodeOverview
-	27, // 2: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
-	28, // 3: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
+	30, // 2: chorale.v1.NodeOverview.member:type_name -> chorale.v1.Member
+	31, // 3: chorale.v1.NodeOverview.status:type_name -> chorale.v1.GetStatusResponse
 	5,  // 4: chorale.v1.NodeOverview.samples:type_name -> chorale.v1.Sample
-	29, // 5: chorale.v1.Sample.end_time:type_name -> google.protobuf.Timestamp
+	32, // 5: chorale.v1.Sample.end_time:type_name -> google.protobuf.Timestamp
 	6,  // 6: chorale.v1.Sample.ack:type_name -> chorale.v1.Latency
 	6,  // 7: chorale.v1.Sample.delivery:type_name -> chorale.v1.Latency
-	26, // 8: chorale.v1.Latency.median:type_name -> google.protobuf.Duration
-	26, // 9: chorale.v1.Latency.p99:type_name -> google.protobuf.Duration
+	29, // 8: chorale.v1.Latency.median:type_name -> google.protobuf.Duration
+	29, // 9: chorale.v1.Latency.p99:type_name -> google.protobuf.Duration
 	9,  // 10: chorale.v1.ListSubscriptionsResponse.subscriptions:type_name -> chorale.v1.SubscriptionStatus
-	29, // 11: chorale.v1.SubscriptionStatus.open_time:type_name -> google.protobuf.Timestamp
+	32, // 11: chorale.v1.SubscriptionStatus.open_time:type_name -> google.protobuf.Timestamp
 	0,  // 12: chorale.v1.SubscriptionStatus.activity:type_name -> chorale.v1.SubscriptionStatus.Activity
-	26, // 13: chorale.v1.SubscriptionStatus.left:type_name -> google.protobuf.Duration
-	26, // 14: chorale.v1.SubscriptionStatus.stuck:type_name -> google.protobuf.Duration
-	11, // 15: chorale.v1.GroupSummaries.groups:type_name -> chorale.v1.GroupSummary
-	25, // 16: chorale.v1.GroupSummaries.states:type_name -> chorale.v1.GroupSummaries.StatesEntry
-	30, // 17: chorale.v1.GroupSummary.state:type_name -> chorale.v1.Group.State
-	31, // 18: chorale.v1.GroupSummary.lag:type_name -> chorale.v1.Lag
-	15, // 19: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
-	15, // 20: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
-	15, // 21: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
-	26, // 22: chorale.v1.BrowseTopicsResponse.window:type_name -> google.protobuf.Duration
-	14, // 23: chorale.v1.BrowseTopicsResponse.map:type_name -> chorale.v1.Area
-	15, // 24: chorale.v1.Area.sum:type_name -> chorale.v1.Branch
-	14, // 25: chorale.v1.Area.parts:type_name -> chorale.v1.Area
-	32, // 26: chorale.v1.Layout.history:type_name -> chorale.v1.HistoryStatus
-	18, // 27: chorale.v1.Layout.tiers:type_name -> chorale.v1.Tier
-	19, // 28: chorale.v1.Layout.run:type_name -> chorale.v1.SortedRun
-	19, // 29: chorale.v1.Layout.runs:type_name -> chorale.v1.SortedRun
-	21, // 30: chorale.v1.Layout.stores:type_name -> chorale.v1.StoreFile
-	22, // 31: chorale.v1.Layout.waste:type_name -> chorale.v1.Waste
-	20, // 32: chorale.v1.Tier.size:type_name -> chorale.v1.FilesSize
-	29, // 33: chorale.v1.SortedRun.first_time:type_name -> google.protobuf.Timestamp
-	29, // 34: chorale.v1.SortedRun.last_time:type_name -> google.protobuf.Timestamp
-	20, // 35: chorale.v1.SortedRun.size:type_name -> chorale.v1.FilesSize
-	33, // 36: chorale.v1.StoreFile.store:type_name -> chorale.v1.Store
-	1,  // 37: chorale.v1.StoreFile.place:type_name -> chorale.v1.StoreFile.Place
-	29, // 38: chorale.v1.Waste.measure_time:type_name -> google.protobuf.Timestamp
-	23, // 39: chorale.v1.Waste.topics:type_name -> chorale.v1.WasteSample
-	23, // 40: chorale.v1.Waste.subtrees:type_name -> chorale.v1.WasteSample
-	24, // 41: chorale.v1.WasteSample.total:type_name -> chorale.v1.ReaderCost
-	24, // 42: chorale.v1.WasteSample.median:type_name -> chorale.v1.ReaderCost
-	24, // 43: chorale.v1.WasteSample.most_waste:type_name -> chorale.v1.ReaderCost
-	24, // 44: chorale.v1.WasteSample.worst_ratio:type_name -> chorale.v1.ReaderCost
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	29, // 13: chorale.v1.SubscriptionStatus.left:type_name -> google.protobuf.Duration
+	29, // 14: chorale.v1.SubscriptionStatus.stuck:type_name -> google.protobuf.Duration
+	12, // 15: chorale.v1.ListTenantsResponse.tenants:type_name -> chorale.v1.TenantUsage
+	14, // 16: chorale.v1.GroupSummaries.groups:type_name -> chorale.v1.GroupSummary
+	28, // 17: chorale.v1.GroupSummaries.states:type_name -> chorale.v1.GroupSummaries.StatesEntry
+	33, // 18: chorale.v1.GroupSummary.state:type_name -> chorale.v1.Group.State
+	34, // 19: chorale.v1.GroupSummary.lag:type_name -> chorale.v1.Lag
+	18, // 20: chorale.v1.BrowseTopicsResponse.total:type_name -> chorale.v1.Branch
+	18, // 21: chorale.v1.BrowseTopicsResponse.entries:type_name -> chorale.v1.Branch
+	18, // 22: chorale.v1.BrowseTopicsResponse.fastest:type_name -> chorale.v1.Branch
+	29, // 23: chorale.v1.BrowseTopicsResponse.window:type_name -> google.protobuf.Duration
+	17, // 24: chorale.v1.BrowseTopicsResponse.map:type_name -> chorale.v1.Area
+	18, // 25: chorale.v1.Area.sum:type_name -> chorale.v1.Branch
+	17, // 26: chorale.v1.Area.parts:type_name -> chorale.v1.Area
+	35, // 27: chorale.v1.Layout.history:type_name -> chorale.v1.HistoryStatus
+	21, // 28: chorale.v1.Layout.tiers:type_name -> chorale.v1.Tier
+	22, // 29: chorale.v1.Layout.run:type_name -> chorale.v1.SortedRun
+	22, // 30: chorale.v1.Layout.runs:type_name -> chorale.v1.SortedRun
+	24, // 31: chorale.v1.Layout.stores:type_name -> chorale.v1.StoreFile
+	25, // 32: chorale.v1.Layout.waste:type_name -> chorale.v1.Waste
+	23, // 33: chorale.v1.Tier.size:type_name -> chorale.v1.FilesSize
+	32, // 34: chorale.v1.SortedRun.first_time:type_name -> google.protobuf.Timestamp
+	32, // 35: chorale.v1.SortedRun.last_time:type_name -> google.protobuf.Timestamp
+	23, // 36: chorale.v1.SortedRun.size:type_name -> chorale.v1.FilesSize
+	36, // 37: chorale.v1.StoreFile.store:type_name -> chorale.v1.Store
+	1,  // 38: chorale.v1.StoreFile.place:type_name -> chorale.v1.StoreFile.Place
+	32, // 39: chorale.v1.Waste.measure_time:type_name -> google.protobuf.Timestamp
+	26, // 40: chorale.v1.Waste.topics:type_name -> chorale.v1.WasteSample
+	26, // 41: chorale.v1.Waste.subtrees:type_name -> chorale.v1.WasteSample
+	27, // 42: chorale.v1.WasteSample.total:type_name -> chorale.v1.ReaderCost
+	27, // 43: chorale.v1.WasteSample.median:type_name -> chorale.v1.ReaderCost
+	27, // 44: chorale.v1.WasteSample.most_waste:type_name -> chorale.v1.ReaderCost
+	27, // 45: chorale.v1.WasteSample.worst_ratio:type_name -> chorale.v1.ReaderCost
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_console_proto_init() }
@@ -2328,7 +2546,7 @@ func file_chorale_v1_console_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_console_proto_rawDesc), len(file_chorale_v1_console_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   24,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

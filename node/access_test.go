@@ -60,6 +60,7 @@ var httpRights = map[string]string{
 	"GET /v1/session":         anyToken,
 	"GET /v1/cluster":         anyToken,
 	"GET /v1/subscriptions":   anyToken,
+	"GET /v1/tenants":         "nor",
 	"GET /v1/members":         anyToken,
 	"GET /v1/settings":        anyToken,
 	"GET /v1/group-summaries": anyToken,

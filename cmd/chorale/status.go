@@ -37,6 +37,11 @@ messages it lags behind the most up-to-date node, and FILES is the size of its d
 --watch refreshes the status every second (see --interval), and shows how fast messages arrive.
 With --json, it prints one object per line.
 
+--tenants (experimental) shows who loads the nodes: the ten busiest tenants of each node in the
+last 5 to 10 seconds, and each tenant's busiest client with its share. Clients without a token
+are listed by host. EXAMINED is what the node has read to answer, including what the filters
+didn't match. Your token must have --operate or --admin '**'.
+
 --ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
 health checks. Add --wait to give the nodes time to become ready. A node is ready when it has
 caught up with the leader, votes (unless it is a non-voter), and can read all messages. A ready
@@ -56,6 +61,8 @@ type statusCmd struct {
 	wait  time.Duration
 	watch bool
 	every time.Duration
+
+	tenants bool
 }
 
 func newStatusCmd() *cobra.Command {
@@ -76,6 +83,9 @@ func newStatusCmd() *cobra.Command {
 	f.Var(cli.DurationOrZero(&s.wait), "wait", "with --ready: wait up to this long for the nodes")
 	f.BoolVarP(&s.watch, "watch", "w", false, "repeat until interrupted")
 	f.Var(cli.PositiveDuration(&s.every), "interval", "with --watch: time between updates")
+	f.BoolVar(&s.tenants, "tenants", false, "show the tenants and clients that load the nodes most")
+	cli.ExperimentalFlags(cmd, "tenants")
+	cmd.MarkFlagsMutuallyExclusive("ready", "tenants")
 	cmd.MarkFlagsMutuallyExclusive("ready", "watch")
 	cmd.MarkFlagsMutuallyExclusive("ready", "json")
 	return cmd
@@ -102,6 +112,14 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 		return s.repeatJSON(cmd, c)
 	case s.watch:
 		return s.repeat(cmd, c)
+	case s.tenants && s.json:
+		list, err := askTenants(cmd.Context(), c)
+		if err != nil {
+			return err
+		}
+		return printObject(cmd, list)
+	case s.tenants:
+		return printTenants(cmd.Context(), cmd.OutOrStdout(), c)
 	}
 
 	// The nodes learn of a voter a moment after it has become ready. Until then, their count would contradict the table.
@@ -268,10 +286,16 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 
 		var text bytes.Buffer
 		fmt.Fprintf(&text, "%s, every %s%s\n\n", now.Format(time.DateTime), cli.DurationString(s.every), rate)
+		if err == nil && s.tenants {
+			err = printTenants(cmd.Context(), &text, c)
+		} else if err == nil {
+			err = printStatus(&text, nodes)
+		}
+		if cmd.Context().Err() != nil {
+			return nil
+		}
 		if err != nil {
 			fmt.Fprintln(&text, err)
-		} else if err := printStatus(&text, nodes); err != nil {
-			return err
 		}
 		if terminal {
 			// Write over the old text, without flicker: go to the top, and clear the rest of each line and the screen.
@@ -291,12 +315,26 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 func (s *statusCmd) repeatJSON(cmd *cobra.Command, c *client.Client) (err error) {
 	ctx := cmd.Context()
 	wait.Until(ctx, s.every, func() bool {
-		if nodes, _ := s.ask(ctx, c); ctx.Err() == nil { // the object includes the error of each node
-			err = json.NewEncoder(cmd.OutOrStdout()).Encode(statusObject(nodes))
+		if object := s.watchedObject(ctx, c); ctx.Err() == nil {
+			err = json.NewEncoder(cmd.OutOrStdout()).Encode(object)
 		}
 		return err != nil
 	})
 	return err
+}
+
+// watchedObject returns one line of repeatJSON. It includes any errors.
+func (s *statusCmd) watchedObject(ctx context.Context, c *client.Client) any {
+	if !s.tenants {
+		nodes, _ := s.ask(ctx, c)
+		return statusObject(nodes)
+	}
+
+	list, err := askTenants(ctx, c)
+	if err != nil {
+		return map[string]any{"error": err.Error()}
+	}
+	return api.Object(list)
 }
 
 func statusObject(nodes []cli.NodeStatus) any {

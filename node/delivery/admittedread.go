@@ -14,6 +14,7 @@ import (
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/delivery/where"
+	"chorale/node/monitor"
 	"chorale/segments"
 )
 
@@ -21,13 +22,14 @@ import (
 // read: the operator's quotas on bytes read, and the permits with which admission control shares the processors. Only
 // one goroutine may use it.
 //
-// The cost of a read is known only afterwards. So the read pays an estimate with Take or Admit, which can wait, and
-// settles the difference with Charge, which never waits.
+// The cost of a read is known only afterwards. So the read pays an estimate with Take or Search, which can wait, and
+// pays the difference with settle, which never waits. Only the final cost counts as the tenant's examined bytes.
 type AdmittedRead struct {
 	node    *Node
 	client  Client
 	token   *access.Token
 	filters []string
+	usage   *monitor.UsageCounter
 
 	policy  *access.Policy // the policy from which a.limits was computed
 	limits  []access.Limit
@@ -46,7 +48,7 @@ type AdmittedRead struct {
 
 // Allow admits a read without checking the client's rights, and without counting the read as a subscription.
 func (n *Node) Allow(c Client, filters []string) *AdmittedRead {
-	a := &AdmittedRead{node: n, client: c, token: c.Token(), filters: filters}
+	a := &AdmittedRead{node: n, client: c, token: c.Token(), filters: filters, usage: c.Usage()}
 	a.recovery = a.newTask(admission.Recovery)
 	return a
 }
@@ -115,8 +117,17 @@ func (a *AdmittedRead) costs(bytes int64) (costs []quota.Cost) {
 	return costs
 }
 
-// Admit charges the quotas. If that needs a long wait, it tells the client to come back instead.
+// Admit charges a cost that is known in advance. If that needs a long wait, it tells the client to come back instead.
 func (a *AdmittedRead) Admit(ctx context.Context, bytes int64) error {
+	if err := a.prepay(ctx, bytes); err != nil {
+		return err
+	}
+	a.usage.Add(monitor.ExaminedBytes, bytes)
+	return nil
+}
+
+// prepay is like Admit, for an estimate.
+func (a *AdmittedRead) prepay(ctx context.Context, bytes int64) error {
 	return a.node.Meter.Admit(ctx, a.costs(bytes))
 }
 
@@ -138,7 +149,7 @@ func (a *AdmittedRead) Take(ctx context.Context, bytes int64, keepAlive func() e
 		return err
 	}
 	if len(a.currentLimits()) > 0 && ctx.Value(singleAnswerKey{}) != nil {
-		return a.Admit(ctx, bytes)
+		return a.prepay(ctx, bytes)
 	}
 
 	a.throttled = ""
@@ -172,10 +183,10 @@ const searchBytes = defaultBatchBytes
 // Search admits a read that sends no response before it has finished, such as finding the start of a subscription. It
 // has nothing to do with predicates. It waits only briefly for the quota. Call done after the read.
 func (a *AdmittedRead) Search(ctx context.Context) (done func(examined int64), err error) {
-	if err := a.Admit(ctx, searchBytes); err != nil {
+	if err := a.prepay(ctx, searchBytes); err != nil {
 		return nil, err
 	}
-	return func(examined int64) { a.Charge(examined - searchBytes) }, budget.Await(ctx, a.recovery.Yield)
+	return func(examined int64) { a.settle(examined, searchBytes) }, budget.Await(ctx, a.recovery.Yield)
 }
 
 func (a *AdmittedRead) newTask(c admission.Class) *admission.Task {
@@ -196,4 +207,10 @@ func (a *AdmittedRead) owner(ctx context.Context) segments.Owner {
 }
 
 // Charge charges the quotas without waiting.
-func (a *AdmittedRead) Charge(bytes int64) { a.node.Meter.Charge(a.costs(bytes)) }
+func (a *AdmittedRead) Charge(bytes int64) { a.settle(bytes, 0) }
+
+// settle is like Charge, for a read that has paid an estimate. The difference can be a refund.
+func (a *AdmittedRead) settle(examined, prepaid int64) {
+	a.usage.Add(monitor.ExaminedBytes, examined)
+	a.node.Meter.Charge(a.costs(examined - prepaid))
+}

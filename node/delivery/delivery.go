@@ -45,6 +45,8 @@ type Client interface {
 	Token() *access.Token
 	// Name returns how a list of subscriptions shows the client.
 	Name() (who, address string)
+	// Usage returns the counter for the bytes that the client's reads examine and deliver.
+	Usage() *monitor.UsageCounter
 	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it charges their memory
 	// (FiltersBytes) to the call's budget.
 	CheckFilters(ctx context.Context, filters []string) error

@@ -140,8 +140,8 @@ func (x *explanation) add(p recovery.Part) error {
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores, DiskReads: p.Reads,
 	})
 
-	// searchBytes is the fixed amount that prepay has charged. The difference can be a refund.
-	x.admitted.Charge(int64(cost) - searchBytes)
+	// searchBytes is the fixed amount that prepay has charged.
+	x.admitted.settle(int64(cost), searchBytes)
 	if x.entries >= explainEntries || time.Since(x.sent) >= explainInterval {
 		if err := x.flush(); err != nil {
 			return err

@@ -209,7 +209,7 @@ func (a *AdmittedRead) readPage(
 		call.Expect(2*size + recordBytes*decodedFactor)
 
 		if len(page) > before {
-			a.node.Metrics.Delivered(len(page)-before, records, math.MaxInt64) // no message counts as live
+			a.node.Metrics.Delivered(a.usage, len(page)-before, records, math.MaxInt64) // no message counts as live
 			a.node.Traces.Deliver(records, func(uint32) string { return q.name })
 		}
 

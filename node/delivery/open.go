@@ -131,6 +131,7 @@ func (n *Node) Open(
 	if err := api.CheckSubscriptionName(q.Name); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+	admitted.usage = admitted.usage.ForSubscription(q.Name)
 	if err := n.Readable(q.AllowStale); err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"testing"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
@@ -36,3 +37,7 @@ func (root) CheckFilters(context.Context, []string) error                   { re
 func (root) CheckValid() error                                              { return nil }
 func (root) Watermarks(context.Context, *api.Slot) (*api.Watermarks, error) { return nil, nil }
 func (root) ReportHandled(context.Context, *api.ReportHandledRequest)       {}
+
+func (root) Usage() *monitor.UsageCounter {
+	return monitor.NewUsage(time.Now()).Counter(monitor.ClientName{})
+}

@@ -212,10 +212,11 @@ func (d *sender) prepaidBytes() int64 {
 
 // settle charges the quota for the bytes that a read has examined.
 func (d *sender) settle(examined int64) {
-	if !d.interrupted {
-		examined -= d.prepaid
+	if d.interrupted {
+		d.admitted.Charge(examined)
+	} else {
+		d.admitted.settle(examined, d.prepaid)
 	}
-	d.admitted.Charge(examined)
 }
 
 // awaitPermit waits until admission control lets a task of the subscription run.
@@ -430,7 +431,7 @@ func (d *sender) deliver(frame *api.Frame, count int, last bool) error {
 		return d.sendProgress()
 	}
 
-	d.node.Metrics.Delivered(count, frame.RecordBytes(), d.progress.Opened.UnixNano())
+	d.node.Metrics.Delivered(d.admitted.usage, count, frame.RecordBytes(), d.progress.Opened.UnixNano())
 	d.call.Expect(int64(len(frame.RecordBytes())))
 	d.progress.Sending(frame.RecordBytes())
 	d.node.Traces.Deliver(frame.RecordBytes(), d.sub.Topics().Name)

@@ -49,6 +49,7 @@ func (c *Costly[T]) get(compute func() (T, error)) (_ T, err error) {
 // It wakes at multiples of Interval, so that the samples of all nodes cover the same times.
 func (c *Console) Sample(ctx context.Context, m *Metrics) {
 	for wait.Sleep(ctx, time.Until(time.Now().Add(Interval*3/2).Truncate(Interval))) {
+		m.Usage.Measure(time.Now())
 		if !c.Replica.CaughtUp() { // replaying the log isn't publishing
 			continue
 		}

@@ -1,6 +1,7 @@
 // Package monitor collects what the console shows about a node: the rates and latencies of the last hour, the progress
 // of subscriptions, totals for the subtrees of the topic tree, and a comparison of ways to split the topics over files.
-// It also has the node's metrics, and says which are stable. It checks no rights; package service does.
+// It also counts the load of each tenant, has the node's metrics, and says which are stable. It checks no rights;
+// package service does.
 package monitor
 
 import (

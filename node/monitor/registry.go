@@ -27,6 +27,8 @@ type Metrics struct {
 	Refused *prometheus.CounterVec
 	// These count what is open on this node.
 	Subscriptions, Recovering, GroupMembers atomic.Int64
+	// Usage counts by tenant. Only its totals are in the registry.
+	Usage *Usage
 
 	batches                           *prometheus.CounterVec
 	batchBytes, messages, recordBytes prometheus.Counter
@@ -46,6 +48,7 @@ func NewMetrics(node, version string) *Metrics {
 
 	m := &Metrics{
 		Registry: prometheus.NewRegistry(),
+		Usage:    NewUsage(time.Now()),
 		batches: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: Namespace, Name: "publish_batches_total",
 			Help: "Published batches that clients and other nodes sent to this node, by outcome: ok, invalid, denied, " +
@@ -91,6 +94,12 @@ func NewMetrics(node, version string) *Metrics {
 	m.AddGauge("subscriptions_recovering",
 		"Subscriptions on this node that are far behind the newest message and are catching up.",
 		func() float64 { return float64(m.Recovering.Load()) })
+	m.AddCounter("calls_total",
+		"Calls that clients made to this node, including refused ones. Each batch of a publish stream counts as a call.",
+		nil, m.Usage.total.counts[Calls].Load)
+	m.AddCounter("examined_bytes_total",
+		"Bytes that this node has read to answer calls, as the read quota counts them, and data files that it has sent.",
+		nil, m.Usage.total.counts[ExaminedBytes].Load)
 
 	// Create each series with the value 0. If a series first appeared with the value 1, Prometheus
 	// would miss that increase.
@@ -154,9 +163,10 @@ func (m *Metrics) Published(bytes int, took time.Duration, failure *api.PublishE
 	m.batchBytes.Add(float64(bytes))
 }
 
-// Delivered records a response with at least one message. The subscription began at openedAt, in ns since 1970.
-// Older messages don't count toward the latency, or a recovery would report their age as a delay.
-func (m *Metrics) Delivered(count int, records []byte, openedAt int64) {
+// Delivered records a response to a client, with at least one message. The subscription began at openedAt, in ns since
+// 1970. Older messages don't count toward the latency, or a recovery would report their age as a delay.
+func (m *Metrics) Delivered(to *UsageCounter, count int, records []byte, openedAt int64) {
+	to.Add(DeliveredBytes, int64(len(records)))
 	m.messages.Add(float64(count))
 	m.recordBytes.Add(float64(len(records)))
 	if oldest := message.Record(records).Time(); oldest >= openedAt {

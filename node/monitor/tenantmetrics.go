@@ -35,6 +35,38 @@ func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
 	return registry
 }
 
+// labeledTenants limits how many tenants the metrics name.
+const labeledTenants = 50
+
+// Metrics returns the counters of the tenants that are busiest now. A tenant's counters go on while it isn't among
+// them. There is no series for the other tenants, because it would shrink whenever one of them gets its own label.
+func (u *Usage) Metrics() prometheus.Gatherer {
+	registry := prometheus.NewRegistry()
+	counter := func(name, help string) *prometheus.CounterVec {
+		c := prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: Namespace, Name: name, Help: help},
+			[]string{"tenant"})
+		registry.MustRegister(c)
+		return c
+	}
+	counters := [resources]*prometheus.CounterVec{
+		Calls: counter("tenant_calls_total", "A tenant's part of chorale_calls_total."),
+		PublishedBytes: counter("tenant_published_bytes_total",
+			"A tenant's part of chorale_publish_bytes_total, without the batches that other nodes have forwarded."),
+		DeliveredBytes: counter("tenant_delivered_bytes_total", "A tenant's part of chorale_delivered_bytes_total."),
+		ExaminedBytes:  counter("tenant_examined_bytes_total", "A tenant's part of chorale_examined_bytes_total."),
+	}
+
+	u.mu.Lock()
+	tenants := u.tenants.busiest()
+	u.mu.Unlock()
+	for _, tenant := range tenants[:min(len(tenants), labeledTenants)] {
+		for r, count := range tenant.read() {
+			counters[r].WithLabelValues(tenant.name.Tenant).Add(float64(count))
+		}
+	}
+	return registry
+}
+
 // DeletionMetrics says how long deletions have waited for groups. The label * stands for those that aren't visible.
 // A group that handles deletions needs the exact filter to remove its own copies. So the cluster keeps the tombstone
 // until the group has committed the event, and a stopped group delays erasures.

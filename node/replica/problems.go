@@ -50,8 +50,8 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if r.env.Admission.Late() {
 		add(status.KindDeliveryLate, status.Warning, "delivers live messages late",
 			"the node's CPUs are overloaded, so new messages reach its subscribers more than a second late. Nothing is lost, "+
-				"and the subscribers catch up when the load falls. If the delay lasts, give the node more CPUs, "+
-				"or add a node with chorale serve --join")
+				"and the subscribers catch up when the load falls. chorale status --tenants shows who causes the load. "+
+				"If the delay lasts, give the node more CPUs, or add a node with chorale serve --join")
 	}
 
 	if s.Fetch.NotGaining {

@@ -10,6 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/wait"
 	"chorale/node/admission/budget"
+	"chorale/node/monitor"
 	"chorale/node/service/openid"
 	"chorale/node/service/usertoken"
 )
@@ -68,6 +69,9 @@ type Caller struct {
 	address  string
 	protocol string
 
+	// usage counts the work for the caller.
+	usage *monitor.UsageCounter
+
 	// node is true if the caller is another node. If this node accepts connections without TLS, any caller can claim to
 	// be a node.
 	node      bool
@@ -87,7 +91,10 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	defer s.recoverPanic(r.name, &err)
 
 	known = s.unrecognized(c)
-	defer func() { known.noteRefusal(r.name, err) }()
+	defer func() {
+		known.startCounting()
+		known.noteRefusal(r.name, err)
+	}()
 	if err := known.checkKey(); err != nil {
 		return nil, err
 	}
@@ -127,7 +134,7 @@ func (s *core) unrecognized(c Credentials) *Caller {
 }
 
 // asNode returns a caller for what this node does with its own rights.
-func (s *core) asNode() *Caller { return &Caller{core: s, token: access.Root} }
+func (s *core) asNode() *Caller { return &Caller{core: s, token: access.Root, usage: s.ownUsage} }
 
 // tenant returns the ID of the caller's tenant.
 func (s *Caller) tenant() access.ID { return s.policy().Tenant(s.token).ID }

@@ -97,6 +97,7 @@ var (
 
 	GetOverview       = unary("GetOverview", users, 0, (*Caller).getOverview)
 	ListSubscriptions = unary("ListSubscriptions", users, 0, (*Caller).listSubscriptions)
+	ListTenants       = unary("ListTenants", operating, monitorsNode, (*Caller).listTenants)
 	BrowseTopics      = unary("BrowseTopics", users, current, (*Caller).browseTopics)
 	GetLayout         = unary("GetLayout", operating, 0, (*Caller).getLayout)
 )

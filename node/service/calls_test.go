@@ -66,11 +66,14 @@ func tryWith(ctx context.Context, s *Caller, name, request string) Kind {
 		}
 		return kindOf(err)
 	}
-	receive := func(q any) error {
-		return protojson.Unmarshal([]byte(cmp.Or(request, servicetest.Rights[name].Request, "{}")), q.(proto.Message))
-	}
+	receive := receiving(cmp.Or(request, servicetest.Rights[name].Request, "{}"))
 	enough := &Error{}
 	return kindOf(Lookup(name).Serve(ctx, s, receive, func(any) error { return enough }))
+}
+
+// receiving returns a function for Method.Serve that receives a request, which is given in JSON.
+func receiving(request string) func(any) error {
+	return func(q any) error { return protojson.Unmarshal([]byte(request), q.(proto.Message)) }
 }
 
 // TestWhoMayDoWhat makes every call as every caller. Each is authenticated for a call that all tokens may make, so the

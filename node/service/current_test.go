@@ -22,7 +22,7 @@ import (
 // need them when the cluster has no leader.
 var withoutLeader = []string{
 	"GetStatus", "GetOverview", "GetCaller", "GetLayout", "ListMembers", "ListCertificates", "ListSubscriptions",
-	"ReportHandled", "VerifyFiles", "ReadFile", "Init", "IssueUserToken",
+	"ReportHandled", "VerifyFiles", "ReadFile", "Init", "IssueUserToken", "ListTenants",
 }
 
 // leaderLink is how a follower asks its leader where the stream ends.

@@ -56,7 +56,9 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 			AllowGaps: true, Text: true,
 		}
 
-		err := s.asNode().read(ctx, q, counted(ctx, func(r *api.ReadResponse) error {
+		reader := s.asNode()
+		reader.usage = s.usage
+		err := reader.read(ctx, q, counted(ctx, func(r *api.ReadResponse) error {
 			if stopAtLoss && len(r.Expired) > 0 {
 				return errors.New("dead letters have expired")
 			}

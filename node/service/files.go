@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/segments"
 
@@ -27,7 +28,7 @@ const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 // must be shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
-func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*api.FetchFileResponse) error) error {
+func (s *Caller) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*api.FetchFileResponse) error) error {
 	if len(q.Hash) != len(segments.Hash{}) {
 		return fmt.Errorf("%w: hash of %d bytes: want %d", replica.ErrInvalid, len(q.Hash), len(segments.Hash{}))
 	}
@@ -55,6 +56,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 	for offset := q.Offset; ; {
 		n, err := r.Read(chunk)
 		offset += uint64(n)
+		s.usage.Add(monitor.ExaminedBytes, int64(n))
 		if n > 0 || offset == 0 {
 			if err := send(&api.FetchFileResponse{Data: chunk[:n], Size: uint64(meta.Bytes)}); err != nil {
 				return err

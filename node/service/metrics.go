@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// This file assembles the node's Prometheus metrics. Those of quotas and groups have names of tenants and groups in
-// their labels, so they are collected for each request, according to the caller's rights.
+// This file assembles the node's Prometheus metrics. Some have names of tenants and groups in their labels,
+// so they are collected for each request, according to the caller's rights.
 
 // Metrics returns the node's metrics, to which other parts can add theirs.
 func (s *Service) Metrics() *monitor.Metrics { return s.metrics }
@@ -52,6 +52,9 @@ func (s *core) countRefusal(err error) {
 // getMetrics returns the metrics as the caller may see them.
 func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, error) {
 	all := prometheus.Gatherers{s.metrics.Registry, monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
+	if s.token.Operates() {
+		all = append(all, s.metrics.Usage.Metrics())
+	}
 	return &prometheus.Gatherers{monitor.MarkExperimental(all)}, nil
 }
 

@@ -22,7 +22,7 @@ import (
 // it can neither reveal nor delete a message, and that it gives nobody a right.
 var forOperating = []string{
 	"BeginErasures", "ChangeMember", "ChangeSettings", "CheckObjects", "Drain", "GetLayout", "ListCertificates",
-	"ListErasures", "RevokeCertificates", "TransferLeadership", "VerifyFiles",
+	"ListErasures", "ListTenants", "RevokeCertificates", "TransferLeadership", "VerifyFiles",
 }
 
 // TestOperatingRevealsNoPayload makes every call with the operate right, and searches the responses and errors. A token

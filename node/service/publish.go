@@ -12,6 +12,7 @@ import (
 	"chorale/internal/message"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -138,7 +139,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 			if r.Error.GetKind() == api.PublishError_DENIED {
 				s.noteRefusal("Publish", err)
 			}
-			s.metrics.Published(len(batch), time.Since(start), r.Error)
+			s.published(len(batch), time.Since(start), r.Error)
 			_ = call.Resize(&charged, resultBytes(r))
 			result <- r
 		}
@@ -146,7 +147,11 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 		if s.forwarded { // the other node has admitted the batch
 			by := access.DecodeCredential(frame.Credential)
 			s.replica.SubmitLocal(ctx, by, batch, s.options.Traces.Publish("commit", batch, done))
-		} else if throttled := s.submit(ctx, batch, splittable, done); throttled {
+			continue
+		}
+
+		s.usage.Add(monitor.Calls, 1) // a batch is as much work as a call of Send
+		if throttled := s.submit(ctx, batch, splittable, done); throttled {
 			return io.EOF
 		}
 	}

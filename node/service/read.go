@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/delivery"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 
 	"github.com/hashicorp/raft"
@@ -23,6 +24,8 @@ type reading struct{ s *Caller }
 
 func (r reading) Token() *access.Token        { return r.s.token }
 func (r reading) Name() (who, address string) { return r.s.who, r.s.address }
+
+func (r reading) Usage() *monitor.UsageCounter { return r.s.usage }
 
 func (r reading) CheckValid() error { return r.s.checkValid() }
 

@@ -47,7 +47,7 @@ func (s *Caller) submitAndWait(ctx context.Context, batch []byte, kind batchKind
 	done := make(chan error, 1)
 	s.submit(ctx, batch, kind, func(result []raftfsm.Outcome, err error) {
 		outcomes = result
-		s.metrics.Published(len(batch), time.Since(start), publishResponse(0, nil, err).Error)
+		s.published(len(batch), time.Since(start), publishResponse(0, nil, err).Error)
 		done <- err
 	})
 

@@ -89,6 +89,8 @@ type core struct {
 	replica *replica.Replica
 	log     hclog.Logger
 	metrics *monitor.Metrics
+	// ownUsage counts what this node does with its own rights.
+	ownUsage *monitor.UsageCounter
 
 	// These parts do the work of the handlers.
 	delivery   *delivery.Node
@@ -145,6 +147,7 @@ func New(o Options) *Service {
 		verifying:  semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1))),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
+	s.ownUsage = s.metrics.Usage.Counter(monitor.ClientName{Tenant: clusterTenant, Who: "this node"})
 
 	s.groups = s.newGroups()
 	s.lag = lag.New(lag.Options{State: o.Replica.State(), Source: o.Replica.Stream().Source(), Now: o.Replica.Clock().Now})

@@ -115,7 +115,7 @@ func TestSignInsDuringAnOutage(t *testing.T) {
 	cancel()
 	signIn := func(id access.ID, admin string) (*SignedIn, error) {
 		token := &access.Token{ID: id, Rights: access.Rights{Admin: []string{admin}}}
-		return (&Caller{core: r.service.core, token: token}).signIn(impatient, &SignInRequest{})
+		return (&Caller{core: r.service.core, token: token, usage: r.root.usage}).signIn(impatient, &SignInRequest{})
 	}
 	works := func(s *SignedIn) bool { return r.service.signInValue(parseSignIn(s.Secret).signIn) != nil }
 

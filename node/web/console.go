@@ -44,6 +44,10 @@ func (x *exchange) subscriptions() error {
 	return x.replyObject(unary(x, service.ListSubscriptions, q))
 }
 
+func (x *exchange) tenants() error {
+	return x.replyObject(unary(x, service.ListTenants, &api.ListTenantsRequest{}))
+}
+
 func (x *exchange) tree() error {
 	limit, err := x.number("limit", 1, maxListed)
 	areas, areasErr := x.number("areas", 1, maxAreas)

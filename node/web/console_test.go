@@ -18,6 +18,7 @@ func TestConsole(t *testing.T) {
 	must.Eventually(t, "the node no longer reuses the rates of the empty tree", func() bool {
 		return !strings.Contains(s.want("GET /v1/tree", "200"), `"fastest":[]`)
 	})
+	s.want("GET /v1/tenants", `200..."tenant":"host 127.0.0.1"`)
 	s.want("GET /v1/tree?prefix=a",
 		`200..."name":"a/y","subtree":true..."name":"a/x","subtree":false..."fastest"..."name":"a/y/z"..."topics":2`)
 	s.want("GET /v1/tree?search=Z&order=name&limit=1", `200..."name":"a/y/z"..."entry_count":1`)

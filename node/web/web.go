@@ -98,6 +98,7 @@ var routes = []route{
 	{"GET", "/v1/status", service.GetStatus, (*exchange).status},
 	{"GET", "/v1/cluster", service.GetOverview, (*exchange).overview},
 	{"GET", "/v1/subscriptions", service.ListSubscriptions, (*exchange).subscriptions},
+	{"GET", "/v1/tenants", service.ListTenants, (*exchange).tenants},
 	{"GET", "/v1/group-summaries", service.ListGroups, (*exchange).groupSummaries},
 	{"GET", "/v1/tree", service.BrowseTopics, (*exchange).tree},
 	{"GET", "/v1/layout", service.GetLayout, (*exchange).layout},

@@ -105,6 +105,7 @@ var Rights = map[string]struct {
 	"GetCaller":            {Allowed: AnyToken},
 	"GetOverview":          {Allowed: AnyToken},
 	"ListSubscriptions":    {Allowed: AnyToken},
+	"ListTenants":          {Allowed: "nor"},
 	"BrowseTopics":         {"noasc", `{"prefix":"a"}`, false},
 	"GetLayout":            {Allowed: "nor"},
 	"ReadFile":             {Allowed: "no"},

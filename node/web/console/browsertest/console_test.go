@@ -146,6 +146,7 @@ func (v visit) recovery(t *testing.T) {
 
 	v.open("cluster")
 	v.see(".problems", "1 subscription is behind The subscription of token archive...counting those of all topics")
+	v.see("main", "Busiest tenants...% from token ")
 	v.audit("cluster")
 	v.click("1 subscription is behind")
 	v.see("tbody", "token archive...on n2...Behind Its read quota is used up...token billing...shop/orders/** Live")

@@ -6,6 +6,7 @@ import {card, h, meter, notice, soft, table, tiles} from "./dom.js";
 import {ago, bytes, compact, count, digits, duration, plural, sum} from "./format.js";
 import {lag, lagSince, members, messagesAfter, problems, role, stateBadge} from "./health.js";
 import {watchGroups} from "./lag.js";
+import {tenantsCard} from "./tenants.js";
 
 const perSecond = {
   format: (n) => `${digits(n)}/s`,
@@ -39,7 +40,7 @@ const charts = [
   },
 ];
 
-export function clusterPage({signal}) {
+export function clusterPage({caller, signal}) {
   const loadCluster = watchCluster(signal), loadGroups = watchGroups(signal),
         plots = charts.map((options) => chart(options, signal));
   const render = async () => {
@@ -48,7 +49,8 @@ export function clusterPage({signal}) {
     plots.forEach((plot) => plot.draw(members(cluster)));
     return [verdict(cluster, problems(cluster, subscriptions, ofGroups)), totals(cluster), nodeTable(cluster)];
   };
-  return [refreshing(signal, render), h("div.pair", plots.map((plot) => plot.element))];
+  const tenants = caller.operates && tenantsCard(signal);
+  return [refreshing(signal, render), tenants, h("div.pair", plots.map((plot) => plot.element))];
 }
 
 function verdict(cluster, list) {
