@@ -22,7 +22,7 @@ import (
 //   - A new subscription of the lease starts at the last commit. If the outcome of a commit is unknown, it is repeated
 //     first, because only the node knows whether it counts.
 //   - The node refuses an output that names an input which an earlier commit has covered.
-//   - If an output names no input, the client refuses it if another subscription has stored outputs for the same inputs.
+//   - If an output names no input, the client refuses it if another subscription has committed the same inputs.
 type progress struct {
 	send func(context.Context, *api.CommitRequest) error
 

@@ -38,8 +38,8 @@ func stalls(s *scene) {
 	s.await("a warning about the node", func() bool { return logs.count(address) > 0 })
 }
 
-// throughProxy returns a client without callbacks, and the address of its proxy. The proxy lets send pass on the body of
-// each stream.
+// throughProxy returns a client without callbacks, and the address of its proxy. The proxy lets send pass on the body
+// of each stream.
 func (s *scene) throughProxy(send func(http.ResponseWriter, *http.Response)) (_ driver, address string) {
 	node := newHTTPDriver(s.settings, false)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -221,7 +221,8 @@ final class Driver {
 
     private Map<String, Object> consume(Json call) {
         Json o = call.object("Consuming");
-        var options = new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> overwrite(event));
+        var options =
+                new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> overwrite(event));
         if (!o.text("DeadLetter").isEmpty()) {
             options.deadLetter(o.text("DeadLetter"), 2);
         }
