@@ -96,6 +96,8 @@ type FSM struct {
 	// end mirrors state.seq after each entry. It is 0 during a restore, so that End waits for mu. Otherwise a reader could
 	// see a restored trim point, and then an end before it.
 	end atomic.Uint64
+	// logBytes mirrors state.logBytes after each entry, so that each publish can read it without a lock.
+	logBytes atomic.Int64
 	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
 	members atomic.Pointer[membersVersion]
 	// trimPoints mirrors state.subtrees.TrimPoints, so that cursors can read it without a lock.
@@ -127,6 +129,8 @@ type state struct {
 	index   uint64      // of the last applied entry
 	seq     uint64      // of the last message, or the end of a jump after it
 	clock   streamClock // the stream's time and the uptime, derived from the entries
+
+	logBytes int64 // the total size of all applied entries
 
 	epochs   Epochs
 	ages     retention.Ages // at which uptime the seqs were stored
@@ -244,16 +248,18 @@ func (f *FSM) Apply(l *raft.Log) any {
 	if failed != nil {
 		return f.fail(l, failed)
 	}
-	f.applied(l.Index)
+	f.applied(l.Index, f.state.logBytes+int64(len(l.Data)))
 	return r
 }
 
 // applied ends an entry or a restore, and wakes the callers of AwaitIndex.
-func (f *FSM) applied(index uint64) {
+func (f *FSM) applied(index uint64, logBytes int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.state.index = index
 	f.visible = index
+	f.state.logBytes = logBytes
+	f.logBytes.Store(logBytes)
 
 	if f.visibleChanged != nil {
 		close(f.visibleChanged)

@@ -44,7 +44,7 @@ func (f *FSM) install(s *restored) error {
 	f.setJobs(s.state.jobs)
 	f.setErasures(s.state.erasures)
 	f.setMembers(s.state.members)
-	f.applied(s.state.index)
+	f.applied(s.state.index, s.state.logBytes)
 	return nil
 }
 

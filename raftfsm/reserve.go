@@ -87,3 +87,21 @@ func PurposeOf(entry []byte) Purpose {
 	}
 	return known.purpose
 }
+
+// EntryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
+const EntryPadding = 4096
+
+// LogSize is the size of a Raft log from its first entry on, including the entries that snapshots have replaced. The
+// difference between two sizes says how much a node has yet to store; see membership/voters/room.go.
+type LogSize struct {
+	Entries uint64
+	Bytes   int64
+}
+
+// DiskBytes estimates how much disk space the entries take if none is freed. Messages are written twice: to the log,
+// and to a data file.
+func (s LogSize) DiskBytes() int64 { return 2*s.Bytes + int64(s.Entries)*EntryPadding }
+
+// LogBytes returns the total size of all entries that the state has applied. It is the same on all nodes that have
+// applied the same entry. It takes no lock.
+func (f *FSM) LogBytes() int64 { return f.logBytes.Load() }

@@ -109,6 +109,7 @@ func (s *restored) readState(r *snapshotfile.Reader, newest FeatureLevel) {
 	t.features = v.Features
 	t.genesis = v.Genesis
 	t.index = v.Index
+	t.logBytes = v.LogBytes
 	t.seq = v.Seq
 	t.registers.floor = v.Floor
 	t.clock = streamClock{time: v.Time, closed: cmp.Or(v.Closed, v.Time), uptime: v.Uptime, confirmed: v.ConfirmedTime}

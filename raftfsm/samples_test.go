@@ -144,6 +144,7 @@ func sampleSections(t tester) map[string]any {
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, ConfirmedTime: 6, Floor: 7, Closed: 8,
+			LogBytes:  9,
 			Ages:      []retention.Mark{{Seq: 1, Uptime: 2}},
 			Retention: Retention{Age: 1, Bytes: 2},
 			Versions:  filterVersions{{Filter: 1, Index: 2}},

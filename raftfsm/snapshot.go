@@ -99,6 +99,7 @@ type savedState struct {
 	Features      FeatureLevel     `json:"features,omitzero"`
 	Genesis       Genesis          `json:"genesis,omitzero"`
 	Index         uint64           `json:"index,omitzero"`
+	LogBytes      int64            `json:"log_bytes,omitzero"`
 	Seq           uint64           `json:"seq,omitzero"`
 	Time          int64            `json:"time,omitzero"`
 	Closed        int64            `json:"closed_time,omitzero"` // 0 means the same as Time
@@ -123,6 +124,7 @@ func (s *snapshot) writeState(w *snapshotfile.Writer) error {
 		Features:      t.features,
 		Genesis:       t.genesis,
 		Index:         t.index,
+		LogBytes:      t.logBytes,
 		Seq:           t.seq,
 		Floor:         t.registers.floor,
 		Time:          t.clock.time,

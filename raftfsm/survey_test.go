@@ -62,6 +62,7 @@ func (m *deletionModel) round() {
 		}
 		m.nodes[0].must(Encode(s))
 		m.nodes[1].must(Encode(Expire{}))
+		m.nodes[1].fsm.applied(m.nodes[1].index, m.nodes[0].fsm.LogBytes()) // as if both entries had the same size
 		if m.rng.IntN(20) == 0 {
 			m.interfere()
 		}

@@ -76,10 +76,11 @@ func (s SpaceStatus) String() string {
 	if files := s.reservedFiles(); s.FreeFiles < files+files/margin {
 		return fmt.Sprintf("%d of %d inodes free, %d reserved", s.FreeFiles, s.Files, files)
 	}
-	return fmt.Sprintf("%s of %s free, %s reserved", formatSize(s.Free), formatSize(s.Total), formatSize(s.Reserve))
+	return fmt.Sprintf("%s of %s free, %s reserved", FormatSize(s.Free), FormatSize(s.Total), FormatSize(s.Reserve))
 }
 
-func formatSize(n int64) string {
+// FormatSize formats an amount of disk space for a message.
+func FormatSize(n int64) string {
 	if n >= 10<<30 {
 		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 	}
@@ -106,7 +107,7 @@ type SpaceMonitor struct {
 // reserve of 0 selects the default.
 func NewSpaceMonitor(space func() (Space, error), pending func() int64, reserve int64, log hclog.Logger) *SpaceMonitor {
 	m := &SpaceMonitor{space: space, pending: pending, reserve: reserve, log: log}
-	m.check()
+	m.Measure()
 	return m
 }
 
@@ -114,7 +115,7 @@ func NewSpaceMonitor(space func() (Space, error), pending func() int64, reserve 
 func (m *SpaceMonitor) Run(ctx context.Context) error {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
-		m.check()
+		m.Measure()
 	}
 	return nil
 }
@@ -126,20 +127,18 @@ func (m *SpaceMonitor) Status() SpaceStatus {
 	return m.status
 }
 
-// Admit counts bytes that are about to be written, and returns the status. A fast publisher can fill a small disk
-// between two of Run's checks. So Admit checks the disk itself once it has counted more than Reserve/margin bytes.
-func (m *SpaceMonitor) Admit(bytes int64) SpaceStatus {
+// Allocate counts bytes that are about to be written by work that must not stop publishing, such as a merge. It returns
+// an error that wraps ENOSPC if they would come close to the reserve.
+//
+// Such work can fill a small disk between two of Run's checks. So Allocate measures the disk itself once it has counted
+// more than Reserve/margin bytes.
+func (m *SpaceMonitor) Allocate(bytes int64) error {
 	s := m.Status()
 	if m.written.Add(bytes) > s.Reserve/margin {
-		return m.check()
+		s = m.Measure()
 	}
-	return s
-}
 
-// Allocate is like Admit, for work that must not stop publishing, such as a merge. It returns an error that wraps
-// ENOSPC if the bytes would come close to the reserve.
-func (m *SpaceMonitor) Allocate(bytes int64) error {
-	if s := m.Admit(bytes); s.AboveReserve() < bytes {
+	if s.AboveReserve() < bytes {
 		return fmt.Errorf("%w above the reserve: %v", syscall.ENOSPC, s)
 	}
 	return nil
@@ -154,7 +153,8 @@ func (m *SpaceMonitor) Spare() error {
 	return nil
 }
 
-func (m *SpaceMonitor) check() SpaceStatus {
+// Measure checks the disk now. If that fails, it returns the result of the last check.
+func (m *SpaceMonitor) Measure() SpaceStatus {
 	m.written.Store(0)
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -32,7 +32,7 @@ func TestSpaceMonitor(t *testing.T) {
 		{12, 0, false, true},
 	} {
 		space.Free, pending = step.free*mib, step.pending*mib
-		s := r.Admit(2 * mib)
+		s := r.Measure()
 		if s.Low != step.low || s.Reserve != 10*mib || s.Free != (step.free-step.pending)*mib {
 			t.Errorf("%+v: %+v", step, s)
 		}
@@ -41,14 +41,14 @@ func TestSpaceMonitor(t *testing.T) {
 		}
 	}
 	space.Free, fail = 0, errors.New("no answer")
-	if s := r.Admit(2 * mib); s.Low || s.Free != 12*mib {
+	if s := r.Measure(); s.Low || s.Free != 12*mib {
 		t.Errorf("an unknown disk: %+v, want what was known before", s)
 	}
 	space.Total, fail = 100<<30, nil
-	if s := r.Admit(2 * mib); s.Reserve != 1<<30 {
+	if s := r.Measure(); s.Reserve != 1<<30 {
 		t.Errorf("the reserve of 100 GiB is %d bytes", s.Reserve)
 	}
-	if s := NewSpaceMonitor(nil, nil, 0, hclog.NewNullLogger()).Admit(1 << 40); s.Low {
+	if s := NewSpaceMonitor(nil, nil, 0, hclog.NewNullLogger()).Measure(); s.Low {
 		t.Errorf("a disk without end: %+v", s)
 	}
 }
@@ -62,7 +62,7 @@ func TestFiles(t *testing.T) {
 		low, spare bool
 	}{{40, false, true}, {39, true, true}, {44, true, true}, {19, true, false}, {45, false, true}} {
 		space.FreeFiles = step.free
-		s := r.Admit(6 * mib)
+		s := r.Measure()
 		if s.Low != step.low || s.Low && !strings.Contains(s.String(), "of 400 inodes free, 40 reserved") {
 			t.Errorf("%+v: %v, %v", step, s.Low, s)
 		}

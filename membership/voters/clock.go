@@ -2,7 +2,6 @@ package voters
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"sync"
@@ -289,22 +288,6 @@ type clockComparison struct {
 // wrongClock reports whether a node's clock disagrees with a majority of the voters.
 func (v view) wrongClock(id raft.ServerID) bool {
 	return v.clocks.majority && (v.reports[id].Shift-v.clocks.shift).Abs() > Tolerance
-}
-
-// CompareClocks sets the cluster's time on a new leader. It asks all voters for their time, and waits until a
-// majority agrees, but no longer than a second.
-func (vs *Voters) CompareClocks(ctx context.Context) {
-	vs.Clock.takeOver(vs.View())
-
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	vs.askAll(ctx, vs.view().voters, func(id raft.ServerID, h Health) {
-		vs.record(id, h)
-		if vs.Clock.hasMajority(vs.view().shifts()) {
-			cancel()
-		}
-	})
-	vs.setTime()
 }
 
 // setTime sets the cluster's time according to the latest reports of the voters.

@@ -16,7 +16,7 @@ import (
 // TestMergesWaitOnlyForASoundCopy follows the reports of a new member whose fault comes and goes.
 func TestMergesWaitOnlyForASoundCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		vs := New(Options{Raft: emptyLog{}})
+		vs := New(Options{Node: emptyState{}, Raft: emptyLog{}})
 		old := segments.Seqs{First: 1, Last: 100}
 		mergesWait := func(fault string) bool {
 			vs.record("new", Health{Incomplete: true, MissingSeqs: []segments.Seqs{old}, Fault: fault})

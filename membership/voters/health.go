@@ -35,6 +35,8 @@ type Health struct {
 	// Voters lists the voters in the newest configuration in the node's Raft log, sorted.
 	Voters  []raft.ServerID
 	Applied uint64
+	// LogBytes is raftfsm.FSM.LogBytes. The node reads it and Applied before it measures its Disk; see room.go.
+	LogBytes int64
 	// LastSeq is the newest seq that the node has applied.
 	LastSeq uint64
 
@@ -212,6 +214,7 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 
 	now := time.Now()
 	commit := vs.Raft.CommitIndex()
+	v := vs.view()
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 
@@ -236,4 +239,7 @@ func (vs *Voters) record(id raft.ServerID, h Health) {
 		n.Relapsed = now
 	}
 	vs.reports[id] = n
+
+	v.reports = vs.reports // another answer may have arrived since the view was taken
+	vs.room.Store(v.room())
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
@@ -12,11 +13,17 @@ import (
 // emptyLog is a node that has committed nothing.
 type emptyLog struct{ Raft }
 
-func (emptyLog) CommitIndex() uint64 { return 0 }
+func (emptyLog) CommitIndex() uint64    { return 0 }
+func (emptyLog) Servers() []raft.Server { return nil }
+
+type emptyState struct{ Node }
+
+func (emptyState) Members() (members.List, <-chan struct{}) { return nil, nil }
+func (emptyState) View() raftfsm.View                       { return raftfsm.View{} }
 
 // TestAppliedBefore: the leader remembers what a node has applied across restarts, but not across data directories.
 func TestAppliedBefore(t *testing.T) {
-	r := New(Options{Raft: emptyLog{}})
+	r := New(Options{Node: emptyState{}, Raft: emptyLog{}})
 	for _, c := range []struct {
 		health Health
 		want   uint64

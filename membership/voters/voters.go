@@ -111,31 +111,53 @@ type Voters struct {
 	counted view          // from which the quorum was counted
 	asked   chan struct{} // closed and replaced after each round of health requests
 
+	room    atomic.Pointer[Room]      // computed anew from each report, while mu is held
 	unfitAt atomic.Pointer[time.Time] // when this node last began to hand over because of a fault
 	hurry   wait.Signal               // WithMajority sends on it to start the next round early
 }
 
-// New returns the Voters of a node. Call Lead when the node becomes the leader.
+// New returns the Voters of a node. Call TakeOver and then Lead when the node becomes the leader.
 func New(o Options) *Voters {
 	if o.Steady == 0 {
 		o.Steady = defaultSteady
 	}
-	return &Voters{
+	vs := &Voters{
 		Options:  o,
 		changing: make(chan struct{}, 1),
 		reports:  make(map[raft.ServerID]Report),
 		asked:    make(chan struct{}),
 		hurry:    wait.NewSignal(),
 	}
+	vs.room.Store(new(Room))
+	return vs
+}
+
+// TakeOver prepares a new leader to admit entries: it sets the cluster's time, and learns how much room the voters
+// have. It asks all voters, and waits until a majority agrees on the time and has room, but no longer than a second.
+//
+// Without that wait, all publishers that were waiting for a leader would get in before the first report of a full disk.
+func (vs *Voters) TakeOver(ctx context.Context) {
+	vs.mu.Lock()
+	clear(vs.reports) // they are from an earlier term
+	vs.mu.Unlock()
+	vs.Clock.takeOver(vs.View())
+
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+
+	log := vs.Health().appliedLog()
+	vs.askAll(ctx, vs.view().voters, func(id raft.ServerID, h Health) {
+		vs.record(id, h)
+		if vs.Clock.hasMajority(vs.view().shifts()) && vs.Room().Admits(log) {
+			cancel()
+		}
+	})
+	vs.setTime()
 }
 
 // Lead does the work of the leader until ctx ends: it watches all nodes, changes Raft's configuration when
 // the member list requires it, raises the feature level, and removes dead nodes.
 func (vs *Voters) Lead(ctx context.Context) {
-	vs.mu.Lock()
-	clear(vs.reports) // they are from an earlier term
-	vs.mu.Unlock()
-
 	failed := func(err error, what string) bool {
 		if err == nil || ctx.Err() != nil {
 			return false

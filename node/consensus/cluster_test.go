@@ -59,6 +59,8 @@ func (s *lastIndex) Persist(raft.SnapshotSink) error {
 func (s *lastIndex) Snapshot() (raft.FSMSnapshot, error) { return s, nil }
 func (s *lastIndex) Release()                            {}
 func (s *lastIndex) Epochs() raftfsm.Epochs              { return nil }
+func (s *lastIndex) LogBytes() int64                     { return 0 }
+
 func (s *lastIndex) View() raftfsm.View {
 	return raftfsm.View{Index: s.index.Load(), LastSeq: s.seq.Load(), TopicBytes: s.topicBytes.Load()}
 }
@@ -94,7 +96,7 @@ func newNodes(t *testing.T, count int, adjust ...func(*Options)) (nodes []*testN
 			State: n.state, StateBytes: func() int64 { return 0 }, SnapshotBytes: testSnapshotBytes,
 			StartID:    members.StartID(i + 1),
 			Space:      func() disk.SpaceStatus { return disk.SpaceStatus{} },
-			CheckDisks: func(int) error { return nil },
+			CheckDisks: func(raftfsm.LogSize) error { return nil },
 			Now:        func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
 			Fail:       func(err error) { t.Error(err) }, Log: hclog.NewNullLogger(),
 		}

@@ -47,9 +47,9 @@ type Options struct {
 	SnapshotBytes int64
 	// Space describes the disk that holds the log and the snapshots.
 	Space func() disk.SpaceStatus
-	// CheckDisks returns an error if the cluster has no room for an entry of this size, apart from the disk reserve. The
+	// CheckDisks returns an error if a log of this size leaves no room for another entry, apart from the disk reserve. The
 	// error wraps failure.ErrUnavailable and ErrDisksFull.
-	CheckDisks func(bytes int) error
+	CheckDisks func(raftfsm.LogSize) error
 	// Now returns the time that the leader gives an entry with messages.
 	Now func() raftfsm.Clock
 

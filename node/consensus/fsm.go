@@ -15,6 +15,7 @@ type State interface {
 	raft.FSM
 	View() raftfsm.View
 	Epochs() raftfsm.Epochs
+	LogBytes() int64
 }
 
 // stateMachine is the raft.FSM, and knows how much of the log it has applied. It doesn't implement raft.BatchingFSM,

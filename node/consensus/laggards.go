@@ -7,6 +7,8 @@ import (
 
 	"chorale/internal/disk"
 
+	"chorale/raftfsm"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -125,7 +127,7 @@ func (l *retainingLog) StoreLogs(entries []*raft.Log) error {
 		l.marks = append(l.marks, mark{entries[0].Index, l.written})
 	}
 	for _, e := range entries {
-		l.written += int64(len(e.Data)) + EntryPadding
+		l.written += int64(len(e.Data)) + raftfsm.EntryPadding
 	}
 	l.mu.Unlock()
 

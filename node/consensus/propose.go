@@ -18,16 +18,34 @@ var ErrDisksFull = errors.New("its disks are nearly full")
 // enqueue is the only way into the committer's queue. While the disks are nearly full, it refuses a proposal unless its
 // purpose may use the reserve; raftfsm/reserve.go has the rule. After an error, p.done isn't called.
 func (n *Node) enqueue(p proposal) error {
+	// The proposal counts before it is checked, so that concurrent ones can't all take the same room.
+	log := n.logSize(n.committer.proposedBytes.Add(p.bytes()) - p.bytes())
+
+	var err error
 	if !p.purpose.MayUseReserve() {
-		if err := n.options.CheckDisks(len(p.batch) + len(p.command)); err != nil {
-			return err
-		}
+		err = n.options.CheckDisks(log)
+	}
+	if err == nil && !n.committer.put(p) {
+		err = errShuttingDown
 	}
 
-	if !n.committer.put(p) {
-		return errShuttingDown
+	if err != nil {
+		n.committer.proposedBytes.Add(-p.bytes())
 	}
-	return nil
+	return err
+}
+
+// LogSize returns the size of the log that this node has applied.
+func (n *Node) LogSize() raftfsm.LogSize { return n.logSize(0) }
+
+// logSize adds proposals to the applied log. Their padding is left out, because batches share entries, and only a few
+// entries are pending.
+func (n *Node) logSize(proposedBytes int64) raftfsm.LogSize {
+	size := raftfsm.LogSize{Bytes: n.fsm.state.LogBytes() + proposedBytes}
+	if raftNode := n.running(); raftNode != nil {
+		size.Entries = raftNode.AppliedIndex()
+	}
+	return size
 }
 
 // Submit queues an encoded batch of messages for the next group commit. It doesn't wait for room in the queue, so the

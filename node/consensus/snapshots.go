@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
 )
@@ -22,9 +23,7 @@ const (
 	// without new writes, the threshold is divided by quietShare.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
-	diskShare = 8
-	// EntryPadding is the maximum padding per log entry. The log pads each write to whole disk blocks.
-	EntryPadding  = 4096
+	diskShare     = 8
 	snapshotRetry = 10 * time.Second
 	// A follower can apply the newest entries, take a snapshot and truncate its log before its acknowledgements reach
 	// the leader. Without those acknowledgements, the leader resends entries that the follower already has. If the
@@ -62,7 +61,8 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 		// Each snapshot has all topics. With millions of them, snapshots would otherwise write more than the log does.
 		due := max(n.options.SnapshotBytes, n.fsm.state.View().TopicBytes)
 		if space.Total > 0 {
-			data := float64(bytes+1) / float64(bytes+1+entries*EntryPadding) // the share of the log that isn't padding
+			// This is the share of the log that isn't padding.
+			data := float64(bytes+1) / float64(bytes+1+entries*raftfsm.EntryPadding)
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
 
@@ -71,7 +71,7 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 		// that close the time, which don't count as writes.
 		applied := raftNode.AppliedIndex()
 		publishingStopped := writes > 0 && quiet > 0
-		paddingFillsDisk := int64(applied-covered)*EntryPadding > space.Free/2
+		paddingFillsDisk := int64(applied-covered)*raftfsm.EntryPadding > space.Free/2
 		reclaim := space.Low && (publishingStopped || paddingFillsDisk)
 
 		// A follower that has refused this node's snapshot as too old is stuck until there is a new one.

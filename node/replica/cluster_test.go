@@ -78,6 +78,7 @@ type testNode struct {
 	stingy      atomic.Bool                // other nodes can't copy its files
 	ahead       atomic.Int64               // of its wall clock, in ns
 	free        atomic.Int64               // bytes on its disk
+	fills       atomic.Bool                // writes to its log reduce the free bytes
 	capacity    atomic.Int64               // if not 0, its disk is full when its data files have this size
 	deviant     atomic.Bool                // the files that other nodes build seem to differ from its own
 	voteless    atomic.Bool                // answers to its vote requests are lost
@@ -189,6 +190,12 @@ const syncTime = 300 * time.Microsecond
 
 // StoreLogs implements raft.LogStore.
 func (s syncedLog) StoreLogs(logs []*raft.Log) error {
+	for _, l := range logs {
+		if s.node.fills.Load() {
+			s.node.free.Add(-int64(len(l.Data)))
+		}
+	}
+
 	time.Sleep(syncTime + time.Duration(s.node.slowSync.Load()))
 	if s.node.overflows() {
 		return syscall.ENOSPC

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -78,6 +79,67 @@ func TestFullDisks(t *testing.T) {
 		second.full(false)
 		c.sameEverywhere()
 	})
+}
+
+// TestMajorityKeepsItsReserve lets publishers fill unequal disks much faster than the leader gets reports.
+func TestMajorityKeepsItsReserve(t *testing.T) {
+	const (
+		reserve      = 4 << 20
+		payloadBytes = 16 << 10
+		publishers   = 8
+		// tolerance allows for one batch, and for the chunks in which a memtable grows.
+		tolerance = 3*payloadBytes + 1<<20
+	)
+	// The messages stay in the memtable, which counts as used space.
+	settings := func(s *Settings) { s.DiskReserve, s.SegmentBytes = reserve, 16<<20 }
+
+	for name, test := range map[string]struct {
+		voters int
+		harm   func(smallest *testNode)
+	}{
+		"one voter":    {1, func(*testNode) {}},
+		"two voters":   {2, func(*testNode) {}},
+		"three voters": {3, func(*testNode) {}},
+		"five voters":  {5, func(*testNode) {}},
+		"one lags":     {3, func(n *testNode) { n.slowSync.Store(int64(time.Second)) }},
+		"one is down":  {3, func(n *testNode) { n.c.succeeds(n.stop()) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, test.voters, settings, func(c *cluster) {
+				leader := c.leader()
+				nodes := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })
+				nodes = append(nodes, leader)
+				for i, n := range nodes {
+					n.free.Store(reserve + int64(3*(1+i))<<20)
+					n.fills.Store(true)
+				}
+				test.harm(nodes[0])
+				pass(5 * time.Second)
+
+				var running sync.WaitGroup
+				for range publishers {
+					running.Go(func() {
+						batch := batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", payloadBytes))
+						for refusals := 0; refusals < 20; {
+							if _, err := leader.publish(batch); err != nil {
+								refusals++
+								pass(500 * time.Millisecond)
+							}
+						}
+					})
+				}
+				running.Wait()
+
+				// The smallest disk of the best majority is full, but still has its reserve.
+				lost := reserve - nodes[(len(nodes)-1)/2].replica.space.Measure().Free
+				if lost <= 0 || lost > tolerance {
+					t.Errorf("a majority has lost %d bytes of its reserve", lost)
+				}
+				must.Fail(t, leader.replica.duties.FullDisks(), consensus.ErrDisksFull)
+				nodes[0].slowSync.Store(0)
+			})
+		})
+	}
 }
 
 // TestClientsWriteNothingOnFullDisks tries each way in which a client can cause an entry, on each node.
@@ -259,7 +321,7 @@ func TestSmallEntriesOnSmallDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		space, _ := n.space()
-		for range space.Total / diskShare / quietShare / consensus.EntryPadding {
+		for range space.Total / diskShare / quietShare / raftfsm.EntryPadding {
 			n.mustPublish("a", "x")
 		}
 		c.until("there is a snapshot", func() bool {
@@ -288,14 +350,14 @@ func TestBarriersOnFullDisk(t *testing.T) {
 	inBubble(t, 1, nil, func(c *cluster) {
 		n := c.leader()
 		n.full(true)
-		for range n.free.Load() / consensus.EntryPadding {
+		for range n.free.Load() / raftfsm.EntryPadding {
 			pass(100 * time.Millisecond)
 			if err := n.replica.Raft().CommitBarrier(context.Background(), raftfsm.ForPurge); err != nil {
 				t.Fatal(err)
 			}
 		}
 		first, _ := n.store.FirstIndex()
-		if last, _ := n.store.LastIndex(); int64(last-first)*consensus.EntryPadding > n.free.Load()*2/3 {
+		if last, _ := n.store.LastIndex(); int64(last-first)*raftfsm.EntryPadding > n.free.Load()*2/3 {
 			t.Errorf("the log has the entries %d to %d", first, last)
 		}
 	})

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/node/consensus"
+	"chorale/raftfsm"
 )
 
 // perSecond is how many entries a busy cluster commits per second. They fill Tuning.SnapshotBytes, and are more than
@@ -64,7 +64,7 @@ func TestLogIsNotKeptForever(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
-	const usual, perEntry = 2 * perSecond, payloadBytes + consensus.EntryPadding
+	const usual, perEntry = 2 * perSecond, payloadBytes + raftfsm.EntryPadding
 	for _, x := range []struct {
 		name string
 		free int64 // 0 for a follower that stays down

@@ -100,15 +100,18 @@ func (r *Replica) ReportHealth(sent HealthRequest) voters.Health {
 // Health returns what the leader needs to know about this node.
 func (r *Replica) Health() voters.Health {
 	// These come first. If a snapshot arrived later, the node would seem to be up to date and to miss no file.
-	applied, fault := r.raft.Progress().Applied, r.fault()
+	// Likewise, the leader would overestimate the node's room if the disk were measured before these entries.
+	applied := r.raft.LogSize()
+	space := r.space.Measure()
+	fault := r.fault()
 
 	job, _ := r.fsm.Job()
 	built := r.builds.Reported(job.Index)
 	h := voters.Health{
-		Applied: applied, Fault: fault,
+		Applied: applied.Entries, LogBytes: applied.Bytes, Fault: fault,
 		Incarnation: r.settings.Incarnation, StartID: r.settings.StartID,
 		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(), JobContent: built.Content(),
-		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
+		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: space,
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}
 

@@ -2,7 +2,6 @@ package leader
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,9 +140,10 @@ func TestOpenProducerFencesLowerInstances(t *testing.T) {
 func TestOperatorActsOnFullDisks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, _, _ := startPair(t)
-		full := errors.New("full")
-		leader.duties.full.Store(&full)
-		must.Fail(t, leader.Audit(t.Context(), []byte("{}"), raftfsm.ForMessages), full)
+		c := leader.duties.Voters.Node.(*cluster)
+		c.setFree(1 << 20)
+		c.pass(1)
+		must.Fail(t, leader.Audit(t.Context(), []byte("{}"), raftfsm.ForMessages), consensus.ErrDisksFull)
 
 		must.OK(t, leader.Audit(t.Context(), []byte("{}"), raftfsm.ForEmergencyAudit))
 		must.OK(t, errorOf(leader.Delete(t.Context(), raftfsm.Delete{Filter: "a", Announce: true})))

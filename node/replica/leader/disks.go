@@ -7,18 +7,18 @@ import (
 	"strings"
 	"time"
 
-	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
 	"chorale/node/replica/leader/expiry"
 	"chorale/node/status/failure"
+	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
 )
 
 // This file is the backpressure of full disks. The leader refuses messages while the disks still have a reserve,
-// because freeing space needs space too: retention works through entries of the log. This file finds out whether the
-// disks are full, and raftfsm/reserve.go says which entries are then refused.
+// because freeing space needs space too: retention works through entries of the log. membership/voters/room.go says
+// when the disks are full, and raftfsm/reserve.go says which entries are then refused.
 
 const (
 	diskCheck = 500 * time.Millisecond
@@ -26,79 +26,35 @@ const (
 	handOverWait = 10 * time.Second
 )
 
-// fullError returns the error for batches that are refused because these nodes are low on space.
-func fullError(nodes []string) error {
+// CheckDisks refuses to extend a log of this size if this leader or too many other voters have no room. It is the
+// function for consensus.Options.CheckDisks.
+func (d *Duties) CheckDisks(log raftfsm.LogSize) error {
+	// A former leader has only old reports. Raft refuses its entries for the true reason.
+	room := d.Voters.Room()
+	if room.Admits(log) || !d.Voters.Raft.IsElected() {
+		return nil
+	}
+
 	return fmt.Errorf("%w: the cluster takes no new messages because %w (%s): "+
 		"free space there, or delete old messages with chorale retention set; "+
 		"see docs/how-to/runbooks/full-disk.md",
-		failure.ErrUnavailable, consensus.ErrDisksFull, strings.Join(nodes, "; "))
-}
-
-func describe(id raft.ServerID, s disk.SpaceStatus) string { return fmt.Sprintf("node %s: %v", id, s) }
-
-// CheckDisks refuses an entry if this leader or too many other voters have no space for it. It is the function for
-// consensus.Options.CheckDisks.
-func (d *Duties) CheckDisks(bytes int) error {
-	return d.checkDisks(d.Space.Admit(int64(bytes) + consensus.EntryPadding))
+		failure.ErrUnavailable, consensus.ErrDisksFull, strings.Join(room.Full(log), "; "))
 }
 
 // FullDisks returns the error that CheckDisks has for any entry, or nil.
-func (d *Duties) FullDisks() error { return d.checkDisks(d.Space.Status()) }
+func (d *Duties) FullDisks() error { return d.CheckDisks(d.LogSize()) }
 
-func (d *Duties) checkDisks(own disk.SpaceStatus) error {
-	if err := d.full.Load(); err != nil {
-		return *err
-	}
-	if own.Low {
-		return fullError([]string{describe(d.ID, own)})
-	}
-	return nil
-}
-
-// watchDisks makes CheckDisks refuse entries if the voters with free space are not a majority. If a
-// majority has space but the leader's disk is full, watchDisks transfers leadership.
-func (d *Duties) watchDisks(ctx context.Context) {
-	defer d.full.Store(nil)
-
+// watchOwnDisk transfers the leadership if this leader's disk is full, but a majority has room.
+func (d *Duties) watchOwnDisk(ctx context.Context) {
 	var tried time.Time
 	var attempts int
 	for wait.Sleep(ctx, diskCheck) {
-		var low []string         // describes the voters that are low on space
-		var able []raft.ServerID // the voters that answer and have space
-		voters := 0
-		reports := d.Voters.Reports()
-		for _, s := range d.Voters.Raft.Servers() {
-			if s.Suffrage != raft.Voter {
-				continue
-			}
-			voters++
-			report := reports[s.ID]
-			status := report.Disk
-			if s.ID == d.ID {
-				status = d.Space.Status()
-			}
-			switch {
-			case status.Low:
-				low = append(low, describe(s.ID, status))
-			case s.ID == d.ID || report.Fresh(time.Now()):
-				able = append(able, s.ID)
-			}
-		}
-
-		// If voters are only silent, the disks are not to blame.
-		if len(able) <= voters/2 {
-			if len(low) > 0 {
-				err := fullError(low)
-				d.full.Store(&err)
-			} else {
-				d.full.Store(nil)
-			}
+		if !d.Space.Status().Low || time.Since(tried) <= handOverWait {
 			continue
 		}
 
-		d.full.Store(nil)
-		if d.Space.Status().Low && time.Since(tried) > handOverWait {
-			// The nodes take turns, because one with free space may still be unable to lead.
+		// The nodes take turns, because one with free space may still be unable to lead.
+		if able := d.Voters.Room().Successors(d.LogSize()); len(able) > 0 {
 			d.handOver(ctx, able[attempts%len(able)])
 			tried = time.Now()
 			attempts++

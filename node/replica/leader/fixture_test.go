@@ -37,6 +37,7 @@ type cluster struct {
 	t         *testing.T
 	health    map[raft.ServerID]voters.Health
 	index     uint64
+	deposed   bool
 	failures  int      // how many of the next proposals aren't committed
 	committed []string // the type of each committed proposal
 	transfers []raft.ServerID
@@ -65,6 +66,7 @@ func newCluster(t *testing.T) *cluster {
 		Proposer: c,
 		ID:       "a",
 		Genesis:  func() raftfsm.Genesis { return genesis(1) },
+		LogSize:  func() raftfsm.LogSize { return raftfsm.LogSize{Entries: c.index, Bytes: state.LogBytes()} },
 		State:    state,
 		History:  history,
 		Voters:   voters.New(voters.Options{Node: c, Raft: c, ID: "a", Clock: clock, Log: log}),
@@ -112,7 +114,7 @@ func (c *cluster) View() raftfsm.View                       { return c.State.Vie
 func (c *cluster) Health() voters.Health                    { return c.healthOf(c.ID) }
 func (c *cluster) ListFiles(context.Context, raft.ServerID) {}
 func (c *cluster) CommitIndex() uint64                      { return c.index }
-func (c *cluster) IsElected() bool                          { return true }
+func (c *cluster) IsElected() bool                          { return !c.deposed }
 func (c *cluster) CheckLeader() error                       { return nil }
 
 func (c *cluster) Ask(_ context.Context, id raft.ServerID, _ raftfsm.Clock) (voters.Health, error) {
@@ -132,6 +134,10 @@ func (c *cluster) healthOf(id raft.ServerID) voters.Health {
 	h := c.health[id]
 	h.Leader = c.ID
 	h.Applied = c.index
+	h.LogBytes = c.State.LogBytes()
+	if id == c.ID {
+		h.Disk = c.Space.Status()
+	}
 	h.Wall = time.Now().UnixNano()
 	return h
 }

@@ -42,6 +42,8 @@ type Duties struct {
 	ID raft.ServerID
 	// Genesis returns the first command of a new cluster.
 	Genesis func() raftfsm.Genesis
+	// LogSize returns the size of the log that this node has applied.
+	LogSize func() raftfsm.LogSize
 	// ForgetEvery is how often the leader looks for topics without messages.
 	ForgetEvery time.Duration
 	// TopicsPerEntry is the size of the pieces in which topics are deleted and forgotten; see raftfsm.Survey.
@@ -60,8 +62,6 @@ type Duties struct {
 	Erasures  *erasure.Director
 	Log       hclog.Logger
 
-	full atomic.Pointer[error] // why this leader refuses batches; see watchDisks
-
 	rewriteWaitReason atomic.Pointer[string] // of the last decision of directCompaction
 }
 
@@ -77,7 +77,7 @@ func (d *Duties) all() []func(context.Context) {
 		d.Erasures.Release,
 		d.Erasures.Finish,
 		d.uploadFiles,
-		d.watchDisks,
+		d.watchOwnDisk,
 		d.Voters.Lead,
 	}
 }
@@ -96,7 +96,7 @@ func (d *Duties) TakeOver(ctx context.Context) bool {
 		}
 	}
 
-	d.Voters.CompareClocks(ctx)
+	d.Voters.TakeOver(ctx)
 	return true
 }
 

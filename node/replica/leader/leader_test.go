@@ -260,14 +260,15 @@ func TestBacklogEndsWithTerm(t *testing.T) {
 
 func TestMajorityNeedsSpace(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
-		stop := c.start(c.watchDisks)
+		c.buildSegments(0)
+		defer c.start(c.watchOwnDisk)()
 		whenFull := func(nodes ...raft.ServerID) error {
 			clear(c.health)
 			for _, id := range nodes {
 				c.health[id] = voters.Health{Disk: disk.SpaceStatus{Low: true}}
 			}
 			c.pass(1)
-			return c.CheckDisks(1)
+			return c.FullDisks()
 		}
 
 		must.OK(t, whenFull("b", "d"))
@@ -277,17 +278,29 @@ func TestMajorityNeedsSpace(t *testing.T) {
 
 		// The refusal doesn't outlast the term.
 		must.Fail(t, whenFull("b", "c"), failure.ErrUnavailable)
-		stop()
-		must.OK(t, c.CheckDisks(1))
+		c.deposed = true
+		must.OK(t, c.FullDisks())
+	})
+}
+
+// TestNewLeaderKnowsTheDisks checks that no publisher gets in before the first round of health requests.
+func TestNewLeaderKnowsTheDisks(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.health["b"] = voters.Health{Disk: disk.SpaceStatus{Low: true}}
+		c.health["c"] = c.health["b"]
+		c.TakeOver(t.Context())
+		must.Fail(t, c.FullDisks(), failure.ErrUnavailable)
 	})
 }
 
 func TestFullLeaderHandsOver(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
+		c.buildSegments(0)
 		c.setFree(1 << 20)
-		must.Fail(t, c.CheckDisks(1), failure.ErrUnavailable)
+		c.pass(1)
+		must.Fail(t, c.FullDisks(), failure.ErrUnavailable)
 
-		defer c.start(c.watchDisks)()
+		defer c.start(c.watchOwnDisk)()
 		c.pass(2)
 		must.Equal(t, c.transfers, []raft.ServerID{"b"})
 
