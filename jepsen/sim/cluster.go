@@ -386,6 +386,7 @@ func (m *machine) openLog(drive *power.Drive) (*raftlog.Store, raft.SnapshotStor
 			return nil, nil, err
 		}
 	}
+	inner.Log = finiteLog{inner.Log, m}
 	log, err := raftlog.Wrap(inner, m.name)
 	if err != nil {
 		return nil, nil, err

@@ -3,9 +3,13 @@ package sim
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"chorale/client"
@@ -15,7 +19,11 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/wait"
 	"chorale/jepsen/check"
+	"chorale/jepsen/sim/ledger"
 	"chorale/node/replica"
+	"chorale/node/status"
+
+	"github.com/hashicorp/raft"
 )
 
 // This file checks the liveness of a cluster with finite disks: if what the policies keep fits the disks by the formula
@@ -25,18 +33,28 @@ import (
 // cluster. A bank publishes trades, which have a limit by bytes, age or count. Between them are balances and contracts,
 // which must stay, so that space can be freed only by writing files again.
 //
+// The formula's size is that of the smallest disk. The others can be larger, and the node with the smallest disk can
+// lag. A leader that admits more than a majority has room for then leaves them no space to free any.
+//
 // Only the data files count toward a disk's size. The Raft log pads its writes and keeps a minimum of entries, so it
-// doesn't shrink with the other sizes.
+// doesn't shrink with the other sizes. But it can't grow while the data files fill the disk (finiteLog).
 
 const (
 	// resumeWithin is how long publishing may stop. It allows for several of the leader's polls for expired messages.
 	resumeWithin = 90 * time.Second
+
+	// reportsWithin is how long the leader needs to learn of a change of the disks, even from a node that lags.
+	reportsWithin = 3 * time.Second
+	// lagTime is long enough for the disks to fill up.
+	lagTime = 20 * time.Second
 
 	drillReserve = 128 << 10
 	// Each round of the load publishes tradesPerRound trades, and then pauses for roundPause.
 	tradeBytes     = 1000
 	tradesPerRound = 16
 	roundPause     = 200 * time.Millisecond
+	// runawayPause replaces roundPause while a late limit isn't set. The load then fills the reserve in half a second.
+	runawayPause = 60 * time.Millisecond
 
 	tradesFilter   = "bank/trades/**"
 	balancesFilter = "bank/balances/**"
@@ -46,14 +64,21 @@ type diskDrill struct {
 	c   *cluster
 	rng *rand.Rand
 
+	firstLeader int // the index of a machine
+
 	accounts   int // each has a topic for its trades
 	keptTrades int // how many trades the limit keeps
 	limit      retention.Rule
 	// limitIsLate makes the operator set the policies only when the disks are full, as in the runbook.
 	limitIsLate bool
+	limitIsSet  atomic.Bool
 	// spareBytes is how much larger than the formula's size the disks begin. Other programs take that space when the data
 	// files have nearly that size. Until then, merges can build runs for which they would otherwise lack the space.
 	spareBytes int64
+	// extraBytes is how much larger than the formula's size each disk stays. It begins with the disk of the first leader.
+	extraBytes [nodes]int64
+	// lag is the extra latency of all links to the node with the smallest disk, during the first lagTime.
+	lag time.Duration
 }
 
 // forDisks returns the plan of a diskDrill. As with the default sizes, a sorted run can be larger than the history, and
@@ -77,6 +102,20 @@ func (m *machine) space() func() (disk.Space, error) {
 	return func() (disk.Space, error) { return m.disk.Space(), nil }
 }
 
+// finiteLog is a Raft log that runs out of space when its machine's disk has less than two segments free.
+type finiteLog struct {
+	ledger.Log
+	m *machine
+}
+
+// StoreLogs implements raft.LogStore.
+func (l finiteLog) StoreLogs(entries []*raft.Log) error {
+	if s := l.m.disk.Space(); s.Total > 0 && s.Free < 2*l.m.c.plan.segmentBytes {
+		return &fs.PathError{Op: "write", Path: "raft", Err: syscall.ENOSPC}
+	}
+	return l.Log.StoreLogs(entries)
+}
+
 // drillDisks runs a diskDrill on a new cluster.
 func (c *cluster) drillDisks() {
 	d := &diskDrill{c: c.cluster("disks", nodes, c.plan.forDisks()), rng: c.rng("disk drill", 0)}
@@ -87,14 +126,20 @@ func (c *cluster) drillDisks() {
 	}
 	d.c.awaitFormation()
 
+	d.firstLeader = d.c.leader(d.rng)
+	for _, m := range d.c.machines {
+		m.disk.Limit(replica.Dir, d.sizeOf(m)+d.spareBytes)
+	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { d.operate(ctx) })
 	running.Go(func() { d.injectFaults(ctx) })
+	running.Go(func() { d.delaySmallest(ctx) })
 	if err := d.publish(); err != nil {
 		d.c.found("stuck", "publishing doesn't resume within %v, although the policies keep less than half of the disks. "+
-			"The limit is %+v, with %d accounts, set late: %v. %s: %v",
-			resumeWithin, d.limit, d.accounts, d.limitIsLate, d.describeDisks(), err)
+			"The limit is %+v, with %d accounts, set late: %v. The smallest node lags by %v. %s: %v",
+			resumeWithin, d.limit, d.accounts, d.limitIsLate, d.lag, d.describeDisks(), err)
 	}
 	cancel()
 	running.Wait()
@@ -103,7 +148,7 @@ func (c *cluster) drillDisks() {
 	d.checkStream()
 }
 
-// choose draws the load and the limit of the trades.
+// choose draws the load, the limit of the trades, and how the nodes differ.
 func (d *diskDrill) choose() {
 	d.accounts = pick(d.rng, 16, 64)
 	d.keptTrades = pick(d.rng, 256, 320, 384)
@@ -115,6 +160,16 @@ func (d *diskDrill) choose() {
 	byCount := retention.Rule{KeepLast: int64(d.keptTrades / d.accounts)}
 	d.limit = pick(d.rng, byBytes, byBytes, byAge, byCount)
 	d.limit.Filter = tradesFilter
+
+	if unequal := d.rng.IntN(4) > 0; unequal {
+		d.extraBytes = [nodes]int64{d.diskBytes(), pick[int64](d.rng, 0, drillReserve/2, drillReserve), 0}
+	}
+	d.lag = pick(d.rng, 0, 400*time.Millisecond, 800*time.Millisecond)
+}
+
+// sizeOf returns the size of a machine's disk, without diskDrill.spareBytes.
+func (d *diskDrill) sizeOf(m *machine) int64 {
+	return d.diskBytes() + d.extraBytes[(m.index-d.firstLeader+nodes)%nodes]
 }
 
 // diskBytes returns the size of a disk by the formula of the guide.
@@ -132,15 +187,43 @@ func (d *diskDrill) operate(ctx context.Context) {
 		d.c.sawIf(full, "a disk filled up")
 		return full
 	}
-	if d.limitIsLate && !wait.Until(ctx, time.Second, isFull) {
+	hasStopped := func() bool { return isFull() && d.c.anyNode(reportsFullDisks) }
+	if d.limitIsLate && !wait.Until(ctx, time.Second, hasStopped) {
 		d.c.found("overfull", "publishing went on without retention: %s", d.describeDisks())
 		return
 	}
+	d.c.sawIf(d.limitIsLate && d.extraBytes[0] > 0 && d.lag > 0, "unequal disks filled up while a follower lagged")
 
 	rules := []retention.Rule{d.limit, {Filter: balancesFilter, KeepLast: 1}}
 	d.c.setDeadline(time.Now().Add(settleWithin))
 	d.c.insist("the policies of the bank", setRules(access.Root.Credential(), nil, rules))
+	d.limitIsSet.Store(true)
 	wait.Until(ctx, 500*time.Millisecond, isFull)
+}
+
+// reportsFullDisks reports whether a node says that publishing has stopped because of full disks.
+func reportsFullDisks(p *process) bool {
+	isStall := func(problem status.Problem) bool { return problem.Kind == status.KindWriteStallDiskFull }
+	return p != nil && slices.ContainsFunc(p.replica.Status().Problems, isStall)
+}
+
+// delaySmallest makes the node with the smallest disk lag. It still answers the leader in time.
+func (d *diskDrill) delaySmallest(ctx context.Context) {
+	smallest := (d.firstLeader + nodes - 1) % nodes
+	setLatency := func(extra time.Duration) {
+		for from := range nodes {
+			d.c.net.Slow(from, smallest, extra)
+		}
+	}
+	defer setLatency(0)
+
+	// The end of any other fault repairs all links, so this one is repeated.
+	for range lagTime / time.Second {
+		setLatency(d.lag)
+		if !wait.Sleep(ctx, time.Second) {
+			return
+		}
+	}
 }
 
 // injectFaults harms up to two nodes, one after the other.
@@ -153,7 +236,7 @@ func (d *diskDrill) injectFaults(ctx context.Context) {
 	}
 }
 
-// publish publishes half as much again as a disk holds. It returns an error if publishing stops for resumeWithin.
+// publish publishes half as much again as the smallest disk holds. It returns an error if publishing stops for resumeWithin.
 func (d *diskDrill) publish() error {
 	cl := d.c.dialAll()
 	defer cl.Close()
@@ -191,14 +274,18 @@ func (d *diskDrill) publish() error {
 		if _, err := p.PublishAtomic(ctx, round...).Wait(ctx); err != nil {
 			return err
 		}
-		time.Sleep(roundPause)
+		if d.limitIsLate && !d.limitIsSet.Load() {
+			time.Sleep(runawayPause)
+		} else {
+			time.Sleep(roundPause)
+		}
 		d.takeSpareSpace()
 	}
 	return nil
 }
 
-// takeSpareSpace shrinks the disks to the formula's size, if the files of the manifest need all of it but the reserve.
-// It leaves the reserve free, because a node needs half of it to write a file again.
+// takeSpareSpace shrinks the disks to their final sizes, if the files of the manifest need all of the smallest one but
+// the reserve. It leaves the reserve free, because a node needs half of it to write a file again.
 func (d *diskDrill) takeSpareSpace() {
 	needsAll := func(p *process) bool {
 		return p != nil && p.replica.Status().History.Bytes >= d.diskBytes()-drillReserve
@@ -206,10 +293,18 @@ func (d *diskDrill) takeSpareSpace() {
 	if !d.c.anyNode(needsAll) {
 		return
 	}
+
+	taken := false
 	for _, m := range d.c.machines {
 		s := m.disk.Space()
 		takeable := max(s.Free-drillReserve, 0)
-		m.disk.Limit(replica.Dir, max(s.Total-takeable, d.diskBytes()))
+		m.disk.Limit(replica.Dir, max(s.Total-takeable, d.sizeOf(m)))
+		taken = taken || m.disk.Space().Total < s.Total
+	}
+
+	// The leader can't know of that until the next reports, and would give the same space to the publisher.
+	if taken {
+		time.Sleep(reportsWithin)
 	}
 }
 

@@ -58,6 +58,7 @@ var events = []string{
 	"clients lost a silent leader", "clients lost a silent follower",
 	"a fault hit while a voter was copying", "a second disk was lost during a copy",
 	"a disk filled up", "a subtree was trimmed by bytes inside a run",
+	"unequal disks filled up while a follower lagged",
 }
 
 // saw records an event.
