@@ -73,6 +73,12 @@ func (d directory) API(id raft.ServerID) (string, bool) {
 	return strings.Join(slices.Compact([]string{withGossipIP(m, m.API), m.API}), ","), ok && m.API != ""
 }
 
+// advertisedAPI returns the API address that a node has announced, or "" if it is unknown.
+func (d directory) advertisedAPI(id raft.ServerID) string {
+	m, _ := d.find(id)
+	return m.API
+}
+
 // withGossipIP replaces the host name in one of a node's addresses by the IP address at which the node gossips. Callers
 // try that first, because DNS can be down, hang, or have the node's previous address. A wrong address is harmless: the
 // handshake refuses other nodes. TLS checks no host name between nodes.

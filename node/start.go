@@ -191,6 +191,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Transport:   transport,
 		Consumers:   groups.Consumers{},
 		Peers:       p.peers,
+		Address:     p.directory.advertisedAPI,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
 		Admission:   p.admission,

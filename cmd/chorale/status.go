@@ -381,8 +381,8 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 
 	if leader == "" && slices.ContainsFunc(nodes, awaitsElection) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
-			"Until then, clients can't publish, and the nodes may have more messages than they show.\n"+
-			"Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
+			"Until then, clients can't publish, and the nodes may have more messages than they show.")
+		printElectionAdvice(w, nodes)
 	}
 
 	t := cli.Table(w)
@@ -433,6 +433,34 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 func awaitsElection(n cli.NodeStatus) bool {
 	knowsVoters := slices.ContainsFunc(n.Status.GetMembers(), (*api.MemberStatus).GetVoter)
 	return n.Err == nil && knowsVoters && n.Status.State != string(status.RoleRefused)
+}
+
+// printElectionAdvice says what an operator can do about a cluster without a leader.
+func printElectionAdvice(w io.Writer, nodes []cli.NodeStatus) {
+	var full []string
+	anyDown := false
+	for _, n := range nodes {
+		if s := n.Status; n.Err == nil && s.Disk.GetLow() && !nonVoter(s) {
+			full = append(full, s.NodeId)
+		}
+		for _, m := range n.Status.GetMembers() {
+			runs := m.Gossip == "alive" || answers(nodes, m.NodeId) || answersUnready(nodes, m.NodeId)
+			anyDown = anyDown || (m.Voter && !runs)
+		}
+	}
+
+	if anyDown {
+		fmt.Fprintln(w, "Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
+	}
+	if len(full) > 0 {
+		slices.Sort(full)
+		fmt.Fprintf(w, "These voters are running, but their disks are full: %s. An election needs some free space,\n"+
+			"and chorale retention set needs a leader. See the runbook docs/how-to/runbooks/full-disk.md.\n",
+			strings.Join(slices.Compact(full), ", "))
+	}
+	if !anyDown && len(full) == 0 {
+		fmt.Fprintln(w, "All voters are running. If this lasts, check the network between them, and their --advertise.")
+	}
 }
 
 // mayBeLostMajority reports whether a problem can keep a cluster from ever electing a leader.
@@ -578,6 +606,11 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 		id, _, _ := strings.Cut(p.Summary, " ")
 		return p.Kind == string(status.KindMemberDown) && answersUnready(nodes, id)
 	})
+	for i, p := range problems {
+		if id, _, _ := strings.Cut(p.Summary, " "); p.Kind == string(status.KindMemberDown) && answers(nodes, id) {
+			problems[i] = unreachedMember(nodes, id, p)
+		}
+	}
 	if led { // a node that sees no majority is only cut off
 		problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindNoMajority) })
 	}
@@ -586,6 +619,28 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 		return status.Severity(a.Severity).Compare(status.Severity(b.Severity))
 	})
 	return quorum, problems
+}
+
+// unreachedMember corrects the problem of a member that has answered this command, but doesn't answer the leader. The
+// other nodes can't tell whether such a member is running.
+func unreachedMember(nodes []cli.NodeStatus, id string, down *api.Problem) *api.Problem {
+	address := ""
+	for _, n := range nodes {
+		for _, m := range n.Status.GetMembers() {
+			isLeadersView := n.Status.State == string(status.RoleLeader)
+			if m.NodeId == id && (address == "" || isLeadersView) {
+				address = m.ApiAddress
+			}
+		}
+	}
+
+	text := "the node is running, so " + status.AddressAdvice(address)
+	return &api.Problem{Kind: down.Kind, Severity: down.Severity, Summary: down.Summary, Text: text}
+}
+
+// answers reports whether a node has sent this command its status.
+func answers(nodes []cli.NodeStatus, id string) bool {
+	return slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.NodeId == id })
 }
 
 // answersUnready reports whether a member has answered this command, but is refused or has no state yet. An empty node

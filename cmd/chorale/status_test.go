@@ -69,7 +69,7 @@ topics   0
 
 No leader is known. To elect one, a majority of the voters must run and reach each other.
 Until then, clients can't publish, and the nodes may have more messages than they show.
-Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.
+All voters are running. If this lasts, check the network between them, and their --advertise.
 
 NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES             DISK FREE  SUBSCRIPTIONS  API
 a     follower   ready      100       0       0 B               1 GiB      1,200          a:1
@@ -96,8 +96,43 @@ func TestEmptyNodesNeedNoElection(t *testing.T) {
 		node := &api.GetStatusResponse{NodeId: "a", Members: []*api.MemberStatus{{NodeId: "a", Voter: isVoter}}}
 		var out bytes.Buffer
 		err := printStatus(&out, []cli.NodeStatus{{Status: node}})
-		if err != nil || strings.Contains(out.String(), "Start the voters") != isVoter {
+		if err != nil || strings.Contains(out.String(), "No leader is known") != isVoter {
 			t.Errorf("the node is a voter: %t: %v, got\n%s", isVoter, err, &out)
+		}
+	}
+}
+
+// TestAdviceWithoutALeader checks that the advice fits the reason why there is no election.
+func TestAdviceWithoutALeader(t *testing.T) {
+	const (
+		start   = "Start the voters that are down"
+		space   = "their disks are full: b"
+		network = "check the network between them"
+	)
+	members := []*api.MemberStatus{
+		{NodeId: "a", Voter: true}, {NodeId: "b", Voter: true}, {NodeId: "c", Voter: true}, {NodeId: "reader"},
+	}
+	running := func(id string, full bool) cli.NodeStatus {
+		return cli.NodeStatus{Status: &api.GetStatusResponse{NodeId: id, Members: members, Disk: &api.DiskStatus{Low: full}}}
+	}
+	a, down := running("a", false), cli.NodeStatus{Err: client.ErrUnavailable}
+
+	for name, test := range map[string]struct {
+		nodes []cli.NodeStatus
+		want  []string
+	}{
+		"two are down":     {[]cli.NodeStatus{a, down, down}, []string{start}},
+		"two are full":     {[]cli.NodeStatus{a, running("b", true), running("c", true)}, []string{space}},
+		"one of each":      {[]cli.NodeStatus{a, running("b", true), down}, []string{start, space}},
+		"all are running":  {[]cli.NodeStatus{a, running("b", false), running("c", false)}, []string{network}},
+		"a full non-voter": {[]cli.NodeStatus{a, running("reader", true)}, []string{start}},
+	} {
+		var out bytes.Buffer
+		err := printStatus(&out, test.nodes)
+		for _, advice := range []string{start, space, network} {
+			if err != nil || strings.Contains(out.String(), advice) != slices.Contains(test.want, advice) {
+				t.Errorf("%s, %q: %v, got\n%s", name, advice, err, &out)
+			}
 		}
 	}
 }
@@ -137,6 +172,25 @@ func TestAnswerBeatsNoAnswer(t *testing.T) {
 		if !errors.Is(err, want) || strings.Contains(err.Error(), "Is a node running") {
 			t.Errorf("got %v, want %v", err, want)
 		}
+	}
+}
+
+// TestWrongAdvertise covers a member that answers this command at another address than the one that the leader dials.
+func TestWrongAdvertise(t *testing.T) {
+	node := func(id, role, addressOfB string) cli.NodeStatus {
+		return cli.NodeStatus{Address: id + ":1", Status: &api.GetStatusResponse{
+			ClusterId: "c1", NodeId: id, State: role, LeaderId: "a",
+			Members:  []*api.MemberStatus{{NodeId: "b", ApiAddress: addressOfB}},
+			Problems: []*api.Problem{{Kind: "member_down", Summary: "b doesn't answer the leader", Text: "Start it"}},
+		}}
+	}
+
+	var out bytes.Buffer
+	err := printStatus(&out, []cli.NodeStatus{node("b", "follower", "new:1"), node("a", "leader", "wrong:1")})
+	const want = "the node is running, so check its --advertise and --api-addr, and the firewall, " +
+		"because the leader dials it at wrong:1"
+	if err != nil || !strings.Contains(out.String(), want) || strings.Contains(out.String(), "Start it") {
+		t.Errorf("%v, got\n%s", err, &out)
 	}
 }
 

@@ -26,6 +26,7 @@ import (
 	"chorale/segments/objects/cold"
 	"chorale/tip"
 
+	"github.com/hashicorp/raft"
 	"golang.org/x/sync/semaphore"
 )
 
@@ -42,6 +43,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 
 	if env.Wall == nil {
 		env.Wall = time.Now
+	}
+	if env.Address == nil {
+		env.Address = func(raft.ServerID) string { return "" }
 	}
 	if env.LogShortage == nil {
 		env.LogShortage = func() error { return nil }

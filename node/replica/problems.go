@@ -95,7 +95,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	for _, found := range r.blockers.problems.Range {
 		list = append(list, found.([]status.Problem)...)
 	}
-	list = slices.Concat(list, quorumProblems(s.Quorum, list), r.publishProblems(s))
+	list = slices.Concat(list, r.quorumProblems(s.Quorum, list), r.publishProblems(s))
 
 	slices.SortFunc(list, func(a, b status.Problem) int {
 		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(a.Summary, b.Summary))
@@ -104,7 +104,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 }
 
 // quorumProblems reports members that are down, unless a known problem says why, and the lack of a spare voter or copy.
-func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Problem) {
+func (r *Replica) quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
@@ -112,8 +112,9 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	for _, id := range q.Silent {
 		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
-				"the node is still a member of the cluster. Start it again, with an empty data directory "+
-					"if its disk is lost. To remove it for good, run chorale members delete "+string(id)+
+				"the node is still a member of the cluster. If it is running, "+status.AddressAdvice(r.env.Address(id))+
+					". If it is down, start it again, with an empty data directory if its disk is lost. "+
+					"To remove it for good, run chorale members delete "+string(id)+
 					". See the runbook docs/how-to/runbooks/lost-node.md")
 		}
 	}

@@ -165,7 +165,7 @@ func TestGrowingCluster(t *testing.T) {
 		grow(c.add("n3", 3))
 		c.untilWell()
 		c.nodes[2].stop()
-		c.nodes[1].reports(status.KindMemberDown, "chorale members delete n3")
+		c.nodes[1].reports(status.KindMemberDown, "the leader dials it at n3:7070.*chorale members delete n3")
 	})
 }
 

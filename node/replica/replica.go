@@ -69,6 +69,8 @@ type Environment struct {
 	// A replica with an object store needs it; see disk.Site.
 	Site string
 
+	// Address returns the API address at which Peers dials a node, or "" if that is unknown. It may be nil.
+	Address func(raft.ServerID) string
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never

@@ -25,6 +25,15 @@ func Refused(node, why string) Problem {
 	return Problem{KindRefused, Critical, node + " is refused", why}
 }
 
+// AddressAdvice says what to check if a running node doesn't answer the leader. The address is the one that the leader
+// dials, or "" if it knows none.
+func AddressAdvice(address string) string {
+	if address == "" {
+		return "check its --advertise, --gossip-addr and --join, because the leader doesn't know its address"
+	}
+	return "check its --advertise and --api-addr, and the firewall, because the leader dials it at " + address
+}
+
 const emptyPrefix = "empty data directory on "
 
 // EmptySummary returns the summary of a problem of KindEmptyVoter: these voters run, but have lost their data.
