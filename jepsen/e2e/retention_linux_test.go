@@ -383,8 +383,7 @@ func (b *bank) fillDisks() {
 	// two seconds, so only a longer stop counts.
 	const lastingStop = 4 * time.Second
 
-	// Followers measure their disks once a second. At more than this rate, the log and the files together could use up
-	// their small reserve before the leader knows. With the default sizes, it would be 256 MiB/s.
+	// With the default sizes, this would be 256 MiB/s.
 	const bytesPerSecond = 2 << 20
 	for range time.Tick(time.Second * tradesPerBatch * tradeBytes / bytesPerSecond) {
 		last := b.publishBatch()
