@@ -205,13 +205,9 @@ func (f *FSM) dropNames(erased Erased) {
 	})
 
 	unused := func(p retention.TrimPoint) bool {
-		if p.Filter == retention.WholeStream { // it has no name, and also hides messages of reserved topics
-			return false
-		}
-
-		_, hasRule := s.find(p.Filter)
+		// The point of the whole stream is no leftover. It has no name, and also hides messages of reserved topics.
 		erasedBefore := erased.Before(p.Filter)
-		if erasedBefore == 0 || hasRule || f.hasTopic(p.Filter) {
+		if erasedBefore == 0 || !s.isLeftover(p) || f.hasTopic(p.Filter) {
 			return false
 		}
 
@@ -221,8 +217,7 @@ func (f *FSM) dropNames(erased Erased) {
 		return !hidesNewer
 	}
 
-	points := retention.NewTrimPoints(slices.DeleteFunc(slices.Clone(s.TrimPoints.List()), unused))
-	f.setTrimPoints(points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions))
+	f.setTrimPoints(s.TrimPoints.DropPoints(unused).DropBounds(unused).WithDeletions(deletions))
 }
 
 // hasTopic reports whether a topic matches the filter of a trim point.

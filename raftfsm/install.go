@@ -78,10 +78,11 @@ func (f *FSM) installState(s *restored) (wakeRegisterReaders func(), err error) 
 // the reason. oldEnd is the last seq before the restore. The caller must hold f.mu.
 func (f *FSM) installTopics(s *restored, oldEnd uint64) error {
 	// The snapshot has no trim points for deleted topics that it has forgotten. Keep this node's until the topic table
-	// has forgotten them too. Otherwise their messages would reappear for a moment.
+	// has forgotten them too. Otherwise their messages would reappear for a moment. The same goes for the leftovers of
+	// removed rules, which the snapshot may have dropped with their topics.
 	points := s.state.subtrees.TrimPoints
 	oldAndNew := points.Deletions().WithPointsOf(f.TrimPoints().Deletions())
-	f.trimPoints.Store(points.WithDeletions(oldAndNew))
+	f.trimPoints.Store(points.With(f.TrimPoints().List()...).WithDeletions(oldAndNew))
 
 	// The manifest is replaced later. Until then, only this tells readers that the seqs before its files have expired.
 	f.restoredOldest.Store(s.manifest.Oldest())

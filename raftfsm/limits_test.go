@@ -215,9 +215,10 @@ func fillErasures(f *fixture) {
 	})
 }
 
-// fillRetention leaves as many rules, trim points and tombstones of forgotten topics as it can.
+// fillRetention leaves about half as many trim points as the leader allows, because all would take long. Each has the
+// tombstone of a forgotten topic.
 func fillRetention(f *fixture) {
-	for round := range retention.MaxTrimPoints / retention.MaxRules {
+	for round := range retention.MaxLeftovers / 2 / retention.MaxRules {
 		var change SetRules
 		for _, old := range f.fsm.Subtrees().Rules {
 			change.Rules = append(change.Rules, retention.Rule{Filter: old.Filter})

@@ -139,7 +139,7 @@ func (f *FSM) expire(index uint64, x Expire) error {
 }
 
 // Subtrees holds the retention rules and trim points of subtrees. A trim point is the first seq that retention keeps.
-// A trim point stays in effect even if its rule is removed. Subtrees is immutable.
+// A trim point stays in effect even if its rule is removed; see leftovers.go. Subtrees is immutable.
 type Subtrees struct {
 	Rules      []OwnedRule           `json:"rules,omitempty"` // sorted by filter, without duplicates
 	TrimPoints *retention.TrimPoints `json:"trim_points,omitzero"`

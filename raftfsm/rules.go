@@ -73,13 +73,15 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) er
 		filters = append(filters, r.Filter)
 	}
 
-	if err := next.checkLimits(old); err != nil {
-		return err
+	if len(next.Rules) > retention.MaxRules {
+		return fmt.Errorf("%w: the cluster can have at most %d policies: remove one first, "+
+			"and replace the policies of similar subtrees with one for a wider filter", retention.ErrBad, retention.MaxRules)
 	}
 	if len(next.Rules) == 0 {
 		next.Rules = nil // as after a restore, so that all nodes write the same snapshot
 	}
 
+	next.TrimPoints = f.dropLeftovers(next, filters)
 	f.notePolicies(index, filters...)
 	f.setSubtrees(next)
 	return nil
@@ -115,40 +117,6 @@ func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 		s.Rules[i] = OwnedRule{Rule: r, Owner: owner, Tenant: tenant.ID}
 	}
 	return nil
-}
-
-// checkLimits returns an error if there are more rules or trim points than a cluster can have.
-// Trim points need a limit of their own, because they stay when their rule is removed.
-func (s Subtrees) checkLimits(old Subtrees) error {
-	if len(s.Rules) > retention.MaxRules {
-		return fmt.Errorf("%w: the cluster can have at most %d policies: use wider filters",
-			retention.ErrBad, retention.MaxRules)
-	}
-
-	// A change that adds no filter must pass even above the limit, so that rules can still be changed and removed.
-	if used := len(s.usedFilters()); used > retention.MaxTrimPoints && used > len(old.usedFilters()) {
-		return fmt.Errorf("%w: the cluster can have at most %d filters that have a policy or have lost messages to one: "+
-			"use wider filters", retention.ErrBad, retention.MaxTrimPoints)
-	}
-	return nil
-}
-
-func (s Subtrees) ruleFilters() (out []string) {
-	for _, r := range s.Rules {
-		out = append(out, r.Filter)
-	}
-	return out
-}
-
-// usedFilters returns the filters that have a trim point, or can get one from a rule.
-// A rule with KeepLast sets points for single topics. They count once, as the filter of their upper bound (Bounds).
-func (s Subtrees) usedFilters() []string {
-	filters := s.ruleFilters()
-	for _, p := range slices.Concat(s.TrimPoints.List(), s.TrimPoints.PerTopic().Bounds().List()) {
-		filters = append(filters, p.Filter)
-	}
-	slices.Sort(filters)
-	return slices.Compact(filters)
 }
 
 // find returns the index in s.Rules at which the rule for a filter is, or would be inserted.

@@ -16,8 +16,9 @@ var ErrBad = errors.New("invalid retention policy")
 const (
 	// MaxRules is the maximum number of rules.
 	MaxRules = 1000
-	// MaxTrimPoints is the maximum number of trim points, including those left over from removed rules.
-	MaxTrimPoints = 4096
+	// A leftover is the trim point of a removed rule. The leader refuses rules for new filters at MaxLeftovers, or if more
+	// than MaxLastingLeftovers are outside of all age limits. There are exceptions; see expiry.CheckLeftovers.
+	MaxLeftovers, MaxLastingLeftovers = 8192, 4096
 	// MaxKeepLast is the highest value of Rule.KeepLast. The leader needs 16 bytes of memory for each message that such a
 	// rule keeps.
 	MaxKeepLast = 10_000

@@ -138,7 +138,7 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("%v: want %q, have %v", c.rule, c.want, err)
 		}
 	}
-	for _, list := range [][]TrimPoint{{{"a", 0}}, {{"**", 1}}, {{"b", 1}, {"a", 1}}, make([]TrimPoint, MaxTrimPoints+1)} {
+	for _, list := range [][]TrimPoint{{{"a", 0}}, {{"**", 1}}, {{"b", 1}, {"a", 1}}} {
 		if err := Check(list); !errors.Is(err, ErrBad) {
 			t.Errorf("%v: %v", list[:1], err)
 		}

@@ -33,7 +33,8 @@ func (t *TopicPoints) Version() uint64 {
 	return t.version
 }
 
-// Bounds returns upper bounds for the points: the point of a topic is at most Bounds().Of(name).
+// Bounds returns upper bounds for the points: the point of a topic is at most Bounds().Of(name). The exception is
+// a point whose messages have also expired or were deleted; see TrimPoints.DropBounds.
 func (t *TopicPoints) Bounds() *TrimPoints {
 	if t == nil {
 		return nil
@@ -111,8 +112,8 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 		var p pageSeqs
 		for i := range p {
 			seq, n := binary.Uvarint(s.Seqs)
-			if n <= 0 || seq > t.bounds.Highest() {
-				return fmt.Errorf("%w: the trim point of topic %d is malformed or above all bounds", ErrBad, len(t.pages)*pageLen+i)
+			if n <= 0 {
+				return fmt.Errorf("%w: the trim point of topic %d is malformed", ErrBad, len(t.pages)*pageLen+i)
 			}
 			p[i] = seq
 			s.Seqs = s.Seqs[n:]
@@ -146,6 +147,17 @@ func (t *TrimPoints) WithPerTopic(p *TopicPoints) *TrimPoints {
 	}
 	out.perTopic = p
 	return &out
+}
+
+// DropBounds returns a set without the chosen bounds of PerTopic. Something else must have removed all messages that
+// were replaced below them. So readers see no difference, and the version stays the same.
+func (t *TrimPoints) DropBounds(chosen func(TrimPoint) bool) *TrimPoints {
+	old := t.PerTopic()
+	rest := old.Bounds().DropPoints(chosen)
+	if rest == old.Bounds() {
+		return t
+	}
+	return t.WithPerTopic(&TopicPoints{version: old.version, bounds: rest, pages: old.pages})
 }
 
 // OfTopic is like Of, but includes the topic's points in PerTopic and in Deletions.

@@ -129,6 +129,16 @@ func (t *TrimPoints) With(risen ...TrimPoint) *TrimPoints {
 	return next.WithPerTopic(t.PerTopic()).WithDeletions(t.Deletions())
 }
 
+// DropPoints returns a set without the chosen points of List. Their messages come back, unless something else has
+// removed them too.
+func (t *TrimPoints) DropPoints(chosen func(TrimPoint) bool) *TrimPoints {
+	rest := slices.DeleteFunc(slices.Clone(t.List()), chosen)
+	if len(rest) == len(t.List()) {
+		return t
+	}
+	return NewTrimPoints(rest).WithPerTopic(t.PerTopic()).WithDeletions(t.Deletions())
+}
+
 // Of returns the trim point of a topic. For a filter, it returns the highest trim point that applies to all
 // matching topics. Both 0 and 1 mean that the trim point deletes nothing. Of ignores PerTopic; see OfTopic.
 func (t *TrimPoints) Of(filter string) uint64 {
@@ -254,9 +264,6 @@ func (p TrimPoint) Check() error {
 
 // Check returns an ErrBad if the list is invalid.
 func Check(list []TrimPoint) error {
-	if len(list) > MaxTrimPoints {
-		return fmt.Errorf("%w: %d trim points: at most %d are allowed", ErrBad, len(list), MaxTrimPoints)
-	}
 	for i, one := range list {
 		if err := one.Check(); err != nil {
 			return err

@@ -115,11 +115,28 @@ func (c *Calls) SetRetention(ctx context.Context, change raftfsm.SetRetention) e
 
 // SetRules changes the retention rules of some filters. A refusal wraps failure.ErrInvalid or access.ErrDenied.
 func (c *Calls) SetRules(ctx context.Context, change raftfsm.SetRules) error {
+	if err := c.raft.CheckLeader(); err != nil {
+		return err
+	}
+	if err := expiry.CheckLeftovers(c.state, change, c.someDiskIsFull()); err != nil {
+		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
+	}
+
 	err := c.configure(ctx, change)
 	if err == nil {
 		c.log.Debug("retention rules of subtrees changed", "rules", len(change.Rules))
 	}
 	return err
+}
+
+// someDiskIsFull reports whether publishing has stopped for lack of space, or any one member lacks space.
+func (c *Calls) someDiskIsFull() bool {
+	for _, report := range c.duties.Voters.Reports() {
+		if report.Disk.Low {
+			return true
+		}
+	}
+	return c.duties.FullDisks() != nil
 }
 
 // ChangeSettings applies the nonzero fields of its argument to the cluster's settings, and returns the complete new
