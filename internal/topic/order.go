@@ -5,28 +5,44 @@ import (
 	"sync"
 )
 
+// This file keeps the ids of a dictionary, which maps ids to names, sorted by name. In that order (tree order), the
+// topics of a subtree are neighbours, so a binary search finds them. There is one writer, which applies the log and
+// must never pause for long. So neither adding nor removing a name may cost more in a larger dictionary.
+//
+// Adding works as in a log-structured merge tree. The writer appends a new id to an unsorted tail. In the background,
+// Table.Sort turns the tail into a sorted list, and merges lists of similar length. A search looks into every list.
+//
+// Removing is copy-on-write. A dictionary stores its names in pages of 256 ids. To remove names, the writer makes a
+// fork: a new dictionary that shares all pages except those with a removed name. The fork has the next generation
+// number. It also shares the lists, from which Table.Sort removes the ids later. Until then, a list is outdated: some
+// of its ids are free, or have been reused for other names. Each list therefore keeps the pages that it was sorted by.
+//
+// For example, a list of generation 4 has the ids [7 2 9] for the names [a b c]. The writer removes b, and gives id 2
+// to the new topic z:
+//
+//	                       id 7  id 2  id 9
+//	the list's pages (4)   a     b     c
+//	the fork's pages (5)   a     z     c      and its tail is [2]
+//
+// With the fork's names, the list would no longer be sorted, and a binary search could miss c. With its own names, it
+// still is. A search for b finds id 2 there, and discards it, because its current name doesn't match. A search for z
+// finds id 2 in the tail.
+
 // shortTail is the longest tail from which the writer removes ids itself.
 const shortTail = 4 * sortAfter
 
-// order lists the ids of a dictionary in tree order, so that a binary search finds a subtree. Each id is either in one
-// of the lists, or in the unsorted tail. The writer only appends to the tail, which keeps new topics cheap. Table.Sort
-// moves ids from there to sorted lists in the background.
+// order has the ids of a dictionary. Each id that is in use is either in one of the lists, or in the tail.
 type order struct {
 	mu    sync.Mutex // guards the two slice headers; the elements never change
 	lists []*idList  // after Sort, all are sorted, and each is less than half as long as the one before
 	tail  []uint32
 }
 
-// idList is an immutable part of an order.
-//
-// To remove names, the writer makes a copy of the dictionary, called a fork. Removing a few ids from a list of millions
-// would take it too long. So the forks share their lists, and Table.Sort removes the ids later. Until then the list is
-// outdated: some of its ids are free, or have other names. A binary search still works, because the list keeps the
-// names that it was made from.
+// idList is an immutable part of an order. Several forks can share it.
 type idList struct {
 	ids    []uint32
-	sorted bool
-	names  *dictionary // only its pages and its generation are set
+	sorted bool // false for a former tail
+	names  *dictionary // as they were when the list was made; only the pages and the generation are set
 }
 
 // newList returns a list of ids that are in use in d.
@@ -41,10 +57,11 @@ func (l *idList) outdatedIn(d *dictionary) bool { return l.names.generation != d
 
 // validIn reports whether an id of the list still has the same meaning in d.
 func (l *idList) validIn(d *dictionary, id uint32) bool {
-	if !l.outdatedIn(d) || l.names.page(id) == d.page(id) {
+	if !l.outdatedIn(d) || l.names.page(id) == d.page(id) { // a removal would have copied the page
 		return true
 	}
 
+	// A topic that was removed and created again has the same name, but another first seq.
 	then, now := l.names.entry(id), d.entry(id)
 	return then != nil && now != nil && then.first.Load() == now.first.Load() && l.names.name(id) == d.name(id)
 }
@@ -58,7 +75,7 @@ func (l *idList) validator(d *dictionary, ids int, step func()) func(id uint32) 
 	}
 
 	end := uint64(len(*l.names.pages.Load())) * pageLen
-	removed := make([]uint64, end/64)
+	removed := make([]uint64, end/64) // one bit per id
 	for first := uint64(0); first < end; first += pageLen {
 		if l.names.page(uint32(first)) == d.page(uint32(first)) {
 			continue
@@ -89,7 +106,7 @@ func (o *order) add(id uint32) {
 // size of the dictionary.
 func (o *order) fork(from *dictionary, without []uint32) {
 	lists, tail := from.order.load()
-	if len(tail) > shortTail {
+	if len(tail) > shortTail { // it becomes an outdated list, which Table.Sort will clean
 		o.lists = append(slices.Clip(lists), from.newList(tail, false))
 		return
 	}

@@ -6,8 +6,24 @@ import (
 	"chorale/internal/idmap"
 )
 
-// Selection tells one reader which topic ids match its filters. It caches the results within a limit, so the reader
-// compares a name once per topic instead of once per message. It belongs to one View of the table, because an id can
+// A stored message has only the id of its topic, but a reader's filters match names. This file answers the three
+// questions that a reader has about ids, and caches each answer:
+//
+//	Match(id)     Is this message wanted?       for a reader that scans all messages
+//	Topics()      Which topics are wanted?      for a reader that uses the index of each topic
+//	Partitions()  Which partitions have some?   likewise; a partition is all topics with the same first two levels
+//
+// There are two ways to find an answer. A check compares one name with the filters. A search finds all matching topics
+// at once, by a binary search in the sorted names. A search is cheap for a small subtree, but not for a large one, or
+// for a filter like */failed, and nobody knows that in advance. So each search has a budget, counted in lookups of a
+// name, and gives up when that is spent. The next search gets at least twice the budget, as in exponential backoff, so
+// all failures together cost at most twice as much as the last one.
+//
+// For example, a reader of shop/7/** scans the messages of a million topics, of which 600 match. Match checks each
+// topic that it meets. After 256 checks it searches with a budget of 256, and after 512 with 512. Both searches give
+// up. The one after 1,024 checks finds all 600. From then on, Match checks only the topics that are created later.
+
+// Selection tells one reader which topic ids match its filters. It belongs to one View of the table, because an id can
 // mean another topic in the next view.
 //
 // It is not safe for concurrent use, but another goroutine may add topics to the table.
@@ -15,24 +31,29 @@ type Selection struct {
 	view    *View
 	filters *Filters
 
-	results idmap.Cache[*results] // pages, by id/resultsPerPage
-	checked int                   // how many names Match has checked since the cache was empty
-	marked  int                   // how many pages markAll has added to the soft limit
-	// All matching topics with lower ids than this are marked in results, so Match needn't check the others.
-	complete uint32
-	bloom    *bloomFilter // has the same topics, unless complete is 0
+	// The cache of Match. When it is full, it is emptied, and these fields start again from zero.
+	results     idmap.Cache[*results] // pages, by id/resultsPerPage
+	checked     int                   // how many names Match has checked
+	searchPages int                   // how many pages a search has filled; they don't count toward the soft limit
+	// A search has put all matching topics with lower ids than this into results, so Match needn't check the others.
+	completeBelow uint32
+	bloom         *bloomFilter // has the topics that this search has found, unless completeBelow is 0
 
-	partitions matches  // those that may have matching topics
-	missing    []string // partitions that appear in the filters but don't exist yet
-	searched   int      // the limit with which CanListPartitions has last searched for them
+	// The cache of Topics.
+	topics            matches // the last result, which the next call extends
+	failedTopicBudget int     // of the last search that gave up
 
-	topics matches // the last result of Topics, which the next call extends
-	failed int     // the limit of the last search for the topics that gave up
+	// The cache of Partitions.
+	partitions      matches  // those that may have matching topics
+	missing         []string // partitions that appear in the filters but don't exist yet
+	partitionBudget int      // of the last search by CanListPartitions
 
-	offered int // lookups that this selection has added to the pool; see searches
+	// Selections with equal filters pool their budgets; see searches. This is how many lookups this one has added.
+	offered int
 }
 
-// results is a page of cached match results, two bits per topic. 0 means that the topic wasn't checked yet.
+// results is a page of cached match results, two bits per topic. 0 means that the topic wasn't checked yet, and
+// the other values are the constants matching and other.
 type results [resultsPerPage / 4]byte
 
 const (
@@ -75,7 +96,7 @@ func (s *Selection) Match(id uint32) bool {
 	if s.filters.ordinary && !s.view.Reserved(id) {
 		return true
 	}
-	if id < s.complete && !s.bloom.mayHave(id) {
+	if id < s.completeBelow && !s.bloom.mayHave(id) {
 		return false
 	}
 	if page := s.results.Get(id / resultsPerPage); page != nil {
@@ -83,7 +104,7 @@ func (s *Selection) Match(id uint32) bool {
 			return result == matching
 		}
 	}
-	return id >= s.complete && s.check(id)
+	return id >= s.completeBelow && s.check(id)
 }
 
 // firstSearch is how many names Match checks before it first tries to find all matching topics.
@@ -110,7 +131,7 @@ func (s *Selection) check(id uint32) bool {
 	return false
 }
 
-// markAll marks all matching topics, unless finding them takes more than limit lookups, or they don't fit the cache.
+// markAll caches all matching topics, unless finding them takes more than limit lookups, or they don't fit the cache.
 func (s *Selection) markAll(limit int) {
 	found := s.search(limit)
 	pages := countPages(found.ids)
@@ -120,13 +141,13 @@ func (s *Selection) markAll(limit int) {
 
 	// The results replace the cache, so that they are sure to fit.
 	s.results.Drop()
-	s.marked = pages
+	s.searchPages = pages
 	s.bloom = new(bloomFilter)
 	for _, id := range found.ids {
 		s.bloom.add(id)
 		s.mark(id, matching)
 	}
-	s.complete = found.free // no new topic will get a lower id
+	s.completeBelow = found.free // no new topic will get a lower id
 }
 
 // countPages returns the number of pages that ascending ids need.
@@ -139,12 +160,13 @@ func countPages(ids []uint32) (n int) {
 	return n
 }
 
+// mark caches the result for one topic.
 func (s *Selection) mark(id uint32, result byte) {
 	number := id / resultsPerPage
 	if s.results.Get(number) == nil {
-		limits := idmap.Limits{Soft: softPages + s.marked, Hard: hardPages}
+		limits := idmap.Limits{Soft: softPages + s.searchPages, Hard: hardPages}
 		if dropped := s.results.Add(number, new(results), limits); dropped {
-			s.complete, s.checked, s.marked = 0, 0, 0
+			s.completeBelow, s.checked, s.searchPages = 0, 0, 0
 		}
 	}
 
@@ -168,16 +190,16 @@ func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 	limit = min(limit, max(d.searchLimit(), quickSearch, lookupsPerFilter*len(s.filters.canonical)))
 
 	if from, to, _ := m.unchecked(d); m.begun && int(to-from) <= limit {
-		m.update(d, s.matchesName)
+		m.update(d, s.matchesName) // few topics are new since the last call
 		ids = m.ids
 		if len(ids) > max(limit, keptTopics) { // a new search would give up, too
 			*m = matches{}
-			s.failed = max(s.failed, limit)
+			s.failedTopicBudget = max(s.failedTopicBudget, limit)
 		}
 		return ids, true
 	}
 
-	if limit < 2*s.failed { // so all searches that give up cost at most twice as much as the last one
+	if limit < 2*s.failedTopicBudget { // so all searches that give up cost at most twice as much as the last one
 		return nil, false
 	}
 
@@ -191,7 +213,7 @@ func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 		*m = matches{}
 	}
 	if !m.begun {
-		s.failed = limit
+		s.failedTopicBudget = limit
 	}
 	return m.ids, m.begun
 }
@@ -230,8 +252,8 @@ func (s *Selection) CanListPartitions(limit int) bool {
 	}
 
 	d := &s.view.partitions
-	if lookups := max(limit, quickSearch); lookups >= 2*s.searched { // doubling keeps the failed attempts few
-		s.searched = lookups
+	if lookups := max(limit, quickSearch); lookups >= 2*s.partitionBudget { // doubling keeps the failed attempts few
+		s.partitionBudget = lookups
 		s.partitions.begin(d, s.filters, partitionLevels, min(lookups, d.searchLimit()), s.reachesPartition)
 	}
 
@@ -254,11 +276,12 @@ func (s *Selection) findMissing() {
 	slices.Sort(s.partitions.ids)
 }
 
-// matches lists the ids of a dictionary that meet a condition.
+// matches lists the ids of a dictionary (the topics or the partitions of a view) that meet a condition. A search or a
+// scan of all names begins the list. After that, an update checks only the names that were added since.
 type matches struct {
 	ids   []uint32 // ascending
-	begun bool
-	free  uint32 // dictionary.free at the last update
+	begun bool // the list was complete at the last update
+	free  uint32 // the dictionary's lowest free id at that time
 }
 
 // unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name

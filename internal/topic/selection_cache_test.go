@@ -15,7 +15,7 @@ func TestSelectionDropsItsCache(t *testing.T) {
 	first, _ := table.Intern([]byte("a/first"))
 	s := NewSelection(table, f)
 	s.markAll(quickSearch)
-	if s.complete <= first {
+	if s.completeBelow <= first {
 		t.Fatal("the search has failed")
 	}
 

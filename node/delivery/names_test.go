@@ -33,7 +33,15 @@ func newTopicTables(table *topic.Table, filter string, slot *api.Slot) *topicTab
 	}
 }
 
-// read catches up to a seq, in a stream in which all topics take turns.
+// read catches up to a seq. It makes the frames that a node would send, and verifies them as a client does.
+//
+// The stream isn't stored anywhere, because its topics take turns: with n topics, the message with seq s has the topic
+// ID (s-1) % n. So the previous message of its topic has the seq s-n, and the first n messages have none (prev 0). With
+// 3 topics, for example:
+//
+//	seq    1  2  3  4  5  6  7
+//	topic  0  1  2  0  1  2  0
+//	prev   0  0  0  1  2  3  4
 func (x *topicTables) read(t *testing.T, to uint64) {
 	view := x.selection.View()
 	topics := uint64(view.Len())
@@ -45,12 +53,13 @@ func (x *topicTables) read(t *testing.T, to uint64) {
 		}
 
 		for records = records[:0]; seq < to && len(records) < MinBatchBytes; {
-			id := uint32(seq % topics)
 			seq++
+			id := uint32((seq - 1) % topics)
+			prev := seq - min(seq, topics)
 			if !x.selection.Match(id) {
 				continue
 			}
-			record.Stamp(id, seq, seq-min(seq, topics), 0)
+			record.Stamp(id, seq, prev, 0)
 			records = message.AppendPadded(records, record)
 			if x.named.add(id, record.Prev()) {
 				f.AddTopic(id, view.Name(id))
@@ -70,11 +79,12 @@ func (x *topicTables) bytes() int64 {
 	return x.selection.Bytes() + x.named.Bytes() + x.verifier.Bytes()
 }
 
-// orders returns a table in which 10 shops take turns.
+// orders returns a table of n topics, in which 10 shops take turns. The topic with the ID i is order i of shop i % 10:
+// s/0/0, s/1/1, and so on up to s/9/9, and then s/0/10.
 func orders(n uint64) *topic.Table {
 	table, name := topic.NewTable(), []byte("s/0/")
 	for i := range n {
-		name[2] = '0' + byte(i%10)
+		name[2] = '0' + byte(i%10) // the shop
 		name = strconv.AppendUint(name[:4], i, 10)
 		table.Intern(name)
 	}
@@ -90,8 +100,10 @@ func liveHeap() int64 {
 
 var manyTopics = flag.Uint64("topics", 600_000, "number of topics for TestMemoryAmongManyTopics; try 5000000")
 
+// A reader's memory doesn't grow with the number of topics that it passes. Each message here has a new topic, so a seq
+// is also the number of topics so far. The peak among many topics may be at most twice the peak among few.
 func TestMemoryAmongManyTopics(t *testing.T) {
-	const few, step = 100_000, 1000
+	const few, step = 100_000, 1000 // the memory is measured after each step
 	many := *manyTopics
 	table := orders(many)
 	table.Sort(t.Context())
@@ -100,7 +112,7 @@ func TestMemoryAmongManyTopics(t *testing.T) {
 	readers := []struct {
 		name string
 		*topicTables
-		most int64
+		most int64 // bytes
 	}{
 		{"all shops", newTopicTables(table, "s/**", nil), 512 << 10},
 		{"one shop", newTopicTables(table, "s/7/**", nil), 512 << 10},
@@ -128,6 +140,7 @@ func TestMemoryAmongManyTopics(t *testing.T) {
 	}
 	runtime.KeepAlive(readers)
 
+	// The newest topic has the last ID, and its only message has the last seq.
 	newest := table.Name(uint32(many - 1))
 	one := newTopicTables(table, newest, nil)
 	one.verifier = verify.New(one.selection.Filters(), many-1, many)
@@ -143,6 +156,9 @@ func TestReturningTopicsAreKept(t *testing.T) {
 	const topics = 5 * defaultNameLimit
 	x := newTopicTables(orders(topics), "**", nil)
 	x.read(t, 10*topics)
+
+	// Each topic has had 10 messages. The node names it in the first round, and again in the second, when it notices
+	// that topics return and stops dropping them. Noticing that may cost one more reset, of defaultNameLimit names.
 	if x.names > 2*topics+defaultNameLimit {
 		t.Errorf("%d names were sent for %d topics", x.names, topics)
 	}
@@ -158,8 +174,8 @@ func TestReadAcrossResets(t *testing.T) {
 	for i := range names {
 		names[i] = "s/orders/" + strconv.Itoa(i)
 	}
-	r.Publish("", names...)
-	r.Publish("", names...)
+	r.Publish("", names...) // these get the seqs from 1, in this order
+	r.Publish("", names...) // and so seq s has the topic names[(s-1) % len(names)]
 
 	for _, backward := range []bool{false, true} {
 		count := 0

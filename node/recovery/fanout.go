@@ -11,15 +11,26 @@ import (
 	"chorale/segments"
 )
 
-// This file does the reading for a shared scan, in which the slots of a group catch up together. Each slot's cursor has
-// a sharedReader with a bounded queue. A fan-out reads the stream once, and deals each record into the queue of its
-// slot. A full queue stops the fan-out, which is the backpressure.
+// This file does the reading for a shared scan, in which the slots of a consumer group catch up together. A slot is a
+// share of the group's topics, and has its own cursor. A fan-out reads the stream once for many slots, and copies each
+// record into the bounded queue of its slot:
 //
-// A fan-out has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function
+//	                                  ┌─► queue of slot 0 ─► cursor ─► client
+//	files or tip ─► fan-out's buffer ─┼─► queue of slot 1 ─► cursor ─► client
+//	                                  └─► queue of slot 2 ─► cursor ─► client
+//
+// A cursor's place in the scan is a sharedReader. Its queue has all records of the slot up to the seq "through". A
+// fan-out serves the readers whose queues end at its own position.
+//
+// A fan-out has no goroutine. A cursor whose queue is empty reads for all, until one of the queues is full. That is the
+// backpressure. If a read fails, each cursor that needed it repeats the read alone, and gets the error itself.
+//
+// For example, three slots are at seq 100, and the cursor of slot 0 reads the records up to 900 into the buffer. Record
+// 501 belongs to slot 2, whose queue is full because its client is slow. So the fan-out stops, and all three queues are
+// complete up to 500. The rest stays in the buffer, until the next cursor with an empty queue finds room for it.
+//
+// sharedscan.go decides how long the others wait for slot 2, before they go on with a second fan-out. Unless a function
 // says otherwise, its caller holds sharedScan.mu.
-//
-// A reader's queue has all records of its slot up to the seq "through". A reader is away while its client takes the
-// messages. If it has failed, its cursor repeats the read alone, and gets the error itself.
 
 const (
 	// A fan-out reads fanOutBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
@@ -36,15 +47,15 @@ const (
 // slotPages limits sharedScan.slotOf.
 var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 
-// fanOut reads several slots at once, and deals the records to the readers whose positions it passes.
+// fanOut reads several slots at once, and distributes the records to the readers whose positions it passes.
 type fanOut struct {
 	slots  topic.SlotSet
-	pos    uint64  // the last seq that was dealt
+	pos    uint64  // the last seq that was distributed
 	bytes  int64   // its memory after the last read
-	driver *Cursor // if not nil, only its goroutine may use the fields below
+	readBy *Cursor // the cursor that is reading, or nil; only its goroutine may use the fields below
 
 	cursor       *Cursor
-	paid         int64  // the part of cursor.examined that readers have counted
+	counted      int64  // the part of cursor.examined that already counts toward a reader's quota
 	buffer, rest []byte // rest has the records between pos and the position of the cursor
 }
 
@@ -53,38 +64,39 @@ func (f *fanOut) serves(r *sharedReader) bool {
 	return f.pos == r.through && f.slots.Has(r.number) && !r.failed
 }
 
-// openFanOut adds a fan-out for a reader, and for those that keep pace with it. So a slot that is held up reads alone.
+// openFanOut adds a fan-out at the position of a reader, for it and for those that keep pace with it. So a slot
+// whose client is much slower reads alone.
 func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
 	f := &fanOut{pos: last.through}
-	v := last.sharedScan
-	for _, o := range v.readers {
+	s := last.sharedScan
+	for _, o := range s.readers {
 		if o.waitsFor(last, now) {
 			f.slots.Add(o.number)
 		}
 	}
-	if f.slots.Len() > v.slots/2 { // the others cost little, and may still arrive
-		for number := range v.slots {
+	if f.slots.Len() > s.slots/2 { // the other slots cost little, and their cursors may still join
+		for number := range s.slots {
 			f.slots.Add(number)
 		}
 	}
 
 	source := c.source
 	source.Owner = segments.Owner{Tenant: source.Owner.Tenant, Yield: func() error {
-		_ = f.driver.source.yield() // the other readers still need what the driver reads
+		_ = f.readBy.source.yield() // the other readers need this read, even if that cursor has been canceled
 		return nil
 	}}
 
-	filters := c.filters.InSlot(f.slots.Union(v.slots, v.keyLevels))
+	filters := c.filters.InSlot(f.slots.Union(s.slots, s.keyLevels))
 	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos}
-	f.cursor.EndAt(v.nextFanOut(f.pos)) // that fan-out will probably replace it
-	v.fanOuts = append(v.fanOuts, f)
+	f.cursor.EndAt(s.nextFanOut(f.pos)) // that fan-out will probably replace it
+	s.fanOuts = append(s.fanOuts, f)
 	return f
 }
 
 // nextFanOut returns the lowest position of a fan-out after pos, or math.MaxUint64.
-func (v *sharedScan) nextFanOut(pos uint64) uint64 {
+func (s *sharedScan) nextFanOut(pos uint64) uint64 {
 	next := uint64(math.MaxUint64)
-	for _, f := range v.fanOuts {
+	for _, f := range s.fanOuts {
 		if f.pos > pos {
 			next = min(next, f.pos)
 		}
@@ -92,40 +104,43 @@ func (v *sharedScan) nextFanOut(pos uint64) uint64 {
 	return next
 }
 
-// closeUnusedFanOuts closes the fan-outs that no reader needs, and counts the others. The caller doesn't hold the lock.
-func (v *sharedScan) closeUnusedFanOuts(payer *Cursor) {
+// closeUnusedFanOuts closes the fan-outs that no reader needs, and accounts for the memory of the others. The caller
+// doesn't hold the lock.
+func (s *sharedScan) closeUnusedFanOuts(caller *Cursor) {
 	var unused []*fanOut
-	v.mu.Lock()
-	for i := len(v.fanOuts) - 1; i >= 0; i-- {
-		f := v.fanOuts[i]
+	s.mu.Lock()
+	for i := len(s.fanOuts) - 1; i >= 0; i-- {
+		f := s.fanOuts[i]
 		replaces := func(o *fanOut) bool { return o != f && o.pos == f.pos && o.slots.Covers(f.slots) }
-		if f.driver == nil && (!slices.ContainsFunc(v.readers, f.serves) || slices.ContainsFunc(v.fanOuts, replaces)) {
+		needed := slices.ContainsFunc(s.readers, f.serves) && !slices.ContainsFunc(s.fanOuts, replaces)
+		if f.readBy == nil && !needed {
 			unused = append(unused, f)
-			v.fanOuts = slices.Delete(v.fanOuts, i, i+1)
+			s.fanOuts = slices.Delete(s.fanOuts, i, i+1)
 		}
 	}
-	v.count()
-	v.mu.Unlock()
+	s.count()
+	s.mu.Unlock()
 
 	for _, f := range unused {
-		payer.payFor(f)
+		caller.countExamined(f)
 		f.cursor.Close()
 	}
 }
 
-// payFor counts what a fan-out has examined, unless another cursor has counted it. A removed fan-out needs no lock.
-func (c *Cursor) payFor(f *fanOut) {
-	c.examined += f.cursor.examined - f.paid
-	f.paid = f.cursor.examined
+// countExamined adds the bytes that a fan-out has examined to those of this cursor, for read quotas. Each byte counts
+// for only one cursor. A removed fan-out needs no lock.
+func (c *Cursor) countExamined(f *fanOut) {
+	c.examined += f.cursor.examined - f.counted
+	f.counted = f.cursor.examined
 }
 
-// drive reserves a fan-out, and releases the shared scan's lock while it calls use.
-func (c *Cursor) drive(f *fanOut, use func() error) error {
-	f.driver = c
+// readUnlocked reserves a fan-out for this cursor, and releases the shared scan's lock while it calls use.
+func (c *Cursor) readUnlocked(f *fanOut, use func() error) error {
+	f.readBy = c
 	c.sharedReader.mu.Unlock()
 	defer func() {
 		c.sharedReader.mu.Lock()
-		f.driver = nil
+		f.readBy = nil
 		f.bytes = int64(cap(f.buffer)) + f.cursor.Bytes()
 	}()
 	return use()
@@ -133,33 +148,35 @@ func (c *Cursor) drive(f *fanOut, use func() error) error {
 
 // fill reads from a fan-out until a queue is full, or the fan-out has to stop.
 func (c *Cursor) fill(f *fanOut) {
-	v := c.sharedReader.sharedScan
+	s := c.sharedReader.sharedScan
 	from := f.pos
 	before := f.cursor.examined
-	deadline := v.now().Add(fillTime)
+	deadline := s.now().Add(fillTime)
 
 	var err error
 	for more := true; more && err == nil && f.cursor.examined-before < fillBytes; {
 		if f.pos == f.cursor.pos {
-			err = c.drive(f, f.read)
+			err = c.readUnlocked(f, f.read)
 		}
-		more = f.pos < f.cursor.pos && v.deal(f, c.sharedReader) && f.pos < c.source.Tip.Head() && v.now().Before(deadline)
+		distributedAll := f.pos < f.cursor.pos && s.distribute(f, c.sharedReader)
+		more = distributedAll && f.pos < c.source.Tip.Head() && s.now().Before(deadline)
 	}
 
 	if f.pos > from || err != nil { // otherwise a read quota could pause the readers until a half-loaded window is lost
-		c.payFor(f)
+		c.countExamined(f)
 	}
 
-	for _, o := range v.readers {
+	// Wake the cursors that have something to do now, and one more that can continue the reading.
+	for _, o := range s.readers {
 		o.failed = o.failed || (err != nil && f.serves(o))
-		if o.asleep && (len(o.queue) > 0 || o.failed || o.full) {
+		if o.waitsForWake && (len(o.queue) > 0 || o.failed || o.full) {
 			o.wake.Notify()
 		}
 	}
-	v.wakeNext(f.pos)
+	s.wakeNext(f.pos)
 }
 
-// read refills the buffer. Only the driver calls it, without the lock.
+// read refills the buffer. Only the cursor in f.readBy calls it, without the lock.
 func (f *fanOut) read() (err error) {
 	if cap(f.buffer) > 2*fanOutBytes && len(f.buffer) <= fanOutBytes { // the large records have ended
 		f.buffer = nil
@@ -169,28 +186,28 @@ func (f *fanOut) read() (err error) {
 	return err
 }
 
-// deal moves what a fan-out has read into the queues. It returns false if it stops at a full queue, or at another
-// fan-out. Fan-outs stop where they meet, so that one can replace the other.
-func (v *sharedScan) deal(f *fanOut, reader *sharedReader) (more bool) {
-	stop := v.nextFanOut(f.pos)
+// distribute moves what a fan-out has read into the queues. It returns false if it stops at a full queue, or at another
+// fan-out. Fan-outs stop where they meet, so that one can replace the other. reader belongs to the calling cursor.
+func (s *sharedScan) distribute(f *fanOut, reader *sharedReader) (more bool) {
+	stop := s.nextFanOut(f.pos)
 	to := min(stop, f.cursor.pos)
 
-	takers := make([]*sharedReader, 0, topic.MaxSlots)
-	// A slot can have several readers. These are linked lists of indexes in takers, plus one.
+	receivers := make([]*sharedReader, 0, topic.MaxSlots)
+	// A slot can have several readers. These are linked lists of indexes in receivers, plus one.
 	var first [topic.MaxSlots + 1]int
 	next := make([]int, 0, topic.MaxSlots)
-	for _, o := range v.readers {
+	for _, o := range s.readers {
 		if f.pos <= o.through && o.through < to && f.slots.Has(o.number) && !o.full {
-			takers = append(takers, o)
+			receivers = append(receivers, o)
 			next = append(next, first[o.number])
-			first[o.number] = len(takers)
+			first[o.number] = len(receivers)
 		}
 	}
 
 	for len(f.rest) > 0 && message.Record(f.rest).Seq() <= to {
 		record := message.Record(f.rest[:message.Stride(message.Record(f.rest).Size())])
-		for i := first[v.slot(record)]; i > 0; i = next[i-1] {
-			if !takers[i-1].add(record, takers[i-1] == reader) {
+		for i := first[s.slot(record)]; i > 0; i = next[i-1] {
+			if !receivers[i-1].add(record, receivers[i-1] == reader) {
 				to, stop = record.Seq()-1, record.Seq()-1
 			}
 		}
@@ -199,23 +216,23 @@ func (v *sharedScan) deal(f *fanOut, reader *sharedReader) (more bool) {
 		}
 	}
 
-	for _, o := range takers {
+	for _, o := range receivers {
 		o.through = max(o.through, to)
 	}
 	f.pos = to
-	return to < stop && len(takers) > 0
+	return to < stop && len(receivers) > 0
 }
 
 // add queues a padded record, unless the reader has passed it. It returns false if there is no room. A record that is
-// larger than the queue only goes to a cursor that is waiting for it.
+// larger than the queue only goes to a cursor that is waiting for it, not to one whose client is still busy.
 func (r *sharedReader) add(record message.Record, reads bool) bool {
 	if record.Seq() <= r.through {
 		return true
 	}
 
 	if len(r.queue)+len(record) > r.capacity {
-		waitsForRecord := len(r.queue) == 0 && r.awaySince.IsZero()
-		tooManyLarge := !reads && r.largeBytes >= maxLargeBytes // this limit never stops the driver
+		waitsForRecord := len(r.queue) == 0 && r.awaySince.IsZero() // it is "away" between two calls of Next
+		tooManyLarge := !reads && r.largeBytes >= maxLargeBytes     // this limit never stops the cursor that is reading
 		if !waitsForRecord || tooManyLarge {
 			r.full = true
 			return false
@@ -232,25 +249,25 @@ func (r *sharedReader) add(record message.Record, reads bool) bool {
 
 // slot returns the number of a record's slot. It is topic.MaxSlots if the topic is forgotten, or if the view has ended.
 // In the second case, Cursor.next reads again.
-func (v *sharedScan) slot(r message.Record) int {
-	if r.Seq() > v.view.End() {
+func (s *sharedScan) slot(r message.Record) int {
+	if r.Seq() > s.view.End() {
 		return topic.MaxSlots
 	}
 
 	number := r.Topic() / slotPage
-	page := v.slotOf.Get(number)
+	page := s.slotOf.Get(number)
 	if page == nil {
-		v.slotOf.Add(number, new([slotPage]uint16), slotPages)
-		page = v.slotOf.Get(number)
+		s.slotOf.Add(number, new([slotPage]uint16), slotPages)
+		page = s.slotOf.Get(number)
 	}
 
 	known := &(*page)[r.Topic()%slotPage]
 	if *known == 0 {
-		name := v.view.Name(r.Topic())
+		name := s.view.Name(r.Topic())
 		if name == "" {
 			return topic.MaxSlots
 		}
-		*known = uint16(topic.SlotOf(name, v.slots, v.keyLevels) + 1)
+		*known = uint16(topic.SlotOf(name, s.slots, s.keyLevels) + 1)
 	}
 	return int(*known - 1)
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // This file lets the slots of a group catch up together. Their topics are mixed in the same blocks, so 64 slots that
-// read alone would decode each block 64 times. In a shared scan, a fan-out reads once, and deals the records into one
-// bounded queue per slot. This file decides who reads and who waits; fanout.go reads.
+// read alone would decode each block 64 times. In a shared scan, a fan-out reads once, and distributes the records to
+// one bounded queue per slot. This file decides who reads and who waits; fanout.go reads.
 //
 //   - A cursor with an empty queue reads for the rearmost slot that it waits for. So slots with different positions
 //     meet, and their fan-outs merge.
@@ -111,8 +111,8 @@ type sharedReader struct {
 	full     bool // the next record didn't fit
 	failed   bool // the read after "through" has failed, so the cursor must repeat it alone
 
-	wake   wait.Signal
-	asleep bool
+	wake         wait.Signal
+	waitsForWake bool
 
 	// awaySince is zero while the cursor reads or waits. busy adds up its long absences, and pause is the longest.
 	awaySince   time.Time
@@ -143,7 +143,7 @@ func (c *Cursor) joinSharedScan() {
 	slot := c.filters.Slot()
 	filters := strings.Join(c.filters.Canonical(), "\x00")
 	key := sharedScanKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
-	v, users := c.sharedScans.use(key, 1)
+	s, users := c.sharedScans.use(key, 1)
 	err := c.sharing.Memory.ChargeMemory(int64(c.sharing.AheadBytes))
 	if err != nil || users > maxSharedReaders {
 		c.sharedScans.use(key, -1)
@@ -155,19 +155,19 @@ func (c *Cursor) joinSharedScan() {
 	c.leaveHistory()
 	c.tip = nil
 
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.arrived = v.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.arrived = s.now()
 	c.sharedReader = &sharedReader{
-		sharedScan: v, number: slot.Number, through: c.pos, capacity: c.sharing.AheadBytes, wake: wait.NewSignal(),
-		advanced: v.arrived, memory: c.sharing.Memory,
+		sharedScan: s, number: slot.Number, through: c.pos, capacity: c.sharing.AheadBytes, wake: wait.NewSignal(),
+		advanced: s.arrived, memory: c.sharing.Memory,
 	}
-	for _, o := range v.readers { // until it knows better, it expects to be as slow as the fastest one
-		if o == v.readers[0] || o.busy < c.sharedReader.busy {
+	for _, o := range s.readers { // until it knows better, it expects to be as slow as the fastest one
+		if o == s.readers[0] || o.busy < c.sharedReader.busy {
 			c.sharedReader.busy, c.sharedReader.pause = o.busy, o.pause
 		}
 	}
-	v.readers = append(v.readers, c.sharedReader)
+	s.readers = append(s.readers, c.sharedReader)
 }
 
 // use adds 1 or -1 to the users of a shared scan, and returns it.
@@ -177,17 +177,17 @@ func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int)
 	if all.byKey == nil {
 		all.byKey = map[sharedScanKey]*sharedScan{}
 	}
-	v := all.byKey[key]
-	if v == nil {
-		v = &sharedScan{sharedScanKey: key, now: all.Now, halved: all.Now()}
-		all.byKey[key] = v
+	s := all.byKey[key]
+	if s == nil {
+		s = &sharedScan{sharedScanKey: key, now: all.Now, halved: all.Now()}
+		all.byKey[key] = s
 	}
 
-	v.users += n
-	if v.users == 0 {
+	s.users += n
+	if s.users == 0 {
 		delete(all.byKey, key)
 	}
-	return v, v.users
+	return s, s.users
 }
 
 func (c *Cursor) leaveSharedScan() {
@@ -209,17 +209,17 @@ func (c *Cursor) leaveSharedScan() {
 }
 
 // count lets the oldest reader pay for the fan-outs and the large records.
-func (v *sharedScan) count() {
-	if len(v.readers) == 0 {
+func (s *sharedScan) count() {
+	if len(s.readers) == 0 {
 		return
 	}
 
-	bytes := int64(v.largeBytes+v.slotOf.Len()*2*slotPage) + v.slotOf.Bytes()
-	for _, f := range v.fanOuts {
+	bytes := int64(s.largeBytes+s.slotOf.Len()*2*slotPage) + s.slotOf.Bytes()
+	for _, f := range s.fanOuts {
 		bytes += f.bytes
 	}
 
-	r := v.readers[0]
+	r := s.readers[0]
 	if more := bytes - r.pays; more > 0 {
 		_ = r.memory.ChargeMemory(more) // if its connection is closed, the reader leaves
 	} else if more < 0 {
@@ -383,10 +383,10 @@ func (c *Cursor) chooseFanOut() *fanOut {
 	}
 	i := slices.IndexFunc(r.fanOuts, func(f *fanOut) bool { return f.serves(last) })
 	switch {
-	case i >= 0 && r.fanOuts[i].driver == nil:
+	case i >= 0 && r.fanOuts[i].readBy == nil:
 		return r.fanOuts[i]
 	case i >= 0, len(r.readers) < r.slots && now.Sub(r.arrived) < gather && waited < 2*patience:
-		return nil // another cursor drives the fan-out, or more slots may be about to arrive
+		return nil // another cursor is reading the fan-out, or more slots may be about to arrive
 	}
 	return c.openFanOut(last, now)
 }
@@ -401,7 +401,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 
 	for pause := gatherWait; !c.served() && r.through == c.pos; pause = min(2*pause, patience/2) {
 		if f := c.chooseFanOut(); f != nil {
-			return c.drive(f, func() error { return f.cursor.AwaitReady(ctx) })
+			return c.readUnlocked(f, func() error { return f.cursor.AwaitReady(ctx) })
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -411,7 +411,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		behind := func(o *sharedReader) bool { return o.through < r.through && r.waitsFor(o, since) }
 		ahead := slices.ContainsFunc(r.readers, behind)
 
-		r.asleep = true
+		r.waitsForWake = true
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
@@ -420,7 +420,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		}
 
 		r.mu.Lock()
-		r.asleep = false
+		r.waitsForWake = false
 		r.full = r.full && len(r.queue) > 0
 		if ahead {
 			r.waitCredit = min(r.waitCredit+r.now().Sub(since), catchUpWait)
@@ -430,10 +430,10 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 }
 
 // wakeNext wakes one reader to read after a seq. Waking all would cost the square of their number.
-func (v *sharedScan) wakeNext(seq uint64) {
+func (s *sharedScan) wakeNext(seq uint64) {
 	var next *sharedReader
-	for _, o := range v.readers {
-		if o.asleep && o.through >= seq && (next == nil || o.through < next.through) {
+	for _, o := range s.readers {
+		if o.waitsForWake && o.through >= seq && (next == nil || o.through < next.through) {
 			next = o
 		}
 	}

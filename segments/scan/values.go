@@ -8,9 +8,28 @@ import (
 	"chorale/segments/format"
 )
 
-// The replicated state knows only each topic's newest seq. A read of the values at an earlier seq must find them in the
-// files. segments.ValueSearch goes through the ranges from new to old, so the first result for a topic is its value.
-// This file searches one data file.
+// This file answers a point-in-time query in one data file: which message of each topic was the last at a given seq?
+// That message is the topic's value at that seq. The replicated state knows only each topic's newest seq, so earlier
+// values must come from the files. segments.ValueSearch visits them from new to old, and takes a topic's first result.
+//
+// The search uses these pieces of a data file:
+//
+//	block        some messages; their heads, with the topic, the seq and prev, can be read without their bodies
+//	topic index  for each topic: its first and last seq in the file, and the numbers of its blocks, oldest first
+//	block index  for each block: its place in the file, and its lowest and highest seq
+//	page         a piece of an index, which is read as a whole
+//	directory    the list of all pages, which is in memory; it has the lowest and highest seq of each page of blocks
+//
+// For example, a search at seq 500 finds these topics in the topic index:
+//
+//	topic  first  last  result
+//	a      600    900   none: an older file may have it
+//	b      100    400   400, from the index alone
+//	c      100    900   it takes one block to tell
+//
+// If the blocks of c begin at the seqs 100, 450 and 700, the search reads the heads in the second one. If c has the
+// messages 460, 490 and 520 there, the result is 490. A block can have several topics, so c may also have only 520 in
+// it. The result then is the prev of that message, which is the seq of the topic's previous one.
 
 // Values is the state of a search for the last message of some topics at or before a seq.
 type Values struct {
@@ -38,12 +57,10 @@ func (v *Values) Add(seqs map[uint32]uint64) {
 }
 
 // FindValues searches one file of the range r. The sought topics must have no messages between the end of the range and
-// v.At. FindValues begins at a page of the topic index, and stops after about limit bytes. It returns the argument for
-// v.Add, and the page at which to continue, or 0 if the file is done. It doesn't change v. The errors are those of
-// Open.
+// v.At. It reads at most one block per topic, and decompresses nothing.
 //
-// The index has each topic's last seq in the file. If that is after v.At, FindValues reads the heads of the records in
-// one block of the topic. It decompresses nothing.
+// A call begins at a page of the topic index, and stops after about limit bytes. It returns the argument for v.Add, and
+// the page at which to continue, or 0 if the file is done. It doesn't change v. The errors are those of Open.
 func (s *Scanner) FindValues(
 	q *Query, r Range, f *files.File, page int, v *Values, limit int64,
 ) (found map[uint32]uint64, nextPage int, err error) {
@@ -57,6 +74,8 @@ func (s *Scanner) FindValues(
 		scan: c, part: c.parts[0], values: v,
 		found: map[uint32]uint64{}, chosen: map[*format.Block]bool{},
 	}
+
+	// The directory says which pages of the topic index can have a matching topic. Earlier calls have read the first ones.
 	pages := x.part.dir.Search(q.filters)
 	pages = pages[sort.SearchInts(pages, page):]
 
@@ -80,17 +99,19 @@ func (s *Scanner) FindValues(
 
 // valueSearch is the state of one call of FindValues.
 type valueSearch struct {
-	scan   *Scan
-	part   *part
+	scan   *Scan // reads the indexes, and keeps the file from being deleted
+	part   *part // the file, with its directory
 	values *Values
-	found  map[uint32]uint64      // the highest seq so far, for each sought topic of the file
-	chosen map[*format.Block]bool // the blocks in toRead
-	toRead []extent
+	found  map[uint32]uint64 // the highest seq so far, for each sought topic of the file
 
-	numbers []uint32 // a buffer
+	// The blocks are read together at the end, in the order of the file. One block can serve many topics.
+	toRead []extent               // an extent is a block with its file
+	chosen map[*format.Block]bool // the same blocks, as a set
+
+	numbers []uint32 // a buffer for the numbers of one topic's blocks
 }
 
-// visit takes a topic's seq from the index, or chooses the block that reveals it.
+// visit handles an entry of the topic index. It takes the topic's seq from there, or chooses the block that has it.
 func (x *valueSearch) visit(t *format.Topic) error {
 	at := x.values.At
 	if t.First > at || !x.values.Seeks(t.ID) {
@@ -114,12 +135,12 @@ func (x *valueSearch) visit(t *format.Topic) error {
 	return nil
 }
 
-// lastBlockFrom returns the last block of a topic that begins at or before a seq, which is relative to the range. The
-// topic's first message must not be after that seq.
+// lastBlockFrom returns the last block of a topic that begins at or before a seq, by a binary search. Like all
+// seqs in the block index, that seq counts from the start of the range. The topic's first message must not be after it.
 func (x *valueSearch) lastBlockFrom(t *format.Topic, seq uint32) (last *format.Block, err error) {
 	x.numbers = slices.AppendSeq(x.numbers[:0], t.Blocks())
 	beginsLater := func(i int) bool {
-		// The directory decides most steps of the search, without a page of the block index.
+		// If a whole page of blocks is before or after the seq, the search needn't read that page.
 		if page := x.part.dir.BlockPages[x.numbers[i]/format.PageBlocks]; page.First > seq || page.Last <= seq {
 			return page.First > seq
 		}
@@ -150,11 +171,11 @@ func (x *valueSearch) readHeads() error {
 		return err
 	}
 	slices.SortFunc(x.toRead, inFileOrder)
-	parts := make([]format.Part, len(x.toRead))
+	byteRanges := make([]format.Part, len(x.toRead))
 	for i, e := range x.toRead {
-		parts[i] = e.Part()
+		byteRanges[i] = e.Part()
 	}
-	c.prefetch(x.part, parts)
+	c.prefetch(x.part, byteRanges)
 
 	note := func(id uint32, seq, prev uint64, _ int64) {
 		if seq > at {
@@ -164,7 +185,7 @@ func (x *valueSearch) readHeads() error {
 			x.found[id] = seq
 		}
 	}
-	return c.reportDamage(f, f.EachPart(x.part.handle, parts, func(i int, stored []byte) error {
+	return c.reportDamage(f, f.EachPart(x.part.handle, byteRanges, func(i int, stored []byte) error {
 		if err := c.q.yield(); err != nil {
 			return err
 		}
