@@ -38,6 +38,7 @@ type frameReader struct {
 	names     map[uint32]string
 	mostNames int // the largest size that names has had
 	batches   int
+	resets    int // how often names were dropped
 }
 
 // next returns the events of the next frame, or nil at the end.
@@ -73,6 +74,9 @@ func (r *frameReader) messages(body []byte) (events []seenEvent) {
 		appeared = rest.Next(count)
 	}
 
+	if flags&1 != 0 && len(r.names) > 0 {
+		r.resets++
+	}
 	if flags&1 != 0 || r.names == nil {
 		r.names = map[uint32]string{}
 	}
@@ -192,6 +196,27 @@ func TestFramesBoundTheTopicNames(t *testing.T) {
 		}
 		if r.mostNames > topics/2 {
 			t.Errorf("%s: the client had to keep %d names", query, r.mostNames)
+		}
+	}
+}
+
+// The client drops its names at a reset, so the node must name a topic again when it returns.
+func TestFramesNameReturningTopics(t *testing.T) {
+	const topics, rounds = 5000, 2
+	s := newSite(t, newNode(t), false)
+	for range rounds {
+		s.publishNumbered("a", topics)
+	}
+
+	for _, query := range []string{"until=tip", "backward=true"} {
+		events, r := s.readFrames("GET /v1/messages?filter=a/**&" + query)
+		messages := slices.DeleteFunc(events, func(e seenEvent) bool { return e.Event != "message" })
+		must.Equal(t, len(messages), rounds*topics)
+		for _, m := range messages {
+			must.Equal(t, m.Topic, "a/"+m.Payload)
+		}
+		if r.resets == 0 {
+			t.Errorf("%s: the node has never dropped names, so the test needs more topics", query)
 		}
 	}
 }
