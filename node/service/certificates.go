@@ -277,7 +277,8 @@ func (s *Caller) listCertificates(
 
 	set := s.knownCertificates()
 	out := new(api.ListCertificatesResponse)
-	q = &api.ListCertificatesRequest{Search: q.Search, Limit: limit}
+	q = knownFields(q)
+	q.Limit = limit
 	askOthers(ctx, s, "ListCertificates", q, func(id string, answer *api.ListCertificatesResponse, err error) {
 		if err != nil {
 			out.SilentNodes = append(out.SilentNodes, id)

@@ -41,7 +41,8 @@ func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 	nodes := map[string]*api.NodeOverview{own.NodeId: self}
 	// Ask with this node's own credentials. A node that is catching up can't check tokens, yet that is when its status
 	// matters most. This is safe, because every token may see a node's status.
-	q = &api.GetOverviewRequest{MaxAge: api.Duration(q.MaxAge.AsDuration())}
+	q = knownFields(q)
+	q.MaxAge = api.Duration(q.MaxAge.AsDuration()) // it can have unknown fields of its own
 	askOthers(ctx, s.asNode(), "GetOverview", q, func(id string, answer *api.Overview, err error) {
 		if err != nil {
 			nodes[id] = &api.NodeOverview{Error: err.Error()}
@@ -92,7 +93,8 @@ func (s *Caller) listSubscriptions(
 		sub.NodeId = string(s.replica.ID())
 	}
 
-	q = &api.ListSubscriptionsRequest{Search: q.Search, Limit: limit, Plain: q.Plain}
+	q = knownFields(q)
+	q.Limit = limit
 	askOthers(ctx, s, "ListSubscriptions", q, func(id string, answer *api.ListSubscriptionsResponse, err error) {
 		if err != nil {
 			out.SilentNodes = append(out.SilentNodes, id)

@@ -13,6 +13,7 @@ import (
 	"chorale/node/replica"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
 )
 
 // A client may call any node. This file passes a unary call on to the node that can answer it, usually the leader. A
@@ -82,9 +83,18 @@ func awaitRetry(ctx context.Context, deadline time.Time) bool {
 	return !time.Now().After(deadline) && wait.Sleep(ctx, electionPoll)
 }
 
+// knownFields returns a shallow copy of a client's request, without its unknown fields, which can have many megabytes.
+// Unlike a copy that names each field, it can't lose one that is added later.
+func knownFields[Q proto.Message](q Q) Q {
+	known := q.ProtoReflect().New()
+	for field, value := range q.ProtoReflect().Range {
+		known.Set(field, value)
+	}
+	return known.Interface().(Q)
+}
+
 // askOthers makes a call to all other nodes of Raft's configuration at once, unless the call came from one of them. It
-// passes each outcome to take, one at a time. q must not be the client's own request, whose unknown fields can have
-// many megabytes.
+// passes each outcome to take, one at a time. Pass a client's request through knownFields first.
 func askOthers[R any](ctx context.Context, s *Caller, call string, q any, take func(id string, answer *R, err error)) {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()

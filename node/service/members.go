@@ -46,7 +46,7 @@ func (s *Caller) initCluster(ctx context.Context, q *api.InitRequest) (*api.Init
 		return nil, newError(Refused, "CLUSTER_EXISTS", text, nil)
 	case d.First != "" && !s.forwarded:
 		out := new(api.InitResponse)
-		return out, s.forward(ctx, raft.ServerID(d.First), "Init", &api.InitRequest{Nodes: q.Nodes}, out)
+		return out, s.forward(ctx, raft.ServerID(d.First), "Init", knownFields(q), out)
 	}
 	return nil, newError(Unavailable, "NODES_NOT_READY", "no cluster was created: "+d.Why, nil)
 }

@@ -133,6 +133,7 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	answer := new(api.ReportHandledResponse)
-	q = &api.ReportHandledRequest{SubscriptionId: fmt.Sprintf("%d.%s", id, node), Seq: q.Seq} // without unknown fields
+	q = knownFields(q)
+	q.SubscriptionId = fmt.Sprintf("%d.%s", id, node)
 	return answer, s.forward(ctx, owner, "ReportHandled", q, answer)
 }

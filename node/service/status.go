@@ -7,12 +7,9 @@ import (
 
 	"chorale/api"
 	"chorale/node/admission"
-	"chorale/node/consensus"
 	"chorale/node/replica"
+	"chorale/node/service/peers"
 	"chorale/node/status"
-	"chorale/raftfsm/members"
-
-	"github.com/hashicorp/raft"
 )
 
 // getEnd tells another node how far the leader has got. That node waits until it has applied as much, and then has all
@@ -22,16 +19,7 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 		return nil, err
 	}
 
-	termReport := consensus.TermReport{
-		ID: raft.ServerID(q.CallerId), StartID: members.StartID(q.CallerStartId), Term: q.CallerTerm,
-	}
-	request := replica.EndRequest{
-		TermReport: termReport,
-		Barrier:    q.Barrier,
-		ForPurge:   q.ForPurge,
-		CloseTime:  api.Nanos(q.CloseTime),
-	}
-	end, err := s.replica.AsLeader().End(ctx, request)
+	end, err := s.replica.AsLeader().End(ctx, peers.DecodeEndRequest(q))
 	if err != nil {
 		return nil, err
 	}
@@ -45,8 +33,7 @@ func (s *core) getEnd(ctx context.Context, q *api.GetEndRequest) (*api.GetEndRes
 
 // leaderEnd calls getEnd at the leader, for a read that has begun on this node.
 func (s *core) leaderEnd(ctx context.Context) (*api.GetEndResponse, error) {
-	report := s.replica.Raft().TermReport()
-	q := &api.GetEndRequest{CallerId: string(report.ID), CallerStartId: uint64(report.StartID), CallerTerm: report.Term}
+	q := peers.EncodeEndRequest(replica.EndRequest{TermReport: s.replica.Raft().TermReport()})
 	return GetEnd.atLeader(ctx, s.asNode(), q)
 }
 

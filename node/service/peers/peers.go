@@ -295,11 +295,7 @@ func (p *Peers) LeaderEnd(
 		return 0, 0, 0, err
 	}
 
-	request := &api.GetEndRequest{
-		CallerId: string(q.TermReport.ID), CallerStartId: uint64(q.TermReport.StartID), CallerTerm: q.TermReport.Term,
-		Barrier: q.Barrier, ForPurge: q.ForPurge, CloseTime: api.Timestamp(q.CloseTime),
-	}
-	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, request)
+	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, EncodeEndRequest(q))
 	return r.GetSeq(), r.GetLastDeletion(), r.GetIndex(), err
 }
 
