@@ -58,18 +58,14 @@ func (x *takeRun) removeLeftovers(wanted nameSet) error {
 		return err
 	}
 
-	return x.removeAllBut(func(name string) bool {
-		if wanted[name] || (x.old != nil && name == x.old.State.Name) {
-			return true
-		}
-		needed, err := x.neededByOld()
-		return err != nil || needed[name]
-	})
+	return x.removeAllBut(wanted)
 }
 
-// removeAllBut removes the temporary files, and the states and data files that the callback doesn't keep. A checksum or
-// a list goes with the file that it describes.
-func (x *takeRun) removeAllBut(keep func(name string) bool) error {
+// removeAllBut removes the temporary files, and the states and data files that aren't wanted. Until the new backup is
+// complete, it also keeps all that the last complete one may need. A checksum or a list goes with the file that it
+// describes.
+func (x *takeRun) removeAllBut(wanted nameSet) error {
+	keep := func(name string) bool { return wanted[name] || (!x.complete && x.oldMayNeed(name)) }
 	removed, dataErr := removeData(x.To, dataDir, keep)
 	x.out.Removed += removed
 
@@ -81,6 +77,15 @@ func (x *takeRun) removeAllBut(keep func(name string) bool) error {
 		return temporary && (name == descriptionFile || name == unfinishedFile)
 	})
 	return errors.Join(dataErr, err)
+}
+
+// oldMayNeed reports whether a file is part of the last complete backup, or whether that is unknown.
+func (x *takeRun) oldMayNeed(name string) bool {
+	if x.old != nil && name == x.old.State.Name {
+		return true
+	}
+	needed, err := x.neededByOld()
+	return err != nil || needed[name]
 }
 
 // readNeededByOld returns the data files of the last complete backup. It returns an error if they are unknown.

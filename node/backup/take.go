@@ -102,6 +102,7 @@ type takeRun struct {
 	out        Taken
 	pinName    string          // "" without an ObjectStore
 	fenced     bool            // the cluster doesn't own its objects; see narrowPin
+	complete   bool            // the new description is durable, so the old backup is no longer needed
 	done       map[string]bool // data files that this run has kept or copied
 	// neededByOld calls readNeededByOld at most once. A run that only adds files doesn't need it.
 	neededByOld func() (nameSet, error)
@@ -446,8 +447,9 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 		return Taken{}, err
 	}
 
+	x.complete = true
 	needed[d.State.Name] = true
-	err = x.removeAllBut(needed.has)
+	err = x.removeAllBut(needed)
 	_, other := remove(x.To, ".", func(name string) bool { return name == unfinishedFile || name == newStateFile })
 	if err = errors.Join(err, other); err != nil {
 		return x.out, fmt.Errorf(

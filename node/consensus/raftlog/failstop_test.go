@@ -254,10 +254,22 @@ type failingPruner struct {
 
 func (p failingPruner) DeleteBefore(uint64) error { return p.err }
 
+func TestPurgeKeepsTheNewestSnapshot(t *testing.T) {
+	s := wrap(t, newFaulty())
+	pruner := s.Snapshots(failingPruner{err: errors.New("the snapshots are deleted")}).(Pruner)
+	for _, when := range []string{"without a snapshot", "with an older snapshot"} {
+		if err := pruner.DeleteBefore(10); !errors.Is(err, errOnlySnapshot) {
+			t.Errorf("%s: DeleteBefore returned %v", when, err)
+		}
+		must.OK(t, s.setNewest(position{index: 9, term: 1}))
+	}
+}
+
 // A purge syncs the directory of the snapshots too, and retries after any error.
 func TestFailedSyncOfPurgeIsFinal(t *testing.T) {
 	for op, final := range map[string]bool{"sync": true, "remove": false} {
 		s := wrap(t, newFaulty())
+		must.OK(t, s.setNewest(position{index: 10, term: 1}))
 		inner := failingPruner{err: &fs.PathError{Op: op, Path: snapshotsDir, Err: syscall.EIO}}
 		err := s.Snapshots(inner).(Pruner).DeleteBefore(10)
 		if hasFailed := s.Err() != nil; !errors.Is(err, syscall.EIO) || hasFailed != final {

@@ -139,6 +139,10 @@ func (s summedStore) deleteOld(id string) error {
 		return err
 	}
 
+	if !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == id }) {
+		return fmt.Errorf("%w: %s is missing", errOnlySnapshot, id)
+	}
+
 	compare := func(a, b string) int { return slices.Compare(parseName(a), parseName(b)) }
 	var older []string
 	for _, e := range entries {

@@ -24,6 +24,8 @@ type Pruner interface {
 	DeleteBefore(index uint64) error
 }
 
+var errOnlySnapshot = errors.New("the old snapshots are needed until there is a newer one")
+
 // Rotate makes the next write start a new file, and returns the index of the last entry, or 0.
 func (s *Store) Rotate() (last uint64, err error) {
 	inner, ok := s.inner.(Rotator)
@@ -33,11 +35,15 @@ func (s *Store) Rotate() (last uint64, err error) {
 	return get(s, "rotate", func() (uint64, error) { return inner.Rotate(), nil })
 }
 
-// DeleteBefore implements Pruner. A failed sync marks the Store as failed, for the same reason as in sink.Close.
+// DeleteBefore implements Pruner. It refuses to delete the newest snapshot, because the log before that is deleted. A
+// failed sync marks the Store as failed, for the same reason as in sink.Close.
 func (s *snapshots) DeleteBefore(index uint64) error {
 	inner, ok := s.SnapshotStore.(Pruner)
 	if !ok {
 		return fmt.Errorf("delete snapshots of a store of type %T: %w", s.SnapshotStore, errors.ErrUnsupported)
+	}
+	if newest := s.log.newest.Load(); newest == nil || newest.index < index {
+		return fmt.Errorf("%w: none ends at or after index %d yet", errOnlySnapshot, index)
 	}
 
 	err := inner.DeleteBefore(index)

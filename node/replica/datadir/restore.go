@@ -52,7 +52,7 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	}
 
 	if begun {
-		err = d.removeRaft("") // safe: without an identity, no node has run here
+		err = d.removeRaft("")
 	} else {
 		err = d.writeJSON(restoreFile, want)
 	}
@@ -62,8 +62,17 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	return &Restore{dir: d, node: node}, nil
 }
 
-// removeRaft deletes Raft's files, except for the snapshot with the given ID.
+// removeRaft deletes Raft's files, except for the snapshot with the given ID, which must exist. Without an ID, the
+// directory must have no identity, which proves that no node has run in it.
 func (d *Dir) removeRaft(except string) error {
+	switch {
+	case except == "" && d.has(identityFile):
+		return fmt.Errorf("the Raft log in %s was not deleted, because it belongs to a node: use an empty directory", d.path)
+	case except != "" && !d.has(filepath.Join(snapshotsDir, except)):
+		return fmt.Errorf("the Raft log in %s was not deleted, because the snapshot %s that replaces it is missing: "+
+			"run the command again", d.path, except)
+	}
+
 	names, err := listData(d.path)
 	for _, name := range names {
 		if strings.HasPrefix(name, raftDir+"/") && filepath.Base(name) != except {

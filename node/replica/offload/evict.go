@@ -91,8 +91,8 @@ func (ol *Offloader) Evict(ctx context.Context) error {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(maxTransfers)
 		for _, f := range ol.o.History.Evictable() {
-			if key := objects[f.Hash].Key; manifest.Owns(ol.o.Cluster(), key) && ctx.Err() == nil {
-				g.Go(func() error { return ol.evict(ctx, f, key) })
+			if ctx.Err() == nil {
+				g.Go(func() error { return ol.evict(ctx, f, objects[f.Hash].Key) })
 			}
 		}
 		return false, g.Wait()
@@ -100,7 +100,13 @@ func (ol *Offloader) Evict(ctx context.Context) error {
 	return nil
 }
 
+// evict deletes the local copy of a file, if its object is intact and belongs to this cluster. After a restore, the
+// former cluster can still delete its own objects.
 func (ol *Offloader) evict(ctx context.Context, f segments.FileMeta, key string) error {
+	if !manifest.Owns(ol.o.Cluster(), key) {
+		return nil
+	}
+
 	err := ol.ensure(ctx, f, key)
 	if err == nil {
 		ol.o.History.Evict(f, key)

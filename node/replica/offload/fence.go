@@ -123,13 +123,16 @@ func (ol *Offloader) Unpin(ctx context.Context, name string) error {
 	return err
 }
 
-// deleteObjects is the only way in which a node deletes objects. It fails unless the node is an owner. It spares the
-// objects that are pinned, and returns the pins that hold them.
+// deleteObjects is the only way in which a node deletes objects. It fails unless the node is an owner, and the
+// cluster needs none of the objects. It spares the objects that are pinned, and returns the pins that hold them.
 func (ol *Offloader) deleteObjects(
 	ctx context.Context, keys []string,
 ) (deleted []string, blocking []fence.Pin, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
+	}
+	if err := ol.checkUnneeded(keys); err != nil {
+		return nil, nil, err
 	}
 	if err := ol.CheckOwner(ctx); err != nil {
 		return nil, nil, err
@@ -154,6 +157,31 @@ func (ol *Offloader) deleteObjects(
 	return deleted, slices.DeleteFunc(pins, func(p fence.Pin) bool {
 		return !slices.ContainsFunc(p.Keys, func(key string) bool { return spared[key] })
 	}), nil
+}
+
+// checkUnneeded returns an error unless each key belongs to this cluster, and is an orphan or has been retired for long
+// enough. A caller may have chosen the keys from an older manifest, because no edit makes such an object needed again.
+func (ol *Offloader) checkUnneeded(keys []string) error {
+	cluster, bucket := ol.o.Cluster(), ol.o.History.Manifest().Bucket
+	needed := make(map[string]int64, len(keys)) // Orphans takes sizes, but doesn't use them
+	for _, key := range keys {
+		needed[key] = 0
+	}
+
+	for _, key := range bucket.Orphans(cluster, needed) {
+		delete(needed, key)
+	}
+	for _, r := range bucket.Retired {
+		if _, asked := needed[r.Key]; asked && manifest.Owns(cluster, r.Key) && ol.isDue(r) {
+			delete(needed, r.Key)
+		}
+	}
+
+	if len(needed) > 0 {
+		return fmt.Errorf("no object was deleted, because %s may still be needed: report this bug if it persists",
+			slices.Min(slices.Collect(maps.Keys(needed))))
+	}
+	return nil
 }
 
 // keepOwner runs on the leader until ctx ends. It keeps the sites of the members in the owner's record.

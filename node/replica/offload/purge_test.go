@@ -48,3 +48,41 @@ func TestPurgeOfAFaultyStore(t *testing.T) {
 		})
 	}
 }
+
+// TestNeededObjectsAreNeverDeleted passes deleteObjects an orphan together with a key that no caller should pass.
+func TestNeededObjectsAreNeverDeleted(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		bucket := objects.Dir{FS: disk.NewMem(2)}
+		client := cold.Uncached(bucket)
+		defer client.Close()
+		ol := w.offloader(client)
+		ol.o.DeleteAfter = time.Hour
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		ol.Upload(ctx, func(m segments.Manifest) []segments.FileMeta { return m.Files },
+			func(_ context.Context, e any) error { return w.log.InstallObjectEdit(e.(segments.ObjectEdit)) })
+		w.install(segments.Edit{Remove: []segments.Hash{w.files[0].Hash}})
+		b := w.log.Manifest().Bucket
+		w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Version: b.Version, Uptime: 1}))
+		b = w.log.Manifest().Bucket
+
+		const orphan = cluster + "/1-2-3.seg.0"
+		for what, key := range map[string]string{
+			"in the manifest":        b.Objects[w.files[1].Hash].Key,
+			"retired a moment ago":   b.Retired[0].Key,
+			"waiting for its edit":   b.Key(cluster, w.files[1]),
+			"of another cluster":     strings.Repeat("f", len(cluster)) + "/1-2-3.seg.0",
+			"the file of a stranger": cluster + "/notes.txt",
+		} {
+			if deleted, _, err := ol.deleteObjects(t.Context(), []string{orphan, key}); len(deleted) > 0 || err == nil {
+				t.Errorf("%s: it has deleted %v, and returned %v", what, deleted, err)
+			}
+		}
+
+		ol.o.Clock = func() (int64, int64) { return 1, 1 + int64(time.Hour) }
+		if deleted, _, err := ol.deleteObjects(t.Context(), []string{orphan, b.Retired[0].Key}); len(deleted) != 2 {
+			t.Errorf("of two unneeded objects, it has deleted %v: %v", deleted, err)
+		}
+	})
+}

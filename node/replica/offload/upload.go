@@ -185,20 +185,25 @@ func (ol *Offloader) upload(ctx context.Context, f segments.FileMeta, key string
 	return o, err
 }
 
+// isDue reports whether an object has been retired for as long as readers and backups may need it.
+func (ol *Offloader) isDue(r manifest.Retired) bool {
+	_, uptime := ol.o.Clock()
+	return r.Since != 0 && uptime-r.Since >= int64(ol.o.DeleteAfter)
+}
+
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 // It skips the keys in pinned, and adds those that it finds pinned.
 func (ol *Offloader) deleteRetired(
 	ctx context.Context, s manifest.Bucket, pinned map[string]oldestPin,
 ) ([]string, error) {
-	_, uptime := ol.o.Clock()
 	var foreign, due []string
 	for _, r := range s.Retired {
 		switch {
 		case len(foreign)+len(due) == maxDeletions:
 		case !manifest.Owns(ol.o.Cluster(), r.Key):
 			foreign = append(foreign, r.Key)
-		case r.Since != 0 && uptime-r.Since >= int64(ol.o.DeleteAfter) && pinned[r.Key].seen.IsZero():
+		case ol.isDue(r) && pinned[r.Key].seen.IsZero():
 			due = append(due, r.Key)
 		}
 	}
