@@ -144,12 +144,15 @@ func (h *History) due() (out []*memtable) {
 }
 
 // replaying reports whether the node is still replaying its log after a restart.
-func (h *History) replaying() bool {
+func (h *History) replaying() bool { return isPending(h.o.Replayed) }
+
+// isPending reports whether a one-time signal has yet to come. A nil channel counts as closed.
+func isPending(signal <-chan struct{}) bool {
 	select {
-	case <-h.o.Replayed:
+	case <-signal:
 		return false
 	default:
-		return h.o.Replayed != nil
+		return signal != nil
 	}
 }
 

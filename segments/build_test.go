@@ -64,7 +64,7 @@ func withBuilders(t *testing.T, test func(*testing.T, *stream, *gatedDisk, <-cha
 		d := &gatedDisk{FS: disk.NewMem(1).Mount(), waiting: map[string]chan error{}, t: t}
 		s := newStream(t, d)
 		var err error
-		s.log, err = Open(Options{FS: d, Dir: "data", Topics: s.table, MaxSealed: 2, Builders: 3})
+		s.log, err = openChecked(Options{FS: d, Dir: "data", Topics: s.table, MaxSealed: 2, Builders: 3})
 		must.OK(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()

@@ -57,6 +57,7 @@ func longHistory(t testing.TB, ranges int) *History {
 	m.Bucket.Version = 1
 	client := cold.Uncached(objects.Dir{})
 	t.Cleanup(client.Close)
+	// The check of the states would visit every range.
 	h, err := Open(Options{FS: disk.OS(t.TempDir()), Dir: "data", Cold: client, Go: func(f func()) { go f() }})
 	must.OK(t, err)
 	must.OK(t, h.Restore(m, m.End()+1))

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"math/rand/v2"
+	"runtime/debug"
 	"slices"
 	"testing"
 
@@ -98,7 +100,7 @@ func (s *stream) beginReplay(t testing.TB, fsys disk.FS) {
 
 func (s *stream) open(fsys disk.FS) (*History, error) {
 	s.replayed = make(chan struct{})
-	return Open(Options{
+	return openChecked(Options{
 		FS:        fsys,
 		Dir:       "data",
 		Topics:    s.table,
@@ -106,6 +108,13 @@ func (s *stream) open(fsys disk.FS) (*History, error) {
 		Replayed:  s.replayed,
 		Warn:      func(err error) { s.warns = append(s.warns, err) },
 	})
+}
+
+// openChecked opens a history that ends the tests as soon as the states of its files contradict each other. A panic
+// would leave the history locked, so that deferred calls would hang.
+func openChecked(o Options) (*History, error) {
+	o.CheckStates = func(err error) { log.Fatalf("%v\n%s", err, debug.Stack()) }
+	return Open(o)
 }
 
 // upToDate marks the log as replayed. It may be called repeatedly.

@@ -95,9 +95,15 @@ type Options struct {
 	// on the disk. So Build deletes only evicted files, which the object store has, and skips each memtable whose file
 	// seems to exist already. nil means that there is nothing to replay.
 	Replayed <-chan struct{}
+	// MayDelete is closed when the node has applied enough of its log to know which files it needs. Until then, Evict and
+	// DeleteUnneeded delete nothing. nil means that they always may.
+	MayDelete <-chan struct{}
 
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
+	// CheckStates is nil, except in tests and in the simulation. It makes the history check the states of its files after
+	// each change, and receives the relations that are broken; see states.go. It must not call the history.
+	CheckStates func(error)
 }
 
 // History is the stream on one node. Only the goroutine that applies the log may call SetTarget, Append, Publish,

@@ -122,8 +122,13 @@ func (v *view) supersededFile(h Hash) *file {
 }
 
 // Evict deletes the local copy of a file once its readers have finished. The caller must have verified the object with
-// the given key. Evict does nothing unless the manifest says that this object holds the file.
+// the given key. Evict does nothing unless the manifest says that this object holds the file, and
+// Options.MayDelete is closed.
 func (h *History) Evict(m FileMeta, key string) {
+	if isPending(h.o.MayDelete) {
+		return
+	}
+
 	h.installing.Lock()
 	defer h.installing.Unlock()
 	h.mu.Lock()

@@ -105,6 +105,16 @@ func (s coldStream) evict(t *testing.T, m FileMeta) {
 		t.Fatal("a file was evicted before the manifest had its object")
 	}
 	must.OK(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
+
+	mayDelete := make(chan struct{})
+	s.log.o.MayDelete = mayDelete
+	s.log.Evict(m, o.Key)
+	close(mayDelete)
+	s.log.Evict(m, o.Key+"0")
+	if s.log.Files()[s.log.Manifest().Index(m)].Cold {
+		t.Fatal("a file was evicted without permission, or for another object than the manifest's")
+	}
+
 	s.log.Evict(m, o.Key)
 	_, err = s.log.BuildOne()
 	left, _ := s.disk.List("data")

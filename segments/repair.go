@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"sync"
 	"syscall"
 
 	"chorale/internal/disk"
@@ -217,27 +218,18 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 
 // DeleteUnneeded deletes the outputs of cancelled compactions. It also deletes orphans and quarantined files whose
 // range has expired or is covered by other files. The arguments are the seqs of the compaction jobs that are active or
-// still being built, whose outputs are not deleted. Call DeleteUnneeded after log replay and whenever a compaction
-// ends.
+// still being built, whose outputs are not deleted. Call DeleteUnneeded whenever a compaction ends. It does nothing
+// until Options.MayDelete is closed.
 func (h *History) DeleteUnneeded(jobs ...Seqs) error {
-	var names []string
-	var outputs []*file
+	if isPending(h.o.MayDelete) {
+		return nil
+	}
 
 	h.mu.Lock()
 	v := h.view.Load()
-	for name := range h.orphans {
-		a, b, _ := format.RangeOf(name)
-		ofActiveJob := slices.Contains(jobs, Seqs{First: a, Last: b})
-		if !ofActiveJob && v.complete(a, b) {
-			// Never delete a file of the manifest: it may be the only copy.
-			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool {
-				return m.Name() == name
-			}) {
-				names = append(names, name)
-			}
-			delete(h.orphans, name)
-		}
-	}
+	names := h.takeOrphans(func(_ string, x Seqs) bool {
+		return !slices.Contains(jobs, x) && v.complete(x.First, x.Last)
+	})
 
 	// While the manifest has the range of a quarantined file, the file stays: for Reclaim, or for an operator to examine.
 	for name := range h.quarantined {
@@ -247,6 +239,7 @@ func (h *History) DeleteUnneeded(jobs ...Seqs) error {
 		}
 	}
 
+	var outputs []*file
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		if slices.Contains(jobs, f.Meta.Seqs()) {
 			return false
@@ -257,19 +250,63 @@ func (h *History) DeleteUnneeded(jobs ...Seqs) error {
 		outputs = append(outputs, f.file)
 		return true
 	})
+	h.checkStates(v)
 	h.mu.Unlock()
 
 	var errs []error
 	for _, f := range outputs {
 		errs = append(errs, f.Drop())
 	}
-	slices.Sort(names)
-	for _, name := range names {
+	return errors.Join(append(errs, h.deleteByName(names))...)
+}
+
+// takeOrphans forgets the orphans that the callback finds unneeded, and returns their names for deleteByName. Whatever
+// the callback says, it never returns a file of the manifest, which may be the only copy, or a file that is in use. The
+// caller holds h.mu.
+func (h *History) takeOrphans(unneeded func(name string, seqs Seqs) bool) (names []string) {
+	v := h.view.Load()
+	namesInUse := sync.OnceValue(func() map[string]bool { // most calls find no orphan
+		inUse := map[string]bool{}
+		for f := range h.filesInUse(v) {
+			inUse[nameOf(f)] = true
+		}
+		return inUse
+	})
+
+	for name := range h.orphans {
+		first, last, _ := format.RangeOf(name)
+		if !unneeded(name, Seqs{First: first, Last: last}) {
+			continue
+		}
+
+		listed := v.lists(name)
+		switch {
+		case listed && v.complete(first, last): // it is no orphan any more
+			delete(h.orphans, name)
+		case !listed && !namesInUse()[name]:
+			delete(h.orphans, name)
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// deleteByName deletes orphans and quarantined files, which have no readers.
+func (h *History) deleteByName(names []string) error {
+	var errs []error
+	for _, name := range slices.Sorted(slices.Values(names)) {
 		if err := h.o.FS.Remove(h.path(name)); !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, err)
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// lists reports whether the manifest has a file with this name.
+func (v *view) lists(name string) bool {
+	first, _, _ := format.RangeOf(name)
+	ofRange := v.manifest.Files[v.manifest.Find(first):][:len(v.filesAt(first))]
+	return slices.ContainsFunc(ofRange, func(m FileMeta) bool { return m.Name() == name })
 }
 
 // hasLike reports whether the manifest contains exactly the range that appears in this file name.

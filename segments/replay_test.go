@@ -27,7 +27,7 @@ func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replay
 		built = s.log.Proposals()
 	}
 	replayed = make(chan struct{})
-	l, err := Open(Options{
+	l, err := openChecked(Options{
 		FS:        fsys.Mount(),
 		Dir:       "data",
 		Topics:    s.table,

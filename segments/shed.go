@@ -3,7 +3,6 @@ package segments
 import (
 	"errors"
 	"hash/crc32"
-	"io/fs"
 	"slices"
 
 	"chorale/segments/format"
@@ -14,6 +13,8 @@ import (
 
 // Listing is a short form of a committed manifest. It tells a node that is behind which files are obsolete.
 type Listing struct {
+	// Index is the last log entry that the manifest reflects.
+	Index uint64
 	// Names has the checksum of each file's name, sorted. A collision only keeps a file longer.
 	Names []uint32
 	// The next edits can add files that a node has built already. These are the files after End, and the outputs of the
@@ -22,9 +23,9 @@ type Listing struct {
 	Jobs []Seqs
 }
 
-// NewListing returns the listing of a manifest, given the seqs of the active compaction jobs.
-func NewListing(m Manifest, jobs ...Seqs) Listing {
-	l := Listing{End: m.End(), Jobs: jobs}
+// NewListing returns the listing of the manifest after a log entry, given the seqs of the active compaction jobs.
+func NewListing(m Manifest, index uint64, jobs ...Seqs) Listing {
+	l := Listing{Index: index, End: m.End(), Jobs: jobs}
 	for _, f := range m.Files {
 		l.Names = append(l.Names, crc32.ChecksumIEEE([]byte(f.Name())))
 	}
@@ -40,16 +41,24 @@ func (l Listing) Obsolete(name string) bool {
 	return ok && !listed && last <= l.End && !ofActiveJob
 }
 
-// Shed deletes the files that are obsolete in a listing, which must be newer than every entry that this node has ever
-// applied. The files count as missing until the node applies the edits that have removed them.
-// With an older listing, Shed would take the files of newer edits for obsolete.
-func (h *History) Shed(l Listing) error {
+// IsAhead reports whether the listing is newer than a log that ends at this index.
+func (l Listing) IsAhead(lastIndex uint64) bool { return l.Index > lastIndex }
+
+// Shed deletes the files that are obsolete in a listing. They count as missing until the node applies the edits that
+// have removed them. lastIndex is the end of this node's log, and no entry may be applied during the call.
+//
+// Shed ignores a listing that isn't ahead of the log, as after a delay in the network. A later edit may have added a
+// file that is obsolete in that listing, and counted on this node's copy.
+func (h *History) Shed(l Listing, lastIndex uint64) error {
+	if !l.IsAhead(lastIndex) {
+		return nil
+	}
+
 	h.installing.Lock()
 	defer h.installing.Unlock()
 
 	obsolete := func(f *file) bool { return l.Obsolete(f.Meta.Name()) }
 	var removed []*file
-	var orphans []string
 
 	h.mu.Lock()
 	h.change(func(v *view) {
@@ -78,39 +87,48 @@ func (h *History) Shed(l Listing) error {
 	}
 	h.removed = slices.DeleteFunc(h.removed, obsolete)
 
-	for name := range h.orphans {
-		if l.Obsolete(name) {
-			orphans = append(orphans, name)
-			delete(h.orphans, name)
-		}
-	}
+	orphans := h.takeOrphans(func(name string, _ Seqs) bool { return l.Obsolete(name) })
 	h.mu.Unlock()
 
 	var errs []error
 	for _, f := range removed {
 		errs = append(errs, f.Drop())
 	}
-	return errors.Join(append(errs, h.deleteOrphans(orphans))...)
+	return errors.Join(append(errs, h.deleteByName(orphans))...)
+}
+
+// Replacement is a missing file of the manifest, with what ShedReplaced must know to delete the files that it replaces.
+type Replacement struct {
+	File FileMeta
+	// OtherNodeHasIt says that another node has just sent a part of the file. Otherwise the old files could be the last
+	// copy of its messages.
+	OtherNodeHasIt bool
+	// AppliedAll says that this node has applied all committed entries. Otherwise an orphan could belong to a later edit.
+	AppliedAll bool
+	// Jobs has the seqs of the active compaction jobs, whose orphans can belong to a later edit too.
+	Jobs []Seqs
 }
 
 // ShedReplaced deletes the files that a file of the manifest and the rest of its range have replaced, although this
 // node lacks some of the new ones. Readers of the range then get ErrNotHere until those have been fetched.
 //
 // Normally the old files stay until all new ones are here. But a node that has missed the rewrites on a full disk has
-// no space for both. Call it only if another node has the file, and this node has applied all committed entries. Before
-// that, an orphan can belong to a later edit. So can those of the active jobs, whose seqs the caller passes.
-func (h *History) ShedReplaced(m FileMeta, jobs ...Seqs) error {
+// no space for both. ShedReplaced deletes nothing unless both conditions of the Replacement are true, the file is still
+// missing, and the log is replayed. That is no error, because each of these can change at any time.
+func (h *History) ShedReplaced(r Replacement) error {
+	if !r.OtherNodeHasIt || !r.AppliedAll || h.replaying() {
+		return nil
+	}
+
 	h.installing.Lock()
 	defer h.installing.Unlock()
 
-	isWithin := func(first, last uint64) bool { return m.First <= first && last <= m.Last }
+	isWithin := func(first, last uint64) bool { return r.File.First <= first && last <= r.File.Last }
 	isReplaced := func(x fileRange) bool { return isWithin(x.first, x.last) }
-	var orphans []string
 
 	h.mu.Lock()
 	v := h.view.Load()
-	i := v.manifest.Index(m)
-	if i < 0 || !v.lacks(i) || h.replaying() {
+	if i := v.manifest.Index(r.File); i < 0 || !v.lacks(i) {
 		h.mu.Unlock()
 		return nil
 	}
@@ -126,27 +144,10 @@ func (h *History) ShedReplaced(m FileMeta, jobs ...Seqs) error {
 		})
 	}
 
-	listed := v.manifest.Files[v.manifest.Find(m.First):][:len(v.filesAt(m.First))]
-	for name := range h.orphans {
-		first, last, _ := format.RangeOf(name)
-		isListed := slices.ContainsFunc(listed, func(f FileMeta) bool { return f.Name() == name })
-		ofActiveJob := slices.Contains(jobs, Seqs{First: first, Last: last})
-		if isWithin(first, last) && !isListed && !ofActiveJob {
-			orphans = append(orphans, name)
-			delete(h.orphans, name)
-		}
-	}
+	orphans := h.takeOrphans(func(_ string, x Seqs) bool {
+		return isWithin(x.First, x.Last) && !slices.Contains(r.Jobs, x)
+	})
 	h.mu.Unlock()
 
-	return errors.Join(h.deleteRemoved(), h.deleteOrphans(orphans))
-}
-
-func (h *History) deleteOrphans(names []string) error {
-	var errs []error
-	for _, name := range names {
-		if err := h.o.FS.Remove(h.path(name)); !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, err)
-		}
-	}
-	return errors.Join(errs...)
+	return errors.Join(h.deleteRemoved(), h.deleteByName(orphans))
 }

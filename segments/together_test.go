@@ -42,7 +42,7 @@ func TestReadersTogether(t *testing.T) {
 		intact := readFile(t, s.log, bad.Hash)
 		for _, cached := range []int64{1, 3000, 64 << 20} {
 			for _, window := range []int{1, 2000, 4 << 20} {
-				l, err := Open(Options{FS: yielding{fsys.Mount()}, Dir: "data", Topics: s.table})
+				l, err := openChecked(Options{FS: yielding{fsys.Mount()}, Dir: "data", Topics: s.table})
 				must.OK(t, err)
 				must.OK(t, l.Restore(m, m.End()+1))
 				s.log = l

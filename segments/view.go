@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"path"
 	"slices"
 
@@ -15,7 +16,7 @@ import (
 // This file matches the replicated manifest with the files that this node has. Each node builds its files itself, so a
 // file can be finished before or after the edit that lists it. Both events end in History.reconcile.
 //
-// A local file that the manifest doesn't list is one of these:
+// A local file that the manifest doesn't list is one of these; states.go has all states, and their relations:
 //   - an output: a merge has written it, and it waits for its edit;
 //   - superseded: readers still use it, because this node lacks a file that replaces it;
 //   - a twin: it has the content of a listed file, but is compressed differently;
@@ -143,6 +144,39 @@ func (v *view) local(m FileMeta) *file {
 	return v.supersededFile(m.Hash)
 }
 
+// localFiles yields the files that are listed, superseded, or built from a memtable. The caller holds History.mu.
+func (v *view) localFiles(yield func(*file) bool) {
+	for _, f := range v.files {
+		if f != nil && !yield(f) {
+			return
+		}
+	}
+	for _, x := range v.superseded {
+		for _, f := range x.files {
+			if !yield(f) {
+				return
+			}
+		}
+	}
+	for _, m := range v.memtables {
+		if m.file != nil && !yield(m.file) {
+			return
+		}
+	}
+}
+
+// filesInUse yields the local files of a view, and the outputs. The caller holds h.mu.
+func (h *History) filesInUse(v *view) iter.Seq[*file] {
+	return func(yield func(*file) bool) {
+		for _, f := range h.outputs {
+			if !yield(f.file) {
+				return
+			}
+		}
+		v.localFiles(yield)
+	}
+}
+
 // change replaces the view by an edited copy. The caller holds h.mu.
 func (h *History) change(edit func(v *view)) {
 	old := h.view.Load()
@@ -159,6 +193,7 @@ func (h *History) change(edit func(v *view)) {
 	h.view.Store(v)
 	close(h.changed)
 	h.changed = make(chan struct{})
+	h.checkStates(old)
 }
 
 // adopt opens the local file that m describes. It returns nil if the file is absent or unusable, and quarantines a

@@ -444,6 +444,8 @@ func (m *machine) boot() (*process, error) {
 		Site:         m.c.site, // see runCopy
 		Space:        m.space(),
 		Wall:         func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
+
+		CheckFileStates: m.fileStateReporter(),
 	})
 	if err == nil {
 		p.meta.Expect = first.Expect
@@ -473,6 +475,15 @@ func (m *machine) boot() (*process, error) {
 	}()
 	go m.watch(p)
 	return p, nil
+}
+
+// fileStateReporter returns a callback for one process. It reports only the first broken relation between the states
+// of data files, because each later change would repeat it.
+func (m *machine) fileStateReporter() func(error) {
+	var once sync.Once
+	return func(err error) {
+		once.Do(func() { m.c.found("file-states", "%s: %v", m.name, err) })
+	}
 }
 
 // hangAfterExit is how long a disk call can keep hanging after its simulated process has exited.

@@ -287,7 +287,7 @@ func TestOldListing(t *testing.T) {
 		c.traffic(c.leader(), 20)
 		pass(5 * time.Second)
 		before := n.folder()
-		n.replica.shed(&segments.Listing{End: n.replica.State().End()}, n.replica.Raft().Progress().Last)
+		n.replica.shed(&segments.Listing{Index: n.replica.Raft().Progress().Last, End: n.replica.State().End()})
 		if len(before) == 0 || !slices.Equal(n.folder(), before) {
 			t.Errorf("the node has %q, and had %q", n.folder(), before)
 		}

@@ -36,9 +36,8 @@ type HealthRequest struct {
 	Offer      voters.Offer       `json:",omitzero"`
 	// ListFiles asks the node to look for deleted data files before it answers.
 	ListFiles bool `json:",omitzero"`
-	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.
-	Listing      *segments.Listing `json:",omitempty"`
-	ListingIndex uint64            `json:",omitzero"`
+	// Listing is the manifest of the leader. Only a node that lags and is low on disk space gets it.
+	Listing *segments.Listing `json:",omitempty"`
 
 	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
 	Due uint64
@@ -56,7 +55,7 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 	sent := m.ownHealthRequest()
 	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime
 	sent.Offer = m.offerFor(id)
-	sent.Listing, sent.ListingIndex = m.listingFor(id)
+	sent.Listing = m.listingFor(id)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
@@ -82,7 +81,7 @@ func (r *Replica) ReportHealth(sent HealthRequest) voters.Health {
 		r.pressure.Set(sent.Compaction)
 		r.progress.lastRequest.Store(&lastHealthRequest{sent, time.Now()})
 		r.progress.unasked.Store(0)
-		r.shed(sent.Listing, sent.ListingIndex)
+		r.shed(sent.Listing)
 	}
 
 	h := r.Health()

@@ -63,6 +63,8 @@ type Environment struct {
 	Objects objects.Store
 	// Compressor is nil, unless a test lets the replica act as another build.
 	Compressor segments.Compressor
+	// CheckFileStates is for the simulation; see segments.Options.CheckStates.
+	CheckFileStates func(error)
 	// RefusedPoint is for the simulation; see raftfsm.Options.
 	RefusedPoint func(index uint64, filter string)
 	// Site identifies where the data directory is, so that a copy of it elsewhere can't delete the cluster's objects.

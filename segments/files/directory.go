@@ -57,6 +57,13 @@ func (f *File) Own() {
 	f.dir.owners[f.Path] = f
 }
 
+// IsOwner reports whether f owns its path, so that Drop would delete the file from the disk.
+func (f *File) IsOwner() bool {
+	f.dir.mu.Lock()
+	defer f.dir.mu.Unlock()
+	return f.dir.owners[f.Path] == f
+}
+
 // remove deletes f from the disk, but only if f owns its path.
 func (d *Directory) remove(f *File) error {
 	d.removing.Lock()

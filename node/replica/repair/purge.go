@@ -32,11 +32,12 @@ func (rp *Repairer) PurgeDownloads() error {
 }
 
 // Shed deletes the files and the unfinished downloads that are obsolete in a listing of the leader's manifest. It is
-// for a node whose disk is too full to store the log entries that would delete them.
-func (rp *Repairer) Shed(l segments.Listing) error {
-	errs := []error{rp.o.History.Shed(l)}
+// for a node whose disk is too full to store the log entries that would delete them. For lastIndex, see
+// segments.History.Shed.
+func (rp *Repairer) Shed(l segments.Listing, lastIndex uint64) error {
+	errs := []error{rp.o.History.Shed(l, lastIndex)}
 	for name := range rp.fetcher.downloads.Names() {
-		if l.Obsolete(name) {
+		if l.IsAhead(lastIndex) && l.Obsolete(name) {
 			errs = append(errs, rp.fetcher.discard(name))
 		}
 	}

@@ -264,3 +264,47 @@ func TestReadersDontWaitForOtherFetches(t *testing.T) {
 		t.Errorf("%s is fetched beyond the limit", m.Name())
 	}
 }
+
+// TestRoomForAFile: a node deletes the files that a missing one replaces only if it has no space for both, another
+// node sends the file, and no edit that it has yet to apply can need them.
+func TestRoomForAFile(t *testing.T) {
+	for name, c := range map[string]struct {
+		fits, lags, noSender, activeJob bool
+		deletes                         bool
+	}{
+		"no space":         {deletes: true},
+		"enough space":     {fits: true},
+		"entries to apply": {lags: true},
+		"no sender":        {noSender: true},
+		"an active job":    {activeJob: true},
+	} {
+		inBubble(t, func(t *testing.T, w *fixture) {
+			// The node restarts without one store, and with another file for the same seqs.
+			store := w.files[0]
+			other := store
+			other.Hash[0]++
+			w.must(w.fsys.Mount().Rename("segments/"+store.Name(), "segments/"+other.Name()))
+			w.open()
+
+			rp := w.repairer(0, 0)
+			rp.o.Fits = func(int64) bool { return c.fits }
+			rp.o.Current = func() bool { return !c.lags }
+			rp.o.Jobs = func() (jobs []segments.Seqs) {
+				if c.activeJob {
+					jobs = append(jobs, store.Seqs())
+				}
+				return jobs
+			}
+			if c.noSender {
+				w.refuse(errors.New("the peer is down"))
+			}
+
+			if err := rp.fetcher.fetch(t.Context(), store, 0); (err != nil) != c.noSender {
+				t.Fatalf("%s: the fetch returned %v", name, err)
+			}
+			if _, err := w.fsys.ReadFile("segments/" + other.Name()); (err != nil) != c.deletes {
+				t.Errorf("%s: reading the other file gives %v", name, err)
+			}
+		})
+	}
+}

@@ -117,13 +117,15 @@ func New(o Options) (*Repairer, error) {
 	return rp, nil
 }
 
-// makeRoomFor deletes what a file replaces, if the disk has no space for both. Another node is sending the file, so the
-// old ones aren't the last copy of its messages.
+// makeRoomFor deletes what a file replaces, if the disk has no space for both. The fetcher calls it while another node
+// is sending the file.
 func (rp *Repairer) makeRoomFor(m segments.FileMeta, leftBytes int64) {
-	if rp.o.Fits(leftBytes) || !rp.o.Current() {
+	if rp.o.Fits(leftBytes) {
 		return
 	}
-	if err := rp.o.History.ShedReplaced(m, rp.o.Jobs()...); err != nil {
+
+	r := segments.Replacement{File: m, OtherNodeHasIt: true, AppliedAll: rp.o.Current(), Jobs: rp.o.Jobs()}
+	if err := rp.o.History.ShedReplaced(r); err != nil {
 		rp.o.Log.Warn("replaced data files could not be deleted, and still take disk space", "error", err)
 	}
 }
