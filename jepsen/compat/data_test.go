@@ -65,7 +65,7 @@ func runScript(t *testing.T, kept, name string, recording bool) bool {
 		must.OK(t, os.Symlink(*binary, filepath.Join(dir, "chorale")))
 		commands := doctest.Commands()
 		maps.Copy(commands, map[string]func(*testscript.TestScript, bool, []string){
-			"node": s.node, "answer": s.answer, "metrics": s.metrics,
+			"node": s.node, "answer": s.answer, "frames": s.frames, "metrics": s.metrics,
 			"goclient": goClient, "agekey": ageKey,
 		})
 		testscript.Run(t, testscript.Params{
