@@ -41,7 +41,7 @@ type order struct {
 // idList is an immutable part of an order. Several forks can share it.
 type idList struct {
 	ids    []uint32
-	sorted bool // false for a former tail
+	sorted bool        // false for a former tail
 	names  *dictionary // as they were when the list was made; only the pages and the generation are set
 }
 

@@ -280,8 +280,8 @@ func (s *Selection) findMissing() {
 // scan of all names begins the list. After that, an update checks only the names that were added since.
 type matches struct {
 	ids   []uint32 // ascending
-	begun bool // the list was complete at the last update
-	free  uint32 // the dictionary's lowest free id at that time
+	begun bool     // the list was complete at the last update
+	free  uint32   // the dictionary's lowest free id at that time
 }
 
 // unchecked returns the range of ids [from, to) that the next update must check, and the lowest free id. A new name
