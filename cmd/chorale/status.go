@@ -450,7 +450,8 @@ func printElectionAdvice(w io.Writer, nodes []cli.NodeStatus) {
 	}
 
 	if anyDown {
-		fmt.Fprintln(w, "Start the voters that are down. If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
+		fmt.Fprintln(w, "Start the voters that are down. "+
+			"If you can't, see the runbook docs/how-to/runbooks/lost-majority.md.")
 	}
 	if len(full) > 0 {
 		slices.Sort(full)

@@ -236,7 +236,8 @@ func (d *diskDrill) injectFaults(ctx context.Context) {
 	}
 }
 
-// publish publishes half as much again as the smallest disk holds. It returns an error if publishing stops for resumeWithin.
+// publish publishes half as much again as the smallest disk holds. It returns an error if publishing stops for
+// resumeWithin.
 func (d *diskDrill) publish() error {
 	cl := d.c.dialAll()
 	defer cl.Close()

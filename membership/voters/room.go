@@ -20,7 +20,7 @@ import (
 //
 // The rule: each report has the node's free space, and the size of the log that the node had applied when it measured.
 // Together they give the size of the log at which that disk reaches its reserve (Health.logLimit). The leader admits an
-// entry only below its own limit, and below those of enough other voters for a majority. A limit is a place in the log,
+// entry only up to its own limit, and up to those of enough other voters for a majority. A limit is a place in the log,
 // so it stays true while its report gets old. This is credit-based flow control, like the receive window of TCP.
 //
 // For example, the leader has a large disk, and the log has had 900 MiB. Each byte takes space twice, in the log and
@@ -127,7 +127,8 @@ func (r *Room) Admits(log raftfsm.LogSize) bool {
 	return !slices.ContainsFunc(r.needed, func(v voterRoom) bool { return !v.admits(log) })
 }
 
-func (v voterRoom) admits(log raftfsm.LogSize) bool { return log.DiskBytes() < v.limit }
+// admits includes the limit itself, because a disk that has exactly its reserve free doesn't count as full yet.
+func (v voterRoom) admits(log raftfsm.LogSize) bool { return log.DiskBytes() <= v.limit }
 
 // Full describes the nodes that have no room for another entry, in the order of their IDs.
 func (r *Room) Full(log raftfsm.LogSize) (nodes []string) {

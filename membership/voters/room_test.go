@@ -19,7 +19,7 @@ var testLog = raftfsm.LogSize{Entries: 1, Bytes: 1000}
 
 // withRoom returns the report of a node that has applied testLog, and has space for more bytes of log.
 func withRoom(bytes int64) Report {
-	space := disk.SpaceStatus{Space: disk.Space{Free: 100 + 2*bytes, Total: 8 << 20}, Reserve: 100, Low: bytes == 0}
+	space := disk.SpaceStatus{Space: disk.Space{Free: 99 + 2*bytes, Total: 8 << 20}, Reserve: 100, Low: bytes == 0}
 	return Report{Heard: time.Now(), Health: Health{Applied: testLog.Entries, LogBytes: testLog.Bytes, Disk: space}}
 }
 
@@ -45,6 +45,8 @@ func roomOfVoters(reports ...Report) *Room {
 func TestRoom(t *testing.T) {
 	const unlimited = math.MaxInt32
 	large, full := withRoom(900), withRoom(0)
+	atReserve := withRoom(1)
+	atReserve.Disk.Free = atReserve.Disk.Reserve
 	unwatched := Report{Heard: time.Now(), Health: Health{Applied: 1}}
 
 	for name, test := range map[string]struct {
@@ -52,6 +54,7 @@ func TestRoom(t *testing.T) {
 		want   int64 // how many more bytes the log may get
 	}{
 		"one voter":                      {[]Report{withRoom(10)}, 10},
+		"exactly the reserve is free":    {[]Report{atReserve}, 1},
 		"two voters need both":           {[]Report{large, withRoom(10)}, 10},
 		"three need the better follower": {[]Report{large, withRoom(10), withRoom(20)}, 20},
 		"four need three":                {[]Report{large, withRoom(10), withRoom(20), withRoom(30)}, 20},

@@ -23,7 +23,7 @@ import (
 //   - The queue. A node has at most Settings.QueueBytes of unanswered batches. Further ones wait (accept).
 //   - Compaction. If several merges are due, the client's node delays large batches. At a far higher limit, the leader
 //     refuses batches (compaction.Pressure).
-//   - The disks. The leader refuses batches unless it has room for them, and a majority does (leader.Duties.CheckDisks).
+//   - The disks. The leader refuses batches unless it has room, and a majority does (leader.Duties.CheckDisks).
 //   - The memtables. While the leader has more than maxMemtables, batches wait (awaitMemory). The limit is lower if
 //     memory is scarce.
 //
