@@ -241,7 +241,7 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 	switch {
 	case err == nil:
 		return true
-	case r.Attach != nil && r.trouble != nil && ctx.Err() != nil:
+	case r.trouble != nil && ctx.Err() != nil:
 		// If the hook "resume" has failed, the node is still frozen. Don't blame the cluster, and don't wait long again.
 		note := history.Note{At: r.rec.Now(), Text: what + ": not done, perhaps because a fault wasn't undone"}
 		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, judge.Stall{Note: note, Excused: true})

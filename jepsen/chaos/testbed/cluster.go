@@ -164,6 +164,7 @@ func (c *Cluster) refuseWrapper() (err error) {
 		pid := n.PID()
 		isAPI := func(s socket) bool { return s.localPort == portOf(n.proc.API) }
 		if pid != 0 && len(descendants(pid)) > 0 && !slices.ContainsFunc(sockets(pid), isAPI) {
+			_ = n.Pause() // or the script would exit, which looks like a crash
 			signalDescendants(pid, syscall.SIGKILL)
 			err = fmt.Errorf("%s runs the node as a child process, which faults can't reach: start chorale with exec",
 				c.config.Binary)

@@ -81,8 +81,8 @@ func (p *Program) Runs() bool { return p.running() != nil }
 const (
 	// connectionWait is how long a fault waits for its victim to connect, for example after a restart.
 	connectionWait = 5 * time.Second
-	// connectionPoll is short, to notice a script that connects only for single calls.
-	connectionPoll = 10 * time.Millisecond
+	// connectionPoll is short enough to notice a script that connects only for single calls.
+	connectionPoll = 50 * time.Millisecond
 )
 
 // AwaitReachable returns an error unless a fault of the program would hit a client of the cluster.

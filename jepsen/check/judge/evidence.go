@@ -34,7 +34,7 @@ type Evidence struct {
 // Stall is a wait for the cluster that has timed out.
 type Stall struct {
 	history.Note
-	// Excused means that the timeout says nothing about the cluster: the machine was overloaded, or a hook had failed.
+	// Excused means that the timeout says nothing about the cluster: the machine was overloaded, or the tool had trouble.
 	Excused bool `json:"excused,omitempty"`
 }
 
