@@ -79,10 +79,11 @@ func decodeFrames(response []byte) (*framesClient, error) {
 	return c, nil
 }
 
-// comparedEvents are the events that depend only on the stored data. A client ignores those that it doesn't know.
-var comparedEvents = []any{"opened", "trimmed", "expired", "deleted", "end", "error"}
+// comparedEvents are the events that depend only on the stored data. The others also depend on how the node
+// divides the read into steps, and a client ignores those that it doesn't know.
+var comparedEvents = []any{"opened", "deleted", "end", "error"}
 
-// changingFields differ after a restore or an election, or with each message of another topic.
+// changingFields differ after a restore or an election, or with each new message.
 var changingFields = []string{"position", "cluster_id", "epoch", "tip_seq", "until_seq", "node_id", "jumps"}
 
 func (c *framesClient) addEvent(body []byte) error {
