@@ -47,8 +47,19 @@ func (h Health) logLimit() int64 {
 		return math.MaxInt64
 	}
 
-	// A snapshot replaces the entries that a follower has missed, but it must still fetch their data files.
-	return h.appliedLog().DiskBytes() + h.Disk.Free - h.Disk.Reserve - h.MissingBytes
+	return h.appliedLog().DiskBytes() + h.Disk.Free - h.Disk.Reserve - h.bytesToFetch()
+}
+
+// bytesToFetch returns how much more space the node needs for its missing files. A snapshot replaces the entries that a
+// follower has missed, but it must still fetch their data files.
+//
+// A node that can read all messages needs none. If it has missed a merge, the new files take the place of the old ones
+// (segments.History.ShedReplaced). Such a node may even lead, so counting them would stop a healthy cluster.
+func (h Health) bytesToFetch() int64 {
+	if !h.Incomplete {
+		return 0
+	}
+	return h.MissingBytes
 }
 
 func (h Health) appliedLog() raftfsm.LogSize {
@@ -68,7 +79,7 @@ type voterRoom struct {
 	limit   int64 // see Health.logLimit
 	disk    disk.SpaceStatus
 	applied raftfsm.LogSize
-	missing int64 // the bytes of the files that it must fetch
+	missing int64 // see Health.bytesToFetch
 	trust   trust
 }
 
@@ -91,7 +102,7 @@ func (vs *Voters) Room() *Room { return vs.room.Load() }
 func (v view) room() *Room {
 	roomOf := func(id raft.ServerID) voterRoom {
 		r := v.reports[id]
-		room := voterRoom{id: id, limit: r.logLimit(), disk: r.Disk, applied: r.appliedLog(), missing: r.MissingBytes}
+		room := voterRoom{id: id, limit: r.logLimit(), disk: r.Disk, applied: r.appliedLog(), missing: r.bytesToFetch()}
 		switch s, _ := v.find(id); {
 		case r.Applied == 0:
 			room.trust = unreported

@@ -24,7 +24,8 @@ func withRoom(bytes int64) Report {
 }
 
 func (r Report) lagging(bytes int64) Report  { r.LogBytes -= bytes; return r }
-func (r Report) fetching(bytes int64) Report { r.MissingBytes = bytes; return r }
+func (r Report) fetching(bytes int64) Report { r.MissingBytes, r.Incomplete = bytes, true; return r }
+func (r Report) unmerged(bytes int64) Report { r.MissingBytes = bytes; return r }
 func (r Report) silent() Report              { r.Heard = r.Heard.Add(-time.Hour); return r }
 func (r Report) starting() Report            { r.Applied, r.LogBytes = 0, 0; return r }
 
@@ -66,6 +67,8 @@ func TestRoom(t *testing.T) {
 		"a lagging follower":              {[]Report{large, full, withRoom(50).lagging(20)}, 30},
 		"it lacks more than fits":         {[]Report{large, withRoom(10), withRoom(50).lagging(100)}, 10},
 		"it has yet to fetch files":       {[]Report{large, full, withRoom(50).fetching(40)}, 30},
+		"it has only missed a merge":      {[]Report{large, full, withRoom(50).unmerged(999)}, 50},
+		"the leader has missed a merge":   {[]Report{withRoom(50).unmerged(999), large, large}, 50},
 		"a laggard that isn't needed":     {[]Report{large, large, withRoom(1).lagging(1000)}, 900},
 		"a silent follower doesn't count": {[]Report{large, withRoom(10), large.silent()}, 10},
 		"nor does an unreported one":      {[]Report{large, withRoom(10), {}}, 10},
