@@ -138,7 +138,8 @@ func New(o Options) *Voters {
 // Without that wait, all publishers that were waiting for a leader would get in before the first report of a full disk.
 func (vs *Voters) TakeOver(ctx context.Context) {
 	vs.mu.Lock()
-	clear(vs.reports) // they are from an earlier term
+	clear(vs.reports) // they are from an earlier term, and the log may have passed their limits long ago
+	vs.room.Store(new(Room))
 	vs.mu.Unlock()
 	vs.Clock.takeOver(vs.View())
 

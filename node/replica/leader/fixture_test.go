@@ -41,6 +41,7 @@ type cluster struct {
 	failures  int      // how many of the next proposals aren't committed
 	committed []string // the type of each committed proposal
 	transfers []raft.ServerID
+	onHealth  func() // if not nil, is called before the leader measures its own health
 }
 
 // withCluster runs a test in virtual time. The cluster isn't bootstrapped yet.
@@ -111,11 +112,17 @@ func (c *cluster) Propose(_ context.Context, command any) error {
 
 func (c *cluster) Members() (members.List, <-chan struct{}) { return nil, nil }
 func (c *cluster) View() raftfsm.View                       { return c.State.View() }
-func (c *cluster) Health() voters.Health                    { return c.healthOf(c.ID) }
 func (c *cluster) ListFiles(context.Context, raft.ServerID) {}
 func (c *cluster) CommitIndex() uint64                      { return c.index }
 func (c *cluster) IsElected() bool                          { return !c.deposed }
 func (c *cluster) CheckLeader() error                       { return nil }
+
+func (c *cluster) Health() voters.Health {
+	if c.onHealth != nil {
+		c.onHealth()
+	}
+	return c.healthOf(c.ID)
+}
 
 func (c *cluster) Ask(_ context.Context, id raft.ServerID, _ raftfsm.Clock) (voters.Health, error) {
 	return c.healthOf(id), nil

@@ -293,6 +293,24 @@ func TestNewLeaderKnowsTheDisks(t *testing.T) {
 	})
 }
 
+// TestNewLeaderForgetsOldReports checks what a leader says before the first report of its term. Its first health
+// requests tell the followers whether publishing has stopped, and they show that as a critical problem.
+func TestNewLeaderForgetsOldReports(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *cluster) {
+		c.buildSegments(0)
+		c.setFree(200 << 20)
+		c.pass(1)
+		c.index += 1 << 20 // other nodes have led since, and the log has had more than the disk holds
+
+		c.onHealth = func() {
+			if err := c.FullDisks(); err != nil {
+				t.Error(err)
+			}
+		}
+		c.TakeOver(t.Context())
+	})
+}
+
 func TestFullLeaderHandsOver(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		c.buildSegments(0)
