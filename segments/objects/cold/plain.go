@@ -1,6 +1,7 @@
 package cold
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -86,7 +87,7 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 		mu.Unlock()
 
 		c.count(func(s *Stats) { s.Others++ })
-		return nil, c.store.List(ctx, dir, after, func(key string, size int64) {
+		err := c.store.List(ctx, dir, after, func(key string, size int64) {
 			mu.Lock()
 			defer mu.Unlock()
 			if _, repeated := sizes[key]; repeated { // no progress, or a store that ignores "after" could loop forever
@@ -97,6 +98,7 @@ func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error)
 				last = key
 			}
 		})
+		return nil, cmp.Or(err, ctx.Err()) // a store may ignore ctx, but the keys after its end were left out
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.what, err)

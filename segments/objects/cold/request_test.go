@@ -318,6 +318,31 @@ func TestLongListingContinuesWhereItBroke(t *testing.T) {
 	})
 }
 
+// interrupted ignores its context, like a directory. Its caller gives up between its two objects.
+type interrupted struct {
+	objects.Store
+	giveUp func()
+}
+
+func (s interrupted) List(_ context.Context, _, _ string, found func(key string, size int64)) error {
+	found("a", 1)
+	s.giveUp()
+	found("b", 1)
+	return nil
+}
+
+// An erasure takes the objects that a listing omits for deleted. The end of the listing races with that of the context.
+func TestInterruptedListingIsNeverPartial(t *testing.T) {
+	for range 5000 {
+		ctx, cancel := context.WithCancel(t.Context())
+		c := Uncached(interrupted{objects.Dir{}, cancel})
+		if sizes, err := c.List(ctx, "."); err == nil && len(sizes) != 2 {
+			t.Fatalf("the listing has succeeded with only %v", sizes)
+		}
+		c.Close()
+	}
+}
+
 func TestDownloadContinuesWhereItBroke(t *testing.T) {
 	withBucket(t, func(t *testing.T, b *bucket) {
 		b.Set(faulty.Flaky)
