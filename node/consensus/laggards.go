@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
