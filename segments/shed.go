@@ -100,9 +100,6 @@ func (h *History) Shed(l Listing, lastIndex uint64) error {
 // Replacement is a missing file of the manifest, with what ShedReplaced must know to delete the files that it replaces.
 type Replacement struct {
 	File FileMeta
-	// OtherNodeHasIt says that another node has just sent a part of the file. Otherwise the old files could be the last
-	// copy of its messages.
-	OtherNodeHasIt bool
 	// AppliedAll says that this node has applied all committed entries. Otherwise an orphan could belong to a later edit.
 	AppliedAll bool
 	// Jobs has the seqs of the active compaction jobs, whose orphans can belong to a later edit too.
@@ -113,10 +110,11 @@ type Replacement struct {
 // node lacks some of the new ones. Readers of the range then get ErrNotHere until those have been fetched.
 //
 // Normally the old files stay until all new ones are here. But a node that has missed the rewrites on a full disk has
-// no space for both. ShedReplaced deletes nothing unless both conditions of the Replacement are true, the file is still
-// missing, and the log is replayed. That is no error, because each of these can change at any time.
+// no space for both. Call ShedReplaced only while another node is sending the file, because the old files could
+// otherwise be the last copy of its messages. It deletes nothing unless Replacement.AppliedAll is true, the file is
+// still missing, and the log is replayed. That is no error, because each of these can change at any time.
 func (h *History) ShedReplaced(r Replacement) error {
-	if !r.OtherNodeHasIt || !r.AppliedAll || h.replaying() {
+	if !r.AppliedAll || h.replaying() {
 		return nil
 	}
 

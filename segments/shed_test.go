@@ -60,7 +60,7 @@ func TestPreconditionsOfDeletion(t *testing.T) {
 			return n.ShedReplaced(r)
 		}
 	}
-	allTrue := shedReplaced(Replacement{OtherNodeHasIt: true, AppliedAll: true})
+	allTrue := shedReplaced(Replacement{AppliedAll: true})
 
 	for name, c := range map[string]struct {
 		call    func(node) error
@@ -70,8 +70,7 @@ func TestPreconditionsOfDeletion(t *testing.T) {
 		"Shed, the log has the entry":    {shed(8, 8), false},
 		"Shed, a listing without index":  {shed(0, 0), false},
 		"ShedReplaced":                   {allTrue, true},
-		"ShedReplaced, no other copy":    {shedReplaced(Replacement{AppliedAll: true}), false},
-		"ShedReplaced, entries to apply": {shedReplaced(Replacement{OtherNodeHasIt: true}), false},
+		"ShedReplaced, entries to apply": {shedReplaced(Replacement{}), false},
 		"ShedReplaced, during the replay": {func(n node) error {
 			n.o.Replayed = make(chan struct{})
 			return allTrue(n)

@@ -124,7 +124,7 @@ func (rp *Repairer) makeRoomFor(m segments.FileMeta, leftBytes int64) {
 		return
 	}
 
-	r := segments.Replacement{File: m, OtherNodeHasIt: true, AppliedAll: rp.o.Current(), Jobs: rp.o.Jobs()}
+	r := segments.Replacement{File: m, AppliedAll: rp.o.Current(), Jobs: rp.o.Jobs()}
 	if err := rp.o.History.ShedReplaced(r); err != nil {
 		rp.o.Log.Warn("replaced data files could not be deleted, and still take disk space", "error", err)
 	}
