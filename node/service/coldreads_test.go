@@ -2,9 +2,12 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,10 +18,13 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/must"
 	"chorale/internal/wait"
+	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/service/servicetest"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // slowStore adds a delay to each Get.
@@ -157,4 +163,71 @@ func TestSilentReadHasOneDeadline(t *testing.T) {
 			t.Errorf("got %v after %v", err, time.Since(began))
 		}
 	})
+}
+
+// TestReadsReserveNoMemoryWhileTheyWaitForTheStore has a tenant whose responses are large, so that each of its calls
+// must reserve much. If reads kept that while the store hangs, a few of them would stop the tenant's other responses.
+func TestReadsReserveNoMemoryWhileTheyWaitForTheStore(t *testing.T) {
+	const responseBytes = 4 << 20
+	latest := &api.SubscribeRequest_FromLatest{FromLatest: true}
+	read := func(q *api.SubscribeRequest) func(context.Context, *Caller) error {
+		q.Filters = []string{"cold/0"}
+		return func(ctx context.Context, s *Caller) error {
+			return Read.Do(ctx, s, q, func(*api.ReadResponse) error { return nil })
+		}
+	}
+
+	for name, call := range map[string]func(context.Context, *Caller) error{
+		"load": func(ctx context.Context, s *Caller) error {
+			return errorOf(Load.Do(ctx, s, &api.LoadRequest{Topic: "cold/0"}))
+		},
+		"get": func(ctx context.Context, s *Caller) error {
+			return errorOf(Get.Do(ctx, s, &api.GetRequest{Topic: "cold/0"}))
+		},
+		"forward":  read(&api.SubscribeRequest{UntilTip: true}),
+		"backward": read(&api.SubscribeRequest{Backward: true}),
+		"search":   read(&api.SubscribeRequest{UntilTip: true, Where: "seq > 10"}),
+		"last":     read(&api.SubscribeRequest{UntilTip: true, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}),
+		"latest":   read(&api.SubscribeRequest{UntilTip: true, Start: latest}),
+	} {
+		withColdTopics(t, func(r *rig, store *slowStore) {
+			b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 10, Processors: 1}, hclog.NewNullLogger())
+			raw, _ := net.Pipe()
+			conn := b.Add(raw)
+			defer conn.Close()
+
+			store.Set(faulty.Hanging)
+			charged := make(chan int64, 1)
+			time.AfterFunc(api.KeepAlive/2, func() { charged <- b.Status().ChargedBytes })
+
+			asRequest(r.t, conn, func(ctx context.Context) {
+				r.root.identify(ctx)
+				budget.From(ctx).Expect(responseBytes)
+				budget.From(ctx).Unreserve()
+				if err := call(ctx, r.root); err == nil {
+					t.Errorf("%s: the read hasn't needed the store", name)
+				}
+			})
+			if bytes := <-charged; bytes >= responseBytes {
+				t.Errorf("%s: the waiting read has %d bytes of the budget", name, bytes)
+			}
+		})
+	}
+}
+
+// TestReadFileSaysWhetherTheStoreIsDown checks the detail on which a backup relies. It waits through an outage, but
+// must not wait for an object that is lost.
+func TestReadFileSaysWhetherTheStoreIsDown(t *testing.T) {
+	for fault, isOutage := range map[faulty.Fault]bool{faulty.Unreachable: true, faulty.Empty: false} {
+		withColdTopics(t, func(r *rig, store *slowStore) {
+			store.Set(fault)
+			q := &api.FetchFileRequest{Hash: r.Catalog().Files()[0].Hash[:]}
+			err := ReadFile.Do(r.t.Context(), r.root, q, func(*api.FetchFileResponse) error { return nil })
+
+			e, ok := errors.AsType[*Error](err)
+			if !ok || e.Details[api.OutageKey] != strconv.FormatBool(isOutage) {
+				t.Errorf("%s: got %#v, want %s to be %v", fault, err, api.OutageKey, isOutage)
+			}
+		})
+	}
 }

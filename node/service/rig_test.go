@@ -176,7 +176,7 @@ func (r *rig) metrics(s *Caller, name string) map[string]float64 {
 }
 
 // asRequest runs a handler as one HTTP request on a connection from Budget.Add, so that the budget counts it.
-func asRequest(t *testing.T, conn net.Conn, handle func(context.Context)) {
+func asRequest(t testing.TB, conn net.Conn, handle func(context.Context)) {
 	server := &http.Server{
 		HTTP2:   &http.HTTP2Config{},
 		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) }),
