@@ -207,3 +207,14 @@ func TestNearPartsShareARequest(t *testing.T) {
 		}
 	}
 }
+
+// TestIndexesLeaveRoomForBlocks checks the figures of docs/how-to/object-store.md: the indexes get up to half of the
+// cache, but always leave 64 MiB to other data.
+func TestIndexesLeaveRoomForBlocks(t *testing.T) {
+	const MiB = 1 << 20
+	for cache, want := range map[int64]int64{64: 0, 80: 16, 128: 64, 1024: 512} {
+		if got := indexRoom(cache * MiB); got != want*MiB {
+			t.Errorf("the indexes get %d MiB of a cache of %d MiB, want %d", got/MiB, cache, want)
+		}
+	}
+}
