@@ -264,7 +264,7 @@ func (ol *Offloader) Status() (s Status) {
 		return s
 	}
 
-	chosen := ol.indexesChosen.Load()
+	chosen := ol.indexChoices.Load() > 0
 	s.Stats = c.Stats()
 	if !chosen { // 0 would tell an operator that a new node has all indexes already
 		s.UncachedIndexes = cold.IndexBytes(ol.o.History.ColdOrEvictable(), m.Bucket)

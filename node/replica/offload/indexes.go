@@ -58,7 +58,7 @@ func (ol *Offloader) CacheIndexes(ctx context.Context) error {
 
 		bucket := s.History.Manifest().Bucket
 		missing := s.Client.ChooseIndexes(files, bucket)
-		ol.indexesChosen.Store(true)
+		ol.indexChoices.Add(1)
 		last = choice{files: files, complete: len(missing) == 0, uncachedBytes: uncached}
 		maps.DeleteFunc(tried, func(file segments.Hash, _ attempts) bool { return bucket.Objects[file].Key == "" })
 

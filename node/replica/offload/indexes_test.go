@@ -265,6 +265,32 @@ func TestIndexesAreNotFetchedInALoop(t *testing.T) {
 	}
 }
 
+// TestIdleNodeDoesntChooseIndexesAgain matters because a choice decodes the footer of every cold file, and the task
+// wakes up at each change of the history.
+func TestIdleNodeDoesntChooseIndexesAgain(t *testing.T) {
+	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
+		staysIdle := func() {
+			time.Sleep(time.Minute) // for the work that is left
+			choices := n.indexChoices.Load()
+			time.Sleep(time.Hour)
+			must.Equal(t, n.indexChoices.Load(), choices)
+		}
+
+		n.makeCold(n.uploads[:4])
+		n.run(n.CacheIndexes)
+		staysIdle()
+		must.Equal(t, n.indexed(), []int{0, 1, 2, 3})
+
+		// A further cold file ends the idleness.
+		newest := n.uploads[4]
+		newest.Key = n.log.Manifest().Bucket.Key(cluster, newest.File)
+		n.must(n.log.InstallObjectEdit(segments.ObjectEdit{Version: 1, Add: []manifest.Upload{newest}}))
+		n.UpdateLocalFrom()
+		staysIdle()
+		must.Equal(t, n.indexed(), []int{0, 1, 2, 3, 4})
+	})
+}
+
 func TestIndexesArriveSoonAfterAnOutage(t *testing.T) {
 	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
 		n.makeCold(n.uploads)

@@ -52,7 +52,7 @@ type Options struct {
 type Offloader struct {
 	o Options
 
-	indexesChosen atomic.Bool // CacheIndexes has told the client which files are cold
+	indexChoices atomic.Int64 // how often CacheIndexes has told the client which files are cold
 
 	mu       sync.Mutex              // guards problems
 	problems map[string]cold.Failure // by task
