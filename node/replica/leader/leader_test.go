@@ -97,6 +97,24 @@ func (c *cluster) buildJob() compaction.Result {
 	return result
 }
 
+// TestJobHasTheLeadersGatherBytes checks the one setting that the builders learn only from the job. Without it, they
+// would use the maximum, and a cluster with small segments would get its projections far too late.
+func TestJobHasTheLeadersGatherBytes(t *testing.T) {
+	for configured, want := range map[int64]int64{
+		segments.MaxGatherBytes: 9 * segmentBytes, // it follows the size of the segments
+		segmentBytes:            segmentBytes,
+	} {
+		withCluster(t, func(t *testing.T, c *cluster) {
+			c.Planner.Settings.GatherBytes = configured
+			c.makeJobDue()
+			c.term(c.directCompaction)
+
+			job, _ := c.State.Job()
+			must.Equal(t, job.GatherBytes, want)
+		})
+	}
+}
+
 func TestStoresNeedMajority(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *cluster) {
 		result := c.buildJob()
