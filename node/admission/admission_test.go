@@ -300,6 +300,7 @@ func TestLiveSubscriberGoesBeforeALaterCrowd(t *testing.T) {
 			_ = live.Acquire(m.ctx)
 			m.work()
 		}
+		live.Delivered(headStartBytes)
 		live.CaughtUp()
 
 		m.addMany(100, Recovery, 1, 1)

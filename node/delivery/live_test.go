@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -109,5 +110,66 @@ func TestOnlyARecoveredCrowdStartsSlowly(t *testing.T) {
 	live, recovered := framesPerClient(1), framesPerClient(fewMessages+1)
 	if live < commits || recovered > commits/2 {
 		t.Errorf("%d commits took %d frames per live client, and %d per recovered one", commits, live, recovered)
+	}
+}
+
+// pacedProcessors let one task run in each turn.
+type pacedProcessors struct{}
+
+const turn = 10 * time.Millisecond
+
+func (pacedProcessors) Idle() int      { return 0 }
+func (pacedProcessors) DiskBusy() bool { return false }
+func (pacedProcessors) AwaitIdle()     { time.Sleep(turn) }
+
+// TestOnlyARecoveryLetsALaterCrowdPass has a subscription that is 1.5 MiB behind when a crowd arrives. A recovery lets
+// the crowd go first once its own client has enough to work on. A live subscription that has fallen behind doesn't.
+func TestOnlyARecoveryLetsALaterCrowdPass(t *testing.T) {
+	const backlog, crowd = 50, 100
+	passedBy := func(wasLive bool) (passed int) {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t)
+			queue := admission.NewQueue(pacedProcessors{})
+			r.node.Admission = queue
+			fallBehind := func() { r.Publish(strings.Repeat("x", 30<<10), slices.Repeat([]string{"a"}, backlog)...) }
+
+			var others sync.WaitGroup
+			defer others.Wait()
+			crowdArrives := sync.OnceFunc(func() {
+				for range crowd {
+					task := queue.NewTask(admission.Recovery, r.node.Allow(root{}, nil).Tenant())
+					others.Go(func() { _ = task.Acquire(t.Context()) })
+				}
+			})
+
+			r.Publish("first", "a")
+			if !wasLive {
+				fallBehind()
+			}
+
+			q := &api.SubscribeRequest{Filters: []string{"a"}}
+			err := r.node.Subscribe(t.Context(), root{}, q, func(f *api.Frame) error {
+				switch {
+				case f.ScannedSeq == 1+backlog:
+					waiting, _ := queue.Stats(admission.Recovery)
+					passed = crowd - waiting
+					return errEnough
+				case f.ScannedSeq == 1 && wasLive:
+					fallBehind()
+				case f.ScannedSeq > 1:
+					crowdArrives()
+					time.Sleep(turn / 2) // so each frame needs another permit
+				}
+				return nil
+			})
+			if err != errEnough {
+				t.Fatal(err)
+			}
+		})
+		return passed
+	}
+
+	if live, recovery := passedBy(true), passedBy(false); live > 0 || recovery == 0 {
+		t.Errorf("%d of the crowd have passed a live subscription, and %d a recovery", live, recovery)
 	}
 }
