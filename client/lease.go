@@ -82,8 +82,9 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 // therefore refuses outputs with such a position, and with one that was read from text, which may be such a position.
 // Subscription.Position is fine without outputs, or after a read that has returned no message, such as a timeout.
 //
-// Set Message.Input on each output. Commit then refuses the outputs of inputs that an earlier commit has covered.
-// Without Input, it can only refuse outputs from a subscription of Lease.Subscribe that another one has overtaken.
+// Commit refuses outputs from a subscription of Lease.Subscribe after another subscription has stored outputs for the
+// same inputs. Also set Message.Input on each output: Commit then refuses it if an earlier commit has covered that
+// input, wherever you have read it.
 //
 // It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrLeaseLost,
 // ErrNoGroup, ErrInvalid, ErrDenied, ErrRefused, *ConditionError, *ChangedError and ErrClosed. After the context's

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 
 	"chorale/api"
@@ -22,7 +21,8 @@ import (
 //   - A new subscription of the lease starts at the last commit. If the outcome of a commit is unknown, it is repeated
 //     first, because only the node knows whether it counts.
 //   - The node refuses an output that names an input which an earlier commit has covered.
-//   - If an output names no input, the client refuses it if another subscription has committed the same inputs.
+//   - The client refuses the outputs of a subscription that another one has overtaken. The node can't always tell: the
+//     sum of the inputs 1 to 8 names only input 8, or none.
 type progress struct {
 	send func(context.Context, *api.CommitRequest) error
 
@@ -94,9 +94,8 @@ func (p *progress) store(ctx context.Context, c *commit) error {
 		return nil
 	}
 
-	namesNoInput := func(m *api.Message) bool { return m.InputSeq == 0 }
 	overtaken := reader != nil && reader.committed.Load() < p.outputsEnd
-	if overtaken && slices.ContainsFunc(c.outputs, namesNoInput) {
+	if overtaken && len(c.outputs) > 0 {
 		return fmt.Errorf("%w: the outputs could be stored twice, because their subscription has delivered inputs up to "+
 			"seq %d, which another commit has covered: discard them, and call Lease.Subscribe again",
 			ErrInvalid, p.outputsEnd)

@@ -20,12 +20,12 @@ func TestLeaseInRandomOrder(t *testing.T) {
 	s := newShop(t)
 	s.order(0, leaseInputs)
 
-	const programs = 16
+	const programs = 18
 	wait.All(func(run func()) { go run() }, programs, func(seed int) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			p := &leaseProgram{
 				t: t, c: s.c, name: fmt.Sprint("random/", seed), random: rand.New(rand.NewPCG(uint64(seed), 0)),
-				namesInputs: seed%2 == 0,
+				naming: naming(seed) % namings,
 			}
 			group := client.GroupOptions{Name: p.name, Filters: []string{"orders/**"}}
 			for !t.Failed() && p.stored(s.ctx) < leaseInputs {
@@ -37,14 +37,24 @@ func TestLeaseInRandomOrder(t *testing.T) {
 
 const leaseInputs = 40
 
+// naming says how a program sets Message.Input.
+type naming int
+
+const (
+	ownInput    naming = iota
+	newestInput        // of the commit, as for an output that sums up several inputs
+	noInput
+	namings
+)
+
 // leaseProgram is a member that copies the numbers below leaseInputs. It never leaves out an input that it has read,
 // but it has no other discipline.
 type leaseProgram struct {
-	t           *testing.T
-	c           *client.Client
-	name        string // of the group, and of the topic for its outputs
-	random      *rand.Rand
-	namesInputs bool // it sets Message.Input
+	t      *testing.T
+	c      *client.Client
+	name   string // of the group, and of the topic for its outputs
+	random *rand.Rand
+	naming naming
 
 	lease     *client.Lease
 	readers   []*leaseReader // those of earlier leases stay open
@@ -80,7 +90,7 @@ func (p *leaseProgram) work(ctx context.Context, lease *client.Lease) error {
 			p.commitWithConflict(ctx, r)
 		case n < 17:
 			p.subscribe(ctx)
-		case n < 18 && p.namesInputs: // without Message.Input, nothing can check the outputs of such a subscription
+		case n < 18 && p.naming == ownInput: // otherwise, nothing can check the outputs of such a subscription
 			sub := must.Get(p.c.Subscribe(ctx, client.SubscribeOptions{From: client.Resume(lease.Position)}))
 			p.add(sub, "Client.Subscribe")
 		case n < 19:
@@ -176,16 +186,19 @@ func (p *leaseProgram) commitWithConflict(ctx context.Context, r *leaseReader) {
 
 // send commits a copy of each of a reader's inputs. The first copy gets the condition.
 func (p *leaseProgram) send(ctx context.Context, r *leaseReader, expected *uint64) error {
+	last := r.inputs[len(r.inputs)-1]
 	outputs := make([]client.Message, len(r.inputs))
 	for i, d := range r.inputs {
 		outputs[i] = client.Message{Topic: p.name, Payload: d.Payload}
-		if p.namesInputs {
+		switch p.naming {
+		case ownInput:
 			outputs[i].Input = client.InputID{Topic: d.Topic, Seq: d.Seq}
+		case newestInput:
+			outputs[i].Input = client.InputID{Topic: last.Topic, Seq: last.Seq}
 		}
 	}
 	outputs[0].ExpectedLastSeq = expected
 
-	last := r.inputs[len(r.inputs)-1]
 	err := p.lease.Commit(ctx, last.Position(), outputs...)
 	p.note("Commit of %d to %d: %v", number(r.inputs[0]), number(last), err)
 	if err == nil {
