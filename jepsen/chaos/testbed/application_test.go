@@ -98,6 +98,9 @@ func TestEndOfCommand(t *testing.T) {
 		{"app1", daemon + "exit 3", "exit status 3"},
 		// The daemon fails when the shell has ended.
 		{"app1", `setsid --fork sh -c "echo \$\$ >$DIR/pid; while kill -0 $$; do sleep 0.01; done; exit 4"`, "exit status 4"},
+		// The same with SIGTERM, as when a script ends with "kill $helper", and doesn't wait.
+		{loadName, `setsid --fork sh -c "echo \$\$ >$DIR/pid; while kill -0 $$; do sleep 0.01; done; kill \$\$"`,
+			"exit status 0"},
 	} {
 		k := startForTest(t, c.name, c.line)
 		pid := awaitWorker(t, k.cluster.options.Dir)

@@ -76,14 +76,23 @@ func killDescendants(allEnded <-chan struct{}) {
 
 // The exit codes of shells.
 const (
-	cannotRun = 126
-	signaled  = 128 // plus the number of the signal
+	cannotRun  = 126
+	signaled   = 128 // plus the number of the signal
+	terminated = signaled + int(syscall.SIGTERM)
 )
+
+func exitCode(status syscall.WaitStatus) int {
+	if status.Signaled() {
+		return signaled + int(status.Signal())
+	}
+	return status.ExitStatus()
+}
 
 // reapAll waits for all children of this process. It sends one exit code, as soon as the command has ended.
 //
 // A command ends with its shell, unless daemons is true and the shell has succeeded or got SIGTERM. The shell may then
-// have left a daemon, or a process that still handles that signal. So the last process to end decides.
+// have left a daemon, or a process that still handles that signal. So the last process to end decides, unless SIGTERM
+// has ended it: a script that ends with "kill $helper" hasn't failed.
 func reapAll(shell int, daemons bool, ended chan<- int) {
 	code, sent := 0, false
 	for {
@@ -97,13 +106,11 @@ func reapAll(shell int, daemons bool, ended chan<- int) {
 				ended <- code
 			}
 			return
-		case status.Signaled():
-			code = signaled + int(status.Signal())
-		default:
-			code = status.ExitStatus()
+		case pid == shell || exitCode(status) != terminated:
+			code = exitCode(status)
 		}
 
-		goesOn := daemons && (code == 0 || code == signaled+int(syscall.SIGTERM))
+		goesOn := daemons && (code == 0 || code == terminated)
 		if pid == shell && !goesOn && !sent {
 			ended <- code
 			sent = true
