@@ -367,7 +367,7 @@ func TestSlotBehindManyPolicies(t *testing.T) {
 		}
 	}
 	a := admin.New(s.c)
-	for _, age := range []time.Duration{time.Millisecond, 0} {
+	for _, age := range []time.Duration{time.Millisecond, time.Hour} { // removing a policy would drop its trim point
 		for i := range 40 {
 			_, err := a.SetRetention(s.ctx, admin.RetentionPolicy{Filter: fmt.Sprintf("orders/%d/**", i), MaxAge: age})
 			s.must(err)
