@@ -77,15 +77,16 @@ func (f *FSM) installState(s *restored) (wakeRegisterReaders func(), err error) 
 // installTopics shows readers the snapshot's trim points, and then its topics. So a reader that misses a topic finds
 // the reason. oldEnd is the last seq before the restore. The caller must hold f.mu.
 func (f *FSM) installTopics(s *restored, oldEnd uint64) error {
+	// The manifest is replaced later. Until then, only this tells readers that the seqs before its files have expired.
+	// It comes first, because the snapshot may have dropped trim points below that seq.
+	f.restoredOldest.Store(s.manifest.Oldest())
+
 	// The snapshot has no trim points for deleted topics that it has forgotten. Keep this node's until the topic table
 	// has forgotten them too. Otherwise their messages would reappear for a moment. The same goes for the leftovers of
 	// removed rules, which the snapshot may have dropped with their topics.
 	points := s.state.subtrees.TrimPoints
 	oldAndNew := points.Deletions().WithPointsOf(f.TrimPoints().Deletions())
 	f.trimPoints.Store(points.With(f.TrimPoints().List()...).WithDeletions(oldAndNew))
-
-	// The manifest is replaced later. Until then, only this tells readers that the seqs before its files have expired.
-	f.restoredOldest.Store(s.manifest.Oldest())
 
 	err := s.topics.apply(f.topics, oldEnd)
 	f.trimPoints.Store(points)
