@@ -43,6 +43,17 @@ deletes only whole data files, and never the newest one. With a policy for a sub
 a message can outlive --age by 1/32 of that time, and its disk space may be freed even later.
 Time during which the whole cluster is stopped doesn't count toward the age of a message.`
 
+const listRetentionLong = `Show the policies and what they have deleted. Also show the oldest message and the total file size.
+
+KEPT says which messages the policy has left. "from seq 121" means that the filter has no message
+before that seq any more. ALSO LIMITED BY names the wider policies that can delete its messages.
+
+A removed policy stays in the list if it has deleted messages, because the cluster must remember
+that they are deleted. It leaves the list when a wider policy has deleted as far, or when you have
+erased its subtree. If you set a policy for each job or tenant, also give their parent an age
+limit, such as 30 days for jobs/**. Otherwise the cluster refuses policies for new filters once it
+has more than 4,096 removed ones; see docs/reference/protection.md#removed-policies.`
+
 const setRetentionLong = `Set or replace the retention policy for a filter: ** is the whole stream, a/b/** a subtree,
 a/b one topic. Policies of other filters don't change. If the administrator of a larger subtree
 has set the policy, you can lower its limits, but not raise or remove them.
@@ -98,7 +109,7 @@ func newRetentionCmd() *cobra.Command {
 	var r retentionCmd
 	list := &cobra.Command{
 		Use: "list", Short: "Show the policies and what they have deleted", Args: cobra.NoArgs,
-		Long: "Show the policies and what they have deleted. Also show the oldest message and the total file size.",
+		Long: listRetentionLong,
 	}
 
 	set := &cobra.Command{
@@ -245,14 +256,19 @@ func policyRows(kept *api.GetRetentionResponse) []*api.RetentionPolicy {
 func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 	t := cli.Table(w)
 	if len(kept.Policies) == 0 {
-		fmt.Fprintln(t, "There is no policy: all messages are kept.")
+		fmt.Fprintln(t, "There is no policy: all messages are kept from now on.")
 	}
 
 	rows := policyRows(kept)
 	if len(rows) > 0 {
 		fmt.Fprintln(t, "FILTER\tAGE\tBYTES\tKEEP LAST\tKEPT\tALSO LIMITED BY")
 	}
-	for _, p := range rows {
+	for i, p := range rows {
+		filter := p.Filter
+		if i >= len(kept.Policies) {
+			filter += " (removed)"
+		}
+
 		age, bytes, keep, remaining := "-", "-", "-", "all"
 		if effective := p.EffectiveMaxAge.AsDuration(); effective > 0 {
 			age = cli.DurationString(effective)
@@ -284,7 +300,11 @@ func printRetention(w io.Writer, kept *api.GetRetentionResponse) error {
 		case hasExpired:
 			remaining = "from seq " + cli.Count(deletedBefore)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", p.Filter, age, bytes, keep, remaining, wider)
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", filter, age, bytes, keep, remaining, wider)
+	}
+	if len(rows) > len(kept.Policies) {
+		fmt.Fprintln(t, "\nA removed policy deletes nothing more. It is listed because the cluster must remember what it has"+
+			"\ndeleted; see chorale retention list --help.")
 	}
 
 	fmt.Fprintf(t, "\noldest message\t%s", cli.Count(kept.OldestSeq))

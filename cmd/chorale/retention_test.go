@@ -27,3 +27,21 @@ func TestListOfLastValues(t *testing.T) {
 		}
 	}
 }
+
+// TestListOfRemovedPolicies checks that the list tells the removed policies from those in force, and explains them.
+func TestListOfRemovedPolicies(t *testing.T) {
+	kept := &api.GetRetentionResponse{
+		Policies:   []*api.RetentionPolicy{{Filter: "a/**", MaxBytes: 1, DeletedBefore: 5}},
+		TrimPoints: []*api.TrimPoint{{Filter: "a/**", Seq: 5}, {Filter: "b/**", Seq: 7}, {Filter: "c", Seq: 9, Version: 1}},
+	}
+	var out strings.Builder
+	must.OK(t, printRetention(&out, kept))
+
+	for text, want := range map[string]bool{
+		"a/** (removed)": false, "b/** (removed)": true, "c (removed)": true, "A removed policy": true,
+	} {
+		if strings.Contains(out.String(), text) != want {
+			t.Errorf("%q is in the list: %t, want %t:\n%s", text, !want, want, &out)
+		}
+	}
+}
