@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,7 +69,12 @@ type ClientName struct {
 
 // describe returns a text such as `token app at 10.0.0.5, subscription "billing"`.
 func (n ClientName) describe() string {
+	// An end user may have chosen its own name, and could otherwise reverse the text in an operator's terminal.
 	text := n.Who
+	if strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) }) {
+		text = strconv.Quote(text)
+	}
+
 	if n.Host != "" {
 		text += " at " + n.Host
 	}

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,6 +97,18 @@ func TestCountersOfTenantsNeverDecrease(t *testing.T) {
 			must.Equal(t, labeled[name(i)], float64(1+round/2))
 		}
 	}
+}
+
+// TestHostileNames checks that no part of a name which a client can choose brings unprintable characters into the list.
+func TestHostileNames(t *testing.T) {
+	for _, hostile := range []string{"\u202e", "\x1b", "\n", "\t", "\u009b"} {
+		for _, name := range []ClientName{{Who: "user " + hostile}, {Who: "user", Subscription: hostile}} {
+			if text := name.describe(); strings.Contains(text, hostile) {
+				t.Errorf("%q is not escaped in %q", hostile, text)
+			}
+		}
+	}
+	must.Equal(t, ClientName{Who: "user Zoë"}.describe(), "user Zoë")
 }
 
 // BenchmarkUsageCounter measures what the counters add to each response of a subscription.
