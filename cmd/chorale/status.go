@@ -379,9 +379,13 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	printCluster(w, nodes, leader)
 	printRecoveries(w, nodes)
 
-	if leader == "" && slices.ContainsFunc(nodes, awaitsElection) {
+	switch {
+	case leader == "" && slices.ContainsFunc(nodes, awaitsElection):
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
 			"Until then, clients can't publish, and the nodes may have more messages than they show.")
+		printElectionAdvice(w, nodes)
+	case leader != "" && majorityLacksSpace(nodes):
+		fmt.Fprintln(w, "\nThe leader can't commit anything, because too few voters are running and have any disk space.")
 		printElectionAdvice(w, nodes)
 	}
 
@@ -435,13 +439,42 @@ func awaitsElection(n cli.NodeStatus) bool {
 	return n.Err == nil && knowsVoters && n.Status.State != string(status.RoleRefused)
 }
 
-// printElectionAdvice says what an operator can do about a cluster without a leader.
+// majorityLacksSpace reports whether voters without any space keep the cluster from committing. Such voters still
+// answer heartbeats, and can often vote. So the cluster can have a leader that achieves nothing.
+func majorityLacksSpace(nodes []cli.NodeStatus) bool {
+	const leastUsefulBytes = 1 << 20
+
+	var voters, running, withoutSpace int
+	for _, m := range newest(nodes).Members {
+		if !m.Voter {
+			continue
+		}
+
+		voters++
+		if m.Gossip == "alive" || answers(nodes, m.NodeId) {
+			running++
+		}
+		hasNoSpace := func(n cli.NodeStatus) bool {
+			return isFullVoter(n) && n.Status.NodeId == m.NodeId && n.Status.Disk.FreeBytes < leastUsefulBytes
+		}
+		if slices.ContainsFunc(nodes, hasNoSpace) {
+			withoutSpace++
+		}
+	}
+	return withoutSpace > 0 && running-withoutSpace <= voters/2
+}
+
+func isFullVoter(n cli.NodeStatus) bool {
+	return n.Err == nil && n.Status.Disk.GetLow() && !nonVoter(n.Status)
+}
+
+// printElectionAdvice says what an operator can do about a cluster without a working leader.
 func printElectionAdvice(w io.Writer, nodes []cli.NodeStatus) {
 	var full []string
 	anyDown := false
 	for _, n := range nodes {
-		if s := n.Status; n.Err == nil && s.Disk.GetLow() && !nonVoter(s) {
-			full = append(full, s.NodeId)
+		if isFullVoter(n) {
+			full = append(full, n.Status.NodeId)
 		}
 		for _, m := range n.Status.GetMembers() {
 			runs := m.Gossip == "alive" || answers(nodes, m.NodeId) || answersUnready(nodes, m.NodeId)
@@ -455,8 +488,8 @@ func printElectionAdvice(w io.Writer, nodes []cli.NodeStatus) {
 	}
 	if len(full) > 0 {
 		slices.Sort(full)
-		fmt.Fprintf(w, "These voters are running, but their disks are full: %s. An election needs some free space,\n"+
-			"and chorale retention set needs a leader. See the runbook docs/how-to/runbooks/full-disk.md.\n",
+		fmt.Fprintf(w, "These voters are running, but their disks are full: %s. Elections and\n"+
+			"chorale retention set need some free space on a majority.\nSee the runbook docs/how-to/runbooks/full-disk.md.\n",
 			strings.Join(slices.Compact(full), ", "))
 	}
 	if !anyDown && len(full) == 0 {

@@ -117,6 +117,10 @@ func TestAdviceWithoutALeader(t *testing.T) {
 	}
 	a, down := running("a", false), cli.NodeStatus{Err: client.ErrUnavailable}
 
+	leader, hasReserve := running("a", false), running("b", true)
+	leader.Status.LeaderId = "a"
+	hasReserve.Status.Disk.FreeBytes = 100 << 20
+
 	for name, test := range map[string]struct {
 		nodes []cli.NodeStatus
 		want  []string
@@ -126,6 +130,11 @@ func TestAdviceWithoutALeader(t *testing.T) {
 		"one of each":      {[]cli.NodeStatus{a, running("b", true), down}, []string{start, space}},
 		"all are running":  {[]cli.NodeStatus{a, running("b", false), running("c", false)}, []string{network}},
 		"a full non-voter": {[]cli.NodeStatus{a, running("reader", true)}, []string{start}},
+
+		"a leader, two without space": {[]cli.NodeStatus{leader, running("b", true), running("c", true)}, []string{space}},
+		"a leader, one of each":       {[]cli.NodeStatus{leader, running("b", true), down}, []string{start, space}},
+		"a leader, one without space": {[]cli.NodeStatus{leader, running("b", true), running("c", false)}, nil},
+		"a leader, and a reserve":     {[]cli.NodeStatus{leader, hasReserve, running("c", true)}, nil},
 	} {
 		var out bytes.Buffer
 		err := printStatus(&out, test.nodes)
