@@ -148,8 +148,7 @@ func (c Commit) check() error {
 		return nil
 	case c.Position == nil || c.After == nil:
 		return fmt.Errorf("%w: a commit with messages needs a position and after_seq, so that a retry can be detected: "+
-			"set both fields",
-			failure.ErrInvalid)
+			"set both fields (over HTTP, the second is called after)", failure.ErrInvalid)
 	case c.Position.Seq <= *c.After:
 		return fmt.Errorf("%w: a commit with messages must move the position, but seq %d isn't after %d: "+
 			"commit the position after the last handled message",
