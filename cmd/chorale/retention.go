@@ -194,7 +194,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	if err != nil && !errors.Is(err, errTimeout) {
 		return err
 	}
-	return r.list(cmd, c, nil)
+	return r.list(cmd, c, args)
 }
 
 func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -203,7 +203,7 @@ func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string
 	if err := failIfMissed(warning, err); err != nil {
 		return err
 	}
-	return r.list(cmd, c, nil)
+	return r.list(cmd, c, args)
 }
 
 func printRetentionPreview(w io.Writer, filter string, due *api.PreviewRetentionResponse) error {
@@ -220,13 +220,19 @@ func printRetentionPreview(w io.Writer, filter string, due *api.PreviewRetention
 	return err
 }
 
-func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
+// list prints the policies. After a change, it gets that policy's filter. It then leaves out the other removed
+// policies, of which there can be thousands.
+func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, changed []string) error {
 	kept, err := admin.New(c).Retention(cmd.Context())
 	if err != nil {
 		return err
 	}
 	if r.json {
 		return printObject(cmd, kept)
+	}
+
+	if len(changed) > 0 {
+		kept.TrimPoints = slices.DeleteFunc(kept.TrimPoints, func(p *api.TrimPoint) bool { return p.Filter != changed[0] })
 	}
 	return printRetention(cmd.OutOrStdout(), kept)
 }
