@@ -636,9 +636,12 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 		}
 	}
 
-	problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { // don't advise to start a node that runs
+	// Don't advise to start a node that runs. A new leader that can't commit asks no node for its health, so it takes
+	// them all for down.
+	problems = slices.DeleteFunc(problems, func(p *api.Problem) bool {
 		id, _, _ := strings.Cut(p.Summary, " ")
-		return p.Kind == string(status.KindMemberDown) && answersUnready(nodes, id)
+		silenceIsExplained := answersUnready(nodes, id) || (answers(nodes, id) && majorityLacksSpace(nodes))
+		return p.Kind == string(status.KindMemberDown) && silenceIsExplained
 	})
 	for i, p := range problems {
 		if id, _, _ := strings.Cut(p.Summary, " "); p.Kind == string(status.KindMemberDown) && answers(nodes, id) {

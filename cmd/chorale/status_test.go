@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/node/status"
 )
 
 func TestOtherMembers(t *testing.T) {
@@ -120,6 +121,9 @@ func TestAdviceWithoutALeader(t *testing.T) {
 	leader, hasReserve := running("a", false), running("b", true)
 	leader.Status.LeaderId = "a"
 	hasReserve.Status.Disk.FreeBytes = 100 << 20
+	stuck := running("a", false) // it was elected, but can't commit its first entry
+	stuck.Status.LeaderId = "a"
+	stuck.Status.Problems = []*api.Problem{{Kind: string(status.KindMemberDown), Summary: "b doesn't answer the leader"}}
 
 	for name, test := range map[string]struct {
 		nodes []cli.NodeStatus
@@ -135,10 +139,11 @@ func TestAdviceWithoutALeader(t *testing.T) {
 		"a leader, one of each":       {[]cli.NodeStatus{leader, running("b", true), down}, []string{start, space}},
 		"a leader, one without space": {[]cli.NodeStatus{leader, running("b", true), running("c", false)}, nil},
 		"a leader, and a reserve":     {[]cli.NodeStatus{leader, hasReserve, running("c", true)}, nil},
+		"a new leader that is stuck":  {[]cli.NodeStatus{stuck, running("b", true), running("c", true)}, []string{space}},
 	} {
 		var out bytes.Buffer
 		err := printStatus(&out, test.nodes)
-		for _, advice := range []string{start, space, network} {
+		for _, advice := range []string{start, space, network, "check its --advertise"} {
 			if err != nil || strings.Contains(out.String(), advice) != slices.Contains(test.want, advice) {
 				t.Errorf("%s, %q: %v, got\n%s", name, advice, err, &out)
 			}
