@@ -14,6 +14,7 @@ import (
 	"chorale/node/replica/offload"
 	"chorale/node/status"
 	"chorale/raftfsm"
+	"chorale/segments/manifest"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"
@@ -80,8 +81,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 
 	for pause(3 * time.Second) {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
-			x, _ := p.replica.Offloader().Inventory(ctx, true)
-			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
+			c.deleteOrphans(ctx, p)
 		}
 
 		fault := pick(rng, faulty.Faults...)
@@ -91,6 +91,18 @@ func (c *cluster) harmStore(ctx context.Context) {
 		c.note("the object store works again")
 		c.store.Set(usual)
 	}
+}
+
+// deleteOrphans lets a node delete the orphans of the object store. Faults rarely interrupt an upload at the right
+// moment, so it first adds what such an upload leaves behind.
+func (c *cluster) deleteOrphans(ctx context.Context, p *process) {
+	if p.replica.Offloader().Status().Objects > 0 {
+		key := manifest.Bucket{}.Key(fmt.Sprintf("%x", p.replica.State().Cluster()), manifest.FileMeta{})
+		_ = c.store.Store.Put(ctx, key, strings.NewReader("x"), 1) // it bypasses the faults
+	}
+
+	x, err := p.replica.Offloader().Inventory(ctx, true)
+	c.sawIf(err == nil && len(x.Orphans) > 0, "an orphan was deleted from the object store")
 }
 
 // runCopy runs a copy of the cluster with the same object store, as in a drill with disk snapshots. The copy has the

@@ -78,9 +78,9 @@ func TestCopyingVoterIsNoCopy(t *testing.T) {
 		// Stopping the node first doesn't get around that.
 		other.stop()
 		refusal(t, vs.Remove(ctx, other.id), voters.ReasonLastCopy)
-		if problems := fmt.Sprint(lead.replica.Status().Problems); !strings.Contains(problems, "no spare copy") {
-			t.Errorf("with one copy, the problems are %s", problems)
-		}
+		c.until("the status warns of the last copy", func() bool { // it is from the latest round of health requests
+			return strings.Contains(fmt.Sprint(lead.replica.Status().Problems), "no spare copy")
+		})
 	})
 }
 
