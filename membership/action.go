@@ -33,6 +33,7 @@ const (
 	// It is for a running node, which must not announce what it hasn't saved. A later step repeats the Save.
 	Postpone OnFailure = "postpone"
 	// Ignore goes on with the next action. It is for the cluster's confirmation, which the node can ask for again.
+	// Only a failed sync stops the node, because later syncs of the data directory might then make nothing durable.
 	Ignore OnFailure = "ignore"
 )
 

@@ -297,7 +297,7 @@ func (j *Joiner) save(a membership.Save) error {
 
 	err := write()
 	switch {
-	case err != nil && a.OnFailure == membership.Ignore:
+	case err != nil && a.OnFailure == membership.Ignore && !disk.IsFailedSync(err):
 		j.options.Log.Debug("the identity will be saved later", "error", err)
 		return nil
 	case disk.IsShortage(err):

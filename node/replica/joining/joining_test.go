@@ -1,12 +1,16 @@
 package joining
 
 import (
+	"errors"
+	"io/fs"
+	"syscall"
 	"testing"
 
 	"chorale/api"
 	"chorale/membership"
 	"chorale/node/service/servicetest"
 
+	"github.com/hashicorp/go-hclog"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -40,6 +44,28 @@ func TestNoChangeOfGossipIsMissed(t *testing.T) {
 		o, changed = j.observe(membership.State{}, changed)
 		if o.Gossip.Changed != changes {
 			t.Errorf("step %d: Gossip.Changed is %v, want %v", step, o.Gossip.Changed, changes)
+		}
+	}
+}
+
+// failingHost can't save the identity.
+type failingHost struct {
+	Host
+	err error
+}
+
+func (h failingHost) SaveIdentity(membership.Identity) error { return h.err }
+func (h failingHost) WithSpace(write func() error) error     { return write() }
+
+// TestFailedSyncStopsTheNode checks that no kind of save goes on after a failed sync. Later syncs of the data directory
+// may then make nothing durable, so a power cut would lose the next start ID, and the node would be refused as a copy.
+func TestFailedSyncStopsTheNode(t *testing.T) {
+	failedSync := &fs.PathError{Op: "syncdir", Path: ".", Err: syscall.ENOSPC}
+	j := New(Options{Host: failingHost{err: failedSync}, Log: hclog.NewNullLogger()})
+
+	for _, onFailure := range []membership.OnFailure{membership.WaitForSpace, membership.Postpone, membership.Ignore} {
+		if err := j.save(membership.Save{OnFailure: onFailure}); !errors.Is(err, failedSync) {
+			t.Errorf("%s: got %v, want the failed sync", onFailure, err)
 		}
 	}
 }

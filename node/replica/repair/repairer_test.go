@@ -281,6 +281,22 @@ func TestEveryFileInTime(t *testing.T) {
 	}
 }
 
+// TestScrubReportsAFailedSync checks that the node learns of it. Other errors only cost the state of the scrub.
+func TestScrubReportsAFailedSync(t *testing.T) {
+	for fault, isReported := range map[string]bool{`on syncdir "*" fail EIO`: true, `on write "*" fail ENOSPC`: false} {
+		inBubble(t, func(t *testing.T, w *fixture) {
+			rp := w.repairer(period, total(w.log.Files()))
+			w.must(w.fsys.Fault(fault))
+
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			if err := rp.Scrub(ctx); (err != nil) != isReported {
+				t.Errorf("%s: got %v", fault, err)
+			}
+		})
+	}
+}
+
 // TestScrubResumes: after a restart, the scrub continues where it stopped. Without its state, it reads all
 // files.
 func TestScrubResumes(t *testing.T) {

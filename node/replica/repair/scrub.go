@@ -65,15 +65,15 @@ type ScrubStatus struct {
 }
 
 // Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are
-// marked as missing, so Repair replaces them.
-func (rp *Repairer) Scrub(ctx context.Context) error {
+// marked as missing, so Repair replaces them. An error means that the disk has failed.
+func (rp *Repairer) Scrub(ctx context.Context) (err error) {
 	wait.For(ctx, rp.o.CaughtUp)
 	if rp.o.ScrubEvery <= 0 || ctx.Err() != nil {
 		return nil
 	}
 
 	rp.loadScrub()
-	defer rp.saveScrub()
+	defer func() { err = errors.Join(err, rp.saveScrub()) }()
 	for saved := time.Now(); ctx.Err() == nil; {
 		files := rp.o.History.Files()
 		s := rp.scrubState()
@@ -101,7 +101,9 @@ func (rp *Repairer) Scrub(ctx context.Context) error {
 
 		rp.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
 		if time.Since(saved) >= saveEvery {
-			rp.saveScrub()
+			if err := rp.saveScrub(); err != nil {
+				return err
+			}
 			saved = time.Now()
 		}
 	}
@@ -206,13 +208,17 @@ func (rp *Repairer) loadScrub() {
 	rp.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
 }
 
-func (rp *Repairer) saveScrub() {
+// saveScrub only logs most errors, because the node can do without the file. It returns a failed sync, which must stop
+// the node: other files in the same directory, such as its identity, might no longer become durable.
+func (rp *Repairer) saveScrub() error {
 	err := disk.WriteFile(rp.o.Root, ".", scrubFile, func(w io.Writer) error {
 		return json.NewEncoder(w).Encode(rp.scrubState())
 	})
-	if err != nil {
+	if err != nil && !disk.IsFailedSync(err) {
 		rp.o.Log.Warn("the state of the scrub could not be saved", "file", scrubFile, "error", err)
+		return nil
 	}
+	return err
 }
 
 // Check is the result of checking this node's copy of a file in the manifest.
