@@ -30,7 +30,7 @@ type build struct {
 
 func newBuild(job raftfsm.ActiveJob, m segments.Manifest) *build {
 	seqs := m.SeqsOf(job.Job)
-	return &build{job: job, seqs: seqs, isMerge: isMerge(m, seqs)}
+	return &build{job: job, seqs: seqs, isMerge: IsMerge(m, seqs)}
 }
 
 // isOutput reports whether the job writes a file. The seqs alone don't tell, because a rewrite's inputs have the same.

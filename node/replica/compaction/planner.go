@@ -123,7 +123,7 @@ func (p *Planner) Settled(m segments.Manifest) (out []segments.FileMeta) {
 // for a while, so that the others get their turn.
 func (p *Planner) NoteFailed(seqs segments.Seqs, cause error, took time.Duration) {
 	until := time.Now().Add(compactor.PauseAfterFailure(took))
-	failed := failedJob{seqs, isMerge(p.History.Manifest(), seqs), cause, until}
+	failed := failedJob{seqs, IsMerge(p.History.Manifest(), seqs), cause, until}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -162,14 +162,14 @@ func (p *Planner) CheckInputs(job segments.Job) error {
 	switch {
 	case members.PreventMajority(seqs):
 		return errTooFewHave
-	case isMerge(m, seqs) && members.BeingCopied(seqs):
+	case IsMerge(m, seqs) && members.BeingCopied(seqs):
 		return errBeingCopied
 	}
 	return nil
 }
 
-// isMerge reports whether the seqs of a job have several ranges. Otherwise the job is a rewrite.
-func isMerge(m segments.Manifest, seqs segments.Seqs) bool {
+// IsMerge reports whether the seqs of a job have several ranges. Otherwise the job is a rewrite.
+func IsMerge(m segments.Manifest, seqs segments.Seqs) bool {
 	i := m.Find(seqs.First)
 	return i < len(m.Files) && m.Files[i].Last < seqs.Last
 }

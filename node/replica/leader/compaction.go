@@ -98,6 +98,7 @@ func (d *Duties) advanceJobs(ctx context.Context, term *compactionTerm, jobs raf
 var (
 	errNothingToDo = errors.New("no compaction job is due")
 	errMinority    = errors.New("a majority of the voters failed, or built files that differ from the leader's")
+	errNoSpace     = errors.New("a majority of the voters has no disk space for the merge")
 )
 
 // dropFiles removes fully expired stores from the manifest, and reports whether it succeeded.
@@ -194,6 +195,9 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 			}
 			return err
 		})
+		if errors.Is(err, context.DeadlineExceeded) && d.blocksRewrites(job) {
+			cause, err = errNoSpace, nil
+		}
 		if err != nil || cause == nil || errors.Is(cause, raftfsm.ErrJobOver) {
 			return err
 		}
@@ -205,6 +209,16 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		return err
 	}
 	return nil
+}
+
+// blocksRewrites reports whether a job is a merge that waits for a majority while the disks are full. No rewrite starts
+// while a job is active, but only a rewrite can free the space that the merge needs.
+//
+// For example, one follower has failed for lack of space, and the other is down, or too full to store the job's entry.
+// No majority then ever succeeds or fails, so publishing would stay stopped.
+func (d *Duties) blocksRewrites(job raftfsm.ActiveJob) bool {
+	m := d.History.Manifest()
+	return compaction.IsMerge(m, m.SeqsOf(job.Job)) && d.FullDisks() != nil
 }
 
 // backlogCheck is how often the leader counts the ranges that wait for compaction.
