@@ -43,7 +43,8 @@ deletes only whole data files, and never the newest one. With a policy for a sub
 a message can outlive --age by 1/32 of that time, and its disk space may be freed even later.
 Time during which the whole cluster is stopped doesn't count toward the age of a message.`
 
-const listRetentionLong = `Show the policies and what they have deleted. Also show the oldest message and the total file size.
+const listRetentionLong = `Show the policies and what they have deleted.
+Also show the oldest message and the total file size.
 
 KEPT says which messages the policy has left. "from seq 121" means that the filter has no message
 before that seq any more. ALSO LIMITED BY names the wider policies that can delete its messages.
