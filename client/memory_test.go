@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"google.golang.org/grpc/mem"
@@ -13,11 +14,12 @@ import (
 // spoiled is a pool that overwrites each returned buffer, to expose any use after release.
 type spoiled struct{ mem.BufferPool }
 
-// Put implements mem.BufferPool.
+var garbage = bytes.Repeat([]byte{0xdd}, 4096)
+
+// Put copies whole pages, because the race detector makes a loop over the bytes very slow.
 func (p spoiled) Put(b *[]byte) {
-	all := (*b)[:cap(*b)]
-	for i := range all {
-		all[i] = 0xdd
+	for page := range slices.Chunk((*b)[:cap(*b)], len(garbage)) {
+		copy(page, garbage)
 	}
 	p.BufferPool.Put(b)
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"chorale/client"
 	"chorale/internal/must"
@@ -27,7 +28,8 @@ func TestLeaseInRandomOrder(t *testing.T) {
 				t: t, c: s.c, name: fmt.Sprint("random/", seed), random: rand.New(rand.NewPCG(uint64(seed), 0)),
 				naming: naming(seed) % namings,
 			}
-			group := client.GroupOptions{Name: p.name, Filters: []string{"orders/**"}}
+			// The program can't cope with a lost lease, so a busy machine must not cause one.
+			group := client.GroupOptions{Name: p.name, Filters: []string{"orders/**"}, Timeout: 10 * time.Minute}
 			for !t.Failed() && p.stored(s.ctx) < leaseInputs {
 				must.OK(t, s.c.JoinGroup(s.ctx, group, p.work))
 			}

@@ -1,6 +1,8 @@
 package integration
 
 import (
+	"bytes"
+	"slices"
 	"testing"
 
 	"chorale/api"
@@ -20,10 +22,12 @@ func TestMain(m *testing.M) {
 // spoiled is a pool that overwrites each returned buffer, to expose any use after release.
 type spoiled struct{ mem.BufferPool }
 
+var garbage = bytes.Repeat([]byte{0xdd}, 4096)
+
+// Put copies whole pages. The race detector makes a loop over the bytes so slow that tests reach their deadlines.
 func (p spoiled) Put(b *[]byte) {
-	all := (*b)[:cap(*b)]
-	for i := range all {
-		all[i] = 0xdd
+	for page := range slices.Chunk((*b)[:cap(*b)], len(garbage)) {
+		copy(page, garbage)
 	}
 	p.BufferPool.Put(b)
 }
