@@ -52,7 +52,8 @@ func TestCompose(t *testing.T) {
 			e.Setenv("DOCKER_HOST", os.Getenv("DOCKER_HOST"))
 			e.Defer(func() { _ = exec.Command("sh", "-c", cleanUp, project).Run() })
 			if *conditions["chaos"] {
-				build := exec.Command("go", "build", "-o", e.WorkDir+"/image/", "chorale/cmd/chorale-chaos")
+				const tool = "chorale/cmd/chorale-chaos"
+				build := exec.Command("go", "build", "-o", e.WorkDir+"/image/", tool)
 				if out, err := build.CombinedOutput(); err != nil {
 					return fmt.Errorf("build chorale-chaos: %w\n%s", err, out)
 				}
