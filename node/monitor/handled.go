@@ -3,6 +3,8 @@ package monitor
 import (
 	"sync"
 	"time"
+
+	"chorale/internal/jump"
 )
 
 // The node only knows what it has sent, and a hung program can have all of that in its buffers. So clients report the
@@ -32,6 +34,9 @@ type handling struct {
 	last     uint64    // seq of the last message that was sent
 	moved    time.Time // when handled last rose, or when messages began to wait
 
+	before uint64        // handled before it last rose
+	took   time.Duration // how long that rise took
+
 	timed uint64    // seq of the message that is being timed
 	since time.Time // when that timing began
 	slow  bool      // the previous timed message was confirmed too late
@@ -50,6 +55,7 @@ func (h *handling) send(first, last uint64, now time.Time) {
 
 	if !h.waiting() {
 		h.handled, h.moved = first-1, now
+		h.took = 0
 		h.timed, h.since = last, now
 	}
 	h.last = last
@@ -61,6 +67,7 @@ func (h *handling) report(seq uint64, interval time.Duration, now time.Time) {
 	defer h.mu.Unlock()
 
 	if !h.waiting() || seq > h.handled {
+		h.before, h.took = h.handled, now.Sub(h.moved)
 		h.moved = now
 	}
 	if !h.waiting() || seq >= h.timed {
@@ -84,4 +91,16 @@ func (h *handling) state(sent uint64, now time.Time) (handled uint64, behind boo
 		stuck = now.Sub(h.moved)
 	}
 	return h.handled, h.slow || h.overdue(h.since, now), stuck
+}
+
+// pace returns how many seqs per second the program has passed until its last report. It is 0 if that is unknown, or
+// if the program is stuck.
+func (h *handling) pace(jumps jump.List, now time.Time) float64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	if h.took <= 0 || h.overdue(h.moved, now) {
+		return 0
+	}
+	return float64(jumps.Count(h.before, h.handled)) / h.took.Seconds()
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/api"
@@ -126,6 +127,41 @@ func TestStuckTime(t *testing.T) {
 	if s.status(100_000).Stuck != nil {
 		t.Error("it has moved since the last measurement, but is still stuck")
 	}
+}
+
+// TestTimeLeft follows a program that handles 1,000 messages per second, while the stream grows by 200. Buffers lie
+// between the two, so the node sends in bursts. The estimate must follow the program, and end when that hangs.
+func TestTimeLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const backlog, burst, hangsAfter = 80_000, 20_000, 60
+		var all Subscriptions
+		s := &Subscription{Reports: true, Opened: time.Now()}
+		s.Begin(api.SubscriptionStatus_SENDING)
+		id, _ := all.Add(s, backlog)
+
+		for second := uint64(0); second <= hangsAfter+10; second++ {
+			handled, end := 1000*min(second, hangsAfter), backlog+200*second
+			if sent := s.position.Load(); sent < handled+burst/2 {
+				s.handling.send(sent+1, sent+burst, time.Now())
+				s.Sent(burst, sent+burst)
+			}
+			if second%2 == 0 {
+				all.Report("", id, handled)
+			}
+
+			if second > 0 && second%10 == 0 {
+				all.Measure(time.Now(), end)
+				want := time.Duration((end-handled)/800) * time.Second
+				if second > hangsAfter {
+					want = 0
+				}
+				if got := s.status(end).Left.AsDuration(); got != want {
+					t.Errorf("after %d s: %v left, want %v", second, got, want)
+				}
+			}
+			time.Sleep(time.Second)
+		}
+	})
 }
 
 // topicSlice implements Topics. A topic without a name doesn't exist.

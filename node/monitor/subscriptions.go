@@ -62,7 +62,8 @@ type Subscription struct {
 type trend struct {
 	time                    time.Time
 	position, end, messages uint64
-	rate, gain              float64       // rate is messages sent per second; gain is how much the lag shrinks per second
+	rate                    float64       // messages sent per second
+	pace, growth            float64       // by how many seqs per second the position and the end have moved
 	stuck                   time.Duration // how long the position hasn't moved although there was more to read
 }
 
@@ -108,7 +109,8 @@ func (s *Subscription) measure(now time.Time, streamEnd uint64) {
 	p := trend{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
 	if seconds := now.Sub(old.time).Seconds(); seconds > 0 && !old.time.IsZero() {
 		p.rate = float64(p.messages-old.messages) / seconds
-		p.gain = (float64(s.Jumps.Count(old.position, p.position)) - float64(s.Jumps.Count(old.end, p.end))) / seconds
+		p.pace = float64(s.Jumps.Count(old.position, p.position)) / seconds
+		p.growth = float64(s.Jumps.Count(old.end, p.end)) / seconds
 		if p.position < old.end && p.position == old.position {
 			p.stuck = old.stuck + now.Sub(old.time)
 		}
@@ -134,12 +136,15 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 	keepsUp := out.Activity == api.SubscriptionStatus_IDLE || (s.live.Load() && activeFor <= slowFrame)
 	behind := !keepsUp && (lag > behindLag || stuck > 0)
 
-	// What was sent, but not yet handled, is lag too.
+	// What was sent, but not yet handled, is lag too. The program then sets the pace. The node's own pace would mislead,
+	// because it fills the buffers of a slow client at once, and then sends nothing for many seconds.
+	pace := s.trend.pace
 	if s.Reports {
 		handled, slow, silent := s.handling.state(out.Position, time.Now())
 		if handled < out.Position {
 			lag += s.Jumps.Count(handled, out.Position)
 			stuck = silent
+			pace = s.handling.pace(s.Jumps, time.Now())
 		}
 		behind = behind || slow
 		out.Handled, out.Lag = &handled, new(uint64(0))
@@ -149,8 +154,8 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		out.Lag = &lag
 		out.Stuck = api.Duration(stuck)
 	}
-	if s.trend.gain >= 1 {
-		out.Left = api.Duration(int64(min(float64(out.GetLag())/s.trend.gain*1e9, 1<<62)))
+	if gain := pace - s.trend.growth; gain >= 1 {
+		out.Left = api.Duration(int64(min(float64(out.GetLag())/gain*1e9, 1<<62)))
 	}
 	return out
 }
