@@ -198,13 +198,16 @@ func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 		}
 
 		v, n := binary.Uvarint(b)
-		if n <= 0 || (n > 1 && b[n-1] == 0) {
+		if !isShortest(b, n) {
 			return b, false
 		}
 		out[i], b = v, b[n:]
 	}
 	return b, true
 }
+
+// isShortest reports whether binary.Uvarint, which has returned n for b, found a number in its shortest encoding.
+func isShortest(b []byte, n int) bool { return n == 1 || (n > 1 && b[n-1] != 0) }
 
 func appendUvarints(b []byte, values ...uint64) []byte {
 	for _, v := range values {

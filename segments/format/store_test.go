@@ -160,7 +160,7 @@ func holdsItsRecords(t *testing.T, b []byte, want []message.Record) {
 	}
 }
 
-// TestBlockList checks that the blocks of a topic survive a round trip.
+// TestBlockList checks that the blocks of a topic survive a round trip, wherever the projection begins.
 func TestBlockList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := rapid.SliceOfNDistinct(rapid.Uint32Range(0, 300), 1, -1, rapid.ID).Draw(t, "blocks")
@@ -171,12 +171,30 @@ func TestBlockList(t *testing.T) {
 				t.Fatalf("block %d is new exactly once", b)
 			}
 		}
-		last := int(want[len(want)-1])
-		x := Topic{runs: l.appendRuns(nil), projection: uint32(last + 1)}
-		end, _ := endOfRuns(x.runs, last+1)
-		_, fitsFewer := endOfRuns(x.runs, last)
-		if got := slices.Collect(x.Blocks()); !slices.Equal(got, want) || int(end) != last+1 || fitsFewer {
-			t.Fatalf("got %v, want %v", got, want)
+
+		runs, last := l.appendRuns(nil), int(want[len(want)-1])
+		projection := rapid.IntRange(0, last+1).Draw(t, "first block of the projection")
+		if new(Topic).setRuns(runs, &Directory{Blocks: last}) {
+			t.Fatalf("block %d was accepted in a file that ends before it", last)
+		}
+		var x Topic
+		if !x.setRuns(runs, &Directory{Blocks: last + 1, RowGroupBlocks: projection}) {
+			t.Fatal("the runs were refused")
+		}
+
+		n, _ := slices.BinarySearch(want, uint32(projection))
+		inRowGroups, gathered := want[:n], want[n:]
+		if len(gathered) == 0 {
+			gathered = inRowGroups
+		}
+		if got := slices.Collect(x.AllBlocks()); !slices.Equal(got, want) {
+			t.Fatalf("AllBlocks returns %v, want %v", got, want)
+		}
+		if got := slices.Collect(x.Blocks()); !slices.Equal(got, inRowGroups) {
+			t.Fatalf("Blocks returns %v, want %v", got, inRowGroups)
+		}
+		if got := slices.Collect(x.GatheredBlocks()); !slices.Equal(got, gathered) {
+			t.Fatalf("GatheredBlocks returns %v, want %v", got, gathered)
 		}
 	})
 }

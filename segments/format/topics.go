@@ -40,16 +40,23 @@ func (v *TopicVolume) Add(seq uint64, bytes int) {
 // Topic is an entry of the topic index. Its name shares memory with the other names of its leaf.
 type Topic struct {
 	TopicVolume
-	runs       []byte // the topic's blocks; see takeRun
-	end        uint32 // the number after that of its last block
-	projection uint32 // the number at which the file's projection begins
+	runs       []byte      // the topic's blocks; see takeRun
+	gathered   runPosition // of its first run in the projection; zero if there is none
+	end        uint32      // the number after that of its last block
+	projection uint32      // the number at which the file's projection begins
+}
+
+// runPosition is a place in a list of runs at which decoding can begin. The zero value is the start of the list.
+type runPosition struct {
+	offset uint32 // in bytes
+	at     uint32 // the block number to which the run's start is relative
 }
 
 // Projected reports whether the file's projection has the topic.
 func (t *Topic) Projected() bool { return t.end > t.projection }
 
 // Blocks returns the numbers of the topic's blocks in the row groups, in the order of its messages.
-func (t *Topic) Blocks() iter.Seq[uint32] { return t.blocksIn(0, t.projection) }
+func (t *Topic) Blocks() iter.Seq[uint32] { return blocksIn(t.runs, runPosition{}, 0, t.projection) }
 
 // AllBlocks is like Blocks, but continues with the topic's blocks in the projection.
 func (t *Topic) AllBlocks() iter.Seq[uint32] { return eachBlock(t.runs) }
@@ -60,27 +67,19 @@ func (t *Topic) GatheredBlocks() iter.Seq[uint32] {
 	if t.Projected() {
 		from = t.projection
 	}
-	return t.blocksIn(from, t.end)
-}
-
-// blocksIn returns those of the topic's blocks whose numbers are in [from, to).
-func (t *Topic) blocksIn(from, to uint32) iter.Seq[uint32] {
-	return func(yield func(uint32) bool) {
-		for block := range eachBlock(t.runs) {
-			if block >= to || (block >= from && !yield(block)) {
-				return
-			}
-		}
-	}
+	return blocksIn(t.runs, t.gathered, from, t.end)
 }
 
 // eachBlock returns the numbers of the blocks in valid encoded runs.
-func eachBlock(runs []byte) iter.Seq[uint32] {
+func eachBlock(runs []byte) iter.Seq[uint32] { return blocksIn(runs, runPosition{}, 0, math.MaxUint32) }
+
+// blocksIn is like eachBlock, but begins at the given position, and returns only the numbers in [from, to).
+func blocksIn(runs []byte, start runPosition, from, to uint32) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
-		for b, at := runs, uint32(0); len(b) > 0; at++ {
+		for b, at := runs[start.offset:], start.at; len(b) > 0 && at < to; at++ {
 			var first uint32
 			first, at, b, _ = takeRun(b, at)
-			for block := first; block < at; block++ {
+			for block := max(first, from); block < min(at, to); block++ {
 				if !yield(block) {
 					return
 				}
@@ -136,50 +135,63 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory) 
 		if ok {
 			rest, ok = takeUvarints(rest, f[:])
 		}
-		var end uint32
+		var t Topic
 		if ok = ok && f[5] <= uint64(len(rest)); ok {
-			end, ok = endOfRuns(rest[:f[5]], d.Blocks)
+			ok = t.setRuns(rest[:f[5]], d)
 		}
 		if !ok || f[0] > math.MaxUint32 || f[1] == 0 {
 			return nil, fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
 		}
 
 		first := h.First + f[3]
-		v := TopicVolume{Name: names.name, ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4]}
-		topics = append(topics, Topic{v, rest[:f[5]], end, uint32(d.RowGroupBlocks)})
+		t.TopicVolume = TopicVolume{
+			Name: names.name, ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4],
+		}
+		topics = append(topics, t)
 		b = rest[f[5]:]
 	}
 	return topics, nil
 }
 
-// endOfRuns returns the end of the last run in b. ok is false unless b holds one or more runs of blocks, all below the
-// given number.
-func endOfRuns(b []byte, blocks int) (end uint32, ok bool) {
-	for at := uint32(0); len(b) > 0; at = end + 1 {
-		if _, end, b, ok = takeRun(b, at); !ok || int(end) > blocks {
-			return 0, false
+// setRuns gives the topic its blocks. It returns false unless there are one or more runs, all within the file.
+//
+// It also notes where the runs of the projection begin. A quiet topic has a run for nearly each of its messages before
+// that place, which GatheredBlocks would otherwise have to decode again.
+func (t *Topic) setRuns(runs []byte, d *Directory) bool {
+	t.runs, t.projection = runs, uint32(d.RowGroupBlocks)
+
+	for b, at := runs, uint32(0); len(b) > 0; at = t.end + 1 {
+		_, end, rest, ok := takeRun(b, at)
+		if !ok || int(end) > d.Blocks {
+			return false
 		}
+		if entersProjection := end > t.projection && !t.Projected(); entersProjection {
+			t.gathered = runPosition{offset: uint32(len(runs) - len(b)), at: at}
+		}
+		b, t.end = rest, end
 	}
-	return end, ok
+	return len(runs) > 0
 }
 
 // takeRun decodes a run of blocks [from, to). The encoded start is relative to the given block number.
 // Its low bit is set if the run has several blocks. The length minus 2 then follows.
 func takeRun(b []byte, at uint32) (from, to uint32, rest []byte, ok bool) {
-	var f [2]uint64
-	if b, ok = takeUvarints(b, f[:1]); !ok {
+	head, n := binary.Uvarint(b) // this is much faster than takeUvarints, and a large reader decodes millions of runs
+	if !isShortest(b, n) {
 		return 0, 0, b, false
 	}
+	b = b[n:]
 
 	length := uint64(1)
-	if f[0]&1 == 1 {
-		if b, ok = takeUvarints(b, f[1:]); !ok || f[1] > math.MaxUint32 {
+	if head&1 == 1 {
+		var more [1]uint64
+		if b, ok = takeUvarints(b, more[:]); !ok || more[0] > math.MaxUint32 {
 			return 0, 0, b, false
 		}
-		length = f[1] + 2
+		length = more[0] + 2
 	}
 
-	start := uint64(at) + f[0]>>1
+	start := uint64(at) + head>>1
 	if start+length > math.MaxUint32 {
 		return 0, 0, b, false
 	}
