@@ -111,8 +111,8 @@ var sampleCommands = map[string]any{
 		Announce:   true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Confirmed: true},
 	},
 	"store-edit": segments.ObjectEdit{
-		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
-		Owner: "cluster",
+		Version: 1, Uptime: 2, Add: []manifest.Upload{manifest.NewUpload(sampleFile, sampleObject)},
+		Deleted: []string{"old"}, Owner: "cluster",
 	},
 
 	"begin-erasures":  BeginErasures{Time: 1, Extra: true},

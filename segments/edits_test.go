@@ -24,8 +24,14 @@ import (
 // A long history has ranges of rangeSeqs seqs, and rangeStores files in each.
 const rangeSeqs, rangeStores = 38 * 32, 38
 
+// uploadedFile is a file with its object.
+type uploadedFile struct {
+	File FileMeta
+	manifest.Object
+}
+
 // uploadsOf describes the stores of a run that replaces n ranges from range i on, and their objects.
-func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
+func uploadsOf(i, n, stores int, version uint64) (out []uploadedFile) {
 	footer := format.Footer{Blocks: 1000 - format.HeaderBytes - format.FooterBytes, Topics: 1}
 	for i := range footer.Sections {
 		footer.Sections[i].Bytes = 1
@@ -39,7 +45,7 @@ func uploadsOf(i, n, stores int, version uint64) (out []manifest.Upload) {
 		m.LastTopic = fmt.Sprintf("app/orders/%03d/z", store)
 		m.Hash = sha256.Sum256(fmt.Append(nil, i, n, store))
 		key := manifest.Bucket{Version: version}.Key(strings.Repeat("c", 32), m)
-		out = append(out, manifest.Upload{File: m, Object: manifest.Object{Key: key, Footer: encoded}})
+		out = append(out, uploadedFile{File: m, Object: manifest.Object{Key: key, Footer: encoded}})
 	}
 	return out
 }
@@ -74,7 +80,7 @@ func longHistory(t testing.TB, ranges int) *History {
 func editsOf(t testing.TB, h *History) map[string]func() {
 	v, ranges := h.view.Load(), len(h.Manifest().Ranges())
 	files := v.manifest.Files
-	install := func(remove []FileMeta, add []manifest.Upload) func() {
+	install := func(remove []FileMeta, add []uploadedFile) func() {
 		e := Edit{Trims: true}
 		for _, f := range remove {
 			e.Remove = append(e.Remove, f.Hash)
@@ -88,7 +94,10 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 			h.removed = nil
 		}
 	}
-	upload := ObjectEdit{Version: 1, Add: uploadsOf(3, 1, rangeStores, 1)[:16]}
+	upload := ObjectEdit{Version: 1}
+	for _, u := range uploadsOf(3, 1, rangeStores, 1)[:16] {
+		upload.Add = append(upload.Add, manifest.NewUpload(u.File, u.Object))
+	}
 	for _, r := range v.manifest.Bucket.Retired[:256] {
 		upload.Deleted = append(upload.Deleted, r.Key)
 	}

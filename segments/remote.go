@@ -34,10 +34,8 @@ func (h *History) InstallObjectEdit(e ObjectEdit) error {
 		old := *v
 		v.manifest = next
 		v.remote = slices.Clone(v.remote) // older views share the slice
-		for _, u := range e.Add {
-			if i := next.Index(u.File); i >= 0 {
-				v.remote[i] = h.openRemote(next, u.File, &old)
-			}
+		for _, f := range next.Uploaded(e) {
+			v.remote[next.Index(f)] = h.openRemote(next, f, &old)
 		}
 		h.dropSuperseded(v)
 	})

@@ -104,7 +104,8 @@ func (s coldStream) evict(t *testing.T, m FileMeta) {
 	if s.log.Files()[s.log.Manifest().Index(m)].Cold || s.log.Undurable() > 0 {
 		t.Fatal("a file was evicted before the manifest had its object")
 	}
-	must.OK(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
+	edit := ObjectEdit{Version: store.Version, Add: []manifest.Upload{manifest.NewUpload(m, o)}}
+	must.OK(t, s.log.InstallObjectEdit(edit))
 
 	mayDelete := make(chan struct{})
 	s.log.o.MayDelete = mayDelete
@@ -316,8 +317,8 @@ func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {
 	source, _, err := from.log.OpenFile(m.Hash)
 	must.OK(t, err)
 	o, err := s.client.Upload(t.Context(), manifest.Bucket{}.Key(strings.Repeat("c", 32), m), m, source)
-	must.OK(t,
-		errors.Join(err, source.Close(), s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
+	must.OK(t, errors.Join(err, source.Close()))
+	must.OK(t, s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{manifest.NewUpload(m, o)}}))
 	return o.Key
 }
 

@@ -34,7 +34,7 @@ func (c *cluster) upload() objects.Store {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.apply(raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{{File: m.Files[0], Object: o}}}))
+	c.apply(raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{manifest.NewUpload(m.Files[0], o)}}))
 	return store
 }
 

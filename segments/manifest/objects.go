@@ -56,9 +56,30 @@ type ObjectEdit struct {
 }
 
 // Upload is an object that was written, read back and found intact.
+//
+// It must not contain its file's FileMeta, which names two topics. While a slow upload runs, an erasure can replace the
+// file and purge the Raft log. The edit is then rejected, but it would have put an erased name back into the log.
 type Upload struct {
-	File   FileMeta `json:"file,omitzero"`
+	Hash   Hash  `json:"hash,omitzero"`  // of the file
+	Bytes  int64 `json:"bytes,omitzero"` // of the file and of the object
 	Object `json:"object,omitzero"`
+}
+
+// NewUpload returns the record of a file's object.
+func NewUpload(f FileMeta, o Object) Upload { return Upload{Hash: f.Hash, Bytes: f.Bytes, Object: o} }
+
+// Uploaded returns the files to which an edit gives objects, without those that have left the manifest.
+func (m Manifest) Uploaded(e ObjectEdit) map[Hash]FileMeta {
+	var hashes []Hash
+	for _, u := range e.Add {
+		hashes = append(hashes, u.Hash)
+	}
+
+	files := make(map[Hash]FileMeta, len(hashes))
+	for _, i := range m.locate(hashes) {
+		files[m.Files[i].Hash] = m.Files[i]
+	}
+	return files
 }
 
 var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(-\w+)?(\.\w+\.tmp)?$`)
@@ -130,23 +151,26 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 	}
 	s.Retired = slices.DeleteFunc(slices.Clone(m.Bucket.Retired), func(r Retired) bool { return deleted[r.Key] })
 
+	files := m.Uploaded(e)
 	for _, u := range e.Add {
-		old, replaces := s.Objects[u.File.Hash]
+		old, replaces := s.Objects[u.Hash]
 		if version, ok := versionOf(u.Key); !ok || version != e.Version || old.Key == u.Key {
 			return m, fmt.Errorf("key %q is not a new key of version %d", u.Key, e.Version)
 		}
-		if _, err := u.Open(u.File); err != nil {
+
+		f, listed := files[u.Hash]
+		if !listed { // the file has left the manifest during the upload
+			s.Retired = append(s.Retired, Retired{Key: u.Key, Bytes: u.Bytes})
+			continue
+		}
+		if _, err := u.Open(f); err != nil {
 			return m, err
 		}
 
-		if m.Index(u.File) < 0 { // the file has left the manifest during the upload
-			s.Retired = append(s.Retired, Retired{Key: u.Key, Bytes: u.File.Bytes})
-			continue
-		}
 		if replaces {
-			s.Retired = append(s.Retired, Retired{Key: old.Key, Bytes: u.File.Bytes})
+			s.Retired = append(s.Retired, Retired{Key: old.Key, Bytes: f.Bytes})
 		}
-		s.Objects[u.File.Hash] = u.Object
+		s.Objects[u.Hash] = u.Object
 	}
 
 	// The edit that removes a file has no uptime, so the wait of its retired object begins here.

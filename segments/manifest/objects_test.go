@@ -42,7 +42,8 @@ func TestListedObjectsExist(t *testing.T) {
 				old := outdated()
 				f, footer := variantOf(int(old.Files[0].Hash[2]))
 				o := Object{old.Bucket.Key(cluster, f), footer}
-				bucket[o.Key], edits = f.Bytes, append(edits, ObjectEdit{Version: old.Bucket.Version, Add: []Upload{{f, o}}})
+				bucket[o.Key] = f.Bytes
+				edits = append(edits, ObjectEdit{Version: old.Bucket.Version, Add: []Upload{NewUpload(f, o)}})
 			},
 			"commit": func(t *rapid.T) {
 				e := edits[max(0, len(edits)-1-rapid.IntRange(0, 3).Draw(t, "edit"))]
@@ -96,7 +97,7 @@ func TestUploadsThatAreRefused(t *testing.T) {
 	m := Manifest{Files: []FileMeta{f}}
 	key := m.Bucket.Key(cluster, f)
 	for _, o := range []Object{{key, other}, {key, nil}, {key + "1", footer}, {"../" + key, footer}} {
-		if _, err := m.ApplyObjectEdit(ObjectEdit{Add: []Upload{{f, o}}}); err == nil {
+		if _, err := m.ApplyObjectEdit(ObjectEdit{Add: []Upload{NewUpload(f, o)}}); err == nil {
 			t.Errorf("%+v was accepted", o)
 		}
 	}

@@ -344,7 +344,7 @@ func TestColdFilesCount(t *testing.T) {
 		o.Footer = b[len(b)-format.FooterBytes:]
 		return err
 	}))
-	f.log(raft.LogCommand, raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{{File: list[0], Object: o}}}))
+	f.log(raft.LogCommand, raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{manifest.NewUpload(list[0], o)}}))
 	first, err := f.open("a", 7)
 	must.OK(t, err)
 	must.OK(t, first.writeSnapshot(newCluster)) // now only the file has the messages

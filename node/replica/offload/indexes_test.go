@@ -79,7 +79,7 @@ func inTiered(t *testing.T, cacheBytes int64, f func(*testing.T, *tiered)) {
 			n.must(err)
 			o := must.Get(client.Upload(t.Context(), manifest.Bucket{}.Key(cluster, file), file, source))
 			n.must(source.Close())
-			n.uploads = append(n.uploads, manifest.Upload{File: file, Object: o})
+			n.uploads = append(n.uploads, manifest.NewUpload(file, o))
 		}
 		n.store.take()
 		f(t, n)
@@ -93,12 +93,13 @@ func (n *tiered) run(task func(context.Context) error) {
 	n.t.Cleanup(running.Wait)
 }
 
-// makeCold evicts files without CacheIndexes. The node then is like one that has just started.
+// makeCold evicts the oldest files, whose uploads are given, without CacheIndexes. The node then is like one that has
+// just started.
 func (n *tiered) makeCold(uploads []manifest.Upload) {
 	n.must(n.log.InstallObjectEdit(segments.ObjectEdit{Add: uploads}))
 	n.UpdateLocalFrom()
-	for _, u := range uploads {
-		n.log.Evict(u.File, u.Key)
+	for i, u := range uploads {
+		n.log.Evict(n.files[i], u.Key)
 	}
 	n.build()
 }
@@ -138,8 +139,10 @@ func indexFile(f segments.FileMeta) string {
 	return fmt.Sprintf("%s/%x.index", cold.CacheDir, f.Hash[:])
 }
 
-func indexBytes(u manifest.Upload) int64 {
-	return u.File.Bytes - must.Get(u.Open(u.File)).Footer.Blocks - format.HeaderBytes - format.FooterBytes
+// indexBytes returns the size of the indexes of file i.
+func (n *tiered) indexBytes(i int) int64 {
+	f := n.files[i]
+	return f.Bytes - must.Get(n.uploads[i].Open(f)).Footer.Blocks - format.HeaderBytes - format.FooterBytes
 }
 
 func TestEvictionKeepsTheIndexes(t *testing.T) {
@@ -182,8 +185,8 @@ func TestIndexesWaitUntilTheNodeIsReady(t *testing.T) {
 	inTiered(t, 1<<20, func(t *testing.T, n *tiered) {
 		n.makeCold(n.uploads[:4])
 		newest := n.uploads[4]
-		n.must(n.disk.Remove("segments/" + newest.File.Name()))
-		if _, _, err := n.log.OpenFile(newest.File.Hash); err == nil || n.log.Readable() {
+		n.must(n.disk.Remove("segments/" + n.files[4].Name()))
+		if _, _, err := n.log.OpenFile(newest.Hash); err == nil || n.log.Readable() {
 			t.Fatal("the node doesn't miss its newest file")
 		}
 
@@ -191,7 +194,7 @@ func TestIndexesWaitUntilTheNodeIsReady(t *testing.T) {
 		time.Sleep(time.Minute)
 		must.Equal(t, n.store.take(), nil)
 
-		newest.Key = n.log.Manifest().Bucket.Key(cluster, newest.File)
+		newest.Key = n.log.Manifest().Bucket.Key(cluster, n.files[4])
 		n.must(n.log.InstallObjectEdit(segments.ObjectEdit{Version: 1, Add: []manifest.Upload{newest}}))
 		time.Sleep(time.Second)
 		must.Equal(t, n.indexed(), []int{0, 1, 2, 3})
@@ -215,7 +218,7 @@ func TestIndexesOfFilesThatAreNotCopiedYet(t *testing.T) {
 func TestSmallCacheKeepsTheNewestIndexes(t *testing.T) {
 	var cacheBytes int64
 	inTiered(t, 1<<20, func(_ *testing.T, n *tiered) {
-		cacheBytes = 2 * (indexBytes(n.uploads[3]) + indexBytes(n.uploads[4]))
+		cacheBytes = 2 * (n.indexBytes(3) + n.indexBytes(4))
 	})
 
 	inTiered(t, cacheBytes, func(t *testing.T, n *tiered) {
@@ -283,7 +286,7 @@ func TestIdleNodeDoesntChooseIndexesAgain(t *testing.T) {
 
 		// A further cold file ends the idleness.
 		newest := n.uploads[4]
-		newest.Key = n.log.Manifest().Bucket.Key(cluster, newest.File)
+		newest.Key = n.log.Manifest().Bucket.Key(cluster, n.files[4])
 		n.must(n.log.InstallObjectEdit(segments.ObjectEdit{Version: 1, Add: []manifest.Upload{newest}}))
 		n.UpdateLocalFrom()
 		staysIdle()

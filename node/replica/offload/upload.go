@@ -146,7 +146,7 @@ func (ol *Offloader) uploadAll(
 			if err != nil {
 				failed[f.Hash] = time.Now()
 			} else {
-				added = append(added, manifest.Upload{File: f, Object: o})
+				added = append(added, manifest.NewUpload(f, o))
 			}
 			return ol.unlessReplaced(f, err)
 		})

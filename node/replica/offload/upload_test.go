@@ -13,6 +13,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/must"
 	"chorale/node/status/failure"
+	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
@@ -52,6 +53,33 @@ func TestUploadIsOvertaken(t *testing.T) {
 		})
 		if m := w.log.Manifest(); len(m.Bucket.Objects) != len(m.Files) || log.Len() > 0 {
 			t.Errorf("%d of %d files are uploaded, and the log has %q", len(m.Bucket.Objects), len(m.Files), &log)
+		}
+	})
+}
+
+// TestEditsNameNoTopics matters to an erasure, which can purge the Raft log while a file with its topics is uploaded.
+// Even a rejected edit stays in the log.
+func TestEditsNameNoTopics(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		client := cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		defer client.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		var entries []byte
+		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
+		w.offloader(client).Upload(ctx, settled, func(_ context.Context, e any) error {
+			entries = append(entries, raftfsm.Encode(e)...)
+			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
+		})
+
+		must.Equal(t, len(w.log.Manifest().Bucket.Objects), len(w.files))
+		for _, f := range w.files {
+			for _, name := range []string{f.FirstTopic, f.LastTopic} {
+				if bytes.Contains(entries, []byte(`"`+name+`"`)) {
+					t.Fatalf("the log has the topic %s", name)
+				}
+			}
 		}
 	})
 }
