@@ -311,6 +311,31 @@ func (s coldStream) withPeer(t *testing.T) *stream {
 	return other
 }
 
+// TestLateBuildOutlivesAnEviction has two Files for one path. A builder has written the first, but is slow to add it.
+// Meanwhile an edit finds the file on the disk, and the node evicts that second File.
+func TestLateBuildOutlivesAnEviction(t *testing.T) {
+	inCold(t, 0, 1<<20, func(t *testing.T, s coldStream) {
+		s.withPeer(t)
+		h := s.log
+		found := h.view.Load().files[0]
+		built := h.dir.New(found.File, found.Meta)
+		found.Own()
+
+		key := s.upload(t, s.stream, found.Meta)
+		h.RaiseLocalFrom(found.Meta.Last + 1)
+		h.Evict(found.Meta, key)
+
+		h.mu.Lock()
+		h.addFile(built)
+		h.mu.Unlock()
+		must.OK(t, h.deleteRemoved())
+
+		if _, err := s.disk.ReadFile(built.Path); err != nil {
+			t.Fatalf("the file is in use, but was deleted: %v", err)
+		}
+	})
+}
+
 // upload copies a file of the given node to the store, adds the object to the manifest of s, and
 // returns the object's key.
 func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {

@@ -541,6 +541,7 @@ func (h *History) addFile(f *file) (deviating []*file) {
 			h.orphans[f.Meta.Name()] = true
 			return
 		}
+		f.Own() // an evicted File with the same path may still wait for its deletion
 		v.files[i] = f
 		delete(h.orphans, f.Meta.Name())
 		deviating = h.reconcile(v)
