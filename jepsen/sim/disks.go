@@ -53,8 +53,9 @@ const (
 	tradeBytes     = 1000
 	tradesPerRound = 16
 	roundPause     = 200 * time.Millisecond
-	// runawayPause replaces roundPause while a late limit isn't set. The load then fills the reserve in half a second.
-	runawayPause = 60 * time.Millisecond
+	// runawayPause replaces roundPause while a late limit isn't set. The load must then fill the reserve much sooner than
+	// the leader gets the next report. Otherwise, even a leader that waits to hear of a full disk would stop in time.
+	runawayPause = 5 * time.Millisecond
 
 	tradesFilter   = "bank/trades/**"
 	balancesFilter = "bank/balances/**"

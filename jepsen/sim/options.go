@@ -167,7 +167,7 @@ func newPlan(rng *rand.Rand) plan {
 	p.replacementDrill = rng.IntN(8) == 0
 	p.fetchDelay = pick(rng, 0, 0, 0, 0, 500*time.Millisecond, 3*time.Second)
 	p.steadyRetention = rng.IntN(4) == 0
-	p.diskDrill = rng.IntN(8) == 0
+	p.diskDrill = rng.IntN(3) == 0
 	return p
 }
 
