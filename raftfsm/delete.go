@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
@@ -42,7 +43,7 @@ type Delete struct {
 	CopiesFrom RegistersAsOf `json:"copies_from,omitzero"`
 	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
 	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
-	// With Erase, it does nothing only if the filter was also erased since AsOf.
+	// With Erase, it counts as a repeat only if the filter was also erased since AsOf; see repeatErasure.
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Announce makes the deletion an event even if no topic matches. A group that handles deletions may still have
 	// its own copies of messages that have expired here.
@@ -138,28 +139,46 @@ func (f *FSM) removalBy(target *topic.Filters, erase bool) removal {
 	return part
 }
 
-// hasNothingToDo reports whether c must do nothing because of its AsOf, and returns its result for that case.
-// parts[0] belongs to c.Filter, and the rest to c.Copies.
-func (f *FSM) hasNothingToDo(c Delete, parts []removal) (Removed, bool) {
-	var old bool     // a topic that existed at AsOf is still there
-	var changed bool // a topic has a message after AsOf
-	for _, part := range parts {
-		old = old || (part.count > 0 && part.seqs.first <= c.AsOf)
-		changed = changed || part.seqs.last > c.AsOf
+// hasTopicOf reports whether one of the removals has a topic that already existed at a seq.
+func hasTopicOf(seq uint64, parts []removal) bool {
+	return slices.ContainsFunc(parts, func(part removal) bool { return part.count > 0 && part.seqs.first <= seq })
+}
+
+// hasNothingToDo reports whether c must do nothing because of its AsOf. For a repeated erasure, see firstAttempt.
+func hasNothingToDo(c Delete, parts []removal) bool {
+	// Announce alone must not remove topics that have begun after AsOf, because the command may be a retry.
+	changed := slices.ContainsFunc(parts, func(part removal) bool { return part.seqs.last > c.AsOf })
+	needed := hasTopicOf(c.AsOf, parts) || c.Erase || (c.Announce && !changed)
+	return !needed
+}
+
+// firstAttempt returns the tombstone of the erasure that c repeats, or nil. parts[0] belongs to c.Filter, and the rest
+// to c.Copies.
+func (f *FSM) firstAttempt(c Delete, parts []removal) *retention.Tombstone {
+	if !c.Erase || hasTopicOf(c.AsOf, parts) {
+		return nil
 	}
 
-	// A repeated erasure gets the number of the first attempt.
-	if c.Erase && !old {
-		for _, n := range f.TrimPoints().Deletions().Since(c.AsOf) {
-			if n.Erasure > 0 && n.Has(parts[0].filter) {
-				return Removed{End: f.state.seq, Erasure: n.Erasure}, true
-			}
+	for _, n := range f.TrimPoints().Deletions().Since(c.AsOf) {
+		if n.Erasure > 0 && n.Has(parts[0].filter) {
+			return n
 		}
 	}
+	return nil
+}
 
-	// Announce alone must not remove topics that have begun after AsOf, because the command may be a retry.
-	needed := old || c.Erase || (c.Announce && !changed)
-	return Removed{End: f.state.seq}, !needed
+// repeatErasure answers a repeated erasure with the number of the first attempt. It deletes nothing.
+//
+// But the repeat's entry has brought the name into the log again, so a later purge must follow. For example, the leader
+// fails before it answers, and the erasure is done by the time that the client has reached the next leader. While the
+// tombstone is awaited, its Release takes care of that.
+func (f *FSM) repeatErasure(first *retention.Tombstone, filter string) Removed {
+	if !first.Awaited {
+		e := erasureOf([]*retention.Tombstone{first})
+		e.Filters = []string{filter} // the tombstone is masked
+		f.requeue([]Erasure{e})
+	}
+	return Removed{End: f.state.seq, Erasure: first.Erasure}
 }
 
 // delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
@@ -190,8 +209,12 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		parts = append(parts, part)
 		topics += part.count
 	}
-	if result, ok := f.hasNothingToDo(c, parts); ok {
-		f.scratch.removed = result
+	if first := f.firstAttempt(c, parts); first != nil {
+		f.scratch.removed = f.repeatErasure(first, parts[0].filter)
+		return nil
+	}
+	if hasNothingToDo(c, parts) {
+		f.scratch.removed = Removed{End: f.state.seq}
 		return nil
 	}
 	if f.TrimPoints().Deletions().AwaitedBytes() >= MaxAwaitedBytes {

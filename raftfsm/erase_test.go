@@ -150,6 +150,54 @@ func TestErasureLeavesNoNameInTheState(t *testing.T) {
 	}
 }
 
+// TestRepeatedErasureIsPurged repeats an erasure at each of its steps, as a client does that has lost the answer. The
+// repeat's entry has the name, so the nodes must purge their logs up to that entry.
+func TestRepeatedErasureIsPurged(t *testing.T) {
+	command := Encode(Delete{Filter: "SECRET", Erase: true, Clock: at(0)})
+	release := func(f *fixture) { f.must(Encode(Release{Seqs: []uint64{1}})) }
+	begin := func(f *fixture) { f.must(Encode(BeginErasures{Time: 1})) }
+	rewrite := func(f *fixture) {
+		f.build()
+		f.must(Encode(EndRewrite{Batch: f.erasures().Begun().Number}))
+	}
+	finish := func(f *fixture) { f.must(Encode(FinishErasures{Batch: f.erasures().Begun().Number})) }
+
+	for name, steps := range map[string][]func(*fixture){
+		"released early": {release, begin, rewrite, finish},
+		"released late":  {begin, rewrite, finish, release},
+	} {
+		for before := range len(steps) + 1 {
+			t.Run(fmt.Sprintf("%s, after %d steps", name, before), func(t *testing.T) {
+				f := newFixture(t, 1<<20)
+				f.must(command)
+				for _, step := range steps[:before] {
+					step(f)
+				}
+
+				if again := f.must(command).Removed; again != (Removed{End: 1, Erasure: 1}) {
+					t.Errorf("the repeat gave %+v", again)
+				}
+				repeatIndex := f.index
+
+				for _, step := range steps[before:] {
+					step(f)
+				}
+				if len(f.erasures().Queue) > 0 {
+					begin(f)
+					rewrite(f)
+				}
+
+				if e := f.erasures(); len(e.Queue) > 0 || e.BatchOf(1).Index < repeatIndex {
+					t.Errorf("no purge covers the repeat in entry %d: %+v", repeatIndex, e)
+				}
+				if bytes.Contains(f.snapshot(), []byte("SECRET")) {
+					t.Error("the snapshot has the name")
+				}
+			})
+		}
+	}
+}
+
 func TestBatchesOfErasures(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	erase := func() { f.delete(Delete{Filter: "a", AsOf: f.fsm.End(), Erase: true}) }
