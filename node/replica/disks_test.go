@@ -280,30 +280,44 @@ func TestFullFollowerMissesRewrites(t *testing.T) {
 	}
 }
 
-// TestMergeDoesntBlockFullDisks starts a merge that only the leader can build, because one follower is full and the
-// other is down. While that job is active, no rewrite can free the space that it needs.
+// TestMergeDoesntBlockFullDisks starts a merge that only the leader can build, and of which one follower never hears.
+// While that job is active, no rewrite can free any space.
 func TestMergeDoesntBlockFullDisks(t *testing.T) {
 	smallSegments := func(s *Settings) { s.SegmentBytes = 2 << 10 }
-	inBubble(t, 3, smallSegments, func(c *cluster) {
-		leader := c.leader()
-		c.traffic(leader, 3)
-		pass(10 * time.Second)
+	for name, harm := range map[string]func(c *cluster, fails, misses *testNode){
+		"one is full, and one is down": func(c *cluster, fails, misses *testNode) {
+			fails.full(true)
+			c.succeeds(misses.stop())
+		},
+		// Publishing goes on here, because a majority has its reserve.
+		"one has no space for the merge, and one none for the log": func(c *cluster, fails, misses *testNode) {
+			const storeBeingWritten = "*.[0-9].tmp"
+			c.succeeds(fails.files.Fault(fmt.Sprintf("on write %q fail ENOSPC", storeBeingWritten)))
+			misses.capacity.Store(1)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 3, smallSegments, func(c *cluster) {
+				leader := c.leader()
+				c.traffic(leader, 3)
+				pass(10 * time.Second)
 
-		followers := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })
-		followers[0].full(true)
-		c.succeeds(followers[1].stop())
-		pass(10 * time.Second)
+				followers := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })
+				harm(c, followers[0], followers[1])
+				pass(10 * time.Second)
 
-		var merge segments.Job
-		for _, f := range leader.replica.history.Manifest().Files {
-			merge.Inputs = append(merge.Inputs, f.Hash)
-		}
-		must.OK(t, leader.replica.raft.Propose(c.t.Context(), merge))
-		c.until("the merge is canceled", func() bool { return leader.replica.Status().Job == 0 })
-		if !c.hasLogged("canceling a compaction job") {
-			t.Error("the merge has ended in another way")
-		}
-	})
+				var merge segments.Job
+				for _, f := range leader.replica.history.Manifest().Files {
+					merge.Inputs = append(merge.Inputs, f.Hash)
+				}
+				must.OK(t, leader.replica.raft.Propose(c.t.Context(), merge))
+				c.until("the merge is canceled", func() bool { return leader.replica.Status().Job == 0 })
+				if !c.hasLogged("canceling a compaction job") {
+					t.Error("the merge has ended in another way")
+				}
+			})
+		})
+	}
 }
 
 // TestOldListing checks that a node ignores a listing unless it is newer than its log.

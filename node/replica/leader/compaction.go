@@ -182,7 +182,16 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		// sum covers the bytes of the stores, and content ignores their compression. CountJob is 1 for a node that has the
 		// stores, -1 for one that has failed or built other content, and otherwise 0. n is the result for a majority.
 		sum, content := built.Sum(), built.Content()
-		has := func(h voters.Health) int { return h.CountJob(job.Index, sum, content) }
+		isMerge := d.isMerge(job)
+		has := func(h voters.Health) int {
+			n := h.CountJob(job.Index, sum, content)
+			if n == 0 && isMerge && h.Disk.Low {
+				// It has no space for a merge, and may be too full to store the job's entry, so that it never reports a
+				// failure. Only a rewrite can then free its disk, and none starts while this job is active.
+				return -1
+			}
+			return n
+		}
 		err := d.Voters.WithMajority(waiting, has, func(n int) error {
 			if n < 0 {
 				cause = errMinority
@@ -214,11 +223,15 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 // blocksRewrites reports whether a job is a merge that waits for a majority while the disks are full. No rewrite starts
 // while a job is active, but only a rewrite can free the space that the merge needs.
 //
-// For example, one follower has failed for lack of space, and the other is down, or too full to store the job's entry.
-// No majority then ever succeeds or fails, so publishing would stay stopped.
+// For example, one follower has failed for lack of space, and the other is down. No majority then ever succeeds or
+// fails, so publishing would stay stopped.
 func (d *Duties) blocksRewrites(job raftfsm.ActiveJob) bool {
+	return d.isMerge(job) && d.FullDisks() != nil
+}
+
+func (d *Duties) isMerge(job raftfsm.ActiveJob) bool {
 	m := d.History.Manifest()
-	return compaction.IsMerge(m, m.SeqsOf(job.Job)) && d.FullDisks() != nil
+	return compaction.IsMerge(m, m.SeqsOf(job.Job))
 }
 
 // backlogCheck is how often the leader counts the ranges that wait for compaction.
