@@ -32,7 +32,6 @@ func (f *FSM) release(_ uint64, c Release) error {
 		}
 	}
 	if len(erasures) > 0 {
-		// The snapshots since their first batch have the names in the tombstones.
 		f.requeue(erasures) // first, because an erasure that is neither awaited nor queued can look done
 	}
 
@@ -52,21 +51,22 @@ func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	return Erasure{Number: n.Erasure, Filters: filters, Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant)}
 }
 
-// requeue gives erasures another batch if they have left the queue, so that the nodes purge again. It ignores the
-// queue's size limit, because each of them has a tombstone, and those have their own limits.
-func (f *FSM) requeue(erasures []Erasure) {
+// requeue gives released erasures a second batch if they have left the queue. The snapshots since their first batch
+// have the names in the tombstones, so the nodes must purge again. It ignores the queue's size limit, because awaited
+// deletions have their own.
+func (f *FSM) requeue(released []Erasure) {
 	e := f.state.erasures
 	e.Queue = slices.Clone(e.Queue)
 
 	hasLeftQueue := map[uint64]bool{}
-	for _, x := range erasures {
+	for _, x := range released {
 		hasLeftQueue[x.Number] = true
 	}
 	for _, x := range e.Queue {
 		delete(hasLeftQueue, x.Number)
 	}
 
-	for _, x := range erasures {
+	for _, x := range released {
 		if hasLeftQueue[x.Number] {
 			e.Queue = append(e.Queue, x)
 			f.queuedBytes += x.bytes()

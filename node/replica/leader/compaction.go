@@ -97,7 +97,7 @@ func (d *Duties) advanceJobs(ctx context.Context, term *compactionTerm, jobs raf
 
 var (
 	errNothingToDo = errors.New("no compaction job is due")
-	errMinority    = errors.New("a majority of the voters failed, or built files that differ from the leader's")
+	errMinority    = errors.New("a majority of the voters failed, had a full disk, or built other files than the leader")
 	errNoSpace     = errors.New("a majority of the voters has no disk space for the merge")
 )
 
