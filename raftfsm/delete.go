@@ -43,7 +43,7 @@ type Delete struct {
 	CopiesFrom RegistersAsOf `json:"copies_from,omitzero"`
 	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
 	// For example, a Delete with AsOf 90 gets seq 100, and the name is used again at 105. A retry leaves that topic alone.
-	// With Erase, it counts as a repeat only if the filter was also erased since AsOf; see repeatErasure.
+	// With Erase, it counts as a repeat only if the filter was also erased since AsOf; see queueRepeat.
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Announce makes the deletion an event even if no topic matches. A group that handles deletions may still have
 	// its own copies of messages that have expired here.
@@ -167,20 +167,6 @@ func (f *FSM) firstAttempt(c Delete, parts []removal) *retention.Tombstone {
 	return nil
 }
 
-// repeatErasure answers a repeated erasure with the number of the first attempt. It deletes nothing.
-//
-// But the repeat's entry has brought the name into the log again, so a later purge must follow. For example, the leader
-// fails before it answers, and the erasure is done by the time that the client has reached the next leader. While the
-// tombstone is awaited, its Release takes care of that.
-func (f *FSM) repeatErasure(first *retention.Tombstone, filter string) Removed {
-	if !first.Awaited {
-		e := erasureOf([]*retention.Tombstone{first})
-		e.Filters = []string{filter} // the tombstone is masked
-		f.requeue([]Erasure{e})
-	}
-	return Removed{End: f.state.seq, Erasure: first.Erasure}
-}
-
 // delete applies a Delete. It checks the rights of c.By here, because an earlier entry may have revoked them. Its
 // errors wrap topic.ErrFilter, access.ErrDenied, ErrOutdatedCopies, ErrDeletionsFull or ErrErasuresFull.
 // It leaves its result in f.scratch.removed, where Apply takes it.
@@ -209,8 +195,13 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		parts = append(parts, part)
 		topics += part.count
 	}
+
+	now := max(c.Clock.Time, s.clock.time)
 	if first := f.firstAttempt(c, parts); first != nil {
-		f.scratch.removed = f.repeatErasure(first, parts[0].filter)
+		if err := f.queueRepeat(first, parts[0].filter, now); err != nil {
+			return err
+		}
+		f.scratch.removed = Removed{End: f.state.seq, Erasure: first.Erasure}
 		return nil
 	}
 	if hasNothingToDo(c, parts) {
@@ -222,7 +213,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	}
 
 	// An awaited tombstone keeps its exact filter for consumer groups, until a Release command.
-	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
+	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: now, Awaited: true}
 	if admin := by.TokenToAdminister(c.Filter); !admin.Operator() {
 		tombstone.Tenant = uint64(s.access.Tenant(admin).ID)
 	}

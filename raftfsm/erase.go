@@ -64,24 +64,45 @@ func sizeOfQueue(queue []Erasure) (bytes int) {
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
 // Each target has exactly one filter.
 func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uint64, error) {
-	all := f.state.erasures
-	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Tenant: access.ID(n.Tenant), Time: n.Time}
+	e := Erasure{Number: f.state.erasures.Count + 1, Seq: n.Seq, Tenant: access.ID(n.Tenant), Time: n.Time}
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}
+	return e.Number, f.enqueue(e, n.Time)
+}
+
+// queueRepeat queues an erasure again for a Delete that repeats it, given the tombstone of the first attempt. Its error
+// wraps ErrErasuresFull.
+//
+// A repeat deletes nothing, but its entry brings the name into the log again, so a purge must follow. For example, the
+// leader fails before it answers, and the erasure is done by the time that the client has reached the next leader.
+func (f *FSM) queueRepeat(first *retention.Tombstone, filter string, now int64) error {
+	isQueued := slices.ContainsFunc(f.state.erasures.Queue, func(e Erasure) bool { return e.Number == first.Erasure })
+	if isQueued || first.Awaited { // the Release of an awaited one queues it again
+		return nil
+	}
+
+	e := erasureOf([]*retention.Tombstone{first})
+	e.Filters = []string{filter} // the tombstone is masked
+	return f.enqueue(e, now)
+}
+
+// enqueue adds an erasure to the queue at a time, in ns since 1970 UTC. Its error wraps ErrErasuresFull.
+func (f *FSM) enqueue(e Erasure, now int64) error {
 	if f.queuedBytes+e.bytes() > maxQueueBytes {
-		return 0, fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
+		return fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
 			"chorale erasures begin", ErrErasuresFull)
 	}
 
+	all := f.state.erasures
 	f.queuedBytes += e.bytes()
-	all.Count++
+	all.Count = max(all.Count, e.Number)
 	all.Queue = append(all.Queue, e)     // older versions of the queue don't see the new element
 	if f.queuedBytes > maxQueueBytes/2 { // don't wait for the interval, or the queue may fill up
-		all.Permitted, all.PermitTime = all.Count, n.Time
+		all.Permitted, all.PermitTime = all.Count, now
 	}
 	f.setErasures(all)
-	return all.Count, nil
+	return nil
 }
 
 // BeginErasures is the command that permits all erasures so far, and makes a batch of those that wait. It makes none

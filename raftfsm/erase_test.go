@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/segments"
 )
@@ -260,5 +261,36 @@ func TestQueueOfErasuresIsLimited(t *testing.T) {
 	r := f.apply(Encode(Delete{By: tenant, Filter: "a/*/y", AsOf: 1, Erase: true}))
 	if !errors.Is(r.Err, ErrErasuresFull) || f.fsm.LastSeqOf(name) == 0 {
 		t.Errorf("a refused erasure: got %v, and the last seq %d", r.Err, f.fsm.LastSeqOf(name))
+	}
+}
+
+// TestRepeatsAreLimitedLikeErasures repeats more finished erasures than the queue holds. They must make the next batch
+// urgent, or they would keep new erasures out for a whole interval.
+func TestRepeatsAreLimitedLikeErasures(t *testing.T) {
+	const batches, erasuresPerBatch = 3, maxQueueBytes / patternBytes * 2 / 5
+	f := newFixture(t, 1<<20)
+	var commands []Delete
+	for batch := range uint64(batches) {
+		var release Release
+		for range erasuresPerBatch {
+			c := Delete{Filter: fmt.Sprint("a/*/", len(commands)), Erase: true, Clock: at(0)}
+			commands = append(commands, c)
+			release.Seqs = append(release.Seqs, f.must(Encode(c)).Removed.End)
+		}
+		f.must(Encode(release))
+		f.must(Encode(BeginErasures{Time: 1}))
+		f.build()
+		f.must(Encode(EndRewrite{Batch: batch + 1}))
+	}
+
+	var err error
+	for _, c := range commands {
+		c.Clock = at(tick)
+		err = f.apply(Encode(c)).Err
+	}
+
+	must.Fail(t, err, ErrErasuresFull)
+	if e := f.erasures(); f.fsm.queuedBytes > maxQueueBytes || e.PermitTime != at(tick).Time {
+		t.Errorf("the queue has %d bytes, and was last permitted at %d", f.fsm.queuedBytes, e.PermitTime)
 	}
 }
