@@ -43,7 +43,7 @@ func Looks(looks []history.Look, stream []history.Message) []Finding {
 		if len(got) > 0 {
 			f.add("%s has %v, which is wrong or wasn't asked for", name, got[0])
 		}
-		if l.Stopped != nil && !lost && !undecidable(l, stream) {
+		if l.Stopped != nil && !lost && !undecidable(l, stream) && !endsInReusedName(l, stream) {
 			alarms.add("%s stopped at %+v, although retention took nothing from it", name, *l.Stopped)
 		}
 	}
@@ -57,15 +57,30 @@ func undecidable(l history.Look, stream []history.Message) bool {
 	lost := func(m history.Message) bool { return m.By(l.Horizon).Lost() }
 	before := func(seq uint64) []history.Message { return lastOfEach(model.Select(stream, l.Filters, 0, seq)) }
 	return slices.ContainsFunc(append(before(l.Since), before(l.Until)...), func(m history.Message) bool {
-		end := l.Until
-		if l.Kind == history.Backward { // it reads pages, which can end anywhere
-			end = m.Seq
-		}
-
-		later := model.Select(stream, []string{m.Topic}, end, l.Horizon)
+		later := afterEnd(l, m, stream)
 		fate := m.By(l.Horizon)
 		return (fate.Expired != 0 && len(later) > 0) || (fate.Deleted != 0 && slices.ContainsFunc(later, lost))
 	})
+}
+
+// endsInReusedName reports whether a look has a deleted topic that retention has passed, and whose name is in use
+// after the look's end. For example, a topic is deleted at seq 354, its trim point is 424, and its last message is 584.
+// A look that ends at 557 gets the message 432, but the node can't know that this was the first since the deletion.
+func endsInReusedName(l history.Look, stream []history.Message) bool {
+	return slices.ContainsFunc(model.Select(stream, l.Filters, 0, l.Until), func(m history.Message) bool {
+		fate := m.By(l.Horizon)
+		isNew := func(later history.Message) bool { return later.Seq > fate.Deleted }
+		return fate.Deleted != 0 && fate.Expired != 0 && slices.ContainsFunc(afterEnd(l, m, stream), isNew)
+	})
+}
+
+// afterEnd returns the messages of m's topic that can lie after the end of a read which has passed m.
+func afterEnd(l history.Look, m history.Message, stream []history.Message) []history.Message {
+	end := l.Until
+	if l.Kind == history.Backward { // it reads pages, which can end anywhere
+		end = m.Seq
+	}
+	return model.Select(stream, []string{m.Topic}, end, l.Horizon)
 }
 
 // asked returns what a look would deliver without removals and without its search.

@@ -69,6 +69,42 @@ func TestLooks(t *testing.T) {
 	}
 }
 
+// TestLookAtReusedName checks when a look may stop at a gap although it has lost nothing. A topic has the message 1, is
+// deleted at seq 2, and then gets the messages 3 and 4.
+func TestLookAtReusedName(t *testing.T) {
+	for _, c := range []struct {
+		what    string
+		kind    history.LookKind
+		until   uint64
+		trimmed bool // retention has passed the deleted message
+		want    string
+	}{
+		{"the topic goes on after the end", history.Forward, 3, true, ""},
+		{"a page may end within the topic", history.Backward, 4, true, ""},
+		{"the look reaches the topic's end", history.Forward, 4, true, "false-gap"},
+		{"no retention", history.Forward, 3, false, "false-gap"},
+		{"no retention, backward", history.Backward, 4, false, "false-gap"},
+	} {
+		var s model.State
+		batch := history.AtomicBatch{Messages: []history.Draft{{Topic: "a/x", Body: []byte{0, 'p'}}}}
+		s.Step(model.Clock{}, batch)
+		s.Delete(model.Request{Filters: []string{"a/x"}, AsOf: 1})
+		s.Step(model.Clock{}, batch)
+		s.Step(model.Clock{}, batch)
+		if c.trimmed {
+			s.Before(3, []string{"a/x"}, s.Expire)
+		}
+
+		look := history.Look{
+			Kind: c.kind, Filters: []string{"a/x"}, Until: c.until, Horizon: 4,
+			Stopped: &history.Expired{Topic: "a/x", Last: 2, Forgotten: true},
+		}
+		if found := Looks([]history.Look{look}, s.Stream); append(found, Finding{})[0].Check != c.want {
+			t.Errorf("%s: got %v, want %q", c.what, found, c.want)
+		}
+	}
+}
+
 // TestMet checks that a search only meets a deletion that has taken a message from it.
 func TestMet(t *testing.T) {
 	stream := deletedStream()
