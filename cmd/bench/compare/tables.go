@@ -384,7 +384,7 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"large", largeLabel("Go")+largeTime, lowerWins(seconds), choraleColumn, indexed)
 	row("the same [in Python]", "one-large-recovery", "1",
 		"large", largeLabel("Python")+largeTime, lowerWins(seconds), choraleColumn, indexed)
-	row("[40 services recover] a long history at once: messages per second, of the 800,000 that they can handle",
+	row("[40 services recover] a long history at once, and each can handle 20,000 messages per second: their total rate",
 		"many-large-recoveries", "1",
 		"services", readersOfAll.label()+servicesRate, higherWins(rounded), choraleColumn, indexed)
 
@@ -392,7 +392,7 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"lasting", "publish 1024 B: messages/s", higherWins(rounded), choraleColumn, syncedColumn, batchColumn)
 	row("[deliver live] at 5,000 messages per second, median delay", "live-delivery", "3",
 		"live", "deliver 5000/s live: p50, ms", lowerWins(milliseconds), choraleColumn, syncedColumn, defaultColumn)
-	row("[load] a topic of five messages, per second", "loads", "3",
+	row("[load] one entity, by reading its topic of five messages: loads per second", "loads", "3",
 		"loads", "load: per second", higherWins(rounded), threeNodesColumn, postgresColumn)
 	return rows
 }
