@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/segments"
+	"chorale/segments/manifest"
 )
 
 // coldState returns a state with the ranges of parseRanges, each of which has one seq and ten equal stores. A full run
@@ -146,5 +147,18 @@ func TestColdRewriteYieldsToLocalOne(t *testing.T) {
 
 	if d := Plan(s); d.Next.From != 2 || !slices.Equal(d.Next.Only, []segments.Hash{{0}}) || d.RewriteWaitReason == "" {
 		t.Error(describe(d))
+	}
+}
+
+// TestPartlyUploadedRange checks that the output of a rewrite counts as waiting for its upload, although the other
+// stores of its range are cold.
+func TestPartlyUploadedRange(t *testing.T) {
+	cold := segments.FileMeta{First: 1, Last: 9, Hash: segments.Hash{1}, Bytes: 100}
+	rewritten := segments.FileMeta{First: 1, Last: 9, Hash: segments.Hash{2}, Bytes: 30}
+	m := segments.Manifest{Files: []segments.FileMeta{cold, rewritten}}
+	m.Bucket.Objects = map[segments.Hash]manifest.Object{cold.Hash: {}}
+
+	if r := Ranges(m)[0]; !r.Uploaded || r.NotUploadedBytes != rewritten.Bytes {
+		t.Errorf("Uploaded is %v, and %d bytes wait for their upload", r.Uploaded, r.NotUploadedBytes)
 	}
 }
