@@ -315,4 +315,10 @@ func TestHTTPAddresses(t *testing.T) {
 			t.Errorf("%q: got %v for the address of a stranger", words, err)
 		}
 	}
+
+	useProd(t, listed, testCA{}, "")
+	n, _ := configured(t, "")
+	if err := n.CheckHTTPAddresses([]string{"stranger:7071"}); err != nil {
+		t.Errorf("a context without credentials has nothing to protect, but got %v", err)
+	}
 }

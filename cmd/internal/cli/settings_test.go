@@ -2,8 +2,14 @@ package cli
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"chorale/internal/certs"
+	"chorale/internal/must"
 )
 
 // TestServiceLinks checks that the CHORALE_PORT which Kubernetes and Docker set isn't used for --port.
@@ -64,5 +70,20 @@ func TestDidYouMean(t *testing.T) {
 		if got := didYouMean(word, names, "--"); got != want {
 			t.Errorf("%s: got %q, want %q", word, got, want)
 		}
+	}
+}
+
+// TestConnectionTo checks that other programs get what they don't pass from the variables and the config file.
+func TestConnectionTo(t *testing.T) {
+	emptyContexts(t)
+	config := filepath.Join(t.TempDir(), "chorale.conf")
+	must.OK(t, os.WriteFile(config, []byte("token = from-file\n"), 0o600))
+	t.Setenv("CHORALE_CONFIG", config)
+	t.Setenv("CHORALE_TLS_CA", "from-variable.crt")
+	t.Setenv("CHORALE_ADDR", "other:7070")
+
+	n := must.Get(ConnectionTo([]string{"given:7070"}, certs.Files{}))
+	if !slices.Equal(n.Addrs, []string{"given:7070"}) || n.TLS.CA != "from-variable.crt" || n.Token != "from-file" {
+		t.Errorf("got the addresses %v, the CA %q and the token %q", n.Addrs, n.TLS.CA, n.Token)
 	}
 }
