@@ -294,6 +294,7 @@ func TestClosedRaftPort(t *testing.T) {
 func TestLeaderlessNode(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		c.untilWell()
+		pass(time.Minute) // the time with a leader doesn't count
 		n := c.follower()
 		n.isolate()
 		n.reports(status.KindNotReady, "no contact with a leader for .s$") // it could be an ordinary election
