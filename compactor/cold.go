@@ -23,6 +23,9 @@ import (
 // For example, a node would have 10 GiB above its reserve, and stores have 1 GiB. While the bucket refuses uploads,
 // an erasure rewrites five stores and then waits. It goes on with each store that leaves the disk.
 //
+// A new leader doesn't know yet on which nodes an uploaded range is cold, so its rewrite also waits for their reports.
+// Otherwise each election would start the very rewrite that had been waiting for a small disk.
+//
 // Two exceptions prevent a deadlock. A node without outgoing files makes no rewrite wait for uploads, because they
 // would free nothing. And if full disks stop the publishers, a rewrite that frees space on one of them goes ahead,
 // even if its range is cold on a node with a shorter local history.
@@ -75,6 +78,10 @@ func (p *planner) spaceForRewrite(r Range) (_ State, waitReason string) {
 	isFullAndHasRange := func(d Disk) bool { return d.FreeBytes == 0 && !d.isCold(r) }
 	if s.FreeBytes == 0 && r.freedBytes() > 0 && slices.ContainsFunc(s.Disks, isFullAndHasRange) {
 		return s, ""
+	}
+
+	if r.Uploaded && s.AwaitedReport != "" {
+		return s, fmt.Sprintf("waits up to a minute until the new leader knows the free space of %s", s.AwaitedReport)
 	}
 
 	var largestStore int64

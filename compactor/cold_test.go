@@ -90,6 +90,18 @@ func TestLeaderWithoutObjectStore(t *testing.T) {
 	}
 }
 
+// TestNewLeaderAwaitsReports: only a range that is uploaded can be cold on a node whose report is missing.
+func TestNewLeaderAwaitsReports(t *testing.T) {
+	s := coldState(t, "^2:100 2:100")
+	s.AwaitedReport = "n3"
+
+	for i, wantStores := range []int{0, 10} {
+		if stores, reason := StoresToErase(s, i, allStores(s.Ranges[i], 0)); len(stores) != wantStores {
+			t.Errorf("range %d: got %d stores and the reason %q", i, len(stores), reason)
+		}
+	}
+}
+
 // TestPartlyRewrittenRangeCounts checks that the new stores of a cold range count, even while the object store fails.
 func TestPartlyRewrittenRangeCounts(t *testing.T) {
 	s := coldState(t, "?^2:100", Disk{LocalFrom: math.MaxUint64})

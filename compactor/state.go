@@ -31,6 +31,8 @@ type State struct {
 	RewriteBytes int64
 	// Disks has the members whose disks the leader knows. They limit the rewrites of cold files; see cold.go.
 	Disks []Disk
+	// AwaitedReport names a member that may be running, but isn't in Disks because the leader is new. It is usually "".
+	AwaitedReport string
 	// LeaderCannotUpload is true if the leader runs without the object store, as during a restart that adds the flag.
 	LeaderCannotUpload bool
 }

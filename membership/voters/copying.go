@@ -162,6 +162,21 @@ func (f Storage) RecentReports() iter.Seq2[raft.ServerID, Report] {
 	}
 }
 
+// AwaitedReport returns a member from which a new leader has yet to hear, or "". The former leader may have heard from
+// it just before the election, so it gets as much time as any member that has become silent; see RecentReports.
+func (f Storage) AwaitedReport() raft.ServerID {
+	if f.v.now.Sub(f.v.tookOver) >= diskMemory {
+		return ""
+	}
+
+	for _, s := range f.v.servers {
+		if s.ID != f.v.self && f.v.reports[s.ID].Heard.IsZero() {
+			return s.ID
+		}
+	}
+	return ""
+}
+
 // OnMajority returns how many bytes a majority of the voters can write, by one of the measures of disk.SpaceStatus. It
 // returns math.MaxInt64 if too few of them have reported their space.
 func (f Storage) OnMajority(writable func(disk.SpaceStatus) int64) int64 {

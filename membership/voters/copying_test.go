@@ -71,3 +71,15 @@ func TestRecentReports(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestAwaitedReport(t *testing.T) {
+	v := parse(t, "n1 voter\nn2 voter heard=0\nn3 non-voter heard=0")
+	v.tookOver = v.now.Add(-time.Second)
+	must.Equal(t, Storage{v}.AwaitedReport(), "")
+
+	delete(v.reports, "n3")
+	must.Equal(t, Storage{v}.AwaitedReport(), "n3")
+
+	v.tookOver = v.now.Add(-diskMemory) // n3 is down
+	must.Equal(t, Storage{v}.AwaitedReport(), "")
+}

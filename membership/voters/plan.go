@@ -19,14 +19,15 @@ import (
 
 // view is a snapshot of the state on which membership decisions are based. Its methods are pure functions.
 type view struct {
-	self    raft.ServerID
-	servers []raft.Server   // Raft's newest configuration
-	voters  []raft.ServerID // the voters in that configuration, sorted
-	list    members.List
-	reports map[raft.ServerID]Report
-	now     time.Time
-	steady  time.Duration // how long a node must have been caught up before it votes
-	clocks  clockComparison
+	self     raft.ServerID
+	servers  []raft.Server   // Raft's newest configuration
+	voters   []raft.ServerID // the voters in that configuration, sorted
+	list     members.List
+	reports  map[raft.ServerID]Report
+	now      time.Time
+	tookOver time.Time     // no report is older than this
+	steady   time.Duration // how long a node must have been caught up before it votes
+	clocks   clockComparison
 	// features is the cluster's current feature level. newest is the highest level that the leader supports.
 	features, newest raftfsm.FeatureLevel
 }
@@ -36,7 +37,7 @@ func (vs *Voters) view() view {
 	servers := vs.Raft.Servers()
 	state := vs.View()
 	vs.mu.Lock()
-	clocks := vs.clocks
+	clocks, tookOver := vs.clocks, vs.tookOver
 	vs.mu.Unlock()
 
 	return view{
@@ -46,6 +47,7 @@ func (vs *Voters) view() view {
 		list:     list,
 		reports:  vs.Reports(),
 		now:      time.Now(),
+		tookOver: tookOver,
 		steady:   vs.Steady,
 		clocks:   clocks,
 		features: state.Features,

@@ -104,12 +104,13 @@ type Voters struct {
 	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
 
-	mu      sync.Mutex // guards the fields of this group
-	reports map[raft.ServerID]Report
-	clocks  clockComparison
-	quorum  Quorum
-	counted view          // from which the quorum was counted
-	asked   chan struct{} // closed and replaced after each round of health requests
+	mu       sync.Mutex // guards the fields of this group
+	reports  map[raft.ServerID]Report
+	tookOver time.Time // when this node last became the leader, and dropped the earlier reports
+	clocks   clockComparison
+	quorum   Quorum
+	counted  view          // from which the quorum was counted
+	asked    chan struct{} // closed and replaced after each round of health requests
 
 	room    atomic.Pointer[Room]      // computed anew from each report, while mu is held
 	unfitAt atomic.Pointer[time.Time] // when this node last began to hand over because of a fault
@@ -139,6 +140,7 @@ func New(o Options) *Voters {
 func (vs *Voters) TakeOver(ctx context.Context) {
 	vs.mu.Lock()
 	clear(vs.reports) // they are from an earlier term, and the log may have passed their limits long ago
+	vs.tookOver = time.Now()
 	vs.room.Store(new(Room))
 	vs.mu.Unlock()
 	vs.Clock.takeOver(vs.View())

@@ -199,6 +199,20 @@ func TestColdRewritesKeepDiskSpace(t *testing.T) {
 			},
 		},
 		{
+			name: "a new leader hasn't heard from the small follower", nodes: 3, wantReason: "verified",
+			before: func(c *coldCluster) {
+				c.shrink(c.follower())
+				c.links[c.small].downloadsHang.Store(true)
+			},
+			meanwhile: func(c *coldCluster) {
+				old := c.leader()
+				c.small.mute()
+				old.restartWith(c.links[old], old.settings.LocalHistory)
+				c.keepsSpace(20*time.Second, func() bool { return false })
+				c.small.connect()
+			},
+		},
+		{
 			name: "a follower can't verify the objects", nodes: 3, wantReason: "verified",
 			before: func(c *coldCluster) {
 				c.shrink(c.follower())

@@ -69,6 +69,7 @@ func (p *Planner) State(m segments.Manifest, jobs raftfsm.Jobs) compactor.State 
 		RewriteBytes: min(space.AboveHalfReserve(), members.OnMajority(disk.SpaceStatus.AboveHalfReserve)),
 		Disks:        p.disks(members, space),
 
+		AwaitedReport:      string(members.AwaitedReport()),
 		LeaderCannotUpload: !p.HasObjectStore,
 	}
 	s.GatherBytes = min(s.GatherBytes, gatheredSegments*s.SegmentBytes)
