@@ -195,10 +195,13 @@ Leave out the scenario 'application' for random faults. The flags also work with
 The faults begin when the application has received a message, and each --exec has connected.
 Each wait takes at most --settle.
 
-The application can't pass without input during the faults. To count it, the tool asks the nodes
-five times a second what they have sent to the open subscriptions of each --exec. It misses shorter
-subscriptions, and those that reach an attached cluster through a proxy or NAT, as with Docker's
-published ports. If your application only publishes, add a subscriber of its outputs:
+The application can't pass unless each --exec that subscribes gets input after the first fault has
+begun. At least one topic with such input must still exist at the check.
+
+To count the input, the tool asks the nodes five times a second what they have sent to the open
+subscriptions of each --exec. It misses shorter subscriptions, and those that reach an attached
+cluster through a proxy or NAT, as with Docker's published ports. If your application only
+publishes, add a subscriber of its outputs:
 
   --exec 'chorale subscribe "bank/**"'
 

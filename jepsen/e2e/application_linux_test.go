@@ -119,7 +119,11 @@ func TestApplicationInput(t *testing.T) {
 		},
 		{
 			config(publish("one/a", endless), subscribe("one/**"), subscribe("idle/**")),
-			"app2 has subscribed, but wasn't seen to receive a message",
+			"app2 has subscribed, but wasn't seen to receive new messages",
+		},
+		{ // the input of app2 must not count for app1, which is idle by the time of its fault
+			config(publish("first/a", 1)+"; "+publish("two/a", endless), subscribe("first/**"), subscribe("two/**")),
+			"app1 has subscribed, but wasn't seen to receive new messages",
 		},
 	} {
 		r := planAndRun(t, faults, c.config)

@@ -66,7 +66,7 @@ var claims = []claim{
 		name: "input",
 		text: "With `--exec`, your application has received messages after the first fault began, and messages were " +
 			"still published outside the tool's subtree after its first input. " +
-			"Each `--exec` that has subscribed has received a message.",
+			"Each `--exec` that had a subscription after the first fault began has received a message since then.",
 		missing: func(r *Run) string { return r.Evidence.Application.MissingInput() },
 		remedy:  judge.InputRemedy,
 	},

@@ -387,8 +387,8 @@ func (a *RunningApplication) Check(ctx context.Context, firstFault time.Duration
 
 	for _, k := range a.commands {
 		k.result.Output = k.output()
-		k.result.Subscribed = k.inputs.subscribed()
-		k.result.Received = k.inputs.since(0)
+		k.result.Subscribed = k.inputs.subscribedSince(firstFault)
+		k.result.Received = k.inputs.since(firstFault)
 
 		k.mu.Lock()
 		k.result.Phases = slices.Clone(k.phases)

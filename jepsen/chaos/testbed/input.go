@@ -35,6 +35,8 @@ type inputs struct {
 	mu       sync.Mutex
 	previous map[subscriptionKey]inputSample // the last sample of each subscription
 	received []inputSample                   // the increases between samples
+	// watchedFrom is the start of the latest interval between two samples of a subscription.
+	watchedFrom time.Duration
 }
 
 // subscriptionKey identifies a subscription. One connection can have many.
@@ -69,6 +71,7 @@ func (in *inputs) add(all []*api.SubscriptionStatus, addresses []netip.AddrPort,
 		if !known {
 			previous.at = started // OpenTime comes from the node's clock, which a fault may have changed
 		}
+		in.watchedFrom = max(in.watchedFrom, previous.at)
 		if s.Messages > previous.messages {
 			in.received = append(in.received, inputSample{at: previous.at, messages: s.Messages - previous.messages})
 		}
@@ -76,11 +79,12 @@ func (in *inputs) add(all []*api.SubscriptionStatus, addresses []netip.AddrPort,
 	}
 }
 
-// subscribed reports whether the command was ever seen with a subscription.
-func (in *inputs) subscribed() bool {
+// subscribedSince reports whether the command was seen with a subscription for long enough after a time that its
+// messages would have counted. A group's member that the first fault kills, and that returns as a standby, was not.
+func (in *inputs) subscribedSince(start time.Duration) bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return len(in.previous) > 0
+	return len(in.previous) > 0 && in.watchedFrom >= start
 }
 
 // since returns how many messages were certainly sent after a time.

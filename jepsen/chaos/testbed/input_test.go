@@ -27,14 +27,18 @@ func TestInputs(t *testing.T) {
 
 	sample(0, 1, otherPort, 1, 5000)
 	sample(0, 1, otherHost, 1, 5000)
-	must.Equal(t, in.subscribed(), false)
+	must.Equal(t, in.subscribedSince(0), false)
 
 	sample(0, 2, own, 1, 0)
-	must.Equal(t, in.subscribed(), true)
+	must.Equal(t, in.subscribedSince(0), true)
+	must.Equal(t, in.subscribedSince(1), false) // its messages may be older
 	must.Equal(t, in.since(0), 0)
 
 	sample(0, 4, own, 1, 1) // 1 message, between the times 2 and 4
 	sample(0, 6, own, 1, 1)
+	must.Equal(t, in.subscribedSince(4), true)
+	must.Equal(t, in.subscribedSince(5), false)
+
 	sample(0, 8, own, 1, 11)     // 10 more, after the time 6
 	sample(0, 10, own, 2, 100)   // another subscription, which earlier samples may have missed
 	sample(11, 12, own, 3, 1000) // the first subscription of a new process

@@ -39,7 +39,7 @@ func (a *Application) MissingInput() string {
 	// A command without a subscription may be a publisher, or the standby of a consumer group.
 	for _, c := range a.Commands {
 		if c.Subscribed && c.Received == 0 {
-			return c.Name + " has subscribed, but wasn't seen to receive a message"
+			return c.Name + " has subscribed, but wasn't seen to receive new messages"
 		}
 	}
 	return ""
@@ -54,7 +54,7 @@ type Command struct {
 	Exit   string `json:"exit,omitempty"` // how it last ended by itself, if it ever did
 	Output string `json:"output"`         // the end of what it has printed
 
-	// These two are known only for the commands of --exec. Received is a lower bound, and covers the whole run.
+	// These two are known only for the commands of --exec, and count from the first fault. Received is a lower bound.
 	Subscribed bool `json:"subscribed,omitempty"`
 	Received   int  `json:"received,omitempty"`
 
