@@ -49,6 +49,7 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 			return err
 		case last == nil:
 			firstFailure = time.Now() // not the beginning, because a busy node can take long to fail
+			waits.beganAt(begin)      // for example, a node holds a call for seconds while it has no leader
 		}
 
 		// An error of the client's token or TLS settings also says more than a later failure to connect.

@@ -120,6 +120,25 @@ func TestCallsOutlastAnElection(t *testing.T) {
 	}
 }
 
+// TestHeldCallIsReported: a node holds a call for five seconds before it refuses. The caller has waited all that time.
+func TestHeldCallIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hold := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+			time.Sleep(5 * time.Second)
+			return nil, api.Error(codes.Unavailable, "UNAVAILABLE", "no leader", nil)
+		}
+		c := newCluster(t, 1)
+		c.nodes[0].stop()
+		c.nodes[0].options = []grpc.ServerOption{grpc.UnaryInterceptor(hold)}
+		c.nodes[0].start()
+
+		var log waitLog
+		conn := c.dial(t, Options{Nodes: GivenOnly, GiveUpAfter: -1, OnWait: log.hear}).Conn()
+		_, _ = api.NewStreamClient(conn).GetStatus(ctx, &api.GetStatusRequest{})
+		log.want(t, "waiting for 5s")
+	})
+}
+
 // hangingTopics answers the first page of topics and no more.
 type hangingTopics struct{ *fakeNode }
 

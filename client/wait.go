@@ -104,6 +104,13 @@ func (c *Client) newWaiter(onWait func(Wait)) *waiter {
 	})
 }
 
+// beganAt sets the start of a wait that has become known only later.
+func (w *waiter) beganAt(start time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.since = start
+}
+
 // fail records a node's failure and returns how long the wait has lasted.
 func (w *waiter) fail(e *nodeError) time.Duration {
 	w.mu.Lock()
