@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -93,7 +94,7 @@ func (n *Connection) applyCandidate(demanded bool) error {
 	if demanded { // n has the settings of the context already, with the user's flags on top
 		saved.TLS, saved.Token, saved.TokenFile = n.TLS, n.Token, n.TokenFile
 	}
-	if n.TLS.CA != "" && !sameFile(n.TLS.CA, saved.TLS.CA) {
+	if n.TLS.CA != "" && !sameCA(n.TLS.CA, saved.TLS.CA) {
 		return Usagef("the command has another CA than the context")
 	}
 	if err := saved.checkBelong(n.Addrs); err != nil {
@@ -134,8 +135,8 @@ func (n *Connection) checkBelong(addresses []string) error {
 		return fmt.Errorf("can't ask its cluster whether %s is a member: %w", unlisted[0], err)
 	}
 	if outside := without(unlisted, members); len(outside) > 0 {
-		return fmt.Errorf("%s isn't a member of its cluster, or hasn't joined yet. The members are at %s",
-			outside[0], strings.Join(members, ", "))
+		return fmt.Errorf("%s isn't a member of its cluster, or hasn't joined yet. The members are at %s.\n"+
+			"If a new node can't join, its log says why", outside[0], strings.Join(members, ", "))
 	}
 	return nil
 }
@@ -225,11 +226,11 @@ func without(addresses, list []string) []string {
 	})
 }
 
-// sameFile reports whether two paths are equal, or lead to one file.
-func sameFile(a, b string) bool {
-	infoA, errA := os.Stat(a)
-	infoB, errB := os.Stat(b)
-	return a == b || (errA == nil && errB == nil && os.SameFile(infoA, infoB))
+// sameCA reports whether two values of --tls-ca are equal, or name files with the same content.
+func sameCA(a, b string) bool {
+	pemA, errA := os.ReadFile(a)
+	pemB, errB := os.ReadFile(b)
+	return a == b || (errA == nil && errB == nil && bytes.Equal(pemA, pemB))
 }
 
 // RetryContext reports whether a context that didn't apply may apply now, for example because a new node has joined its
