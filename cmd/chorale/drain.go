@@ -165,8 +165,11 @@ func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (goss
 	ctx := cmd.Context()
 	end := time.Now().Add(m.wait)
 	for first := true; ; first = false {
-		late := !time.Now().Before(end)
+		done := reportIfSlow(cmd.ErrOrStderr(), "the cluster is checking whether it can do without node "+id)
 		gossip, err := admin.New(node).Drain(ctx, id)
+		done()
+
+		late := !time.Now().Before(end)
 		if late || !errors.Is(err, client.ErrRefused) {
 			return gossip, err
 		}

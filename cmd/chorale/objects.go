@@ -86,6 +86,9 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
 		r, err = deleteOrphans(cmd, c, r.Orphans)
 	}
+	if errors.Is(err, client.ErrUnavailable) && len(all.Addresses()) > 1 {
+		return fmt.Errorf("%w\nThis command asks only the first node. To ask another one, name it with --addr", err)
+	}
 	if err != nil {
 		return err
 	}
@@ -144,7 +147,8 @@ func checkObjects(cmd *cobra.Command, c *client.Client, q *api.CheckObjectsReque
 
 	reporter.Go(func() {
 		for wait.Sleep(ctx, listingReportEvery) {
-			if s, err := a.Status(ctx, ""); err == nil { // if the node has failed, CheckObjects says so
+			// If the node has failed or waits for a leader, CheckObjects says so.
+			if s, err := a.Status(ctx, ""); err == nil && s.LeaderId != "" {
 				fmt.Fprintf(cmd.ErrOrStderr(), "chorale: waiting for the object store: %s listed so far\n",
 					cli.Plural(s.ObjectStore.GetListedObjects(), "object"))
 			}

@@ -64,7 +64,7 @@ func (slowLister) CheckObjects(ctx context.Context, _ *api.CheckObjectsRequest) 
 
 func (n slowLister) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	listed := uint64(time.Since(n.begin).Seconds())
-	return &api.GetStatusResponse{ObjectStore: &api.ObjectStoreStatus{ListedObjects: listed}}, nil
+	return &api.GetStatusResponse{LeaderId: "n1", ObjectStore: &api.ObjectStoreStatus{ListedObjects: listed}}, nil
 }
 
 func TestObjectsWaitsForALongListing(t *testing.T) {

@@ -526,7 +526,8 @@ func printElectionAdvice(w io.Writer, nodes []cli.NodeStatus) {
 			strings.Join(slices.Compact(full), ", "))
 	}
 	if !anyDown && len(full) == 0 {
-		fmt.Fprintln(w, "All voters are running. If this lasts, check their --advertise and --raft-addr, and the firewall.")
+		fmt.Fprintln(w, "All voters seem to be running, but the nodes need some seconds to notice a crash.\n"+
+			"If this lasts, check the voters' --advertise and --raft-addr, and the firewall.")
 	}
 }
 

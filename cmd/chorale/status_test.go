@@ -70,7 +70,8 @@ topics   0
 
 No leader is known. To elect one, a majority of the voters must run and reach each other.
 Until then, clients can't publish, and the nodes may have more messages than they show.
-All voters are running. If this lasts, check their --advertise and --raft-addr, and the firewall.
+All voters seem to be running, but the nodes need some seconds to notice a crash.
+If this lasts, check the voters' --advertise and --raft-addr, and the firewall.
 
 NODE  ROLE       HEALTH     LAST SEQ  BEHIND  FILES             DISK FREE  SUBSCRIPTIONS  API
 a     follower   ready      100       0       0 B               1 GiB      1,200          a:1

@@ -75,11 +75,9 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		nodes = nodes[:0]
 		for i, n := range members {
 			deep := v.deep && try == 0
-			notice := time.AfterFunc(cli.NoticeAfter, func() {
-				fmt.Fprintf(cmd.ErrOrStderr(), "chorale: waiting: node %s is checking its data files\n", n.Address)
-			})
+			done := reportIfSlow(cmd.ErrOrStderr(), "node "+n.Address+" is checking its data files")
 			nodes = append(nodes, v.filesOf(cmd.Context(), n, deep))
-			notice.Stop()
+			done()
 
 			if errors.Is(nodes[i].Err, client.ErrDenied) {
 				return nodes[i].Err

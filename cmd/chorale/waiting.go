@@ -39,6 +39,13 @@ func (r *waitReporter) report(why string) {
 	r.next = time.Now().Add(r.pause)
 }
 
+// reportIfSlow prints why the command is waiting, unless the caller calls done soon. It is for a single call to which a
+// node may take long to answer.
+func reportIfSlow(out io.Writer, why string) (done func()) {
+	timer := time.AfterFunc(cli.NoticeAfter, func() { fmt.Fprintf(out, "chorale: waiting: %s\n", why) })
+	return func() { timer.Stop() }
+}
+
 // errTimeout means that a condition didn't become true in time.
 var errTimeout = errors.New("timeout")
 

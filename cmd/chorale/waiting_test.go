@@ -12,6 +12,21 @@ import (
 	"chorale/internal/must"
 )
 
+func TestReportIfSlow(t *testing.T) {
+	for took, want := range map[time.Duration]string{time.Second: "", time.Minute: "chorale: waiting: it is busy\n"} {
+		synctest.Test(t, func(t *testing.T) {
+			var progress strings.Builder
+			done := reportIfSlow(&progress, "it is busy")
+			time.Sleep(took)
+			done()
+
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			must.Equal(t, progress.String(), want)
+		})
+	}
+}
+
 func TestPollSaysWhy(t *testing.T) {
 	for name, test := range map[string]struct {
 		why       func(waited time.Duration) string
