@@ -164,10 +164,11 @@ func mayRun(m *api.Member) bool {
 func (m *drainCmd) ask(cmd *cobra.Command, node *client.Client, id string) (gossip string, err error) {
 	ctx := cmd.Context()
 	end := time.Now().Add(m.wait)
+
+	answered := reportIfSlow(cmd.ErrOrStderr(), "the cluster is checking whether it can do without node "+id)
 	for first := true; ; first = false {
-		done := reportIfSlow(cmd.ErrOrStderr(), "the cluster is checking whether it can do without node "+id)
 		gossip, err := admin.New(node).Drain(ctx, id)
-		done()
+		answered()
 
 		late := !time.Now().Before(end)
 		if late || !errors.Is(err, client.ErrRefused) {
