@@ -378,6 +378,8 @@ func (f figures) summaryRows() (rows []summaryRow) {
 	row("[1,000 clients recover] one account each, from "+stored+" messages on a disk with "+count(limitedReads)+
 		" reads per second", "recovery-of-a-crowd", "1",
 		"crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+	row("the same [on a disk without that limit]", "recovery-of-a-crowd", "1",
+		"crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
 
 	indexed := column{"postgres", "PostgreSQL, an index for this query"}
 	row("[one client recovers] a subtree of 4 million small messages, in Go", "one-large-recovery", "1",
