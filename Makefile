@@ -121,17 +121,14 @@ format: ## format Go, Python, JavaScript, TypeScript and Java (names each format
 	$(call with,clang-format-14,-i $(JAVASCRIPT))
 
 # Read the diff of the golden bytes before you commit it: they are the formats of the log, snapshots and registers.
-generate: ## rewrite the generated files; NAME=proto (needs protoc), commands or golden rewrites only those
-	@case '$(NAME)' in '' | proto | commands | golden) ;; *) echo 'NAME must be proto, commands or golden'; exit 2 ;; esac
+generate: ## rewrite the generated files; NAME=proto (needs protoc) or golden rewrites only those
+	@case '$(NAME)' in '' | proto | golden) ;; *) echo 'NAME must be proto or golden'; exit 2 ;; esac
 ifeq ($(filter-out proto,$(NAME)),)
 	@command -v protoc >/dev/null || { echo 'protoc is not installed (packages protobuf-compiler, libprotobuf-dev)'; exit 1; }
 	$(GO) build -o bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	PATH="$(CURDIR)/bin:$$PATH" protoc -I api --go_out=. --go_opt=module=chorale \
 	  --go-grpc_out=. --go-grpc_opt=module=chorale api/chorale/v1/*.proto
 	$(TEST) -run TestSchemas ./node/web -rewrite
-endif
-ifeq ($(filter-out commands,$(NAME)),)
-	$(TEST) -run TestCommandsPage ./cmd/chorale -rewrite
 endif
 ifeq ($(filter-out golden,$(NAME)),)
 	$(TEST) -run 'TestGolden|TestTranscripts' ./raftfsm -rewrite

@@ -111,9 +111,6 @@ error that a restart wouldn't fix.
 To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the release
 archive and in the source code. The .deb and .rpm packages install it in /usr/share/doc/chorale.`
 
-// diagnosisTitle names the commands that the reference doesn't describe.
-const diagnosisTitle = "Diagnosis:"
-
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{
 		Use: "chorale", Short: "A replicated publish/subscribe log", Long: rootLong,
@@ -144,7 +141,7 @@ func newRootCmd() *cobra.Command {
 		{"More features:", true, []*cobra.Command{
 			newDiffCmd(), newErasuresCmd(), newMirrorCmd(), newQuotaCmd(), newLoginCmd(), newLogoutCmd(),
 		}},
-		{diagnosisTitle, true, []*cobra.Command{newExplainCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
+		{"Diagnosis:", true, []*cobra.Command{newExplainCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {
