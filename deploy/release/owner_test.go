@@ -40,8 +40,8 @@ func TestOwnersDecisions(t *testing.T) {
 	repo.run(t, `sed -i 's/^  "version": .*/  "version": "0.1.0",/' `+packageFile)
 	repo.run(t, `sed -i 's|^  <version>.*|  <version>0.1.0</version>|' `+pomFile)
 	repo.run(t, "sed -i 's/TO BE FILLED IN.*/security@example.com**/' SECURITY.md")
-	repo.run(t, `sed -i "s/isn't released yet/is released/" README.md; sed -i 's/ (unreleased)//' CHANGELOG.md`)
-	repo.run(t, "sed -i 's/no public download yet/a download/' docs/how-to/install.md")
+	repo.run(t, "sed -i '/^## Unreleased/d' CHANGELOG.md")
+	repo.run(t, "sed -i 's/no public download yet/a download/' README.md docs/how-to/install.md")
 	repo.run(t, "git add -A; git commit -q -m Release; git tag v0.1.0")
 
 	t.Run("install", func(t *testing.T) { install(t, repo) })

@@ -70,9 +70,9 @@ func TestInvalidArguments(t *testing.T) {
 func TestUnfinishedPages(t *testing.T) {
 	pages := map[string]string{
 		"SECURITY.md":            "Contact: TO BE FILLED IN",
-		"README.md":              "Version 0.1 isn't released yet.",
+		"README.md":              "There is no public download yet.",
 		"docs/how-to/install.md": "There is no public download yet.",
-		"CHANGELOG.md":           "## 0.1.0 (unreleased)",
+		"CHANGELOG.md":           "## Unreleased",
 	}
 	repo := shell{dir: t.TempDir(), env: []string{"GIT_CONFIG_GLOBAL=/dev/null"}}
 	repo.run(t, "git init -q; git -c user.name=Test -c user.email=test@example.com commit -q --allow-empty -m Test")

@@ -138,9 +138,9 @@ func (p *project) unfinishedPages() ([]string, error) {
 	var list []string
 	for _, page := range []struct{ file, placeholder, remedy string }{
 		{"SECURITY.md", "TO BE FILLED IN", "The project's owner fills in the contact."},
-		{"README.md", "isn't released yet", "Say where the downloads are."},
+		{"README.md", "no public download yet", "Say where the downloads are."},
 		{"docs/how-to/install.md", "no public download yet", "Say where the downloads are."},
-		{"CHANGELOG.md", "(unreleased)", "Replace that with the date."},
+		{"CHANGELOG.md", "## Unreleased", "Replace that with the version and the date."},
 	} {
 		text, err := p.read(page.file)
 		if err != nil {
