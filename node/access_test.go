@@ -58,6 +58,7 @@ var httpRights = map[string]string{
 	"GET /":                   anyToken + unauthenticated,
 	"GET /v1/login":           anyToken + unauthenticated,
 	"GET /v1/session":         anyToken,
+	"GET /v1/parse":           anyToken,
 	"GET /v1/cluster":         anyToken,
 	"GET /v1/subscriptions":   anyToken,
 	"GET /v1/tenants":         "nor",

@@ -12,7 +12,7 @@ const module = "chorale/"
 // layers lists every package, lowest layer first. A package may import only those on earlier rows.
 // Tests may import anything.
 var layers = [][]string{
-	{"api", "client/python", "internal/installed", "internal/plot"},
+	{"api", "client/python", "internal/human", "internal/installed", "internal/plot"},
 	{"internal/bom", "internal/memory", "internal/strictjson", "internal/tidy", "internal/wait"},
 	{"client/java/javatest", "internal/idmap", "internal/must"},
 	{"client/typescript", "internal/jump", "internal/message", "internal/ports", "internal/topic"},

@@ -106,8 +106,8 @@ func (x *exchange) settings() error {
 }
 
 func (x *exchange) changeSettings() error {
-	payload, payloadErr := x.number("payload_limit", 1, unlimited)
-	segment, segmentErr := x.number("segment_size", 1, unlimited)
+	payload, payloadErr := x.size("payload_limit", 1)
+	segment, segmentErr := x.size("segment_size", 1)
 	topics, topicsErr := x.number("topic_limit", 1, unlimited)
 	interval, intervalErr := x.duration("erase_interval")
 	deadline, deadlineErr := x.duration("erase_wait")
@@ -137,14 +137,12 @@ func (x *exchange) retention() error {
 // policy parses the parameters of a retention policy.
 func (x *exchange) policy() (*api.RetentionPolicy, error) {
 	filter, filterErr := x.onlyFilter()
-	bytes, bytesErr := x.number("bytes", 1, unlimited)
+	bytes, bytesErr := x.size("bytes", 1)
 	last, lastErr := x.number("keep_last", 1, unlimited)
-	age := parseDuration(x.query.Get("age"))
-	switch err := cmp.Or(filterErr, bytesErr, lastErr); {
+	age, ageErr := x.duration("age")
+	switch err := cmp.Or(filterErr, bytesErr, lastErr, ageErr); {
 	case err != nil:
 		return nil, err
-	case age <= 0 && x.query.Has("age"):
-		return nil, invalid("age = %.40q: want a duration such as 12h or 30d", x.query.Get("age"))
 	case age == 0 && bytes == 0 && last == 0:
 		return nil, invalid("the policy has no limit: add age, bytes or keep_last")
 	}

@@ -281,7 +281,7 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 		return nil, invalid("allow_gaps has no effect with deliver=false: add it to your subscriptions")
 	}
 
-	timeout := parseDuration(x.query.Get("timeout"))
+	timeout, _ := x.duration("timeout") // an invalid one is 0
 	if timeout < time.Millisecond && x.query.Has("timeout") {
 		return nil, invalid("timeout = %.40q: want a duration such as 30s", x.query.Get("timeout"))
 	}

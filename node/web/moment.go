@@ -2,10 +2,10 @@ package web
 
 import (
 	"cmp"
-	"strings"
-	"time"
+	"errors"
 
 	"chorale/api"
+	"chorale/internal/human"
 )
 
 // A moment is a point in the stream's history, given as a seq or a time. The empty api.Moment is the present end.
@@ -57,26 +57,12 @@ func (x *exchange) moment(key string) (*api.Moment, error) {
 	if seq, err := parseNumber(key, text, 0, unlimited); err == nil {
 		return api.AtSeq(seq), nil
 	}
-	if at, err := parseTime(text); err == nil {
+	switch at, err := x.parseTime(text, nil); {
+	case err == nil:
 		return api.AtTime(at), nil
-	}
-	if age := parseDuration(text); age < 0 {
-		return api.AtTime(x.ago(age)), nil
+	case errors.Is(err, human.ErrNoZone):
+		return nil, invalid("%s = %.40q: %v", key, text, err)
 	}
 	return nil, invalid("%s = %.40q: want tip, a seq, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d",
 		key, text)
-}
-
-// ago returns the time of an age, which is negative. All ages of a request count from the same instant. Otherwise
-// from=-1h&until=-1h could be a swapped range.
-func (x *exchange) ago(age time.Duration) time.Time {
-	if x.agesFrom.IsZero() {
-		x.agesFrom = x.Now()
-	}
-	return x.agesFrom.Add(age)
-}
-
-// parseTime parses an RFC 3339 time from a URL, whose decoding turns the + of a time zone into a space.
-func parseTime(text string) (time.Time, error) {
-	return time.Parse(time.RFC3339, strings.Replace(text, " ", "+", 1))
 }

@@ -1,6 +1,8 @@
 package web
 
 import (
+	"strings"
+
 	"chorale/api"
 	"chorale/node/service"
 )
@@ -45,7 +47,11 @@ func (x *exchange) setQuota() error {
 		if !x.query.Has(name) {
 			continue
 		}
-		*limit, err = x.number(name, 0, unlimited)
+		if strings.Contains(name, "bytes") {
+			*limit, err = x.size(name, 0)
+		} else {
+			*limit, err = x.number(name, 0, unlimited)
+		}
 		if err != nil {
 			return err
 		}

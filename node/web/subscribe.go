@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/human"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/delivery"
@@ -74,9 +76,9 @@ func (x *exchange) subscribe() error {
 	if err != nil {
 		return err
 	}
-	w.wait = parseDuration(x.query.Get("wait"))
-	if w.wait <= 0 && x.query.Has("wait") {
-		return invalid("wait = %.40q: want a duration such as 30s", x.query.Get("wait"))
+	w.wait, err = x.duration("wait")
+	if err != nil {
+		return err
 	}
 	w.gzip, err = x.compressor()
 	if err != nil {
@@ -202,8 +204,8 @@ func (x *exchange) readRequest() (q *api.SubscribeRequest, err error) {
 
 func (x *exchange) setStart(q *api.SubscribeRequest, from string) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
-	at, timeErr := parseTime(from)
-	switch age := parseDuration(from); {
+	at, timeErr := x.parseTime(from, nil)
+	switch {
 	case from == "first":
 	case from == "tip":
 		q.Start = &api.SubscribeRequest_FromTip{FromTip: true}
@@ -213,22 +215,13 @@ func (x *exchange) setStart(q *api.SubscribeRequest, from string) error {
 		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}
 	case timeErr == nil:
 		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(at)}
-	case age < 0:
-		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(x.ago(age))}
+	case errors.Is(timeErr, human.ErrNoZone):
+		return invalid("from = %.40q: %v", from, timeErr)
 	default:
 		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, "+
 			"or an age such as -2h or -3d", from)
 	}
 	return nil
-}
-
-// parseDuration accepts Go's durations and whole days. It returns 0 for anything else.
-func parseDuration(text string) time.Duration {
-	if days, err := strconv.ParseInt(strings.TrimSuffix(text, "d"), 10, 16); err == nil && strings.HasSuffix(text, "d") {
-		return time.Duration(days) * 24 * time.Hour
-	}
-	d, _ := time.ParseDuration(text)
-	return d
 }
 
 // eventWriter writes a subscription as NDJSON, as server-sent events, or as frames.

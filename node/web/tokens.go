@@ -30,12 +30,9 @@ func (x *exchange) tokenName() *api.TokenName {
 func (x *exchange) createToken() error {
 	certificate, err := x.flag("certificate")
 	operate, operateErr := x.flag("operate")
-	if err := cmp.Or(err, operateErr); err != nil {
+	ttl, ttlErr := x.duration("ttl")
+	if err := cmp.Or(err, operateErr, ttlErr); err != nil {
 		return err
-	}
-	ttl := parseDuration(x.query.Get("ttl"))
-	if ttl <= 0 && x.query.Has("ttl") {
-		return invalid("ttl = %.40q: want a duration such as 12h or 90d", x.query.Get("ttl"))
 	}
 	for _, key := range rightParameters {
 		for _, filter := range x.query[key] {

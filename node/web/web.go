@@ -6,7 +6,6 @@ package web
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -126,6 +125,7 @@ var routes = []route{
 	{"DELETE", "/v1/revocations/{fingerprint}", service.ReinstateCertificate, (*exchange).reinstateCertificate},
 	{"GET", "/v1/settings", service.GetStatus, (*exchange).settings},
 	{"POST", "/v1/settings", service.ChangeSettings, (*exchange).changeSettings},
+	{"GET", "/v1/parse", service.GetCaller, (*exchange).parse},
 	{"GET", "/v1/session", service.GetCaller, (*exchange).whoami},
 	{"POST", "/v1/session", public, (*exchange).signIn},
 	{"DELETE", "/v1/session", public, (*exchange).signOut},
@@ -153,7 +153,7 @@ type exchange struct {
 	name      string // the part of the path that matches the route's {name}
 	operation operation
 	query     url.Values
-	agesFrom  time.Time // see ago
+	agesFrom  time.Time // see parseTime
 
 	caller *service.Caller // nil for a public route
 	full   error           // set once the request has exceeded the memory budget; see kept
@@ -359,7 +359,7 @@ func keyOf(pair string) string {
 }
 
 // withSpaces lists the parameters in which a + can't make a request miss its target: texts, and times.
-var withSpaces = []string{"search", "where", "reason", "member", "from", "until", "at", "diff"}
+var withSpaces = []string{"search", "where", "reason", "member", "from", "until", "at", "diff", "time"}
 
 // formEncoded matches what the encoders of forms write. They escape all other characters, including slashes.
 var formEncoded = regexp.MustCompile(`^[\w*.~%+-]*$`)
@@ -385,14 +385,6 @@ func (x *exchange) repeatable(key string) bool {
 		slices.Contains(rightParameters, key) || (key == "name" && x.r.URL.Path == "/v1/groups")
 }
 
-// number returns a parameter that must be between low and high, or 0 if it's missing.
-func (x *exchange) number(key string, low, high uint64) (uint64, error) {
-	if !x.query.Has(key) {
-		return 0, nil
-	}
-	return parseNumber(key, x.query.Get(key), low, high)
-}
-
 // text returns a parameter as valid UTF-8. The call may be forwarded to another node, and protobuf can't encode invalid
 // strings.
 func (x *exchange) text(key string) string { return strings.ToValidUTF8(x.query.Get(key), "\uFFFD") }
@@ -407,31 +399,6 @@ func (x *exchange) flag(key string) (bool, error) {
 		return false, invalid("%s = %.40q: want true or false", key, x.query.Get(key))
 	}
 	return value, nil
-}
-
-// duration returns a parameter that must be a positive duration. It is 0 if it's missing.
-func (x *exchange) duration(key string) (time.Duration, error) {
-	d := parseDuration(x.query.Get(key))
-	if d <= 0 && x.query.Has(key) {
-		return 0, invalid("%s = %.40q: want a duration such as 12h or 7d", key, x.query.Get(key))
-	}
-	return d, nil
-}
-
-// unlimited is the upper bound of a number that has no limit of its own.
-const unlimited = 1<<63 - 1
-
-func parseNumber(key, text string, low, high uint64) (uint64, error) {
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err == nil && n >= low && n <= high {
-		return n, nil
-	}
-
-	want := fmt.Sprint("a number from ", low)
-	if high != unlimited {
-		want += fmt.Sprint(" to ", high)
-	}
-	return 0, invalid("%s = %.40q: want %s", key, text, want)
 }
 
 // credentialsOf returns what a request says about its caller. It never sets the fields for calls between nodes.

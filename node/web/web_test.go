@@ -123,7 +123,7 @@ var malformed = []string{
 	`POST /v1/messages {"topic":"a","payload":"x","payload_base64":"eA=="}`, "POST /v1/messages {\"topic\":\"\xff\"}",
 	`POST /v1/messages {"topic":"a","headers":{"k":"v"}}`, `POST /v1/messages?atomic {"topic":"a"}`,
 	"GET /v1/messages/**", "GET /v1/messages", "GET /v1/messages?filter=**/a", "GET /v1/messages?filter=a&from=0",
-	"GET /v1/messages?filter=a&from=1&after=1", "GET /v1/messages?filter=a&until=2h", "GET /v1/messages?filter=a&wait=3",
+	"GET /v1/messages?filter=a&from=1&after=1", "GET /v1/messages?filter=a&until=2x", "GET /v1/messages?filter=a&wait=3",
 	"GET /v1/messages?filter=a&cluster=%ff", "GET /v1/topics?limit=10001", "GET /v1/topics?filter=%ff",
 	"GET /v1/status?token=x",
 	"GET /v1/messages?filter=a&last=1&after=1", "GET /v1/messages?filter=a&last=1000001", "GET /v1/messages/a?stale=maybe",

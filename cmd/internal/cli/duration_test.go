@@ -28,7 +28,7 @@ func TestDuration(t *testing.T) {
 		}
 	}
 	for _, in := range []string{
-		"", "-1s", "15", "soon", "d", "-1d", "1.5d", "1d-12h", "1d-48h", "1dx", "1d1d", "70000d", "65535d2000000h",
+		"", "-1s", "15", "soon", "d", "-1d", "1d-12h", "1d-48h", "1dx", "200000d", "65535d2000000h",
 		"9999999999h",
 	} {
 		got := time.Second

@@ -3,11 +3,10 @@ package cli
 import (
 	"cmp"
 	"errors"
-	"strconv"
-	"strings"
 	"time"
 
 	"chorale/client"
+	"chorale/internal/human"
 )
 
 // Moment is a flag or an argument for a point of the stream. The zero value means that none is given. It says where a
@@ -63,16 +62,14 @@ func parseMoment(s string, now time.Time) (client.Moment, error) {
 	if s == "tip" || s == "now" {
 		return client.AtTip(), nil
 	}
-	if n, err := strconv.ParseUint(s, 10, 64); err == nil {
+	if n, err := human.ParseCount(s); err == nil {
 		return client.AtSeq(n), nil
 	}
-	if d, err := parseDuration(strings.TrimPrefix(s, "-")); err == nil && d > 0 {
-		return client.AtTime(now.Add(-d)), nil
-	}
-	for _, layout := range timeLayouts {
-		if t, err := time.ParseInLocation(layout, s, now.Location()); err == nil {
-			return client.AtTime(t), nil
-		}
+	switch t, err := human.ParseTime(s, now, now.Location()); {
+	case errors.Is(err, human.ErrNoZone):
+		return client.Moment{}, err
+	case err == nil:
+		return client.AtTime(t), nil
 	}
 	return client.Moment{}, errors.New("want a sequence number, a time such as 2026-01-31T09:00:00Z or 2026-01-31, " +
 		"an age such as 2h or 3d, or now")

@@ -6,23 +6,17 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
+
+	"chorale/internal/human"
 )
 
 // Bytes formats a size with a suitable binary unit, such as 1.5 MiB.
-func Bytes(n uint64) string {
-	for _, u := range units[:binaryUnits] {
-		if f := float64(n) / u.bytes; f >= 1 {
-			return strings.TrimSuffix(strconv.FormatFloat(f, 'f', 1, 64), ".0") + " " + u.name
-		}
-	}
-	return strconv.FormatUint(n, 10) + " B"
-}
+func Bytes(n uint64) string { return human.Size(n) }
 
 // Count formats a number with thousands separators.
 func Count(n uint64) string {

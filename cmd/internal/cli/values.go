@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -12,39 +11,19 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/human"
 )
 
 // Size is a flag for an amount of memory or disk, such as 1048576, 64KiB or 1.5GiB.
 type Size int64
 
-// The order of units matters. The binary units must come first, because the function Bytes uses units[:binaryUnits].
-// Size.Set uses the first suffix that matches, so "B" must come after "MB".
-var units = []struct {
-	name  string
-	bytes float64
-}{
-	{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10},
-	{"Ti", 1 << 40}, {"Gi", 1 << 30}, {"Mi", 1 << 20}, {"Ki", 1 << 10}, // as in Kubernetes
-	{"TB", 1e12}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}, {"KB", 1e3}, {"B", 1}, {"", 1},
-}
-
-const binaryUnits = 4
-
 // Set implements pflag.Value.
 func (b *Size) Set(s string) error {
-	for _, u := range units {
-		number, ok := strings.CutSuffix(s, u.name)
-		if !ok {
-			continue
-		}
-		v, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
-		if err != nil || v < 0 || v*u.bytes >= math.MaxInt64 || math.IsNaN(v) {
-			break
-		}
-		*b = Size(v * u.bytes)
-		return nil
+	n, err := human.ParseSize(s)
+	if err == nil {
+		*b = Size(n)
 	}
-	return errors.New("want a number of bytes such as 1048576, 64KiB, 256MiB or 8GiB")
+	return err
 }
 
 // Type implements pflag.Value.
@@ -72,7 +51,7 @@ func DurationOrZero(p *time.Duration) *Duration { return &Duration{p, 0} }
 
 // Set implements pflag.Value.
 func (d *Duration) Set(s string) error {
-	v, err := parseDuration(s)
+	v, err := human.ParseDuration(s)
 	if err == nil && v >= d.min {
 		*d.value = v
 		return nil
@@ -112,34 +91,10 @@ func DurationString(d time.Duration) string {
 	}
 }
 
-// parseDuration is time.ParseDuration with an optional number of days in front.
-func parseDuration(s string) (time.Duration, error) {
-	days, rest, ok := strings.Cut(s, "d")
-	if !ok {
-		return time.ParseDuration(s)
-	}
-
-	n, err := strconv.ParseUint(days, 10, 16)
-	if err != nil || rest == "" {
-		return time.Duration(n) * day, err
-	}
-
-	more, err := time.ParseDuration(rest)
-	if sum := time.Duration(n)*day + more; more >= 0 && sum >= more {
-		return sum, err
-	}
-	return 0, fmt.Errorf("%q is negative or too long", s)
-}
-
 // From is a flag for where a subscription starts. The zero value is the oldest message.
 type From struct {
 	client.Start
 	text string
-}
-
-// timeLayouts are the formats that --from accepts. A time without a zone is local time.
-var timeLayouts = []string{
-	time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly,
 }
 
 // Set implements pflag.Value.
@@ -174,20 +129,15 @@ func parseStart(s string, now time.Time) (client.Start, error) {
 		return client.Tip(), nil
 	}
 
-	if n, err := strconv.ParseUint(s, 10, 64); err == nil && n > 0 {
+	if n, err := human.ParseCount(s); err == nil && n > 0 {
 		return client.AfterSeq(n - 1), nil
 	}
-	if d, err := parseDuration(strings.TrimPrefix(s, "-")); err == nil && d >= 0 { // the unit tells an age from a seq
-		return client.FromTime(now.Add(-d)), nil
-	}
-	for _, layout := range timeLayouts {
-		t, err := time.ParseInLocation(layout, s, now.Location())
-		switch {
-		case err != nil:
-			continue
-		case t.After(now):
-			return client.Start{}, errors.New("this time is in the future: check its date and its time zone")
-		}
+	switch t, err := human.ParseTime(s, now, now.Location()); {
+	case errors.Is(err, human.ErrNoZone):
+		return client.Start{}, err
+	case t.After(now):
+		return client.Start{}, errors.New("this time is in the future: check its date and its time zone")
+	case err == nil:
 		return client.FromTime(t), nil
 	}
 
