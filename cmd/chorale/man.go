@@ -37,6 +37,7 @@ var markup = regexp.MustCompile(`[\\*_<>\[\]]`)
 // toMarkdown rewrites the help of cmd and its subcommands as Markdown, which cobra/doc expects. Otherwise the pages
 // would lose the stars of filters and the alignment of tables.
 func toMarkdown(cmd *cobra.Command) {
+	const mark = " (experimental)"
 	escape := func(s string) string { return markup.ReplaceAllString(s, `\$0`) }
 
 	paragraphs := strings.Split(cmd.Long, "\n\n")
@@ -49,10 +50,16 @@ func toMarkdown(cmd *cobra.Command) {
 	}
 	cmd.Long = strings.Join(paragraphs, "\n\n")
 	cmd.Short = escape(cmd.Short)
+	if cmd.HasParent() && cli.IsExperimental(cmd.Parent()) {
+		cmd.Short = strings.TrimSuffix(cmd.Short, mark) + mark
+	}
 	cmd.DisableAutoGenTag = true
 
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		makePortable(f)
+		if cli.IsExperimentalFlag(f) { // a man page lists all flags in one section
+			f.Usage += mark
+		}
 		f.Usage = escape(f.Usage)
 	})
 

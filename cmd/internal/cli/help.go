@@ -36,6 +36,16 @@ func IsExperimental(cmd *cobra.Command) bool {
 	return strings.HasSuffix(cmd.Short, experimentalMark) || (cmd.HasParent() && IsExperimental(cmd.Parent()))
 }
 
+// IsExperimentalFlag reports whether Tuning or ExperimentalFlags has marked a flag.
+func IsExperimentalFlag(f *pflag.Flag) bool {
+	return strings.HasSuffix(sectionOf(f), experimentalMark)
+}
+
+// sectionOf returns the title under which the help lists a flag.
+func sectionOf(f *pflag.Flag) string {
+	return slices.Concat(f.Annotations[sectionAnnotation], []string{OwnFlags})[0]
+}
+
 // Tuning marks flags that few people need. The help lists them apart, and they are experimental.
 func Tuning(cmd *cobra.Command, flags ...string) { moveFlags(cmd, TuningFlags, flags...) }
 
@@ -57,8 +67,7 @@ func FlagHelp(cmd *cobra.Command, sections ...string) string {
 		var flags pflag.FlagSet
 		flags.SortFlags = true
 		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
-			// A flag without the annotation belongs to OwnFlags.
-			if slices.Concat(f.Annotations[sectionAnnotation], []string{OwnFlags})[0] == title {
+			if sectionOf(f) == title {
 				flags.AddFlag(f)
 			}
 		})
