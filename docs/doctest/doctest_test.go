@@ -117,7 +117,7 @@ func TestIndex(t *testing.T) {
 	for _, m := range link.FindAllStringSubmatch(pages["docs/README.md"], -1) {
 		listed[path.Join("docs", m[1])] = true
 	}
-	placed := regexp.MustCompile(`^docs/(tutorials/|how-to/|reference/|explanation/|examples/|README|roadmap)`)
+	placed := regexp.MustCompile(`^docs/(tutorials/|how-to/|reference/|explanation/|examples/|README)`)
 	for page := range pages {
 		switch {
 		case !strings.HasPrefix(page, "docs/"), strings.HasPrefix(page, "docs/decisions/"):

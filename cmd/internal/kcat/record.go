@@ -1,5 +1,5 @@
 // Package kcat turns the output of "kcat -J" into messages, and tracks which Kafka records are stored.
-// docs/how-to/kafka.md describes the result for users.
+// docs/how-to/export.md describes the result for users.
 package kcat
 
 import (

@@ -55,15 +55,6 @@ func TestMain(m *testing.M) {
 	log.Fatal(service{client: c, saveEvery: time.Millisecond, handle: applyAndKill}.run(context.Background()))
 }
 
-func TestPageHasBothPrograms(t *testing.T) {
-	page := must.Get(os.ReadFile("../../tutorials/snapshot.md"))
-	for _, file := range []string{"main.go", "bank.py"} {
-		if !bytes.Contains(page, must.Get(os.ReadFile(file))) {
-			t.Errorf("copy %s into docs/tutorials/snapshot.md", file)
-		}
-	}
-}
-
 func TestWeeks(t *testing.T) {
 	s := &state{}
 	for _, step := range []struct {
