@@ -337,8 +337,8 @@ func TestSavedRevocations(t *testing.T) {
 	})
 }
 
-// TestRenewAndRevoke follows docs/how-to/tls.md under load. A follower's connection to the leader still has the old key
-// when that is revoked.
+// TestRenewAndRevoke follows docs/how-to/security.md under load. A follower's connection to the leader still has the
+// old key when that is revoked.
 func TestRenewAndRevoke(t *testing.T) {
 	t.Parallel()
 	d, ctx := certs.Dir(t.TempDir()), t.Context()

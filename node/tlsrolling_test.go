@@ -86,7 +86,7 @@ func (l *steadyLoad) end() {
 	}
 }
 
-// TestRollingTLS follows docs/how-to/tls.md under load: it moves a cluster to TLS, and then changes the CA and the
+// TestRollingTLS follows docs/how-to/security.md under load: it moves a cluster to TLS, and then changes the CA and the
 // gossip key.
 func TestRollingTLS(t *testing.T) {
 	if testing.Short() {

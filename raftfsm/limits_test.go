@@ -263,7 +263,7 @@ func fillRegisters(key func(i int) string, valueBytes int) func(*fixture) {
 	}
 }
 
-// TestLargestTables checks the sizes in docs/reference/protection.md. JSON makes quotes twice as long, and can make "<"
+// TestLargestTables checks the sizes in docs/reference/limits.md. JSON makes quotes twice as long, and can make "<"
 // six times as long.
 func TestLargestTables(t *testing.T) {
 	if testing.Short() {

@@ -170,7 +170,7 @@ The addresses must be on the command line, so that no cluster is broken by accid
 the credentials come from the same places as for 'chorale --addr': variables such as
 CHORALE_TLS_CA and CHORALE_TOKEN, or the current context if these nodes belong to its cluster.
 
-The hooks for Chorale's Compose file are in deploy/compose.hooks. deploy/compose.md has the command.
+The hooks for Chorale's Compose file are in deploy/compose.hooks. deploy/README.md has the command.
 
 Never attach to a cluster whose data you need. The run publishes to a new subtree, chaos-ID/**,
 and leaves its messages there. Retention must not delete them during the run. Other clients may

@@ -19,7 +19,7 @@ func TestRunbooksAreStable(t *testing.T) {
 	if len(pages) == 0 {
 		t.Fatal("found no runbooks")
 	}
-	for _, page := range pages {
+	for _, page := range append(pages, "../../docs/how-to/backups.md", "../../docs/how-to/upgrading.md") {
 		for _, use := range experimentalUses(string(must.Get(os.ReadFile(page)))) {
 			t.Errorf("%s uses %s, which is experimental: make that stable, or do without it", page, use)
 		}

@@ -25,7 +25,7 @@ var conditions = map[string]*bool{
 	"chaos": flag.Bool("chaos", false, "also inject faults with compose.hooks (Linux)"),
 }
 
-// TestCompose follows deploy/compose.md. It needs a container engine but no registry.
+// TestCompose follows deploy/README.md. It needs a container engine but no registry.
 func TestCompose(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")

@@ -104,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The nodes of {{ $labels.job }} have run different versions for a day."
-          description: See /usr/share/doc/chorale/docs/how-to/runbooks/upgrade.md.
+          description: See /usr/share/doc/chorale/docs/how-to/upgrading.md.
 
   # Only the leader reports groups. last_over_time keeps these alerts pending or firing while the leader changes.
   # The group "*" stands for all groups that aren't named; see docs/how-to/monitoring.md.
@@ -288,7 +288,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate or the CA of {{ $labels.instance }} expires within two weeks."
-          description: See "Renewing a certificate" in /usr/share/doc/chorale/docs/how-to/tls.md.
+          description: See "Renewing a certificate" in /usr/share/doc/chorale/docs/how-to/security.md.
 
       - alert: ChoralePanics
         expr: increase(chorale_handler_panics_total[1h]) > 0

@@ -22,7 +22,7 @@ const (
 	newVersion = "0.0.2"
 
 	guide   = "deploy/README.md"
-	runbook = "docs/how-to/runbooks/upgrade.md"
+	runbook = "docs/how-to/upgrading.md"
 
 	mainPID = `systemctl show chorale --value -p MainPID`
 	state   = `systemctl show chorale -p ActiveState -p UnitFileState -p Result -p ExecMainStatus -p NRestarts`

@@ -13,7 +13,7 @@ import (
 // Cause says why messages are missing.
 type Cause uint8
 
-// The causes. See docs/explanation/removal.md.
+// The causes. See docs/how-to/retention.md.
 const (
 	CauseExpired  Cause = iota // a policy limits their age or size
 	CauseReplaced              // the topic keeps only its last messages

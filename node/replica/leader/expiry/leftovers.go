@@ -60,7 +60,7 @@ func CheckLeftovers(state *raftfsm.FSM, change raftfsm.SetRules, diskIsFull bool
 		isValid := r.Check() == nil && by.CheckAdmin(r.Filter) == nil
 		if isNew && isValid && !counted.isRemedy(r.Filter, by) {
 			return fmt.Errorf("%w: %q can't get a policy, because the cluster has to remember what %d removed policies "+
-				"have deleted: %s; see docs/reference/protection.md#removed-policies",
+				"have deleted: %s; see docs/how-to/retention.md#removed-policies",
 				retention.ErrBad, r.Filter, len(counted.filters), counted.advice(by))
 		}
 	}
