@@ -55,16 +55,13 @@ type storeOf struct {
 
 // List implements objects.Store. It hides objects only from a node that knows of at least one. Another node can't tell
 // that from an empty store, and would report an erasure as done. That is a known limitation.
-func (s storeOf) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
-	looksEmpty := true
-	err := s.Store.List(ctx, dir, after, func(key string, size int64) {
-		looksEmpty = false
-		found(key, size)
-	})
-	if p := s.m.process(); err == nil && looksEmpty && p != nil && p.replica.Offloader().Status().Objects == 0 {
-		return s.Store.Store.List(ctx, dir, after, found)
+func (s storeOf) List(ctx context.Context, dir, token string) (objects.Page, error) {
+	page, err := s.Store.List(ctx, dir, token)
+	looksEmpty := err == nil && len(page.Sizes) == 0
+	if p := s.m.process(); looksEmpty && p != nil && p.replica.Offloader().Status().Objects == 0 {
+		return s.Store.Store.List(ctx, dir, token)
 	}
-	return err
+	return page, err
 }
 
 // harmStore makes the object store misbehave from time to time, until ctx ends. In half of the runs, single requests

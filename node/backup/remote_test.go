@@ -85,7 +85,7 @@ func TestRemoteFaults(t *testing.T) {
 // zeroingStore stores zeros in place of data files.
 type zeroingStore struct{ objects.Store }
 
-func (s zeroingStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
+func (s zeroingStore) Put(ctx context.Context, key string, body io.ReadSeeker, size int64) error {
 	if path.Dir(key) == dataDir {
 		body = bytes.NewReader(make([]byte, size))
 	}

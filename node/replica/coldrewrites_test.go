@@ -40,7 +40,7 @@ type link struct {
 	uploadsHang, downloadsHang atomic.Bool
 }
 
-func (l *link) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (l *link) Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error {
 	if err := l.await(ctx, key, &l.uploadsHang); err != nil {
 		return err
 	}

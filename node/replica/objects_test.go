@@ -352,16 +352,19 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 	})
 }
 
-// slowListing is a store that takes a second to list each object.
+// slowListing is a store whose pages have one object each, and take a second.
 type slowListing struct{ objects.Store }
 
-func (s slowListing) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
-	return s.Store.List(ctx, dir, after, func(key string, size int64) {
-		if !strings.HasPrefix(dir, fence.Dir) {
-			pass(time.Second)
-		}
-		found(key, size)
-	})
+func (s slowListing) List(ctx context.Context, dir, token string) (objects.Page, error) {
+	all, err := s.Store.List(ctx, dir, "")
+	if err != nil || len(all.Sizes) == 0 || strings.HasPrefix(dir, fence.Dir) {
+		return all, err
+	}
+
+	pass(time.Second)
+	keys := append(slices.Sorted(maps.Keys(all.Sizes)), "")
+	i, _ := slices.BinarySearch(keys[:len(all.Sizes)], token)
+	return objects.Page{Sizes: map[string]int64{keys[i]: all.Sizes[keys[i]]}, Next: keys[i+1]}, nil
 }
 
 // TestInventoryReportsProgress also checks that the store is listed only once.

@@ -9,9 +9,9 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -40,23 +40,49 @@ func IsRefusal(err error) bool {
 // A Store repeats no request; package cold does.
 type Store interface {
 	// Put creates or replaces an object, atomically and durably. It stores nothing if r fails before it has
-	// returned size bytes.
-	Put(ctx context.Context, key string, r io.Reader, size int64) error
+	// returned size bytes. It may rewind r, to compute a checksum first.
+	Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error
 	// Get returns n > 0 bytes of an object, starting at off. It returns fewer bytes if the object ends earlier.
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
-	// List passes the objects in a directory and its subdirectories to found, by ascending key. It begins after the
-	// given key, so a listing that has failed can continue. The directory "." is the whole store.
-	List(ctx context.Context, dir, after string, found func(key string, size int64)) error
+	// List returns one page of the objects in a directory and its subdirectories. The directory "." is the whole store.
+	// token is "" for the first page, and otherwise the Next of the page before.
+	List(ctx context.Context, dir, token string) (Page, error)
 	// Delete deletes an object, durably. It succeeds if the object doesn't exist.
 	Delete(ctx context.Context, key string) error
 	// String returns the URL of the store.
 	String() string
 }
 
+// Page is a part of a listing. It can be empty although more pages follow: S3 answers so while it passes over the
+// delete markers of a bucket with versioning.
+type Page struct {
+	Sizes map[string]int64 // by key
+	Next  string           // the token of the next page, or "" after the last
+}
+
 // Sizes returns the size of each object in a directory and its subdirectories, by key.
 func Sizes(ctx context.Context, s Store, dir string) (map[string]int64, error) {
+	return JoinPages(func(token string) (Page, error) { return s.List(ctx, dir, token) }, func(int64) {})
+}
+
+// JoinPages returns the sizes from all pages of a listing. After each page, it reports the number of objects so far.
+func JoinPages(list func(token string) (Page, error), report func(int64)) (map[string]int64, error) {
 	sizes := map[string]int64{}
-	return sizes, s.List(ctx, dir, "", func(key string, size int64) { sizes[key] = size })
+	requested := map[string]bool{}
+	for token := ""; !requested[token]; {
+		requested[token] = true
+		page, err := list(token)
+		if err != nil {
+			return nil, err
+		}
+
+		maps.Copy(sizes, page.Sizes)
+		report(int64(len(sizes)))
+		if token = page.Next; token == "" {
+			return sizes, nil
+		}
+	}
+	return nil, errors.New("the service repeats a page of its listing, so the listing would never end")
 }
 
 // Multipart is a Store that takes large objects only in parts. The object appears when CompleteParts succeeds.
@@ -65,8 +91,8 @@ type Multipart interface {
 	PartBytes(size int64) int64
 	// BeginParts starts an upload, and returns its ID.
 	BeginParts(ctx context.Context, key string) (id string, err error)
-	// PutPart creates or replaces a part. The first has the number 1.
-	PutPart(ctx context.Context, key, id string, number int, r io.Reader, size int64) (tag string, err error)
+	// PutPart creates or replaces a part. The first has the number 1. Like Put, it may rewind r.
+	PutPart(ctx context.Context, key, id string, number int, r io.ReadSeeker, size int64) (tag string, err error)
 	// CompleteParts joins the parts, given the tag of each.
 	CompleteParts(ctx context.Context, key, id string, tags []string) error
 	// AbortParts deletes the parts of an upload that won't be completed.
@@ -92,7 +118,7 @@ func (d Dir) absent() error {
 }
 
 // Put implements Store.
-func (d Dir) Put(_ context.Context, key string, r io.Reader, size int64) error {
+func (d Dir) Put(_ context.Context, key string, r io.ReadSeeker, size int64) error {
 	err := d.absent()
 	if err == nil {
 		err = d.FS.MkdirAll(path.Dir(key))
@@ -134,8 +160,14 @@ func (d Dir) Get(_ context.Context, key string, off, n int64) (io.ReadCloser, er
 	}{io.NewSectionReader(f, off, n), f}, nil
 }
 
-// List implements Store.
-func (d Dir) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
+// List implements Store. A directory has only one page.
+func (d Dir) List(_ context.Context, dir, _ string) (Page, error) {
+	page := Page{Sizes: map[string]int64{}}
+	return page, d.walk(dir, page.Sizes)
+}
+
+// walk adds the files in a directory and its subdirectories to sizes.
+func (d Dir) walk(dir string, sizes map[string]int64) error {
 	entries, err := d.FS.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.absent()
@@ -144,25 +176,16 @@ func (d Dir) List(ctx context.Context, dir, after string, found func(key string,
 		return err
 	}
 
-	// The keys in the subdirectory "a" begin with "a/", so they come after the key "a.b".
-	startOfKeys := func(e fs.FileInfo) string {
-		if e.IsDir() {
-			return e.Name() + "/"
-		}
-		return e.Name()
-	}
-	slices.SortFunc(entries, func(a, b fs.FileInfo) int { return strings.Compare(startOfKeys(a), startOfKeys(b)) })
-
 	for _, e := range entries {
 		// Incidental files, such as lost+found and .nfs0001, come from the file system or from tools.
 		switch key := path.Join(dir, e.Name()); {
 		case disk.Incidental(e.Name()):
 		case e.IsDir():
-			if err := d.List(ctx, key, after, found); err != nil {
+			if err := d.walk(key, sizes); err != nil {
 				return err
 			}
-		case key > after:
-			found(key, e.Size())
+		default:
+			sizes[key] = e.Size()
 		}
 	}
 	return nil

@@ -125,7 +125,7 @@ func TestWaitingUploadEndsWithItsFile(t *testing.T) {
 // lateStore creates an object some seconds after it has received the bytes, even if the caller has given up.
 type lateStore struct{ objects.Store }
 
-func (s lateStore) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (s lateStore) Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error {
 	b, err := io.ReadAll(r)
 	if err != nil {
 		return err

@@ -103,7 +103,7 @@ func (s trickle) copy(ctx context.Context, w io.Writer, r io.Reader, off, n int6
 	return nil
 }
 
-func (s trickle) Put(ctx context.Context, _ string, r io.Reader, size int64) error {
+func (s trickle) Put(ctx context.Context, _ string, r io.ReadSeeker, size int64) error {
 	return s.copy(ctx, io.Discard, r, 0, size)
 }
 

@@ -1,27 +1,22 @@
 package cold
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"io"
-	"sync"
 	"time"
 
 	"chorale/segments/manifest"
+	"chorale/segments/objects"
 )
 
 // This file lists and deletes objects. It also reads and writes those that the manifest has no checksums for, such as
 // the records of package fence. Those say who may delete a cluster's objects, and which ones backups need. The store
 // isn't trusted, so a write is read back.
 
-const (
-	// S3 lists pageKeys objects in each response.
-	pageKeys = 1000
-	// listTimeout is for each page of a listing. A store takes longer for that than for a read.
-	listTimeout = 20 * time.Second
-)
+// listTimeout is for each page of a listing. A store takes longer for that than for a read.
+const listTimeout = 20 * time.Second
 
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.
@@ -70,48 +65,25 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 	return nil
 }
 
-// List returns the size of each object in a directory and its subdirectories, by key. After a failure, it continues at
-// the key that it has reached. Otherwise a store that fails one request in 100 could never list a million objects.
+// List returns the size of each object in a directory and its subdirectories, by key. Each page is a request of its
+// own. Otherwise a store that fails one request in 100 could never list a million objects.
 func (c *Client) List(ctx context.Context, dir string) (map[string]int64, error) {
 	return c.ListWithProgress(ctx, dir, func(int64) {})
 }
 
-// ListWithProgress is like List. After each object, it calls report with the number of objects so far.
+// ListWithProgress is like List. After each page, it calls report with the number of objects so far.
 func (c *Client) ListWithProgress(ctx context.Context, dir string, report func(int64)) (map[string]int64, error) {
-	var (
-		mu    sync.Mutex // an overdue attempt may wake up while the next one runs
-		sizes = map[string]int64{}
-		last  string
-	)
-	shareOfStep := make([]byte, stepBytes/pageKeys+1) // so each page renews the timeout
-
-	r := request{what: "list the objects", caller: c.caller, timeout: listTimeout, resumes: true}
-	_, err := do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
-		mu.Lock()
-		after := last
-		mu.Unlock()
-
-		c.count(func(s *Stats) { s.Others++ })
-		err := c.store.List(ctx, dir, after, func(key string, size int64) {
-			mu.Lock()
-			defer mu.Unlock()
-			if _, repeated := sizes[key]; repeated { // no progress, or a store that ignores "after" could loop forever
-				return
-			}
-			if _, overdue := progress.Write(shareOfStep); overdue == nil {
-				sizes[key] = size
-				last = key
-				report(int64(len(sizes)))
-			}
+	r := request{what: "list the objects", caller: c.caller, timeout: listTimeout}
+	list := func(token string) (objects.Page, error) {
+		return do(ctx, c, r, func(ctx context.Context, _ io.Writer) (objects.Page, error) {
+			c.count(func(s *Stats) { s.Others++ })
+			return c.store.List(ctx, dir, token)
 		})
-		return nil, cmp.Or(err, ctx.Err()) // a store may ignore ctx, but the keys after its end were left out
-	})
+	}
+
+	sizes, err := objects.JoinPages(list, report)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.what, err)
 	}
-
-	mu.Lock()
-	defer mu.Unlock()
-	c.count(func(s *Stats) { s.Others += int64(len(sizes) / pageKeys) })
 	return sizes, nil
 }

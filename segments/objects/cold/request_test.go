@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"io"
 	"math/rand/v2"
 	"strconv"
@@ -296,28 +295,27 @@ func TestCanceledJobBlamesNoShutdown(t *testing.T) {
 	})
 }
 
-// largeBucket has 50 pages of objects. A page takes 5 s, and every tenth request fails.
+// largeBucket has 500 pages, of which only each hundredth has an object. A page takes 5 s, and every tenth request
+// fails.
 type largeBucket struct {
 	objects.Store
 	requests int
 }
 
-func (b *largeBucket) List(ctx context.Context, _, after string, found func(key string, size int64)) error {
-	next := 0
-	if after != "" {
-		next = must.Get(strconv.Atoi(after)) + 1
+func (b *largeBucket) List(ctx context.Context, _, token string) (page objects.Page, _ error) {
+	b.requests++
+	if !wait.Sleep(ctx, 5*time.Second) || b.requests%10 == 0 {
+		return page, errors.New("connection reset")
 	}
 
-	for ; next < 50*pageKeys; next++ {
-		if next%pageKeys == 0 {
-			b.requests++
-			if !wait.Sleep(ctx, 5*time.Second) || b.requests%10 == 0 {
-				return errors.New("connection reset")
-			}
-		}
-		found(fmt.Sprintf("%06d", next), 1)
+	number := len(token) + 1
+	if number%100 == 0 {
+		page.Sizes = map[string]int64{strconv.Itoa(number): 1}
 	}
-	return nil
+	if number < 500 {
+		page.Next = token + "x"
+	}
+	return page, nil
 }
 
 func TestLongListingContinuesWhereItBroke(t *testing.T) {
@@ -327,46 +325,39 @@ func TestLongListingContinuesWhereItBroke(t *testing.T) {
 		defer c.Close()
 
 		sizes := must.Get(c.List(t.Context(), "."))
-		must.Equal(t, len(sizes), 50*pageKeys)
-		must.Equal(t, b.requests, 55) // five have failed
+		must.Equal(t, len(sizes), 5)
+		must.Equal(t, b.requests, 555) // 55 have failed
 	})
 }
 
-// restartingBucket ignores where a listing should continue, and always fails after its first page.
-type restartingBucket struct{ objects.Store }
+// circularBucket has two pages, each of which names the other as the next.
+type circularBucket struct{ objects.Store }
 
-func (restartingBucket) List(ctx context.Context, _, _ string, found func(key string, size int64)) error {
-	for n := range pageKeys {
-		found(fmt.Sprintf("%06d", n), 1)
+func (circularBucket) List(_ context.Context, _, token string) (objects.Page, error) {
+	return objects.Page{Next: map[string]string{"": "a", "a": "b", "b": "a"}[token]}, nil
+}
+
+func TestCircularListingFails(t *testing.T) {
+	c := Uncached(circularBucket{objects.Dir{}})
+	defer c.Close()
+
+	if _, err := c.List(t.Context(), "."); err == nil {
+		t.Error("the listing has succeeded")
 	}
-	wait.Sleep(ctx, time.Second)
-	return errors.New("connection reset")
 }
 
-func TestRepeatedKeysAreNoProgress(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := Uncached(restartingBucket{objects.Dir{}})
-		defer c.Close()
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-		defer cancel()
-
-		if _, err := c.List(ctx, "."); err == nil || ctx.Err() != nil {
-			t.Errorf("the listing hasn't given up by itself: %v", err)
-		}
-	})
-}
-
-// interrupted ignores its context, like a directory. Its caller gives up between its two objects.
+// interrupted ignores its context, like a directory. Its caller gives up during the first of its two pages.
 type interrupted struct {
 	objects.Store
 	giveUp func()
 }
 
-func (s interrupted) List(_ context.Context, _, _ string, found func(key string, size int64)) error {
-	found("a", 1)
+func (s interrupted) List(_ context.Context, _, token string) (objects.Page, error) {
+	if token != "" {
+		return objects.Page{Sizes: map[string]int64{"b": 1}}, nil
+	}
 	s.giveUp()
-	found("b", 1)
-	return nil
+	return objects.Page{Sizes: map[string]int64{"a": 1}, Next: "b"}, nil
 }
 
 // An erasure takes the objects that a listing omits for deleted. The end of the listing races with that of the context.

@@ -154,7 +154,7 @@ func (c *Client) upload(ctx context.Context, r request, key string, f manifest.F
 		_, err = do(ctx, c, r, func(ctx context.Context, progress io.Writer) (any, error) {
 			c.count(func(s *Stats) { s.Others++ })
 			from := newCheckedReader(source, f)
-			return nil, from.explain(c.store.Put(ctx, key, io.TeeReader(from, progress), f.Bytes))
+			return nil, from.explain(c.store.Put(ctx, key, watched{from, progress}, f.Bytes))
 		})
 	}
 	if err != nil {
@@ -200,7 +200,7 @@ func (c *Client) uploadParts(
 		}
 
 		tag, err := send(ctx, r, func(ctx context.Context, progress io.Writer) (string, error) {
-			return store.PutPart(ctx, key, id, number, io.TeeReader(bytes.NewReader(part), progress), int64(len(part)))
+			return store.PutPart(ctx, key, id, number, watched{bytes.NewReader(part), progress}, int64(len(part)))
 		})
 		if err != nil {
 			return err
@@ -215,11 +215,22 @@ func (c *Client) uploadParts(
 	return err
 }
 
+// watched is the body of an upload. It copies the bytes that are read to progress.
+type watched struct {
+	io.ReadSeeker
+	progress io.Writer
+}
+
+func (w watched) Read(b []byte) (int, error) { return io.TeeReader(w.ReadSeeker, w.progress).Read(b) }
+
 // checkedReader hashes a file while it is being read. If the hash is wrong, it returns an error instead of
 // the file's last bytes.
 type checkedReader struct {
-	r    io.Reader
-	file manifest.FileMeta
+	source io.ReaderAt
+	file   manifest.FileMeta
+
+	// These fields belong to one pass over the file.
+	r    *bufio.Reader
 	sum  *files.Digest
 	read int64
 
@@ -228,8 +239,24 @@ type checkedReader struct {
 }
 
 func newCheckedReader(source io.ReaderAt, f manifest.FileMeta) *checkedReader {
-	r := bufio.NewReaderSize(io.NewSectionReader(source, 0, f.Bytes), int(min(f.Bytes, copyBytes)))
-	return &checkedReader{r: r, file: f, sum: files.NewDigest()}
+	r := &checkedReader{source: source, file: f, r: bufio.NewReaderSize(nil, int(min(f.Bytes, copyBytes)))}
+	r.rewind()
+	return r
+}
+
+func (r *checkedReader) rewind() {
+	r.r.Reset(io.NewSectionReader(r.source, 0, r.file.Bytes))
+	r.sum = files.NewDigest()
+	r.read = 0
+}
+
+// Seek can only return to the start, because the hash needs all bytes in their order.
+func (r *checkedReader) Seek(offset int64, whence int) (int64, error) {
+	if offset != 0 || whence != io.SeekStart {
+		return 0, errors.ErrUnsupported
+	}
+	r.rewind()
+	return 0, nil
 }
 
 func (r *checkedReader) Read(b []byte) (int, error) {

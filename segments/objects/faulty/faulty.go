@@ -118,7 +118,7 @@ func answer(f Fault, err error) error {
 }
 
 // Put implements objects.Store.
-func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (s *Store) Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error {
 	f, err := s.begin(ctx)
 	if err != nil {
 		return err
@@ -127,7 +127,11 @@ func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 		return fmt.Errorf("%w: no space left", objects.ErrRefused)
 	}
 	if f != Forgetful && f != Garbling {
-		return answer(f, s.Store.Put(ctx, key, interrupt(ctx, f, r, size), size))
+		body := struct {
+			io.Reader
+			io.Seeker
+		}{interrupt(ctx, f, r, size), r}
+		return answer(f, s.Store.Put(ctx, key, body, size))
 	}
 
 	b, err := io.ReadAll(r)
@@ -182,11 +186,11 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 }
 
 // List implements objects.Store.
-func (s *Store) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
+func (s *Store) List(ctx context.Context, dir, token string) (objects.Page, error) {
 	if f, err := s.begin(ctx); err != nil || f == Empty {
-		return err
+		return objects.Page{}, err
 	}
-	return s.Store.List(ctx, dir, after, found)
+	return s.Store.List(ctx, dir, token)
 }
 
 // Delete implements objects.Store.

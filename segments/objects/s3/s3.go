@@ -4,14 +4,17 @@ package s3
 import (
 	"cmp"
 	"context"
+	"crypto/md5"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
+	"os"
 	"path"
-	"slices"
 	"strings"
+	"sync/atomic"
 
 	"chorale/segments/objects"
 
@@ -32,9 +35,15 @@ const (
 var endpoints = map[string]string{"s3": "https://s3.amazonaws.com", "gs": "https://storage.googleapis.com"}
 
 type store struct {
-	client              minio.Core
 	url, bucket, prefix string // the prefix is "" or ends with a slash
 	maxSinglePut        int64  // smaller in tests
+	keys                *keySource
+
+	// If the URL names no region, client asks the service for it. Amazon's global endpoint doesn't know the regions
+	// that opened after March 2019. When it says so, regional takes over, which uses $AWS_REGION and is nil without it.
+	// That variable can't come first: a pod gets the region in which it runs, and its bucket may be in another.
+	client   atomic.Pointer[minio.Core]
+	regional *minio.Core
 }
 
 // Open returns the store at s3://BUCKET/PREFIX or gs://BUCKET/PREFIX. The parameters "endpoint" and "region" are
@@ -65,27 +74,57 @@ func Open(u *url.URL) (objects.Store, error) {
 		return nil, err
 	}
 	transport.MaxIdleConnsPerHost = idleConns
-	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds: credentials.NewChainCredentials([]credentials.Provider{
-			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},
-		}),
-		Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
-		MaxRetries: 1, // this counts the first attempt
-	})
+
+	s := &store{
+		url:          u.String(),
+		bucket:       u.Host,
+		prefix:       strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"),
+		maxSinglePut: maxSinglePut,
+		keys:         newKeySource(),
+	}
+	keys := credentials.New(s.keys)
+	connect := func(region string) (*minio.Core, error) {
+		return minio.NewCore(endpoint.Host, &minio.Options{
+			Creds: keys, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
+			MaxRetries: 1, // this counts the first attempt
+		})
+	}
+
+	client, err := connect(region)
+	if own := cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")); err == nil && region == "" && own != "" {
+		s.regional, err = connect(own)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &store{*client, u.String(), u.Host, strings.TrimLeft(path.Clean("/"+u.Path)+"/", "/"), maxSinglePut}, nil
+	s.client.Store(client)
+	return s, nil
 }
 
 func (s *store) String() string { return s.url }
 
-func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (s *store) Put(ctx context.Context, key string, r io.ReadSeeker, size int64) error {
+	sum, err := contentMD5(r, size)
+	if err != nil {
+		return err
+	}
+
 	// The payload isn't signed, because callers read the object back and compare its hash.
-	_, err := s.client.Client.PutObject(ctx, s.bucket, s.prefix+key, r, size, minio.PutObjectOptions{
-		DisableMultipart: true, DisableContentSha256: true,
-	})
-	return describe(err)
+	o := minio.PutObjectOptions{DisableContentSha256: true}
+	_, err = s.client.Load().PutObject(ctx, s.bucket, s.prefix+key, r, size, sum, "", o)
+	return s.describe(err)
+}
+
+// contentMD5 returns the header Content-MD5 of a body, and rewinds the body. A bucket with Object Lock refuses uploads
+// without a checksum, and MD5 is the one that all services know. The library's own option would copy the whole body
+// into memory.
+func contentMD5(body io.ReadSeeker, size int64) (string, error) {
+	sum := md5.New()
+	if _, err := io.CopyN(sum, body, size); err != nil {
+		return "", err
+	}
+	_, err := body.Seek(0, io.SeekStart)
+	return base64.StdEncoding.EncodeToString(sum.Sum(nil)), err
 }
 
 // PartBytes implements objects.Multipart.
@@ -98,15 +137,20 @@ func (s *store) PartBytes(size int64) int64 {
 
 // BeginParts implements objects.Multipart.
 func (s *store) BeginParts(ctx context.Context, key string) (string, error) {
-	id, err := s.client.NewMultipartUpload(ctx, s.bucket, s.prefix+key, minio.PutObjectOptions{})
-	return id, describe(err)
+	id, err := s.client.Load().NewMultipartUpload(ctx, s.bucket, s.prefix+key, minio.PutObjectOptions{})
+	return id, s.describe(err)
 }
 
 // PutPart implements objects.Multipart.
-func (s *store) PutPart(ctx context.Context, key, id string, number int, r io.Reader, size int64) (string, error) {
-	o := minio.PutObjectPartOptions{DisableContentSha256: true}
-	part, err := s.client.PutObjectPart(ctx, s.bucket, s.prefix+key, id, number, r, size, o)
-	return part.ETag, describe(err)
+func (s *store) PutPart(ctx context.Context, key, id string, number int, r io.ReadSeeker, size int64) (string, error) {
+	sum, err := contentMD5(r, size)
+	if err != nil {
+		return "", err
+	}
+
+	o := minio.PutObjectPartOptions{Md5Base64: sum, DisableContentSha256: true}
+	part, err := s.client.Load().PutObjectPart(ctx, s.bucket, s.prefix+key, id, number, r, size, o)
+	return part.ETag, s.describe(err)
 }
 
 // CompleteParts implements objects.Multipart.
@@ -115,13 +159,13 @@ func (s *store) CompleteParts(ctx context.Context, key, id string, tags []string
 	for i, tag := range tags {
 		parts[i] = minio.CompletePart{PartNumber: i + 1, ETag: tag}
 	}
-	_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, s.prefix+key, id, parts, minio.PutObjectOptions{})
-	return describe(err)
+	_, err := s.client.Load().CompleteMultipartUpload(ctx, s.bucket, s.prefix+key, id, parts, minio.PutObjectOptions{})
+	return s.describe(err)
 }
 
 // AbortParts implements objects.Multipart.
 func (s *store) AbortParts(ctx context.Context, key, id string) error {
-	return describe(s.client.AbortMultipartUpload(ctx, s.bucket, s.prefix+key, id))
+	return s.describe(s.client.Load().AbortMultipartUpload(ctx, s.bucket, s.prefix+key, id))
 }
 
 func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
@@ -130,7 +174,7 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 		return nil, err
 	}
 
-	body, info, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
+	body, info, header, err := s.client.Load().GetObject(ctx, s.bucket, s.prefix+key, o)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return http.NoBody, nil
 	}
@@ -139,7 +183,7 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 		return nil, fmt.Errorf("%w: the service, or a proxy before it, ignores the header Range, which readers need",
 			objects.ErrRefused)
 	}
-	return body, describe(err)
+	return body, s.describe(err)
 }
 
 // isRange reports whether a response of the given size can be the n bytes at off. Not every service names the range
@@ -151,54 +195,29 @@ func isRange(header http.Header, size, off, n int64) bool {
 	return off == 0 || size == 0 || size == n
 }
 
-func (s *store) List(ctx context.Context, dir, after string, found func(key string, size int64)) error {
-	o := minio.ListObjectsOptions{Prefix: s.prefix + strings.TrimPrefix(dir+"/", "./"), Recursive: true}
-	if after != "" {
-		o.StartAfter = s.prefix + after
+// List ignores its context, because the library's only call for a single page takes none. The transport's timeouts end
+// a request that hangs.
+func (s *store) List(_ context.Context, dir, token string) (objects.Page, error) {
+	prefix := s.prefix + strings.TrimPrefix(dir+"/", "./")
+	found, err := s.client.Load().ListObjectsV2(s.bucket, prefix, "", token, "", 0)
+	if err != nil {
+		return objects.Page{}, s.describe(err)
 	}
 
-	for object := range s.client.ListObjectsIter(ctx, s.bucket, o) {
-		if object.Err != nil {
-			return describe(object.Err)
-		}
-		found(strings.TrimPrefix(object.Key, s.prefix), object.Size)
+	page := objects.Page{Sizes: make(map[string]int64, len(found.Contents))}
+	for _, object := range found.Contents {
+		page.Sizes[strings.TrimPrefix(object.Key, s.prefix)] = object.Size
 	}
-	return ctx.Err() // the iterator stops without an error when ctx ends
+	if found.IsTruncated { // the library has checked that there is a token
+		page.Next = found.NextContinuationToken
+	}
+	return page, nil
 }
 
 func (s *store) Delete(ctx context.Context, key string) error {
-	err := describe(s.client.RemoveObject(ctx, s.bucket, s.prefix+key, minio.RemoveObjectOptions{}))
+	err := s.describe(s.client.Load().RemoveObject(ctx, s.bucket, s.prefix+key, minio.RemoveObjectOptions{}))
 	if errors.Is(err, objects.ErrNotFound) {
 		return nil
 	}
 	return err
-}
-
-// describe keeps only the code of an error response, because some services quote the access key in the text.
-func describe(err error) error {
-	switch response, ok := errors.AsType[minio.ErrorResponse](err); {
-	case !ok:
-		return err
-	case response.Code == minio.NoSuchKey:
-		return objects.ErrNotFound
-	case isRefusal(response):
-		return fmt.Errorf("%w: the service answered %s (HTTP status %d)",
-			objects.ErrRefused, response.Code, response.StatusCode)
-	default:
-		return fmt.Errorf("the service answered %s (HTTP status %d)", response.Code, response.StatusCode)
-	}
-}
-
-// These mean a passing failure, although their status blames the request. minio-go has such lists, but doesn't export
-// them. 499 is from nginx.
-var (
-	passingStatuses = []int{http.StatusRequestTimeout, http.StatusTooManyRequests, 499}
-	passingCodes    = []string{"RequestTimeout", "IncompleteBody", "ExpiredToken", "Throttling", "ThrottlingException"}
-)
-
-// isRefusal reports whether the service would give the same answer later.
-func isRefusal(r minio.ErrorResponse) bool {
-	blamesRequest := r.StatusCode >= http.StatusMultipleChoices && r.StatusCode < http.StatusInternalServerError
-	passes := slices.Contains(passingStatuses, r.StatusCode) || slices.Contains(passingCodes, r.Code)
-	return (blamesRequest && !passes) || r.StatusCode == http.StatusInsufficientStorage
 }

@@ -11,11 +11,9 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/iotest"
 
 	"chorale/internal/disk"
 	"chorale/internal/must"
@@ -75,7 +73,7 @@ func TestStores(t *testing.T) {
 		for _, key := range []string{"a/1", "a/2", "ab/1"} {
 			must.OK(t, s.Put(ctx, key, strings.NewReader("0123456789"), 10))
 		}
-		if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader("xxxxx"), iotest.ErrReader(errors.New("damaged"))), 10) == nil {
+		if s.Put(ctx, "a/1", strings.NewReader("xxxxx"), 10) == nil {
 			t.Errorf("%s: an incomplete object was accepted", s)
 		}
 		for want, r := range map[string][2]int64{"0": {0, 1}, "234": {2, 3}, "89": {8, 5}, "": {20, 1}} {
@@ -92,17 +90,6 @@ func TestStores(t *testing.T) {
 				t.Errorf("%s: %s has %v, %v", s, dir, got, err)
 			}
 		}
-
-		must.OK(t, s.Put(ctx, "a.b", strings.NewReader("0"), 1))
-		ascending := []string{"a.b", "a/1", "ab/1"}
-		for i, after := range append([]string{""}, ascending...) {
-			var got []string
-			err := s.List(ctx, ".", after, func(key string, _ int64) { got = append(got, key) })
-			if !slices.Equal(got, ascending[i:]) || err != nil {
-				t.Errorf("%s: the keys after %q are %v, %v", s, after, got, err)
-			}
-		}
-		must.OK(t, s.Delete(ctx, "a.b"))
 	}
 	if got, err := objects.Sizes(ctx, at("bucket"), "pre"); len(got) != 4 || got["pre/f/a/1"] != 10 || err != nil {
 		t.Errorf("without a prefix: %v, %v", got, err)
@@ -170,6 +157,9 @@ func TestMultipart(t *testing.T) {
 		if r.Method != http.MethodPut {
 			return false
 		}
+		if r.Header.Get("Content-MD5") == "" {
+			t.Error("a part has no checksum, which Object Lock demands")
+		}
 		n := puts.Add(1)
 		if n == 5 {
 			cancel()
@@ -195,9 +185,98 @@ func TestMultipart(t *testing.T) {
 	if got, err := get(t, s, "a/1", 0, size+1); got != data || puts.Load() != 5 {
 		t.Errorf("got %d of %d bytes after %d parts: %v", len(got), size, puts.Load(), err)
 	}
-	left, err := s.client.ListMultipartUploads(t.Context(), "bucket", "", "", "", "", 10)
+	left, err := s.client.Load().ListMultipartUploads(t.Context(), "bucket", "", "", "", "", 10)
 	if err != nil || len(left.Uploads) > 0 {
 		t.Errorf("%d uploads are left: %v", len(left.Uploads), err)
+	}
+}
+
+// The server compares each checksum with the body.
+func TestBucketWithObjectLock(t *testing.T) {
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		refuse := r.Method == http.MethodPut && r.Header.Get("Content-MD5") == ""
+		if refuse {
+			http.Error(w, "<Error><Code>InvalidRequest</Code></Error>", http.StatusBadRequest)
+		}
+		return refuse
+	})("bucket")
+	client := cold.Uncached(s)
+	defer client.Close()
+
+	must.OK(t, client.Put(t.Context(), "key", strings.NewReader("abc"), 3))
+	must.Equal(t, must.Get(get(t, s, "key", 0, 9)), "abc")
+}
+
+func TestErrorsKeepTheirExplanation(t *testing.T) {
+	s := serve(t, func(w http.ResponseWriter, _ *http.Request) bool {
+		const text = "<Error><Code>AccessDenied</Code><Message>no policy\nallows s3:ListBucket</Message></Error>"
+		http.Error(w, text, http.StatusForbidden)
+		return true
+	})("bucket")
+
+	_, err := objects.Sizes(t.Context(), s, ".")
+	if !strings.Contains(fmt.Sprint(err), `"no policy\nallows s3:ListBucket"`) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestListingPassesEmptyPages(t *testing.T) {
+	const truncated = "<IsTruncated>true</IsTruncated>"
+	pages := map[string]string{
+		"":  truncated + "<NextContinuationToken>1</NextContinuationToken>",
+		"1": truncated + "<NextContinuationToken>2</NextContinuationToken><Contents><Key>a</Key><Size>1</Size></Contents>",
+		"2": truncated + "<NextContinuationToken>3</NextContinuationToken>",
+		"3": "<NextContinuationToken>1</NextContinuationToken><Contents><Key>b</Key><Size>2</Size></Contents>",
+	}
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+		fmt.Fprintf(w, "<ListBucketResult>%s</ListBucketResult>", pages[r.FormValue("continuation-token")])
+		return true
+	})("bucket")
+
+	if got, err := objects.Sizes(t.Context(), s, "."); !maps.Equal(got, map[string]int64{"a": 1, "b": 2}) {
+		t.Errorf("got %v, %v", got, err)
+	}
+
+	pages["2"] = truncated // without a token, the listing can't be complete
+	if got, err := objects.Sizes(t.Context(), s, "."); err == nil {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestRegions(t *testing.T) {
+	for _, test := range []struct {
+		bucketIn, variable string
+		works              bool
+	}{
+		{"eu-west-1", "", true},
+		{"eu-west-1", "us-west-2", true}, // the pod runs in another region than its bucket
+		{"af-south-1", "af-south-1", true},
+		{"af-south-1", "us-west-2", false},
+		{"af-south-1", "", false},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Query().Has("location") && test.bucketIn == "eu-west-1":
+				fmt.Fprint(w, "<LocationConstraint>eu-west-1</LocationConstraint>")
+			case strings.Contains(r.Header.Get("Authorization"), test.bucketIn):
+				fmt.Fprint(w, "<ListBucketResult></ListBucketResult>")
+			default:
+				http.Error(w, "<Error><Code>"+otherRegion+"</Code></Error>", http.StatusBadRequest)
+			}
+		}))
+		t.Cleanup(server.Close)
+		t.Setenv("AWS_ACCESS_KEY_ID", accessKey)
+		t.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
+		t.Setenv("AWS_REGION", test.variable)
+		t.Setenv("AWS_DEFAULT_REGION", "")
+		client := cold.Uncached(must.Get(open("s3://bucket?endpoint=" + server.URL)))
+		t.Cleanup(client.Close)
+
+		_, err := client.List(t.Context(), ".")
+		namesRemedy := objects.IsRefusal(err) && strings.Contains(err.Error(), "?region=")
+		if (test.works && err != nil) || (!test.works && !namesRemedy) {
+			t.Errorf("%+v: got %v", test, err)
+		}
 	}
 }
 
