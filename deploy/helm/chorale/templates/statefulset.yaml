@@ -114,12 +114,15 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 1800
+            terminationGracePeriodSeconds: 40
           # A node also passes this probe while it waits for a cluster or a majority, or refuses its data.
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A process that fails this probe may not handle SIGTERM either, so it doesn't get the pod's hour.
+            terminationGracePeriodSeconds: 40
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
