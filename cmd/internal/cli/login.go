@@ -158,6 +158,18 @@ func (l *Login) renew(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%.300s", err)
 	}
+
+	// An answer to a refresh may lack the ID token (OpenID Connect Core, 12.2). Nodes also accept an access token that
+	// is a JWT for their audience, so one for the same user takes its place.
+	if idToken, _ := token.Extra("id_token").(string); idToken == "" {
+		l.RefreshToken = token.RefreshToken
+		if next := (&Login{IDToken: token.AccessToken}); next.left() <= 0 || next.User().Subject != l.User().Subject {
+			return errors.New("the provider's answer to a refresh has no ID token, and its access token is no JWT: " +
+				"set the provider to issue one of those, or give its ID tokens a longer life")
+		}
+		l.IDToken = token.AccessToken
+		return nil
+	}
 	return l.take(token)
 }
 

@@ -48,6 +48,27 @@ func TestLoginIsRenewedOnce(t *testing.T) {
 	}
 }
 
+func TestRefreshWithoutIDToken(t *testing.T) {
+	c, issuer := loggedIn(t, -time.Minute)
+	renewWith := func(accessToken string) (string, error) {
+		issuer.Edit.Store(new(func(answer openidtest.Claims) {
+			delete(answer, "id_token")
+			answer["access_token"] = accessToken
+		}))
+		return c.LoginSource("prod")(t.Context())
+	}
+
+	// These attempts must keep the new refresh token, because the provider accepts each only once.
+	for _, useless := range []string{"opaque", issuer.Sign(openidtest.Claims{"sub": "somebody else"})} {
+		if _, err := renewWith(useless); err == nil || !strings.Contains(err.Error(), "has no ID token") {
+			t.Errorf("got %v", err)
+		}
+	}
+
+	jwt := issuer.Sign(nil)
+	must.Equal(t, must.Get(renewWith(jwt)), jwt)
+}
+
 func TestWhichTokenCounts(t *testing.T) {
 	c, _ := loggedIn(t, time.Hour)
 	must.OK(t, c.Use("prod"))

@@ -40,6 +40,8 @@ type Provider struct {
 	Config openid.Config
 	// Down makes the provider answer each request with status 503.
 	Down atomic.Bool
+	// Edit, if set, changes each answer with tokens.
+	Edit atomic.Pointer[func(answer Claims)]
 	// KeyRequests counts the requests for the keys.
 	KeyRequests atomic.Int64
 
@@ -192,5 +194,9 @@ func (p *Provider) redeem(w http.ResponseWriter, r *http.Request) Claims {
 	refresh := rand.Text()
 	delete(g.claims, "exp") // later tokens are valid for an hour
 	p.grants.Store(refresh, g)
-	return Claims{"access_token": "opaque", "token_type": "Bearer", "id_token": idToken, "refresh_token": refresh}
+	answer := Claims{"access_token": "opaque", "token_type": "Bearer", "id_token": idToken, "refresh_token": refresh}
+	if edit := p.Edit.Load(); edit != nil {
+		(*edit)(answer)
+	}
+	return answer
 }
