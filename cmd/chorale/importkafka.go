@@ -357,15 +357,26 @@ func keepLast(ctx context.Context, a *admin.Admin, name string) error {
 	if err != nil {
 		return err
 	}
+
+	// The cluster refuses the policy unless it repeats the lowest limits of the wider ones.
+	policy := admin.RetentionPolicy{Filter: name, KeepLast: 1}
 	for _, p := range current.Policies {
-		if p.Filter == name || (p.KeepLast > 0 && topic.Covers(p.Filter, name)) {
+		switch {
+		case !topic.Covers(p.Filter, name):
+		case p.Filter == name || p.KeepLast > 0:
 			return nil
+		default:
+			policy.MaxAge = lowerLimit(policy.MaxAge, p.MaxAge.AsDuration())
+			policy.MaxBytes = lowerLimit(policy.MaxBytes, p.MaxBytes)
 		}
 	}
 
-	_, err = a.SetRetention(ctx, admin.RetentionPolicy{Filter: name, KeepLast: 1})
+	_, err = a.SetRetention(ctx, policy)
 	return err
 }
+
+// lowerLimit returns the stricter of two limits, of which 0 means none.
+func lowerLimit[T time.Duration | uint64](a, b T) T { return cmp.Or(min(a, b), max(a, b)) }
 
 // commit stores the pending messages of a source atomically with a checkpoint.
 func (k *kafkaImport) commit(ctx context.Context, s *kafkaSource) error {

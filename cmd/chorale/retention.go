@@ -30,13 +30,15 @@ limits. The filter is one of
 
 Policies are independent: a message is deleted when it exceeds the limit of any policy. So the
 strictest limit applies. For example, if ** has a limit of a year and app/debug/** has a limit
-of a week, debug messages are kept for a week. A subtree can't keep messages longer than ** does.
+of a week, debug messages are kept for a week. A subtree can't keep messages longer than ** does,
+so the cluster refuses a policy that says so, whichever of the two you set first.
 
 --keep-last is Chorale's log compaction, with the topic as the key. Use it for topics that hold a
 state, such as a price. Each topic then keeps only its newest messages. When a newer message
 replaces an older one, the older one stays for a few more seconds, so that live subscribers still
 get it. An age or size limit on a larger subtree, or on **, still applies, and can delete even a
-topic's newest message. So keep such topics outside of the subtrees that have those limits.
+topic's newest message. So keep such topics outside of the subtrees that have those limits. If
+their last messages may expire, give their policy the same --age and --bytes as the wider one.
 
 The limits aren't exact, and the cluster can keep more than you asked for. A size limit for **
 deletes only whole data files, and never the newest one. With a policy for a subtree or a topic,
@@ -55,9 +57,9 @@ erased its subtree. If you set a policy for each job or tenant, also give their 
 limit, such as 30 days for jobs/**. Otherwise the cluster refuses policies for new filters once it
 has more than 4,096 removed ones; see docs/reference/protection.md#removed-policies.`
 
-const setRetentionLong = `Set or replace the retention policy for a filter: ** is the whole stream, a/b/** a subtree,
-a/b one topic. Policies of other filters don't change. If the administrator of a larger subtree
-has set the policy, you can lower its limits, but not raise or remove them.
+const setRetentionLong = `Set or change the retention policy for a filter: ** is the whole stream, a/b/** a subtree,
+a/b one topic. Limits that you omit don't change. 0 removes a limit. If the administrator of a
+larger subtree has set the policy, you can lower its limits, but not raise or remove them.
 
 Deleted messages cannot be restored. Retention also deletes messages that a consumer group hasn't
 handled yet. The command warns you if the new policy would do that now. Later, "chorale groups
@@ -94,7 +96,7 @@ type sizeWithUnit struct{ cli.Size }
 
 // Set implements pflag.Value.
 func (b *sizeWithUnit) Set(s string) error {
-	if s != "" && '0' <= s[len(s)-1] && s[len(s)-1] <= '9' {
+	if s != "" && s != "0" && '0' <= s[len(s)-1] && s[len(s)-1] <= '9' {
 		return errors.New("want a size with its unit, such as 500MiB, 10GiB or 1000B")
 	}
 	return b.Size.Set(s)
@@ -118,11 +120,12 @@ func newRetentionCmd() *cobra.Command {
 		Short: "Set a policy that deletes messages by age, size or count",
 		Long:  setRetentionLong,
 		Args:  cobra.ExactArgs(1),
-		Example: "  chorale retention set '**' --age 30d\n  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB\n" +
+		Example: "  chorale retention set 'app/orders/**' --age 30d\n" +
+			"  chorale retention set 'app/debug/**' --age 7d --bytes 10GiB\n" +
 			"  chorale retention set 'app/prices/**' --keep-last 1",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&r.Connection)),
 	}
-	set.Flags().Var(cli.PositiveDuration(&r.age), "age", "delete messages older than this `duration` (a TTL)")
+	set.Flags().Var(cli.DurationOrZero(&r.age), "age", "delete messages older than this `duration` (a TTL)")
 	set.Flags().Var(&r.bytes, "bytes", "delete the oldest messages when the total exceeds this `size`")
 	set.Flags().Uint64Var(&r.keepLast, "keep-last", 0, "keep only the newest `N` messages of each topic")
 	set.Flags().BoolVar(&r.dryRun, "dry-run", false, "show what would be deleted now, and change nothing")
@@ -148,13 +151,32 @@ func newRetentionCmd() *cobra.Command {
 }
 
 func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
-	if r.age == 0 && r.bytes.Size == 0 && r.keepLast == 0 {
+	given := cmd.Flags().Changed
+	if !given("age") && !given("bytes") && !given("keep-last") {
 		return cli.Usagef("missing limit: use --age, --bytes or --keep-last")
 	}
-
-	policy := admin.RetentionPolicy{
-		Filter: args[0], MaxAge: r.age, MaxBytes: uint64(r.bytes.Size), KeepLast: r.keepLast,
+	change := func(p *admin.RetentionPolicy) {
+		if given("age") {
+			p.MaxAge = r.age
+		}
+		if given("bytes") {
+			p.MaxBytes = uint64(r.bytes.Size)
+		}
+		if given("keep-last") {
+			p.KeepLast = r.keepLast
+		}
 	}
+
+	current, err := admin.New(c).Retention(cmd.Context())
+	if err != nil {
+		return err
+	}
+	policy := admin.PolicyOf(current, args[0])
+	change(&policy)
+	if policy == (admin.RetentionPolicy{Filter: policy.Filter}) {
+		return cli.Usagef("the policy would have no limit: to remove it, use chorale retention delete")
+	}
+
 	due, err := admin.New(c).PreviewRetention(cmd.Context(), policy)
 	if err != nil {
 		return err
@@ -180,7 +202,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Impacts))
 	}
 
-	if _, err := admin.New(c).SetRetention(cmd.Context(), policy); err != nil {
+	if _, err := admin.New(c).UpdateRetention(cmd.Context(), policy.Filter, change); err != nil {
 		return err
 	}
 

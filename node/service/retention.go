@@ -81,12 +81,6 @@ func setInheritedLimits(p *api.RetentionPolicy, all []*api.RetentionPolicy) {
 	}
 }
 
-// isWider reports whether the policy for the filter wide also applies to all topics of another policy's filter.
-// Unlike the filter **, its policy includes the cluster's own records, such as _audit.
-func isWider(wide, narrow string) bool {
-	return wide != narrow && (topic.Covers(wide, narrow) || (wide == retention.WholeStream && topic.Reserved(narrow)))
-}
-
 // stricter reports whether limit a keeps less than limit b. 0 means no limit.
 func stricter[T time.Duration | uint64](a, b T) bool { return a > 0 && (b == 0 || a < b) }
 
@@ -106,6 +100,10 @@ func (s *Caller) previewRetention(
 	if err := s.token.CheckAdmin(rule.Filter); err != nil {
 		return nil, err
 	}
+	stillDefeats, err := s.checkConflicts(rule)
+	if err != nil {
+		return nil, err
+	}
 
 	d, err := s.preview(ctx, rule)
 	if err != nil {
@@ -115,7 +113,7 @@ func (s *Caller) previewRetention(
 	out := &api.PreviewRetentionResponse{
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
-	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
+	out.Warning = also(stillDefeats, s.policyWarning(rule, raftfsm.ChangeID{}))
 	if warning := s.replica.AsLeader().SpaceWarning(ctx, rule, d); warning != "" {
 		out.Warning = also(out.Warning, &warning)
 	}
@@ -158,8 +156,17 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 		return nil, err
 	}
 
+	if err := s.settingPolicy.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	defer s.settingPolicy.Release(1)
+	stillDefeats, err := s.checkConflicts(rule)
+	if err != nil {
+		return nil, err
+	}
+
 	id := changeID(s.token, q.ChangeId)
-	out := &api.SetRetentionResponse{Warning: s.policyWarning(rule, id)}
+	out := &api.SetRetentionResponse{Warning: also(stillDefeats, s.policyWarning(rule, id))}
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
 		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}, Version: q.Version}
 		return out, s.replica.AsLeader().SetRules(ctx, change)

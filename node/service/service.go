@@ -120,6 +120,8 @@ type core struct {
 	layouts  singleflight.Group // concurrent calls of GetLayout share a measurement
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *semaphore.Weighted
+	// settingPolicy lets each change of a retention policy be checked against the one before it.
+	settingPolicy *semaphore.Weighted
 	// deleting allows one costly deletion of a tenant at a time, so that a publish never waits behind many of them.
 	deleting *semaphore.Weighted
 	// verifying lets at most half of the processors check user tokens. A user's calls are counted only after that check,
@@ -135,16 +137,17 @@ type core struct {
 // New returns the service of a node.
 func New(o Options) *Service {
 	s := &Service{&core{
-		options:    o,
-		replica:    o.Replica,
-		log:        o.Log,
-		metrics:    monitor.NewMetrics(string(o.Replica.ID()), o.Version),
-		watches:    map[watched]*tokenWatch{},
-		browsing:   semaphore.NewWeighted(1),
-		reading:    semaphore.NewWeighted(1),
-		previewing: semaphore.NewWeighted(1),
-		deleting:   semaphore.NewWeighted(1),
-		verifying:  semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1))),
+		options:       o,
+		replica:       o.Replica,
+		log:           o.Log,
+		metrics:       monitor.NewMetrics(string(o.Replica.ID()), o.Version),
+		watches:       map[watched]*tokenWatch{},
+		browsing:      semaphore.NewWeighted(1),
+		reading:       semaphore.NewWeighted(1),
+		previewing:    semaphore.NewWeighted(1),
+		settingPolicy: semaphore.NewWeighted(1),
+		deleting:      semaphore.NewWeighted(1),
+		verifying:     semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1))),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.ownUsage = s.metrics.Usage.Counter(monitor.ClientName{Tenant: clusterTenant, Who: "this node"})

@@ -61,16 +61,14 @@ func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string
 		return warnUnless(found || repeated, "there is no policy for %q: see chorale retention list", rule.Filter)
 	}
 
-	// No warning may hide another, because each needs its own remedy.
-	warning := also(s.overridden(rule, overrideWarning), s.overridden(rule, lastValueWarning))
-	if whole {
-		onlyNewSize := rule.Age == 0 && rule.Bytes != state.View().Retention.Bytes // an age may free the oldest run
-		if onlyNewSize && s.token.CheckAdmin(rule.Filter) == nil {
-			warning = also(warning, oldestRunWarning(s.replica.Catalog().Files(), rule.Bytes))
-		}
-		return warning
+	if !whole {
+		return s.unmatched(rule.Filter)
 	}
-	return also(warning, s.unmatched(rule.Filter))
+	onlyNewSize := rule.Age == 0 && rule.Bytes != state.View().Retention.Bytes // an age may free the oldest run
+	if onlyNewSize && s.token.CheckAdmin(rule.Filter) == nil {
+		return oldestRunWarning(s.replica.Catalog().Files(), rule.Bytes)
+	}
+	return nil
 }
 
 // oldestRunWarning warns if the files exceed a new limit on the whole stream, but the limit deletes none of them. The
@@ -98,69 +96,6 @@ func also(first, second *string) *string {
 		return cmp.Or(first, second)
 	}
 	return new(*first + ". Also, " + *second)
-}
-
-// overridden warns if a policy looks like an exception to a wider one, whichever of the two is new. All matching
-// policies apply, so a year for a/vip/** keeps nothing longer than a day for a/**.
-func (s *Caller) overridden(rule retention.Rule, judge func(wide, narrow retention.Rule) *string) *string {
-	if topic.CheckFilters(rule.Filter) != nil || s.token.CheckAdmin(rule.Filter) != nil { // the call fails
-		return nil
-	}
-	state := s.replica.State()
-	whole := state.View().Retention
-	others := []retention.Rule{{Filter: retention.WholeStream, Age: whole.Age, Bytes: whole.Bytes}}
-	for _, r := range state.Subtrees().Rules {
-		others = append(others, r.Rule)
-	}
-
-	for _, other := range others {
-		if warning := cmp.Or(judge(other, rule), judge(rule, other)); warning != nil {
-			return warning
-		}
-	}
-	return nil
-}
-
-// overrideWarning warns if the policy wide covers narrow, and has a lower limit of the same kind.
-func overrideWarning(wide, narrow retention.Rule) *string {
-	if !isWider(wide.Filter, narrow.Filter) {
-		return nil
-	}
-
-	lower := func(a, b int64) bool { return 0 < a && a < b }
-	countsFiles := wide.Filter == retention.WholeStream // their size can't be compared with that of messages
-	var limit string
-	switch {
-	case lower(wide.Age, narrow.Age):
-		limit = "age"
-	case lower(wide.Bytes, narrow.Bytes) && !countsFiles:
-		limit = "size"
-	case lower(wide.KeepLast, narrow.KeepLast):
-		limit = "messages per topic"
-	default:
-		return nil
-	}
-	return new(fmt.Sprintf("the limit on %s for %q has no effect, because the lower one for %q also applies: "+
-		"raise that one, or replace it with policies for narrower filters", limit, narrow.Filter, wide.Filter))
-}
-
-// lastValueWarning warns if the policy narrow keeps the last messages of its topics, and wide can delete those.
-func lastValueWarning(wide, narrow retention.Rule) *string {
-	if narrow.KeepLast == 0 || !isWider(wide.Filter, narrow.Filter) {
-		return nil
-	}
-
-	var limit string
-	switch {
-	case wide.Age > 0 && narrow.Age == 0:
-		limit = "age"
-	case wide.Bytes > 0 && narrow.Bytes == 0:
-		limit = "size"
-	default:
-		return nil
-	}
-	return new(fmt.Sprintf("even the last messages of %q will expire, because the limit on %s for %q also applies: "+
-		"to keep them, replace that policy with policies for narrower filters", narrow.Filter, limit, wide.Filter))
 }
 
 // quotaWarning judges a change of a quota. Call it before the change.
