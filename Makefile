@@ -173,9 +173,9 @@ bench: $(if $(NAME),build) ## list the benchmarks; NAME=compare ARGS='-scenarios
 
 ##@ Release (see RELEASING.md)
 
-freeze: build ## keep the data and the interfaces of this tree as those of VERSION=1.2.3 (needs python3, curl)
+freeze: build ## after a change of format, keep the data of this tree as that of VERSION=1.2.3 (needs python3, curl)
 	jepsen/suite.sh compat -run TestFreeze -freeze '$(VERSION)'
-	jepsen/suite.sh compat
+	jepsen/suite.sh compat -skip TestFrozenDataIsKept
 
 # deploy/release is a separate module, so that Chorale doesn't depend on packaging libraries.
 OUT ?= bin/release

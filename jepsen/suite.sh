@@ -97,12 +97,13 @@ case $name in
     run jepsen/e2e -timeout 30m -parallel 6 -v -run 'TestRetention$' . -weeks "$@" ;;
   rolling) ## three nodes restart in turn under load, each at a new address (Linux); ARGS='-kill -serve 3s'
     run jepsen/e2e -timeout 30m -v -run 'TestRolling$' . -down 30s -rate 2000 "$@" ;;
-  upgrade) ## a cluster is upgraded from OLD=COMMIT to this tree under load
-    [ -n "${OLD-}" ] || { echo 'missing the version to upgrade from. Usage: make suite NAME=upgrade OLD=COMMIT'; exit 2; }
+  upgrade) ## a cluster is upgraded from version 0.1.0, or from OLD=COMMIT, to this tree under load
+    OLD=${OLD:-1a6dbfc9}
+    git cat-file -e "$OLD^{commit}" || { echo "this clone lacks the commit $OLD: run git fetch --unshallow"; exit 2; }
     old=$(mktemp -d)
-    trap 'git worktree remove --force "$old/tree"; rm -rf "$old"' EXIT
-    git worktree add --quiet --detach "$old/tree" "$OLD"
-    $GO build -C "$old/tree" -ldflags "-X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
+    trap 'rm -rf "$old"' EXIT
+    git archive "$OLD" | tar -xC "$old"
+    $GO build -C "$old" -ldflags "-s -w -X main.version=$OLD" -o "$old/chorale" ./cmd/chorale
     run jepsen/e2e -timeout 10m -v -run 'TestUpgrade$' . -old "$old/chorale" "$@" ;;
   short) ## short versions of alerts, console, interop, objects and planted, as in make test-all
     export OPTIONAL=yes

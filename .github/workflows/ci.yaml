@@ -29,5 +29,7 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the test of upgrades builds the first release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.stage }}

@@ -1,7 +1,7 @@
 // Package compat checks the promise of docs/reference/compatibility.md. Each directory testdata/vVERSION has what one
 // release has written, and lists of the names that it has offered. The tests compare this tree with all of them.
 //
-// Run the tests with make suite NAME=compat. Add a release with make freeze.
+// Run the tests with make suite NAME=compat. When a format changes, add a version with make freeze.
 package compat
 
 import (

@@ -1,9 +1,6 @@
 package compat
 
 import (
-	"encoding/json"
-	"go/ast"
-	"go/token"
 	"maps"
 	"path/filepath"
 	"regexp"
@@ -14,39 +11,11 @@ import (
 	"chorale/internal/must"
 )
 
-// This file finds what the comments of an interface call experimental. The lists leave that out. So the mark that
-// users see is the only one.
+// This file finds what the protocol and the metrics call experimental. Their lists leave that out, because it describes
+// a node's internals. The other lists have all names, because the user docs show them.
 
 // experimental matches the mark in a comment.
 var experimental = regexp.MustCompile(`\bExperimental[.:]|\(experimental\)`)
-
-// experimentalGo returns the positions of the names of the marked declarations and fields.
-func experimentalGo(files []*ast.File) map[token.Pos]bool {
-	marked := map[token.Pos]bool{}
-	for _, file := range files {
-		for n := range ast.Preorder(file) {
-			switch n := n.(type) {
-			case *ast.FuncDecl:
-				marked[n.Name.Pos()] = experimental.MatchString(n.Doc.Text())
-			case *ast.GenDecl:
-				for _, spec := range n.Specs {
-					comments := n.Doc.Text()
-					if value, ok := spec.(*ast.ValueSpec); ok {
-						comments += value.Doc.Text() + value.Comment.Text()
-					}
-					marked[spec.Pos()] = experimental.MatchString(comments)
-				}
-			case *ast.Field:
-				for part := range ast.Preorder(n) { // an embedded field has no name of its own
-					if name, ok := part.(*ast.Ident); ok {
-						marked[name.Pos()] = experimental.MatchString(n.Doc.Text() + n.Comment.Text())
-					}
-				}
-			}
-		}
-	}
-	return marked
-}
 
 var (
 	protoScope  = regexp.MustCompile(`^(?:service|message) (\w+)`)
@@ -105,36 +74,11 @@ message R {
     NEW = 0;
   }
 }`
-	const source = `
-// Experimental.
-type Tuning struct{ Size int }
-var Default Tuning
-// Experimental.
-const (Low = 1; High = 2)
-var Limit int // (experimental)
-type Config struct {
-	// Experimental.
-	Tuning
-	Rate int // (experimental)
-	Dir string
-}
-// Experimental.
-func (*Config) Tune()`
-	const help = "Commands:\n  get   Print\n  split   Show (experimental)\nFlags:\n      --data dir   x\n" +
-		"Tuning flags (experimental):\n      --rate size   x\n"
 	const metrics = "# HELP chorale_a A.\n# TYPE chorale_a gauge\n" +
 		"# HELP chorale_b (experimental) B.\n# TYPE chorale_b gauge\nchorale_b{x=\"y\"} 1\n"
-	var object schema
-	must.OK(t, json.Unmarshal([]byte(`{"required": ["a", "b"], "properties": {
-		"a": {"type": "string"}, "b": {"type": "string", "x-experimental": true}}}`), &object))
-	names, subcommands := namesOfHelp("c", help)
 	for want, got := range map[string][]string{
 		"A; B.Report; R.NEW; R.inner": slices.Sorted(maps.Keys(marksOfProto(proto))),
-		"c --data VALUE; get":         append(names, subcommands...),
-		"S always has a; S.a: string": object.names("S"),
-		"":                            namesOfFile(t, "// Experimental.\npackage p; func F()"),
 		"chorale_a gauge":             metricNames(metrics),
-		"p: type Config is comparable; p: type Config struct; p: field Config.Dir string": namesOfSource(t, source),
 	} {
 		if text := strings.Join(got, "; "); text != want {
 			t.Errorf("got %q, want %q", text, want)

@@ -1,8 +1,10 @@
 package compat
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -14,7 +16,22 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// TestFreeze writes the directory of a version. It replaces that directory, unless the version has a tag.
+// frozenData has the SHA-256 of each version's data. Later releases must open exactly those bytes, so no line changes.
+var frozenData = map[string]string{
+	"v0.1.0": "26091bc1862205c7cc89743680bb2bfbfb498b3000ea95715219ae45c78fa414", // commit 1a6dbfc9
+}
+
+func TestFrozenDataIsKept(t *testing.T) {
+	found := map[string]string{}
+	eachVersion(t, func(t *testing.T, dir string) {
+		found[filepath.Base(dir)] = fmt.Sprintf("%x", sha256.Sum256([]byte(readFile(t, dir, "data.tar.gz"))))
+	})
+	if !maps.Equal(found, frozenData) {
+		t.Errorf("testdata has %v: restore the old versions with git, and add a new one to frozenData", found)
+	}
+}
+
+// TestFreeze writes the directory of a new version.
 func TestFreeze(t *testing.T) {
 	if *freeze == "" {
 		t.Skip("run make freeze VERSION=1.2.3")
@@ -24,13 +41,11 @@ func TestFreeze(t *testing.T) {
 	if !regexp.MustCompile(`^v\d+\.\d+\.\d+$`).MatchString(version) {
 		t.Fatalf("%q is not the number of a release. Usage: make freeze VERSION=1.2.3", *freeze)
 	}
-	if exec.Command("git", "rev-parse", "--verify", "refs/tags/"+version).Run() == nil {
-		t.Fatalf("%s has a tag, so its data must not change. Freeze the next version instead", version)
-	}
-	dir := record(t)
 	kept := filepath.Join("testdata", version)
-	must.OK(t, os.RemoveAll(kept))
-	must.OK(t, os.CopyFS(kept, os.DirFS(dir)))
+	if _, err := os.Stat(kept); err == nil {
+		t.Fatalf("%s is frozen already, and its data must not change. Freeze the next version instead", version)
+	}
+	must.OK(t, os.CopyFS(kept, os.DirFS(record(t))))
 }
 
 // record returns a temporary directory with the data and the names of the binary.

@@ -17,10 +17,10 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// publicPackages are the packages for users. The list "protobuf" covers the generated part of api.
+// publicPackages are the packages for users. The list "protobuf" covers the generated part of api. Package node
+// exports far more than the docs show, so their example stands for it.
 var publicPackages = []string{
-	"./client", "./client/admin", "./client/mirror",
-	"./node", "./node/choraletest",
+	"./client", "./client/admin", "./client/mirror", "./node/choraletest",
 }
 
 func load(t *testing.T, mode packages.LoadMode, patterns ...string) []*packages.Package {
@@ -33,22 +33,19 @@ func load(t *testing.T, mode packages.LoadMode, patterns ...string) []*packages.
 }
 
 func goNames(t *testing.T) (out []string) {
-	for _, p := range load(t, packages.NeedTypes|packages.NeedSyntax, publicPackages...) {
-		out = append(out, namesOfPackage(p.Types, p.Syntax)...)
+	for _, p := range load(t, packages.NeedTypes, publicPackages...) {
+		out = append(out, namesOfPackage(p.Types)...)
 	}
 	return out
 }
 
 // namesOfPackage lists an API, much like the files api/go1*.txt of Go itself. The lines have neither the module's path
 // nor the names of parameters.
-func namesOfPackage(p *types.Package, files []*ast.File) []string {
-	if slices.ContainsFunc(files, func(f *ast.File) bool { return experimental.MatchString(f.Doc.Text()) }) {
-		return nil
-	}
-	l := lister{pkg: p, aliases: map[string]string{}, experimental: experimentalGo(files)}
+func namesOfPackage(p *types.Package) []string {
+	l := lister{pkg: p, aliases: map[string]string{}}
 	var exported []types.Object
 	for _, name := range p.Scope().Names() {
-		if o := p.Scope().Lookup(name); l.promised(o) {
+		if o := p.Scope().Lookup(name); o.Exported() {
 			exported = append(exported, o)
 			if name, ok := o.(*types.TypeName); ok && name.IsAlias() {
 				l.aliases[types.TypeString(types.Unalias(o.Type()), (*types.Package).Name)] = p.Name() + "." + o.Name()
@@ -74,14 +71,6 @@ type lister struct {
 	pkg     *types.Package
 	aliases map[string]string // the public names of other packages' types, so that those can move
 	lines   []string
-
-	experimental map[token.Pos]bool
-}
-
-// promised reports whether an object is exported, and neither it nor its type is experimental.
-func (l *lister) promised(o types.Object) bool {
-	named, ok := o.Type().(*types.Named)
-	return o.Exported() && !l.experimental[o.Pos()] && !(ok && l.experimental[named.Obj().Pos()])
 }
 
 func (l *lister) add(format string, args ...any) {
@@ -114,7 +103,7 @@ func (l *lister) addType(o *types.TypeName) {
 	}
 	for receiver, t := range map[string]types.Type{name: t, "*" + name: types.NewPointer(t)} {
 		for m := range types.NewMethodSet(t).Methods() {
-			if f := m.Obj().(*types.Func); l.promised(f) && (!o.IsAlias() || slices.Contains(aliasMethods, f.Name())) {
+			if f := m.Obj().(*types.Func); f.Exported() && (!o.IsAlias() || slices.Contains(aliasMethods, f.Name())) {
 				l.add("method (%s) %s%s", receiver, f.Name(), l.signature(f.Signature()))
 			}
 		}
@@ -123,9 +112,6 @@ func (l *lister) addType(o *types.TypeName) {
 
 func (l *lister) addFields(name string, s *types.Struct) {
 	for f := range s.Fields() {
-		if l.experimental[f.Pos()] {
-			continue
-		}
 		if f.Exported() {
 			l.add("field %s.%s %s", name, f.Name(), l.text(f.Type()))
 		}
@@ -215,13 +201,11 @@ func TestGoChanges(t *testing.T) {
 	}
 }
 
-func namesOfSource(t *testing.T, source string) []string { return namesOfFile(t, "package p; "+source) }
-
-func namesOfFile(t *testing.T, source string) []string {
+func namesOfSource(t *testing.T, source string) []string {
 	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "p.go", source, parser.ParseComments)
+	file, err := parser.ParseFile(files, "p.go", "package p; "+source, 0)
 	must.OK(t, err)
 	p, err := (&types.Config{IgnoreFuncBodies: true}).Check("p", files, []*ast.File{file}, nil)
 	must.OK(t, err)
-	return namesOfPackage(p, []*ast.File{file})
+	return namesOfPackage(p)
 }

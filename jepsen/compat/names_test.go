@@ -107,7 +107,7 @@ func namesOfHelp(name, help string) (out, subcommands []string) {
 		switch {
 		case !strings.HasPrefix(line, " "):
 			section = line
-		case section == "Usage:", section == "Examples:", experimental.MatchString(section + line):
+		case section == "Usage:", section == "Examples:":
 		case section == "Aliases:":
 			for _, alias := range strings.Split(strings.TrimSpace(line), ", ")[1:] {
 				out = append(out, name+" is also "+alias)

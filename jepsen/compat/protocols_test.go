@@ -108,7 +108,6 @@ func nameOfField(f protoreflect.FieldDescriptor) string {
 // schema has the fields of an OpenAPI schema that clients depend on.
 type schema struct {
 	Ref                  string `json:"$ref"`
-	Experimental         bool   `json:"x-experimental"`
 	Type                 any
 	Enum                 []any
 	Required             []string
@@ -119,11 +118,10 @@ type schema struct {
 }
 
 type parameter struct {
-	Ref          string `json:"$ref"`
-	Experimental bool   `json:"x-experimental"`
-	Name, In     string
-	Required     bool
-	Schema       schema
+	Ref      string `json:"$ref"`
+	Name, In string
+	Required bool
+	Schema   schema
 }
 
 // body is the body of a request or a response.
@@ -133,10 +131,9 @@ type body struct {
 }
 
 type operation struct {
-	Experimental bool `json:"x-experimental"`
-	Parameters   []parameter
-	RequestBody  body
-	Responses    map[string]body
+	Parameters  []parameter
+	RequestBody body
+	Responses   map[string]body
 }
 
 type openAPI struct {
@@ -148,16 +145,14 @@ type openAPI struct {
 	}
 }
 
-// httpNames lists the stable routes, parameters, statuses and fields of openapi.json. The tests of node/web check that
+// httpNames lists the routes, parameters, statuses and fields of openapi.json. The tests of node/web check that
 // this file describes each response.
 func httpNames(t *testing.T) (out []string) {
 	var spec openAPI
 	must.OK(t, json.Unmarshal([]byte(readFile(t, root, "node/web/openapi.json")), &spec))
 	for path, methods := range spec.Paths {
 		for method, o := range methods {
-			if !o.Experimental {
-				out = append(out, spec.namesOf(strings.ToUpper(method)+" "+path, o)...)
-			}
+			out = append(out, spec.namesOf(strings.ToUpper(method)+" "+path, o)...)
 		}
 	}
 	for name, s := range spec.Components.Schemas {
@@ -178,9 +173,7 @@ func (spec openAPI) namesOf(route string, o operation) (out []string) {
 		if p.Required {
 			required = append(required, p.Name)
 		}
-		if !p.Experimental {
-			out = append(out, p.Schema.names(route+" "+p.In+" "+p.Name)...)
-		}
+		out = append(out, p.Schema.names(route+" "+p.In+" "+p.Name)...)
 	}
 	slices.Sort(required)
 	out = append(out, fmt.Sprintf("%s requires %v", route, required)) // one line, so that an addition changes it
@@ -210,8 +203,6 @@ func (b body) names(prefix string) (out []string) {
 
 func (s schema) names(prefix string) (out []string) {
 	switch {
-	case s.Experimental:
-		return nil
 	case s.Ref != "":
 		out = append(out, prefix+": "+target(s.Ref))
 	case s.Type != nil:
@@ -221,9 +212,7 @@ func (s schema) names(prefix string) (out []string) {
 		out = append(out, fmt.Sprintf("%s can be %v", prefix, value))
 	}
 	for _, name := range s.Required {
-		if !s.Properties[name].Experimental {
-			out = append(out, prefix+" always has "+name)
-		}
+		out = append(out, prefix+" always has "+name)
 	}
 	for name, property := range s.Properties {
 		out = append(out, property.names(prefix+"."+name)...)

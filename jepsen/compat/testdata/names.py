@@ -14,20 +14,10 @@ PROTOCOLS = [f"__{name}__" for name in "aenter aexit aiter anext enter exit iter
 POSITIONAL = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
 
 
-def experimental(value, part=None):
-    """Report whether the docstring of a function or class marks it, or one of its parameters or attributes."""
-    text = value.__doc__ or ""
-    return f"`{part}` is experimental" in text if part else text.startswith("Experimental.")
-
-
 def function(name, f):
-    if experimental(f):
-        return
     print(name, "is a coroutine" if inspect.iscoroutinefunction(f) else "is a function")
     parameters = [p for p in inspect.signature(f).parameters.values() if p.name != "self"]
     for position, p in enumerate(parameters):
-        if experimental(f, p.name):
-            continue
         if p.kind in POSITIONAL:
             print(name, "takes", p.name, "at position", position)
         if p.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
@@ -38,8 +28,7 @@ def function(name, f):
             print(name, "takes **kwargs")
         if typing.get_origin(p.annotation) is typing.Unpack:
             for key in inspect.get_annotations(*typing.get_args(p.annotation)):
-                if not experimental(f, key):
-                    print(name, "takes the keyword", key)
+                print(name, "takes the keyword", key)
     named = [p for p in parameters if p.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)]
     # This is one line, so that an addition changes it.
     print(name, "requires", sorted(p.name for p in named if p.default is Parameter.empty))
@@ -48,8 +37,7 @@ def function(name, f):
 def members(name, cls):
     if typing.is_typeddict(cls):
         for key in inspect.get_annotations(cls):
-            if not experimental(cls, key):
-                print(name, "has the key", key)
+            print(name, "has the key", key)
         print(name, "requires", sorted(cls.__required_keys__))
         return
     if name in CONSTRUCTED:
@@ -64,8 +52,6 @@ def members(name, cls):
         if code := getattr(vars(base).get("__init__"), "__code__", None):  # it sets self.NAME
             attributes += [i.argval for i in dis.get_instructions(code) if i.opname == "STORE_ATTR"]
         for attribute in attributes:
-            if experimental(base, attribute):
-                continue
             value, public = getattr(cls, attribute, None), not attribute.startswith("_")
             if public and (inspect.isfunction(value) or inspect.ismethod(value)):
                 function(f"{name}.{attribute}", value)
@@ -77,8 +63,6 @@ sys.path.insert(0, sys.argv[1])
 for module in map(importlib.import_module, MODULES):
     for public in module.__all__:
         value, name = getattr(module, public), f"{module.__name__}.{public}"
-        if experimental(value):
-            continue
         print(name)
         if inspect.isfunction(value):
             function(name, value)
