@@ -57,7 +57,7 @@ type dialer = func(context.Context, string) (net.Conn, error)
 
 func dialWith(t *testing.T, dial dialer, o Options, addresses ...string) *Client {
 	o.DialOptions = append(o.DialOptions, grpc.WithContextDialer(dial))
-	c, err := Dial(addresses, o)
+	c, err := Dial(addresses, secured(o))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -89,8 +89,8 @@ type Client struct {
 	silence      time.Duration // ConnectTimeout for an address that doesn't answer at all
 	closeTimeout time.Duration
 
-	onWait             func(Wait) // may be nil
-	waitLog, searchLog rareLog
+	onWait                       func(Wait) // may be nil
+	waitLog, searchLog, probeLog rareLog
 
 	appenders  publisherPool // the publishers that Append borrows
 	publishers sync.Map      // has a key for each *Publisher that hasn't ended

@@ -71,7 +71,8 @@ func (source TokenSource) get(ctx context.Context) (string, error) {
 	return source(ctx)
 }
 
-// authorize adds the token to the metadata of a call.
+// authorize puts the token into the metadata of a call. It replaces any token that ctx has, as the context of another
+// call does, because a node refuses a call with two.
 func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
 	token, err = source.get(ctx)
 	if err == nil && token == "" { // without a token, a call might get the rights of an anonymous caller
@@ -83,7 +84,13 @@ func (source TokenSource) authorize(ctx context.Context) (_ context.Context, tok
 	if err != nil {
 		return nil, "", needsToken("can't get a token: " + err.Error())
 	}
-	return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+token), token, nil
+
+	md, ok := metadata.FromOutgoingContext(ctx) // a copy
+	if !ok {
+		md = metadata.MD{}
+	}
+	md.Set(api.AuthorizationKey, "Bearer "+token)
+	return metadata.NewOutgoingContext(ctx, md), token, nil
 }
 
 // needsToken returns a retryable error, because the source may have a valid token later.

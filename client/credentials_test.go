@@ -2,21 +2,16 @@ package client
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
-	"math/big"
 	"testing"
-	"time"
+
+	"chorale/api"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 )
 
 // token is a bearer token.
@@ -28,35 +23,8 @@ func (t token) GetRequestMetadata(context.Context, ...string) (map[string]string
 
 func (token) RequireTransportSecurity() bool { return true }
 
-// selfSigned makes a certificate for the name "node".
-func selfSigned(t *testing.T) (tls.Certificate, *x509.CertPool) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber:          big.NewInt(1),
-		DNSNames:              []string{"node"},
-		NotAfter:              time.Now().Add(time.Hour),
-		IsCA:                  true,
-		BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	parsed, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := x509.NewCertPool()
-	pool.AddCert(parsed)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, pool
-}
-
 func TestCredentialsReachTheNode(t *testing.T) {
-	certificate, pool := selfSigned(t)
+	certificate, pool := fakeCertificate()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
 	n.stop()
@@ -64,15 +32,6 @@ func TestCredentialsReachTheNode(t *testing.T) {
 		grpc.Creds(credentials.NewTLS(&tls.Config{
 			Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool,
 		})),
-		grpc.ChainUnaryInterceptor(func(
-			ctx context.Context, r any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
-		) (any, error) {
-			if md, _ := metadata.FromIncomingContext(ctx); len(md["authorization"]) != 1 ||
-				md["authorization"][0] != "Bearer secret" {
-				return nil, status.Error(codes.Unauthenticated, "who are you?")
-			}
-			return next(ctx, r)
-		}),
 	}
 	n.start()
 	mutual := &tls.Config{RootCAs: pool, ServerName: "node", Certificates: []tls.Certificate{certificate}}
@@ -95,7 +54,7 @@ func TestCredentialsReachTheNode(t *testing.T) {
 		"plain text":     {Options{}, ErrUnavailable},
 	} {
 		test.o.ConnectTimeout = defaultConnectTimeout
-		if _, err := statusOf(c.dial(t, test.o), ""); !errors.Is(err, test.want) {
+		if _, err := statusOf(c.dialAsIs(t, test.o), ""); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 		}
 	}
@@ -103,5 +62,19 @@ func TestCredentialsReachTheNode(t *testing.T) {
 		DialOptions: []grpc.DialOption{grpc.WithPerRPCCredentials(token("secret"))},
 	}); !errors.Is(err, ErrInvalid) {
 		t.Errorf("a token over plain text: %v", err)
+	}
+}
+
+// TestTokenIsSentOnce, whichever tokens the caller's context has. The fake node refuses a call with two.
+func TestTokenIsSentOnce(t *testing.T) {
+	stub := api.NewStreamClient(filled(t, 1, 1).dial(t, Options{}).Conn())
+
+	for _, inherited := range []string{fakeSecret, "that of another cluster"} {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), api.AuthorizationKey, "Bearer "+inherited)
+		_, err := stub.GetStatus(ctx, &api.GetStatusRequest{})
+		must.OK(t, err)
+
+		_, err = must.Get(stub.ListTopics(ctx, &api.ListTopicsRequest{})).Recv()
+		must.OK(t, err)
 	}
 }

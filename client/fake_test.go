@@ -90,6 +90,12 @@ func newCluster(t testing.TB, nodes int) *fakeCluster {
 // dial connects a client to the nodes, and to others that do not answer.
 func (c *fakeCluster) dial(t testing.TB, o Options, others ...string) *Client {
 	t.Helper()
+	return c.dialAsIs(t, secured(o), others...)
+}
+
+// dialAsIs is like dial, but adds no credentials.
+func (c *fakeCluster) dialAsIs(t testing.TB, o Options, others ...string) *Client {
+	t.Helper()
 	o.ConnectTimeout = cmp.Or(o.ConnectTimeout, -1) // histories may begin with any trouble
 	var addresses []string
 	for _, n := range c.nodes {
@@ -268,6 +274,8 @@ type fakeNode struct {
 	asked, opened, serving atomic.Int64
 	// onStatus may change a response of GetStatus, or refuse the call.
 	onStatus func(st *api.GetStatusResponse) error
+	// statusQueue delays GetStatus while the node serves a subscription, whose frames fill the link.
+	statusQueue time.Duration
 	// keepAlive, if not 0, is the longer pause that the node announces to idle subscriptions.
 	keepAlive time.Duration
 	// frameMessages bounds the messages of a response; 0 means 100.
@@ -301,7 +309,7 @@ func (n *fakeNode) start() { n.startAs(n) }
 // startAs serves the node's connections with another implementation.
 func (n *fakeNode) startAs(impl api.StreamServer) {
 	n.listener = bufconn.Listen(cmp.Or(n.socketBytes, 1<<20))
-	n.server = grpc.NewServer(append(api.ServerOptions(), n.options...)...)
+	n.server = grpc.NewServer(slices.Concat(api.ServerOptions(), secureServer(), n.options)...)
 	n.served = make(chan error, 1)
 	n.down.Store(false)
 	api.RegisterStreamServer(n.server, impl)
@@ -563,6 +571,10 @@ func (n *fakeNode) ListTopics(r *api.ListTopicsRequest, s grpc.ServerStreamingSe
 
 func (n *fakeNode) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	n.asked.Add(1)
+	if n.serving.Load() > 0 {
+		time.Sleep(n.statusQueue)
+	}
+
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
 

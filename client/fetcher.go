@@ -61,7 +61,8 @@ type fetchResult struct {
 type source struct {
 	node   *node
 	stream grpc.ServerStreamingClient[api.SubscribeResponse]
-	first  api.Frame // the response that has opened the stream, without records
+	first  api.Frame       // the response that has opened the stream, without records
+	ctx    context.Context // ends with the stream
 	cancel context.CancelCauseFunc
 }
 
@@ -134,8 +135,8 @@ func (f *fetcher) relay(s *source) (moved *source, err error) {
 	for first := true; f.scanned < f.until; first = false {
 		out := fetchResult{node: s.node.address, first: first}
 		waitingSince := time.Now()
-		if err := s.receive(&out.frame); err != nil {
-			return nil, err
+		if moved, err := f.receiveOrMove(s, &out.frame); moved != nil || err != nil {
+			return moved, err
 		}
 		f.search.meter.addWait(time.Since(waitingSince))
 
@@ -165,12 +166,6 @@ func (f *fetcher) relay(s *source) (moved *source, err error) {
 		f.searchIfDue(s, &out.frame)
 		if !f.pass(out) {
 			return nil, f.ctx.Err()
-		}
-
-		if n := f.search.found(s.node); n != nil && f.scanned < f.until {
-			if moved := f.tryMove(s, n); moved != nil {
-				return moved, nil
-			}
 		}
 	}
 	return nil, nil
@@ -240,7 +235,7 @@ func (f *fetcher) tryPatiently(ctx context.Context, n *node) (*source, error) {
 // try opens a stream on one node and waits for the first response. ctx limits only this wait, not the stream.
 func (f *fetcher) try(ctx context.Context, n *node) (_ *source, err error) {
 	whole, cancel := context.WithCancelCause(f.ctx)
-	s := &source{node: n, cancel: cancel}
+	s := &source{node: n, ctx: whole, cancel: cancel}
 	unhook := context.AfterFunc(ctx, func() { cancel(ctx.Err()) })
 	defer func() {
 		if !unhook() && err == nil {

@@ -34,7 +34,7 @@ func dialFirst(t *testing.T, o Options, clusters ...*fakeCluster) *Client {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}))
-	cl, err := Dial([]string{"passthrough:///" + clusters[0].nodes[0].name}, o)
+	cl, err := Dial([]string{"passthrough:///" + clusters[0].nodes[0].name}, secured(o))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,7 +23,8 @@ import (
 // random, so a crowd doesn't rush to one node (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing").
 //
 // A slow or broken node is idle, too, so its load would attract the subscription again and again. The subscription
-// therefore remembers how fast it was on each node that it has tried, and trusts that more than the load.
+// therefore remembers how fast it was on each node that it has tried, and trusts that more than the load. If it was
+// 1.5 times as fast on one of them, it asks that node first, so a bad move is undone after one sample.
 //
 // For the last subscription on a slow node, the loads promise no gain either: it has a whole node, as it would have
 // elsewhere. So a long recovery tries one idle node, if it knows no other node's speed. It returns if that is slower.
@@ -65,13 +66,18 @@ type search struct {
 
 // speed is how fast a node has served a subscription.
 type speed struct {
-	total float64 // the subscription's pace times the node's load, in seqs per second
-	at    time.Time
+	pace float64 // in seqs per second
+	load uint64  // of the node, including the subscription
+	at   time.Time
 }
+
+// paceBeside returns the pace that the subscription can expect on the node, beside so many other recoveries.
+func (s speed) paceBeside(others uint64) float64 { return s.pace * float64(s.load) / float64(others+1) }
 
 // finding is the result of a search.
 type finding struct {
-	better *node // or nil
+	better     *node  // or nil
+	betterLoad uint64 // 0 after a search by rank
 
 	// A search by load also has these two, unless the stream's node hasn't named its load.
 	load uint64
@@ -87,26 +93,53 @@ func (s *search) restart() {
 
 func between(least, most time.Duration) time.Duration { return least + rand.N(most-least) }
 
-func (s *search) remember(n *node, total float64) {
+func (s *search) remember(n *node, pace float64, load uint64) {
 	if s.speeds == nil {
 		s.speeds = map[*node]speed{}
 	}
-	s.speeds[n] = speed{total, time.Now()}
+	s.speeds[n] = speed{pace, load, time.Now()}
 }
 
-// found returns the node that a search has just found for a stream on the node own, or nil. It never waits.
-func (s *search) found(own *node) *node {
-	select {
-	case f := <-s.result:
-		s.restart()
-		if f.load > 0 {
-			s.meter.load = f.load
-			s.remember(own, f.pace*float64(f.load))
-		}
-		return f.better
-	default:
-		return nil
+// end takes the result of a search for a stream on the node own.
+func (s *search) end(own *node, f finding) {
+	s.restart()
+	if f.load > 0 {
+		s.meter.load = f.load
+		s.remember(own, f.pace, f.load)
 	}
+	if f.better != nil {
+		s.remember(f.better, 0, f.betterLoad+1) // until the node has shown that it works
+	}
+}
+
+// receiveOrMove waits for the next frame of s. If a search finds a better node first, it returns a stream on that node
+// instead, because a frame can take many seconds on a slow link.
+func (f *fetcher) receiveOrMove(s *source, frame *api.Frame) (moved *source, err error) {
+	if f.search.result == nil {
+		return nil, s.receive(frame)
+	}
+
+	received := make(chan error, 1)
+	go func() { received <- s.receive(frame) }()
+
+	select {
+	case err := <-received:
+		return nil, err
+	case found := <-f.search.result:
+		f.search.end(s.node, found)
+		if found.better != nil {
+			moved = f.tryMove(s, found.better)
+		}
+	}
+	if moved == nil {
+		return nil, <-received
+	}
+
+	s.close()
+	if <-received == nil { // the new stream has these messages, too
+		frame.Release()
+	}
+	return moved, nil
 }
 
 // searchIfDue starts a search in the background, if one is due after a frame.
@@ -126,9 +159,15 @@ func (f *fetcher) searchIfDue(s *source, frame *api.Frame) {
 	case moveCanPay && f.mayMoveWhileBehind(s):
 		maps.DeleteFunc(f.search.speeds, func(_ *node, s speed) bool { return time.Since(s.at) > forgetSpeedAfter })
 		speeds := maps.Clone(f.search.speeds)
+		own := speed{pace: pace, load: speeds[s.node].load}
 		delete(speeds, s.node)
 		isLong := float64(end-f.scanned) > pace*longRecovery.Seconds()
-		find = func() finding { return f.findByLoad(s, pace, isLong, speeds) }
+		find = func() finding {
+			if back := f.findWayBack(s, own, speeds); back.better != nil {
+				return back
+			}
+			return f.findByLoad(s, pace, isLong, speeds)
+		}
 	case endless && frame.Stale && paused >= staleSearchEvery:
 		find = func() finding { return finding{better: f.findByRank(s, true)} }
 	case endless && paused >= f.search.pause:
@@ -155,12 +194,36 @@ func (f *fetcher) mayMoveWhileBehind(s *source) bool {
 	return hasChoice && !isSlot && !readsPastState && !hasUserToken
 }
 
+// findWayBack looks at the node on which the subscription was fastest. That node is better if the subscription was
+// minGain times as fast there, and would be so again.
+//
+// It doesn't ask the stream's node, whose answer would wait behind the stream's messages: 2 MB take 40 s at 50 kB/s.
+// That node's load is the one that the subscription has last heard.
+func (f *fetcher) findWayBack(s *source, own speed, speeds map[*node]speed) finding {
+	var fastest *node
+	for _, n := range f.client.nodes.all() {
+		if speeds[n].pace > max(speeds[fastest].pace, minGain*own.pace) {
+			fastest = n
+		}
+	}
+	if fastest == nil {
+		return finding{}
+	}
+
+	result := finding{load: own.load, pace: own.pace}
+	result.better, result.betterLoad = f.probeLoad(s, fastest, func(load uint64) bool {
+		return speeds[fastest].paceBeside(load) > minGain*own.pace
+	})
+	return result
+}
+
 // findByLoad finds a random other node better if the subscription would gain enough there. The speeds are those of the
 // other nodes.
 func (f *fetcher) findByLoad(s *source, pace float64, isLong bool, speeds map[*node]speed) finding {
 	// This also finds the nodes that have just become ready. Behind a proxy, another node than the stream's may answer.
 	nodes := f.client.nodes
-	own := nodes.learn(s.node)
+	own, err := nodes.learn(s.node)
+	nodes.reportProbe(s.node, err)
 	if own.GetNodeId() != s.first.Opened.NodeId {
 		return finding{}
 	}
@@ -169,22 +232,24 @@ func (f *fetcher) findByLoad(s *source, pace float64, isLong bool, speeds map[*n
 	other := nodes.randomOther(s.node)
 	triesIdleNode := isLong && result.load == 1 && len(speeds) == 0
 	gainsAt := func(load uint64) bool {
-		sharers := float64(load + 1)
 		if speed, tried := speeds[other]; tried {
-			return speed.total/sharers > minGain*pace
+			return speed.paceBeside(load) > minGain*pace
 		}
-		return float64(result.load)/sharers >= minGain || (triesIdleNode && load == 0)
+		return float64(result.load)/float64(load+1) >= minGain || (triesIdleNode && load == 0)
 	}
-	if other == nil || !gainsAt(0) {
-		return result
-	}
-
-	if load, _ := nodes.probe(s.stream.Context(), other); load != nil && gainsAt(*load) {
-		result.better = other
-	} else {
-		other.conn.closeWhenIdle()
+	if other != nil && gainsAt(0) {
+		result.better, result.betterLoad = f.probeLoad(s, other, gainsAt)
 	}
 	return result
+}
+
+// probeLoad returns n and its load if the subscription gains at that load, and otherwise nil.
+func (f *fetcher) probeLoad(s *source, n *node, gainsAt func(load uint64) bool) (*node, uint64) {
+	if load, _ := f.client.nodes.probe(s.ctx, n); load != nil && gainsAt(*load) {
+		return n, *load
+	}
+	n.conn.closeWhenIdle()
+	return nil, 0
 }
 
 // findByRank returns the best ready node that is better than the stream's, or nil.
@@ -201,7 +266,7 @@ func (f *fetcher) findByRank(s *source, stale bool) *node {
 		if n == s.node {
 			continue
 		}
-		if _, ready := nodes.probe(s.stream.Context(), n); ready {
+		if _, ready := nodes.probe(s.ctx, n); ready {
 			return n
 		}
 		if !stale { // otherwise the next search is due in a moment
@@ -214,7 +279,6 @@ func (f *fetcher) findByRank(s *source, stale bool) *node {
 // tryMove opens a stream on node n that continues s. It returns nil if the node is slow to answer, or refuses for any
 // reason, such as a quota. The fetcher then goes on with s.
 func (f *fetcher) tryMove(s *source, n *node) *source {
-	f.search.remember(n, 0) // until the node has shown that it works
 	f.prepareResume(s.first.Opened)
 	epoch, lastDeletion := f.resume.Epoch, f.resume.LastDeletion
 

@@ -308,6 +308,33 @@ func TestLongRecoveryTriesOneIdleNode(t *testing.T) {
 	}
 }
 
+// TestRecoveryReturnsFromAThinLink: the other nodes are idle, but their frames take seconds, and their status waits
+// behind those. The subscription must return as soon as it has measured that, and try no further node.
+func TestRecoveryReturnsFromAThinLink(t *testing.T) {
+	const rate, seconds = 10, 60
+	for _, frame := range []time.Duration{time.Second, 4 * time.Second, 8 * time.Second} {
+		inBubble(t, frame.String(), func(t *testing.T) {
+			thin := 1 / frame.Seconds()
+			c := newCrowd(t, seconds*rate, rate, thin, thin, thin)
+			for _, n := range c.cluster.nodes[1:] {
+				n.statusQueue = 5 * frame
+			}
+
+			began := time.Now()
+			join := c.hide(1)
+			c.start(t, 1)
+			join()
+			c.running.Wait()
+
+			// The sample begins at the first frame, and ends at the first one after its time.
+			lost, limit := time.Since(began)-seconds*time.Second, frame+max(frame, sampleMax)+time.Second
+			if opened, _ := c.calls(); opened != 3 || lost > limit {
+				t.Errorf("%d moves have cost %v, want 2 moves and at most %v", opened-1, lost, limit)
+			}
+		})
+	}
+}
+
 // TestRecoveryTriesANodeAgain: the node may have been slow only because its caches were empty.
 func TestRecoveryTriesANodeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -86,7 +86,7 @@ func (c connTo) RemoteAddr() net.Addr { return c.remote }
 
 // client returns a client that knows only the shared name.
 func (f *namedCluster) client(t *testing.T, o Options) *Client {
-	c, err := Dial([]string{sharedName}, o)
+	c, err := Dial([]string{sharedName}, secured(o))
 	must.OK(t, err)
 	t.Cleanup(func() { c.Close() })
 	c.nodes.system = system{lookUp: f.lookUp, dial: f.dial}

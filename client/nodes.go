@@ -240,12 +240,12 @@ func (s *nodes) worked(n *node) {
 }
 
 // learn asks a node for the members of the cluster, and replaces the previously learned nodes with these members.
-// It returns the node's answer, or nil. With GivenOnly, it only asks.
-func (s *nodes) learn(from *node) *api.GetStatusResponse {
+// It returns the node's answer. With GivenOnly, it only asks.
+func (s *nodes) learn(from *node) (*api.GetStatusResponse, error) {
 	var remote peer.Peer
 	st, err := from.stream.GetStatus(s.client.ctx, &api.GetStatusRequest{MembersOnly: true}, grpc.Peer(&remote))
 	if s.choice == GivenOnly {
-		return st
+		return st, err
 	}
 	if err == nil {
 		err = s.belongs(from, st.ClusterId)
@@ -263,11 +263,11 @@ func (s *nodes) learn(from *node) *api.GetStatusResponse {
 	defer s.mu.Unlock()
 	if status.Code(err) == codes.PermissionDenied { // a user token may not see the members, so don't ask again at once
 		s.learnAt = nextLearning()
-		return nil
+		return nil, err
 	}
 	if err != nil || st.ClusterId == "" {
 		s.learnAt = time.Time{} // ask the next node that works
-		return nil
+		return nil, err
 	}
 	s.learnAt = nextLearning()
 
@@ -293,7 +293,7 @@ func (s *nodes) learn(from *node) *api.GetStatusResponse {
 	}
 	from.member = cmp.Or(member, from.member)
 	s.markFallbacks(st.Members)
-	return st
+	return st, nil
 }
 
 // markFallbacks decides over which nodes the client spreads. The caller holds the lock.

@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"hash/maphash"
 	"math/rand/v2"
 	"slices"
@@ -115,10 +116,14 @@ func (s *nodes) probe(ctx context.Context, n *node) (load *uint64, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	st, err := n.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
+	if err == nil {
+		err = s.belongs(n, st.ClusterId)
+	}
 
-	ready := err == nil && st.NotReady == "" && s.belongs(n, st.ClusterId) == nil
+	ready := err == nil && st.NotReady == ""
 	hidden := status.Code(err) == codes.PermissionDenied // a user token learns only that the node answers
 	if !ready && !hidden {
+		s.reportProbe(n, err)
 		return nil, false
 	}
 
@@ -129,4 +134,21 @@ func (s *nodes) probe(ctx context.Context, n *node) (load *uint64, ok bool) {
 		return nil, true
 	}
 	return st.RecoveryLoad, true
+}
+
+// reportProbe logs the error of a probe, unless it is nil or the node is just down, busy or not ready. Other causes,
+// such as a refused token or certificate, don't end by themselves. No caller waits for a probe, so without the warning
+// the client would silently stop using the node.
+func (s *nodes) reportProbe(n *node, err error) {
+	if err == nil {
+		return
+	}
+
+	e := n.failure(err)
+	unavailable := e.kind == ErrUnavailable || e.kind == ErrNotReady || e.kind == ErrThrottled
+	badCredentials := e.noToken || explainTLS(status.Convert(err).Message()) != ""
+	if badCredentials || !unavailable {
+		s.client.probeLog.warn(fmt.Sprintf(
+			"chorale: can't ask node %s for its status, so subscriptions may stay on a worse node: %s", n.address, e.text))
+	}
 }
