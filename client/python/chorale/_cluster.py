@@ -118,7 +118,7 @@ class Cluster:
 
         self._on_wait = options.get("on_wait")
         self._refusal: _Refusal | None = None  # the last one, until its node fails in another way
-        self._wait_warnings, self._search_warnings = Rarely(), Rarely()
+        self._wait_warnings, self._search_warnings, self._probe_warnings = Rarely(), Rarely(), Rarely()
         self._notes: deque[str] = deque(maxlen=1)
 
     def await_publishes(self, caller: object) -> Steps[None]:
@@ -288,6 +288,8 @@ class Cluster:
     def _learn(self, node: Node, on_late: Callable[[Node], None] | None = None) -> Steps[dict[str, Any]]:
         """Ask a node for the members, and return its status, which is empty after a refusal.
 
+        Without on_late, no call waits for the answer, so a refusal counts as a failed probe.
+
         Behind a proxy, or without the right to see the members, don't plan to ask again.
         """
         status: dict[str, Any] = {}
@@ -298,10 +300,11 @@ class Cluster:
                 return status
             yield from self.nodes.identify(node, response.connection.remote, status)
             self.nodes.update(node, status)
-        except (errors.UnavailableError, errors.QuotaError):  # the node may still serve the call
-            return status
-        except errors.Error:  # a proxy may hide the status, and a user token may not see it
-            pass
+        except errors.Error as e:  # a proxy may hide the status, and a user token may not see it
+            if on_late is None:
+                self._report_probe(node, e)
+            if isinstance(e, errors.UnavailableError | errors.QuotaError):  # the node may still serve the call
+                return status
 
         self._learn_at = _next_refresh() if self.nodes.direct else math.inf
         for former in self._idle.copy().keys() - self.nodes.all:
@@ -337,15 +340,29 @@ class Cluster:
         """If a node can be reached and is ready, forget its failure and return its status. Otherwise return None."""
         try:
             status = _status((yield from self.attempt(node, Request(_MEMBERS, probe=True))))
-        except errors.DeniedError:  # a user token learns only that the node answers
+        except (Broken, errors.Error) as e:
+            if not _is_hidden(e):
+                self._report_probe(node, e)
+                return None
             status = {}
-        except (Broken, errors.Error):
-            return None
         if status.get("not_ready"):
             return None
 
         self.nodes.worked(node)
         return status
+
+    def _report_probe(self, node: Node, error: Exception) -> None:
+        """Warn of a failed probe, unless the node is just down, busy or not ready.
+
+        Other causes, such as a refused token or certificate, don't end by themselves. No caller waits for a probe, so
+        without the warning the client would silently stop using the node.
+        """
+        unavailable = isinstance(error, Broken | errors.UnavailableError | errors.QuotaError | errors.ClosedError)
+        bad_credentials = isinstance(error, BadCertificate | _settings.NoToken)
+        if (bad_credentials or not (unavailable or _is_hidden(error))) and self._probe_warnings.allows():
+            warn_in_background(
+                f"can't ask node {node.address} for its status, so subscriptions may stay on a worse node: {error}"
+            )
 
     def _connect(
         self, node: Node, tls: ssl.SSLContext | None, request: Request, watcher: Listener
@@ -478,6 +495,11 @@ class Cluster:
 def _has_begun(request: Request, r: Response) -> bool:
     """Whether the first event of a stream has arrived. Other content may never end, so it isn't awaited."""
     return bool(request.stream) and r.status == 200 and (not r.is_stream or r.frames.peek() is not None)
+
+
+def _is_hidden(error: Exception) -> bool:
+    """Whether a node or a proxy answers, but hides the status, as it does from a user token."""
+    return isinstance(error, errors.DeniedError) and error.code in ("DENIED", "")
 
 
 def _next_refresh() -> float:

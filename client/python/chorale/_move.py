@@ -2,7 +2,9 @@
 
 import math
 import time
+from collections.abc import Callable
 from itertools import takewhile
+from typing import NamedTuple
 
 from ._cluster import Cluster
 from ._io import Background, Steps
@@ -81,20 +83,31 @@ class Meter:
         return pace
 
 
+class Speed(NamedTuple):
+    """How fast a node has served a subscription."""
+
+    pace: float  # in seqs per second
+    load: int  # of the node, including the subscription
+    at: float  # time.monotonic
+
+    def pace_beside(self, others: int) -> float:
+        """Return the pace that the subscription can expect on the node, beside so many other recoveries."""
+        return self.pace * self.load / (others + 1)
+
+
 class Search:
     """Looks for a better node for one subscription."""
 
     def __init__(self, cluster: Cluster, key: int) -> None:
         self._cluster, self._key = cluster, key
-        # For each node that the subscription has tried: its pace there times the node's load, and when that was.
-        self._speeds: dict[Node, tuple[float, float]] = {}
+        self._speeds: dict[Node, Speed] = {}  # of the nodes that the subscription has tried
         self.restart()
 
     def restart(self) -> None:
         """Begin anew, for a new stream."""
         self.meter = Meter()
         self._background = Background()
-        self._found: Node | None = None
+        self.found: Node | None = None  # a better node, until poll returns it
         self._stale_due_at = -math.inf
         self._postpone_search_by_rank()
 
@@ -111,7 +124,7 @@ class Search:
     def start_by_load(self, current: Node, node_id: str, pace: float, seqs_left: int) -> None:
         """Start a search for a less busy node, unless a search is running."""
         has_choice = self._cluster.nodes.preferred - {current}
-        if has_choice and self._background.idle and not self._found:
+        if has_choice and self._background.idle and not self.found:
             self._background.start(self._find_by_load(current, node_id, pace, seqs_left > pace * _LONG_SECONDS))
 
     def start_by_rank(self, current: Node, cut_off: bool) -> Steps[None]:
@@ -134,43 +147,61 @@ class Search:
     def poll(self) -> Steps[Node | None]:
         """Return the node that a search has found, or None."""
         yield from self._background.advance()
-        found, self._found = self._found, None
+        found, self.found = self.found, None
         return found
 
-    def remember(self, node: Node, speed: float) -> None:
-        self._speeds[node] = speed, time.monotonic()
+    def _remember(self, node: Node, pace: float, load: int) -> None:
+        self._speeds[node] = Speed(pace, load, time.monotonic())
+
+    def _choose(self, node: Node, load: int) -> None:
+        self.found = node
+        self._remember(node, 0, load + 1)  # until the node has shown that it works
 
     def _find_by_load(self, current: Node, node_id: str, pace: float, is_long: bool) -> Steps[None]:
+        oldest = time.monotonic() - _FORGET_SPEED_SECONDS
+        speeds = {n: s for n, s in self._speeds.items() if n in self._cluster.nodes.all and s.at >= oldest}
+        last = speeds.pop(current, None)
+
+        # The way back comes first, because on a slow link the current node's answer waits behind the messages.
+        fastest = max(speeds, key=lambda n: speeds[n].pace, default=None)
+        if fastest and speeds[fastest].pace > _MIN_GAIN * pace:
+            yield from self._probe_load(fastest, lambda load: speeds[fastest].pace_beside(load) > _MIN_GAIN * pace)
+            if self.found:
+                if last:
+                    self._remember(current, pace, last.load)
+                return
+
         # This also finds the nodes that have just become ready. Behind a proxy, another node may answer.
         own = yield from self._cluster.try_to_learn(current)
         if own.get("node_id") != node_id:
             return
         if own_load := own.get("recovery_load") or 0:
             self.meter.load = own_load
-            self.remember(current, pace * own_load)
+            self._remember(current, pace, own_load)
 
         if not (others := list(self._cluster.nodes.preferred - {current})):
             return
         other = chance.choice(others)
-        oldest = time.monotonic() - _FORGET_SPEED_SECONDS
-        speeds = {n: speed for n, (speed, at) in self._speeds.items() if n is not current and at >= oldest}
         tries_idle_node = is_long and own_load == 1 and not speeds
 
         def gains_at(load: int) -> bool:
             if other in speeds:
-                return speeds[other] / (load + 1) > _MIN_GAIN * pace
+                return speeds[other].pace_beside(load) > _MIN_GAIN * pace
             return own_load / (load + 1) >= _MIN_GAIN or (tries_idle_node and load == 0)
 
-        if not gains_at(0):
-            return
-        status = (yield from self._cluster.probe(other)) or {}
-        if status.get("recovery_load") is not None and gains_at(status["recovery_load"]):
-            self._found = other
+        if gains_at(0):
+            yield from self._probe_load(other, gains_at)
+
+    def _probe_load(self, node: Node, gains_at: Callable[[int], bool]) -> Steps[None]:
+        """Choose a node if the subscription gains at its load."""
+        status = (yield from self._cluster.probe(node)) or {}
+        if (load := status.get("recovery_load")) is not None and gains_at(load):
+            self._choose(node, load)
         else:
-            self._cluster.close_idle(other)  # or each client of a crowd would keep a connection to each node
+            self._cluster.close_idle(node)  # or each client of a crowd would keep a connection to each node
 
     def _find_by_rank(self, nodes: list[Node]) -> Steps[None]:
         for node in nodes:
             if (yield from self._cluster.probe(node)) is not None:
-                self._found = node
+                self._choose(node, load=0)
                 return

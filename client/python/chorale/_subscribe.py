@@ -296,6 +296,8 @@ class Source:
                         raise Broken("the stream has ended")
                     yield from search.receive(response.receive())
                     self.cluster.release(node, response, self.scope)
+                    if search.found and not (gaps or same_seq):  # a batch can take many seconds on a slow link
+                        break
                 received, throttled = self.reporter.received, False
                 while event := response.frames.pop():
                     e = event
@@ -340,9 +342,9 @@ class Source:
                     idle = e["event"] == "progress" and e["seq"] == e.get("tip_seq")
                     yield from search.start_by_rank(node, cut_off=idle and tail.stale)
 
-                better = yield from search.poll()
-                if better and not (gaps or same_seq):  # the next node would repeat those
-                    search.remember(better, 0)  # until the node has shown that it works
+                if gaps or same_seq:  # the next node would repeat those
+                    continue
+                if better := (yield from search.poll()):
                     if moved := (yield from self._try_move(better, tail, until)):
                         stream = moved
                         search.restart()

@@ -12,6 +12,7 @@ from chorale import _cluster, _handled, _io, _move, _nodes, _silence, _subscribe
 
 from .test_core import PLAIN, answer, error, frames, message, stream
 
+TOKEN = "secret"
 TICK = 5  # the seconds between two messages
 EVENS_OUT = 220  # the seconds to learn of a node, and to move there
 
@@ -29,7 +30,7 @@ class World:
         test.enterContext(mock.patch.object(_io.Wait, "block", lambda wait, until: self.sleep(wait.seconds(until))))
         for module in _io, _cluster, _handled, _move, _nodes, _silence, _subscribe:
             test.enterContext(mock.patch.object(module, "time", self))
-        self.client = chorale.dial(*(f"127.0.0.1:{port}" for port in ports), **PLAIN | options)
+        self.client = chorale.dial(*(f"127.0.0.1:{port}" for port in ports), **PLAIN | dict(token=TOKEN) | options)
 
     def socket(self):
         return FakeSocket(self)
@@ -72,13 +73,21 @@ class FakeSocket:
     def state(self):
         return self.world.members.get(self.port, "down")
 
+    def authenticate(self, data):
+        """Return the text of a request, which must have the token exactly once."""
+        request = bytes(data).decode()
+        self.world.test.assertEqual(re.findall(r"(?im)^authorization: (.*)\r$", request), ["Bearer " + TOKEN])
+        return request
+
     def connect_ex(self, address):
         self.port = address[1]
         return dict(down=errno.ECONNREFUSED, silent=errno.EINPROGRESS).get(self.state, 0)
 
     def send(self, data):
-        world, request = self.world, bytes(data).decode()
-        if "/status" in request:
+        world, request = self.world, self.authenticate(data)
+        if self.state == "denying":
+            self.unread = error(401, "UNAUTHENTICATED")
+        elif "/status" in request:
             members = [dict(node_id=p, http_address=f"127.0.0.1:{p}", gossip="alive") for p in world.members]
             not_ready = "starting" if self.state == "starting" else ""
             self.unread = answer(dict(node_id=self.port, members=members, not_ready=not_ready))
@@ -144,6 +153,17 @@ class SpreadTest(unittest.TestCase):
                 self.assertLess(world.run(EVENS_OUT), 0.05)
                 self.assertEqual(world.opened, 20)
 
+    def test_failed_probe_warns_unless_the_node_is_unavailable(self):
+        for state in "down", "silent", "starting", "denying":
+            with self.subTest(state), mock.patch.object(_cluster, "warn_in_background") as warn:
+                world = World(self, [1])
+                world.subscribe(20)
+                world.members[2] = state
+                world.run(EVENS_OUT)
+                self.assertEqual(world.load(), {1: 20})
+                self.assertEqual(any("UNAUTHENTICATED" in str(call) for call in warn.call_args_list), warn.called)
+                self.assertEqual(warn.called, state == "denying")
+
     def test_new_client_soon_gives_up_on_a_member_out_of_reach(self):
         world = World(self, [1])
         world.members[2] = "silent"
@@ -161,6 +181,7 @@ class Backlog(World):
         self.seconds_per_message = {1: 0.2, 2: 0.02}  # None if the node sends only heartbeats
         self.first_events, self.first_heartbeats = [], 0  # before the first message of a stream, and of all
         self.mute = set()  # the nodes that don't answer a subscription
+        self.thin = set()  # the nodes whose messages arrive in pieces, and hold up their status for good
         self.opened_fields, self.throttled = {}, False
         self.visited, self.asked = [], 0
         super().__init__(test, [1], **options)
@@ -179,9 +200,14 @@ class Backlog(World):
 
 
 class BacklogSocket(FakeSocket):
+    PIECES = 10  # of a message on a thin link
+    pieces = ()
+
     def send(self, data):
-        world, request = self.world, bytes(data).decode()
-        if "/status" in request:
+        world, request = self.world, self.authenticate(data)
+        if "/status" in request and self.port in world.thin and world.visited[-1] == self.port:
+            self.unread = None
+        elif "/status" in request:
             members = [dict(node_id=str(p), http_address=f"127.0.0.1:{p}", gossip="alive") for p in world.members]
             status = dict(node_id=str(self.port), members=members)
             if (load := world.loads[self.port]) is not None:
@@ -205,9 +231,17 @@ class BacklogSocket(FakeSocket):
     def recv(self, _):
         if self.unread is None:
             raise BlockingIOError
+        if self.pieces:
+            self.world.now += self.world.seconds_per_message[self.port] / self.PIECES
+            return self.pieces.pop(0)
         data, self.unread = self.unread, b""
         if data:
             return data
+        if self.port in self.world.thin:
+            self.seq += 1
+            data = frames(message(self.seq)).removeprefix(frames())
+            self.pieces = [data[i : i + 1] for i in range(self.PIECES - 1)] + [data[self.PIECES - 1 :]]
+            return self.recv(_)
         self.world.first_heartbeats -= 1
         if self.world.first_heartbeats >= 0 or self.world.seconds_per_message[self.port] is None:
             self.world.now += 2
@@ -230,6 +264,13 @@ class RecoveryTest(unittest.TestCase):
         world = Backlog(self)
         world.seconds_per_message[2] = 2
         self.assertEqual(world.recover(), [1, 2, 1])
+
+    def test_recovery_returns_from_a_thin_link_after_one_sample(self):
+        for seconds in 4, 8:
+            world = Backlog(self)
+            world.loads[1], world.thin, world.seconds_per_message[2] = 0, {2}, seconds
+            self.assertEqual(world.recover(), [1, 2, 1])
+            self.assertLess(world.now, 40 + 2.5 * seconds)  # the sample begins and ends at a batch
 
     def test_recovery_leaves_a_node_that_sends_only_heartbeats(self):
         world = Backlog(self)
