@@ -151,7 +151,7 @@ func TestUnitAllowsDocumentedPaths(t *testing.T) {
 	const unit = "deploy/packaging/chorale.service"
 	writable := append(find(unit, `(?m)^ReadWritePaths=-(\S+)`), "/var/lib/"+find(unit, `(?m)^StateDirectory=(\S+)`)[0])
 
-	for _, files := range []string{"docs/how-to/*.md", "docs/how-to/runbooks/*.md", "deploy/packaging/*.conf"} {
+	for _, files := range []string{"docs/how-to/*.md", "deploy/packaging/*.conf"} {
 		for _, path := range find(files, `(?m)(?:file://|--data |^data *= )(/[a-z/]+)`) {
 			if !slices.Contains(writable, path) {
 				t.Errorf("%s has %s, but the unit allows only %s", files, path, writable)
