@@ -55,7 +55,7 @@ A removed policy stays in the list if it has deleted messages, because the clust
 that they are deleted. It leaves the list when a wider policy has deleted as far, or when you have
 erased its subtree. If you set a policy for each job or tenant, also give their parent an age
 limit, such as 30 days for jobs/**. Otherwise the cluster refuses policies for new filters once it
-has more than 4,096 removed ones; see docs/reference/protection.md#removed-policies.`
+has more than 4,096 removed ones; see docs/how-to/retention.md#removed-policies.`
 
 const setRetentionLong = `Set or change the retention policy for a filter: ** is the whole stream, a/b/** a subtree,
 a/b one topic. Limits that you omit don't change. 0 removes a limit. If the administrator of a
