@@ -20,6 +20,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
+	"golang.org/x/net/http/httpguts"
 )
 
 // At most maxPending spans wait for the receiver, and they are sent once per sendEvery. That limits a node to about
@@ -109,6 +110,11 @@ func otlp(setting string) string {
 
 // connect returns the SDK's exporter for the protocol that the variables name. It doesn't wait for the receiver.
 func connect(endpoint string) (sdk.SpanExporter, error) {
+	err := cmp.Or(checkHeaders("OTEL_EXPORTER_OTLP_HEADERS"), checkHeaders("OTEL_EXPORTER_OTLP_TRACES_HEADERS"))
+	if err != nil {
+		return nil, err
+	}
+
 	ctx := context.Background()
 	switch protocol := otlp("PROTOCOL"); protocol {
 	case "grpc":
@@ -125,6 +131,24 @@ func connect(endpoint string) (sdk.SpanExporter, error) {
 	default:
 		return nil, fmt.Errorf("the protocol %q isn't supported: use http/protobuf or grpc", protocol)
 	}
+}
+
+// checkHeaders returns an error if a variable with headers is malformed. The SDK would print it, with its credentials.
+func checkHeaders(variable string) error {
+	headers := strings.TrimSpace(os.Getenv(variable))
+	if headers == "" {
+		return nil
+	}
+
+	for i, header := range strings.Split(headers, ",") {
+		name, value, found := strings.Cut(header, "=")
+		_, err := url.PathUnescape(value)
+		valid := found && httpguts.ValidHeaderFieldName(strings.TrimSpace(name)) && err == nil
+		if !valid && strings.TrimSpace(header) != "" {
+			return fmt.Errorf("header %d of %s is malformed: want NAME=VALUE, with %%25 for each %% in the value", i+1, variable)
+		}
+	}
+	return nil
 }
 
 // refuseRedirect chooses the proxy for a request, unless it follows a redirect. That would take the keys in the headers

@@ -163,6 +163,20 @@ func TestRedirect(t *testing.T) {
 	}
 }
 
+func TestMalformedHeadersStaySecret(t *testing.T) {
+	for _, variable := range []string{"OTEL_EXPORTER_OTLP_HEADERS", "OTEL_EXPORTER_OTLP_TRACES_HEADERS"} {
+		for _, headers := range []string{"x-key: secret", "a=b,Authorization: Basic secret==", "x-key=secret%"} {
+			t.Setenv(variable, headers)
+			var log strings.Builder
+			e := New(Options{Endpoint: "http://127.0.0.1:1", Log: hclog.New(&hclog.LoggerOptions{Output: &log})})
+			if e != nil || !strings.Contains(log.String(), variable) || strings.Contains(log.String(), "secret") {
+				t.Errorf("%s=%s: the log has %s", variable, headers, &log)
+			}
+		}
+		t.Setenv(variable, "")
+	}
+}
+
 // TestHangingReceiver checks that messages don't wait for a receiver, and that their spans don't pile up.
 func TestHangingReceiver(t *testing.T) {
 	answer := make(chan struct{})
