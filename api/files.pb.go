@@ -234,7 +234,9 @@ type FileCheck struct {
 	Bytes    uint64                 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	State    FileCheck_State        `protobuf:"varint,6,opt,name=state,proto3,enum=chorale.v1.FileCheck_State" json:"state,omitempty"`
 	// What is wrong with a damaged file.
-	Why           string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	Why string `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
+	// Only for COLD: this call has read the file from the object store, and found it intact.
+	Verified      bool `protobuf:"varint,8,opt,name=verified,proto3" json:"verified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -316,6 +318,13 @@ func (x *FileCheck) GetWhy() string {
 		return x.Why
 	}
 	return ""
+}
+
+func (x *FileCheck) GetVerified() bool {
+	if x != nil {
+		return x.Verified
+	}
+	return false
 }
 
 type CheckObjectsRequest struct {
@@ -831,7 +840,7 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"oldest_seq\x18\x03 \x01(\x04R\toldestSeq\x12\x17\n" +
 	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\x12+\n" +
 	"\x05files\x18\x05 \x03(\v2\x15.chorale.v1.FileCheckR\x05files\x12\x12\n" +
-	"\x04more\x18\x06 \x01(\bR\x04more\"\xf9\x01\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\"\x95\x02\n" +
 	"\tFileCheck\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
@@ -839,7 +848,8 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\x04R\x05bytes\x121\n" +
 	"\x05state\x18\x06 \x01(\x0e2\x1b.chorale.v1.FileCheck.StateR\x05state\x12\x10\n" +
-	"\x03why\x18\a \x01(\tR\x03why\"1\n" +
+	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
+	"\bverified\x18\b \x01(\bR\bverified\"1\n" +
 	"\x05State\x12\b\n" +
 	"\x04HERE\x10\x00\x12\v\n" +
 	"\aMISSING\x10\x01\x12\a\n" +

@@ -224,7 +224,8 @@ type GroupConfig struct {
 	// A topic's key consists of this many of its first levels. All topics with the same key are in the same slot. The
 	// default is the whole name.
 	KeyLevels uint32 `protobuf:"varint,4,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
-	// Where a new group starts. It has no effect on an existing one.
+	// Where a new group starts, and where the filters start that a member adds to an existing one. For those, from_latest
+	// means the oldest message.
 	Start         *GroupStart `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1809,8 +1810,7 @@ type SeekGroupRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The new position of all slots. If it isn't set, each slot keeps its position.
 	Start *GroupStart `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
-	// If not empty, these filters replace the group's. New topics are delivered from the end of the stream on,
-	// unless there is a start.
+	// If not empty, these filters replace the group's. Without a start, added filters begin at their oldest message.
 	Filters       []string `protobuf:"bytes,3,rep,name=filters,proto3" json:"filters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

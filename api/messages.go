@@ -26,3 +26,13 @@ const ReasonTokenExpired = "TOKEN_EXPIRED"
 // ReasonTooCostly means that the condition of a search takes too much work for a message. Its status code is
 // codes.InvalidArgument. The metadata has the seq of that message.
 const ReasonTooCostly = "TOO_COSTLY"
+
+// ReasonWhereFailed is like ReasonTooCostly, for a message that the condition can't judge.
+const ReasonWhereFailed = "WHERE_FAILED"
+
+// The values of SubscribeRequest.WhereErrors. The empty string means WhereErrorsFail.
+const (
+	WhereErrorsFail  = "fail"
+	WhereErrorsSkip  = "skip"
+	WhereErrorsMatch = "match"
+)

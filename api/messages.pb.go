@@ -1084,7 +1084,10 @@ type LoadResponse struct {
 	// The topic has more messages than fit into one response, about 1 MiB. Call Load again with after_version.
 	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
 	// The node has no contact with the leader, so the topic may have newer messages.
-	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	// Retention has removed the oldest of the wanted messages, so these are only the rest. That happens if the topic keeps
+	// only its last messages, or with allow_gaps.
+	Partial       bool `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1143,6 +1146,13 @@ func (x *LoadResponse) GetMore() bool {
 func (x *LoadResponse) GetStale() bool {
 	if x != nil {
 		return x.Stale
+	}
+	return false
+}
+
+func (x *LoadResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
 	}
 	return false
 }
@@ -1241,12 +1251,13 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\vallow_stale\x18\x04 \x01(\bR\n" +
 	"allowStale\x12\x1d\n" +
 	"\n" +
-	"allow_gaps\x18\x05 \x01(\bR\tallowGaps\"\x84\x01\n" +
+	"allow_gaps\x18\x05 \x01(\bR\tallowGaps\"\x9e\x01\n" +
 	"\fLoadResponse\x120\n" +
 	"\bmessages\x18\x01 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale2\xf7\x01\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x18\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial2\xf7\x01\n" +
 	"\bMessages\x129\n" +
 	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12@\n" +
 	"\x04Read\x12\x1c.chorale.v1.SubscribeRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x123\n" +

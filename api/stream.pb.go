@@ -569,6 +569,10 @@ type SubscribeRequest struct {
 	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. A position of
 	// such a read needs the same condition. Experimental.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
+	// What to do with a message that `where` can't judge, because a value has the wrong type or the payload isn't JSON.
+	// With "fail", the default, the call ends before that message with INVALID_ARGUMENT and the reason WHERE_FAILED.
+	// "skip" leaves the message out, and "match" delivers it. A missing field is never such an error. Experimental.
+	WhereErrors string `protobuf:"bytes,41,opt,name=where_errors,json=whereErrors,proto3" json:"where_errors,omitempty"`
 	// End exactly at this moment. Unlike until_tip and until_seq, deletions never move this end. Opened.until_seq has its
 	// seq: pass that when you resume. The node waits for a seq that is beyond the end of the stream. A gap near this end
 	// can name a filter instead of a topic; see Expired.forgotten.
@@ -787,6 +791,13 @@ func (x *SubscribeRequest) GetStopAtDeleted() bool {
 func (x *SubscribeRequest) GetWhere() string {
 	if x != nil {
 		return x.Where
+	}
+	return ""
+}
+
+func (x *SubscribeRequest) GetWhereErrors() string {
+	if x != nil {
+		return x.WhereErrors
 	}
 	return ""
 }
@@ -3185,7 +3196,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\x8f\b\n" +
+	"\tTHROTTLED\x10\x05\"\xb2\b\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -3207,7 +3218,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12&\n" +
 	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x14\n" +
-	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
+	"\x05where\x18( \x01(\tR\x05where\x12!\n" +
+	"\fwhere_errors\x18) \x01(\tR\vwhereErrors\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1d\n" +
 	"\n" +

@@ -19,6 +19,9 @@ type Entity struct {
 	Version uint64
 	// Stale is true if the topic may have newer messages; see LoadOptions.AllowStale.
 	Stale bool
+	// Partial is true if retention has removed the oldest of the wanted messages, so Messages has only the rest. That
+	// happens if the topic keeps only its last messages, or with LoadOptions.AllowGaps.
+	Partial bool
 }
 
 // LoadOptions say which messages Load returns. The zero value asks for all.
@@ -72,6 +75,7 @@ func (c *Client) Load(ctx context.Context, name string, o LoadOptions) (Entity, 
 
 		e.Version = page.Version
 		e.Stale = page.Stale
+		e.Partial = e.Partial || page.Partial
 		if !page.More {
 			return e, nil
 		}

@@ -60,7 +60,8 @@ func (n *Node) Load(ctx context.Context, c Client, q *api.LoadRequest) (*api.Loa
 }
 
 // checkContinues returns an error unless a response begins right after the version that the caller has. An entity that
-// is built from only a part of its messages would be silently wrong.
+// is built from only a part of its messages would be silently wrong. If the request accepts a missing beginning, the
+// response says that it is partial.
 func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 	before := out.Version // the version that the response continues
 	if len(out.Messages) > 0 {
@@ -90,6 +91,7 @@ func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 	// Under keep_last, the remaining messages are the whole entity. But they don't continue an older version of it.
 	isWhole := q.AfterVersion == 0 && n.Replica.Stream().Replaced(q.Topic, before)
 	if isWhole || q.AllowGaps {
+		out.Partial = true
 		return nil
 	}
 	return &GapError{Gap: verify.Expired{Topic: q.Topic, After: q.AfterVersion, Last: before}}

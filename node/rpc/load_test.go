@@ -100,6 +100,7 @@ func TestLoad(t *testing.T) {
 		gaps    bool
 		want    []uint64
 		version uint64
+		partial bool
 		err     error
 	}{
 		{topic: "b/order", want: []uint64{old, recent}, version: recent},
@@ -115,18 +116,21 @@ func TestLoad(t *testing.T) {
 		{topic: "b/again", want: []uint64{again}, version: again},
 		{topic: "b/again", after: formerLife, gaps: true, err: client.ErrNoMessage},
 		{topic: "a/part", err: client.ErrExpired},
-		{topic: "a/part", gaps: true, want: []uint64{rest}, version: rest},
+		{topic: "a/part", gaps: true, want: []uint64{rest}, version: rest, partial: true},
 		{topic: "a/part", after: expired, want: []uint64{rest}, version: rest},
 		{topic: "a/whole"},
 		{topic: "a/whole", after: whole, err: client.ErrNoMessage},
-		{topic: "k/value", want: []uint64{value}, version: value},
+		{topic: "k/value", want: []uint64{value}, version: value, partial: true},
 		{topic: "k/value", after: firstValue, err: client.ErrExpired},
-		{topic: "k/value", after: firstValue, gaps: true, want: []uint64{value}, version: value},
+		{topic: "k/value", after: firstValue, gaps: true, want: []uint64{value}, version: value, partial: true},
 		{topic: "k/again", after: formerValue, err: client.ErrNoMessage},
 	} {
 		e, err := p.c.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
 		if got := loadedSeqs(e); !errors.Is(err, c.err) || !slices.Equal(got, c.want) || e.Version != c.version {
 			t.Errorf("%+v: got %v, version %d, error %v", c, got, e.Version, err)
+		}
+		if e.Partial != c.partial {
+			t.Errorf("%+v: partial is %t", c, e.Partial)
 		}
 		if errors.Is(err, client.ErrExpired) && !strings.HasSuffix(err.Error(), "set AllowGaps") {
 			t.Errorf("the error doesn't name the option: %v", err)

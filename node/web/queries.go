@@ -45,6 +45,7 @@ type entity struct {
 	Version  uint64              `json:"version"`
 	More     bool                `json:"more"`
 	Stale    bool                `json:"stale,omitempty"`
+	Partial  bool                `json:"partial,omitempty"`
 }
 
 func (x *exchange) load() error {
@@ -66,7 +67,7 @@ func (x *exchange) load() error {
 		m.Topic = x.name
 		messages[i] = m.JSON()
 	}
-	return x.replyJSON(http.StatusOK, entity{messages, page.Version, page.More, page.Stale})
+	return x.replyJSON(http.StatusOK, entity{messages, page.Version, page.More, page.Stale, page.Partial})
 }
 
 func (x *exchange) producer() error {

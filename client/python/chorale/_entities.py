@@ -16,11 +16,15 @@ class Entity:
 
     `version` is the seq of the topic's last message, or 0 if the topic doesn't exist. Pass it to
     `append`. If `stale` is set, the topic may have newer messages.
+
+    If `partial` is set, retention has removed the oldest of the wanted messages. That happens if
+    the topic keeps only its last messages, or with `allow_gaps`.
     """
 
     messages: list[Delivery]
     version: int
     stale: bool = False
+    partial: bool = False
 
 
 def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale: bool) -> Steps[Entity]:
@@ -28,6 +32,7 @@ def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale
     target = f"load/{escape(topic)}?allow_gaps={bool(allow_gaps):d}&stale={bool(allow_stale):d}"
     messages: list[Delivery] = []
     version = after
+    partial = False
 
     while True:
         try:
@@ -39,7 +44,7 @@ def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale
             deleted_meanwhile = e.code == "NO_MESSAGE" and version != after
             if not deleted_meanwhile:
                 raise
-            messages, version = [], after
+            messages, version, partial = [], after, False
             continue
 
         before = page["messages"][0]["prev"] if page["messages"] else page["version"]
@@ -48,8 +53,9 @@ def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale
         messages += map(decode_delivery, page["messages"])
 
         version = page["version"]
+        partial = partial or page.get("partial", False)
         if not page["more"]:
-            return Entity(messages, version, page.get("stale", False))
+            return Entity(messages, version, page.get("stale", False), partial)
 
 
 class Appender:

@@ -30,6 +30,8 @@ export interface Entity {
   messages: Delivery[];
   /** The seq of the topic's last message, or 0n if the topic doesn't exist. Pass it to `append`. */
   version: bigint;
+  /** Is set if retention has removed the oldest of the wanted messages, so `messages` has only the rest. */
+  partial?: true;
 }
 
 /** What `append` stores: a payload, or a payload with headers. */
@@ -142,6 +144,7 @@ export class Client {
     const {after = 0n, allowGaps, signal} = options;
     let messages: Delivery[] = [];
     let version = after;
+    let partial = false;
 
     while (true) {
       const query = {topic, after: version, allow_gaps: allowGaps};
@@ -156,7 +159,8 @@ export class Client {
       for (const message of page.messages) messages.push(decodeMessage(message));
 
       version = BigInt(page.version);
-      if (!page.more) return {messages, version};
+      if (page.partial) partial = true;
+      if (!page.more) return partial ? {messages, version, partial} : {messages, version};
     }
   }
 

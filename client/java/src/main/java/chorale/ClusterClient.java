@@ -105,6 +105,7 @@ final class ClusterClient implements Client {
     public Entity load(String topic, long afterVersion, boolean allowGaps) {
         List<Delivery> messages = new ArrayList<>();
         long version = afterVersion;
+        boolean partial = false;
         while (true) {
             var request = new Request("GET", "load/").with("topic", topic).with("after", version);
             Response response = cluster.call(request.with("allow_gaps", allowGaps), cluster.scope);
@@ -122,8 +123,9 @@ final class ClusterClient implements Client {
             messages.addAll(added);
 
             version = page.number("version");
+            partial |= page.flag("partial");
             if (!page.flag("more")) {
-                return new Entity(List.copyOf(messages), version);
+                return new Entity(List.copyOf(messages), version, partial);
             }
         }
     }
