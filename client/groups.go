@@ -23,9 +23,9 @@ type GroupOptions struct {
 	//
 	// Filters, Slots and KeyLevels are the group's layout. To change it, deploy members with other values: a group takes
 	// the newest layout that one of its members asks for. Members with other Filters or KeyLevels stand by. No output is
-	// lost or repeated. New topics begin where the stream ends when the first member asks for them.
+	// lost or repeated. Added filters begin where From says; Latest means First for them.
 	Filters []string
-	// From is where a new group starts. It has no effect on an existing group.
+	// From is where a new group starts, and where the filters start that this member adds to an existing one.
 	From Start
 	// Slots is how many members can work at once: 1 to 256. A new group gets 1 by default, and then sees all its
 	// messages in one order.
@@ -252,7 +252,7 @@ func (c *Client) SeekGroup(ctx context.Context, name string, to Start, filters .
 	return groupOf(c.groups().SeekGroup(ctx, q))
 }
 
-// SetGroupFilters replaces the filters of a group. New topics begin at the end of the stream. It is for groups
+// SetGroupFilters replaces the filters of a group. New topics begin at their oldest message. It is for groups
 // whose members name no filters. While a member names others, the error is ErrRefused: deploy that member with the new
 // filters instead. If no answer comes, the error is ErrUncertain.
 func (c *Client) SetGroupFilters(ctx context.Context, name string, filters ...string) (Group, error) {

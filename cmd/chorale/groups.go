@@ -77,7 +77,7 @@ skips messages. To skip all existing messages, use "tip". Unlike in Kafka, "late
 delivers the last message of each topic.
 
 --filter replaces all filters, so also repeat the filters that you want to keep. Without --from,
-the group gets only future messages of the added topics. You only need --filter if the members
+the group gets all stored messages of the added topics, too. You only need --filter if the members
 join without naming filters. If they do name filters, change those in their program instead,
 because the group adopts its members' filters whenever a member joins or leaves. For that reason,
 the command fails while a running member names other filters.`
@@ -370,7 +370,7 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 	}
 	if !moves {
 		b.WriteString("It keeps its position. It gets no more messages of the topics that the new filters drop, " +
-			"and only future messages of the topics that they add.\n")
+			"and all stored and future messages of the topics that they add.\n")
 	} else if len(filters) > 0 {
 		b.WriteString("It gets no more messages of the topics that the new filters drop, " +
 			"even those that it hasn't handled.\n")

@@ -1,6 +1,9 @@
 package verify
 
 import (
+	"fmt"
+	"math"
+	"net/url"
 	"slices"
 
 	"chorale/internal/retention"
@@ -59,16 +62,54 @@ func (h History) at(seq uint64) History {
 	return out
 }
 
-// widen replaces the subtrees with the whole stream.
-// Position.Short uses it if the text of a position would be too long.
-func (h History) widen() History {
-	if last := retention.NewTrimPoints(h.starts).Highest(); last > 0 {
-		h.starts = []retention.TrimPoint{{Filter: retention.WholeStream, Seq: last}}
+// maxPinnedBytes is the room for the pinned subtrees in a short position. Each of them can also be listed as unread.
+const maxPinnedBytes = maxShortBytes / 4
+
+// SplitStarts takes the pinned starts out of a position if they could outgrow its short form. The subtrees then start
+// with the whole stream, so the caller must waive their gaps before the returned starts.
+func (p Position) SplitStarts() (Position, []retention.TrimPoint) {
+	starts := p.History.Pinned.List()
+	if _, saved := dropSubtrees(starts, math.MaxInt, pinnedBytes); saved <= maxPinnedBytes {
+		return p, nil
 	}
-	if h.Pinned != nil {
-		h.Pinned = h.Pinned.With(retention.TrimPoint{Filter: retention.WholeStream, Seq: h.Pinned.Highest()})
+	p.History = p.History.shorten(math.MaxInt)
+	return p, starts
+}
+
+// shorten leaves out subtrees, until the text of the position has lost at least this many bytes. Such a subtree starts
+// with the one around it, so its expired messages become a gap. Moving the other starts up to it would hide real gaps:
+// with a/** at 100 and b/** at 900, a common start of 900 would excuse the loss of the seqs 100 to 899 in a/**.
+func (h History) shorten(bytes int) History {
+	starts, saved := dropSubtrees(h.starts, bytes, unreadBytes)
+	h.starts = starts
+
+	if h.Pinned != nil && saved < bytes {
+		pinned, _ := dropSubtrees(h.Pinned.List(), bytes-saved, pinnedBytes)
+		whole := retention.TrimPoint{Filter: retention.WholeStream, Seq: 1} // without any, no start would be pinned
+		h.Pinned = retention.NewTrimPoints(append(pinned, whole))
 	}
 	return h
+}
+
+// dropSubtrees removes points from the end of a list until their sizes add up to bytes. It keeps the whole stream.
+func dropSubtrees(
+	points []retention.TrimPoint, bytes int, size func(retention.TrimPoint) int,
+) (kept []retention.TrimPoint, saved int) {
+	for _, p := range slices.Backward(points) {
+		if saved < bytes && p.Filter != retention.WholeStream {
+			saved += size(p)
+		} else {
+			kept = append(kept, p)
+		}
+	}
+	slices.Reverse(kept)
+	return kept, saved
+}
+
+func unreadBytes(p retention.TrimPoint) int { return len("&unread=") + len(url.QueryEscape(p.Filter)) }
+
+func pinnedBytes(p retention.TrimPoint) int {
+	return len("&pinned=") + len(url.QueryEscape(fmt.Sprint(p.Seq, " ", p.Filter)))
 }
 
 // raiseStarts moves the starts that the subscription hasn't passed to the new trim points.

@@ -143,8 +143,9 @@ func (p Position) AddFilters(filters, added []string) (Position, []string, error
 const maxShortBytes = 1024
 
 // Short returns a position whose text has at most maxShortBytes. It has only a checksum of the filters. If it lists too
-// many subtrees, Short replaces them with the whole stream, beginning with the list for which that matters least.
-// Before that, it joins the spans of each subtree, because a subscriber that lags gets new ones each time it resumes.
+// many subtrees, Short gives up details, beginning with those that matter least. That can lead to a gap where nothing
+// is missing, but never hides one. First of all, it joins the spans of each subtree, because a subscriber that lags
+// gets new ones each time it resumes.
 func (p Position) Short() Position {
 	if p.Filters != nil {
 		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
@@ -159,10 +160,10 @@ func (p Position) Short() Position {
 		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version > 0 })
 	}
 	if len(p.String()) > maxShortBytes {
-		p.History = p.History.widen()
-	}
-	if len(p.String()) > maxShortBytes {
 		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version == 0 })
+	}
+	if excess := len(p.String()) - maxShortBytes; excess > 0 {
+		p.History = p.History.shorten(excess)
 	}
 	return p
 }

@@ -144,3 +144,39 @@ func (n *Node) FindStart(
 	}
 	return p.PinHistory(points), nil
 }
+
+// FindStartOfAdded is like FindStart, for filters that are added to a group. Only the seq and the history of the result
+// count, because the slots have one position for old and new topics.
+func (n *Node) FindStartOfAdded(
+	ctx context.Context, c Client, added []string, start *api.GroupStart,
+) (verify.Position, error) {
+	switch s := start.GetStart().(type) {
+	case nil, *api.GroupStart_FromLatest: // a slot can't read the latest values of only some of its topics
+		return n.findOldest(ctx, c, added)
+	case *api.GroupStart_Position: // it belongs to the filters with which the group was created
+		if p, err := verify.ParsePosition(s.Position); err == nil && p.Cluster == n.Cluster() {
+			start = &api.GroupStart{Start: &api.GroupStart_AfterSeq{AfterSeq: p.Seq}}
+		}
+	}
+	return n.FindStart(ctx, c, added, start)
+}
+
+// findOldest returns the position right before the oldest matching message. The slots of a group go back there, and
+// pass all their old topics again. So a filter whose messages are recent must not send them to the stream's beginning.
+func (n *Node) findOldest(ctx context.Context, c Client, filters []string) (verify.Position, error) {
+	p, err := n.FindStart(ctx, c, filters, nil)
+	if err != nil {
+		return p, err
+	}
+
+	q := &api.SubscribeRequest{Filters: filters, UntilTip: true, AllowGaps: true}
+	err = n.read(withSingleAnswer(ctx), c, q, MinBatchBytes, decoding(ctx, false, func(r *api.ReadResponse) error {
+		if len(r.Messages) > 0 {
+			p.Seq = r.Messages[0].Seq - 1
+			return ErrEnough
+		}
+		p.Seq = max(p.Seq, r.ScannedSeq)
+		return nil
+	}))
+	return p, UnlessEnough(err)
+}

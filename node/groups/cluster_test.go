@@ -86,7 +86,6 @@ func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 		Node: id, Write: c.write, Barrier: c.barrier, Deletions: state,
 		Now:    func() time.Time { return time.Now().Add(time.Duration(c.jump.Load())) },
 		Uptime: func() time.Duration { return 0 },
-		End:    func(context.Context) (uint64, error) { return c.end.Load(), nil },
 		Registers: registers.Table{
 			Source:        state,
 			LeaderVersion: func(context.Context) (uint64, error) { return c.state.Registers().Version(), nil },
@@ -157,6 +156,7 @@ func (c *cluster) join(at *Groups, id string, leases map[int]uint64) *client {
 func (c *cluster) joinWith(at *Groups, j Join) *client {
 	c.t.Helper()
 	j.Group, j.Timeout = name, DefaultTimeout
+	j.FindStart = func([]string) (verify.Position, error) { return verify.Position{Seq: c.end.Load()}, nil } // the tip
 	j.AwaitMessage = func(ctx context.Context, _ Group, _ int, _ verify.Position) error {
 		if c.unreadable.Load() {
 			return errors.New("unreadable")

@@ -51,8 +51,6 @@ type Options struct {
 	Deletions Deletions
 	// Write writes with the rights of the node. It removes members, and advances idle slots.
 	Write Write
-	// End returns a seq that includes all messages acknowledged before the call.
-	End func(context.Context) (uint64, error)
 	// Barrier waits for the writes that the leader has accepted. It fails unless the cluster stores an entry in time.
 	Barrier func(context.Context) error
 	// Now returns the cluster's time.
@@ -170,6 +168,7 @@ func (gs *Groups) Ensure(
 			Name: c.Name, Filters: c.Filters, KeyLevels: c.KeyLevels,
 			Assigned: make([]string, max(c.Slots, 1)),
 		}
+		p = g.startAt(p, gs.o.Uptime())
 		return registers.Change{Writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, nil
 	})
 	return err
@@ -206,10 +205,11 @@ func (g Group) CheckSeek(filters []string) error {
 }
 
 // Seek ends all leases of a group. It replaces the filters unless they are nil; they must come from Canonical. Unless
-// start is nil, it moves all slots to the position that start returns for the changed group.
+// start is nil, it moves all slots to the position that start returns for the changed group. Otherwise find says
+// where added filters begin.
 func (gs *Groups) Seek(
 	ctx context.Context, write Write, allowed Allowed, name string, filters []string,
-	start func(Group) (verify.Position, error),
+	start func(Group) (verify.Position, error), find FindStart,
 ) error {
 	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, slots, err := s.WithSlots(name)
@@ -223,7 +223,7 @@ func (gs *Groups) Seek(
 		g.Generation++
 		next := g.layout().with(Layout{Filters: filters})
 		if start == nil {
-			g, err = gs.plan(ctx, s, g, next)
+			g, err = gs.plan(s, g, next, find)
 			return registers.Change{Writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
 
@@ -232,6 +232,7 @@ func (gs *Groups) Seek(
 		old := g
 		g.Filters, g.Watermarks, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
+		p = g.startAt(p, gs.o.Uptime())
 		g.Missed = gs.missed(old, slots, 0, p.Seq)
 		if g.Next != nil {
 			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())

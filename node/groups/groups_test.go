@@ -90,10 +90,12 @@ func TestFencing(t *testing.T) {
 			a.hangUp(true)
 			c.join(c.leader, "b", nil).expect(0, "0:Leased@0")
 		},
-		"seek": func(c *cluster, _ *client) { c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, start)) },
+		"seek": func(c *cluster, _ *client) {
+			c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, start, nil))
+		},
 		"new filters": func(c *cluster, a *client) {
 			a.hangUp(false) // so that the slot's register stays as it is
-			c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{"**"}, nil))
+			c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{"**"}, nil, nil))
 		},
 		"deleted and created": func(c *cluster, a *client) {
 			_, err := c.leader.Delete(c.t.Context(), c.write, anybody, name)

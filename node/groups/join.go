@@ -50,8 +50,9 @@ type Join struct {
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
 	KeepLayout bool
-	Deletions  bool // the member handles the events of deletions, which must then wait for the group
-	Deliver    bool // its call also carries the messages of its slots, so events about its leases can be delayed
+	FindStart  FindStart // for the filters that Layout adds
+	Deletions  bool      // the member handles the events of deletions, which must then wait for the group
+	Deliver    bool      // its call also carries the messages of its slots, so events about its leases can be delayed
 
 	// AwaitMessage returns once a slot of the group has something to handle after the position.
 	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error
@@ -127,7 +128,11 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		// The newest layout that a member asks for wins. plan begins the change to it, if there is one, and rebalances.
 		g.addRequestedLayout(requested)
 		wanted := g.followMembers()
-		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
+		var find FindStart
+		if slices.Equal(wanted.Filters, j.Layout.Filters) { // the member's start and rights apply only to its own filters
+			find = j.FindStart
+		}
+		if g, err = gs.plan(s, g, wanted, find); err != nil {
 			return registers.Change{}, err
 		}
 		joined = g
@@ -173,9 +178,9 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 
 		g.Members = slices.Delete(slices.Clone(g.Members), i, i+1)
 		wanted := g.followMembers()
-		next, err := gs.plan(ctx, s, g, wanted)
+		next, err := gs.plan(s, g, wanted, nil)
 		if errors.Is(cmp.Or(err, next.checkSize()), ErrFull) { // that must not keep the member in the group
-			next, err = gs.plan(ctx, s, g, g.layout())
+			next, err = gs.plan(s, g, g.layout(), nil)
 		}
 		return registers.Change{Writes: []message.Write{next.write(), {Key: registers.Members + session}}}, err
 	})

@@ -159,8 +159,8 @@ func (g *Group) rebalance() {
 	g.Assigned = assign(g.Assigned, able)
 }
 
-// plan returns the group on its way to a layout, which can be the one that it has.
-func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Group, error) {
+// plan returns the group on its way to a layout, which can be the one that it has. find can be nil.
+func (gs *Groups) plan(s State, g Group, next Layout, find FindStart) (Group, error) {
 	switch {
 	case next.equal(g.layout()):
 		g.Next = nil
@@ -170,11 +170,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 		if err != nil {
 			return Group{}, err
 		}
-		end, err := gs.o.End(ctx)
-		if err != nil {
-			return Group{}, err
-		}
-		if err := g.prepareWatermarks(slots, next, end, gs.o.Uptime()); err != nil {
+		if err := g.prepareWatermarks(slots, next, find, gs.o.Uptime()); err != nil {
 			return Group{}, err
 		}
 		g.Next = &next

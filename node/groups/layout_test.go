@@ -48,7 +48,7 @@ func TestRollingDeploy(t *testing.T) {
 }
 
 // TestWatermarks changes the layout at random while the slots lag. Each topic must be handled once and in order, from
-// when it was first asked for.
+// when it was first asked for, or from its first message.
 func TestWatermarks(t *testing.T) {
 	choices := [][]string{{"a/**"}, {"a/**", "b/**"}, {"*/1/*"}, {"b/*/x"}, {"**"}, {"a/1/x", "c/**"}}
 	for seed := range uint64(300) {
@@ -57,6 +57,10 @@ func TestWatermarks(t *testing.T) {
 		asked, stream, owed := slices.Clone(g.Filters), []string{""}, map[string][]uint64{}
 		matches := func(filters []string, name string) bool {
 			return slices.ContainsFunc(filters, func(f string) bool { return topic.Covers(f, name) })
+		}
+		find := func([]string) (verify.Position, error) { return verify.Position{Seq: uint64(len(stream) - 1)}, nil }
+		if fromFirst := seed%2 == 1; fromFirst {
+			asked, find = []string{"**"}, nil
 		}
 		work := func(number, count int) {
 			watermarks, p := verify.NewWatermarks(g.WatermarksAfter(slots[number])), &slots[number].Position
@@ -74,7 +78,7 @@ func TestWatermarks(t *testing.T) {
 			}
 		}
 		change := func(next Layout, finish bool) {
-			if err := g.prepareWatermarks(slots, next, uint64(len(stream)-1), now); err != nil {
+			if err := g.prepareWatermarks(slots, next, find, now); err != nil {
 				t.Fatal(err)
 			}
 			asked = append(asked, next.Filters...)
@@ -157,7 +161,7 @@ func TestOutputsOfCoveredInputs(t *testing.T) {
 		c.must(commit(next, 30, 95, inSlot[1], 91))
 
 		first := func(Group) (verify.Position, error) { return position(0), nil }
-		c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, first))
+		c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, first, nil))
 		next.expect(time.Second, "0:Lost 0:Leased@0")
 		c.must(commit(next, 0, 5, inSlot[1], 1))
 		c.wantOutputs(6)
@@ -171,10 +175,10 @@ func TestSeekIdlesNoMember(t *testing.T) {
 			member := c.joinWith(c.leader, Join{ID: "a", Layout: Layout{Filters: filters}, KeepLayout: passive})
 			for _, start := range []func(Group) (verify.Position, error){nil, first} {
 				for _, other := range []string{"**", "orders/1"} {
-					err := c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{other}, start)
+					err := c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{other}, start, nil)
 					c.wantError(other, err, ErrFixedFilters)
 				}
-				c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, filters, start))
+				c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, filters, start, nil))
 			}
 			member.hangUp(true)
 		}

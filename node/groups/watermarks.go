@@ -35,6 +35,7 @@ const (
 // first old slot's topics from 101 on, and the second one's from 901 on.
 //
 // docs/decisions/groups.md says why the group doesn't wait for its slots to reach one seq instead.
+// A watermark whose layout has no slots only says where a subtree begins; see starts.go.
 type Watermark struct {
 	Layout     Layout            `json:"layout"`
 	Since      uint64            `json:"since,omitzero"` // topics that are new in the layout begin after this seq
@@ -119,11 +120,16 @@ func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
 	return *w
 }
 
-// prepareWatermarks makes sure that the next layout has a watermark, so that its new topics begin after the seq "end".
-func (g *Group) prepareWatermarks(slots []Slot, next Layout, end uint64, now time.Duration) error {
+// prepareWatermarks makes sure that the next layout has a watermark, which says where its new topics begin.
+func (g *Group) prepareWatermarks(slots []Slot, next Layout, find FindStart, now time.Duration) error {
 	g.dropWatermarks(g.raiseWatermark(slots, now), now)
-	g.useWatermark(next, end, now)
-	if len(g.Watermarks) > maxWatermarks {
+	since, err := g.startAdded(next, find, now)
+	if err != nil {
+		return err
+	}
+
+	g.useWatermark(next, since, now)
+	if layouts := slices.DeleteFunc(slices.Clone(g.Watermarks), Watermark.isStart); len(layouts) > maxWatermarks {
 		return fmt.Errorf("%w: the filters, slots or key levels of %s have changed %d times while the group was behind: "+
 			"let it catch up before the next change, and see chorale groups show",
 			ErrFull, g.Name, maxWatermarks)
@@ -145,7 +151,7 @@ func (g *Group) dropWatermarks(current Watermark, now time.Duration) {
 		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
 	}
 	g.Watermarks = slices.DeleteFunc(g.Watermarks, func(w Watermark) bool {
-		return former(w) && !slices.ContainsFunc(w.Layout.Filters, dropped)
+		return w.isStart() || (former(w) && !slices.ContainsFunc(w.Layout.Filters, dropped))
 	})
 
 	recent := func(w Watermark) bool { return former(w) && now-w.Used < keepDropped }
@@ -183,7 +189,7 @@ func (g Group) describeWatermarks() (out []*api.Watermark) {
 //
 // It has only what no subscription of a current lease delivers. So it lacks the watermark of the current layout, which
 // rises when a change is planned, and can then pass a message that was deleted while a member handles it. It also lacks
-// Since, which a planned layout sets to the end of the stream.
+// Since, which a planned layout can set to the end of the stream.
 func (g Group) formerWatermarks(after uint64) *verify.Watermarks {
 	var former []*api.Watermark
 	for _, w := range g.Watermarks {

@@ -60,6 +60,7 @@ func (s *Caller) joinGroup(
 	}
 	join.Layout = config.Layout
 	join.KeepLayout = q.KeepLayout
+	join.FindStart = s.startOfAdded(ctx, q.Group.Start)
 	join.Deletions = q.Deletions
 
 	g, err := s.groups.State().Group(join.Group)

@@ -28,7 +28,6 @@ func (s *core) newGroups() *groups.Groups {
 		Registers: s.registers(),
 		Deletions: s.replica.State(),
 		Write:     s.asNode().writeAtomic,
-		End:       s.replica.ClusterEnd,
 		Barrier:   s.replica.CommitBarrier,
 		Now:       s.replica.Clock().Time,
 		Uptime: func() time.Duration {
@@ -91,6 +90,13 @@ func (s *Caller) ensureGroup(ctx context.Context, c groups.Config, start *api.Gr
 	})
 }
 
+// startOfAdded returns what finds the start of the filters that are added to a group.
+func (s *Caller) startOfAdded(ctx context.Context, start *api.GroupStart) groups.FindStart {
+	return func(added []string) (verify.Position, error) {
+		return s.delivery.FindStartOfAdded(ctx, reading{s}, added, start)
+	}
+}
+
 func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.Group, error) {
 	if err := s.checkMayChange(q.Name); err != nil {
 		return nil, err
@@ -110,7 +116,8 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 			return s.delivery.FindStart(ctx, reading{s}, g.Filters, q.Start)
 		}
 	}
-	if err := s.groups.Seek(ctx, s.writeAtomic, s.mayRead, q.Name, filters, start); err != nil {
+	err = s.groups.Seek(ctx, s.writeAtomic, s.mayRead, q.Name, filters, start, s.startOfAdded(ctx, nil))
+	if err != nil {
 		return nil, uncertain(err)
 	}
 

@@ -24,7 +24,8 @@ from ._types import Start
 class ConsumerOptions(TypedDict, total=False):
     """The keyword arguments of `Client.consumer`.
 
-    slots, key_levels, start: see `Client.create_group`.
+    slots, key_levels, start: see `Client.create_group`. Filters that the consumer adds to a group
+        also begin at `start`.
     member: a name for people. The default is host:pid.
     timeout: after how many seconds a paused member loses its slots, 1 to 600. It is also the time
         to finish a message when another member needs the slot. The default is 10.

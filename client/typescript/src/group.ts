@@ -38,7 +38,7 @@ export interface ConsumeOptions {
   slots?: number;
   /** Topics that share this many first levels have the same slot. By default, the whole name counts. */
   keyLevels?: number;
-  /** Where the group starts if it is new. The default is "first". */
+  /** Where a new group or an added filter starts. The default is "first". */
   start?: Start;
   /** Identifies the member in the console. */
   member?: string;

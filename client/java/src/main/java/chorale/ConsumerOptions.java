@@ -43,7 +43,7 @@ public final class ConsumerOptions implements Cloneable {
         return this;
     }
 
-    /** Sets where a new group begins. The default is {@link Start#first}. */
+    /** Sets where a new group or an added filter begins. The default is {@link Start#first}. */
     public ConsumerOptions start(Start start) {
         this.start = start;
         return this;
