@@ -379,8 +379,9 @@ func TestMirrorReportsInvalidCopies(t *testing.T) {
 	a.publish(client.Message{Topic: "forged", Headers: []client.Header{full, forged}})
 	a.add(strings.Repeat("x/", 31)+"x", strings.Repeat("x", 1024), "small")
 
+	b.wantError(b.copyFrom(a, mirror.Options{AllowSplit: true}), mirror.ErrInvalidCopy, "seq 2")
 	var w warnings
-	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
+	b.check(b.copyFrom(a, mirror.Options{AllowOmit: true, OnWarning: w.add}))
 	b.want("p/full p/small")
 	w.want(t, "omitted omitted omitted")
 }
@@ -393,10 +394,10 @@ func TestMirrorOfAHugeGroup(t *testing.T) {
 	a, b := newMirroredSites(t, mirror.Config{})
 	a.add("first")
 	a.publish(slices.Repeat([]client.Message{{Topic: "x"}}, 65_536)...)
-	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "seq 65537")
+	b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrTooLarge, "seq 65537")
 	b.want("first")
 	var w warnings
-	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
+	b.check(b.copyFrom(a, mirror.Options{AllowSplit: true, OnWarning: w.add}))
 	w.want(t, "split")
 	if got := len(b.read()); got != 65_537 {
 		t.Errorf("the target has %d messages", got)
@@ -413,9 +414,9 @@ func TestMirrorToATargetThatRecordsPublishers(t *testing.T) {
 	_, err := admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{RecordPublisher: admin.On})
 	b.check(err)
 	a.publish(slices.Repeat([]client.Message{{Topic: "x", Payload: make([]byte, 4000)}}, 4090)...)
-	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "one atomic batch")
+	b.wantError(b.copyFrom(a, mirror.Options{AllowOmit: true}), mirror.ErrTooLarge, "one atomic batch")
 	var w warnings
-	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
+	b.check(b.copyFrom(a, mirror.Options{AllowSplit: true, OnWarning: w.add}))
 	w.want(t, "split")
 	if got := len(b.read()); got != 4090 {
 		t.Errorf("the target has %d messages", got)

@@ -46,8 +46,11 @@ var (
 	// ErrTakenOver means that another client has published to the mirror's topic, usually a newer instance.
 	ErrTakenOver = errors.New("another instance has taken over")
 	// ErrTooLarge ends a mirror at messages that may be one atomic batch, and don't fit into one commit. A commit has at
-	// most 65,535 copies and 16 MiB, including the headers that the mirror and the target add. See Options.NeverSplit.
+	// most 65,535 copies and 16 MiB, including the headers that the mirror and the target add. See Options.AllowSplit.
 	ErrTooLarge = errors.New("too large for one commit")
+	// ErrInvalidCopy ends a mirror at a message whose copy no cluster would accept, for example because the prefix makes
+	// its name too long. See Options.AllowOmit.
+	ErrInvalidCopy = errors.New("a message can't be copied")
 )
 
 func inSource(err error) error { return fmt.Errorf("%w: %w", ErrInSource, err) }
@@ -58,8 +61,9 @@ func inTarget(err error) error { return fmt.Errorf("%w: %w", ErrInTarget, err) }
 type Options struct {
 	// UntilTip ends the mirror once it has copied all messages that the source acknowledged before Open.
 	UntilTip bool
-	// NeverSplit ends the mirror with ErrTooLarge, instead of dividing an atomic batch that doesn't fit into one commit.
-	NeverSplit bool
+	// AllowSplit divides an atomic batch that doesn't fit into one commit, instead of ending with ErrTooLarge.
+	// AllowOmit leaves out a message instead of ending with ErrInvalidCopy. OnWarning reports both.
+	AllowSplit, AllowOmit bool
 	// Compress is as for client.SubscribeOptions. It applies to the connection to the source.
 	Compress bool
 
@@ -180,7 +184,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 //   - ErrTakenOver, ErrNoCheckpoint: another instance runs, or the mirror's topic was deleted.
 //   - ErrOtherCluster, ErrOutOfRange: a cluster was replaced, or the source has lost messages that were copied.
 //   - ErrExpired: messages have expired in the source before they were copied.
-//   - ErrTooLarge: see Options.NeverSplit.
+//   - ErrTooLarge, ErrInvalidCopy: see Options.AllowSplit.
 //   - ErrDenied, ErrRefused, ErrInvalid: the mirror lacks a right, or a copy exceeds a limit of the target.
 //
 // Unless the target has failed, Run first stores the complete atomic batches before the error.

@@ -140,8 +140,10 @@ func (r *reader) add(ctx context.Context, d client.Delivery) error {
 		return nil
 	}
 
-	// No setting of the target could make such a copy valid, so stopping would block all later messages for good.
 	size, err := encodedSize(m)
+	if err != nil && !r.options.AllowOmit {
+		return fmt.Errorf("%w: seq %d: %v", ErrInvalidCopy, d.Seq, err)
+	}
 	if err != nil {
 		r.omitted.Add(1)
 		r.warn(Omitted, d.Seq, "left out the message with seq %d: %v", d.Seq, err)
@@ -179,7 +181,7 @@ func encodedSize(m client.Message) (int, error) {
 
 // splitBefore ends a full chunk, although its atomic batch may continue.
 func (r *reader) splitBefore(ctx context.Context, seq uint64) error {
-	if r.options.NeverSplit {
+	if !r.options.AllowSplit {
 		return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic batch",
 			ErrTooLarge, seq)
 	}

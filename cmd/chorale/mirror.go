@@ -40,7 +40,9 @@ restart wouldn't fix:
 
   another instance has taken over
   the checkpoint is missing, or the source was replaced or restored: see docs/how-to/mirrors.md
-  messages have expired before they were copied: run it again with --allow-gaps`
+  messages have expired before they were copied: run it again with --allow-gaps
+  a copy would be invalid, as with too long a name: leave it out with --allow-omit
+  an atomic batch is too large to be stored in one piece: divide it with --allow-split`
 
 const mirrorExample = `  chorale mirrors run mirrors/shop --source prod --target staging --until-tip
   chorale mirrors run mirrors/17 --source 127.0.0.1:7070 --target centre`
@@ -59,7 +61,6 @@ type mirrorCmd struct {
 	name        string
 	options     mirror.Options
 	allowGaps   bool
-	allowSplit  bool
 	metricsAddr string
 	json        bool
 }
@@ -76,7 +77,8 @@ func newMirrorCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&m.options.UntilTip, "until-tip", false, "exit after copying the source's existing messages")
 	f.BoolVar(&m.allowGaps, "allow-gaps", false, "warn and continue if messages expired before being copied")
-	f.BoolVar(&m.allowSplit, "allow-split", true, "copy oversized atomic batches in parts")
+	f.BoolVar(&m.options.AllowSplit, "allow-split", false, "warn and copy oversized atomic batches in parts")
+	f.BoolVar(&m.options.AllowOmit, "allow-omit", false, "warn and leave out messages whose copy would be invalid")
 	f.BoolVar(&m.options.Compress, "compress", false, "compress the messages on their way from the source")
 	f.StringVar(&m.metricsAddr, "metrics-addr", "", "serve /metrics for Prometheus at this `host:port`")
 	f.BoolVar(&m.json, "json", false, "print the progress as one JSON object per line")
@@ -91,7 +93,6 @@ func newMirrorCmd() *cobra.Command {
 
 func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 	m.name = args[0]
-	m.options.NeverSplit = !m.allowSplit
 
 	source, target, err := m.ends.dial()
 	if err != nil {
@@ -265,7 +266,9 @@ func (m *mirrorCmd) advise(err error) error {
 		return finalError{fmt.Errorf("%w\nCheck the addresses. If the source was replaced or restored, "+
 			"delete the topic %s in the target, and create the mirror again with --from", err, m.name)}
 	case is(mirror.ErrTooLarge):
-		return finalError{fmt.Errorf("%w\nTo copy them in several parts, leave out --allow-split=false", err)}
+		return finalError{fmt.Errorf("%w\nTo copy them in several parts, add --allow-split", err)}
+	case is(mirror.ErrInvalidCopy):
+		return finalError{fmt.Errorf("%w\nTo continue without this message, add --allow-omit", err)}
 	case is(mirror.ErrNoCheckpoint):
 		return finalError{fmt.Errorf("%w\nUse chorale mirrors create. If the mirror has run before, add --from, "+
 			"or it copies everything again: see docs/how-to/mirrors.md", err)}
