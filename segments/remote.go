@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"context"
 	"slices"
 
 	"chorale/segments/files"
@@ -17,6 +18,23 @@ type Cold interface {
 	Open(FileMeta, manifest.Object) (*files.File, error)
 	// Failing reports whether the store or some of its objects can't be read.
 	Failing() bool
+	// Check reads a whole object, past all caches. If it is lost or damaged, the error wraps ErrCorrupt.
+	Check(ctx context.Context, key string, f FileMeta) error
+}
+
+// VerifyObject is like Verify, for the copy of a file in the object store. The error is ErrNotHere if there is none.
+func (h *History) VerifyObject(ctx context.Context, m FileMeta) error {
+	key := func() string { return h.Manifest().Bucket.Objects[m.Hash].Key }
+	read := key()
+	if read == "" || h.o.Cold == nil {
+		return ErrNotHere
+	}
+
+	err := h.o.Cold.Check(ctx, read, m)
+	if err != nil && key() != read { // the cluster has replaced the object meanwhile, and may have deleted it
+		return ErrNotHere
+	}
+	return err
 }
 
 // IsOutage reports whether an ErrNotHere is due to a failure of the object store, not to a lost or damaged object.

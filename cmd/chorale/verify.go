@@ -26,10 +26,8 @@ With --deep, every node first reads all its files, at 64 MiB per second, and rep
 ones. Each node also checks its own files regularly (see --scrub-every in "chorale serve"). The
 newest messages, which aren't in a data file yet, are not compared.
 
-Even with --deep, the command doesn't read files that are only in the object store, and counts
-them as intact. To check those files, run "chorale backup --leave-in URL", which takes a backup
-that only refers to the files in the object store at URL. Then run "chorale backup verify", which
-reads them.`
+--deep includes the cold files, which are only in the object store. Each node downloads all of
+them, so mind the cost of that traffic. The command fails if a node can't read one.`
 
 type verifyCmd struct {
 	statusCmd
@@ -70,6 +68,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	const tries = 5
 	var nodes []nodeFiles
 	var differences []difference
+	var incomplete error
 	reporter := newWaitReporter(cmd.ErrOrStderr())
 	for try := 0; ; try++ {
 		nodes = nodes[:0]
@@ -84,6 +83,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 			}
 			if deep { // keep the error, so that a later try without --deep doesn't hide it
 				members[i].Err = nodes[i].Err
+				incomplete = cmp.Or(incomplete, nodes[i].checkColdRead())
 			}
 		}
 		if err := cmd.Context().Err(); err != nil {
@@ -91,7 +91,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 		}
 
 		differences = compareFiles(nodes)
-		damaged := slices.ContainsFunc(differences, func(d difference) bool { return d.damaged })
+		damaged := slices.ContainsFunc(differences, difference.isDamage)
 		if len(differences) == 0 || damaged || try == tries { // report damage now, before a repair hides it
 			break
 		}
@@ -102,7 +102,10 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 	if err := v.printFiles(cmd.OutOrStdout(), nodes, differences); err != nil {
 		return err
 	}
-	if n := len(differences); n > 0 {
+	if n := len(differences); slices.ContainsFunc(differences, difference.isDamage) {
+		return fmt.Errorf("%s, and a file is damaged. A node repairs it if an intact copy exists: see chorale status, "+
+			"and run chorale verify again. If the damage stays, copy the file back from a backup", cli.Plural(n, "difference"))
+	} else if n > 0 {
 		return fmt.Errorf("%s. This can be temporary, because nodes copy missing files from each other, "+
 			"and finish compactions at different times: see chorale status, "+
 			"and run chorale verify again when no node is copying", cli.Plural(n, "difference"))
@@ -115,7 +118,7 @@ func (v *verifyCmd) run(cmd *cobra.Command, _ []string) error {
 				"chorale members delete. Otherwise, leave it out of --addr: %w", cmp.Or(n.id, n.Address), n.Err)
 		}
 	}
-	return nil
+	return incomplete
 }
 
 // withUnasked appends an entry with an error for each member that couldn't be asked. This happens after a restart, when
@@ -140,6 +143,16 @@ type nodeFiles struct {
 	id          string
 	files       []*api.FileCheck
 	oldest, end uint64 // seqs
+}
+
+// checkColdRead returns an error if a deep check has passed over a cold file.
+func (n nodeFiles) checkColdRead() error {
+	i := slices.IndexFunc(n.files, func(f *api.FileCheck) bool { return f.State == api.FileCheck_COLD && !f.Verified })
+	if i < 0 {
+		return nil
+	}
+	return fmt.Errorf("the check is incomplete: node %s hasn't read the cold file %s. Run the command again. "+
+		"If that doesn't help, upgrade the node, and check its --object-store", n.id, n.files[i].Name)
 }
 
 // filesOf asks a node for its files. If deep is set, the node reads them first.
@@ -207,6 +220,8 @@ type difference struct {
 	Reason  string `json:"reason"`
 	damaged bool
 }
+
+func (d difference) isDamage() bool { return d.damaged }
 
 // compareFiles compares the nodes that answered. A node may lag behind, or delete old files earlier than the others.
 // So a node isn't expected to have files outside its own range of seqs.

@@ -52,6 +52,16 @@ func TestCompareFiles(t *testing.T) {
 	}
 }
 
+// TestUnreadColdFile: a node of an earlier version passes over its cold files in a deep check.
+func TestUnreadColdFile(t *testing.T) {
+	for _, verified := range []bool{false, true} {
+		n := nodeFiles{files: []*api.FileCheck{check("a", 1, 10), {State: api.FileCheck_COLD, Verified: verified}}}
+		if err := n.checkColdRead(); (err == nil) != verified {
+			t.Errorf("verified is %t: got %v", verified, err)
+		}
+	}
+}
+
 func TestMemberWithoutAddress(t *testing.T) {
 	members := []*api.MemberStatus{{NodeId: "a"}, {NodeId: "b", ApiAddress: "b:1"}, {NodeId: "c"}, {NodeId: "d"}}
 	got := withUnasked([]cli.NodeStatus{

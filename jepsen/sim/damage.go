@@ -120,8 +120,8 @@ func (c *cluster) markDamaged(name string) bool {
 	return !marked
 }
 
-// revealDamage makes each node that may have a damaged file read all its files, as "chorale verify --deep" does. A node
-// notices damage only when it reads the damaged part.
+// revealDamage makes each node that may have a damaged file read its local files, as "chorale verify --deep" does. A
+// node notices damage only when it reads the damaged part.
 func (c *cluster) revealDamage() {
 	for _, m := range c.machines {
 		p := m.process()
@@ -129,7 +129,7 @@ func (c *cluster) revealDamage() {
 		for more := p != nil && m.damaged.Load(); more; {
 			var page []repair.Check
 			var err error
-			if page, more, err = p.replica.Repairer().Checks(p.life, last.First, last.Hash[:], true); err != nil {
+			if page, more, err = p.replica.Repairer().Checks(p.life, last.First, last.Hash[:], repair.LocalFiles); err != nil {
 				c.found("verify", "%s can't verify its files: %v", m.name, err)
 			} else if more {
 				last = page[len(page)-1]

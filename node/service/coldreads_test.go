@@ -62,6 +62,25 @@ func withColdTopics(t *testing.T, test func(*rig, *slowStore)) {
 	})
 }
 
+// TestDeepVerifyReadsColdFiles checks that no cold file counts as intact unless its object was read.
+func TestDeepVerifyReadsColdFiles(t *testing.T) {
+	withColdTopics(t, func(r *rig, store *slowStore) {
+		for fault, want := range map[faulty.Fault]string{
+			faulty.None: "COLD true", faulty.Damaged: "BAD false", faulty.Empty: "BAD false", faulty.Unreachable: "error",
+		} {
+			store.Set(fault)
+			page, err := VerifyFiles.Do(context.Background(), r.root, &api.VerifyFilesRequest{Deep: true})
+			got := "error"
+			if err == nil {
+				got = fmt.Sprint(page.Files[0].State, page.Files[0].Verified)
+			}
+			if got != want {
+				t.Errorf("with a store that is %q: got %s and %v, want %s", fault, got, err, want)
+			}
+		}
+	})
+}
+
 // TestStoreNeverSilencesARead lets each kind of read meet a slow store, and one that hangs.
 func TestStoreNeverSilencesARead(t *testing.T) {
 	latest := &api.SubscribeRequest_FromLatest{FromLatest: true}

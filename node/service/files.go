@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/node/monitor"
 	"chorale/node/replica"
+	"chorale/node/replica/repair"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -75,7 +76,11 @@ func (s *Caller) fetchFile(_ context.Context, q *api.FetchFileRequest, send func
 }
 
 func (s *core) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
-	checks, more, err := s.replica.Repairer().Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
+	depth := repair.OnlySizes
+	if q.Deep {
+		depth = repair.AllFiles
+	}
+	checks, more, err := s.replica.Repairer().Checks(ctx, q.AfterSeq, q.AfterHash, depth)
 	if err != nil {
 		return nil, err
 	}
@@ -97,6 +102,7 @@ func (s *core) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api
 			f.Why = c.Bad.Error()
 		case c.Cold:
 			f.State = api.FileCheck_COLD
+			f.Verified = c.Verified
 		case !c.Here && c.Stored:
 			f.State = api.FileCheck_MISSING
 			f.Why = "missing; the node reads it from the object store"

@@ -439,19 +439,19 @@ func TestChecks(t *testing.T) {
 			if i > 0 {
 				seq, hash = w.files[i-1].First, w.files[i-1].Hash[:]
 			}
-			page, more, err := rp.Checks(t.Context(), seq, hash, false)
+			page, more, err := rp.Checks(t.Context(), seq, hash, OnlySizes)
 			if err != nil || more || len(page) != len(w.files)-i || page[0].FileMeta != w.files[i] || !page[0].Here {
 				t.Fatalf("after file %d: %d files, more %v, %v", i, len(page), more, err)
 			}
 		}
 		gone := segments.Hash{1}
-		if page, _, err := rp.Checks(t.Context(), w.files[2].First, gone[:], false); err != nil ||
+		if page, _, err := rp.Checks(t.Context(), w.files[2].First, gone[:], OnlySizes); err != nil ||
 			len(page) != len(w.files)-3 {
 			t.Errorf("after a file that was replaced: %d files, %v", len(page), err)
 		}
 		bad := w.files[1]
 		w.must(w.fsys.FlipBit("segments/"+bad.Name(), bad.Bytes*4))
-		page, _, err := rp.Checks(t.Context(), 0, nil, true)
+		page, _, err := rp.Checks(t.Context(), 0, nil, LocalFiles)
 		w.must(err)
 		for _, c := range page {
 			if (c.Bad != nil) != (c.FileMeta == bad) {
@@ -472,7 +472,7 @@ func TestShallowChecks(t *testing.T) {
 		bad := map[segments.FileMeta]bool{w.files[1]: true, w.files[3]: true}
 		w.must(w.fsys.Remove("segments/" + w.files[1].Name()))
 		w.must(w.fsys.Truncate("segments/"+w.files[3].Name(), w.files[3].Bytes/2))
-		page, _, err := rp.Checks(t.Context(), 0, nil, false)
+		page, _, err := rp.Checks(t.Context(), 0, nil, OnlySizes)
 		w.must(err)
 		for _, c := range page {
 			if (c.Bad != nil) != bad[c.FileMeta] {

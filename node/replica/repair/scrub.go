@@ -14,6 +14,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/wait"
+	"chorale/node/status/failure"
 	"chorale/segments"
 )
 
@@ -124,7 +125,7 @@ func (rp *Repairer) List(ctx context.Context) {
 	var last Check
 	for more := true; more && ctx.Err() == nil; {
 		var page []Check
-		if page, more, _ = rp.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
+		if page, more, _ = rp.Checks(ctx, last.First, last.Hash[:], OnlySizes); more { // the scrub reports errors
 			last = page[len(page)-1]
 		}
 	}
@@ -224,14 +225,24 @@ func (rp *Repairer) saveScrub() error {
 // Check is the result of checking this node's copy of a file in the manifest.
 type Check struct {
 	segments.FileState
-	Bad error // the damage that this check found
+	Bad      error // the damage that this check found
+	Verified bool  // the file is cold, and its object is intact
 }
 
+// Depth says which files Checks reads.
+type Depth int
+
+// Each depth includes the earlier ones.
+const (
+	OnlySizes  Depth = iota // those whose size is wrong
+	LocalFiles              // all that are on this node
+	AllFiles                // also the cold ones, from the object store
+)
+
 // Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the
-// file with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose
-// size is wrong. Damaged files are marked as missing, so Repair replaces them.
+// file with the given first seq and hash. Damaged local files are marked as missing, so Repair replaces them.
 func (rp *Repairer) Checks(
-	ctx context.Context, afterSeq uint64, afterHash []byte, deep bool,
+	ctx context.Context, afterSeq uint64, afterHash []byte, depth Depth,
 ) (page []Check, more bool, err error) {
 	entries, err := rp.o.Root.List(rp.o.Dir)
 	if err != nil {
@@ -252,7 +263,7 @@ func (rp *Repairer) Checks(
 		c := Check{FileState: f}
 		e := infos[f.Name()]
 		suspect := e == nil || (e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) // a link has its own size
-		if f.Here && (deep || suspect) {
+		if f.Here && (depth >= LocalFiles || suspect) {
 			err := rp.verify(ctx, f.FileMeta, limit)
 			if errors.Is(err, segments.ErrCorrupt) {
 				c.Bad = err
@@ -260,7 +271,26 @@ func (rp *Repairer) Checks(
 				return page, false, err
 			}
 		}
+		if f.Cold && depth == AllFiles {
+			if err := rp.checkObject(ctx, &c); err != nil {
+				return page, false, err
+			}
+		}
 		page = append(page, c)
 	}
 	return page, false, nil
+}
+
+// checkObject reads a cold file. An error means that it is unknown whether the file is intact.
+func (rp *Repairer) checkObject(ctx context.Context, c *Check) error {
+	switch err := rp.o.History.VerifyObject(ctx, c.FileMeta); {
+	case err == nil:
+		c.Verified = true
+	case errors.Is(err, segments.ErrCorrupt):
+		c.Bad = err
+	case !errors.Is(err, segments.ErrNotHere):
+		return fmt.Errorf("%w: the cold file %s can't be read from the object store: %v",
+			failure.ErrUnavailable, c.Name(), err)
+	}
+	return nil
 }

@@ -39,6 +39,15 @@ func (c *Client) Verify(ctx context.Context, key string, f manifest.FileMeta) er
 	return c.Copy(ctx, key, f, io.Discard)
 }
 
+// Check implements segments.Cold. Unlike Verify, it gives up in an outage, and marks an object that is bad.
+func (c *Client) Check(ctx context.Context, key string, f manifest.FileMeta) error {
+	err := c.noteRead(key, 0, f.Bytes, c.download(ctx, request{caller: command}, key, f, io.Discard))
+	if IsBad(err) {
+		return fmt.Errorf("%w: %w", format.ErrCorrupt, err)
+	}
+	return err
+}
+
 // Copy is like Verify, but also writes the bytes to w before they are verified. w may fail only if ctx has ended.
 func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io.Writer) error {
 	return c.copy(ctx, request{caller: job}, key, f, w)
