@@ -64,10 +64,11 @@ type BackwardOptions struct {
 	// AllowStale lets a node that can't reach the leader deliver what it has. OnStale, if set, is called when one does.
 	AllowStale bool
 	OnStale    func()
-	// Where, OnWarning and Compress are as in SubscribeOptions.
-	Where     string
-	OnWarning func(text string)
-	Compress  bool
+	// Where, WhereErrors, OnWarning and Compress are as in SubscribeOptions.
+	Where       string
+	WhereErrors WhereErrors
+	OnWarning   func(text string)
+	Compress    bool
 }
 
 // Backward ranges over the matching messages, newest first. If a node fails, it continues on another one. The node
@@ -80,7 +81,8 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 	return func(yield func(Delivery, error) bool) {
 		q := &api.SubscribeRequest{
 			Filters: o.Filters, Until: o.Until.at, Backward: true, AllowGaps: o.OnExpired != nil,
-			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
+			AllowStale: o.AllowStale, Compress: o.Compress, StopAtDeleted: o.StopAtDeleted,
+			Where: o.Where, WhereErrors: string(o.WhereErrors),
 		}
 		if err := topic.CheckSubscriptionSize(o.Filters); err != nil {
 			yield(Delivery{}, invalid{err})
@@ -117,8 +119,9 @@ type DiffOptions struct {
 	Since, Until Moment
 	// Where selects the topics whose last message as of Until meets this condition; see SubscribeOptions.Where.
 	Where string
-	// OnWarning is as in SubscribeOptions.
-	OnWarning func(text string)
+	// WhereErrors and OnWarning are as in SubscribeOptions.
+	WhereErrors WhereErrors
+	OnWarning   func(text string)
 	// OnExpired is called for each topic that may have changed, but whose last message as of Until has expired. Without
 	// it, the read ends there with a *GapError. A gap may be repeated after a failover.
 	OnExpired func(Gap)
@@ -149,7 +152,8 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 
 		q := &api.SubscribeRequest{
 			Filters: o.Filters, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
-			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
+			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, StopAtDeleted: o.StopAtDeleted,
+			Where: o.Where, WhereErrors: string(o.WhereErrors),
 		}
 		r := pastRead{
 			client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted,

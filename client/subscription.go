@@ -78,6 +78,17 @@ func FromTime(t time.Time) Start {
 // list the same filters. To subscribe to more, set SubscribeOptions.AddFilters.
 func Resume(p Position) Start { return Start{resumes: true, position: p} }
 
+// WhereErrors says what a search does with a message that its condition can't judge, because a value has the wrong type
+// or the payload isn't JSON. A missing field is no such error. The zero value means FailOnError. Experimental.
+type WhereErrors string
+
+// These are all values.
+const (
+	FailOnError  WhereErrors = api.WhereErrorsFail  // end before the message
+	SkipOnError  WhereErrors = api.WhereErrorsSkip  // leave it out
+	MatchOnError WhereErrors = api.WhereErrorsMatch // deliver it
+)
+
 // SubscribeOptions say what a subscription delivers.
 type SubscribeOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **. There can be 10,000, with 1 MiB in total.
@@ -95,6 +106,9 @@ type SubscribeOptions struct {
 	// An invalid condition gives ErrWhere, and so does a start with Last. If the condition takes too much work for a
 	// message, the subscription ends before that message with ErrInvalid. Experimental.
 	Where string
+	// WhereErrors says what to do with a message that Where can't judge. By default, the subscription ends before that
+	// message with ErrInvalid. Resume can use another value. Experimental.
+	WhereErrors WhereErrors
 	// OnWarning is called if Where has failed for every message, as it does with a misspelled field. The call comes from
 	// the goroutine that reads, once the subscription has caught up. By default, package slog warns. There is no warning
 	// after Resume, a failover or a move to another node. Experimental.
@@ -324,6 +338,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		Name:          o.Name,
 		ReportHandled: true,
 		Where:         o.Where,
+		WhereErrors:   string(o.WhereErrors),
 		Until:         o.Until.at,
 		StopAtDeleted: o.StopAtDeleted,
 	}

@@ -17,7 +17,8 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 	errs := cmd.ErrOrStderr()
 	options := client.BackwardOptions{
 		Filters: filters, From: s.from.Start, Until: s.until.Moment, AllowStale: s.Stale, Compress: s.compress,
-		Where: s.where, OnReplaced: printExpired(errs), OnStale: func() { printStale(errs, false, true) },
+		Where: s.where.condition, WhereErrors: s.where.onError(),
+		OnReplaced: printExpired(errs), OnStale: func() { printStale(errs, false, true) },
 		OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
 		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}

@@ -38,7 +38,7 @@ const diffExample = `  chorale diff 'app/config/**' 1h
 type diffCmd struct {
 	adminCmd
 	since, until  cli.Moment
-	where         string
+	where         whereFlags
 	allowGaps     bool
 	stopAtDeleted bool
 }
@@ -56,7 +56,7 @@ func newDiffCmd() *cobra.Command {
 	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
 	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "exit with 0 even if retention has deleted a needed message")
 	addStopFlag(cmd, &d.stopAtDeleted)
-	cmd.Flags().StringVar(&d.where, "where", "", "list only the topics whose message at B meets this `condition`")
+	d.where.add(cmd, "list only the topics whose message at B meets this `condition`")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&d.Connection)
 	return cmd
 }
@@ -81,7 +81,8 @@ func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error
 	// lost names the topics whose value has expired or was replaced. Its check fails only for expired ones.
 	lost := lostValues{w: cmd.ErrOrStderr()}
 	options := client.DiffOptions{
-		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,
+		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, OnExpired: lost.report,
+		Where: d.where.condition, WhereErrors: d.where.onError(),
 		OnDeleted: printDeleted(cmd.ErrOrStderr()), StopAtDeleted: d.stopAtDeleted,
 		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}

@@ -54,7 +54,7 @@ type exportCmd struct {
 	format        cli.Choice
 	from          cli.From
 	until         cli.Moment
-	where         string
+	where         whereFlags
 	allowGaps     bool
 	stopAtDeleted bool
 	compress      bool
@@ -78,7 +78,7 @@ func newExportCmd() *cobra.Command {
 	f.Var(&e.format, "format", "format of the output")
 	f.Var(&e.from, "from", "start at first, latest, SEQ, TIME or -AGE")
 	f.Var(&e.until, "until", "stop at SEQ, TIME or -AGE")
-	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
+	e.where.add(cmd, "export only the messages for which this `condition` is true")
 	f.BoolVar(&e.allowGaps, "allow-gaps", false, "warn and continue if retention has deleted unread messages")
 	addStopFlag(cmd, &e.stopAtDeleted)
 	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")
@@ -143,7 +143,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 
 	options := client.SubscribeOptions{
 		Filters: filters, From: e.from.Start, Until: cmp.Or(e.until.Moment, client.AtTip()),
-		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: printExpired(errs),
+		Where: e.where.condition, WhereErrors: e.where.onError(),
+		AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: printExpired(errs),
 		OnDeleted: printDeleted(errs), StopAtDeleted: e.stopAtDeleted,
 		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
 		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },

@@ -40,7 +40,7 @@ type getCmd struct {
 	adminCmd
 	output        cli.Choice
 	at            cli.Moment
-	where         string
+	where         whereFlags
 	allowGaps     bool
 	stopAtDeleted bool
 }
@@ -59,8 +59,8 @@ func newGetCmd() *cobra.Command {
 	cmd.Flags().Var(&g.at, "at", "print the last messages as of SEQ, TIME or -AGE")
 	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, exit with 0 even if a needed message has expired")
 	addStopFlag(cmd, &g.stopAtDeleted)
-	cmd.Flags().StringVar(&g.where, "where", "", "print only the last messages for which this `condition` is true")
-	cli.ExperimentalFlags(cmd, "where")
+	g.where.add(cmd, "print only the last messages for which this `condition` is true")
+	cli.ExperimentalFlags(cmd, "where", "where-errors")
 	g.AddStaleFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&g.Connection)
@@ -80,7 +80,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	// A valid topic name has no wildcards. Its current value needs only one call; all else needs a subscription.
-	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
+	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where.condition == ""
 	write := messagePrinter(g.output.Value)
 	if oneTopic && g.output.Value == formatRaw && !cli.IsTerminal(cmd.OutOrStdout()) {
 		write = printPayload
@@ -108,7 +108,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 			"because retention (--keep-last) has removed the message of that moment", filters[0])
 	case printed == 0 && lost.none() && oneTopic:
 		return fmt.Errorf("topic %q had no message at %s, or was deleted", filters[0], &g.at)
-	case printed == 0 && lost.none() && !g.at.IsZero() && g.where == "":
+	case printed == 0 && lost.none() && !g.at.IsZero() && g.where.condition == "":
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: no matching topic had a message at %s\n", &g.at)
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	case printed == 0 && lost.none():
@@ -125,7 +125,8 @@ func (g *getCmd) printState(
 	s := subscribeCmd{timeout: subscribeTimeout}
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
 		Filters: filters, From: client.Latest(), Until: cmp.Or(g.at.Moment, client.AtTip()), AllowStale: g.Stale,
-		Where: g.where, OnWait: cli.Waiting(cmd.ErrOrStderr()), StopAtDeleted: g.stopAtDeleted,
+		Where: g.where.condition, WhereErrors: g.where.onError(),
+		OnWait: cli.Waiting(cmd.ErrOrStderr()), StopAtDeleted: g.stopAtDeleted,
 		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 		OnExpired: func(e client.Gap) {
 			if !g.at.IsZero() { // the current state doesn't include what has expired

@@ -48,6 +48,7 @@ class DiffOptions(TypedDict, total=False):
     """Experimental. The keyword arguments of `Client.diff`. See `SubscribeOptions`."""
 
     where: str
+    where_errors: str
     on_warning: Callable[[str], object] | None
     until: Moment | None
     on_expired: OnExpired | None
@@ -69,6 +70,10 @@ class SubscribeOptions(BackwardOptions, total=False):
     `where` selects the messages for which a condition in CEL is true, such as
     `json.total > 100`. The node evaluates it. `resume` needs the same text.
     `where` is experimental.
+
+    `where_errors` says what to do with a message that `where` can't judge, because a value has
+    the wrong type or the payload isn't JSON: "skip" leaves it out, and "match" delivers it. By
+    default, the iteration raises InvalidError before it. `where_errors` is experimental.
 
     `on_warning` is a plain function. It gets the node's warning if `where` has failed for every
     message, as it does with a misspelled field. Without it, the logger `chorale` warns.
@@ -470,10 +475,10 @@ def _seqs(e: dict[str, Any], start_field: str) -> tuple[int, int]:
 
 
 def _error(event: dict[str, Any]) -> Exception:
-    if event["code"] == "TOO_COSTLY":  # every node would fail at the same message
-        costly = errors.InvalidError(event["message"])
-        costly.code = "TOO_COSTLY"
-        return costly
+    if event["code"] in ("TOO_COSTLY", "WHERE_FAILED"):  # every node would fail at the same message
+        invalid = errors.InvalidError(event["message"])
+        invalid.code = event["code"]
+        return invalid
     if event["code"] != "EXPIRED":
         return Broken(event["message"])  # fail over; a final error recurs on the next node
     gap = decode_gap(event)

@@ -19,6 +19,11 @@ export interface SubscribeOptions extends Abortable {
   until?: "tip" | bigint | Date;
   /** Experimental. Selects the messages for which a condition in CEL is true, such as `json.total > 100`. */
   where?: string;
+  /**
+   * Experimental. What to do with a message that `where` can't judge, because a value has the wrong type or the payload
+   * isn't JSON: leave it out ("skip"), or deliver it ("match"). By default, the loop throws InvalidError before it.
+   */
+  whereErrors?: "fail" | "skip" | "match";
   /** Is called if `where` has failed for every message, as with a misspelled field. The default calls console.warn. */
   onWarning?: (text: string) => unknown;
   /** Identifies the subscription in the console. Its lag counts a message as handled once you ask for the next one. */
@@ -38,7 +43,7 @@ export interface SubscribeOptions extends Abortable {
 type Place = Pick<Step, "seq" | "position">;
 
 const optionNames: (keyof SubscribeOptions)[] = [
-  "start", "until", "where", "name", "stopAtDeleted", "signal",
+  "start", "until", "where", "whereErrors", "name", "stopAtDeleted", "signal",
   "onWarning", "onLive", "onExpired", "onReplaced", "onDeleted",
 ];
 
@@ -69,6 +74,7 @@ export class Subscription implements AsyncIterable<Delivery> {
       filter: filters,
       until: options.until,
       where: options.where || undefined,
+      where_errors: options.whereErrors,
       name: options.name,
       report_live: options.onLive && true,
       report_handled: true,

@@ -168,6 +168,7 @@ const errorClasses: Record<string | number, typeof errors.ChoraleError | undefin
   QUOTA_EXCEEDED: errors.QuotaError,
   TOO_COSTLY: errors.InvalidError,
   TOO_OLD: errors.TooOldError,
+  WHERE_FAILED: errors.InvalidError,
   400: errors.InvalidError,
   401: errors.DeniedError,
   403: errors.DeniedError,

@@ -44,7 +44,7 @@ public class ChoraleException extends RuntimeException {
             case "NO_GROUP" -> new NoGroupException(code, message);
             case "OTHER_CLUSTER" -> new OtherClusterException(code, message);
             case "BEYOND_END", "POSITION_LOST" -> new OutOfRangeException(code, message);
-            case "INVALID", "TOO_COSTLY" -> new InvalidException(code, message);
+            case "INVALID", "TOO_COSTLY", "WHERE_FAILED" -> new InvalidException(code, message);
             case "QUOTA_EXCEEDED" -> new QuotaException(code, message);
             case "DENIED", "UNAUTHENTICATED", "TOKEN_EXPIRED", "CERTIFICATE_REVOKED" ->
                 new DeniedException(code, message);

@@ -51,6 +51,15 @@ public final class SubscribeOptions {
     }
 
     /**
+     * Says what to do with a message that {@link #where} can't judge, because a value has the wrong type or the payload
+     * isn't JSON: {@code "skip"} leaves it out, and {@code "match"} delivers it. With {@code "fail"}, the default, the
+     * subscription ends before it with an {@link InvalidException}. Experimental.
+     */
+    public SubscribeOptions whereErrors(String action) {
+        return set("where_errors", action);
+    }
+
+    /**
      * Passes the node's warning to a function, if {@link #where} has failed for every message, as it does with a
      * misspelled field. The reading thread calls it. Without it, the logger {@code chorale} warns. Experimental.
      */
