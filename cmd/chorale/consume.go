@@ -28,9 +28,9 @@ If you give filters, the command creates the group if it doesn't exist. --from, 
 them. The command never changes the settings of an existing group.
 
 Delivery is at-least-once: the command writes messages first, and commits their position
-afterwards. After a crash or a broken pipe, the next member may repeat messages. A message counts
-as handled once it is written to a pipe, even if nothing reads it. So use --limit instead of "|
-head", which would lose messages.
+afterwards. After a crash or a broken pipe, the next member may repeat messages. On Linux, a message
+in a pipe counts as handled once the other program has read it, and the command fails if that
+program exits earlier. Use --limit instead of "| head", which reads more than it prints.
 
 The messages of one slot are printed in order. Messages of different slots can be interleaved in
 any order. See "chorale subscribe --help" for the output formats.
@@ -276,7 +276,7 @@ func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) e
 			return s.stopSlot(ctx, lease, sub.Position(), err)
 		}
 
-		p, full, err := s.print(reading, b)
+		p, full, err := s.print(ctx, reading, b)
 		b.Release()
 		if err == nil && p.Seq() > 0 {
 			err = commitWritten(ctx, lease, p)
@@ -314,10 +314,10 @@ func (s *consumeCmd) stopSlot(ctx context.Context, lease *client.Lease, p client
 
 // print writes a batch up to the limit, and returns the position after the last written message, or the zero value.
 // full reports that --limit is reached.
-func (s *consumeCmd) print(ctx context.Context, b *client.Batch) (p client.Position, full bool, err error) {
+func (s *consumeCmd) print(ctx, reading context.Context, b *client.Batch) (p client.Position, full bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if ctx.Err() != nil { // the slot may have moved while another one was writing
+	if reading.Err() != nil { // the slot may have moved while another one was writing
 		return p, false, nil
 	}
 
@@ -335,7 +335,7 @@ func (s *consumeCmd) print(ctx context.Context, b *client.Batch) (p client.Posit
 	}
 
 	if last.Seq > 0 {
-		p, err = last.Position(), cmp.Or(s.out.Flush(), syncFile(s.stdout))
+		p, err = last.Position(), cmp.Or(s.out.Flush(), settle(ctx, s.stdout))
 	}
 	return p, s.limit > 0 && s.printed == s.limit, err
 }

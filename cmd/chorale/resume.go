@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -94,29 +95,19 @@ func (r *resumeFile) advise(err error) error {
 	return err
 }
 
-// save replaces the file atomically. All messages up to p must have been written to out. If out is a file, save syncs
-// it first, so that the position isn't ahead of the output after a power failure.
-func (r *resumeFile) save(p client.Position, out io.Writer) (err error) {
+// save replaces the file atomically, once the output is settled. All messages up to p must have been written to out.
+func (r *resumeFile) save(ctx context.Context, p client.Position, out io.Writer) error {
 	if r.path == "" || p.String() == r.saved {
 		return nil
 	}
 
-	if err = syncFile(out); err == nil {
-		err = disk.WriteBytes(disk.OS(filepath.Dir(r.path)), ".", filepath.Base(r.path), []byte(p.String()+"\n"))
+	if err := settle(ctx, out); err != nil {
+		return err
 	}
+	err := disk.WriteBytes(disk.OS(filepath.Dir(r.path)), ".", filepath.Base(r.path), []byte(p.String()+"\n"))
 	if err != nil {
 		return fmt.Errorf("can't save the position in %s: %w. The next run may repeat messages", r.path, err)
 	}
 	r.saved = p.String()
-	return nil
-}
-
-// syncFile syncs an output if it is a regular file.
-func syncFile(out io.Writer) error {
-	if f, ok := cli.File(out); ok {
-		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
-			return f.Sync()
-		}
-	}
 	return nil
 }

@@ -20,20 +20,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const whereHelp = `--where selects messages with a condition in CEL (Common Expression Language). The node evaluates
-the condition, and sends only the matching messages:
-
-  json.total > 100 && headers.type == "paid"    fields of a JSON payload, and headers
-  json.items.exists(i, i.sku == "A7")           any element of a list
-  payload.matches("(?i)timeout")                a regular expression; or contains, startsWith
-  levels[1] == "42" || topic.endsWith("/paid")  the topic
-  publisher == "token:7:shop"                   the caller, if the cluster records it
-
-A message doesn't match if it lacks a field that the condition needs. If all messages lack that
-field, you get a warning, because its name may be misspelled. There is no index for conditions:
-the node reads every message of the filters to test it. So narrow the filters and the time range
-first.`
-
 const subscribeLong = `Print the messages that match the filters, in order, and then wait for new ones. Use --until-tip
 to stop at the tip, which is the current end of the stream.
 
@@ -68,9 +54,9 @@ after the end, and the same date at both ends.
 exit. Only one process can use FILE at a time: the command locks FILE.lock.
 
 Delivery with --resume is at-least-once: the command writes messages first, and saves the
-position afterwards. After a crash or a broken pipe, the next run may repeat messages. A message
-counts as delivered once it is written to a pipe, even if nothing reads it. So use --limit
-instead of "| head", which would lose messages.
+position afterwards. After a crash or a broken pipe, the next run may repeat messages. On Linux, a
+message in a pipe counts as delivered once the other program has read it, and the command fails
+if that program exits earlier. Use --limit instead of "| head", which reads more than it prints.
 
 A saved position is valid only with the same filters. To add a filter, repeat the old ones, and
 give the new one with --add-filter. The command doesn't print messages of the new filter from
@@ -115,7 +101,7 @@ type subscribeCmd struct {
 	last     uint64
 	resume   resumeFile
 	added    []string // --add-filter
-	where    string
+	where    whereFlags
 	backward bool
 
 	// When to stop.
@@ -159,12 +145,12 @@ func newSubscribeCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
 	f.Uint64Var(&s.last, "last", 0, "start with the newest `N` matching messages")
-	f.StringVar(&s.where, "where", "", "print only the messages for which this `condition` is true")
+	s.where.add(cmd, "print only the messages for which this `condition` is true")
 	s.AddStaleFlag(cmd)
 	f.BoolVar(&s.untilTip, "until-tip", false, "exit after printing the messages that exist now")
 	f.Var(&s.until, "until", "stop at SEQ, TIME or -AGE")
 	f.BoolVar(&s.backward, "backward", false, "print the newest message first")
-	cli.ExperimentalFlags(cmd, "where", "backward")
+	cli.ExperimentalFlags(cmd, "where", "where-errors", "backward")
 	f.BoolVar(&s.allowGaps, "allow-gaps", false, "warn and continue if retention has deleted unread messages")
 	addStopFlag(cmd, &s.stopAtDeleted)
 	f.BoolVar(&s.reportLive, "report-live", false, "say when the subscription has caught up")
@@ -234,7 +220,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 
 	options := client.SubscribeOptions{
 		Filters: filters, From: s.from.Start, AllowStale: s.Stale, Compress: s.compress,
-		AddFilters: s.added, Name: s.name, Where: s.where, Until: s.until.Moment,
+		AddFilters: s.added, Name: s.name, Until: s.until.Moment, Where: s.where.condition, WhereErrors: s.where.onError(),
 		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 		OnReplaced: printExpired(errs), OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
 		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
@@ -311,14 +297,6 @@ func (s *subscribeCmd) open(
 	return sub, blameWhere(err)
 }
 
-// blameWhere turns the refusal of a condition into a usage error.
-func blameWhere(err error) error {
-	if errors.Is(err, client.ErrWhere) {
-		return cli.Usagef("--where: %w", err)
-	}
-	return err
-}
-
 // printLive says that the subscription has caught up. Earlier messages are written, as print flushes each batch.
 func (s *subscribeCmd) printLive(cmd *cobra.Command, seq uint64) {
 	if s.output.Value == formatJSON {
@@ -377,7 +355,7 @@ func (s *subscribeCmd) print(
 		if err := out.Flush(); err != nil {
 			return n, err
 		}
-		if bad := s.resume.save(s.position, cmd.OutOrStdout()); bad != nil || err == io.EOF {
+		if bad := s.resume.save(cmd.Context(), s.position, cmd.OutOrStdout()); bad != nil || err == io.EOF {
 			return n, bad
 		}
 		if err = cmp.Or(err, cmd.Context().Err()); err != nil {

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"chorale/internal/must"
+	"chorale/node/choraletest"
+)
+
+// TestFailingReaderLosesNothing closes a pipe after reading only a part of what the command has written to it.
+func TestFailingReaderLosesNothing(t *testing.T) {
+	c := choraletest.Start(t)
+	const lines = "one\ntwo\nthree\n"
+	runAt(t, c, strings.NewReader(lines), "publish", "logs/web")
+
+	for _, args := range [][]string{
+		{"groups", "consume", "ship", "logs/**", "--until-tip"},
+		{"groups", "consume", "limited", "logs/**", "--limit", "3"},
+		{"subscribe", "logs/**", "--resume", filepath.Join(t.TempDir(), "position"), "--until-tip"},
+		{"subscribe", "logs/**", "--resume", filepath.Join(t.TempDir(), "position"), "--limit", "3"},
+	} {
+		pipe := func(readBytes int) (got string, code int, errs string) {
+			r, w, err := os.Pipe()
+			must.OK(t, err)
+			var stderr bytes.Buffer
+			exited := make(chan int)
+			go func() {
+				code := run(append(args, "-o", "raw", "--addr", c.Addresses()[0]), nil, w, &stderr)
+				w.Close()
+				exited <- code
+			}()
+
+			text := must.Get(io.ReadAll(io.LimitReader(r, int64(readBytes))))
+			r.Close()
+			code = <-exited
+			return string(text), code, stderr.String()
+		}
+
+		if _, code, errs := pipe(1); code == exitOK {
+			t.Errorf("%s has succeeded without a reader: %s", args, errs)
+		}
+		if got, code, errs := pipe(len(lines)); got != lines || code != exitOK {
+			t.Errorf("%s again: got %q and exit code %d: %s", args, got, code, errs)
+		}
+		if args[len(args)-1] == "--until-tip" {
+			if got, code, errs := pipe(1); got != "" || code != exitOK {
+				t.Errorf("%s at the end: got %q and exit code %d: %s", args, got, code, errs)
+			}
+		}
+	}
+}
