@@ -84,9 +84,9 @@ type WhereErrors string
 
 // These are all values.
 const (
-	FailOnError  WhereErrors = api.WhereErrorsFail  // end before the message
-	SkipOnError  WhereErrors = api.WhereErrorsSkip  // leave it out
-	MatchOnError WhereErrors = api.WhereErrorsMatch // deliver it
+	FailOnError  WhereErrors = "fail"  // end before the message
+	SkipOnError  WhereErrors = "skip"  // leave it out
+	MatchOnError WhereErrors = "match" // deliver it
 )
 
 // SubscribeOptions say what a subscription delivers.
