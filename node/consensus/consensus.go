@@ -116,6 +116,7 @@ func New(o Options) *Node {
 	}
 	n.transport.signAs(o.ID, o.StartID)
 	n.transport.replicates = n.replicates
+	n.transport.logs = o.Logs
 
 	n.committer = newCommitter(o.Now, o.Fail, n.transport.commit)
 	n.committer.writeTime = &n.transport.writeTime
@@ -170,7 +171,7 @@ func (n *Node) Start() error {
 		defer close(returned)
 		config := n.raftConfig()
 		n.transport.maxEntries = config.MaxAppendEntries
-		raftNode, err = raft.NewRaft(config, n.fsm, logs, in.terms, snapshots, in)
+		raftNode, err = raft.NewRaft(config, loadingFSM{n.fsm, n}, logs, in.terms, snapshots, in)
 	}()
 	<-returned
 	if cause := snapshots.unopened.Load(); err != nil && cause != nil {

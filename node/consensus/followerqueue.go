@@ -102,7 +102,7 @@ func (p *pipeline) hold(q *raft.AppendEntriesRequest) error {
 
 // sendHeld sends p.held. After an error, the entries stay there. The caller holds p.sending.
 func (p *pipeline) sendHeld() error {
-	if err := p.send(p.withNewestCommit(*p.held)); err != nil {
+	if err := p.send(p.transport.withNewestCommit(*p.held)); err != nil {
 		return err
 	}
 	p.held = nil

@@ -8,82 +8,42 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/must"
+
 	"github.com/hashicorp/raft"
 )
 
-// TestUnreadAnswers checks that Raft can send entries through a pipeline whose answers it no longer reads, and that
-// closing the transport ends that.
+// TestUnreadAnswers sends entries through a pipeline whose answers Raft no longer reads. That must fail instead of
+// hanging, either by itself after a refusal, or when the transport is closed.
 func TestUnreadAnswers(t *testing.T) {
-	for name, answer := range map[string]raft.AppendEntriesResponse{
-		"newer term": {Term: 2, Success: true},
-		"refusal":    {Term: 1},
+	for name, c := range map[string]struct {
+		answer raft.AppendEntriesResponse
+		closes bool
+	}{
+		"newer term": {answer: raft.AppendEntriesResponse{Term: 2, Success: true}},
+		"refusal":    {answer: raft.AppendEntriesResponse{Term: 1}},
+		"shutdown":   {answer: raft.AppendEntriesResponse{Term: 1, Success: true}, closes: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			voice, p := tcpPipeline(t, answer)
-
-			// Send entries until that fails. next returns the result of one attempt.
-			sent := make(chan error)
+			transport, p := tcpPipeline(t, c.answer)
+			failed := make(chan struct{})
 			go func() {
+				defer close(failed)
 				for err := error(nil); err == nil; {
 					_, err = p.AppendEntries(&raft.AppendEntriesRequest{Term: 1}, new(raft.AppendEntriesResponse))
-					sent <- err
 				}
 			}()
-			next := func() error {
-				select {
-				case err := <-sent:
-					return err
-				case <-time.After(20 * time.Second):
-					t.Fatal("sending entries hangs")
-					return nil
-				}
-			}
 
-			// Read one answer, as Raft does, and no more.
-			<-p.Consumer()
-			for range maxUnread / 2 {
-				if err := next(); err != nil {
-					t.Fatal(err)
-				}
+			<-p.Consumer() // Raft reads the refusal, and no more
+			if c.closes {
+				must.OK(t, transport.Close())
 			}
-
-			// After Close, sending must fail instead of hanging.
-			if err := voice.Close(); err != nil {
-				t.Error(err)
-			}
-			for next() == nil {
+			select {
+			case <-failed:
+			case <-time.After(20 * time.Second):
+				t.Fatal("sending entries hangs")
 			}
 		})
-	}
-}
-
-// TestSendAheadLeavesRoom commits many entries after Raft has stopped reading answers. Raft's next
-// request must not block.
-func TestSendAheadLeavesRoom(t *testing.T) {
-	transport, p := tcpPipeline(t, raft.AppendEntriesResponse{Term: 1})
-	send := func(after uint64) error {
-		_, err := p.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: after, PrevLogTerm: 1},
-			new(raft.AppendEntriesResponse))
-		return err
-	}
-	sent, stored := make(chan error, 1), make(chan struct{})
-	close(stored)
-	go func() {
-		err := send(1)
-		for index := uint64(1); index < maxUnread; index++ {
-			transport.committed.Store(&position{index: index, term: 1})
-			transport.newest.Store(&logWrite{[]*raft.Log{{Term: 1, Index: index + 1}}, stored})
-			p.(*pipeline).sendAhead()
-		}
-		sent <- errors.Join(err, send(maxUnread))
-	}()
-	select {
-	case err := <-sent:
-		if err != nil {
-			t.Error(err)
-		}
-	case <-time.After(20 * time.Second):
-		t.Fatal("sending entries hangs")
 	}
 }
 

@@ -19,11 +19,15 @@ type pacedLog struct {
 	node *Node
 }
 
-// GetLog implements raft.LogStore.
+// GetLog implements raft.LogStore. It returns a stub for a large entry; see largeentries.go.
 func (l pacedLog) GetLog(index uint64, entry *raft.Log) error {
 	err := l.announcingLog.GetLog(index, entry)
 	for err == nil && l.node.tooFarAhead(entry) {
 		time.Sleep(applyCheck)
+	}
+
+	if err == nil && l.node.needsStub(entry) {
+		*entry = stubOf(entry)
 	}
 	return err
 }
