@@ -92,6 +92,8 @@ type cluster struct {
 	damaged    sync.Map     // names of the data files that were damaged on one machine
 	boots      atomic.Int64 // counts the starts of processes
 
+	transferDrill atomic.Pointer[transferDrill] // nil unless one waits for its step
+
 	// mu guards these.
 	reached uint64            // the highest seq that any node has ever reached
 	known   map[string]uint64 // by topic: the newest seq that was reported to a publisher

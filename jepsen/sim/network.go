@@ -77,7 +77,8 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return handshake.Address(id, d.find(id)+raftPort), nil
 }
 
-// transport wraps Raft's transport to record an event when a snapshot was installed.
+// transport wraps Raft's transport to record an event when a snapshot was installed, and for a
+// transferDrill.
 type transport struct {
 	*raft.NetworkTransport
 	c *cluster
@@ -88,12 +89,13 @@ func (t transport) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, a *raft.InstallSnapshotResponse,
 	data io.Reader,
 ) error {
-	err := t.NetworkTransport.InstallSnapshot(id, to, q, a, data)
+	step := func() { t.c.transferStep(snapshotTransfer, string(q.ID)) }
+	err := t.NetworkTransport.InstallSnapshot(id, to, q, a, stepReader{data, step})
 	t.c.sawIf(err == nil && a.Success, "a snapshot was sent")
 	return err
 }
 
-// fetcher wraps peers.Peers to record an event when a data file was fetched.
+// fetcher wraps peers.Peers to record an event when a data file was fetched, and for a transferDrill.
 type fetcher struct {
 	*peers.Peers
 	c *cluster
@@ -106,8 +108,13 @@ func (f fetcher) Fetch(
 	if delay := time.Duration(f.c.fetchDelay.Load()); delay > 0 && !wait.Sleep(ctx, delay) {
 		return ctx.Err()
 	}
+	if f.c.withholdsFiles(string(from)) {
+		return segments.ErrNotHere
+	}
 
-	err := f.Peers.Fetch(ctx, from, h, offset, length, w)
+	step := func() { f.c.transferStep(fileTransfer, string(from)) }
+	step()
+	err := f.Peers.Fetch(ctx, from, h, offset, length, stepWriter{w, step})
 	f.c.sawIf(err == nil, "a data file was fetched")
 	return err
 }

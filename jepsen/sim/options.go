@@ -63,7 +63,8 @@ type plan struct {
 	loadDrill        bool // at the end, another cluster runs a loadDrill
 	silenceDrill     bool // likewise for a silenceDrill
 	replacementDrill bool // likewise for a replacementDrill
-	diskDrill        bool // and for a diskDrill
+	diskDrill        bool // likewise for a diskDrill
+	transferDrill    bool // and for a transferDrill
 
 	diskReserve int64 // if not 0, the disks are finite, and the nodes watch their free space
 
@@ -168,6 +169,7 @@ func newPlan(rng *rand.Rand) plan {
 	p.fetchDelay = pick(rng, 0, 0, 0, 0, 500*time.Millisecond, 3*time.Second)
 	p.steadyRetention = rng.IntN(4) == 0
 	p.diskDrill = rng.IntN(3) == 0
+	p.transferDrill = rng.IntN(4) == 0
 	return p
 }
 

@@ -61,6 +61,7 @@ var events = []string{
 	"a fault hit while a voter was copying", "a second disk was lost during a copy",
 	"a disk filled up", "a subtree was trimmed by bytes inside a run",
 	"unequal disks filled up while a follower lagged",
+	"a leader failed while it sent a snapshot", "a leader failed while it sent a data file",
 }
 
 // saw records an event.

@@ -122,6 +122,9 @@ func Run(o Options) Report {
 	if c.plan.diskDrill {
 		c.drillDisks()
 	}
+	if c.plan.transferDrill {
+		c.drillTransfers()
+	}
 
 	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
 	// Wait for the disk calls that still hang. After that, synctest reports any remaining goroutine as a leak.
