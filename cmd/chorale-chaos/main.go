@@ -110,6 +110,8 @@ publish and subscribe while the tool kills nodes, cuts the network, simulates po
 files. Afterwards it compares what the clients saw with what each node has, gives a verdict for
 each invariant, and writes a report as one HTML page. Your own application can take part, too.
 
+The nodes that it starts require TLS, and its clients have a token, except in runs with --exec.
+
 Network faults stay inside private network namespaces. On your own cluster, the tool injects them
 only through hooks, which are shell commands that you provide.
 
@@ -226,7 +228,8 @@ The commands start in the current directory. Use single quotes, so that they see
   CHAOS_APP1, ...         the IP address of each process
   PATH, PYTHONPATH        they include chorale and the Python client
 
-Take the addresses of the nodes from these variables: localhost doesn't reach them.
+Take the addresses of the nodes from these variables: localhost doesn't reach them. The nodes of
+such a run need neither TLS nor a token. To test your application with both, use --attach.
 
 Each command has a host of its own in the private network. So it reaches the services of your
 machine only through files and Unix sockets. Don't set a retention policy for **, and stay out of

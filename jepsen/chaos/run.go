@@ -80,7 +80,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if o.Shared() {
 		root = "chaos-" + strings.ToLower(rand.Text()[:8])
 	}
-	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, o.Dialer()), crashes: map[string]int{}}
+	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, traffic.Dialer{}), crashes: map[string]int{}}
 	r.out = &report.Run{
 		Scenario: s.String(), Seed: s.Seed, Started: time.Now().UTC(), Topics: root + "/**", Planned: len(s.Events),
 	}
@@ -107,6 +107,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		}
 		return nil, fmt.Errorf("start the cluster: %w", err)
 	}
+	r.rec.SetDialer(r.cluster.Dialer)
 	r.describe(starting)
 
 	python, err := r.installPython(dir)
@@ -176,6 +177,9 @@ func (r *run) describe(ctx context.Context) {
 		where = append(where, "Linux "+strings.TrimSpace(string(kernel)), "data in memory, through FUSE")
 	default:
 		where = append(where, "Linux "+strings.TrimSpace(string(kernel)), "data on the machine's file system")
+	}
+	if r.cluster.Dialer.TLS != nil {
+		where = append(where, "TLS")
 	}
 	r.out.Environment = where
 }
@@ -298,7 +302,7 @@ func (r *run) soak(ctx context.Context, dir string) {
 
 	o := soak.Options{Duration: r.scenario.Soak, Rules: r.Alerts, Dir: dir, Now: r.rec.Now, Logf: r.progress}
 	for _, n := range r.cluster.Nodes {
-		o.Nodes = append(o.Nodes, soak.Node{Name: n.Name, HTTP: n.HTTP(), Dir: n.Dir(), PID: n.PID})
+		o.Nodes = append(o.Nodes, soak.Node{Name: n.Name, HTTP: n.HTTP(), Dir: n.Dir(), PID: n.PID, Dialer: r.cluster.Dialer})
 	}
 
 	// If the run has ended early, this returns an empty soak at once, whose invariants are unknown.

@@ -76,7 +76,7 @@ func TestApplicationInput(t *testing.T) {
 		defer cancel()
 		c.must(other.Traffic.Stop(ctx))
 	})
-	attachment := &testbed.Attachment{}
+	attachment := &testbed.Attachment{Dialer: c.dialer}
 	for _, n := range c.Nodes {
 		attachment.Addresses = append(attachment.Addresses, n.API)
 	}
@@ -86,7 +86,8 @@ func TestApplicationInput(t *testing.T) {
 		return fmt.Sprintf("%s publish %s x --count %d --interval 50ms", chorale, topic, count)
 	}
 	config := func(load string, exec ...string) testbed.Config {
-		return testbed.Config{Attach: attachment, Application: &testbed.Application{Exec: exec, Load: load, Check: "true"}}
+		application := &testbed.Application{Exec: exec, Load: load, Check: "true", Env: c.dialer.Env()}
+		return testbed.Config{Attach: attachment, Application: application}
 	}
 	const faults, endless = "rate 20\nat 2s consumer-pause consumer=app1 for=200ms\nduration 4s", 1 << 20
 

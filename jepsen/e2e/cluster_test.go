@@ -26,26 +26,33 @@ var smallFiles = []string{"--segment-size", "256KiB", "--compact-fan-out", "8", 
 // cluster is a cluster under test and what its clients saw.
 type cluster struct {
 	*procs.Cluster
-	t   *testing.T
-	rng *rand.Rand
-	rec *traffic.Record
-	all []*procs.Node // every node that ever existed
+	t      *testing.T
+	rng    *rand.Rand
+	dialer traffic.Dialer // of rec's clients
+	rec    *traffic.Record
+	all    []*procs.Node // every node that ever existed
 }
 
-// newCluster starts three nodes on loopback.
+// newCluster starts three nodes on loopback. They require TLS, and the recorded clients have a token.
 func newCluster(t *testing.T, binary string, flags ...string) *cluster {
 	t.Helper()
-	return start(t, procstest.Options{Binary: binary, Flags: flags})
+	return start(t, procstest.Options{Binary: binary, Secure: true, Flags: flags})
 }
 
 func start(t *testing.T, o procstest.Options) *cluster {
 	t.Helper()
 	nodes := procstest.Start(t, o)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	dialer, err := traffic.DialerFor(ctx, nodes)
+	must.OK(t, err)
+
 	c := &cluster{
 		Cluster: nodes,
 		t:       t,
 		rng:     rand.New(rand.NewPCG(*seed, 7)),
-		rec:     traffic.NewRecord(traffic.OwnRoot, traffic.Dialer{}),
+		dialer:  dialer,
+		rec:     traffic.NewRecord(traffic.OwnRoot, dialer),
 		all:     slices.Clone(nodes.Nodes),
 	}
 	t.Cleanup(func() { // procstest stops only the current members

@@ -31,7 +31,6 @@ const (
 type erasureTest struct {
 	*cluster
 	client         *client.Client
-	token          string
 	bucket, backup string
 	kept           []string // the topics and payloads of the messages that must stay
 }
@@ -48,9 +47,6 @@ func TestErase(t *testing.T) {
 	}})
 	ctx, cancel := context.WithTimeout(t.Context(), 5*timeout)
 	defer cancel()
-	var err error
-	_, x.token, err = x.CreateToken(ctx, "**")
-	x.must(err)
 	x.client = x.dial(x.Nodes...)
 	defer x.client.Close()
 	x.fill(ctx)
@@ -182,7 +178,7 @@ func (x *erasureTest) hasTheRest(ctx context.Context, n *procs.Node) {
 // run runs a command of chorale, and returns its output.
 func (x *erasureTest) run(ctx context.Context, n *procs.Node, args ...string) string {
 	x.t.Helper()
-	out, err := x.Command(ctx, n, x.token, args...).CombinedOutput()
+	out, err := x.Command(ctx, n, x.dialer.Token, args...).CombinedOutput()
 	x.t.Logf("chorale %s\n%s", strings.Join(args, " "), out)
 	if err != nil {
 		x.t.Fatal(err)

@@ -39,7 +39,7 @@ func newHostCluster(t *testing.T, flags ...string) *hostCluster {
 		c.hosts[fmt.Sprintf("n%d", i+1)] = h
 		hosts = append(hosts, procs.HostAt(h.Addr().String(), h.Start))
 	}
-	c.cluster = start(t, procstest.Options{Binary: chorale, Hosts: hosts, Flags: flags})
+	c.cluster = start(t, procstest.Options{Binary: chorale, Hosts: hosts, Secure: true, Flags: flags})
 	return c
 }
 

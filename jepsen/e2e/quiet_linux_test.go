@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"slices"
@@ -29,12 +30,13 @@ func TestQuietOperation(t *testing.T) {
 
 	r.logf("clients go away")
 	tr.Crash()
+	headers := "Host: localhost\r\nAuthorization: Bearer " + r.dialer.Token + "\r\n"
 	for _, n := range r.Nodes {
 		r.hangUp(n.API, "")
 		r.hangUp(n.API, "PRI * HTTP/2.0\r\n")
-		r.hangUp(n.HTTP, "GET /v1/messages?filter=** HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		r.hangUp(n.HTTP, "GET /v1/messages?filter=** HTTP/1.1\r\n"+headers+"\r\n")
 		r.hangUp(n.HTTP,
-			"POST /v1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
+			"POST /v1/messages HTTP/1.1\r\n"+headers+"Content-Type: application/json\r\nContent-Length: 99\r\n\r\n{")
 	}
 
 	r.logf("transfer the leadership")
@@ -85,13 +87,13 @@ func TestQuietOperation(t *testing.T) {
 // hangUp sends the start of a request, and resets the connection.
 func (c *cluster) hangUp(address, request string) {
 	c.t.Helper()
-	conn, err := net.Dial("tcp", address)
+	conn, err := tls.Dial("tcp", address, c.dialer.TLS)
 	c.must(err)
-	defer conn.Close()
+	defer conn.NetConn().Close() // without TLS's goodbye
 	_, err = fmt.Fprint(conn, request)
 	c.must(err)
 	time.Sleep(20 * time.Millisecond) // for the node to begin its answer
-	c.must(conn.(*net.TCPConn).SetLinger(0))
+	c.must(conn.NetConn().(*net.TCPConn).SetLinger(0))
 }
 
 // drain drains a node, and waits until it has exited. The cluster must agree at once that it can spare the node. Only

@@ -15,7 +15,6 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
-	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/procs"
 
 	"github.com/prometheus/procfs"
@@ -43,7 +42,8 @@ func TestRolling(t *testing.T) {
 		t.Skip("use make suite NAME=rolling")
 	}
 	r := newRolling(t)
-	r.rec = traffic.NewRecord(traffic.OwnRoot, traffic.Dialer{FindsNodes: true})
+	r.dialer.FindsNodes = true
+	r.rec.SetDialer(r.dialer)
 	tr := r.startTraffic(float64(*rate), recoverers, r.Nodes...)
 	tr.phase("three nodes", func() { time.Sleep(2 * time.Second) })
 	var slowest *restart

@@ -45,7 +45,7 @@ func TestAttach(t *testing.T) {
 	c := newCluster(t, chorale, smallFiles...)
 	other := c.startTraffic(50, 0, c.Nodes...)
 	log := filepath.Join(t.TempDir(), "hooks")
-	a := &testbed.Attachment{Hooks: testbed.Hooks{
+	a := &testbed.Attachment{Dialer: c.dialer, Hooks: testbed.Hooks{
 		"pause":  fmt.Sprintf("kill -STOP %d && echo pause $NODE $HOST:$PORT >> %s", c.Nodes[1].PID(), log),
 		"resume": fmt.Sprintf("kill -CONT %d && echo resume >> %s && [ $(wc -l < %[2]s) = 2 ]", c.Nodes[1].PID(), log),
 	}}

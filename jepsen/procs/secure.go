@@ -4,12 +4,11 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"time"
+	"slices"
 
 	"chorale/api"
 	"chorale/client"
@@ -18,13 +17,20 @@ import (
 	"chorale/internal/wait"
 )
 
-const certsValidFor = 30 * 24 * time.Hour
-
 // Secure creates a CA in c.Certs, and makes all nodes require TLS from their next start. That includes nodes that are
 // created later. Dial then uses a node's certificate, which has all rights.
 func (c *Cluster) Secure() error {
 	c.Certs = certs.Dir(filepath.Join(c.dir, "certs"))
-	_, err := c.Certs.CreateCA(certsValidFor)
+	ca, err := c.Certs.CreateCA(certsValidFor)
+	if err != nil {
+		return err
+	}
+	cert, err := backdate(c.Certs, ca.Pair)
+	if err != nil {
+		return err
+	}
+
+	err = os.WriteFile(c.Certs.Files(certs.CAName).Cert, cert, 0o644)
 	for _, n := range c.Nodes {
 		n.certs = c.Certs
 		err = errors.Join(err, n.certify())
@@ -32,9 +38,15 @@ func (c *Cluster) Secure() error {
 	return err
 }
 
-// certify creates the node's certificate, if it needs one and has none.
+// certify creates the node's certificate, if it needs one and has none for its host.
 func (n *Node) certify() error {
 	if n.certs == "" {
+		return nil
+	}
+
+	host, _, _ := net.SplitHostPort(n.API)
+	present, _ := os.ReadFile(n.certs.Files(n.Name).Cert) // a missing certificate names no host
+	if slices.Contains(certs.Hosts(present), host) {
 		return nil
 	}
 
@@ -42,16 +54,14 @@ func (n *Node) certify() error {
 	if err != nil {
 		return err
 	}
-	host, _, _ := net.SplitHostPort(n.API)
 	pair, err := ca.Node(n.Name, certsValidFor, append([]string{host}, n.Aliases...)...)
 	if err != nil {
 		return err
 	}
-
-	if err := n.certs.Save(n.Name, pair, false); !errors.Is(err, fs.ErrExist) {
+	if pair.Cert, err = backdate(n.certs, pair); err != nil {
 		return err
 	}
-	return nil
+	return n.certs.Save(n.Name, pair, true)
 }
 
 // ClientOptions returns the options with which a client uses the node's certificate. They are zero

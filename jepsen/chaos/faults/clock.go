@@ -22,7 +22,8 @@ func init() {
 	register(Fault{
 		Name:    "clock",
 		Summary: "make the wall clock jump, and jump back",
-		Details: "Only the node's process sees the wrong time, and a restart corrects it. Monotonic clocks don't change.",
+		Details: "Only the node's process sees the wrong time, and a restart corrects it. Monotonic clocks don't change. " +
+			"The tool's certificates are valid at each wrong time, so TLS doesn't cut the node off.",
 		Needs:   testbed.Clocks,
 		Targets: anyNodes,
 		Options: []Option{

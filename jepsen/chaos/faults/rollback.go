@@ -10,7 +10,6 @@ import (
 	"chorale/client"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/testbed"
-	"chorale/jepsen/chaos/traffic"
 )
 
 const (
@@ -54,7 +53,7 @@ func rollback(ctx context.Context, e *Event) error {
 		return errors.Join(err, e.editAll(saveCopy))
 	})
 	if err == nil {
-		position, err = writeFuture(ctx, addresses)
+		position, err = e.writeFuture(ctx, addresses)
 	}
 
 	// Roll back. The subscriber's position is now beyond the end of the stream.
@@ -80,8 +79,8 @@ func rollback(ctx context.Context, e *Event) error {
 }
 
 // writeFuture publishes the messages that will be lost, and returns the position of a subscriber that has read them.
-func writeFuture(ctx context.Context, addresses []string) (client.Position, error) {
-	c, err := traffic.DialPlain(addresses...)
+func (e *Event) writeFuture(ctx context.Context, addresses []string) (client.Position, error) {
+	c, err := e.Cluster.Dialer.Dial(addresses...)
 	if err != nil {
 		return client.Position{}, err
 	}
@@ -112,7 +111,7 @@ func writeFuture(ctx context.Context, addresses []string) (client.Position, erro
 
 // checkPast checks that a subscriber can't resume at a lost position. Call it before the stream grows again.
 func (e *Event) checkPast(ctx context.Context, addresses []string, position client.Position) error {
-	c, err := traffic.DialPlain(addresses...)
+	c, err := e.Cluster.Dialer.Dial(addresses...)
 	if err != nil {
 		return err
 	}

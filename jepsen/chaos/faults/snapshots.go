@@ -131,7 +131,7 @@ func (e *Event) recoverFrom(
 			return err
 		}
 		for i, address := range addresses {
-			c, err := traffic.DialPlain(address)
+			c, err := e.Cluster.Dialer.Dial(address)
 			if err != nil {
 				return err
 			}

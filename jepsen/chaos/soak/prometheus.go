@@ -16,6 +16,7 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
 	"chorale/jepsen/procs"
@@ -87,10 +88,21 @@ func writeConfig(o Options) (string, error) {
 	}
 
 	type object = map[string]any
+	job := object{"job_name": "chorale", "static_configs": []object{{"targets": targets}}}
+	if n := o.Nodes[0]; n.Dialer.TLS != nil { // all nodes accept the same credentials
+		ca, err := filepath.Abs(n.Dialer.CA)
+		if err != nil {
+			return "", err
+		}
+		job["scheme"] = n.scheme()
+		job["tls_config"] = object{"ca_file": ca}
+		job["authorization"] = object{"credentials": n.Dialer.Token}
+	}
+
 	config, err := json.Marshal(object{
 		"global":         object{"scrape_interval": sampleEvery.String(), "evaluation_interval": sampleEvery.String()},
 		"rule_files":     []string{rules},
-		"scrape_configs": []object{{"job_name": "chorale", "static_configs": []object{{"targets": targets}}}},
+		"scrape_configs": []object{job},
 	})
 	if err != nil {
 		return "", err
@@ -191,7 +203,7 @@ func (p *prometheus) checkTargets(ctx context.Context) error {
 
 // call decodes the field "data" of an answer of the API.
 func (p *prometheus) call(ctx context.Context, path string, data any) error {
-	body, err := get(ctx, p.address, "/api/v1/"+path)
+	body, err := get(ctx, "http://"+p.address+"/api/v1/"+path, traffic.Dialer{})
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
 )
 
@@ -25,10 +26,11 @@ const (
 
 // Node is a node on this machine. It must run with --pprof.
 type Node struct {
-	Name string
-	HTTP string     // address
-	Dir  string     // data directory
-	PID  func() int // returns 0 while the node is down
+	Name   string
+	HTTP   string         // address
+	Dir    string         // data directory
+	PID    func() int     // returns 0 while the node is down
+	Dialer traffic.Dialer // has the CA and the token
 }
 
 // Options describe a soak.
@@ -104,7 +106,7 @@ func (o Options) saveProfiles(ctx context.Context, moment string) {
 	for _, n := range o.Nodes {
 		for suffix, path := range profiles {
 			name := fmt.Sprintf("%s-%s-%s", n.Name, moment, suffix)
-			body, err := get(ctx, n.HTTP, path)
+			body, err := n.get(ctx, path)
 			if err == nil {
 				err = os.WriteFile(filepath.Join(o.Dir, name), body, 0o600)
 			}
@@ -115,17 +117,30 @@ func (o Options) saveProfiles(ctx context.Context, moment string) {
 	}
 }
 
-// direct ignores the user's proxy, which can't reach the private network.
-var direct = &http.Client{Transport: &http.Transport{}, Timeout: requestTimeout}
+func (n Node) scheme() string {
+	if n.Dialer.TLS == nil {
+		return "http"
+	}
+	return "https"
+}
+
+func (n Node) get(ctx context.Context, path string) ([]byte, error) {
+	return get(ctx, n.scheme()+"://"+n.HTTP+path, n.Dialer)
+}
 
 // get returns the body of a successful response.
-func get(ctx context.Context, address, path string) ([]byte, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+path, nil)
+func get(ctx context.Context, url string, credentials traffic.Dialer) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
 	}
+	if credentials.Token != "" {
+		request.Header.Set("Authorization", "Bearer "+credentials.Token)
+	}
 
-	response, err := direct.Do(request)
+	// This transport ignores the user's proxy, which can't reach the private network.
+	direct := &http.Transport{TLSClientConfig: credentials.TLS, DisableKeepAlives: true}
+	response, err := (&http.Client{Transport: direct, Timeout: requestTimeout}).Do(request)
 	if err != nil {
 		return nil, err
 	}

@@ -36,7 +36,7 @@ func measure(ctx context.Context, nodes []Node) (usage, error) {
 }
 
 func (u usage) addMetrics(ctx context.Context, n Node) error {
-	body, err := get(ctx, n.HTTP, "/metrics")
+	body, err := n.get(ctx, "/metrics")
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (n *Node) binary() string {
 	return n.proc.Binary
 }
 
-// command runs chorale without the user's variables and contexts, and returns its output.
+// command runs chorale with the tool's token instead of the user's variables and contexts, and returns its output.
 func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, c.Nodes[0].binary(), args...)
 	var errs strings.Builder
@@ -49,6 +49,7 @@ func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	config, _ := filepath.Abs(c.options.Dir) // if it fails, so does the command
 	cmd.Env = append(cmd.Env, "XDG_CONFIG_HOME="+config)
+	cmd.Env = append(cmd.Env, c.Dialer.Env()...)
 	if c.options.Objects {
 		cmd.Env = append(cmd.Env, bucketKeys...)
 	}
@@ -140,7 +141,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 		return err
 	}
 
-	rec := traffic.NewRecord(c.options.Root, traffic.Dialer{})
+	rec := traffic.NewRecord(c.options.Root, c.Dialer)
 	_, err = rec.Session(ctx, rec.FinalReader(1), true, p)
 	for _, r := range rec.History().Reads {
 		out.Messages = append(out.Messages, r.Messages...)

@@ -26,7 +26,7 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 		return nil, err
 	}
 
-	clone.proc.Name = n.ID()
+	clone.proc.Flags = append(clone.proc.Flags, "--id", n.ID()) // its certificate is for its own host
 	clone.proc.Binary = n.binary()
 	clone.fatalFaults = 1 // so that its exits don't count as crashes
 

@@ -22,6 +22,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/procs"
 
@@ -54,6 +55,11 @@ var slowVotes = []string{"--election-timeout", "1s"}
 type Cluster struct {
 	Nodes  []*Node
 	Client *client.Client // for any node
+	Dialer traffic.Dialer // for all clients; it has a token if the nodes require TLS
+
+	// operator is for the clients of single nodes. It has a node's certificate, because a node that isn't ready can't
+	// check tokens.
+	operator traffic.Dialer
 
 	config  Config
 	options Options
@@ -85,7 +91,7 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	if config.Attach != nil {
 		err = c.attach(ctx)
 	} else {
-		err = c.launch()
+		err = c.launch(ctx)
 	}
 	if err != nil {
 		return c, err
@@ -96,23 +102,14 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 		addresses = append(addresses, n.proc.API)
 		// HTTP has the next port by default. The tool doesn't know where an attached cluster really publishes it.
 		c.clientPorts = append(c.clientPorts, portOf(n.proc.API), portOf(n.proc.API)+1, portOf(n.proc.HTTP))
-		n.client, err = config.Dialer().Dial(n.proc.API)
+		n.client, err = c.operator.Dial(n.proc.API)
 		if err != nil {
 			return c, err
 		}
 	}
-	c.Client, err = config.Dialer().Dial(addresses...)
+	c.Client, err = c.Dialer.Dial(addresses...)
 	if err != nil {
 		return c, err
-	}
-
-	if config.Attach == nil {
-		if err := c.create(ctx); err != nil {
-			return c, err
-		}
-		if err := c.refuseWrapper(); err != nil {
-			return c, err
-		}
 	}
 
 	for _, n := range c.Nodes {
@@ -180,7 +177,13 @@ func (c *Cluster) create(ctx context.Context) error {
 		all.Go(func() error { return n.proc.AwaitReady(ctx, 0) })
 	}
 	all.Go(func() error {
-		_, err := c.command(ctx, "init", "--nodes", fmt.Sprint(len(c.Nodes)), "--addr", c.Nodes[0].proc.API, "--wait", "1h")
+		first := c.Nodes[0]
+		args := []string{"init", "--nodes", fmt.Sprint(len(c.Nodes)), "--addr", first.proc.API, "--wait", "1h"}
+		if c.procs.Certs != "" { // no token exists yet
+			files := c.procs.Certs.Files(first.Name)
+			args = append(args, "--tls-ca", files.CA, "--tls-cert", files.Cert, "--tls-key", files.Key)
+		}
+		_, err := c.command(ctx, args...)
 		return err
 	})
 	return all.Wait()
@@ -188,6 +191,7 @@ func (c *Cluster) create(ctx context.Context) error {
 
 func (c *Cluster) attach(ctx context.Context) error {
 	a := c.config.Attach
+	c.Dialer, c.operator = a.Dialer, a.Dialer
 	all, err := a.Dialer.Dial(a.Addresses...)
 	if err != nil {
 		return err
@@ -244,7 +248,46 @@ func checkWholeCluster(addresses []string, statuses []*api.GetStatusResponse) er
 // run can still be judged.
 func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-func (c *Cluster) launch() error {
+// launch starts the nodes, makes a cluster of them, and creates the clients' token.
+func (c *Cluster) launch(ctx context.Context) (err error) {
+	if err := c.prepareNodes(); err != nil {
+		return err
+	}
+	if err := c.secure(); err != nil {
+		return err
+	}
+	for _, n := range c.Nodes {
+		if err := n.start(); err != nil {
+			return err
+		}
+	}
+
+	if err := c.create(ctx); err != nil {
+		return err
+	}
+	if err := c.refuseWrapper(); err != nil {
+		return err
+	}
+	c.Dialer, err = traffic.DialerFor(ctx, c.procs)
+	return err
+}
+
+// secure makes the nodes require TLS, as in production. An application's cluster stays without, because its commands
+// need only addresses: a curl of an http:// URL, for example, must work.
+func (c *Cluster) secure() error {
+	if c.config.Application != nil {
+		return nil
+	}
+	if err := c.procs.Secure(); err != nil {
+		return err
+	}
+
+	o, err := c.Nodes[0].proc.ClientOptions()
+	c.operator = traffic.Dialer{TLS: o.TLS}
+	return err
+}
+
+func (c *Cluster) prepareNodes() error {
 	o := c.options
 	c.network.names = o.Names
 	hosts, err := c.network.open(o.Nodes)
@@ -287,7 +330,7 @@ func (c *Cluster) launch() error {
 	}
 
 	for _, n := range c.Nodes {
-		if err := errors.Join(n.install(), n.start()); err != nil {
+		if err := n.install(); err != nil {
 			return err
 		}
 	}
@@ -309,6 +352,7 @@ func (n *Node) install() error {
 	n.proc.Rejoin(seeds...)
 	if o.Names {
 		n.proc.Flags = append(n.proc.Flags, "--advertise", n.host.DomainName())
+		n.proc.Aliases = []string{n.host.DomainName()}
 	}
 
 	n.proc.Launch = func(cmd *exec.Cmd) error {
@@ -338,7 +382,7 @@ func (c *Cluster) newNode(name string, place func() (*netns.Host, error)) (n *No
 // adopt gives a node from newNode a client and a supervisor. The caller must close the node.
 func (c *Cluster) adopt(n *Node) (err error) {
 	c.watching.Go(func() { n.supervise(c.watch) })
-	n.client, err = c.config.Dialer().Dial(n.proc.API)
+	n.client, err = c.operator.Dial(n.proc.API)
 	return err
 }
 
@@ -430,7 +474,7 @@ func (n *Node) status(ctx context.Context) (*api.GetStatusResponse, error) {
 		return clientadmin.New(n.client).Status(ctx, n.proc.API)
 	}
 
-	c, err := n.cluster.config.Dialer().Dial(hidden)
+	c, err := n.cluster.operator.Dial(hidden)
 	if err != nil {
 		return nil, err
 	}

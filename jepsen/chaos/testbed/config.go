@@ -51,14 +51,6 @@ type Attachment struct {
 	HooksDir  string // the directory of the file with the hooks
 }
 
-// Dialer returns what connects to the cluster's nodes.
-func (c Config) Dialer() traffic.Dialer {
-	if c.Attach != nil {
-		return c.Attach.Dialer
-	}
-	return traffic.Dialer{}
-}
-
 // Need is something that a fault needs from the cluster or the machine.
 type Need int
 

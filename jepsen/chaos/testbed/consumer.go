@@ -39,6 +39,7 @@ const consumerVariable = "CHAOS_CONSUMER"
 type consumerJob struct {
 	Member    consumers.Member
 	Addresses []string
+	CA, Token string
 }
 
 func init() {
@@ -58,7 +59,11 @@ func runConsumer(encoded string) error {
 		return err
 	}
 
-	c, err := traffic.DialPlain(job.Addresses...)
+	dialer, err := traffic.NewDialer(job.CA, job.Token)
+	if err != nil {
+		return err
+	}
+	c, err := dialer.Dial(job.Addresses...)
 	if err != nil {
 		return err
 	}
@@ -91,7 +96,7 @@ type consumer struct {
 func (c *Cluster) StartConsumers(rec *traffic.Record, w history.Work) error {
 	rec.Work(w)
 	for i, name := range ConsumerNames {
-		k := &consumer{rec: rec}
+		k := &consumer{rec: rec, job: consumerJob{CA: c.Dialer.CA, Token: c.Dialer.Token}}
 		k.job.Member = consumers.Member{Work: w, Manual: i == len(ConsumerNames)-1}
 		if i > 0 {
 			k.job.Member.Timeout = ShortTimeout

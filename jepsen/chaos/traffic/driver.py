@@ -31,7 +31,12 @@ class Driver:
     def dial(self, options):
         seconds = options["GiveUpAfter"]
         self.client = self.module.dial(
-            *options["Addresses"], connect_timeout=seconds, give_up_after=seconds, fixed=True
+            *options["Addresses"],
+            tls_ca=options["CA"],
+            token=options["Token"],
+            connect_timeout=seconds,
+            give_up_after=seconds,
+            fixed=True,
         )
 
     def close(self, _):

@@ -29,6 +29,7 @@ const pythonPending = 10
 type pythonLibrary struct {
 	python *Python
 	module string
+	dialer Dialer
 	reader *interpreter // nil until the first subscription
 }
 
@@ -47,11 +48,12 @@ func (l *pythonLibrary) close() {
 // dialOptions are the arguments of Driver.dial.
 type dialOptions struct {
 	Addresses   []string
+	CA, Token   string
 	GiveUpAfter float64 // seconds
 }
 
-func dialPython(ctx context.Context, in *interpreter, nodes []*procs.Node) error {
-	o := dialOptions{GiveUpAfter: giveUpAfter.Seconds()}
+func (l *pythonLibrary) dial(ctx context.Context, in *interpreter, nodes []*procs.Node) error {
+	o := dialOptions{CA: l.dialer.CA, Token: l.dialer.Token, GiveUpAfter: giveUpAfter.Seconds()}
 	for _, n := range nodes {
 		o.Addresses = append(o.Addresses, n.HTTP)
 	}
@@ -65,7 +67,7 @@ func (l *pythonLibrary) newProducer(nodes []*procs.Node, o producerOptions) (pro
 	}
 
 	ctx := context.Background() // neither call waits for the cluster
-	err = dialPython(ctx, in, nodes)
+	err = l.dial(ctx, in, nodes)
 	if err == nil {
 		err = in.call(ctx, "publisher", o, nil)
 	}
@@ -160,7 +162,7 @@ func (l *pythonLibrary) subscribe(ctx context.Context, nodes []*procs.Node, o su
 		l.reader = in
 	}
 
-	if err := dialPython(ctx, l.reader, nodes); err != nil {
+	if err := l.dial(ctx, l.reader, nodes); err != nil {
 		return nil, err
 	}
 	s := &pythonSubscription{in: l.reader, onExpired: o.onExpired}

@@ -6,7 +6,6 @@ package traffic
 import (
 	"bytes"
 	"cmp"
-	"crypto/tls"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -17,33 +16,6 @@ import (
 	"chorale/internal/message"
 	"chorale/jepsen/history"
 )
-
-// Dialer has the credentials for a cluster. The zero value suits nodes without TLS.
-type Dialer struct {
-	TLS         *tls.Config
-	Token       string
-	TokenSource client.TokenSource // counts if Token is ""
-	// FindsNodes lets a client with several addresses use all members. One with a single address checks that node.
-	FindsNodes bool
-}
-
-// Dial returns a client for the nodes with the given API addresses. Its publishers and subscriptions wait
-// as long as it takes, but a single call tries each node once.
-func (d Dialer) Dial(addresses ...string) (*client.Client, error) { return d.dial(addresses, -1) }
-
-func (d Dialer) dial(addresses []string, giveUpAfter time.Duration) (*client.Client, error) {
-	o := client.Options{TLS: d.TLS, Token: d.Token, ConnectTimeout: -1, GiveUpAfter: giveUpAfter}
-	o.TokenSource = d.TokenSource
-	o.OnWait = func(client.Wait) {} // faults cause waits
-	o.CloseTimeout = -1             // closing a client stands for a crash
-	if !d.FindsNodes || len(addresses) == 1 {
-		o.Nodes = client.GivenOnly
-	}
-	return client.Dial(addresses, o)
-}
-
-// DialPlain is Dialer.Dial for nodes without TLS.
-func DialPlain(addresses ...string) (*client.Client, error) { return Dialer{}.Dial(addresses...) }
 
 // Record is the history of a cluster's clients. It is safe for concurrent use.
 type Record struct {
@@ -71,6 +43,9 @@ const OwnRoot = "app"
 func NewRecord(root string, dialer Dialer) *Record {
 	return &Record{root: root, goLibrary: goLibrary{dialer}, start: time.Now(), bodies: map[uint64][]byte{}}
 }
+
+// SetDialer replaces the dialer, for a cluster that has started after the record. Call it before any client starts.
+func (r *Record) SetDialer(d Dialer) { r.goLibrary.dialer = d }
 
 // Now returns the time since the record was created.
 func (r *Record) Now() time.Duration { return time.Since(r.start) }

@@ -55,7 +55,7 @@ type Options struct {
 	Recoverers int           // how many clients recover at the same time
 	Length     time.Duration // of the run, if it is known
 	Retention  bool          // an operator keeps replacing the retention policies of all subtrees
-	// Python, if not nil, adds clients that use the Python client. They need the HTTP addresses of nodes without TLS.
+	// Python, if not nil, adds clients that use the Python client. They need the nodes' HTTP addresses.
 	Python *Python
 }
 
@@ -158,8 +158,8 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 // startPython starts one client of each kind in Python. The blocking and the asyncio client each get a publisher and a
 // reader. The seed decides which of them gets which.
 func (t *Traffic) startPython(sending, reading context.Context, o Options) error {
-	first := &pythonLibrary{python: o.Python, module: blockingModule}
-	second := &pythonLibrary{python: o.Python, module: asyncioModule}
+	first := &pythonLibrary{python: o.Python, module: blockingModule, dialer: t.rec.goLibrary.dialer}
+	second := &pythonLibrary{python: o.Python, module: asyncioModule, dialer: t.rec.goLibrary.dialer}
 	t.pythons = []*pythonLibrary{first, second}
 	if o.Seed%2 == 0 {
 		first, second = second, first
