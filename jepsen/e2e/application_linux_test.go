@@ -17,6 +17,7 @@ import (
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
+	"chorale/jepsen/procs/procstest"
 )
 
 // TestApplication runs the SQLite example as an application. It must pass, but not without its check of the seq.
@@ -69,14 +70,14 @@ func TestApplication(t *testing.T) {
 // application's check always succeeds, so only its input decides whether it passes.
 func TestApplicationInput(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, chorale, smallFiles...)
+	c := start(t, procstest.Options{Binary: chorale, Flags: smallFiles}) // without TLS, like an application's own cluster
 	other := c.startTraffic(20, 0, c.Nodes...)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		c.must(other.Traffic.Stop(ctx))
 	})
-	attachment := &testbed.Attachment{Dialer: c.dialer}
+	attachment := &testbed.Attachment{}
 	for _, n := range c.Nodes {
 		attachment.Addresses = append(attachment.Addresses, n.API)
 	}
@@ -86,8 +87,7 @@ func TestApplicationInput(t *testing.T) {
 		return fmt.Sprintf("%s publish %s x --count %d --interval 50ms", chorale, topic, count)
 	}
 	config := func(load string, exec ...string) testbed.Config {
-		application := &testbed.Application{Exec: exec, Load: load, Check: "true", Env: c.dialer.Env()}
-		return testbed.Config{Attach: attachment, Application: application}
+		return testbed.Config{Attach: attachment, Application: &testbed.Application{Exec: exec, Load: load, Check: "true"}}
 	}
 	const faults, endless = "rate 20\nat 2s consumer-pause consumer=app1 for=200ms\nduration 4s", 1 << 20
 
