@@ -49,11 +49,16 @@ func startCluster(t testing.TB, flags ...string) *cluster {
 
 // startEmptyCluster starts three secured nodes with the given flags.
 func startEmptyCluster(t testing.TB, flags ...string) *cluster {
+	return startNodes(t, procstest.Options{Secure: true, Flags: flags})
+}
+
+// startNodes starts a cluster of the binary under test, and connects to it.
+func startNodes(t testing.TB, o procstest.Options) *cluster {
 	if *binary == "" {
 		t.Skip("run make suite NAME=console")
 	}
-	flags = append(flags, "--election-timeout", "2s")
-	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, Flags: flags})
+	o.Binary, o.Flags = *binary, append(o.Flags, "--election-timeout", "2s")
+	nodes := procstest.Start(t, o)
 	c := &cluster{Cluster: nodes}
 	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)

@@ -542,5 +542,5 @@ func (v visit) members(t *testing.T) {
 	v.see(".problems", "runbooks/lost-majority.md...You can't remove a node")
 	v.audit("cluster-broken")
 	must.OK(t, v.Nodes[0].Kill())
-	v.see("[role=alert]", "This node doesn't answer")
+	v.see("[role=alert]", "n1 doesn't answer")
 }

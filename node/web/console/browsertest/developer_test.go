@@ -102,7 +102,7 @@ func (v visit) zone(t *testing.T) {
 		v.control("Time zone").MustSelect(zone)
 		v.click("Show")
 		v.until("the same start in "+zone, func() bool {
-			return strings.HasSuffix(v.MustInfo().URL, "from=2001-02-03T04%3A05%3A06.000Z")
+			return strings.HasSuffix(v.MustInfo().URL, "from=2001-02-03T04%3A05%3A06Z")
 		})
 	}
 }
@@ -191,7 +191,7 @@ func (v visit) tokens(t *testing.T) {
 	v.set("ttl", "2d")
 	v.set("admin", "tenant/**")
 	v.set("subscribe", "prices/**\n"+markup)
-	v.ask("Create", "It may subscribe to prices/**...administer tenant/**...expires after 2d...your token, ops")
+	v.ask("Create", "It may subscribe to prices/**...administer tenant/**...expires after 2 d...your token, ops")
 	v.click("Create token")
 	v.see("dialog", "Save the secret now")
 	first := v.text(".secret")
@@ -240,11 +240,11 @@ func (v visit) quotas(t *testing.T) {
 	v.control("For").MustSelect("A subtree")
 	v.set("owner", subtree)
 	v.set("stored_bytes", "lots")
-	v.ask("Preview", "“lots” isn't a size")
+	v.ask("Preview", `Stored bytes "lots": want`)
 	v.click("Cancel")
 	v.set("stored_bytes", "1234567")
 	v.set("topics", "1,000")
-	v.ask("Preview", "Topics: from no limit to 1,000. Stored bytes: from no limit to 1.18 MiB")
+	v.ask("Preview", "Topics: from no limit to 1,000. Stored bytes: from no limit to 1,234,567 B")
 	confirm("Set quota")
 	v.seeMarkup("tbody")
 	v.audit("quotas")
@@ -255,7 +255,7 @@ func (v visit) quotas(t *testing.T) {
 	v.ask("Preview", "Topics: from 1,000 to no limit. A client") // the stored bytes aren't rounded
 	confirm("Set quota")
 	check(&api.Quota{Subtree: subtree, StoredBytes: 1234567})
-	v.ask("Remove the quota", "Stored bytes: from 1.18 MiB to no limit")
+	v.ask("Remove the quota", "Stored bytes: from 1,234,567 B to no limit")
 	confirm("Remove quota")
 	check()
 }
@@ -268,7 +268,7 @@ func (v visit) settings(t *testing.T) {
 	v.fill("Erase interval", "36h")
 	v.fill("Record publisher", "on")
 	v.ask("Preview",
-		"Payload limit: from 1 MiB to 2 MiB...Erase interval: from 7 d to 1.5 d...Record publisher: from off to on")
+		"Payload limit: from 1 MiB to 2 MiB...Erase interval: from 7 d to 1 d 12 h...Record publisher: from off to on")
 	v.click("Change settings")
 	v.click("Close")
 	v.see("tbody", "Payload limit 2 MiB")

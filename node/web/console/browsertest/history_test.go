@@ -61,6 +61,7 @@ func (v visit) search(t *testing.T) {
 	search("header", "type")
 	v.seeColumn("preview", "open", "paid")
 	search("CEL", "json.totl > 0")
+	v.click("Leave such messages out") // some payloads aren't JSON
 	v.see(".listing .notice", "no such key: totl")
 	search("CEL", "json.total >")
 	v.see("[role=alert]", "Column 13 of the condition")

@@ -1,75 +1,99 @@
 // Calls of the HTTP API; see docs/reference/http.md. The cookie carries the secret of the session.
+//
+// An error has the fields of the node's answer, such as "code" and "retry", and its HTTP status. If there was no
+// answer, it has the field "unanswered".
 
-import {h, notice, query, update} from "./dom.js";
+import {query} from "./dom.js";
+import {zoneName} from "./format.js";
 
-async function send(method, path, parameters, options) {
-  let response;
-  try {
-    response = await fetch(`v1/${path}${query(parameters)}`, {method, ...options});
-  } catch (error) {
-    throw options?.signal?.aborted
-      ? error
-      : new Error("this node doesn't answer: check that it runs, or open another node's console");
+// A request fails after this many seconds without data. The node gives up on a change after 30 s, but a list can take
+// longer. freshness.js warns much earlier.
+const changeDeadline = 35, readDeadline = 60;
+
+// node describes the node that serves the console. "heard" is the time of its last answer.
+export const node = {
+  name: location.host,
+  heard: Date.now()
+};
+
+const noAnswer = () => Object.assign(new Error(`${node.name} doesn't answer`), {unanswered: true, retry: true});
+
+// send yields the text of a response as it arrives.
+async function* send(method, path, parameters, {signal, body}) {
+  const giveUp = new AbortController();
+  async function receive(promise) {
+    const timer = setTimeout(() => giveUp.abort(), 1000 * (method === "GET" ? readDeadline : changeDeadline));
+    try {
+      return await promise;
+    } catch (error) {
+      throw signal?.aborted ? error : noAnswer();
+    } finally {
+      clearTimeout(timer);
+    }
   }
-  if (response.ok) return response;
-  if (response.status === 401 && path !== "session" && path !== "login") dispatchEvent(new Event("signedout"));
-  const problem = await response.json().catch(() => ({message: `the response has status ${response.status}`}));
-  throw Object.assign(new Error(), problem, {status: response.status});
+
+  const options = {method, body, signal: AbortSignal.any([giveUp.signal, signal].filter(Boolean))};
+  const response = await receive(fetch(`v1/${path}${query(parameters)}`, options));
+  if (!response.ok) throw await refusal(path, response.status, await receive(response.text()));
+
+  node.heard = Date.now();
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let piece; reader && !(piece = await receive(reader.read())).done;) yield piece.value;
+  } finally {
+    giveUp.abort(); // frees the connection if the caller has stopped early
+  }
 }
 
-export const get = async (path, parameters, signal) => (await send("GET", path, parameters, {signal})).json();
-export const post = (path, parameters, body) => send("POST", path, parameters, {body: JSON.stringify(body)});
-export const remove = (path, parameters) => send("DELETE", path, parameters);
+function refusal(path, status, text) {
+  if (status === 401 && path !== "session" && path !== "login") dispatchEvent(new Event("signedout"));
+  try {
+    const problem = JSON.parse(text);
+    node.heard = Date.now();
+    return Object.assign(new Error(), problem, {status});
+  } catch { // the response comes from a proxy
+    return status >= 500 ? noAnswer() : Object.assign(new Error(`the response has status ${status}`), {status});
+  }
+}
+
+async function call(method, path, parameters, options) {
+  let text = "";
+  for await (const piece of send(method, path, parameters, options)) text += piece;
+  return JSON.parse(text || "{}");
+}
+
+export const get = (path, parameters, signal) => call("GET", path, parameters, {signal});
+export const post = (path, parameters, body) => call("POST", path, parameters, {body: JSON.stringify(body)});
+export const remove = (path, parameters) => call("DELETE", path, parameters, {});
 
 // subscribe yields the events of a subscription, up to the event "end". It throws if the subscription fails.
+//
+// The parameters must have an end, such as until=tip. Without TLS, a browser opens only six connections to a node for
+// all its tabs, so six endless responses would block every other request.
 export async function* subscribe(parameters, signal) {
-  const reader =
-    (await send("GET", "messages", parameters, {signal})).body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = "";;) {
-    const {value, done} = await reader.read();
-    if (done) throw new Error("the connection broke");
-    const lines = (rest + value).split("\n");
+  let rest = "", ended = false;
+  for await (const piece of send("GET", "messages", parameters, {signal})) {
+    const lines = (rest + piece).split("\n");
     rest = lines.pop();
     for (const event of lines.map((line) => JSON.parse(line))) {
       if (event.event === "error") throw Object.assign(new Error(), event);
+      ended = event.event === "end";
       yield event;
-      if (event.event === "end") return;
     }
+  }
+  if (!ended) throw noAnswer();
+}
+
+// parse asks the node what a typed text means, so that it means the same as on the command line. The kind is "count",
+// "size", "duration" or "time". A duration is returned in seconds, and a time in RFC 3339. An error names the label.
+export async function parse(kind, text, label) {
+  try {
+    const answer = await get("parse", {[kind]: text, zone: kind === "time" ? zoneName() : null});
+    return answer[kind === "duration" ? "duration_seconds" : kind];
+  } catch (error) {
+    error.message = error.message.replace(`${kind} = `, `${label} `);
+    throw error;
   }
 }
 
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
-
-// visible waits until the tab is visible. It relies on browsers drawing no frames for a hidden tab. Pages call it
-// before they refresh, so a hidden tab puts no load on the cluster.
-export const visible = () => new Promise(requestAnimationFrame);
-
-export const failure = (error) =>
-  notice("bad", error.message.replace(/^denied: /, "").replace(/^./, (c) => c.toUpperCase()));
-
-// refreshing returns an element that shows the result of render, and renders again every few seconds until the signal
-// is aborted. The function pause receives the number of seconds that render took, and returns the number of seconds to
-// wait. The event "refresh" ends the wait. After an error, the old content stays, dimmed.
-export function refreshing(signal, render, pause = () => 3) {
-  const trouble = h("div"), content = h("div.stack", h("p.empty.loading", "Loading…"));
-  const element = h("div.stack", trouble, content);
-  (async () => {
-    while (!signal.aborted) {
-      const start = performance.now();
-      let wake;
-      const woken = new Promise((resolve) => addEventListener("refresh", (wake = resolve)));
-      try {
-        update(content, await render());
-        update(trouble);
-      } catch (error) {
-        update(trouble, failure(error));
-        content.querySelector(".loading")?.remove();
-      }
-      content.classList.toggle("stale", trouble.hasChildNodes());
-      await Promise.race([woken, sleep(1000 * pause((performance.now() - start) / 1000))]);
-      removeEventListener("refresh", wake);
-      await visible();
-    }
-  })();
-  return element;
-}

@@ -1,8 +1,9 @@
 // The backups on the Operate page. The console doesn't take them; docs/decisions/console.md says why.
 
-import {get, refreshing, subscribe} from "./api.js";
+import {get, subscribe} from "./api.js";
 import {card, h, soft, update} from "./dom.js";
-import {ago, bytes, plural} from "./format.js";
+import {bytes, plural} from "./format.js";
+import {refreshing, ticking} from "./freshness.js";
 import {members} from "./health.js";
 
 export function backupCard({caller, signal}) {
@@ -25,7 +26,7 @@ async function lastBackup(signal) {
   const found = await newest('json.action == "ReadState" && json.result == "OK"');
   if (!found) return (await newest()) && h("strong", "The audit log shows no backup.");
   return [
-    h("strong", `The last backup started ${ago(found.time)}`),
+    h("strong", "The last backup started ", ticking(found.time)),
     `, by ${found.by} at ${found.from}. Only its exit code says whether it finished.`
   ];
 }

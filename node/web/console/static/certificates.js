@@ -1,9 +1,10 @@
 // The certificates on the Operate page.
 
-import {get, post, refreshing} from "./api.js";
+import {get, post} from "./api.js";
 import {confirmChange} from "./confirm.js";
 import {empty, h, notice, soft, table} from "./dom.js";
 import {ago, count, timestamp} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 const mostShown = 200;
 
@@ -67,13 +68,13 @@ function askToRevoke(c) {
     title: `Revoke the certificate of ${c.name || short(c)}`,
     action: "Revoke",
     typed: c.name,
-    async consequences() {
+    async preview() {
       await post("revocations", {fingerprint, dry_run: true});
-      return [
+      const effects = [
         "All nodes refuse it, and any other certificate with the same key. Its connections end.",
         c.former_nodes.length > 0 && "The node also had the gossip key. If others may have it now, change it.",
       ];
+      return {effects, run: () => post("revocations", {fingerprint}).then(() => "The certificate was revoked.")};
     },
-    run: () => post("revocations", {fingerprint}).then(() => "The certificate was revoked."),
   });
 }

@@ -1,11 +1,12 @@
 // The Cluster page: what is wrong now, the nodes, and the last hour.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {chart, watchCluster} from "./chart.js";
 import {card, h, meter, notice, soft, table, tiles} from "./dom.js";
-import {ago, bytes, compact, count, digits, duration, plural, sum} from "./format.js";
+import {bytes, compact, count, digits, duration, plural, sum} from "./format.js";
+import {inBackground, refreshing, ticking} from "./freshness.js";
 import {lag, lagSince, members, messagesAfter, problems, role, stateBadge} from "./health.js";
-import {watchGroups} from "./lag.js";
+import {listPause, watchGroups} from "./lag.js";
 import {tenantsCard} from "./tenants.js";
 
 const perSecond = {
@@ -43,14 +44,34 @@ const charts = [
 export function clusterPage({caller, signal}) {
   const loadCluster = watchCluster(signal), loadGroups = watchGroups(signal),
         plots = charts.map((options) => chart(options, signal));
+  const loadStored = inBackground(signal, () => storedMessages(caller, signal), listPause);
   const render = async () => {
-    const [cluster, subscriptions, ofGroups] =
-      await Promise.all([loadCluster(), get("subscriptions", {plain: true, limit: 1}, signal), loadGroups()]);
+    const [cluster, subscriptions, ofGroups, stored] = await Promise.all(
+      [loadCluster(), get("subscriptions", {plain: true, limit: 1}, signal), loadGroups(), loadStored()]);
     plots.forEach((plot) => plot.draw(members(cluster)));
-    return [verdict(cluster, problems(cluster, subscriptions, ofGroups)), totals(cluster), nodeTable(cluster)];
+    return [
+      verdict(cluster, problems(cluster, subscriptions, ofGroups)), h("div.if-fresh", totals(cluster, stored)),
+      nodeTable(cluster)
+    ];
   };
   const tenants = caller.operates && tenantsCard(signal);
   return [refreshing(signal, render), tenants, h("div.pair", plots.map((plot) => plot.element))];
+}
+
+// storedMessages estimates how many messages the caller could read now, from the indexes of the files.
+async function storedMessages({readable}, signal) {
+  if (readable.length === 0) return undefined;
+  const {total} = await get("explain", {filter: readable, from: "first"}, signal);
+  return {...total.messages, all: readable.includes("**")};
+}
+
+function messageTile(cluster, status, stored) {
+  const newest = messagesAfter(cluster, 0) > 0 && ["newest ", ticking(status.last_time)];
+  if (!stored) return ["Last seq", `#${status.last_seq}`, newest];
+  const amount = `${stored.low === stored.high ? "" : "≈ "}${count(stored.estimate)}`;
+  return [
+    "Messages", amount, stored.all ? ["stored", newest && [", ", newest]] : "stored in the topics that you may read"
+  ];
 }
 
 function verdict(cluster, list) {
@@ -60,7 +81,7 @@ function verdict(cluster, list) {
   return h("div.problems", well, list.map(item));
 }
 
-function totals(cluster) {
+function totals(cluster, stored) {
   const running = cluster.nodes.filter((node) => node.status);
   const {status, samples} = running.reduce((a, b) => (b.status.last_seq > a.status.last_seq ? b : a));
   const newest = running.map((node) => node.samples.at(-1)).filter(Boolean);
@@ -84,7 +105,7 @@ function totals(cluster) {
       "Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`,
       `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}${crowd}`
     ],
-    ["Messages", count(messagesAfter(cluster, 0)), messagesAfter(cluster, 0) > 0 && `newest ${ago(status.last_time)}`],
+    messageTile(cluster, status, stored),
     ["Topics", count(status.topics)],
     [
       "Data files", bytes(status.history.bytes),

@@ -1,8 +1,9 @@
 // The Consumers page: the groups, those with problems first, and the open subscriptions.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {badge, card, empty, field, form, h, levelList, levels, link, soft, table, textInput} from "./dom.js";
 import {count, plural} from "./format.js";
+import {refreshing} from "./freshness.js";
 import {groupPage} from "./group.js";
 import {age, listPause, record, risk, sparkline, stateOf, states, trend, waiting, waits} from "./lag.js";
 import {subscriptionsCard} from "./subscriptions.js";
@@ -21,7 +22,7 @@ export function consumersPage({parameters, caller, signal}) {
   return [
     h("div.toolbar",
       h("p.about", "A group keeps its position in the cluster. A plain subscription is listed only while it is open."),
-      form((values) => (location.hash = here({search: values.search.trim(), state: null})),
+      form((values) => (location.hash = here({search: values.search, state: null})),
         field("Search", textInput("search", search, "name, filter or client")), h("button", "Search"))),
     card(caller.operates ? "Groups" : "Groups that your token may see", null, refreshing(signal, render, listPause)),
     subscriptionsCard(search, caller, signal),
@@ -58,8 +59,7 @@ function groupTable(list, state, here) {
   const members = (g) => (g.members === 0
       ? soft("none")
       : [`${count(g.members - g.standbys)} active`, g.standbys > 0 && h("div.soft", plural(g.standbys, "standby"))]);
-  const development = (g) =>
-    g.state !== "ok" && waits(g.lag) && h("span.gauge", sparkline(g.name), soft(trend(g.name)));
+  const development = (g) => g.state !== "ok" && waits(g.lag) && h("span.gauge", sparkline(g.name), soft(trend(g)));
   const more = shown < mostGroups ? h("a", {href: here({limit: Math.min(5 * shown, mostGroups)})}, "Show more")
                                   : "Search to find the others.";
   return [

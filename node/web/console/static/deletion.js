@@ -1,9 +1,10 @@
 // Deletion and erasure on the Operate page.
 
-import {get, post, refreshing} from "./api.js";
+import {get, post} from "./api.js";
 import {confirmChange, impactNotice, missNotice} from "./confirm.js";
-import {badge, card, empty, field, form, h, notice, soft, table, textInput} from "./dom.js";
-import {ago, bytes, count, plural, timestamp} from "./format.js";
+import {badge, card, empty, failure, field, form, h, nameInput, notice, soft, table, typeable} from "./dom.js";
+import {ago, bytes, plural, timestamp} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 export function deletionCard({parameters, caller, signal}) {
   const refusal =
@@ -15,7 +16,7 @@ export function deletionCard({parameters, caller, signal}) {
         "Deleted messages can't be read any more, but their bytes stay on disk until compaction gets to " +
           "them. An erasure also removes the bytes from all nodes.",
         form(askToDelete,
-          field("Filter", textInput("filter", parameters.filter, "a/b, a/b/** or a/*/c", {required: true})),
+          field("Filter", nameInput("filter", parameters.filter, "a/b, a/b/** or a/*/c", {required: true})),
           h("label.check", h("input", {type: "checkbox", name: "erase"}), "Erase the bytes"), h("button", "Preview…"))),
     card("Erasures",
       "The cluster collects erasures, and carries them out in batches. A finished batch shows no filters, " +
@@ -27,42 +28,62 @@ export function deletionCard({parameters, caller, signal}) {
 // about shows an estimate, or the exact number if it is known.
 const about = ({low, high, estimate}, format) => (low === high ? format(estimate) : `about ${format(estimate)}`);
 
+// nameList shows all names of the topics that a filter matches. The page is the first answer of /v1/topics.
+function nameList(filter, page) {
+  const list = h("div.names", {tabindex: 0, role: "group", "aria-label": "Topics"});
+  function add({topics, next}) {
+    const onclick = ({target}) => {
+      target.remove();
+      get("topics", {filter, after: next}).then(add, (error) => list.append(failure(error)));
+    };
+    list.append(
+      ...topics.map(({name}) => h("div.topic", name)), next ? h("button", {type: "button", onclick}, "Show more") : "");
+  }
+  add(page);
+  return list;
+}
+
 function askToDelete({filter, erase}) {
-  let previewed;
-  confirmChange({
-    title: `${erase ? "Erase" : "Delete"} ${filter}`,
-    action: erase ? "Delete and erase" : "Delete",
-    typed: erase ? "erase" : "delete",
-    async consequences() {
-      const {seq, topics, messages, bytes: size, examples, impacts, warning} =
-        await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
-      if (topics === 0 && !erase && !impacts?.length)
-        throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
-      previewed = seq;
-      return [
+  async function preview() {
+    const {seq, topics, messages, bytes: size, examples, impacts, warning, dead_letter_topics: letters} =
+      await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
+    if (topics === 0 && !erase && !impacts?.length)
+      throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
+
+    const page = topics > examples.length ? await get("topics", {filter}) : {topics: examples.map((name) => ({name}))};
+    const amount = `${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))}`;
+    return {
+      effects: [
         missNotice(warning),
         impactNotice(impacts),
         topics === 0
-          ? `No topic matches now. This ${erase ? "erases only what was deleted earlier" : "deletes only copies"}.` : [
-          h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} ` +
-            `(${bytes(size.estimate)}):`),
-          examples.map((name) => h("div.topic", name)),
-            topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
+          ? `No topic matches now. This ${erase ? "erases only what was deleted earlier" : "deletes only copies"}.`
+          : [h("strong", `This deletes ${amount} (${bytes(size.estimate)}):`), nameList(filter, page)],
+        letters > 0 && h("strong", `It also deletes their copies in ${plural(letters, "dead-letter topic")}.`),
         "Deleted messages can't be restored. Subscribers get the deletion as an event.",
         "Messages that arrive in these topics before you confirm are deleted, too. Afterwards, publishers " +
           "can begin the topics again.",
         erase ? "The bytes leave all nodes with the next batch of erasures. Existing backups keep them."
-          : "The bytes stay on disk for some time, and in backups.",
-      ];
-    },
-    async run() {
-      const {topics, erasure, warning} =
-        await (await post("deletions", {filter, unless_deleted_since: previewed, erase: !!erase || null})).json();
-      const progress = erasure ? ` This is erasure ${erasure}. The list on this page shows when it is done.` : "";
-      return warning ? notice("warn", `Nothing was deleted, because ${warning}.${progress}`)
-                     : `Deleted ${plural(topics, "topic")}.${progress}`;
-    },
+              : "The bytes stay on disk for some time, and in backups.",
+      ],
+      basis: [topics, page.topics.map(({name}) => name)],
+      drift: "If more matching topics appear before you confirm, they are deleted too.",
+      run: () => post("deletions", {filter, unless_deleted_since: seq, erase: Boolean(erase) || null}).then(outcome),
+    };
+  }
+  confirmChange({
+    title: `${erase ? "Erase" : "Delete"} ${typeable(filter)}`,
+    action: erase ? "Delete and erase" : "Delete",
+    typed: erase ? "erase" : "delete",
+    preview,
   });
+}
+
+function outcome({topics, erasure, warning}) {
+  const progress = erasure ? ` This is erasure ${erasure}. The list on this page shows when it is done.` : "";
+  const deleted = topics > 0 || !warning ? `Deleted ${plural(topics, "topic")}` : "Nothing was deleted";
+  return warning ? notice("warn", `${deleted}${topics > 0 ? ", but" : ", because"} ${warning}.${progress}`)
+                 : `${deleted}.${progress}`;
 }
 
 const minute = (time) => timestamp(time).slice(0, 16);
@@ -122,18 +143,22 @@ function erasureTable({batches}, caller) {
         {title: "Backups that may have the bytes", cell: backups},
       ],
       batches),
-    waiting && caller.operates && h("div.buttons", h("button", {onclick: () => askToBegin(waiting)}, "Begin now…")),
+    waiting && caller.operates && h("div.buttons", h("button", {onclick: askToBegin}, "Begin now…")),
   ];
 }
 
-function askToBegin({first, last}) {
-  confirmChange({
-    title: "Begin the waiting erasures",
-    action: "Begin",
-    consequences: () => [`The cluster carries out ${plural(last - first + 1, "erasure")} as soon as it can.`,
-      "It rewrites the data files that have their messages. Each batch does that again, so frequent " +
-        "batches cost more.",
-  ],
-    run: () => post("erasures/begin").then(() => "The batch begins."),
-  });
+function askToBegin() {
+  async function preview() {
+    const waiting = (await get("erasures")).batches.find((batch) => batch.state === "waiting");
+    if (!waiting) throw new Error("no erasure waits any more");
+    return {
+      effects: [
+        `The cluster carries out ${plural(waiting.last - waiting.first + 1, "erasure")} as soon as it can.`,
+        "It rewrites the data files that have their messages. Each batch does that again, so frequent " +
+          "batches cost more.",
+      ],
+      run: () => post("erasures/begin").then(() => "The batch begins."),
+    };
+  }
+  confirmChange({title: "Begin the waiting erasures", action: "Begin", preview});
 }

@@ -1,5 +1,7 @@
 // Elements, and the parts that all pages share. Strings only ever become text nodes, so data can't turn into markup.
 
+import {capital} from "./format.js";
+
 // h creates an element: h("a.button", {href}, "text"). The attributes are optional. Children can be nested lists, and
 // null, undefined, false and "" are left out.
 export const h = (selector, ...children) => createElement("http://www.w3.org/1999/xhtml", selector, children);
@@ -71,6 +73,7 @@ export const card = (title, about, ...children) =>
 // A tone is "good", "warn", "bad" or "plain".
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const notice = (tone, ...children) => h(`div.notice.${tone}`, {role: tone === "bad" && "alert"}, children);
+export const failure = (error) => notice("bad", capital(error.message.replace(/^denied: /, "")));
 
 // levels prepares a topic or a filter for a table. If its column is narrow, the name breaks after a slash, and not in
 // the middle of a word. A level of more than 24 characters may break anywhere, so that the table still fits the page.
@@ -79,9 +82,10 @@ export function levels(name) {
   return name.split(/(?<=\/)/).map((level) => [unbroken(level), h("wbr")]);
 }
 
-// levelList is like levels, for several names with commas between them.
+// levelList is like levels, for several names with commas between them. A name that could pass for two gets quotes.
 export const levelList = (names) =>
-  names.map((name, i) => (i < names.length - 1 ? [levels(`${name},`), " "] : levels(name)));
+  names.map((name) => (/[,\s]/.test(name) ? `“${name}”` : name))
+    .map((name, i) => (i < names.length - 1 ? [levels(`${name},`), " "] : levels(name)));
 
 export const soft = (...children) => h("span.soft", children);
 export const empty = (...children) => h("p.empty", children);
@@ -95,19 +99,41 @@ const verbatim = {
 };
 export const textInput = (name, value, placeholder, more) =>
   h("input", {id: name, name, value, placeholder, ...verbatim, ...more});
+
+// typedName returns the name in a typed or pasted text, without the spaces and the quotes around it. To keep spaces at
+// its ends, put a name in quotes, as typeable does.
+export const typedName = (text) => text.trim().replace(/^(?:"(.*)"|'(.*)'|“(.*)”)$/, "$1$2$3");
+export const typeable = (name) => (typedName(name) === name ? name : `"${name}"`);
+
+// nameInput is a textInput for a topic, a filter or a token. Its form applies typedName.
+export const nameInput = (name, value, placeholder, more) =>
+  textInput(name, typeable(value ?? ""), placeholder, {"data-name": true, ...more});
+
 export const textArea = (name, rows, placeholder) => h("textarea", {id: name, name, rows, placeholder, ...verbatim});
 
 // select creates a drop-down list. The argument options maps each value to its label.
 export const select = (attributes, options, chosen) => h("select", attributes,
   Object.entries(options).map(([value, label]) => h("option", {value, selected: value === chosen}, label)));
 
-// form creates a form. When the user submits it, the function submit receives the values of the fields.
+// form creates a form. When the user submits it, the function submit receives the values of the fields. Those of one
+// line are trimmed. If submit fails, the form shows the error.
 export function form(submit, ...children) {
-  const onsubmit = (event) => {
-    event.preventDefault();
-    submit(Object.fromEntries(new FormData(event.target)));
+  const trouble = h("div.trouble");
+  const clean = ([name, text]) => {
+    const control = element.elements[name];
+    return [name, "name" in control.dataset ? typedName(text) : control.matches("input") ? text.trim() : text];
   };
-  return h("form.row", {onsubmit}, children);
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    update(trouble);
+    try {
+      await submit(Object.fromEntries([...new FormData(element)].map(clean)));
+    } catch (error) {
+      update(trouble, failure(error));
+    }
+  };
+  const element = h("form.row", {onsubmit}, children, trouble);
+  return element;
 }
 
 // tiles shows a few large figures. Each is [label, value, remark].

@@ -1,8 +1,9 @@
 // The picture of what a subscription would read: stores, segments and memory, from the oldest message to the newest.
 
-import {failure, get} from "./api.js";
+import {get} from "./api.js";
 import {empty, h, meter, soft, tiles} from "./dom.js";
 import {bytes, count, percent, plural, sum} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 const kinds = {
   stores: ["Stores", "Compacted files, split by topic"],
@@ -16,11 +17,11 @@ const kinds = {
 const mostRanges = 12, mostSquares = 128;
 
 export function explanation(parameters, signal) {
-  const element = h("div.stack", {role: "status"}, empty("Estimating…"));
-  get("explain", parameters, signal)
-    .then(({total, parts}) => element.replaceChildren(summary(total, parts), picture(parts)),
-      (error) => element.replaceChildren(failure(error)));
-  return element;
+  const render = async () => {
+    const {total, parts} = await get("explain", parameters, signal);
+    return [summary(total, parts), picture(parts)];
+  };
+  return refreshing(signal, render, (took) => Math.min(Math.max(10, 50 * took), 60));
 }
 
 const about = ({estimate, low, high}, format) => (low === high ? "" : "≈ ") + format(estimate);

@@ -15,29 +15,29 @@ export const exportButton = (parameters, description) =>
 
 function askToExport(parameters, description) {
   const progress = h("p.soft");
-  confirmChange({
-    title: "Export messages",
-    action: "Download",
-    consequences: () => [description,
-      [
-        "It has one JSON object per line, with the topic, the headers and the payload. ", h("code", "chorale import"),
-        " reads it."
-      ],
-      [
-        `A download can have ${bytes(mostBytes)}. For more, use this command. With a file named .parquet, it ` +
-          "writes Parquet.",
-        h("pre.payload", {tabindex: 0}, h("code", command(parameters))), progress
-      ],
-  ],
-    run: (signal) => exportMessages(parameters, signal, (text) => update(progress, text)),
-  });
+  const effects = [
+    description,
+    [
+      "It has one JSON object per line, with the topic, the headers and the payload. ", h("code", "chorale import"),
+      " reads it."
+    ],
+    [
+      `A download can have ${bytes(mostBytes)}. For more, use this command. With a file named .parquet, it ` +
+        "writes Parquet.",
+      h("pre.payload", {tabindex: 0}, h("code", command(parameters))), progress
+    ],
+  ];
+  const run = (signal) => exportMessages(parameters, signal,
+    (text) => update(
+      progress, text)).catch((error) => { throw new Error(`there is no file, because ${error.message}`); });
+  confirmChange({title: "Export messages", action: "Download", stoppable: true, preview: () => ({effects, run})});
 }
 
-function command({filter, from, until, where}) {
+function command({filter, from, until, where, where_errors}) {
   const filters = [filter].flat();
   const flags = [
-    from !== "first" && `--from=${from}`, until && `--until=${until}`, where && `--where=${where}`, "--file",
-    "messages.jsonl"
+    from !== "first" && `--from=${from}`, until && `--until=${until}`, where && `--where=${where}`,
+    where_errors && `--where-errors=${where_errors}`, "--file", "messages.jsonl"
   ];
   return filters.some((name) => name.startsWith("-")) // it must not pass for a flag
     ? shellWords("chorale", "export", ...flags, "--", ...filters)

@@ -9,6 +9,8 @@ export const compact = (n) => n.toLocaleString("en", {notation: "compact", maxim
 
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
+export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 export const percent = (share) => (share > 0 && share < 0.01 ? "<1 %" : `${Math.round(100 * share)} %`);
 
 export function bytes(n) {
@@ -18,30 +20,29 @@ export function bytes(n) {
   return `${digits(n)} ${units[unit]}`;
 }
 
-// exactBytes shows a size without rounding, in the form that parseSize reads.
+const sizeUnits = {
+  TiB: 2 ** 40,
+  TB: 1e12,
+  GiB: 2 ** 30,
+  GB: 1e9,
+  MiB: 2 ** 20,
+  MB: 1e6,
+  KiB: 2 ** 10,
+  kB: 1e3,
+  B: 1
+};
+
+// exactBytes shows a size without rounding, in the largest unit that divides it.
 export function exactBytes(n) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
-  let unit = 0;
-  for (; n % 1024 === 0 && unit < units.length - 1; unit++) n /= 1024;
-  return `${n}${units[unit]}`;
+  const [unit, size] = Object.entries(sizeUnits).find(([, size]) => n % size === 0);
+  return `${count(n / size)} ${unit}`;
 }
 
-export function parseSize(text) {
-  const [, number, unit = "b"] = text.toLowerCase().match(/^(\d+(?:\.\d+)?) ?(b|[kmgt]ib)?$/) ?? [];
-  if (text && !number) throw new Error(`“${text}” isn't a size: use B, KiB, MiB, GiB or TiB, as in 500MiB`);
-  return text && Math.round(number * 1024 ** "bkmgt".indexOf(unit[0]));
-}
-
-export function parseCount(text) {
-  if (!/^(\d+|\d{1,3}(,\d{3})+)$/.test(text)) throw new Error(`“${text}” isn't a whole number: write it as in 20000`);
-  return Number(text.replaceAll(",", ""));
-}
-
-// parseDuration returns seconds.
-export function parseDuration(text) {
-  const [, number, unit] = text.match(/^(\d+) ?(s|m|min|h|d)$/) ?? [];
-  if (!number) throw new Error(`“${text}” isn't a duration: use s, m, h or d, as in 12h`);
-  return number * {s: 1, m: 60, h: 3600, d: 86400}[unit[0]];
+// exactDuration shows seconds without rounding, as in 10 d 10 h.
+export function exactDuration(seconds) {
+  const parts = {d: seconds / 86400, h: seconds / 3600 % 24, min: seconds / 60 % 60};
+  const whole = Object.entries(parts).filter(([, n]) => n >= 1).map(([unit, n]) => `${Math.floor(n)} ${unit}`);
+  return [...whole, seconds % 60 > 0 && `${Number((seconds % 60).toFixed(6))} s`].filter(Boolean).join(" ");
 }
 
 export function duration(seconds) {
@@ -64,9 +65,6 @@ export function timestamp(time) {
   const date = new Date(time);
   return `${date.toLocaleString("sv", {timeZone: zoneName()})}.${String(date.getMilliseconds()).padStart(3, "0")}`;
 }
-
-// parseTime turns the value of a field for date and time, which is in the chosen zone, into RFC 3339.
-export const parseTime = (value) => new Date(clock.utc ? `${value}Z` : value).toISOString();
 
 // shellWords returns a command for a POSIX shell. It quotes the words, because a topic can contain anything.
 export const shellWords = (...words) =>

@@ -1,13 +1,13 @@
-// One group on the Consumers page: its lag, members and slots, and the changes that an operator can make.
+// One group on the Consumers page: its lag, members and slots.
 
-import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, removalNotice, removed} from "./confirm.js";
-import {badge, card, empty, field, form, h, link, notice, soft, table, textInput, tiles, update} from "./dom.js";
-import {ago, compact, count, duration, plural, sum, timestamp} from "./format.js";
-import {age, history, messages, record, risk, stateOf, states, trend, waiting, waits} from "./lag.js";
+import {get} from "./api.js";
+import {badge, card, empty, h, link, notice, soft, table, tiles, update} from "./dom.js";
+import {ago, compact, count, duration, plural, sum} from "./format.js";
+import {keepFresh, loading} from "./freshness.js";
+import {changesCard, mayChange} from "./groupchanges.js";
+import {age, history, record, risk, stateOf, states, trend, waiting, waits} from "./lag.js";
 import {lettersCard} from "./letters.js";
 import {plot} from "./plot.js";
-import {chosenStart, startFields} from "./start.js";
 
 const fewSlots = 8; // the table shows at most this many, unless the user asks for all
 const numberedSlots = 32; // larger groups get squares without numbers
@@ -29,7 +29,9 @@ async function load(name, signal) {
 export function groupPage(name, {parameters, caller, signal}) {
   const charts = [messageChart(signal), ageChart(signal)];
   const pictures = h("div.pair.watched", charts.map((chart) => chart.element)), details = h("div.stack");
+  const summary = h("div.stack", loading());
   const rest = h("div.stack", {hidden: true}, pictures, details, changesCard(name, caller));
+  const content = h("div.stack", summary, rest);
   const render = async () => {
     const group = await load(name, signal).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
     rest.hidden = !group;
@@ -37,7 +39,7 @@ export function groupPage(name, {parameters, caller, signal}) {
     record([group]);
     pictures.hidden = !group.lag;
     charts.forEach((chart) => chart.draw(history(name)));
-    const letters = await lettersCard(group, caller.writable.some((filter) => matches(filter, name)), signal);
+    const letters = await lettersCard(group, parameters.letters, mayChange(name, caller), signal);
     update(details, letters, memberCard(group), slotCard(group, parameters));
     return [heading(group), h("div.problems", verdict(group)), totals(group)];
   };
@@ -45,8 +47,8 @@ export function groupPage(name, {parameters, caller, signal}) {
     h("nav.crumbs", {"aria-label": "Group"},
       h("ol", h("li", h("a", {href: link("consumers")}, "All consumers")),
         h("li", h("span", {"aria-current": "location"}, name)))),
-    refreshing(signal, render),
-    rest,
+    keepFresh(signal, content, async () => update(summary, await render())),
+    content,
   ];
 }
 
@@ -159,7 +161,7 @@ function nextMessage({filters}, slot) {
 function totals({name, state, lag, slots, members, standbys}) {
   const moved = slots.map((slot) => slot.moved).filter(Boolean).sort((a, b) => new Date(a) - new Date(b)).at(-1);
   return tiles(
-    ["Messages waiting", waiting(lag), waits(lag) && state !== "ok" && trend(name)],
+    ["Messages waiting", waiting(lag), waits(lag) && state !== "ok" && trend({name, state})],
     ["Oldest has waited", age(lag)],
     ["Members", count(members.length), standbys > 0 && `including ${plural(standbys, "standby")}`],
     ["Last progress", moved ? ago(moved) : "never", slots.length > 1 && "in any slot"],
@@ -220,112 +222,4 @@ function slotCard(group, parameters) {
     shown.length < sorted.length &&
       h("p.about", `${shown.length} of ${sorted.length}, those with problems first. `,
         h("a", {href: link("consumers", {...parameters, slots: "all"})}, "Show all")));
-}
-
-// matches reports whether a filter matches a name.
-function matches(filter, name) {
-  if (filter.startsWith("*") && name.startsWith("_")) return false;
-  const wanted = filter.split("/"), levels = name.split("/"), subtree = wanted.at(-1) === "**";
-  if (subtree) wanted.pop();
-  return (subtree ? levels.length >= wanted.length : levels.length === wanted.length) &&
-    wanted.every((level, i) => level === "*" || level === levels[i]);
-}
-
-function changesCard(name, caller) {
-  if (!caller.operator && !caller.writable.some((filter) => matches(filter, name))) {
-    return card(
-      "Changes", "To change this group, you need a token that may publish to its name, and subscribe to its filters.");
-  }
-  return card("Changes",
-    "Skip passes one message or gap. Seek moves all slots. Each change shows its consequences first.",
-    h("div.toolbar",
-      form(({skipped}) => askToSkip(name, skipped.replace(/[#,\s]/g, "")),
-        field("Seq to skip", textInput("skipped", "", "what holds it up")), h("button", "Skip…"))),
-    h("div.toolbar.ends",
-      form((values) => askToSeek(name, chosenStart(values)),
-        startFields("Continue from", "-1h", {tip: "Now: skip all that wait"}), h("button", "Seek…")),
-      h("button.risky", {onclick: () => askToDelete(name)}, "Delete group…")));
-}
-
-function describeStart(from) {
-  if (/^\d+$/.test(from)) return `message #${from}`;
-  return {
-    tip: "the next new message",
-    first: "the oldest message",
-    "-5m": "5 minutes ago",
-    "-1h": "an hour ago",
-    "-1d": "a day ago"
-  }[from] ??
-    timestamp(from).slice(0, 19);
-}
-
-function askToSkip(name, seq) {
-  const path = `skip/${encodeURIComponent(name)}`;
-  const repeats = "Nothing is skipped yet. The group repeats the batch one message at a time, to find the bad one.";
-  let skip, what;
-  confirmChange({
-    title: `Skip: ${name}`,
-    action: "Skip",
-    typed: "skip",
-    async consequences() {
-      const preview = await get(path, seq ? {seq} : {});
-      skip = preview.skip;
-      if (skip.part === "batch") return [h("strong", repeats), `Reason: ${preview.reason}`];
-      what = skip.gap_through > 0 ? `the missing messages up to #${skip.gap_through}`
-                                  : `#${skip.seq}${preview.topic && ` of ${preview.topic}`}`;
-      return [
-        h("strong",
-          preview.duplicate ? `The group has already skipped ${what}.` : `The group will never handle ${what}.`),
-        preview.reason && `Reason: ${preview.reason}`,
-        "Nothing else is skipped, and no output is repeated.",
-      ];
-    },
-    run: () => post(path, {seq: skip.seq, gap: skip.gap_through > 0, part: skip.part})
-                 .then(() => skip.part === "batch" ? repeats : `The group continues without ${what}.`),
-  });
-}
-
-function askToSeek(name, from) {
-  const path = `seek/${encodeURIComponent(name)}`;
-  confirmChange({
-    title: `Seek: ${name}`,
-    action: "Seek",
-    typed: "seek",
-    async consequences() {
-      const [{members}, {skipped, repeated}] = await Promise.all([load(name), get(path, {from})]);
-      return [
-        `The group will continue from ${describeStart(from)}.`,
-        skipped.high > 0
-          ? h("strong", `It will skip ${messages(skipped)} that it hasn't handled.`) : "It will skip no message.",
-        repeated.high > 0
-          ? [h("strong", `It will get ${messages(repeated)} from before its position.`),
-            " If it has handled them, their outputs and other effects are repeated."]
-          : "It will repeat no message.",
-        members.length > 0 &&
-          "Its members drop the work that they haven't committed, and continue at the new position.",
-        "The slots lose their own positions, so a seek can't be undone. To pass one message or gap, use Skip.",
-      ];
-    },
-    run: () => post(path, {from}).then(() => `The group continues from ${describeStart(from)}.`),
-  });
-}
-
-function askToDelete(name) {
-  confirmChange({
-    title: `Delete: ${name}`,
-    action: "Delete group",
-    typed: "delete",
-    async consequences() {
-      const {members, lag} = await load(name);
-      return [
-        members.length > 0 &&
-          notice("warn", h("strong", `The group is in use by ${plural(members.length, "member")}`),
-            " They will stop with an error."),
-        "Its positions are deleted, and can't be restored. Its inputs and outputs stay.",
-        waits(lag) && h("strong", `It hasn't handled ${messages(lag.messages)}.`),
-        await removalNotice({group: name}),
-      ];
-    },
-    run: () => remove(`groups/${encodeURIComponent(name)}`).then(removed(`${name} was deleted.`)),
-  });
 }

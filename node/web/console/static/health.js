@@ -1,7 +1,7 @@
 // What the overview of the cluster means: which nodes count, and what is wrong.
 
 import {badge, link} from "./dom.js";
-import {ago, bytes, count, duration, plural} from "./format.js";
+import {ago, bytes, capital, count, duration, plural} from "./format.js";
 
 // members returns the nodes of the cluster. It leaves out a node that was removed or hasn't joined yet, unless that
 // node has reported its status.
@@ -65,9 +65,15 @@ const runbook = (name) => `docs/how-to/runbooks/${name}.md`;
 
 const problem = (tone, title, advice, href) => ({tone, title, advice, href});
 
+const notCreated = problem("bad", "This node isn't part of a cluster yet",
+  "For a new cluster, start all its nodes, and then run chorale init. " +
+    "To add this node to an existing cluster, start it with --join.");
+
 // problems lists what is wrong, the worst first. subscriptions is the answer of /v1/subscriptions, and ofGroups has the
 // problems of the consumer groups.
 export function problems(cluster, subscriptions, ofGroups = []) {
+  if (voters(cluster).length === 0 && !cluster.nodes.some((node) => node.status?.cluster_id))
+    return [notCreated, ...reported(cluster)];
   const all = [
     ...members(cluster).flatMap((node) => [...nodeProblems(cluster, node)]), ...reported(cluster),
     ...clusterProblems(cluster), ...ofGroups
@@ -88,8 +94,6 @@ export function problems(cluster, subscriptions, ofGroups = []) {
   }
   return all.sort((a, b) => tones.indexOf(a.tone) - tones.indexOf(b.tone));
 }
-
-const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 // reported returns the problems that the nodes report, each once. It leaves out members that are down, because absence
 // says more.

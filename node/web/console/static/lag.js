@@ -1,8 +1,9 @@
 // What the state and the lag of a consumer group mean, and how the lag has developed.
 
-import {get, sleep} from "./api.js";
+import {get} from "./api.js";
 import {badge, link, soft, svg} from "./dom.js";
 import {count, duration, plural} from "./format.js";
+import {inBackground} from "./freshness.js";
 
 // states has the states of groups and slots, the worst first.
 export const states = {
@@ -55,19 +56,18 @@ export function risk(lag) {
 export const listPause = (took) => Math.min(Math.max(3, 20 * took), 60);
 
 // watchGroups returns a function that resolves to the problems of all groups, for the Cluster page. That page must stay
-// fast while the cluster is in trouble. So the function waits for at most a second, and otherwise uses the last answer.
+// fast while the cluster is in trouble, so it doesn't wait for them.
 export function watchGroups(signal) {
-  let problems = [], due = 0, loading;
-  async function load() {
-    const start = performance.now();
-    due = Infinity;
-    problems = await get("group-summaries", {limit: 1}, signal).then(groupProblems, () => []);
-    due = performance.now() + 1000 * listPause((performance.now() - start) / 1000);
-  }
+  const load = inBackground(signal, () => get("group-summaries", {limit: 1}, signal), listPause);
+  const unknown = {
+    tone: "plain",
+    title: "The state of the consumer groups is unknown",
+    advice: "The node hasn't measured them.",
+    href: link("consumers")
+  };
   return async () => {
-    if (performance.now() >= due) loading = Promise.race([load(), sleep(1000)]);
-    await loading;
-    return problems;
+    const summaries = await load();
+    return summaries ? groupProblems(summaries) : [unknown];
   };
 }
 
@@ -111,12 +111,15 @@ function recent(name) {
 }
 
 // trend says how the number of waiting messages has changed recently.
-export function trend(name) {
+export function trend({name, state}) {
   const samples = recent(name);
   if (samples.length < 2) return "measuring…";
   const first = samples[0], last = samples.at(-1), growth = (last.messages - first.messages) / (last.time - first.time);
   if (growth === 0 || last.messages === 0) return "steady";
-  return growth > 0 ? "growing" : `caught up in ${duration(Math.max(1, last.messages / -growth))}`;
+  if (growth > 0) return "growing";
+  // Retention and the other slots can lower the number, but such a group needs help.
+  if (state === "stuck" || state === "stopped") return "not catching up";
+  return `caught up in ${duration(Math.max(1, last.messages / -growth))}`;
 }
 
 // sparkline draws the number of waiting messages, from 0 to its highest value.

@@ -1,9 +1,10 @@
 // The Layout page: the files of this node, what readers read from them, and what compaction costs.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {chart, watchCluster} from "./chart.js";
 import {badge, card, empty, h, link, meter, notice, soft, table, tiles} from "./dom.js";
 import {ago, bytes, compact, count, digits, percent, plural, sum, timestamp} from "./format.js";
+import {refreshing} from "./freshness.js";
 import {members} from "./health.js";
 
 const times = (ratio) => `${digits(ratio)}×`;

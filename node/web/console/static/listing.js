@@ -1,10 +1,12 @@
 // Lists of messages, for the pages Messages and Topics.
 
-import {failure, subscribe} from "./api.js";
+import {subscribe} from "./api.js";
 import {missNotice} from "./confirm.js";
 import {badge, h, soft, update} from "./dom.js";
 import {count, plural, timestamp, zoneName} from "./format.js";
 import {messageView, preview} from "./payload.js";
+import {recalled, remember} from "./place.js";
+import {searchFailure} from "./search.js";
 
 const pageSize = 100;
 
@@ -43,8 +45,8 @@ export function row(event, onopen) {
 }
 
 // pages reads a subscription one page at a time. It returns the list, a footer with the state and a button, and two
-// functions. load() reads the next page. restart(start) empties the list, and sets the parameters at which the next
-// page starts.
+// functions. restart(start) empties the list, and sets the parameters at which the next page starts. begin(wanted)
+// reads the first page if that is wanted. After the browser's Back button, it reads as many as the user had before.
 //
 // The option onopen is called when the user opens a message or asks for more.
 export function pages(parameters, signal, {onopen} = {}) {
@@ -76,33 +78,39 @@ export function pages(parameters, signal, {onopen} = {}) {
     if (backward && event.event === "progress") start = {until: event.seq};
   }
 
-  async function load() {
+  async function load(limit = pageSize) {
     const before = shown, mine = (reading = new AbortController()), stop = () => mine.abort();
     show(soft(where ? "Searching…" : "Reading…"), "Stop", stop);
     try {
-      const request = {...parameters, ...start, limit: pageSize, allow_gaps: true};
+      const request = {...parameters, ...start, limit, allow_gaps: true};
       for await (const event of start.until === 0 ? [] : subscribe(request, AbortSignal.any([signal, mine.signal]))) {
         if (reading !== mine) return;
         take(event);
         if (where && event.event === "progress")
           show(soft(`Searching… at #${event.seq}, ${count(shown)} found.`), "Stop", stop);
       }
-      if (shown - before === pageSize)
+      remember({rows: Math.ceil(shown / pageSize) * pageSize});
+      if (shown - before === limit)
         offer(soft(`${plural(shown, noun)} so far.`), backward ? "Read older" : "Read more");
       else if (backward)
         reachedOldest();
       else
         offer(soft(shown ? `${plural(shown, noun)}. That is all for now.` : "No messages match."), "Look again");
     } catch (error) {
-      if (reading !== mine) return;
+      if (reading !== mine || signal.aborted) return;
       if (mine.signal.aborted)
         offer(soft(`Stopped after ${plural(shown, noun)}.`), "Continue");
       else if (backward && error.code === "EXPIRED")
         reachedOldest(); // the page would begin before the oldest message
       else
-        offer(failure(error), "Try again");
+        offer(searchFailure(error), "Try again");
     }
   }
 
-  return {list, footer, load, restart};
+  function begin(wanted) {
+    const {rows} = recalled();
+    if (wanted || rows) load(rows || pageSize);
+  }
+
+  return {list, footer, begin, restart};
 }

@@ -1,12 +1,13 @@
 // The Operate page. It has one part for each task; this file has the part for members.
 
-import {get, post, refreshing} from "./api.js";
+import {get, post} from "./api.js";
 import {backupCard} from "./backup.js";
 import {certificatesCard} from "./certificates.js";
 import {confirmChange} from "./confirm.js";
 import {deletionCard} from "./deletion.js";
 import {card, field, form, h, link, notice, soft, table, textInput} from "./dom.js";
 import {plural} from "./format.js";
+import {refreshing} from "./freshness.js";
 import {majority, members, role, sighting, stateBadge, voters} from "./health.js";
 import {quotasCard} from "./quotas.js";
 import {retentionCard} from "./retention.js";
@@ -30,7 +31,7 @@ export function operatePage(page) {
   const tab = ([part, [label]]) =>
     h("a", {id: `part-${part}`, href: link("operate", {part}), "aria-current": part === chosen && "true"}, label);
   const searchForm = (placeholder) =>
-    form(({search}) => (location.hash = link("operate", {part: chosen, search: search.trim()})),
+    form(({search}) => (location.hash = link("operate", {part: chosen, search: search})),
       field("Search", textInput("search", parameters.search, placeholder)), h("button", "Search"));
   return [h("nav.parts", {"aria-label": "Tasks"}, Object.entries(parts).map(tab)), parts[chosen][1](page, searchForm)];
 }
@@ -148,11 +149,16 @@ function ask(change, node) {
     title: `${change.label(node)}: ${id}`,
     action: change.label(node),
     typed: change.permanent && id,
-    async consequences() {
+    async preview() {
       const cluster = await get("cluster"), current = cluster.nodes.find((other) => other.member.node_id === id);
-      return change.consequences(cluster, id, {...node, status: current?.status}); // the table may be a few seconds old
+      return {
+        // The table may be a few seconds old.
+        effects: await change.consequences(cluster, id, {...node, status: current?.status}),
+        basis: voters(cluster).map(({member}) => [member.node_id, member.healthy]),
+        drift: "The voters or their health have changed.",
+        run: () => post(`members/${id}`, {change: change.name(node)}).then(() => change.report(id)),
+      };
     },
-    run: () => post(`members/${id}`, {change: change.name(node)}).then(() => change.report(id)),
   });
 }
 

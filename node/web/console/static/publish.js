@@ -1,7 +1,8 @@
 // The form that publishes a message, on the Messages page.
 
-import {failure, post} from "./api.js";
-import {field, form, h, link, notice, select, textArea, textInput, update} from "./dom.js";
+import {post} from "./api.js";
+import {runChange} from "./confirm.js";
+import {field, form, h, link, nameInput, select, textArea, update} from "./dom.js";
 
 // formats maps each format of the form to a function that checks a payload, and returns its fields for the API.
 const formats = {
@@ -33,29 +34,31 @@ function parseHeaders(text) {
 
 // publishCard returns a card that opens to the form. The filter suggests the topic.
 export function publishCard(filter) {
-  const outcome = h("div", {role: "status"});
+  const outcome = h("div.stack", {role: "status"}), button = h("button.primary", "Publish");
   let sending = false;
-  async function submit({topic, headers, payload, format}) {
-    if (sending) return; // a double click must not publish twice
-    sending = true;
+
+  // The button stays disabled until the message is edited, because a publish can end between two clicks of a double
+  // click.
+  async function publish({topic, headers, payload, format}) {
+    if (sending) return;
+    sending = button.disabled = true;
     update(outcome);
-    try {
+    const {made, report} = await runChange(async () => {
       const message = {topic, headers: parseHeaders(headers), ...formats[format](payload)};
-      const {seq} = await (await post("messages", {atomic: true}, message)).json();
-      update(outcome,
-        notice("good", "Published as ", h("a", {href: link("messages", {filter: topic, from: seq})}, `#${seq}`), "."));
-      dispatchEvent(new Event("refresh"));
-    } catch (error) {
-      update(outcome, failure(error));
-    }
+      const {seq} = await post("messages", {atomic: true}, message);
+      return ["Published as ", h("a", {href: link("messages", {filter: topic, from: seq})}, `#${seq}`), "."];
+    });
     sending = false;
+    if (made === false) button.disabled = false;
+    const again = h("button", {onclick: () => publish({topic, headers, payload, format})}, "Publish it again");
+    update(outcome, report, made !== false && h("div", again));
   }
-  return h("details.card", h("summary", "Publish a message"),
-    h("div.message",
-      form(submit, field("Topic", textInput("topic", filter.split("*")[0], "a/b/c", {required: true})),
-        field("Format", select({name: "format"}, {text: "Text", json: "JSON", base64: "Base64"})),
-        h("div.pair.uneven", field("Payload", textArea("payload", 4)),
-          field("Headers", textArea("headers", 4, "one KEY=VALUE per line"))),
-        h("button.primary", "Publish")),
-      outcome));
+
+  const editor = form(publish, field("Topic", nameInput("topic", filter.split("*")[0], "a/b/c", {required: true})),
+    field("Format", select({name: "format"}, {text: "Text", json: "JSON", base64: "Base64"})),
+    h("div.pair.uneven", field("Payload", textArea("payload", 4)),
+      field("Headers", textArea("headers", 4, "one KEY=VALUE per line"))),
+    button);
+  editor.oninput = () => (button.disabled = false);
+  return h("details.card", h("summary", "Publish a message"), h("div.message", editor, outcome));
 }

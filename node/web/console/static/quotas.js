@@ -1,10 +1,21 @@
 // The quotas on the Operate page.
 
-import {get, post, refreshing, remove} from "./api.js";
+import {get, post, remove} from "./api.js";
 import {confirmChange, removed} from "./confirm.js";
-import {card, empty, field, form, h, levels, meter, notice, select, soft, table, textInput} from "./dom.js";
-import {bytes, count} from "./format.js";
-import {changedLimits, changeParameters, counts, describeChange, limitFields, limitText, sizes} from "./limits.js";
+import {card, empty, field, form, h, levels, meter, nameInput, notice, select, soft, table} from "./dom.js";
+import {bytes, count, plural} from "./format.js";
+import {refreshing} from "./freshness.js";
+import {
+  changedLimits,
+  changeParameters,
+  clearLimits,
+  counts,
+  describeChange,
+  editLimits,
+  limitFields,
+  newValues,
+  sizes
+} from "./limits.js";
 
 const mostShown = 200;
 
@@ -44,7 +55,7 @@ export function quotasCard({parameters: {search = ""}, caller, signal}, searchFo
       card("Set a quota",
         "Write sizes as in 500MiB. An empty field keeps the current limit, and 0 removes it. Only a subtree " +
           "can have a limit on topics.",
-        editor.element),
+        editor),
   ];
 }
 
@@ -53,7 +64,7 @@ function quotaTable(quotas, editor) {
     if (!quota[name]) return null;
     if (name !== "stored_bytes" || quota.default) return unit.format(quota[name]);
     return [
-      meter(quota.stored_bytes_used / quota[name]), ` ${bytes(quota.stored_bytes_used)} of ${bytes(quota[name])}`
+      meter(quota.stored_bytes_used / quota[name]), ` ${bytes(quota.stored_bytes_used)} of ${unit.format(quota[name])}`
     ];
   };
   const name = (quota) => (quota.default ? h("strong", "New tenants")
@@ -61,7 +72,7 @@ function quotaTable(quotas, editor) {
                                          : h("span.topic", levels(quota.subtree)));
   const buttons = (quota) => h("div.buttons",
     h("button",
-      {"aria-label": `Edit the quota of ${owner(quota)}`, disabled: !editor, onclick: () => editor.load(quota)},
+      {"aria-label": `Edit the quota of ${owner(quota)}`, disabled: !editor, onclick: () => edit(editor, quota)},
       "Edit"),
     h("button",
       {"aria-label": `Remove the quota of ${owner(quota)}`, disabled: !editor, onclick: () => askToRemove(quota)},
@@ -75,59 +86,83 @@ function quotaTable(quotas, editor) {
     quotas);
 }
 
-// quotaForm returns the form, and a function that fills it with a quota.
 function quotaForm(caller) {
   const kinds = {token: "A token", subtree: "A subtree", ...(caller.operator && {default: "New tenants"})};
-  const name = textInput("owner", "", "billing or a/b/**", {required: true});
+  const name = nameInput("owner", "", "billing or a/b/**", {required: true});
   const kind = select({name: "kind", onchange: () => (name.disabled = kind.value === "default")}, kinds);
-  const element = form(askToSet, field("For", kind), field("Name or filter", name),
+  const editor = form((values) => askToSet(values, editor), field("For", kind), field("Name or filter", name),
     h("div.fields", limitFields(limits)), h("button", "Preview…"));
-  function load(quota) {
-    [kind.value, name.value] = [Object.keys(scopeOf(quota))[0], quota.token || quota.subtree];
-    kind.onchange();
-    limits.forEach((limit) => (element.elements[limit.name].value = limitText(limit, quota[limit.name])));
-    element.elements[limits[0].name].focus();
-  }
-  return {element, load};
+  return editor;
 }
 
-function askToSet({kind, owner: name, ...texts}) {
-  const scope = {[kind]: kind === "default" || name.trim()};
-  let changes;
-  confirmChange({
-    title: `Set the quota of ${owner(scope)}`,
-    action: "Set quota",
-    async consequences() {
-      const old = (await get("quotas")).quotas.find((quota) => quota[kind] === scope[kind]) ?? {};
-      changes = changedLimits(limits, old, texts);
-      if (changes.length === 0) throw new Error("nothing would change: enter a new limit, or 0 to remove one");
-      const stored = changes.find((change) => change.name === "stored_bytes")?.after;
-      return [
-        stored > 0 && stored <= old.stored_bytes_used &&
-          notice("warn", h("strong", `${bytes(old.stored_bytes_used)} are stored already`),
-            " New messages will be refused."),
+function edit(editor, quota) {
+  const [[kind, owner]] = Object.entries(scopeOf(quota));
+  editLimits(editor, limits, quota.default ? {kind} : {kind, owner}, quota);
+}
+
+async function current(scope) {
+  const [[kind, name]] = Object.entries(scope);
+  return (await get("quotas")).quotas.find((quota) => quota[kind] === name) ?? {};
+}
+
+// storedBytes returns how much a token or a subtree stores. The node counts that only while there is a limit.
+async function storedBytes(scope, old) {
+  if (old.stored_bytes) return old.stored_bytes_used;
+  const rights = scope.token && (await get("tokens")).tokens.find((token) => token.name === scope.token)?.rights;
+  const filter = scope.subtree ? [scope.subtree] : rights ? [...rights.publish, ...rights.admin] : [];
+  if (filter.length === 0) return 0;
+  return (await get("explain", {filter, from: "first"})).total.bytes.estimate;
+}
+
+// excesses warns of each new limit that is already reached.
+async function excesses(scope, old, {stored_bytes, topics}) {
+  const warn = (title, text) => notice("warn", h("strong", title), " ", text);
+  const stored = stored_bytes > 0 ? await storedBytes(scope, old) : 0;
+  const prefix = topics > 0 && scope.subtree?.replace(/\/?\*\*$/, "");
+  const existing = prefix ? (await get("tree", {prefix, limit: 1})).total.topics : 0;
+  return [
+    stored > 0 && stored >= stored_bytes &&
+      warn(`${bytes(stored)} are stored already`, "New messages will be refused."),
+    existing > 0 && existing >= topics &&
+      warn(`The subtree has ${plural(existing, "topic")} already`, "Messages to new topics will be refused."),
+  ];
+}
+
+function askToSet(values, editor) {
+  const scope = {[values.kind]: values.kind === "default" || values.owner};
+  async function preview() {
+    const old = await current(scope), changes = await changedLimits(limits, old, values);
+    if (changes.length === 0) throw new Error("nothing would change: enter a new limit, or 0 to remove one");
+    const request = {...scope, ...changeParameters(changes)};
+    return {
+      effects: [
+        ...await excesses(scope, old, newValues(changes)),
         ...changes.map(describeChange),
         scope.default
           ? "Each token that an operator creates from now on gets a copy, unless it administers **. Existing " +
             "tokens don't change."
           : "A client that exceeds a rate is slowed down. Beyond the other limits, new subscriptions or messages " +
             "are refused.",
-      ];
-    },
-    async run() {
-      const {warning} = await (await post("quotas", {...scope, ...changeParameters(changes)})).json();
-      const report = `The quota of ${owner(scope)} is set`;
-      return warning ? notice("warn", `${report}, but ${warning}.`) : `${report}.`;
-    },
-  });
+      ],
+      basis: changes,
+      async run() {
+        const {warning} = await post("quotas", request), report = `The quota of ${owner(scope)} is set`;
+        return warning ? notice("warn", `${report}, but ${warning}.`) : `${report}.`;
+      },
+    };
+  }
+  const done = () => clearLimits(editor, limits);
+  confirmChange({title: `Set the quota of ${owner(scope)}`, action: "Set quota", preview, done});
 }
 
 function askToRemove(quota) {
-  confirmChange({
-    title: `Remove the quota of ${owner(quota)}`,
-    action: "Remove quota",
-    consequences: () => limits.filter(({name}) => quota[name])
-                          .map((limit) => describeChange({...limit, before: quota[limit.name], after: 0})),
-    run: () => remove("quotas", scopeOf(quota)).then(removed(`The quota of ${owner(quota)} was removed.`)),
-  });
+  const scope = scopeOf(quota);
+  async function preview() {
+    const old = await current(scope);
+    const effects = limits.filter(({name}) => old[name])
+                      .map((limit) => describeChange({...limit, before: old[limit.name], after: 0}));
+    const run = () => remove("quotas", scope).then(removed(`The quota of ${owner(scope)} was removed.`));
+    return {effects, basis: effects, run};
+  }
+  confirmChange({title: `Remove the quota of ${owner(scope)}`, action: "Remove quota", preview});
 }

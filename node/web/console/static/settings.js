@@ -1,11 +1,13 @@
 // The settings of the cluster on the Operate page.
 
-import {get, post, refreshing} from "./api.js";
+import {get, post} from "./api.js";
 import {confirmChange} from "./confirm.js";
 import {card, form, h, table} from "./dom.js";
+import {refreshing} from "./freshness.js";
 import {
   changedLimits,
   changeParameters,
+  clearLimits,
   counts,
   describeChange,
   durations,
@@ -70,23 +72,24 @@ export function settingsCard({caller, signal}) {
       ],
       settings);
   };
+  const editor =
+    caller.operates && form((values) => askToChange(values, editor), limitFields(settings), h("button", "Preview…"));
   return card("Settings", "All nodes share these settings. A change takes effect at once, and survives restarts.",
     refreshing(signal, render),
-    caller.operates ? form(askToChange, limitFields(settings), h("button", "Preview…"))
-                    : h("p.about", "To change a setting, you need a token that operates the cluster."));
+    editor || h("p.about", "To change a setting, you need a token that operates the cluster."));
 }
 
-function askToChange(texts) {
-  let changes;
-  confirmChange({
-    title: "Change the settings",
-    action: "Change settings",
-    async consequences() {
-      changes = changedLimits(settings, await current(), texts);
-      if (changes.length === 0) throw new Error("nothing would change: enter a new value");
-      if (changes.some((change) => change.after === 0)) throw new Error("a setting can't be 0: enter a higher value");
-      return changes.map((change) => [h("strong", describeChange(change)), " ", change.about]);
-    },
-    run: () => post("settings", changeParameters(changes)).then(() => "The settings are changed on all nodes."),
-  });
+function askToChange(values, editor) {
+  async function preview() {
+    const changes = await changedLimits(settings, await current(), values), request = changeParameters(changes);
+    if (changes.length === 0) throw new Error("nothing would change: enter a new value");
+    if (changes.some((change) => change.after === 0)) throw new Error("a setting can't be 0: enter a higher value");
+    return {
+      effects: changes.map((change) => [h("strong", describeChange(change)), " ", change.about]),
+      basis: changes,
+      run: () => post("settings", request).then(() => "The settings are changed on all nodes."),
+    };
+  }
+  const done = () => clearLimits(editor, settings);
+  confirmChange({title: "Change the settings", action: "Change settings", preview, done});
 }

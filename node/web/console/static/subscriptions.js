@@ -1,8 +1,9 @@
 // The open subscriptions on the Consumers page.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {badge, card, empty, h, levels, link, notice, soft, table} from "./dom.js";
 import {ago, count, digits, duration} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 const reasons = {
   idle: "The node has sent everything, but the program hasn't handled it yet.",

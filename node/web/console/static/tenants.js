@@ -1,8 +1,9 @@
 // The busiest tenants, on the Cluster page.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {card, h, notice, soft, table} from "./dom.js";
 import {bytes, digits, percent} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 const mostRows = 10;
 

@@ -1,9 +1,26 @@
 // The tokens on the Operate page.
 
-import {get, post, refreshing, remove} from "./api.js";
+import {get, parse, post, remove} from "./api.js";
 import {confirmChange} from "./confirm.js";
-import {card, empty, field, form, h, levelList, notice, select, soft, table, textArea, textInput} from "./dom.js";
-import {count, plural, timestamp} from "./format.js";
+import {
+  badge,
+  card,
+  empty,
+  field,
+  form,
+  h,
+  levelList,
+  nameInput,
+  notice,
+  select,
+  soft,
+  table,
+  textArea,
+  textInput,
+  typedName
+} from "./dom.js";
+import {count, exactDuration, plural, timestamp} from "./format.js";
+import {refreshing} from "./freshness.js";
 
 const mostShown = 200;
 const rights = {
@@ -34,11 +51,11 @@ export function tokensCard({parameters: {search = ""}, caller, signal}, searchFo
     isAdmin &&
       card("New token",
         "Write one filter per line. A token that administers a filter may also publish and subscribe to it.",
-        form((values) => askToCreate(values, caller), field("Name", textInput("name", "", "billing", {required: true})),
+        form((values) => askToCreate(values, caller), field("Name", nameInput("name", "", "billing", {required: true})),
           field("Valid for", textInput("ttl", "", "12h or 90d")),
           caller.operator &&
             field("Signs in with", select({name: "kind"}, {secret: "A secret", certificate: "A client certificate"})),
-          caller.operator && field("Or for this OpenID Connect group", textInput("group", "", "data-team")),
+          caller.operator && field("Or for this OpenID Connect group", nameInput("group", "", "data-team")),
           h("div.triple", Object.entries(rights).map(([right, label]) => field(label, textArea(right, 2, "a/b/**")))),
           caller.operator && h("label.check", h("input", {type: "checkbox", name: "operate"}), "Operate the cluster"),
           h("button", "Create…"))),
@@ -47,6 +64,8 @@ export function tokensCard({parameters: {search = ""}, caller, signal}, searchFo
 
 const filterList = (filters) => [h("span.topic", levelList(filters.slice(0, 10))),
   filters.length > 10 && ` and ${count(filters.length - 10)} more`];
+
+const hasExpired = (token) => Date.parse(token.expire_time) <= Date.now();
 
 function tokenTable(tokens, caller) {
   const granted = (token) => Object.entries(rights).map(
@@ -57,7 +76,7 @@ function tokenTable(tokens, caller) {
     return h("div.buttons",
       h("button", {
         "aria-label": `Rotate: ${token.name}`,
-        disabled: disabled || token.certificate || token.group !== "",
+        disabled: disabled || token.certificate || token.group !== "" || hasExpired(token),
         onclick: () => askToRotate(token.name)
       },
         "Rotate"),
@@ -69,7 +88,8 @@ function tokenTable(tokens, caller) {
       {
         title: "Name",
         cell: (token) => [h("strong", token.name), token.certificate && soft(" certificate"),
-          token.group && soft(` (group ${token.group})`), caller.tokens.includes(token.name) && soft(" you")]
+          token.group && soft(` (group ${token.group})`), caller.tokens.includes(token.name) && soft(" you"),
+          hasExpired(token) && [" ", badge("bad", "Expired")]]
       },
       {
         title: "Rights",
@@ -94,73 +114,88 @@ function secretView({secret}) {
       navigator.clipboard && h("button", {type: "button", onclick: copy}, "Copy")));
 }
 
+// severalFilters matches a line that looks like a list: "a, b" or "a/x b/x". A topic's name can have such characters.
+const severalFilters = /,|\/.*[;\s].*\//;
+
+function parseFilters(text) {
+  return text.split("\n").map((line) => line.trim()).filter(Boolean).map((line) => {
+    if (typedName(line) === line ? severalFilters.test(line) : /["'”][,;\s]+["'“]/.test(line))
+      throw new Error(`“${line}” looks like several filters: write one per line, or put a single filter in quotes`);
+    return typedName(line);
+  });
+}
+
 function askToCreate({name, ttl, kind, group = "", operate, ...lists}, caller) {
-  const granted = Object.fromEntries(
-    Object.keys(rights).map((right) => [right, lists[right].split("\n").map((line) => line.trim()).filter(Boolean)]));
-  const certificate = kind === "certificate";
-  confirmChange({
-    title: `Create the token ${name}`,
-    action: "Create token",
-    consequences() {
-      if (!operate && Object.values(granted).flat().length === 0)
-        throw new Error("the token has no rights: give it at least one filter");
-      return [
+  const certificate = kind === "certificate", path = `tokens/${encodeURIComponent(name)}`;
+  async function preview() {
+    const granted = Object.fromEntries(Object.keys(rights).map((right) => [right, parseFilters(lists[right])]));
+    if (!operate && Object.values(granted).flat().length === 0)
+      throw new Error("the token has no rights: give it at least one filter");
+    const seconds = ttl && await parse("duration", ttl, "Valid for");
+    const request = {...granted, ttl: ttl && `${seconds}s`, certificate, group, operate: Boolean(operate)};
+    const may = (right, verb) =>
+      granted[right].length > 0 && [`It may ${verb} `, h("span.topic", levelList(granted[right])), "."];
+    return {
+      effects: [
         granted.admin.includes("**") &&
           notice(
             "warn", h("strong", "It will have all rights"), " It can read and delete everything, and remove nodes."),
-        ...Object.entries({publish: "publish to", subscribe: "subscribe to", admin: "administer"}).map(([
-          right, verb
-        ]) => granted[right].length > 0 && [`It may ${verb} `, h("span.topic", granted[right].join(", ")), "."]),
+        may("publish", "publish to"),
+        may("subscribe", "subscribe to"),
+        may("admin", "administer"),
         operate && "It may change members and settings. That right neither reads nor deletes messages.",
         certificate && `It applies to client certificates with the common name ${name}.`,
         group && `It applies to all members of the group ${group}.`,
-        ttl.trim() ? `It expires after ${ttl}.` : !caller.name && "It never expires.",
+        ttl ? `It expires after ${exactDuration(seconds)}.` : !caller.name && "It never expires.",
         caller.person
           ? "It stops working when the token of your group expires or is revoked, but not when you leave that group."
           : caller.name && `It stops working when your token, ${caller.name}, expires or is revoked.`,
-      ];
-    },
-    async run() {
-      const answer = await (await post(`tokens/${encodeURIComponent(name)}`,
-                              {...granted, ttl: ttl.trim(), certificate, group, operate: Boolean(operate)}))
-                       .json();
-      return certificate || group ? `The token ${name} was created.` : secretView(answer);
-    },
-  });
+      ],
+      async run() {
+        const answer = await post(path, request);
+        return certificate || group ? `The token ${name} was created.` : secretView(answer);
+      },
+    };
+  }
+  confirmChange({title: `Create the token ${name}`, action: "Create token", preview});
+}
+
+// family returns a token and its descendants. Their IDs tell them from later tokens with the same names.
+async function family(name) {
+  const found = new Map();
+  for (const token of (await get("tokens")).tokens) { // parents come before their children
+    if (token.name === name || found.has(token.parent)) found.set(token.name, token.id);
+  }
+  if (found.size === 0) throw new Error(`the token ${name} no longer exists`);
+  return found;
 }
 
 function askToRotate(name) {
-  confirmChange({
-    title: `Rotate the token ${name}`,
-    action: "Rotate",
-    typed: name,
-    consequences:
-      () => ["It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
-        "Its rights, its quota and its descendants stay.",
-  ],
-    run: async () => secretView(await (await post(`rotate/${encodeURIComponent(name)}`)).json()),
+  const preview = async () => ({
+    effects: [
+      "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
+      "Its rights, its quota and its descendants stay.",
+    ],
+    basis: (await family(name)).get(name),
+    run: () => post(`rotate/${encodeURIComponent(name)}`).then(secretView),
   });
+  confirmChange({title: `Rotate the token ${name}`, action: "Rotate", typed: name, preview});
 }
 
 function askToRevoke(name, caller) {
-  confirmChange({
-    title: `Revoke the token ${name}`,
-    action: "Revoke",
-    typed: name,
-    async consequences() {
-      const lost = new Set([name]);
-      for (const token of (await get("tokens")).tokens) { // parents come before their children
-        if (lost.has(token.parent)) lost.add(token.name);
-      }
-      const descendants = [...lost].slice(1);
-      return [
+  async function preview() {
+    const lost = await family(name), descendants = [...lost.keys()].slice(1);
+    return {
+      effects: [
         caller.tokens.some((own) => lost.has(own)) &&
           notice("warn", h("strong", "Your own token descends from it"), " You will be signed out."),
         descendants.length > 0 &&
           h("strong", `This also revokes ${plural(descendants.length, "descendant")}: `, filterList(descendants), "."),
         "Its subscriptions and publishers end on all nodes. You can't undo this.",
-      ];
-    },
-    run: () => remove(`tokens/${encodeURIComponent(name)}`).then(() => `The token ${name} was revoked.`),
-  });
+      ],
+      basis: [...lost],
+      run: () => remove(`tokens/${encodeURIComponent(name)}`).then(() => `The token ${name} was revoked.`),
+    };
+  }
+  confirmChange({title: `Revoke the token ${name}`, action: "Revoke", typed: name, preview});
 }

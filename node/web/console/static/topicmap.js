@@ -41,8 +41,9 @@ export function topicMap(tree, measure, target, parameters) {
     const items = [
       ...entries.map((area) => ({area, bytes: area.sum[measure]})), {bytes: sum(ranges, (range) => range.sum[measure])}
     ];
-    return treemap(
-      items, box, ({area}, box) => (area ? entry(area, parent, box, depth) : smallEntries(ranges, parent, box, depth)));
+    return treemap(items, box,
+      ({area}, box) => (area ? entry(area, parent, box, depth)
+                             : smallEntries(ranges, entries.map((area) => area.sum), parent, box, depth)));
   }
 
   function entry(area, parent, box, depth) {
@@ -57,7 +58,7 @@ export function topicMap(tree, measure, target, parameters) {
       h("div.treemap", level(parts, total.name, inside, depth + 1)));
   }
 
-  function smallEntries(ranges, parent, box, depth) {
+  function smallEntries(ranges, large, parent, box, depth) {
     if (ranges.length === 1) { // its page would show the same map again
       const [{sum: total}] = ranges, title = describe("Smaller entries", total), text = label("others", total);
       return depth === 0 ? h("div.others", {title}, text)
@@ -66,8 +67,12 @@ export function topicMap(tree, measure, target, parameters) {
     const cell = ({range: {sum: total, last}}) => {
       const ends = [total.name, last].map((name) => shortName(name, parent));
       const href = link("topics", {...parameters, limit: null, prefix: parent, first: total.name, last});
-      return anchor("others", href, describe(ends.join(" to "), total), {}, h("span.name", ends[0]),
-        h("span.name", `to ${ends[1]}`), h("span.size", amount(total)));
+      const between = large.filter(({name}) => total.name < name && name < last);
+      const whole = measures[measure].format(total[measure] + sum(between, (entry) => entry[measure]));
+      const title = describe(ends.join(" to "), total) +
+        (between.length > 0 ? `\nWith the larger entries between them, as on its page: ${whole}` : "");
+      return anchor("others", href, title, {}, h("span.name", ends[0]), h("span.name", `to ${ends[1]}`),
+        h("span.size", amount(total)));
     };
     return h("div.ranges-of-names",
       h("div.treemap",

@@ -1,9 +1,10 @@
 // The Topics page: a map of a subtree and a table of its next level, or the result of a search. past.js shows earlier
 // moments.
 
-import {get, refreshing} from "./api.js";
+import {get} from "./api.js";
 import {card, crumbs, empty, field, form, h, link, meter, notice, soft, table, textInput, tiles} from "./dom.js";
 import {bytes, count, digits, duration, percent} from "./format.js";
+import {refreshing} from "./freshness.js";
 import {pastState, timeSlider} from "./past.js";
 import {areaCount, measures, shortName, topicMap} from "./topicmap.js";
 
@@ -27,13 +28,14 @@ export function topicsPage({parameters, caller, signal}) {
   };
   return [
     h("div.toolbar", crumbs(prefix, (prefix) => ({href: link("topics", {prefix, order: parameters.order, at})})),
-      form((values) => (location.hash = here({search: values.search.trim(), limit: null})),
+      form((values) => (location.hash = here({search: values.search, limit: null})),
         field(prefix ? "Search this subtree" : "Search all topics", textInput("search", search, "part of a name")),
         h("button", "Search"))),
     timeSlider(filter, at, here, signal),
     !at && first && last &&
       notice("plain", "This page counts only the entries from ", h("span.topic", shortName(first, prefix)), " to ",
-        h("span.topic", shortName(last, prefix)), ". ", h("a", {href: here({first: null, last: null})}, "Show all")),
+        h("span.topic", shortName(last, prefix)), ", including the large ones that the map has shown apart. ",
+        h("a", {href: here({first: null, last: null})}, "Show all")),
     at ? pastState(filter, parameters, here, signal) : refreshing(signal, render, pause),
   ];
 }

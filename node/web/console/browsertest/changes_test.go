@@ -1,0 +1,212 @@
+package browsertest
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"chorale/client/admin"
+	"chorale/internal/must"
+	"chorale/jepsen/procs/procstest"
+
+	"github.com/go-rod/rod/lib/input"
+	"github.com/go-rod/rod/lib/proto"
+)
+
+// TestChanges checks that the console makes the change that it has previewed, once, and reports the outcome.
+func TestChanges(t *testing.T) {
+	c := startNodes(t, procstest.Options{Secure: true, Nodes: 1})
+	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
+	v.briefAudits = true
+	v.open("cluster")
+	v.signIn(` "` + v.operator + `" `)
+	v.see("#caller", "ops")
+
+	v.step(t, "policy", v.editPolicy)
+	v.step(t, "quota", v.editQuota)
+	v.step(t, "refusals", v.refusals)
+	v.step(t, "deletion", v.previewedDeletion)
+	v.step(t, "double click", v.doubleClick)
+	v.step(t, "outcome", v.outcome)
+	v.step(t, "sign out", v.signOut)
+}
+
+// confirm types the proof, and agrees.
+func (v visit) confirm(proof string) {
+	v.fill("Type "+proof, proof)
+	v.press(input.Enter)
+}
+
+func (v visit) editPolicy(t *testing.T) {
+	v.open("operate", "part", "retention")
+	v.fill("Filter", " logs/** ")
+	v.fill("Keep at most", "500")
+	v.ask("Preview", "Keep at most “500” has no unit")
+	v.click("Cancel")
+	v.fill("Keep for", "250h")
+	v.fill("Keep at most", "1.5GiB")
+	v.fill("Keep per topic", "1,000")
+	v.ask("Preview", "Set the retention of logs/** ")
+	v.confirm("delete")
+	v.click("Close")
+	v.see("tbody", "logs/** 10 d 10 h 1,536 MiB 1,000")
+
+	v.fill("Keep for", "11 d 10 h")
+	v.ask("Preview", "Keep for: from 10 d 10 h to 11 d 10 h. Keep at most: stays at 1,536 MiB. Keep per topic: stays")
+	v.confirm("delete")
+	v.click("Close")
+	v.see("tbody", "logs/** 11 d 10 h 1,536 MiB 1,000")
+
+	// Another operator changes the policy after the preview.
+	v.click("Edit the policy")
+	v.fill("Keep per topic", "0")
+	v.ask("Preview", "from 1,000 to no limit")
+	theirs := admin.RetentionPolicy{Filter: "logs/**", MaxAge: time.Hour, KeepLast: 7}
+	_, err := admin.New(v.client).SetRetention(t.Context(), theirs)
+	must.OK(t, err)
+	v.confirm("delete")
+	v.see("dialog", "This has changed since the preview...from 7 to no limit. Keep for: stays at 1 h.")
+	v.audit("changed")
+	v.confirm("delete")
+	v.click("Close")
+	v.see("tbody", "logs/** 1 h no limit no limit")
+}
+
+func (v visit) editQuota(t *testing.T) {
+	v.publish(t, "full/a", string(make([]byte, 5000)))
+	v.publish(t, "full/b", "x")
+	v.token(t, "filler", admin.Rights{Publish: []string{"full/**"}})
+	v.open("operate", "part", "quotas")
+	v.set("owner", "filler")
+	v.set("stored_bytes", "1KiB")
+	v.ask("Preview", "KiB are stored already")
+	v.click("Cancel")
+	v.control("For").MustSelect("A subtree")
+	v.set("owner", "full/**")
+	v.set("topics", "2")
+	v.ask("Preview", "KiB are stored already...has 2 topics already")
+	v.click("Set quota")
+	v.click("Close")
+
+	v.click("Edit the quota")
+	_, err := admin.New(v.client).SetQuota(t.Context(), admin.Quota{Subtree: "full/**", Topics: 77})
+	must.OK(t, err)
+	v.set("stored_bytes", "1MiB")
+	v.ask("Preview", "full/** Stored bytes: from 1 KiB to 1 MiB. A client")
+	v.click("Set quota")
+	v.click("Close")
+	v.see("tbody", "77 ... of 1 MiB")
+}
+
+// refusals gives each form what the cluster would refuse or misunderstand. The preview must say so.
+func (v visit) refusals(t *testing.T) {
+	for _, c := range []struct {
+		part, button, want string
+		fields             map[string]string
+	}{
+		{"tokens", "Create", "several filters", map[string]string{"name": "a", "publish": "a/orders, b/orders"}},
+		{"tokens", "Create", "several filters", map[string]string{"name": "a", "admin": "a/** b/**"}},
+		{"tokens", "Create", `Valid for "soon"`, map[string]string{"name": "a", "admin": "a", "ttl": "soon"}},
+		{"retention", "Preview", `Keep per topic "few"`, map[string]string{"filter": "a", "last": "few"}},
+	} {
+		v.open("operate", "part", c.part)
+		for id, text := range c.fields {
+			v.set(id, text)
+		}
+		v.ask(c.button, c.want)
+		if !v.MustHas("dialog .notice.bad") {
+			t.Errorf("%v: the dialog says %s", c.fields, v.text("dialog"))
+		}
+	}
+}
+
+func (v visit) previewedDeletion(t *testing.T) {
+	for i := range 25 {
+		v.send(t, fmt.Sprintf("customers/420/%02d", i), "x")
+	}
+	must.OK(t, v.publisher.Flush(t.Context()))
+	v.open("operate", "part", "deletion")
+	v.fill("Filter", " customers/420/**")
+	v.click("Erase the bytes")
+	v.ask("Preview", "This deletes 25 topics...customers/420/00...customers/420/24")
+	v.publish(t, "customers/420/new", "x")
+	v.confirm("erase")
+	v.see("dialog", "Nothing was done...This deletes 26 topics...customers/420/new")
+	v.latest(t, "customers/420/00")
+	v.confirm("erase")
+	v.see("dialog", "Deleted 26 topics. This is erasure 1")
+}
+
+func (v visit) doubleClick(t *testing.T) {
+	v.open("messages", "filter", "once")
+	v.click("Publish a message")
+	v.set("payload", "x")
+	v.MustElement("details .primary").MustHover()
+	for clicks := 1; clicks <= 2; clicks++ { // the publish ends between the clicks
+		must.OK(t, v.Mouse.Click(proto.InputMouseButtonLeft, clicks))
+		v.see("details [role=status]", "Published as")
+	}
+	v.set("payload", "y")
+	v.MustElement("details .primary").MustClick()
+	v.seeColumn("preview", "y", "x")
+}
+
+// outcome tries all ways out of a dialog while its change waits for the node.
+func (v visit) outcome(t *testing.T) {
+	v.open("operate")
+	v.MustEval(`async () => (await fetch("v1/tokens/app?publish=app", {method: "POST"})).ok`)
+	v.click("Tokens")
+	v.ask("Rotate: app", "The old one stops working")
+	thaw := freeze(t, v.Nodes[0])
+	v.confirm("app")
+	v.see("dialog", "can't be cancelled")
+	v.press(input.Escape, input.Escape, input.Escape)
+	v.MustEval(`() => history.back()`)
+	v.see("h2", "Members")
+	if v.has("dialog .buttons", "Cancel") {
+		t.Error("the dialog offers to cancel")
+	}
+	thaw()
+	v.see("dialog[open]", "Save the secret now")
+	v.click("Close")
+}
+
+func (v visit) signOut(t *testing.T) {
+	v.publish(t, "private", "a secret")
+	v.open("messages", "filter", "private")
+	other := v.newTab("messages?filter=private&from=first")
+	other.see("main", "a secret")
+	v.MustActivate()
+
+	// The node dies while a change is under way. Then signing out fails.
+	v.click("Publish a message")
+	v.set("topic", "other")
+	freeze(t, v.Nodes[0])
+	v.press(input.Enter)
+	must.OK(t, v.Nodes[0].Kill())
+	v.see("details", "The outcome is unknown")
+	v.click("Sign out")
+	v.see("#caller", "You are still signed in, because n1 doesn't answer")
+	v.audit("still-signed-in")
+	must.OK(t, v.Nodes[0].Start())
+	must.OK(t, v.Nodes[0].AwaitReady(t.Context(), 0))
+
+	signedOut := func() {
+		t.Helper()
+		for _, tab := range []*browser{v.browser, other} {
+			tab.see("h1", "Sign in")
+			if tab.has("body", "a secret") {
+				t.Errorf("a tab still says: %s", tab.text("body"))
+			}
+		}
+	}
+	v.click("Sign out")
+	signedOut()
+
+	v.open("recovery") // this page makes no calls of its own
+	v.signIn(v.token(t, "guest", admin.Rights{Subscribe: []string{"private"}}))
+	other.see("main", "a secret")
+	_, err := admin.New(v.client).RevokeToken(t.Context(), "guest")
+	must.OK(t, err)
+	signedOut()
+}
