@@ -1,5 +1,7 @@
 package recovery
 
+import "time"
+
 // SetBuckets lets a short stream have n buckets of several seqs. Call the result to undo that.
 func SetBuckets(n uint64) (undo func()) {
 	perValue, least := maxBucketsPerValue, minBuckets
@@ -25,14 +27,15 @@ func SetFanOutBytes(n int) (old int) {
 	return old
 }
 
-// FanOuts returns the number of open fan-outs.
-func (all *SharedScans) FanOuts() (n int) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for _, s := range all.byKey {
-		s.mu.Lock()
-		n += len(s.fanOuts)
-		s.mu.Unlock()
-	}
-	return n
+// SetPassBytes scales the accounts of shared scans, and the node's allowance, to a short stream. It returns the previous
+// value.
+func SetPassBytes(n int64) (old int64) {
+	old, passBytes = passBytes, n
+	return old
 }
+
+// SparePasses returns the most that a node's allowance gives in some time, as a multiple of passBytes.
+func SparePasses(d time.Duration) float64 { return maxSpare + sparePerSecond*d.Seconds() }
+
+// SpendAllowance leaves the node nothing to spare, for ever.
+func (all *SharedScans) SpendAllowance() { all.spare.spent = 1e18 }

@@ -68,33 +68,25 @@ type fanOut struct {
 // serves reports whether the fan-out continues exactly where the reader's queue ends.
 func (f *fanOut) serves(r *sharedReader) bool { return f.pos == r.through && f.slots.Has(r.number) }
 
-// fanOutOf returns the fan-out of the pass whose rearmost reader is last, or nil if the pass needs a new one. That is
-// also the case if the fan-out decodes the topics of slots that have left the pass.
-func (s *sharedScan) fanOutOf(last *sharedReader, now time.Time) *fanOut {
+// suits reports whether the pass whose rearmost reader is last can go on with the fan-out. It needs a new one if it has
+// gone back for a reader, or if the fan-out decodes the topics of slots that have left.
+func (f *fanOut) suits(last *sharedReader, now time.Time) bool {
 	var inPass topic.SlotSet
-	for _, r := range s.readers {
-		if r.pass == last.pass {
-			inPass.Add(r.number)
-		}
+	for _, r := range last.pass.readers {
+		inPass.Add(r.number)
 	}
-
-	for _, f := range s.fanOuts {
-		if f.serves(last) && (inPass.Covers(f.slots) || now.Sub(f.opened) < minFanOutAge) {
-			return f
-		}
-	}
-	return nil
+	return f.serves(last) && (inPass.Covers(f.slots) || now.Sub(f.opened) < minFanOutAge)
 }
 
-// openFanOut adds a fan-out for the pass whose rearmost reader is last. It leaves out the slots that are more than a
+// openFanOut gives a new fan-out to the pass whose rearmost reader is last. It leaves out the slots that are more than a
 // quarter of the remaining way ahead, whose topics it would long decode in vain. They get a new fan-out when the pass
 // reaches them.
 func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
 	f := &fanOut{pos: last.through, opened: now}
 	s := last.sharedScan
 	reach := last.through + uint64(max(last.lag(), 0))/4
-	for _, r := range s.readers {
-		if r.pass == last.pass && r.through <= reach {
+	for _, r := range last.pass.readers {
+		if r.through <= reach {
 			f.slots.Add(r.number)
 		}
 	}
@@ -107,18 +99,29 @@ func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
 
 	filters := c.filters.InSlot(f.slots.Union(s.slots, s.keyLevels))
 	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos}
-	s.fanOuts = append(s.fanOuts, f)
+	s.retireFanOut(last.pass)
+	last.pass.fanOut = f
 	return f
 }
 
-// closeUnusedFanOuts closes all fan-outs but those of the passes, and accounts for the memory of these. The caller
+func (s *sharedScan) retireFanOut(p *pass) {
+	if p.fanOut != nil {
+		s.retired = append(s.retired, p.fanOut)
+		p.fanOut = nil
+	}
+}
+
+// closeRetiredFanOuts closes those that no cursor is reading, and accounts for the memory of the passes. The caller
 // doesn't hold the lock.
-func (s *sharedScan) closeUnusedFanOuts(caller *Cursor) {
+func (s *sharedScan) closeRetiredFanOuts(caller *Cursor) {
 	s.mu.Lock()
 	var unused []*fanOut
-	if len(s.fanOuts) > 1 || len(s.readers) == 0 { // a plan for each read would be expensive with many slots
-		unused = s.removeUnusedFanOuts()
-	}
+	s.retired = slices.DeleteFunc(s.retired, func(f *fanOut) bool {
+		if f.readBy == nil {
+			unused = append(unused, f)
+		}
+		return f.readBy == nil
+	})
 	s.count()
 	s.mu.Unlock()
 
@@ -126,25 +129,6 @@ func (s *sharedScan) closeUnusedFanOuts(caller *Cursor) {
 		caller.countExamined(f)
 		f.cursor.Close()
 	}
-}
-
-func (s *sharedScan) removeUnusedFanOuts() (unused []*fanOut) {
-	now := s.now()
-	var used [noPass]*fanOut
-	for pass, last := range s.plan(now) {
-		if last != nil {
-			used[pass] = s.fanOutOf(last, now)
-		}
-	}
-
-	s.fanOuts = slices.DeleteFunc(s.fanOuts, func(f *fanOut) bool {
-		if f.readBy != nil || slices.Contains(used[:], f) {
-			return false
-		}
-		unused = append(unused, f)
-		return true
-	})
-	return unused
 }
 
 // countExamined adds the bytes that a fan-out has examined to those of this cursor, for read quotas. Each byte counts
@@ -156,19 +140,23 @@ func (c *Cursor) countExamined(f *fanOut) {
 
 // readUnlocked reserves a fan-out for this cursor, and releases the shared scan's lock while it calls use.
 func (c *Cursor) readUnlocked(f *fanOut, use func() error) error {
+	r := c.sharedReader
+	p, began, before := r.pass, r.now(), f.cursor.examined
 	f.readBy = c
-	c.sharedReader.mu.Unlock()
+	r.mu.Unlock()
 	defer func() {
-		c.sharedReader.mu.Lock()
+		r.mu.Lock()
 		f.readBy = nil
 		f.bytes = int64(cap(f.buffer)) + f.cursor.Bytes()
+		p.reading += r.now().Sub(began)
+		r.account.add(before - f.cursor.examined)
 	}()
 	return use()
 }
 
 // fill reads from a fan-out until a queue is full, or the fan-out has to stop.
 func (c *Cursor) fill(f *fanOut) {
-	s := c.sharedReader.sharedScan
+	s, p := c.sharedReader.sharedScan, c.sharedReader.pass
 	from := f.pos
 	before := f.cursor.examined
 	deadline := s.now().Add(fillTime)
@@ -177,6 +165,9 @@ func (c *Cursor) fill(f *fanOut) {
 	for more := true; more && err == nil && f.cursor.examined-before < fillBytes; {
 		if f.pos == f.cursor.pos {
 			err = c.readUnlocked(f, f.read)
+		}
+		if p.fanOut != f { // the pass has merged with another one during the read
+			return
 		}
 		distributedAll := f.pos < f.cursor.pos && s.distribute(f, c.sharedReader)
 		more = distributedAll && f.pos < c.source.Tip.Head() && s.now().Before(deadline)
@@ -187,13 +178,15 @@ func (c *Cursor) fill(f *fanOut) {
 	}
 
 	// Wake the cursors that have something to do now, and one more that can continue the reading.
-	for _, o := range s.readers {
-		o.failed = o.failed || (err != nil && f.serves(o))
-		if o.waitsForWake && (len(o.queue) > 0 || o.failed || o.full) {
+	for _, o := range slices.Clone(p.readers) {
+		if err != nil && f.serves(o) {
+			s.displace(o)
+		}
+		if o.waitsForWake && (len(o.queue) > 0 || o.failed() || o.full) {
 			o.wake.Notify()
 		}
 	}
-	s.wakeNext(f.pos)
+	p.wakeNext()
 }
 
 // read refills the buffer. Only the cursor in f.readBy calls it, without the lock.
@@ -215,8 +208,8 @@ func (s *sharedScan) distribute(f *fanOut, reader *sharedReader) (more bool) {
 	// A slot can have several readers. These are linked lists of indexes in receivers, plus one.
 	var first [topic.MaxSlots + 1]int
 	next := make([]int, 0, topic.MaxSlots)
-	for _, o := range s.readers {
-		if f.pos <= o.through && o.through < to && f.slots.Has(o.number) && o.pass == reader.pass {
+	for _, o := range reader.pass.readers {
+		if f.pos <= o.through && o.through < to && f.slots.Has(o.number) {
 			receivers = append(receivers, o)
 			next = append(next, first[o.number])
 			first[o.number] = len(receivers)
@@ -250,8 +243,8 @@ func (r *sharedReader) add(record message.Record, reads bool) bool {
 	}
 
 	if len(r.queue)+len(record) > r.capacity {
-		waitsForRecord := len(r.queue) == 0 && r.awaySince.IsZero() // it is "away" between two calls of Next
-		tooManyLarge := !reads && r.largeBytes >= maxLargeBytes     // this limit never stops the cursor that is reading
+		waitsForRecord := len(r.queue) == 0 && r.present
+		tooManyLarge := !reads && r.largeBytes >= maxLargeBytes // this limit never stops the cursor that is reading
 		if !waitsForRecord || tooManyLarge {
 			r.full = true
 			return false

@@ -33,7 +33,7 @@ const (
 	gatherWait, gatherSlot = 30 * time.Millisecond, 2 * time.Millisecond
 	// maxGather limits that wait, in case slots keep arriving.
 	maxGather = 2 * time.Second
-	// A waiting cursor checks at least once per maxPoll whether the slot that it waits for has left its pass.
+	// A waiting cursor checks at least once per maxPoll whether it may go ahead of the slots that it waits for.
 	maxPoll = 500 * time.Millisecond
 )
 
@@ -58,6 +58,10 @@ type SharedScans struct {
 	// Now and After must be set. They are like the functions of package time.
 	Now   func() time.Time
 	After func(time.Duration) <-chan time.Time
+	// Busy reports whether recoveries have just had to queue for the node. It must be set, and must not block.
+	Busy func() bool
+
+	spare allowance
 
 	mu    sync.Mutex
 	byKey map[sharedScanKey]*sharedScan
@@ -75,14 +79,17 @@ type sharedScanKey struct {
 type sharedScan struct {
 	sharedScanKey
 	now   func() time.Time
+	busy  func() bool
+	began time.Time
 	users int // guarded by SharedScans.mu
 
-	mu      sync.Mutex // guards the readers and fan-outs too; never held during a read
+	mu      sync.Mutex // guards the readers, passes and fan-outs too; never held during a read
 	readers []*sharedReader
-	fanOuts []*fanOut
+	passes  []*pass
+	retired []*fanOut // no pass uses them, but they aren't closed yet
+	account account
 	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
 	arrived time.Time                      // of the newest reader
-	starts  map[int]start                  // by slot
 	// largeBytes is the size of the records that didn't fit into their queues.
 	largeBytes int
 }
@@ -95,21 +102,23 @@ type sharedReader struct {
 	memory Memory
 	pays   int64 // bytes; see sharedScan.count
 	joined time.Time
+	served time.Time // when the cursor last took a record, or joined
 
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
 	queue    []byte
 	through  uint64
 	capacity int
 	full     bool // the next record didn't fit
-	failed   bool // the read after "through" has failed, so the cursor must repeat it alone
 
+	// pass is nil if the read after "through" has failed. The cursor must then repeat it alone.
+	pass *pass
+
+	present      bool // the cursor is in a call, so its client is ready for more
 	wake         wait.Signal
 	waitsForWake bool
-
-	pace
-	slow bool // it was too slow, and hasn't returned to the main pass
-	pass pass // as of the last sharedScan.plan
 }
+
+func (r *sharedReader) failed() bool { return r.pass == nil }
 
 // Share lets the cursor of a slot catch up together with others. Next can then return without progress; see
 // AwaitReady.
@@ -152,11 +161,12 @@ func (c *Cursor) joinSharedScan() {
 		tip:        c.source.Tip,
 		memory:     c.sharing.Memory,
 		joined:     s.arrived,
+		served:     s.arrived,
 		through:    c.pos,
 		capacity:   c.sharing.AheadBytes,
 		wake:       wait.NewSignal(),
 	}
-	r.slow = s.restartsInVain(r, r.joined)
+	s.place(r, r.joined)
 	s.readers = append(s.readers, r)
 	c.sharedReader = r
 }
@@ -170,7 +180,7 @@ func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int)
 	}
 	s := all.byKey[key]
 	if s == nil {
-		s = &sharedScan{sharedScanKey: key, now: all.Now, starts: map[int]start{}}
+		s = &sharedScan{sharedScanKey: key, now: all.Now, busy: all.Busy, began: all.Now(), account: account{node: &all.spare}}
 		all.byKey[key] = s
 	}
 
@@ -191,10 +201,11 @@ func (c *Cursor) leaveSharedScan() {
 	r.mu.Lock()
 	r.readers = slices.DeleteFunc(r.readers, func(o *sharedReader) bool { return o == r })
 	r.dropLarge()
-	r.wakeNext(r.through)
+	r.pass.wakeNext()
+	r.displace(r)
 	r.mu.Unlock()
 
-	r.closeUnusedFanOuts(c)
+	r.closeRetiredFanOuts(c)
 	c.sharedScans.use(r.sharedScanKey, -1)
 	r.memory.Release(int64(r.capacity) + r.pays)
 }
@@ -206,8 +217,10 @@ func (s *sharedScan) count() {
 	}
 
 	bytes := int64(s.largeBytes+s.slotOf.Len()*2*slotPage) + s.slotOf.Bytes()
-	for _, f := range s.fanOuts {
-		bytes += f.bytes
+	for _, p := range s.passes {
+		if p.fanOut != nil {
+			bytes += p.fanOut.bytes
+		}
 	}
 
 	r := s.readers[0]
@@ -222,7 +235,7 @@ func (s *sharedScan) count() {
 // readShared is read for a cursor with a shared reader. It doesn't wait.
 func (c *Cursor) readShared(dst []byte, limit int) ([]byte, message.Progress, error) {
 	dst, p, done := c.readQueue(dst, limit)
-	c.sharedReader.closeUnusedFanOuts(c)
+	c.sharedReader.closeRetiredFanOuts(c)
 	if done {
 		c.leaveSharedScan()
 	}
@@ -245,9 +258,13 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 
 	before := len(dst)
 	dst, p := r.take(dst, limit)
-	r.advance(p.Scanned-c.pos, len(dst)-before)
+	if p.Count > 0 {
+		r.served = r.now()
+		r.account.earn(len(dst)-before, r.busy())
+	}
+
 	c.pos = p.Scanned
-	if r.failed {
+	if r.failed() {
 		c.aloneUntil = r.through + 1
 	}
 	return dst, p, len(r.queue) == 0 && c.served()
@@ -256,7 +273,7 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 // served reports whether the cursor can continue without a fan-out: with its queue, or alone.
 func (c *Cursor) served() bool {
 	r, tip := c.sharedReader, c.source.Tip
-	if len(r.queue) > 0 || r.failed {
+	if len(r.queue) > 0 || r.failed() {
 		return true
 	}
 
@@ -287,7 +304,7 @@ func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
 
 	r.full = false
 	if blocked && !r.blocks() {
-		r.wakeNext(r.through)
+		r.pass.wakeNext()
 	}
 	return dst, p
 }
@@ -305,28 +322,30 @@ func (r *sharedReader) dropLarge() bool {
 // blocks reports whether a fan-out must wait for room in the queue. If it needed less than half, frames would be small.
 func (r *sharedReader) blocks() bool { return r.full || len(r.queue) > r.capacity/2 }
 
-// beginCall and endCall enclose the time for which the cursor isn't away.
+// beginCall and endCall enclose the time for which the cursor is present.
 func (r *sharedReader) beginCall() {
-	r.comeBack(r.now(), r.tip.Head())
+	r.present = true
 	r.full = r.full && len(r.queue) > 0
 }
 
-func (r *sharedReader) endCall() { r.goAway(r.now(), r.tip.Head()) }
+func (r *sharedReader) endCall() { r.present = false }
+
+// lag returns how many seqs the stream has after the reader's queue.
+func (r *sharedReader) lag() int64 { return int64(r.tip.Head() - r.through) }
 
 // chooseFanOut returns the fan-out with which the cursor's pass continues, or nil if the cursor must wait.
 func (c *Cursor) chooseFanOut() *fanOut {
 	r, now := c.sharedReader, c.sharedReader.now()
-	rearmost := r.plan(now)
-	last := rearmost[r.pass]
-	if last.blocks() {
+	r.mergeIfOverdrawn(now)
+	r.splitFor(r, now)
+
+	p := r.pass
+	last := p.rearmost()
+	if last.blocks() || (p.fanOut != nil && p.fanOut.readBy != nil) {
 		return nil
 	}
-
-	if f := r.fanOutOf(last, now); f != nil {
-		if f.readBy != nil {
-			return nil
-		}
-		return f
+	if p.fanOut != nil && p.fanOut.suits(last, now) {
+		return p.fanOut
 	}
 
 	gather := gatherWait
@@ -371,11 +390,16 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 	return nil
 }
 
-// wakeNext wakes one reader to read after a seq. Waking all would cost the square of their number.
-func (s *sharedScan) wakeNext(seq uint64) {
+// wakeNext wakes the rearmost waiting reader, to read for the pass. Waking all would cost the square of their number.
+// The pass may be nil.
+func (p *pass) wakeNext() {
+	if p == nil {
+		return
+	}
+
 	var next *sharedReader
-	for _, o := range s.readers {
-		if o.waitsForWake && o.through >= seq && (next == nil || o.through < next.through) {
+	for _, o := range p.readers {
+		if o.waitsForWake && (next == nil || o.through < next.through) {
 			next = o
 		}
 	}

@@ -22,13 +22,14 @@ import (
 type group struct {
 	*world
 	sharedScans recovery.SharedScans
+	busy        bool // the node
 	charged     atomic.Int64
 }
 
 func newGroup(t rapid.TB, target int64) *group {
-	return &group{
-		world: newWorld(t, tip.MinBytes, target), sharedScans: recovery.SharedScans{Now: time.Now, After: time.After},
-	}
+	g := &group{world: newWorld(t, tip.MinBytes, target)}
+	g.sharedScans = recovery.SharedScans{Now: time.Now, After: time.After, Busy: func() bool { return g.busy }}
+	return g
 }
 
 func (g *group) ChargeMemory(bytes int64) error { g.charged.Add(bytes); return nil }
@@ -168,7 +169,11 @@ func TestSharedScanAgainstModel(t *testing.T) {
 		defer func() { must.OK(t, flag.Set("rapid.checks", before)) }()
 	}
 
-	rapid.Check(t, func(rt *rapid.T) { rapid.SyncTest(rt, runSharedScan) })
+	rapid.Check(t, func(rt *rapid.T) {
+		// A small account makes the passes merge often.
+		defer recovery.SetPassBytes(recovery.SetPassBytes(1 << rapid.IntRange(10, 23).Draw(rt, "pass")))
+		rapid.SyncTest(rt, runSharedScan)
+	})
 }
 
 func runSharedScan(rt *rapid.T) {

@@ -245,7 +245,7 @@ func (r *Replica) createState() {
 	if r.cold != nil {
 		source.StoreURL = r.cold.String()
 	}
-	sharedScans := &recovery.SharedScans{Now: time.Now, After: time.After}
+	sharedScans := &recovery.SharedScans{Now: time.Now, After: time.After, Busy: r.progress.recoveriesQueue}
 	r.stream = subscription.NewStream(r, fsm, source, sharedScans, r.clock.Now, r.files.ReportMissing)
 	r.catalog = &Catalog{fsm: fsm, topics: r.topics, tip: r.tip, history: r.history}
 	r.warmUp = newWarmUp(source, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))

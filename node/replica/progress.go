@@ -84,6 +84,12 @@ func (p *progress) overloaded() bool {
 	return at != nil && time.Since(*at) < raftlog.RecentWindow
 }
 
+// recoveriesQueue reports whether recoveries were queuing at the last check.
+func (p *progress) recoveriesQueue() bool {
+	at := p.overloadedAt.Load()
+	return at != nil && time.Since(*at) < 2*checkEvery
+}
+
 // watchProgress notices what stands still, and logs problems, until ctx ends.
 func (r *Replica) watchProgress(ctx context.Context) error {
 	p := &r.progress
