@@ -246,7 +246,7 @@ func (f *fetcher) try(ctx context.Context, n *node) (_ *source, err error) {
 		}
 	}()
 
-	s.stream, err = n.stream.Subscribe(whole, f.request)
+	s.stream, err = n.stream.Subscribe(whole, f.request, slotWindow(f.request.Slot))
 	if err != nil {
 		return nil, cmp.Or(context.Cause(whole), err)
 	}

@@ -52,6 +52,8 @@ func (c *Lease) Releasing() <-chan struct{} { return c.releasing }
 
 // Subscribe subscribes to the slot's messages after the last commit. It ignores the Filters, AddFilters and From of the
 // options. The default Name is that of the group. It leaves out what was skipped, or handled with a former layout.
+// The subscriptions of all slots of a group buffer about 64 MiB together, so the default BatchBytes is lower if the
+// group has more than 32 slots.
 //
 // To start over, such as after a *ConditionError, discard your uncommitted outputs, close the old subscription, and
 // call Subscribe again. If the outcome of the last commit is unknown, Subscribe first repeats that commit. So the new
@@ -69,6 +71,8 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 	o.Filters, o.AddFilters = c.Filters, nil
 	o.Name = cmp.Or(o.Name, c.group)
 	o.From = Resume(start)
+	batch, _ := slotBuffers(c.topics)
+	o.BatchBytes = cmp.Or(o.BatchBytes, batch)
 	o.slot, o.reader = c.topics, reader
 	return c.client.Subscribe(ctx, o)
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net"
 	"regexp"
 	"slices"
@@ -50,13 +51,15 @@ type link struct {
 	nodes  *nodes
 	node   *node
 	direct atomic.Bool // a member advertises the address, so no proxy is in between
+	window int         // of its streams, in bytes; 0 for the default
 
 	// Guarded by nodes.mu:
 	channel  *channel // may be nil
 	dial     *dial    // the latest attempt, or nil
 	closed   bool
-	calls    int  // the running calls and streams
-	unwanted bool // the connection ends with the last of them, unless the node is chosen again
+	calls    int           // the running calls and streams
+	unwanted bool          // the connection ends with the last of them, unless the node is chosen again
+	narrow   map[int]*link // the node's further links, by window; see slotbuffers.go
 }
 
 // channel is a gRPC channel that shows how far an attempt to connect has got, and when the node was last heard.
@@ -129,7 +132,12 @@ func (l *link) newChannel() (_ *channel, err error) {
 	if l.node.name != nil {
 		own = append(own, l.nodes.nameDialer(l.node))
 	}
-	c.ClientConn, err = grpc.NewClient(target, slices.Concat(own, l.nodes.options)...)
+	options := slices.Concat(own, l.nodes.options)
+	if l.window != 0 {
+		options = append(options, grpc.WithStaticStreamWindowSize(int32(l.window)))
+	}
+
+	c.ClientConn, err = grpc.NewClient(target, options...)
 	if err != nil {
 		return nil, err
 	}
@@ -319,8 +327,7 @@ func (l *link) Invoke(ctx context.Context, method string, q, answer any, options
 func (l *link) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	context.AfterFunc(ctx, l.use())
-	c, err := l.await(ctx)
+	c, err := l.useFor(ctx, options).await(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -335,14 +342,17 @@ func (l *link) NewStream(
 }
 
 // close ends the connection for good. It takes seconds if the node doesn't answer.
-func (l *link) close() error {
+func (l *link) close() (err error) {
 	l.nodes.mu.Lock()
-	c := l.channel
-	l.channel, l.closed = nil, true
+	c, narrow := l.channel, l.narrow
+	l.channel, l.narrow, l.closed = nil, nil, true
 	l.nodes.mu.Unlock()
 
-	if c == nil {
-		return nil
+	for _, other := range narrow {
+		err = errors.Join(err, other.close())
 	}
-	return c.Close()
+	if c == nil {
+		return err
+	}
+	return errors.Join(err, c.Close())
 }
