@@ -30,6 +30,7 @@ func (d *sender) send(frame *api.Frame) error {
 		return err
 	}
 	d.noteSent(frame.ScannedSeq)
+	d.slotWait.sending(frame.RecordBytes(), d.recovering || d.queued.Load() || d.metered.throttled != "")
 	d.addWarning(frame)
 	frame.Deletions, d.events = verify.SplitDeletions(d.events, frame.ScannedSeq)
 	return d.sendFrame(frame)

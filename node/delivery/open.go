@@ -90,6 +90,8 @@ func (n *Node) subscribe(
 	d.progress = n.watchProgress(metered, q, sub, opened)
 	defer n.Subscriptions.Remove(d.progress)
 	d.noteSent(sub.After)
+	d.slotWait = newSlotWait(ctx, metered.client, q.Slot, sub.After)
+	defer d.slotWait.close()
 
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest

@@ -37,6 +37,7 @@ func (root) Name() (who, address string)                                    { re
 func (root) CheckFilters(context.Context, []string) error                   { return nil }
 func (root) CheckValid() error                                              { return nil }
 func (root) Watermarks(context.Context, *api.Slot) (*api.Watermarks, error) { return nil, nil }
+func (root) SlotWaits(context.Context, *api.Slot, uint64)                   {}
 func (root) ReportHandled(context.Context, *api.ReportHandledRequest)       {}
 
 func (root) Usage() *monitor.UsageCounter {

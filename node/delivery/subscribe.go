@@ -90,6 +90,7 @@ type sender struct {
 	queued     atomic.Bool     // the subscription is waiting for a permit
 	lateness   lateness
 	progress   *monitor.Subscription
+	slotWait   *slotWait
 
 	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
 	named  namedTopics

@@ -45,3 +45,22 @@ func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until ui
 	})
 	return err
 }
+
+// NoteWaiting restarts the time for which a slot counts as stalled, because the slot is waiting for its node. The node
+// has sent the messages up to the seq "sent". If the member hasn't committed all of those, nothing changes.
+func (gs *Groups) NoteWaiting(ctx context.Context, name string, number int, lease, sent uint64) error {
+	_, err := gs.update(ctx, gs.o.Write, func(s State) (registers.Change, error) {
+		g, err := s.Group(name)
+		if err != nil || number >= g.Slots() {
+			return registers.Change{}, err
+		}
+		slot, err := s.Slot(name, number)
+		if err != nil || !g.honors(slot, lease) || slot.Position.Seq < sent {
+			return registers.Change{}, err
+		}
+
+		slot.Moved = gs.o.Now().UnixNano()
+		return registers.Change{Writes: []message.Write{slot.write(name), g.unchanged()}}, nil
+	})
+	return err
+}

@@ -130,7 +130,7 @@ type Slot struct {
 	Lease  uint64 // the newest one; 0 before the first
 	// Position has neither a cluster, an epoch nor filters; see Group.Resume.
 	Position verify.Position
-	Moved    int64   // when a commit, a seek or a skip last made progress, in ns since 1970 UTC
+	Moved    int64   // when the slot last made progress or waited for its node, in ns since 1970 UTC
 	Failure  Failure // zero unless the slot is blocked
 
 	// committed is the seq of the last commit or lease. Position can be later, because Groups.Advance moves idle

@@ -177,9 +177,10 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 	defer cancel()
 
 	if renewed := renewal != w.renewal; renewed || w.quiet.version != slot.version {
-		// The leader also moves the positions of idle slots. That is no sign of life from the member.
-		advanced := slot.committed == w.quiet.committed && slot.Position.Seq != w.quiet.Position.Seq // see Groups.Advance
-		if slot.Lease == w.quiet.Lease && (renewed || !advanced) {
+		// Groups.Advance and Groups.NoteWaiting also write slots. That is no sign of life from the member.
+		changed := slot.Position.Seq != w.quiet.Position.Seq || slot.Moved != w.quiet.Moved
+		byNode := slot.committed == w.quiet.committed && changed
+		if slot.Lease == w.quiet.Lease && (renewed || !byNode) {
 			w.m.lastCommit.Store(new(time.Now()))
 		}
 		w.renewal = renewal

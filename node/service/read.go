@@ -37,6 +37,10 @@ func (r reading) Watermarks(ctx context.Context, slot *api.Slot) (*api.Watermark
 	return r.s.watermarks(ctx, slot)
 }
 
+func (r reading) SlotWaits(ctx context.Context, slot *api.Slot, seq uint64) {
+	_ = r.s.groups.NoteWaiting(ctx, slot.Group, int(slot.Number), slot.Lease, seq) // the next report follows soon
+}
+
 func (r reading) ReportHandled(ctx context.Context, q *api.ReportHandledRequest) {
 	_, _ = r.s.reportHandled(ctx, q) // the report only feeds the console
 }
