@@ -54,6 +54,8 @@ type Client interface {
 	CheckValid() error
 	// Watermarks returns the watermarks of a slot's group, for the first frame. The slot may be nil.
 	Watermarks(context.Context, *api.Slot) (*api.Watermarks, error)
+	// SlotCommitted returns the committed seq of a slot of a group, as far as this node knows it.
+	SlotCommitted(*api.Slot) uint64
 	// SlotWaits records that a slot of a group is waiting for this node, which has sent it the messages up to seq.
 	SlotWaits(ctx context.Context, slot *api.Slot, seq uint64)
 	// ReportHandled tells the list of subscriptions how far the client has got. Read calls it in the client's place for

@@ -172,6 +172,7 @@ func (n *Node) Open(
 	}
 	if group := q.Slot.GetGroup(); group != "" {
 		r.Sharing = metered.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
+		r.Sharing.Committed = func() uint64 { return metered.client.SlotCommitted(q.Slot) }
 	}
 
 	switch start := q.Start.(type) {

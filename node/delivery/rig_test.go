@@ -38,6 +38,7 @@ func (root) CheckFilters(context.Context, []string) error                   { re
 func (root) CheckValid() error                                              { return nil }
 func (root) Watermarks(context.Context, *api.Slot) (*api.Watermarks, error) { return nil, nil }
 func (root) SlotWaits(context.Context, *api.Slot, uint64)                   {}
+func (root) SlotCommitted(*api.Slot) uint64                                 { return 0 }
 func (root) ReportHandled(context.Context, *api.ReportHandledRequest)       {}
 
 func (root) Usage() *monitor.UsageCounter {

@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// This file limits what the passes of a group cost. A group may decode three times what it delivers. If its slots would
-// then still wait for long, it may also use what the node can spare: one allowance for all groups of the node.
+// This file limits what the passes of a group cost. A group may decode up to three times what it delivers. If that
+// leaves slots idle, it may also use what the node can spare: one allowance for all groups of the node.
 
 const (
-	// A delivered byte pays for idleWorth decoded ones. While recoveries queue for the node's processors or memory, each
-	// further pass slows down all of them. A byte then pays only for busyWorth.
-	idleWorth, busyWorth = 3, 1.25
+	// A delivered byte pays for idleWorth decoded ones. That is less than three, because passes overdraw before they merge.
+	// While recoveries queue for the node's processors or memory, each further pass slows down all of them. A byte then
+	// pays only for busyWorth.
+	idleWorth, busyWorth = 2.5, 1.25
 
 	// The following amounts are multiples of passBytes.
 
@@ -26,8 +27,8 @@ var passBytes int64 = 8 << 20
 
 // account is how many more bytes the passes of a shared scan may decode. The lock of the shared scan guards it.
 //
-// Each pass but the first holds a deposit of passBytes, which returns when the pass ends. So one surplus pays for only
-// a few splits, and one deficit causes only a few merges.
+// A pass that the group has paid for holds a deposit of passBytes, which returns when the pass ends. So one surplus
+// pays for only a few splits.
 type account struct {
 	balance int64
 	node    *allowance
@@ -52,16 +53,16 @@ func (a *account) forgive() { a.balance = max(a.balance, 0) }
 func (a *account) affordsPass() bool { return a.balance >= 2*passBytes }
 
 // subsidize adds passBytes from the node's allowance, and reports whether it could. It leaves half of the allowance to
-// subsidizeSplit, so that no group can keep the slots of another one waiting for a stuck client.
-func (a *account) subsidize(now time.Time) bool { return a.draw(passBytes, maxSpare/2*passBytes, now) }
+// subsidizeIdle, so that no group can keep the slots of another one waiting for a stuck client.
+func (a *account) subsidize(now time.Time) bool { return a.draw(maxSpare/2*passBytes, now) }
 
-// subsidizeSplit lets the node's allowance pay for a new pass, and reports whether it could.
-func (a *account) subsidizeSplit(now time.Time) bool { return a.draw(2*passBytes, 0, now) }
+// subsidizeIdle is like subsidize, for a slot that has nothing to do.
+func (a *account) subsidizeIdle(now time.Time) bool { return a.draw(0, now) }
 
-func (a *account) draw(bytes, leave int64, now time.Time) bool {
-	ok := a.node.take(bytes, leave, now)
+func (a *account) draw(leave int64, now time.Time) bool {
+	ok := a.node.take(passBytes, leave, now)
 	if ok {
-		a.add(bytes)
+		a.add(passBytes)
 	}
 	return ok
 }

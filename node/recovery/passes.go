@@ -26,14 +26,21 @@ import (
 const (
 	// A pass splits only after minPassAge, which shows whether it waits for its clients or for the node.
 	minPassAge = 25 * time.Millisecond
-	// maxLongWait limits sharedScan.longWait.
-	maxLongWait = 10 * time.Second
+
+	// Commits come once per second, and a slot with a small backlog is done within a few. So all slots of a scan count as
+	// idle for its first youngFor, unless the node is busy.
+	youngFor = 5 * time.Second
+	// So does a slot that has got nothing for maxWait, because its member may commit only after more messages.
+	maxWait = 5 * time.Minute
+	// For needyFor after a slot was idle, the node's allowance also prevents merges that would cause a long wait.
+	needyFor = 5 * time.Second
 )
 
 // pass is the readers that share a fan-out, and wait for each other. The lock of the shared scan guards it.
 type pass struct {
 	readers []*sharedReader // never empty
 	fanOut  *fanOut         // nil until the pass reads
+	deposit int64           // see account
 
 	// The pass measures itself from the time "since", when it was at the seq "from". It has read for the time "reading".
 	since   time.Time
@@ -84,10 +91,21 @@ func (p *pass) secondsTo(seq uint64, now time.Time) float64 {
 	return float64(seq-position) / progress * max(now.Sub(p.since), minPassAge).Seconds()
 }
 
-// longWait returns from which length on a wait is worth the node's allowance. A group that catches up within seconds
-// feels a wait that is nothing in a recovery of an hour.
+// longWait returns from which length on a wait is worth the node's allowance.
 func (s *sharedScan) longWait(now time.Time) time.Duration {
-	return min(now.Sub(s.began)/4, maxLongWait)
+	return min(now.Sub(s.began)/4, time.Second)
+}
+
+// idle reports whether the slot has waited for long, and its member has nothing to do for it. The wait alone doesn't
+// show that: a client with a slow handler has work for minutes in its buffers.
+func (r *sharedReader) idle(now time.Time) bool {
+	waited := now.Sub(r.takenAt)
+	if waited < r.longWait(now) {
+		return false
+	}
+
+	young := now.Sub(r.began) < youngFor && !r.busy()
+	return young || waited >= maxWait || r.committed == nil || r.committed() >= r.taken
 }
 
 // place puts a new reader into the nearest pass behind it. If all passes have gone past it, it gets its own, so that a
@@ -101,7 +119,7 @@ func (s *sharedScan) place(r *sharedReader, now time.Time) {
 	}
 
 	if nearest == nil {
-		s.addPass(now, r)
+		s.addPass(now, 0, r)
 		return
 	}
 	nearest.add(r)
@@ -121,12 +139,9 @@ func (s *sharedScan) displace(r *sharedReader) {
 	}
 }
 
-func (s *sharedScan) addPass(now time.Time, readers ...*sharedReader) {
-	if len(s.passes) > 0 {
-		s.account.add(-passBytes)
-	}
-
-	p := &pass{}
+func (s *sharedScan) addPass(now time.Time, deposit int64, readers ...*sharedReader) {
+	s.account.add(-deposit)
+	p := &pass{deposit: deposit}
 	p.add(readers...)
 	p.measureFrom(now)
 	s.passes = append(s.passes, p)
@@ -135,7 +150,7 @@ func (s *sharedScan) addPass(now time.Time, readers ...*sharedReader) {
 func (s *sharedScan) removePass(p *pass) {
 	s.retireFanOut(p)
 	s.passes = slices.DeleteFunc(s.passes, func(o *pass) bool { return o == p })
-	s.account.add(passBytes)
+	s.account.add(p.deposit)
 }
 
 // sortedPasses returns the passes from the rear to the front.
@@ -155,14 +170,17 @@ func (s *sharedScan) splitFor(r *sharedReader, now time.Time) {
 		return
 	}
 
-	if !s.account.affordsPass() {
-		waitedLong := now.Sub(r.served) >= s.longWait(now)
-		if !waitedLong || !s.account.subsidizeSplit(now) {
-			return
-		}
+	var deposit int64
+	switch {
+	case s.account.affordsPass():
+		deposit = passBytes
+	case r.idle(now) && s.account.subsidizeIdle(now):
+		s.idleAt = now
+	default:
+		return
 	}
 
-	s.addPass(now, slices.DeleteFunc(slices.Clone(p.readers), holdsBack)...)
+	s.addPass(now, deposit, slices.DeleteFunc(slices.Clone(p.readers), holdsBack)...)
 	p.readers = slices.DeleteFunc(p.readers, func(o *sharedReader) bool { return o.pass != p })
 	p.measureFrom(now)
 }
@@ -185,9 +203,12 @@ func (s *sharedScan) mergeIfOverdrawn(now time.Time) {
 		}
 	}
 
-	if shortest >= s.longWait(now).Seconds() && s.account.subsidize(now) {
+	isNeedy := now.Sub(s.idleAt) < needyFor
+	if isNeedy && shortest >= s.longWait(now).Seconds() && s.account.subsidize(now) {
 		return
 	}
+
 	rear.add(front.readers...)
 	s.removePass(front)
+	s.account.forgive() // so that the next merge depends on what the remaining passes cost
 }

@@ -53,7 +53,7 @@ func TestGroupCatchesUpAsFastAsItsSlotsCan(t *testing.T) {
 		{"recordings", parallelSlots(16, 64*ms, recordings), 5},
 		{"commits", parallelSlots(16, 32*ms, commits), 8},
 		{"mixed", parallelSlots(8, 32*ms, mixed), 5},
-		{"zipf", parallelSlots(32, 32*ms, zipf), 8},
+		{"zipf", parallelSlots(32, 96*ms, zipf), 12},
 		{"a member restarts every 10 s", parallelSlots(8, 32*ms, mixed).each(func(n int, p *slot) {
 			p.restartsAt = time.Duration(1+n/2) * 10 * time.Second
 		}), 5},
@@ -100,6 +100,11 @@ func TestGroupDecodesThreeTimesWhatItDelivers(t *testing.T) {
 			c.group.checkTime(t, 1.3)
 		})
 	}
+}
+
+// These clients have work for minutes in their buffers, so most long waits of their slots cost them nothing.
+func TestAllowanceIsOnlyForIdleSlots(t *testing.T) {
+	unequalMembers().withLongBursts().run(t).checkDecoded(t, 8)
 }
 
 // However many groups want more passes, they share one allowance.

@@ -60,7 +60,8 @@ type slot struct {
 	// restartsAt is when the slot loses what it has buffered, and starts again after what it has handled.
 	restartsAt time.Duration
 
-	got      []uint64 // the seqs of its messages
+	got      []uint64    // the seqs of its messages
+	handled  []time.Time // when the member will have handled each of them
 	position uint64
 	examined int64
 	live     time.Duration // when it had reached the tip, and handled all that it had got
@@ -68,6 +69,15 @@ type slot struct {
 
 // shape returns the slot of message i of a backlog.
 type shape func(i, slots int, r *rand.Rand) int
+
+// committed returns the seq of the last message that was handled a second ago.
+func (p *slot) committed() uint64 {
+	n, _ := slices.BinarySearchFunc(p.handled, time.Now().Add(-time.Second), time.Time.Compare)
+	if n == 0 {
+		return 0
+	}
+	return p.got[n-1]
+}
 
 // scenario is a group that catches up. It can run only once.
 type scenario struct {
@@ -208,7 +218,9 @@ func (s *scenario) run(t *testing.T) *scenario {
 		for number, p := range s.slots {
 			open := func(after uint64) *recovery.Cursor {
 				c := recovery.NewCursor(source, filters.InSlot(topic.Slot{Number: number % slots, Count: slots}), after)
-				c.Share(&g.sharedScans, recovery.Sharing{Key: number / slots, AheadBytes: 2 * batchBytes, Memory: g})
+				c.Share(&g.sharedScans, recovery.Sharing{
+					Key: number / slots, AheadBytes: 2 * batchBytes, Memory: g, Committed: p.committed,
+				})
 				return c
 			}
 
@@ -224,7 +236,7 @@ func (s *scenario) run(t *testing.T) *scenario {
 				}
 				p.catchUp(ctx, t, open(after), source)
 				for p.crashes && ctx.Err() == nil {
-					p.got = nil
+					p.got, p.handled = nil, nil
 					p.catchUp(ctx, t, open(after), source)
 				}
 				p.live = time.Since(began)
@@ -260,6 +272,7 @@ func (p *slot) catchUpUntilRestart(
 
 	lost := max(time.Until(p.busyUntil), 0) / p.perMessage
 	p.got = p.got[:len(p.got)-int(lost)]
+	p.handled = p.handled[:len(p.got)]
 	p.busyUntil = p.busyUntil.Add(-lost * p.perMessage)
 	p.worked -= lost * p.perMessage
 	return p.got[len(p.got)-1]
@@ -267,7 +280,7 @@ func (p *slot) catchUpUntilRestart(
 
 // catchUp reads until the cursor is in the tip, and returns when the member has handled that.
 func (p *slot) catchUp(ctx context.Context, t *testing.T, c *recovery.Cursor, source recovery.Source) {
-	var handled []time.Time // for each message
+	first := len(p.handled)
 	for hangs := p.hangsFor > 0; c.Position() < source.Tip.First() && ctx.Err() == nil && c.AwaitReady(ctx) == nil; {
 		records, _, err := c.Next(ctx, nil, batchBytes)
 		if err != nil && ctx.Err() == nil {
@@ -275,7 +288,7 @@ func (p *slot) catchUp(ctx context.Context, t *testing.T, c *recovery.Cursor, so
 		}
 		for r := range message.Records(records) {
 			p.got = append(p.got, r.Seq())
-			handled = append(handled, p.handle())
+			p.handled = append(p.handled, p.handle())
 		}
 
 		if hangs && c.Position() > p.hangsAt {
@@ -286,6 +299,7 @@ func (p *slot) catchUp(ctx context.Context, t *testing.T, c *recovery.Cursor, so
 			}
 		}
 
+		handled := p.handled[first:]
 		awaited := len(handled)
 		if p.burst > 0 {
 			awaited = (len(handled)/p.burst - 3) * p.burst
@@ -298,8 +312,8 @@ func (p *slot) catchUp(ctx context.Context, t *testing.T, c *recovery.Cursor, so
 	c.Close()
 	p.position = c.Position()
 	p.examined += c.BytesExamined()
-	if len(handled) > 0 {
-		sleep(ctx, time.Until(handled[len(handled)-1]))
+	if len(p.handled) > 0 {
+		sleep(ctx, time.Until(p.handled[len(p.handled)-1]))
 	}
 }
 

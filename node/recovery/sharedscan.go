@@ -45,6 +45,8 @@ type Sharing struct {
 	// AheadBytes is the size of the cursor's queue. Memory counts it. If Memory refuses, the cursor reads alone.
 	AheadBytes int
 	Memory     Memory
+	// Committed returns the slot's committed seq. It must not block. If it is nil, the cursor's caller keeps no messages.
+	Committed func() uint64
 }
 
 // Memory counts the bytes of one owner. The oldest cursor of a shared scan also pays for what all of them share.
@@ -88,6 +90,7 @@ type sharedScan struct {
 	passes  []*pass
 	retired []*fanOut // no pass uses them, but they aren't closed yet
 	account account
+	idleAt  time.Time                      // when the node's allowance last paid for an idle slot
 	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
 	arrived time.Time                      // of the newest reader
 	// largeBytes is the size of the records that didn't fit into their queues.
@@ -102,7 +105,10 @@ type sharedReader struct {
 	memory Memory
 	pays   int64 // bytes; see sharedScan.count
 	joined time.Time
-	served time.Time // when the cursor last took a record, or joined
+
+	committed func() uint64 // see Sharing
+	taken     uint64        // the seq of the last record that the cursor has taken, or 0
+	takenAt   time.Time     // the time of that, or of joining
 
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
 	queue    []byte
@@ -161,7 +167,8 @@ func (c *Cursor) joinSharedScan() {
 		tip:        c.source.Tip,
 		memory:     c.sharing.Memory,
 		joined:     s.arrived,
-		served:     s.arrived,
+		committed:  c.sharing.Committed,
+		takenAt:    s.arrived,
 		through:    c.pos,
 		capacity:   c.sharing.AheadBytes,
 		wake:       wait.NewSignal(),
@@ -259,7 +266,7 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 	before := len(dst)
 	dst, p := r.take(dst, limit)
 	if p.Count > 0 {
-		r.served = r.now()
+		r.takenAt = r.now()
 		r.account.earn(len(dst)-before, r.busy())
 	}
 
@@ -292,7 +299,7 @@ func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
 			p.Scanned = record.Seq() - 1
 			break
 		}
-		size = next
+		size, r.taken = next, record.Seq()
 		p.Count++
 	}
 

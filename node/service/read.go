@@ -37,6 +37,11 @@ func (r reading) Watermarks(ctx context.Context, slot *api.Slot) (*api.Watermark
 	return r.s.watermarks(ctx, slot)
 }
 
+func (r reading) SlotCommitted(slot *api.Slot) uint64 {
+	stored, _ := r.s.groups.State().Slot(slot.Group, int(slot.Number)) // an invalid slot counts as uncommitted
+	return stored.Position.Seq
+}
+
 func (r reading) SlotWaits(ctx context.Context, slot *api.Slot, seq uint64) {
 	_ = r.s.groups.NoteWaiting(ctx, slot.Group, int(slot.Number), slot.Lease, seq) // the next report follows soon
 }
