@@ -129,7 +129,7 @@ type GroupSlot struct {
 	Lease uint64
 	// Position follows the last message that was committed.
 	Position Position
-	// Moved is when the position last changed.
+	// Moved is when the position last changed, or the slot last had to wait for its node.
 	Moved time.Time
 	// Failure is nil unless a member has reported that the slot is blocked.
 	Failure *Failure
