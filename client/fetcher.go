@@ -93,7 +93,7 @@ func (f *fetcher) run(s *source) {
 		if f.ctx.Err() != nil || f.scanned >= f.until {
 			return
 		}
-		if api.Reason(err) == api.ReasonTooCostly { // every node would fail at the same message
+		if r := api.Reason(err); r == api.ReasonTooCostly || r == api.ReasonWhereFailed { // every node would fail alike
 			f.pass(fetchResult{err: s.node.failure(err).full()})
 			return
 		}

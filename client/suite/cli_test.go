@@ -154,6 +154,7 @@ func (d *cliDriver) subscribe(o reading, report func(event)) event {
 	args := []string{
 		"--resume", file,
 		fmt.Sprint("--until-tip=", o.UntilTip), fmt.Sprint("--allow-gaps=", o.AllowGaps), "--where", o.Where,
+		"--where-errors", cmp.Or(o.WhereErrors, "fail"),
 		fmt.Sprint("--stop-at-deleted=", o.StopAtDeleted), "--",
 	}
 	last := d.run(nil, func(o object) { report(o.delivery()) }, report, "subscribe", append(args, o.filters()...)...)

@@ -153,7 +153,7 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 	}
 	options := client.SubscribeOptions{
 		Filters: o.filters(), OnReplaced: onGap(replaced),
-		Where: o.Where, StopAtDeleted: o.StopAtDeleted,
+		Where: o.Where, WhereErrors: client.WhereErrors(o.WhereErrors), StopAtDeleted: o.StopAtDeleted,
 		OnDeleted: func(d client.Deletion) {
 			handle(event{Kind: deleted, message: message{Topic: d.Filter}, Seq: d.Seq}, d.Position())
 		},

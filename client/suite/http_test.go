@@ -65,7 +65,7 @@ func parse(text []byte) (o object) {
 
 var kindOfCode = map[string]string{
 	"UNAUTHENTICATED": denied, "DENIED": denied, "EXPIRED": expired, "FENCED": fenced, "INVALID": invalid,
-	"TOO_COSTLY": invalid,
+	"TOO_COSTLY": invalid, "WHERE_FAILED": invalid,
 	"NO_MESSAGE": noMessage, "NUMBER_GAP": numberGap, "NUMBER_REUSED": numberReused, "OTHER_CLUSTER": otherCluster,
 	"BEYOND_END": outOfRange, "POSITION_LOST": outOfRange, "QUOTA_EXCEEDED": overQuota, "CHANGED": changed,
 	"NO_GROUP": noGroup,
@@ -214,6 +214,9 @@ func (o reading) target() string {
 	}
 	if o.Where != "" {
 		q.Set("where", o.Where)
+	}
+	if o.WhereErrors != "" {
+		q.Set("where_errors", o.WhereErrors)
 	}
 	if o.UntilTip {
 		q.Set("until", "tip")

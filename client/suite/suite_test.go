@@ -81,6 +81,7 @@ type publishing struct {
 type reading struct {
 	// Filter can have several filters, separated by " OR ".
 	Filter, Where, Position string
+	WhereErrors             string
 	UntilTip, AllowGaps     bool
 	StopAtDeleted           bool
 }

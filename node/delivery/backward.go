@@ -13,7 +13,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/node/admission/budget"
-	"chorale/node/delivery/where"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
@@ -74,8 +73,8 @@ func (n *Node) readBackward(
 		after := max(b.jumps.Back(b.pos, seqs), b.after)
 
 		err := b.readPage(ctx, after, limit)
-		tooCostly := errors.Is(err, where.ErrTooCostly) && seqs > 1 // newer matches must come before that error
-		if errors.Is(err, errPageFull) || tooCostly {
+		_, stopped := errors.AsType[*SearchError](err) // newer matches must come before that error
+		if errors.Is(err, errPageFull) || (stopped && seqs > 1) {
 			b.drop()
 			seqs = max(seqs/pageGrowth, 1)
 			continue

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"fmt"
 
+	"chorale/api"
 	"chorale/internal/verify"
+	"chorale/node/delivery/where"
 )
 
 // This file has the errors with which reads end. They have their own types, so that package service can translate each
@@ -64,15 +66,28 @@ type WhereError struct{ Reason string }
 
 func (e *WhereError) Error() string { return "invalid: " + e.Reason }
 
-// CostError ends a search at a message whose test takes too much work.
+// SearchError ends a search at a message that its predicate can't judge, or whose test takes too much work.
 // Skipping that message could silently hide a match.
-type CostError struct {
-	Seq uint64
-	Err error // wraps where.ErrTooCostly
+type SearchError struct {
+	Seq   uint64
+	Topic string
+	Err   error // wraps where.ErrUndecided or where.ErrTooCostly
 }
 
-func (e *CostError) Error() string {
-	return fmt.Sprintf("seq %d: %v: use fewer loops and shorter patterns, or test size(payload) first", e.Seq, e.Err)
+func (e *SearchError) Error() string {
+	advice := "change the condition, or set where_errors (--where-errors) to skip or match"
+	if errors.Is(e.Err, where.ErrTooCostly) {
+		advice = "use fewer loops and shorter patterns, or test size(payload) first"
+	}
+	return fmt.Sprintf("seq %d of %q: %v: %s", e.Seq, e.Topic, e.Err, advice)
 }
 
-func (e *CostError) Unwrap() error { return e.Err }
+// Reason returns the error's code in the API.
+func (e *SearchError) Reason() string {
+	if errors.Is(e.Err, where.ErrTooCostly) {
+		return api.ReasonTooCostly
+	}
+	return api.ReasonWhereFailed
+}
+
+func (e *SearchError) Unwrap() error { return e.Err }

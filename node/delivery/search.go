@@ -1,8 +1,10 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"chorale/api"
@@ -27,6 +29,7 @@ const (
 // search applies the predicate of a subscription to the records that it has read.
 type search struct {
 	predicate *where.Predicate
+	onError   string // api.SubscribeRequest.WhereErrors, but never empty
 	task      *admission.Task
 
 	// pending has the records that were read, but not yet tested. It is a part of the buffer.
@@ -40,6 +43,10 @@ type search struct {
 
 // openSearch compiles the predicate of a request. It returns nil if there is none. Close the search after use.
 func (a *MeteredRead) openSearch(ctx context.Context, q *api.SubscribeRequest) (*search, error) {
+	onError := cmp.Or(q.WhereErrors, api.WhereErrorsFail)
+	if onError != api.WhereErrorsFail && onError != api.WhereErrorsSkip && onError != api.WhereErrorsMatch {
+		return nil, &WhereError{fmt.Sprintf("where_errors is %.40q: use fail, skip or match", onError)}
+	}
 	if q.Where == "" {
 		return nil, nil
 	}
@@ -64,7 +71,21 @@ func (a *MeteredRead) openSearch(ctx context.Context, q *api.SubscribeRequest) (
 		predicate.ReportTo(&a.searched)
 	}
 	predicate.OnStep(func() error { return task.Yield(ctx) })
-	return &search{predicate: predicate, task: task}, budget.From(ctx).ChargeMemory(predicate.Bytes())
+	x := &search{predicate: predicate, onError: onError, task: task}
+	return x, budget.From(ctx).ChargeMemory(predicate.Bytes())
+}
+
+// match reports whether the search delivers a record, and what the test has cost.
+func (x *search) match(name string, r message.Record) (matches bool, cost int64, err error) {
+	matches, cost, err = x.predicate.Match(name, r)
+	undecided := errors.Is(err, where.ErrUndecided)
+	switch {
+	case undecided && x.onError != api.WhereErrorsFail:
+		return x.onError == api.WhereErrorsMatch, cost, nil
+	case undecided || errors.Is(err, where.ErrTooCostly):
+		return false, cost, &SearchError{Seq: r.Seq(), Topic: name, Err: err}
+	}
+	return matches, cost, err
 }
 
 // close releases the memory of a search, which may be nil.
@@ -145,12 +166,9 @@ func (d *sender) test() (frame *api.Frame, count int, err error) {
 	for r := range message.Records(x.pending) {
 		matches, cost := true, int64(0) // deliver a damaged record, so that the client notices it
 		if r.Check() == nil {
-			matches, cost, err = x.predicate.Match(topics.Name(r.Topic()), r)
+			matches, cost, err = x.match(topics.Name(r.Topic()), r)
 		}
 		spent += cost
-		if errors.Is(err, where.ErrTooCostly) {
-			err = &CostError{Seq: r.Seq(), Err: err}
-		}
 		if err != nil {
 			break
 		}

@@ -240,8 +240,8 @@ func readError(err error) error {
 	if e, ok := errors.AsType[*delivery.WhereError](err); ok {
 		return newError(Invalid, "INVALID", e.Error(), map[string]string{"field": "where"})
 	}
-	if e, ok := errors.AsType[*delivery.CostError](err); ok {
-		return newError(Invalid, api.ReasonTooCostly, e.Error(), map[string]string{"seq": fmt.Sprint(e.Seq)})
+	if e, ok := errors.AsType[*delivery.SearchError](err); ok {
+		return newError(Invalid, e.Reason(), e.Error(), map[string]string{"seq": fmt.Sprint(e.Seq)})
 	}
 	return nil
 }

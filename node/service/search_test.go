@@ -159,7 +159,7 @@ func TestSearchModel(t *testing.T) {
 			slices.Reverse(want)
 		}
 		_, wantGaps, wantEnd, _ := r.readAll(q)
-		q.Where = search.where
+		q.Where, q.WhereErrors = search.where, api.WhereErrorsSkip
 		got, gaps, end, err := r.readAll(q)
 		if q.Backward { // its reports depend on its pages, but must cover all that retention has removed
 			wantGaps = gaps
@@ -221,6 +221,42 @@ func TestSearchCost(t *testing.T) {
 	}
 }
 
+// TestSearchErrors checks that no kind of read passes over a message that it can't judge, unless it was told to.
+func TestSearchErrors(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	for i, payload := range []string{`{"n": 1}`, `{}`, `{"n": "1"}`, `{"n": 1}`} {
+		r.Publish(payload, fmt.Sprint("a/", i))
+	}
+
+	latest := &api.SubscribeRequest_FromLatest{FromLatest: true}
+	for kind, q := range map[string]*api.SubscribeRequest{
+		"forward":  {UntilTip: true},
+		"backward": {Backward: true},
+		"latest":   {Start: latest, UntilTip: true},
+		"diff":     {Start: latest, Since: api.AtSeq(0), Until: api.AtSeq(4)},
+	} {
+		for action, want := range map[string][]uint64{"": {1}, "fail": {1}, "skip": {1, 4}, "match": {1, 3, 4}} {
+			q.Filters, q.Where, q.WhereErrors = []string{"a/**"}, "json.n > 0", action
+			got, _, _, err := r.readAll(q)
+			seqs := seqsOf(got)
+			if q.Backward {
+				slices.Reverse(seqs)
+			}
+
+			fails := len(want) == 1
+			if fails && q.Backward {
+				want = []uint64{4}
+			}
+			e, _ := errors.AsType[*Error](err)
+			failed := e != nil && e.Reason == api.ReasonWhereFailed && e.Details["seq"] == "3"
+			if !slices.Equal(seqs, want) || failed != fails || (err != nil) != fails {
+				t.Errorf("%s with %q: got %v and %v, want %v", kind, action, seqs, err, want)
+			}
+		}
+	}
+}
+
 // TestBackwardCountsTopics checks the budget while a page is sent. The table of its topics can be far larger than its
 // messages, and a client that doesn't read keeps it in memory.
 func TestBackwardCountsTopics(t *testing.T) {
@@ -271,7 +307,7 @@ func TestSearchWarning(t *testing.T) {
 			"latest":   {Start: latest, UntilTip: true},
 			"diff":     {Start: latest, Since: api.AtSeq(0), Until: api.AtSeq(603)},
 		} {
-			q.Filters, q.Where = []string{"a/**"}, where
+			q.Filters, q.Where, q.WhereErrors = []string{"a/**"}, where, api.WhereErrorsSkip
 			var warnings []string
 			err := Read.Do(t.Context(), r.root, q, func(response *api.ReadResponse) error {
 				if response.Warning != "" {
@@ -334,6 +370,7 @@ func TestSearchRefusals(t *testing.T) {
 		"column 1":      finalError(open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: all, Where: "x"})),
 		"explain can't": finalError(open(r, Explain, r.root, &api.SubscribeRequest{Filters: all, Where: "true"})),
 		"a group can't": position,
+		"skip or match": finalError(open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: all, WhereErrors: "x"})),
 	} {
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)

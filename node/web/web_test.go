@@ -189,7 +189,7 @@ func TestRead(t *testing.T) {
 	s.want(get+"after=9", "200...error\nid: end\n...BEYOND_END", sse)
 	s.want(get, "204", sse, "Last-Event-ID: end")
 
-	const backwardSearch = "backward=true&where=json.missing"
+	const backwardSearch = "backward=true&where=headers.missing==%27%27"
 	s.want(get+backwardSearch, `200..."warning"`, sse)
 	if body := s.want(get+backwardSearch, `200..."end"`, sse, "Last-Event-ID: 4"); strings.Contains(body, "warning") {
 		t.Errorf("a resumed search warns: %s", body)

@@ -180,6 +180,9 @@ final class Driver {
         if (!o.text("Position").isEmpty()) {
             options.start(Start.resume(o.text("Position")));
         }
+        if (!o.text("WhereErrors").isEmpty()) {
+            options.whereErrors(o.text("WhereErrors"));
+        }
         if (!o.text("Where").isEmpty()) {
             options.where(o.text("Where"));
         }

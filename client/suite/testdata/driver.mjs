@@ -75,6 +75,7 @@ async function subscribe({Topic, Reading}, report) {
     start: Reading.Position ? {position: Reading.Position} : "first",
     until: Reading.UntilTip ? "tip" : undefined,
     where: Reading.Where,
+    whereErrors: Reading.WhereErrors || undefined,
     onWarning: tuning.NoCallbacks ? undefined : (Text) => report({Kind: "warning", Text}),
     onExpired: Reading.AllowGaps ? reportGap("gap") : undefined,
     onReplaced: reportGap("replaced"),

@@ -101,6 +101,7 @@ async def subscribe(call):
             *text(call["Topic"]).split(" OR "),
             start=chorale.resume(o["Position"]) if o["Position"] else chorale.first(),
             where=o["Where"],
+            where_errors=o["WhereErrors"],
             on_warning=None if tuning["NoCallbacks"] else on_warning,
             until_tip=o["UntilTip"],
             on_expired=on_expired if o["AllowGaps"] else None,

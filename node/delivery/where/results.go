@@ -16,8 +16,8 @@ type Results struct {
 	warning string // about the first failure
 }
 
-// add takes the result of a search's predicate for one message. A failure counts as "no match", so only the warning
-// reveals it. One true or false result ends the warning for good.
+// add takes the result of a search's predicate for one message. A missing field counts as "no match", so only the
+// warning reveals it. One true or false result ends the warning for good.
 func (r *Results) add(seq uint64, result ref.Val, failure error) {
 	if _, ok := result.(types.Bool); ok {
 		r.decided = true

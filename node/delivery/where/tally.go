@@ -37,6 +37,8 @@ type tally struct {
 	pass  int64 // the cost of visiting each node of the syntax tree once
 	spent int64
 
+	failures failures // the tally sees each call, so it also collects their errors
+
 	step      func() error // lets other work run, and fails if the search must stop
 	sinceStep int64
 	stopped   error // from step
@@ -77,6 +79,9 @@ func (tl *tally) CallCost(function, _ string, args []ref.Val, result ref.Val) *u
 
 	for _, arg := range args {
 		tl.spend(sizeOf(arg))
+	}
+	if failed, ok := result.(*types.Err); ok {
+		tl.failures.add(args, failed)
 	}
 	if t := result.Type(); t == types.StringType || t == types.BytesType {
 		tl.spend(allocateCost * sizeOf(result))

@@ -128,14 +128,15 @@ func (p *Predicate) OnStep(step func() error) { p.tally.step = step }
 func (p *Predicate) ReportTo(r *Results) { p.results = r }
 
 // Match reports whether the predicate is true for a valid record, and what that has cost. A message doesn't match if
-// the predicate can't be applied to it, for example because a field is missing. The error is ErrTooCostly, or
-// comes from OnStep.
+// it lacks a value that the predicate needs. The error wraps ErrUndecided, is ErrTooCostly, or comes from OnStep.
 func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int64, err error) {
 	p.tally.spent = p.tally.pass
 	p.input.topic = name
 	p.input.record = r
 	result, _, failure := p.program.Eval(&p.input)
+	parsed, failures := p.input.json, p.tally.failures
 	p.input = input{tally: &p.tally} // don't keep the record in memory
+	p.tally.failures.first, p.tally.failures.null = nil, false
 
 	p.tally.advance(p.tally.pass)
 	if p.tally.stopped != nil {
@@ -148,7 +149,10 @@ func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int
 	if p.results != nil {
 		p.results.add(r.Seq(), result, failure)
 	}
-	return result == types.True, p.tally.spent, nil
+	if _, decided := result.(types.Bool); !decided {
+		err = failures.undecided(r.Payload(), parsed, result, failure)
+	}
+	return result == types.True, p.tally.spent, err
 }
 
 // input provides the variables of one message. It decodes only those that the predicate reads.

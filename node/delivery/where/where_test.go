@@ -67,8 +67,44 @@ func TestMatch(t *testing.T) {
 	} {
 		c := compile(t, test.text)
 		for r, want := range map[*message.Record]bool{&order: test.order, &binary: test.binary} {
-			if got, cost, err := c.Match("orders/42/paid", *r); got != want || cost <= 0 || err != nil {
+			if got, cost, err := c.Match("orders/42/paid", *r); got != want || cost <= 0 || isFatal(err) {
 				t.Errorf("%s for %.20q: got %t, cost %d, %v", test.text, r.Payload(), got, cost, err)
+			}
+		}
+	}
+}
+
+func isFatal(err error) bool { return err != nil && !errors.Is(err, ErrUndecided) }
+
+// TestUndecided checks that a missing value is no match, and that no other failure passes for one.
+func TestUndecided(t *testing.T) {
+	const wrongType, notJSON, noBool = "wrong type or form", "isn't JSON", "neither true nor false"
+	for text, payloads := range map[string]map[string]string{
+		`json.total > 100`: {
+			`{}`: "", `{"total":null}`: "", ``: "", `7`: "", `[]`: wrongType, `{"total":80}`: "",
+			`{"total":"300"}`: wrongType, `{"total":[300]}`: wrongType, `{"total":true}`: wrongType,
+			"\ufeff{}": notJSON, `{"total":500,"rate":NaN}`: notJSON, `{"total":500`: notJSON, `text`: notJSON,
+		},
+		`json.a > 1 || json.b > 1`:             {`{}`: "", `{"b":"2"}`: wrongType, `{"a":null,"b":"2"}`: wrongType},
+		`json.a > 1 && json.b > 1`:             {`{"a":0,"b":"2"}`: "", `{"a":2,"b":"2"}`: wrongType},
+		`json.exists(i, i.n > 1)`:              {`[{},{"n":null}]`: "", `[{},{"n":"2"}]`: wrongType},
+		`json.a[1].b > 1`:                      {`{"a":[]}`: "", `{"a":null}`: ""},
+		`json.s.contains("x")`:                 {`{"s":null}`: "", `{"s":1}`: wrongType},
+		`json.s.matches("x")`:                  {`{"s":null}`: "", `{"s":1}`: wrongType},
+		`json.s.startsWith("x")`:               {`{"s":null}`: "", `{"s":1}`: wrongType},
+		`timestamp(json.t) < time`:             {`{}`: "", `{"t":"noon"}`: wrongType},
+		`json.paid`:                            {`{"paid":null}`: "", `{"paid":"yes"}`: noBool},
+		`json.paid && seq > 0`:                 {`{}`: "", `{"paid":"yes"}`: wrongType},
+		`has(json.a)`:                          {`{}`: "", `{`: notJSON},
+		`headers.h == "" || json.a == 1`:       {`{}`: "", `{`: notJSON},
+		`topic == "b" && json.a == 1`:          {`{`: ""},
+		`levels[3] == "" || int(payload) == 1`: {`2`: "", `two`: wrongType},
+	} {
+		c := compile(t, text) // nothing may remain of one message's failure
+		for payload, want := range payloads {
+			matches, _, err := c.Match("a", record(payload))
+			if matches || errors.Is(err, ErrUndecided) != (want != "") || !strings.Contains(fmt.Sprint(err), want) {
+				t.Errorf("%s for %q: got %t and %v, want %q", text, payload, matches, err, want)
 			}
 		}
 	}
@@ -153,7 +189,7 @@ func TestCostIsBounded(t *testing.T) {
 		if allocated := after.TotalAlloc - before.TotalAlloc; name == "join" && allocated > MaxCost/2 {
 			t.Errorf("%s: allocated %d bytes", name, allocated)
 		}
-		if _, _, err := c.Match("a/b", record("[]")); err != nil && name != "lists" {
+		if _, _, err := c.Match("a/b", record("[]")); isFatal(err) && name != "lists" {
 			t.Errorf("%s: the next message gives %v", name, err)
 		}
 	}
@@ -239,7 +275,7 @@ func TestJSONModel(t *testing.T) {
 		for text, c := range predicates {
 			got, _, err := c.Match("a", record(string(payload)))
 			want, _, _ := c.program.Eval(map[string]any{"json": model})
-			if got != (want == types.True) || err != nil {
+			if got != (want == types.True) || isFatal(err) {
 				t.Fatalf("%s for %s: got %t and %v, want %v", text, payload, got, err, want)
 			}
 		}
