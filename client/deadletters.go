@@ -80,7 +80,7 @@ func (c *Client) DeadLetters(ctx context.Context, group string) iter.Seq2[DeadLe
 // RetryDeadLetters has the members of a group handle dead letters again, oldest first, and returns their number. It
 // doesn't wait for that. No other reader gets the messages again, and their outputs are stored exactly once. A message
 // that fails again becomes a new dead letter. If no letter waits under the given ID, the error is ErrNoMessage.
-// Experimental.
+// It is ErrRefused if no member would get one of the letters. Experimental.
 func (c *Client) RetryDeadLetters(ctx context.Context, group string, which Letters) (uint64, error) {
 	r, err := askAboutGroup(ctx, c, group, api.GroupsClient.RetryDeadLetters, which.request(group))
 	return r.GetLetters(), err

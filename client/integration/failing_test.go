@@ -263,8 +263,14 @@ func TestRetryDeadLetters(t *testing.T) {
 }
 
 func TestDeadLettersOutlastARollback(t *testing.T) {
+	for kind, name := range map[string]string{"a copy": "refunds/1", "only a seq": "refunds/_dead/1"} {
+		t.Run(kind, func(t *testing.T) { testDeadLettersOutlastARollback(t, name) })
+	}
+}
+
+func testDeadLettersOutlastARollback(t *testing.T, refund string) {
 	s := newShop(t)
-	s.put("refunds/1", "error")
+	s.put(refund, "error")
 	s.put("orders/1", "panic")
 	wide := quiet(1)
 	wide.DeadLetter, wide.Group.Filters = "dead", []string{"orders/**", "refunds/**"}
@@ -360,11 +366,22 @@ func TestLettersOfLettersHaveOnlyASeq(t *testing.T) {
 		}
 	}
 
-	// A retry delivers the first group's letters, except for the one that was erased.
+	// A retry delivers the first group's letters. It doesn't pass over the one that was erased.
+	lost := s.letters(2, 2)[0].ID
 	s.eraseNow("orders/1")
 	s.start(s.c, second, copyOrder)
-	_, err := s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
+	for _, which := range []client.Letters{{}, {ID: lost}, {Through: lost}} {
+		_, err := s.c.RetryDeadLetters(s.ctx, "billing", which)
+		if !errors.Is(err, client.ErrRefused) || !strings.Contains(err.Error(), fmt.Sprint("dead letter ", lost, " ")) {
+			t.Errorf("%+v: got %v, want a refusal that names the letter %d", which, err, lost)
+		}
+	}
+
+	_, err := s.c.DropDeadLetters(s.ctx, "billing", client.Letters{ID: lost})
 	s.must(err)
+	_, err = s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
+	s.must(err)
+	s.letters(0, 2)
 	s.wantPayloads("out", "kept")
 }
 

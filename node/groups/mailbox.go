@@ -199,14 +199,21 @@ func (b Mailbox) Recount(ctx context.Context, through uint64) error {
 	})
 }
 
-// dropOne closes a letter that waits. It also closes all before the oldest one, so that they needn't be remembered.
+// beforeOldest selects all before the oldest letter that waits, or nothing if none waits up to a seq.
+//
 // The register has one seq through which all letters are closed, and a limited list of the closed ones after it.
-func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
-	var before Selection
-	err := b.each(ctx, 0, id, func(l *api.DeadLetter) error {
+// Closing this selection keeps that list short.
+func (b Mailbox) beforeOldest(ctx context.Context, through uint64) (before Selection, err error) {
+	err = b.each(ctx, 0, through, func(l *api.DeadLetter) error {
 		before.Seq = l.Id - 1
 		return errEnough
 	})
+	return before, err
+}
+
+// dropOne closes a letter that waits.
+func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
+	before, err := b.beforeOldest(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -304,21 +311,10 @@ func (b Mailbox) slotOf(state State, l *api.DeadLetter) (Slot, error) {
 
 // Retry makes letters due. It refuses if it finds one that no member would get.
 func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
-	var closed Selection // all before the first letter that waits, so that single ones needn't be remembered
-	seen := 0
-	err := b.each(ctx, 0, selected.Seq, func(l *api.DeadLetter) error {
-		seen++
-		switch {
-		case !b.reads(l) && (!selected.Only || l.Id == selected.Seq):
-			return fmt.Errorf("%s %w of dead letter %d: add that filter to the group again, drop the letter, "+
-				"or retry others by their IDs", b.Group.Name, ErrUnread, l.Id)
-		case seen == 1:
-			closed.Seq = l.Id - 1
-		case seen == checkedLetters:
-			return errEnough
-		}
-		return nil
-	})
+	if err := b.checkDeliverable(ctx, selected); err != nil {
+		return err
+	}
+	closed, err := b.beforeOldest(ctx, selected.Seq)
 	if err != nil {
 		return err
 	}
@@ -327,6 +323,45 @@ func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
 		l.close(closed)
 		l.retry(selected)
 	})
+}
+
+// checkDeliverable returns an error if no member would get one of the first checkedLetters of a selection.
+func (b Mailbox) checkDeliverable(ctx context.Context, selected Selection) error {
+	const advice = "add that filter to the group again, drop the letter, or retry others by their IDs"
+	var after uint64
+	if selected.Only {
+		after = selected.Seq - 1
+	}
+
+	var withoutCopy []struct{ id, seq uint64 }
+	seen := 0
+	err := b.each(ctx, after, selected.Seq, func(l *api.DeadLetter) error {
+		if !b.reads(l) {
+			return fmt.Errorf("%s %w of dead letter %d: %s", b.Group.Name, ErrUnread, l.Id, advice)
+		}
+		if l.Input.Topic == "" {
+			withoutCopy = append(withoutCopy, struct{ id, seq uint64 }{l.Id, l.Input.Seq})
+		}
+		if seen++; seen == checkedLetters {
+			return errEnough
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	for _, ref := range withoutCopy {
+		l := &api.DeadLetter{Input: &api.Delivery{Seq: ref.seq}}
+		if err := b.restore(ctx, l); err != nil {
+			return err
+		}
+		if l.Input.Topic == "" {
+			return fmt.Errorf("dead letter %d has only the seq %d, and that message was deleted or has expired, "+
+				"or %s %w: %s", ref.id, ref.seq, b.Group.Name, ErrUnread, advice)
+		}
+	}
+	return nil
 }
 
 // Drop closes letters. If one of them is being retried, it also cancels that call, which may hang.
@@ -341,8 +376,11 @@ func (b Mailbox) Drop(ctx context.Context, selected Selection) error {
 	} else {
 		err = b.Recount(ctx, selected.Seq)
 	}
-	if err != nil || current == nil || current.Id > selected.Seq || (selected.Only && current.Id != selected.Seq) {
+	if err != nil || current == nil || current.Input.Topic == "" {
 		return err
+	}
+	if current.Id > selected.Seq || (selected.Only && current.Id != selected.Seq) {
+		return nil
 	}
 
 	slot, err := b.slotOf(b.groups.State(), current)
@@ -352,24 +390,20 @@ func (b Mailbox) Drop(ctx context.Context, selected Selection) error {
 	return b.groups.EndLease(ctx, b.reader.Write, b.Group.Name, slot.Number, slot.Lease)
 }
 
-// nextDue returns the oldest letter that is due and has an input, or nil.
-func (b Mailbox) nextDue(ctx context.Context) (*api.DeadLetter, error) {
-	for after, through := b.dueRange(); ; {
-		var next *api.DeadLetter
-		err := b.each(ctx, after, through, func(l *api.DeadLetter) error {
-			if !l.Due {
-				return nil
-			}
-			next = l
-			return errEnough
-		})
+// nextDue returns the oldest letter that is due, or nil. Its input has no topic if the letter has only a seq, and the
+// group can't read that message any more.
+func (b Mailbox) nextDue(ctx context.Context) (next *api.DeadLetter, err error) {
+	after, through := b.dueRange()
+	err = b.each(ctx, after, through, func(l *api.DeadLetter) error {
+		if !l.Due {
+			return nil
+		}
+		next = l
+		return errEnough
+	})
 
-		if err == nil && next != nil && next.Input.Topic == "" {
-			err = b.restore(ctx, next)
-		}
-		if err != nil || next == nil || next.Input.Topic != "" {
-			return next, err
-		}
-		after = next.Id
+	if err == nil && next != nil && next.Input.Topic == "" {
+		err = b.restore(ctx, next)
 	}
+	return next, err
 }

@@ -91,8 +91,8 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 			}
 		})
 	}
-	// The group no longer reads the letter's topic, so the retry stops before it.
-	if !b.reads(l) { // the commit of a later letter would close this one
+	// The retry stops before a letter that no member would get, because the commit of a later one would close it.
+	if l.Input.Topic == "" || !b.reads(l) {
 		return b.change(ctx, func(all *Letters) { all.postpone(l.Id) })
 	}
 
