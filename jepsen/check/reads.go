@@ -93,8 +93,6 @@ func startsLate(r history.Read, stream []history.Message) bool {
 
 // skipsOnlyAbsent reports whether a new reader may start later than it has asked. It may skip only removed messages of
 // topics that it names exactly, because those topics may no longer exist. A reader of runs/** must get a gap instead.
-//
-// Nodes make one more exception, for merged tombstones. No history forgets enough topics for that.
 func skipsOnlyAbsent(r history.Read, stream []history.Message) bool {
 	missed := func(m history.Message) bool {
 		needsGap := m.Time >= r.FromTime && m.By(r.Horizon).Deleted == 0 // a deletion is an event instead

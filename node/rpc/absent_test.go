@@ -101,6 +101,9 @@ func TestAbsentTopics(t *testing.T) {
 
 func testAbsentTopics(t *testing.T, policy string) {
 	ctx, p := t.Context(), newPast(t, 0, nil)
+	noLimit := &api.RetentionPolicy{Filter: pastKept.Filter} // its keep_last would rule out an age limit for **
+	must.Get(p.access.SetRetention(ctx, &api.SetRetentionRequest{Policy: noLimit}))
+
 	ways := []struct {
 		name    string
 		expired bool
@@ -115,7 +118,7 @@ func testAbsentTopics(t *testing.T, policy string) {
 		s.Close()
 	}
 
-	forgotten := []string{"runs/merged"}
+	forgotten := []string{"runs/merged", "runs/old/log"}
 	for i := range 5100 { // so many that the oldest tombstones are merged
 		forgotten = append(forgotten, fmt.Sprint("runs/", i))
 	}
@@ -147,9 +150,13 @@ func testAbsentTopics(t *testing.T, policy string) {
 			t.Errorf("%s from %v: got %v, want %v", filter, from, r.err, want)
 		}
 	}
-	expectGap("runs/never/**", client.AfterSeq(0), nil)
-	expectGap("runs/**", client.AfterSeq(0), client.ErrExpired)
-	expectGap("runs/*", client.FromTime(time.Unix(1, 0)), client.ErrExpired)
+	for _, from := range []client.Start{client.AfterSeq(0), client.FromTime(time.Unix(1, 0))} {
+		for _, filter := range []string{"runs/**", "runs/*", "runs/merged/**", "runs/old/*", "runs/*/log"} {
+			expectGap(filter, from, client.ErrExpired)
+			expectGap(filter, client.First(), nil)
+		}
+		expectGap("elsewhere/**", from, nil)
+	}
 
 	for _, way := range ways {
 		check := func(want ...uint64) {

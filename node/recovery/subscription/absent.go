@@ -54,17 +54,17 @@ func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bo
 	}
 
 	// Forgotten and deleted topics have left only tombstones. The audience narrows each to the parts that the filters
-	// match.
+	// match. A merged tombstone for runs/** can't tell whether runs/7/** had a topic, so that reader gets a gap.
 	gone := st.gone() // after the topics, so that it has those that were forgotten meanwhile
 	audience := retention.Audience{Filters: filters}
 	for _, n := range gone.ExpiredSince(after) {
-		missed := func(part string) bool { return !named[part] && !isGuess(n, part) }
+		missed := func(part string) bool { return !named[part] }
 		if slices.ContainsFunc(audience.Narrow(n), missed) {
 			return false
 		}
 	}
 	for _, n := range gone.Since(after) {
-		missed := func(part string) bool { return !isGuess(n, part) }
+		missed := func(part string) bool { return !isGuess(n, part) } // a deletion is an event, and no gap
 		if n.Seq < oldest && slices.ContainsFunc(audience.Narrow(n), missed) {
 			return false
 		}
