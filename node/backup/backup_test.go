@@ -325,7 +325,7 @@ func TestDamage(t *testing.T) {
 				return c.mustTake(to)
 			}
 			if name != descriptionFile {
-				if again := repair(); again.Copied+again.Kept != again.Files {
+				if again := repair(); again.Copied+again.Kept != again.Files || again.Bad != again.Copied {
 					t.Errorf("%s %s: %+v", how, name, again)
 				}
 				checkIntact(t, to)

@@ -200,6 +200,9 @@ func TestEncryptedDamage(t *testing.T) {
 	if _, bad, _ := Verify(t.Context(), m, nil, nil, key); len(bad) != 1 || !errors.Is(bad[0].Why, fs.ErrNotExist) {
 		t.Errorf("a missing file: %v", bad)
 	}
+	if took := c.mustRepair(m, key.Recipient()); took.Bad != 1 {
+		t.Errorf("the backup after a missing file: %+v", took)
+	}
 }
 
 func encryptedTo(t *testing.T, key *age.X25519Identity, content []byte) []byte {

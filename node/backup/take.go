@@ -83,8 +83,8 @@ type Taken struct {
 	// Before is the last seq of the previous backup, or 0 if this is the first backup.
 	Before uint64
 	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced
-	// a damaged file. Kept counts the files that were reused from the previous backup. Removed counts those
-	// that are no longer needed.
+	// a damaged or missing file. Kept counts the files that were reused from the previous backup. Removed counts
+	// those that are no longer needed.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
 	// OldPin is the pin of the previous backup, if this is a full backup. The caller should remove it.
@@ -403,12 +403,21 @@ func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta, p *progr
 		return err
 	}
 
-	if bad {
+	if bad || x.oldHad(f) {
 		x.out.Bad++
 	}
 	x.out.Copied++
 	x.out.CopiedBytes += f.Bytes
 	return nil
+}
+
+// oldHad reports whether the previous backup is known to have had a data file.
+func (x *takeRun) oldHad(f segments.FileMeta) bool {
+	if x.old == nil || f.Last > x.old.Seq {
+		return false
+	}
+	needed, err := x.neededByOld()
+	return err == nil && needed.has(x.encryption.fileName(f.Name()))
 }
 
 func (x *takeRun) checkFile(f segments.FileMeta, p *progress) error {
