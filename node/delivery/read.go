@@ -83,7 +83,7 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 			return r.open(request, f, q.AllowGaps)
 		}
 
-		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.accept(f) })
+		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.accept(ctx, f) })
 		if id != "" && r.position.NotBefore != 0 { // the client won't report messages that were too early for it
 			r.client.ReportHandled(ctx, &api.ReportHandledRequest{SubscriptionId: id, Seq: r.position.Seq})
 		}
@@ -199,7 +199,7 @@ func (r *reader) response(f *api.Frame) *Response {
 }
 
 // accept verifies a frame, and sends its gaps and then its messages.
-func (r *reader) accept(f *api.Frame) error {
+func (r *reader) accept(ctx context.Context, f *api.Frame) error {
 	v := r.verifier
 	records, _, bad := v.Accept(f)
 	if bad != nil {
@@ -214,12 +214,12 @@ func (r *reader) accept(f *api.Frame) error {
 	if live := v.Live(); r.awaitsLive && live < v.Scanned() { // newer messages come in a response of their own
 		old, _ := verify.UpTo(records, live)
 		n, _ := slices.BinarySearchFunc(gaps, live+1, func(g verify.Gap, at uint64) int { return cmp.Compare(g.At, at) })
-		if err := r.advance(f, gaps[:n], old, live); err != nil {
+		if err := r.advance(ctx, f, gaps[:n], old, live); err != nil {
 			return err
 		}
 		gaps, records = gaps[n:], records[len(old):]
 	}
-	if err := r.advance(f, gaps, records, v.Scanned()); err != nil {
+	if err := r.advance(ctx, f, gaps, records, v.Scanned()); err != nil {
 		return err
 	}
 
@@ -230,7 +230,7 @@ func (r *reader) accept(f *api.Frame) error {
 }
 
 // advance sends gaps, records and deletions of a frame, and moves the position to seq.
-func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq uint64) error {
+func (r *reader) advance(ctx context.Context, f *api.Frame, gaps []verify.Gap, records []byte, seq uint64) error {
 	// A span is a range with expired messages, in which a later message can still reveal a gap.
 	var trimmed []*api.Trimmed
 	for _, span := range r.position.Spans {
@@ -261,6 +261,11 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 	_, deletions := verify.SplitDeletions(r.verifier.Deletions(), r.position.Seq)
 	deletions, _ = verify.SplitDeletions(deletions, seq)
 	batches := r.batches(records, reportSeqs(gaps, deletions), seq)
+	for i := range batches {
+		if err := r.markAppeared(ctx, &batches[i]); err != nil {
+			return err
+		}
+	}
 	r.addPositions(deletions, batches)
 	r.position.Seq = seq
 
@@ -311,7 +316,6 @@ func (r *reader) batches(records []byte, reports []uint64, last uint64) (out []B
 
 		b := Batch{positions: positions, topics: r.verifier.Topics(), table: r.table}
 		records = b.take(records, func(seq uint64) bool { return seq <= end })
-		b.Appeared = r.appeared(&b)
 		out = append(out, b)
 	}
 	return out
@@ -333,36 +337,4 @@ func (r *reader) addPositions(deletions []*api.Deletion, batches []Batch) {
 		d.Position = short.At(after).String()
 		d.More = after < d.Seq
 	}
-}
-
-// appeared returns the value of Batch.Appeared.
-func (r *reader) appeared(b *Batch) []byte {
-	if r.since == nil {
-		return nil
-	}
-
-	flags := make([]byte, 0, b.Count)
-	for record := range message.Records(b.records) {
-		var flag byte
-		if r.firstSeq(record, b.TopicName(record.Topic())) > *r.since {
-			flag = 1
-		}
-		flags = append(flags, flag)
-	}
-	return flags
-}
-
-// firstSeq returns the seq of the first message in a message's topic. It returns 0 if the topic was forgotten after the
-// message was read.
-func (r *reader) firstSeq(m message.Record, name string) uint64 {
-	if m.Prev() == 0 {
-		return m.Seq()
-	}
-
-	names := r.source.Topics.View()
-	if id, ok := names.Lookup(name); ok && names.First(id) <= m.Seq() {
-		// If the name was deleted and used again before it was forgotten, the deletion takes the place of the first message.
-		return max(names.First(id), r.source.TrimPoints().Deletions().Of(id))
-	}
-	return 0
 }

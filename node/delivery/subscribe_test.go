@@ -60,7 +60,7 @@ func TestManyGaps(t *testing.T) {
 		got += fmt.Sprintln(len(r.Trimmed), len(r.Expired), r.ScannedSeq)
 		return nil
 	}}
-	if err := r.accept(f); err != nil || got != "1 500 0\n0 1 501\n" {
+	if err := r.accept(t.Context(), f); err != nil || got != "1 500 0\n0 1 501\n" {
 		t.Error(got, err)
 	}
 }

@@ -87,6 +87,27 @@ func TestHistoryAgainstModel(t *testing.T) {
 	}
 }
 
+// TestDiffOfAReusedName has each moment before and after the deletion of a name that is used again at once.
+func TestDiffOfAReusedName(t *testing.T) {
+	t.Parallel()
+	p := newPast(t, 0, nil)
+	p.Publish("x", "b/1", "b/1")
+	must.Get(p.access.Delete(t.Context(), &api.DeleteRequest{Filter: "b/1"}))
+	p.Publish("x", "other", "other", "b/1")
+	first := p.State().End()
+	p.Publish("x", "other", "b/1", "b/1")
+
+	for since := uint64(1); since < p.State().End(); since++ {
+		var got []bool
+		for c, err := range p.c.Diff(t.Context(), client.DiffOptions{Filters: []string{"b/*"}, Since: client.AtSeq(since)}) {
+			got = append(got, must.Get(c, err).Appeared)
+		}
+		if want := []bool{since < first}; !slices.Equal(got, want) {
+			t.Errorf("since seq %d: Appeared is %v, want %v", since, got, want)
+		}
+	}
+}
+
 // TestHistoryBesideExpiredTopics reads a range in which a subtree had no topics. That retention has emptied the subtree
 // is no gap, although the read can't close its spans, because another topic has lost messages around its end.
 func TestHistoryBesideExpiredTopics(t *testing.T) {
@@ -374,7 +395,9 @@ func (p *past) checkReads() {
 				}
 				r.seqs = append(r.seqs, c.Seq)
 				p.seen[map[bool]string{true: "appeared", false: "changed"}[c.Appeared]]++
-				if m := p.all[c.Seq-1]; c.Appeared != (m.born > low) && (c.Appeared || !m.reborn) {
+				m := p.all[c.Seq-1]
+				beginningLost := m.reborn && p.all[m.born-1].deleted
+				if c.Appeared != (m.born > low) && (c.Appeared || !beginningLost) {
 					p.t.Errorf("diff after %d: %s begins at %d, but Appeared is %t", low, c.Topic, m.born, c.Appeared)
 				}
 			}
