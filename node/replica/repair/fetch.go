@@ -25,6 +25,9 @@ const (
 	// pieceBytes is how much one request asks for. If a request exceeds pieceTimeout, the fetcher asks another node.
 	pieceBytes   = 1 << 20
 	pieceTimeout = 10 * time.Second
+	// If a piece takes longer than slowPiece, the next node sends the next one, and the slow node becomes a suspect. If
+	// this node's own link is slow, the nodes merely take turns.
+	slowPiece = time.Second
 	// After a node fails, the fetcher skips it for a pause that grows from minNodePause to maxNodePause. After the pause,
 	// the fetcher still prefers other nodes until the failure is older than suspectTime.
 	minNodePause, maxNodePause = 250 * time.Millisecond, 5 * time.Second
@@ -97,7 +100,7 @@ type fetcher struct {
 
 // nodeFailure describes the failures of a node since it last sent something.
 type nodeFailure struct {
-	times int
+	times int // 0 if it was only slow
 	last  time.Time
 	err   error
 }
@@ -147,11 +150,18 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
 		return err
 	}
-	return f.fetchFrom(ctx, m, nodes, f.limit)
+	return f.fetchFrom(ctx, m, sources{nodes: nodes, mayMix: badCopies == 0}, f.limit)
+}
+
+// sources are the nodes to ask for a file, in order.
+type sources struct {
+	nodes []raft.ServerID
+	// mayMix allows leaving a node that is only slow. After a damaged copy, that could spoil each further one.
+	mayMix bool
 }
 
 // fetchFrom is like fetch, but asks only the given nodes.
-func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []raft.ServerID, limit disk.Limiter) error {
+func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, from sources, limit disk.Limiter) error {
 	d, err := f.downloads.Resume(m)
 	if err != nil {
 		return err
@@ -166,7 +176,7 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 		f.log.Info("resuming the fetch of a file", "file", m.Name(), "at", d.Resumed, "of", m.Bytes)
 	}
 
-	if err := f.download(ctx, d, nodes, limit); err != nil {
+	if err := f.download(ctx, d, from, limit); err != nil {
 		if d.Offset() > 0 && !errors.Is(err, errReplaced) {
 			return errors.Join(err, d.Keep())
 		}
@@ -186,8 +196,8 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 }
 
 // nodes returns the nodes in the order in which to ask them for a file. startIndex rotates the list to
-// spread the load. Nodes that failed recently come last, unless inTurn is set: after a damaged copy, such a node may
-// have the only intact one. If no node is available, the error says why.
+// spread the load. Nodes that were slow or failed recently come last, unless inTurn is set: after a damaged copy, such
+// a node may have the only intact one. If no node is available, the error says why.
 func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err error) {
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()
@@ -199,7 +209,7 @@ func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err
 		id := others[(startIndex+i)%len(others)]
 		n, failed := f.failed[id]
 		switch since := time.Since(n.last); {
-		case failed && since < backoff(n.times, minNodePause, maxNodePause):
+		case n.times > 0 && since < backoff(n.times, minNodePause, maxNodePause):
 			err = n.err
 		case failed && since <= suspectTime && !inTurn:
 			suspects = append(suspects, id)
@@ -215,8 +225,8 @@ func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err
 }
 
 // download asks one node after the other until the file is complete.
-func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.ServerID, limit disk.Limiter) error {
-	err := errNoPeer
+func (f *fetcher) download(ctx context.Context, d *files.Download, from sources, limit disk.Limiter) error {
+	nodes, err := from.nodes, errNoPeer
 	for d.Offset() < d.Meta.Bytes {
 		if len(nodes) == 0 {
 			return err
@@ -226,7 +236,9 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 		if err := limit.Wait(ctx, p.left); err != nil {
 			return cmp.Or(context.Cause(ctx), err)
 		}
+		begin := time.Now()
 		failed := p.fetch(ctx, nodes[0])
+		wasSlow := time.Since(begin) > slowPiece
 		if wasSent := failed == nil || p.diskErr != nil; wasSent && f.receiving != nil {
 			f.receiving(d.Meta, d.Meta.Bytes-d.Offset())
 		}
@@ -241,11 +253,22 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 			continue
 		}
 
-		f.mu.Lock()
-		delete(f.failed, nodes[0])
-		f.mu.Unlock()
+		f.succeed(nodes[0], wasSlow)
+		if wasSlow && from.mayMix {
+			nodes = append(nodes[1:], nodes[0])
+		}
 	}
 	return nil
+}
+
+// succeed records that a node has sent a piece.
+func (f *fetcher) succeed(id raft.ServerID, wasSlow bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.failed, id)
+	if wasSlow {
+		f.failed[id] = nodeFailure{last: time.Now()}
+	}
 }
 
 // fail records the failure of a node, unless the node merely lacks an intact copy of one file.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -268,6 +269,40 @@ func TestChangesNode(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestSlowNode checks that a node which is just fast enough for pieceTimeout delays only a few pieces.
+func TestSlowNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFetchTest(t, 1, slices.Repeat([]int{3 * pieceBytes}, 12)...)
+		w.rate = 0
+		w.add("slow").delay = pieceTimeout / 2 / (pieceBytes / writeBytes)
+		w.add("good").delay = time.Millisecond
+
+		begun := time.Now()
+		w.run(t.Context(), w.restart())
+		if took := time.Since(begun); took > pieceTimeout {
+			t.Errorf("it took %v, want about one slow piece", took)
+		}
+	})
+}
+
+// TestSlowNodesWithDamage checks that the pieces of a damaged copy don't spoil every attempt if all nodes are slow.
+func TestSlowNodesWithDamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFetchTest(t, 1, 2*pieceBytes)
+		w.add("damaged").flips = func() bool { return true }
+		w.add("intact")
+		for _, n := range w.nodes {
+			n.delay = 2 * slowPiece / (pieceBytes / writeBytes)
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if w.run(ctx, w.restart()); !w.done(w.files[0]) {
+			t.Errorf("the file is missing after %d damaged copies", w.bad[w.files[0].Hash])
+		}
+	})
 }
 
 // TestStalledNode: a node that doesn't answer delays only a few files.

@@ -64,7 +64,7 @@ func (rp *Repairer) copyOffered(ctx context.Context, m segments.FileMeta) (err e
 		err = rp.o.Spare()
 	}
 	if err == nil {
-		err = rp.fetcher.fetchFrom(ctx, m, []raft.ServerID{leader}, limit)
+		err = rp.fetcher.fetchFrom(ctx, m, sources{nodes: []raft.ServerID{leader}}, limit)
 	}
 	if err != nil {
 		return fmt.Errorf("the leader's file with messages %d to %d can't be copied: %w", m.First, m.Last, err)
