@@ -55,6 +55,7 @@ var rowEvents = map[string]string{
 	"old-file":       "at 2s old-file for=500ms file={log,vote,identity}",
 	"partition":      "nodes 5\nat 2s partition {leader,minority} for=2s shape={apart,bridge,mute,deaf}",
 	"pause":          "at 2s pause {leader,minority,majority} for=2s",
+	"pause-sender":   "at 1s pause-sender for=2s progress=yes during={snapshot,copy}",
 	"power":          "at 3s power one for=200ms before=sync file=*.wal",
 	"shrink":         "at 2s shrink majority for=500ms progress=yes",
 	"slow":           "at 2s slow for=2s delay=200ms loss=5%",
