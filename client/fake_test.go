@@ -274,8 +274,6 @@ type fakeNode struct {
 	asked, opened, serving atomic.Int64
 	// onStatus may change a response of GetStatus, or refuse the call.
 	onStatus func(st *api.GetStatusResponse) error
-	// statusQueue delays GetStatus while the node serves a subscription, whose frames fill the link.
-	statusQueue time.Duration
 	// keepAlive, if not 0, is the longer pause that the node announces to idle subscriptions.
 	keepAlive time.Duration
 	// frameMessages bounds the messages of a response; 0 means 100.
@@ -571,10 +569,6 @@ func (n *fakeNode) ListTopics(r *api.ListTopicsRequest, s grpc.ServerStreamingSe
 
 func (n *fakeNode) GetStatus(context.Context, *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	n.asked.Add(1)
-	if n.serving.Load() > 0 {
-		time.Sleep(n.statusQueue)
-	}
-
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
 

@@ -13,6 +13,7 @@ import (
 
 	"chorale/api"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -37,6 +38,20 @@ func (n *fakeNode) limit(perSecond float64) {
 		time.Sleep(wait)
 		return nil
 	}
+}
+
+// queueCalls delays the node's answers while it serves a subscription, as if they waited behind its frames.
+func (n *fakeNode) queueCalls(d time.Duration) {
+	queue := func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, serve grpc.UnaryHandler) (any, error) {
+		if n.serving.Load() > 0 {
+			time.Sleep(d)
+		}
+		return serve(ctx, q)
+	}
+
+	n.stop()
+	n.options = append(n.options, grpc.ChainUnaryInterceptor(queue))
+	n.start()
 }
 
 // alter makes a limited node change each frame.
@@ -317,7 +332,7 @@ func TestRecoveryReturnsFromAThinLink(t *testing.T) {
 			thin := 1 / frame.Seconds()
 			c := newCrowd(t, seconds*rate, rate, thin, thin, thin)
 			for _, n := range c.cluster.nodes[1:] {
-				n.statusQueue = 5 * frame
+				n.queueCalls(5 * frame)
 			}
 
 			began := time.Now()

@@ -58,7 +58,8 @@ func (n *Node) certify() error {
 	if err != nil {
 		return err
 	}
-	if pair.Cert, err = backdate(n.certs, pair); err != nil {
+	pair.Cert, err = backdate(n.certs, pair)
+	if err != nil {
 		return err
 	}
 	return n.certs.Save(n.Name, pair, true)
