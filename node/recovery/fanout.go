@@ -56,6 +56,7 @@ var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 type fanOut struct {
 	slots  topic.SlotSet
 	opened time.Time
+	began  uint64  // pos at that time
 	pos    uint64  // the last seq that was distributed
 	bytes  int64   // its memory after the last read
 	readBy *Cursor // the cursor that is reading, or nil; only its goroutine may use the fields below
@@ -82,7 +83,7 @@ func (f *fanOut) suits(last *sharedReader, now time.Time) bool {
 // quarter of the remaining way ahead, whose topics it would long decode in vain. They get a new fan-out when the pass
 // reaches them.
 func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
-	f := &fanOut{pos: last.through, opened: now}
+	f := &fanOut{opened: now, began: last.through, pos: last.through}
 	s := last.sharedScan
 	reach := last.through + uint64(max(last.lag(), 0))/4
 	for _, r := range last.pass.readers {

@@ -68,6 +68,9 @@ func (p *pass) add(readers ...*sharedReader) {
 	p.readers = append(p.readers, readers...)
 }
 
+// starts reports whether the pass is loading its first blocks. A merge would waste that work, perhaps again and again.
+func (p *pass) starts() bool { return p.fanOut != nil && p.fanOut.pos == p.fanOut.began }
+
 func (p *pass) measureFrom(now time.Time) { p.since, p.from, p.reading = now, p.position(), 0 }
 
 // waitsForClients reports whether the pass has recently been idle for most of the time. Otherwise the disk or the
@@ -198,9 +201,13 @@ func (s *sharedScan) mergeIfOverdrawn(now time.Time) {
 	shortest := math.Inf(1)
 	passes := s.sortedPasses()
 	for i, p := range passes[1:] {
-		if wait := passes[i].secondsTo(p.position(), now); wait < shortest {
+		if wait := passes[i].secondsTo(p.position(), now); wait < shortest && !p.starts() {
 			rear, front, shortest = passes[i], p, wait
 		}
+	}
+
+	if front == nil {
+		return
 	}
 
 	isNeedy := now.Sub(s.idleAt) < needyFor
