@@ -192,7 +192,11 @@ type DeleteRequest struct {
 	UnlessDeletedSince *uint64 `protobuf:"varint,2,opt,name=unless_deleted_since,json=unlessDeletedSince,proto3,oneof" json:"unless_deleted_since,omitempty"`
 	// Also remove the bytes and the names from all disks. That includes messages of matching topics that were deleted or
 	// have expired earlier. It happens in the background; see ListErasures.
-	Erase         bool `protobuf:"varint,30,opt,name=erase,proto3" json:"erase,omitempty"`
+	// The call fails with NOT_FOUND if the cluster remembers no matching topic.
+	Erase bool `protobuf:"varint,30,opt,name=erase,proto3" json:"erase,omitempty"`
+	// Erase even then. Files can have messages of topics that were deleted or expired so long ago that the cluster has
+	// forgotten their names.
+	Forgotten     bool `protobuf:"varint,31,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -248,6 +252,13 @@ func (x *DeleteRequest) GetErase() bool {
 	return false
 }
 
+func (x *DeleteRequest) GetForgotten() bool {
+	if x != nil {
+		return x.Forgotten
+	}
+	return false
+}
+
 type DeleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The seq of the deletion. If the call has changed nothing, it is the last seq of the stream.
@@ -257,7 +268,7 @@ type DeleteResponse struct {
 	// The number of the erasure, if one was requested.
 	Erasure uint64 `protobuf:"varint,30,opt,name=erasure,proto3" json:"erasure,omitempty"`
 	// Set if the request has probably missed its target: no topic matches the filter, and the cluster remembers none that
-	// did. An erasure runs all the same, because files can have messages of topics that the cluster has forgotten.
+	// did.
 	// It is also set if topics stay because they are below the filter, or because all began after unless_deleted_since.
 	Warning       *string `protobuf:"bytes,3,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -341,11 +352,12 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\aimpacts\x18\x06 \x03(\v2\x12.chorale.v1.ImpactR\aimpacts\x12\x1d\n" +
 	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
-	"\b_warning\"\x8d\x01\n" +
+	"\b_warning\"\xab\x01\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x125\n" +
 	"\x14unless_deleted_since\x18\x02 \x01(\x04H\x00R\x12unlessDeletedSince\x88\x01\x01\x12\x14\n" +
-	"\x05erase\x18\x1e \x01(\bR\x05eraseB\x17\n" +
+	"\x05erase\x18\x1e \x01(\bR\x05erase\x12\x1c\n" +
+	"\tforgotten\x18\x1f \x01(\bR\tforgottenB\x17\n" +
 	"\x15_unless_deleted_since\"\x7f\n" +
 	"\x0eDeleteResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +

@@ -24,24 +24,32 @@ func (a *Admin) PreviewErasure(ctx context.Context, filter string) (*api.Preview
 // The error is ErrDenied unless the client's token administers the filter. An attempt that arrives late doesn't delete
 // what was published after the deletion. If the answer to a first attempt was lost, the response can count 0 topics.
 func (a *Admin) Delete(ctx context.Context, filter string) (*api.DeleteResponse, error) {
-	return a.delete(ctx, filter, false)
+	return a.delete(ctx, &api.DeleteRequest{Filter: filter})
 }
 
 // Erase is like Delete, but also removes the bytes and the names of the topics from all nodes and from the object
 // store. That includes messages of matching topics that were deleted or have expired earlier.
 //
 // The cluster does that in the background, in batches; see Settings.EraseInterval. Call Erasure to see how far it is.
-// The error is ErrThrottled if too many erasures are waiting. Nothing is deleted then.
+// The error is ErrThrottled if too many erasures are waiting, and ErrRefused if the cluster remembers no matching
+// topic. Nothing is deleted then.
 func (a *Admin) Erase(ctx context.Context, filter string) (*api.DeleteResponse, error) {
-	return a.delete(ctx, filter, true)
+	return a.delete(ctx, &api.DeleteRequest{Filter: filter, Erase: true})
+}
+
+// EraseForgotten is like Erase, but also erases if the cluster remembers no matching topic. Use it for topics that were
+// deleted or expired long ago, or that may never have existed. It can't tell you that the filter is mistyped.
+func (a *Admin) EraseForgotten(ctx context.Context, filter string) (*api.DeleteResponse, error) {
+	return a.delete(ctx, &api.DeleteRequest{Filter: filter, Erase: true, Forgotten: true})
 }
 
 // delete first learns the current seq, and sends it as a condition. That makes the call safe to retry: a second attempt
 // can't delete what was published after the first.
-func (a *Admin) delete(ctx context.Context, filter string, erase bool) (*api.DeleteResponse, error) {
-	now, err := a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter})
+func (a *Admin) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteResponse, error) {
+	now, err := a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: q.Filter})
 	if err != nil {
 		return nil, err
 	}
-	return a.stub.Delete(ctx, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &now.Seq, Erase: erase})
+	q.UnlessDeletedSince = &now.Seq
+	return a.stub.Delete(ctx, q)
 }

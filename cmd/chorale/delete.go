@@ -27,11 +27,14 @@ topic names from all nodes and from the object store, for example for a GDPR req
 works for topics that were deleted or have expired earlier. The erasure runs in the background,
 and "chorale erasures list" shows when it is done.
 
+An erasure fails if the cluster remembers no matching topic, because the filter is then probably
+mistyped. Add --forgotten for topics that were deleted or expired long ago.
+
 To delete messages by age or size, see chorale retention.`
 
 type deleteCmd struct {
 	adminCmd
-	dryRun, erase bool
+	dryRun, erase, forgotten bool
 }
 
 func newDeleteCmd() *cobra.Command {
@@ -48,6 +51,7 @@ func newDeleteCmd() *cobra.Command {
 	cmd.SuggestFor = []string{"erase", "purge"}
 	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
 	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the messages and topic names from all disks (GDPR)")
+	cmd.Flags().BoolVar(&d.forgotten, "forgotten", false, "with --erase: erase even if no known topic matches")
 	cli.AddYes(cmd)
 	return d.command(cmd, d.run)
 }
@@ -56,6 +60,9 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	filter, out := args[0], cmd.OutOrStdout()
 	if err := topic.CheckFilters(filter); err != nil {
 		return cli.Usagef("%w", err)
+	}
+	if d.forgotten && !d.erase {
+		return cli.Usagef("--forgotten only applies to an erasure: add --erase")
 	}
 
 	preview := admin.New(c).PreviewDeletion

@@ -63,7 +63,7 @@ const (
 	copiesPatience = 10 * time.Second
 )
 
-// runErase is chorale delete --erase. It erases even if no topic matches, because files may have older messages.
+// runErase is chorale delete --erase. It goes on even if no topic has messages, because files may have old ones.
 func (d *deleteCmd) runErase(
 	cmd *cobra.Command, c *client.Client, filter string, due *api.PreviewDeletionResponse,
 ) error {
@@ -78,7 +78,11 @@ func (d *deleteCmd) runErase(
 		return err
 	}
 
-	done, err := admin.New(c).Erase(cmd.Context(), filter)
+	erase := admin.New(c).Erase
+	if d.forgotten {
+		erase = admin.New(c).EraseForgotten
+	}
+	done, err := erase(cmd.Context(), filter)
 	if err != nil {
 		return err
 	}

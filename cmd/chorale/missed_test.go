@@ -24,12 +24,13 @@ var unknownNames = []string{
 	"members transfer-leadership none",
 	"quotas delete none/**", "quotas delete none", "quotas delete --default",
 	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",
-	"tokens revoke none --yes", "tokens rotate none --yes",
+	"tokens revoke none --yes", "tokens rotate none --yes", "delete none/** --erase --yes",
 }
 
 // unmatchedFilters select nothing. That can be intended, so they must succeed, and say so.
 var unmatchedFilters = []string{
-	"delete b/** --yes", "delete b/** --dry-run", "delete b/** --erase --yes", "diff b/** 0", "explain b/**",
+	"delete b/** --yes", "delete b/** --dry-run", "delete b/** --erase --forgotten --yes",
+	"diff b/** 0", "explain b/**",
 	"export b/**", "groups create g b/**", "groups list b/**", "groups seek g --filter c/** --yes",
 	"quotas set b/** --max-topics 1", "retention set b/** --age 1h",
 	"subscribe b/** --until-tip", "topics b/**",
@@ -125,7 +126,7 @@ func TestAdminReportsMissedTargets(t *testing.T) {
 	for filter, missed := range map[string]bool{"a/**": false, "b/**": true} {
 		policy, policyErr := a.SetRetention(ctx, admin.RetentionPolicy{Filter: filter, KeepLast: 1})
 		quota, quotaErr := a.SetQuota(ctx, admin.Quota{Subtree: filter, Topics: 1})
-		erased, eraseErr := a.Erase(ctx, filter)
+		erased, eraseErr := a.EraseForgotten(ctx, filter)
 		n.check(nil, cmp.Or(policyErr, quotaErr, eraseErr))
 		byCall := map[string]string{"SetRetention": policy, "SetQuota": quota, "Erase": erased.GetWarning()}
 		for call, warning := range byCall {

@@ -1,6 +1,10 @@
 package topic
 
-import "sync/atomic"
+import (
+	"iter"
+	"math/bits"
+	"sync/atomic"
+)
 
 // idSet is a bitmap of topic IDs, for one writer and any number of readers. The zero value is empty.
 // A View keeps its reserved topics in one, so that View.Reserved can test each record without a lock or a name.
@@ -18,6 +22,20 @@ func (s *idSet) load() []atomic.Uint64 {
 func (s *idSet) has(id uint32) bool {
 	words := s.load()
 	return int(id/64) < len(words) && words[id/64].Load()>>(id%64)&1 != 0
+}
+
+// all yields the IDs in ascending order.
+func (s *idSet) all() iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		words := s.load()
+		for i := range words {
+			for word := words[i].Load(); word != 0; word &= word - 1 {
+				if !yield(uint32(64*i + bits.TrailingZeros64(word))) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func (s *idSet) add(id uint32) {

@@ -143,7 +143,7 @@ func (u RootUse) record(s State) (none message.Write, hasNewFilters bool, _ erro
 		}
 	} else if s.countRoots() >= maxClusterRoots {
 		return none, false, fmt.Errorf("%w: the cluster has %d dead-letter topics, which is the limit: "+
-			"let groups share one, or remove that of a deleted group with chorale delete 'TOPIC/**' --erase",
+			"let groups share one, or remove that of a deleted group with chorale delete 'TOPIC/**' --erase --forgotten",
 			ErrFull, maxClusterRoots)
 	}
 

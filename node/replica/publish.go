@@ -148,6 +148,8 @@ type payload struct{ index, bytes int }
 type findings struct {
 	largest         payload // the leader compares it with the cluster's limit
 	claimsPublisher bool    // the client has set the header that only the cluster may set
+	// uncomposed has the topics that must exist already, because their names aren't topic.Composed.
+	uncomposed []string
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -167,6 +169,10 @@ func check(batch []byte) (found findings, err error) {
 		}
 		if err := validate(string(name)); err != nil {
 			return found, err
+		}
+		// The names of registers and dead letters are made from those of groups and topics that exist.
+		if !topic.Composed(name) && !message.IsRegister(name) && !message.HasLetters(string(name)) {
+			found.uncomposed = append(found.uncomposed, string(name))
 		}
 	}
 
@@ -196,6 +202,12 @@ func (r *Replica) propose(
 	if limit := int(r.fsm.Settings().PayloadLimit); found.largest.bytes > limit {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
+	}
+	for _, name := range found.uncomposed {
+		if r.fsm.LastSeqOf(name) == 0 {
+			done(nil, fmt.Errorf("%w: %w", ErrInvalid, topic.NotComposed(name)))
+			return
+		}
 	}
 
 	// Raft would refuse the batch, too. But full disks also stall merges and memtables, and the client needs the cause.

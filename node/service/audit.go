@@ -140,7 +140,7 @@ func (s *Caller) withAudit(ctx context.Context, rule *rule, request any, call fu
 // withoutErasedFilter returns what the audit log may keep of a request, and whether that is an erasure.
 func withoutErasedFilter(request any) (_ any, erases bool) {
 	if q, _ := request.(*api.DeleteRequest); q.GetErase() {
-		return &api.DeleteRequest{UnlessDeletedSince: q.UnlessDeletedSince, Erase: true}, true
+		return &api.DeleteRequest{UnlessDeletedSince: q.UnlessDeletedSince, Erase: true, Forgotten: q.Forgotten}, true
 	}
 	return request, false
 }

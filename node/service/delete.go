@@ -10,8 +10,10 @@ import (
 	"chorale/api"
 	"chorale/node/groups/lag"
 	"chorale/node/replica"
+	"chorale/node/replica/leader/expiry"
 	"chorale/node/service/preview"
 	"chorale/raftfsm"
+	"chorale/segments"
 )
 
 // This file deletes the topics that match a filter, and previews such a deletion. Both run on the leader. Dead letters
@@ -26,14 +28,8 @@ func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
 	return c, s.token.CheckAdmin(filter)
 }
 
-func (s *Caller) previewDeletion(
-	ctx context.Context, q *api.PreviewDeletionRequest,
-) (*api.PreviewDeletionResponse, error) {
-	c, err := s.deletion(q.Filter)
-	if err != nil {
-		return nil, err
-	}
-
+// victims returns what a command would delete now.
+func (s *Caller) victims(ctx context.Context, c raftfsm.Delete) (expiry.Victims, error) {
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
 	if err == nil && v.Topics == 0 { // dead letters can outlive their topics
 		c.Copies, err = s.groups.State().LettersOf(c.Filter)
@@ -42,35 +38,66 @@ func (s *Caller) previewDeletion(
 		v, err = s.replica.AsLeader().PreviewDeletion(ctx, c)
 		v.Examples = slices.DeleteFunc(v.Examples, func(name string) bool { return s.token.CheckSubscribe(name) != nil })
 	}
-	if err != nil {
-		return nil, err
-	}
-
-	out := &api.PreviewDeletionResponse{
-		Seq: v.End, Topics: v.Topics, Examples: v.Examples,
-		Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes),
-		Warning: s.deletionWarning(q.Filter, v.Topics),
-	}
-	switch {
-	case q.Impacts && v.Topics == 0 && !q.Erase:
-		out.Impacts = s.impactsOfEvent(q.Filter)
-	case q.Impacts:
-		removal := preview.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase}
-		out.Impacts, err = s.impactsOf(ctx, removal)
-	}
-	return out, err
+	return v, err
 }
 
-func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteResponse, error) {
-	c, err := s.deletion(q.Filter)
+func (s *Caller) previewDeletion(
+	ctx context.Context, q *api.PreviewDeletionRequest,
+) (*api.PreviewDeletionResponse, error) {
+	commands, err := s.deletions(ctx, q.Filter, false)
 	if err != nil {
 		return nil, err
 	}
 
-	c.Erase = q.Erase
-	out, err := s.commitDeletion(ctx, c, q.UnlessDeletedSince)
+	out := new(api.PreviewDeletionResponse)
+	var messages, bytes segments.Amount
+	for _, c := range commands {
+		v, err := s.victims(ctx, c)
+		if err != nil {
+			return nil, err
+		}
+		out.Seq = v.End
+		out.Topics += v.Topics
+		out.Examples = append(out.Examples, v.Examples...)
+		messages, bytes = messages.Plus(v.Messages), bytes.Plus(v.Bytes)
+
+		switch {
+		case q.Impacts && v.Topics == 0 && !q.Erase:
+			out.Impacts = append(out.Impacts, s.impactsOfEvent(c.Filter)...)
+		case q.Impacts:
+			removal := preview.Removal{Filter: c.Filter, Through: v.Last, Deletes: true, Erases: q.Erase}
+			impacts, err := s.impactsOf(ctx, removal)
+			if err != nil {
+				return nil, err
+			}
+			out.Impacts = append(out.Impacts, impacts...)
+		}
+	}
+
+	out.Messages, out.Bytes = lag.DescribeAmount(messages), lag.DescribeAmount(bytes)
+	out.Warning = s.deletionWarning(q.Filter, out.Topics)
+	return out, nil
+}
+
+// delete answers with the seq and the erasure of its last command. Erasures are finished in the order of their numbers.
+func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteResponse, error) {
+	commands, err := s.deletions(ctx, q.Filter, q.Erase)
+	if err == nil && q.Erase && !q.Forgotten {
+		err = s.checkErasureMatches(ctx, commands)
+	}
 	if err != nil {
 		return nil, err
+	}
+
+	out := new(api.DeleteResponse)
+	for _, c := range commands {
+		c.Erase = q.Erase
+		done, err := s.commitDeletion(ctx, c, q.UnlessDeletedSince)
+		if err != nil {
+			return nil, err
+		}
+		out.Seq, out.Erasure = done.Seq, max(out.Erasure, done.Erasure)
+		out.Topics += done.Topics
 	}
 
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)

@@ -24,17 +24,7 @@ func (s *Caller) deletionWarning(filter string, topics uint64) *string {
 	if !strings.HasSuffix(filter, "**") && s.inUse(filter+"/*/**") {
 		return new(fmt.Sprintf("%q doesn't match the topics below it: to include them, write %q", filter, filter+"/**"))
 	}
-	if topics > 0 {
-		return nil
-	}
-
-	gone := s.replica.State().TrimPoints().Deletions()
-	for _, n := range gone.Since(0) {
-		if n.Last > 0 && (n.Has(filter) || (n.Exact() && topic.Covers(filter, n.Filter))) {
-			return nil
-		}
-	}
-	for range gone.ExpiredWithin(filter) {
+	if topics > 0 || s.remembers(filter) {
 		return nil
 	}
 	return s.unmatched(filter)

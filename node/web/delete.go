@@ -34,11 +34,12 @@ func (x *exchange) delete() error {
 	filter, filterErr := x.onlyFilter()
 	since, sinceErr := x.number("unless_deleted_since", 0, unlimited)
 	erase, eraseErr := x.flag("erase")
-	if err := cmp.Or(filterErr, sinceErr, eraseErr); err != nil {
+	forgotten, forgottenErr := x.flag("forgotten")
+	if err := cmp.Or(filterErr, sinceErr, eraseErr, forgottenErr); err != nil {
 		return err
 	}
 
-	q := &api.DeleteRequest{Filter: filter, Erase: erase}
+	q := &api.DeleteRequest{Filter: filter, Erase: erase, Forgotten: forgotten}
 	if x.query.Has("unless_deleted_since") {
 		q.UnlessDeletedSince = &since
 	}

@@ -56,10 +56,11 @@ func TestMissedTargets(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want(`POST /v1/messages {"topic":"+49"}{"topic":"a/1"}{"topic":"b/1"}`, "201")
 	s.want(`POST /v1/messages {"topic":"u"}{"topic":"u/mail"}`, "201")
+	s.want("POST /v1/deletions?filter=+49&erase=true", "404...nothing was erased...%2B")
 	for _, c := range []struct{ request, warning string }{
 		{"GET /v1/deletions/preview?filter=+49", "%2B"},
-		{"POST /v1/deletions?filter=+49&erase=true", "%2B"},
-		{"POST /v1/deletions?filter=+49&erase=true", "%2B"}, // the first erasure doesn't count as a match
+		{"POST /v1/deletions?filter=+49&erase=true&forgotten=true", "%2B"},
+		{"POST /v1/deletions?filter=+49&erase=true&forgotten=true", "%2B"}, // the first one is no match
 		{"POST /v1/deletions?filter=a", "/**"},
 		{"POST /v1/deletions?filter=a/**&unless_deleted_since=3", ""},
 		{"POST /v1/deletions?filter=a/**&unless_deleted_since=3", ""}, // as after a lost answer

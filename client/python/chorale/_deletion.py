@@ -97,10 +97,10 @@ def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview
     return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), impacts, p.get("warning", ""))
 
 
-def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[DeleteResult]:
+def delete(cluster: Cluster, filter: str, erase: bool, forgotten: bool) -> Steps[DeleteResult]:
     now = yield from cluster.ask(_target("deletions/preview", filter))
     target = _target("deletions", filter, unless_deleted_since=now["seq"], erase=str(bool(erase)).lower())
-    done = yield from cluster.ask(target, b"")
+    done = yield from cluster.ask(target + ("&forgotten=true" if forgotten else ""), b"")
     return DeleteResult(done["topics"], done["seq"], done["erasure"], done.get("warning", ""))
 
 

@@ -257,7 +257,7 @@ class Client:
         """Experimental. Return what `delete` would delete now."""
         return self._call(_deletion.preview(self._cluster, filter, erase))
 
-    def delete(self, filter: str, *, erase: bool = False) -> DeleteResult:
+    def delete(self, filter: str, *, erase: bool = False, forgotten: bool = False) -> DeleteResult:
         """Experimental. Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers continue, and get an event; see `on_deleted`. Your
@@ -265,8 +265,9 @@ class Client:
 
         With `erase`, the cluster also removes the bytes and the names from all disks, in the
         background. That includes matching messages that were deleted or have expired earlier.
+        The call fails if the cluster remembers no matching topic, unless you pass `forgotten`.
         """
-        return self._call(_deletion.delete(self._cluster, filter, erase))
+        return self._call(_deletion.delete(self._cluster, filter, erase, forgotten))
 
     def erasure(self, number: int) -> ErasureBatch:
         """Experimental. Return how far an erasure is, given `DeleteResult.erasure`."""

@@ -97,7 +97,8 @@ async function erase(conversation) {
   conversations.delete(conversation);
   try {
     await Promise.allSettled(pendingPosts);
-    await callApi("POST", `deletions?erase=true&filter=${encodeURIComponent(conversation.topic)}`);
+    // A conversation without messages has no topic, which would fail the erasure without "forgotten".
+    await callApi("POST", `deletions?erase=true&forgotten=true&filter=${encodeURIComponent(conversation.topic)}`);
   } catch (error) {
     conversations.add(conversation); // so that the user can try again
     throw error;
