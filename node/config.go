@@ -89,6 +89,7 @@ type Config struct {
 	FairShare bool
 
 	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.
+	// A node without TLS always does that, but it refuses to create tokens unless this is set.
 	AllowAnonymous bool
 	// OIDC names the OpenID Connect provider whose JWTs the node accepts. All nodes must have the same.
 	OIDC OIDCConfig
@@ -141,6 +142,10 @@ type Config struct {
 // TLSFiles are the paths from which a node loads its credentials. GossipKeys names a file with one key per line, and
 // the other fields name PEM files. Without ClientCA, clients can't use certificates. "chorale certs" creates all files.
 type TLSFiles = certs.Files
+
+// refusesTokens reports whether tokens would protect nothing, although the operator hasn't said so. The TLS modes that
+// accept plain text do say so, because they are for the time in which the clients get their tokens.
+func (c Config) refusesTokens() bool { return c.TLS == (certs.Files{}) && !c.AllowAnonymous }
 
 // DefaultConfig returns the configuration of a node on the loopback interface.
 func DefaultConfig() Config {

@@ -147,6 +147,7 @@ func (d Dev) Configs() []Config {
 		c.HTTPOrigins = d.HTTPOrigins
 		c.HTTPHosts = d.HTTPHosts
 		c.localOrigins = true
+		c.AllowAnonymous = true // so that tokens can be tried
 		c.SegmentBytes = devSegmentBytes
 		if d.Nodes > 1 {
 			c.ElectionTimeout = devElectionTimeout

@@ -253,6 +253,7 @@ func (p *process) createServers() {
 
 		AllowAnonymous:   p.config.AllowAnonymous,
 		Plaintext:        p.config.acceptsPlaintext(),
+		RefuseTokens:     p.config.refusesTokens(),
 		Provider:         p.provider,
 		SessionLifetime:  p.config.SessionLifetime,
 		SavedRevocations: p.savedRevocations,

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/disk"
+	"chorale/internal/human"
 	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/membership"
@@ -79,6 +79,7 @@ func (p *process) watch(ctx context.Context) error {
 		}
 
 		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
+		p.replica.Blockers().SetProblems(status.KindTokensUnenforced, p.unenforcedTokens()...)
 
 		starting := time.Since(started) < startWindow
 		nodes := p.memberStatus()
@@ -168,14 +169,29 @@ func (p *process) memberStatus() []*api.MemberStatus {
 	return p.directory.status(p.replica.Raft().Servers(), leader)
 }
 
+func (p *process) hasTokens() bool {
+	policy, _ := p.replica.State().Access()
+	return policy.HasTokens()
+}
+
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
-	policy, _ := p.replica.State().Access()
-	hasTokens := len(policy.Tokens(access.Root)) > 0
-	if hasTokens && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
+	if p.hasTokens() && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
 		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, " +
 			"and leave out --allow-anonymous")
 	}
+}
+
+// unenforcedTokens reports tokens on a node that would refuse to create them, for example after a restore.
+func (p *process) unenforcedTokens() []status.Problem {
+	if !p.config.refusesTokens() || !p.hasTokens() {
+		return nil
+	}
+	return []status.Problem{{
+		Kind: status.KindTokensUnenforced, Severity: status.Warning, Summary: p.config.ID + " doesn't enforce tokens",
+		Text: "the cluster has tokens, but this node has no TLS, so it gives all rights to clients without one. " +
+			"Set up TLS, or revoke the tokens. If that is intended, start the node with --allow-anonymous",
+	}}
 }
 
 // warnOfUnusedFlags warns about flags that only apply to a new cluster.
@@ -270,7 +286,7 @@ func (p *process) watchOldData(ctx context.Context) error {
 		p.replica.Blockers().SetProblems(status.KindOldData, status.Problem{
 			Kind: status.KindOldData, Severity: status.Note, Summary: p.config.ID + " keeps old data",
 			Text: fmt.Sprintf("%s takes disk space, and chorale delete --erase doesn't remove messages from it: "+
-				"when you no longer need it, run chorale reset --old %s", old[0], p.config.Dir),
+				"when you no longer need it, run chorale reset --old %s", old[0], human.Argument(p.config.Dir)),
 		})
 		wait.Until(ctx, retryEvery, func() bool { return len(datadir.OldData(p.config.Dir)) == 0 })
 		p.replica.Blockers().SetProblems(status.KindOldData)

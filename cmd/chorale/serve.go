@@ -143,7 +143,7 @@ func newServeCmd() *cobra.Command {
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
 	f.Var(cli.PositiveDuration(&c.ShutdownTimeout), "shutdown-timeout", "exit within this time, even if shutdown hangs")
 
-	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "with TLS, give all rights to clients that have no token")
+	f.BoolVar(&c.AllowAnonymous, "allow-anonymous", false, "give all rights to clients that have no token")
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to this `URL`; OTEL_* variables work too")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)

@@ -33,6 +33,9 @@ first token with the certificate of a node, which has all rights. To use a token
 commands, set CHORALE_TOKEN to its secret, or save the secret with "chorale contexts create". Over
 HTTP, send the header "Authorization: Bearer SECRET".
 
+A cluster without TLS gives all rights to every client, so it refuses to create tokens. To try
+them anyway, use "chorale dev", or start the nodes with --allow-anonymous.
+
 Every change is recorded in the audit log. To read it, run "chorale subscribe _audit".`
 
 const tokenExample = `  chorale tokens create ops --admin '**' --tls-ca chorale-certs/ca.crt \

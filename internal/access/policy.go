@@ -73,6 +73,9 @@ func (p *Policy) with(tokens []*Token, subtrees map[string]Limit, defaults Quota
 	return next
 }
 
+// HasTokens reports whether the policy has at least one token.
+func (p *Policy) HasTokens() bool { return len(p.tokens) > 0 }
+
 // HasTokensOrQuotas reports whether the policy has at least one token or quota.
 func (p *Policy) HasTokensOrQuotas() bool {
 	return len(p.tokens)+len(p.subtrees) > 0 || p.defaults != Quota{}

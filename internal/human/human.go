@@ -35,6 +35,9 @@ func ParseCount(text string) (uint64, error) {
 	return n, nil
 }
 
+// ambiguousSize matches what the library would guess at: it reads 1,5GiB as 15GiB, and 30m as 30MB.
+var ambiguousSize = regexp.MustCompile(`(?i),|[kmgtpe]\s*$`)
+
 // ParseSize parses a number of bytes such as 1048576, 64KiB, 1.5 GiB, 8Gi or 10MB. Units with an i are powers of 1024,
 // and the others are powers of 1000.
 func ParseSize(text string) (int64, error) {
@@ -43,7 +46,7 @@ func ParseSize(text string) (int64, error) {
 	if err != nil {
 		n, err = humanize.ParseBytes(text)
 	}
-	if err != nil || n > math.MaxInt64 || strings.Contains(text, ",") { // the library reads 1,5GiB as 15GiB
+	if err != nil || n > math.MaxInt64 || ambiguousSize.MatchString(text) {
 		return 0, errors.New("want a number of bytes such as 1048576, 64KiB, 256MiB or 1.5GiB")
 	}
 	return int64(n), nil
@@ -52,6 +55,11 @@ func ParseSize(text string) (int64, error) {
 // Size formats a number of bytes with a binary unit and up to three digits, such as 1.5 MiB, 30.7 MiB or 256 MiB.
 func Size[N ~int | ~int64 | ~uint64](bytes N) string {
 	return trailingZeros.ReplaceAllString(humanize.IBytesN(uint64(max(bytes, 0)), 3), "$1 ")
+}
+
+// DecimalSize is like Size, with a decimal unit such as MB.
+func DecimalSize(bytes uint64) string {
+	return trailingZeros.ReplaceAllString(humanize.BytesN(bytes, 3), "$1 ")
 }
 
 var trailingZeros = regexp.MustCompile(`(?:\.0+|(\.\d)0) `)

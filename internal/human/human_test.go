@@ -3,6 +3,7 @@ package human
 import (
 	"errors"
 	"math"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -33,7 +34,8 @@ func TestSize(t *testing.T) {
 		"0": 0, "010": 10, "7B": 7, "1048576": 1 << 20, "64KiB": 64 << 10, "1.5GiB": 3 << 29, "8Gi": 8 << 30,
 		"10 MB": 10e6, "2TB": 2e12, "3kB": 3000, "3KB": 3000, "500mib": 500 << 20, "1,023 MiB": 1023 << 20,
 		"9223372036854775807": math.MaxInt64,
-	}, "-1", "MiB", "1 gig", "1e30", "NaN", "Inf", "10000000TiB", "1,5GiB", "0,500GiB", "1,000,5", "1.000,5 MB")
+	}, "-1", "MiB", "1 gig", "1e30", "NaN", "Inf", "10000000TiB", "1,5GiB", "0,500GiB", "1,000,5", "1.000,5 MB",
+		"30m", "10G")
 
 	for bytes, want := range map[int64]string{0: "0 B", 1000: "1000 B", 1 << 20: "1 MiB", 3 << 29: "1.5 GiB"} {
 		if back, _ := ParseSize(want); Size(bytes) != want || back != bytes {
@@ -94,5 +96,20 @@ func TestTime(t *testing.T) {
 		if _, err := in(nil)(text); !errors.Is(err, ErrNoZone) {
 			t.Errorf("%q without a zone: %v", text, err)
 		}
+	}
+}
+
+// TestShellWords lets a shell read the words.
+func TestShellWords(t *testing.T) {
+	for _, name := range []string{
+		"a/b", "", "daily report;date", "O'Brien", `"$HOME"`, "`id`", "a/**", "~", `a\`, "#1", "{a,b}", "Zoë", "a\nb",
+	} {
+		out, err := exec.Command("sh", "-c", "printf '[%s]' "+Word(name)+" "+Quote(name)).Output()
+		if want := "[" + name + "][" + name + "]"; err != nil || string(out) != want {
+			t.Errorf("got %q, %v, want %q", out, err, want)
+		}
+	}
+	if got := Argument("--yes"); got != "-- --yes" {
+		t.Errorf("got %s", got)
 	}
 }

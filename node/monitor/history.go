@@ -5,6 +5,7 @@
 package monitor
 
 import (
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -100,5 +101,5 @@ func writeAmplification(files []segments.FileMeta) float64 {
 		written += f.Bytes * (int64(f.Tier) + 1)
 		stored += f.Bytes
 	}
-	return float64(written) / float64(max(stored, 1))
+	return math.Round(100*float64(written)/float64(max(stored, 1))) / 100 // more digits would reveal exact sizes
 }

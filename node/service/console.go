@@ -48,6 +48,7 @@ func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*a
 			nodes[id] = &api.NodeOverview{Error: err.Error()}
 		} else if len(answer.Nodes) > 0 {
 			nodes[id] = answer.Nodes[0]
+			s.hideSizes(nodes[id].Status)
 		}
 	})
 	listing.Wait()
@@ -156,7 +157,7 @@ func (s *Caller) browseTopics(
 
 // getLayout handles GetLayout. The measurement continues even if the caller gives up, so a later call can
 // use the result. If it fails, the layout has no waste: an operator needs the layout most when a file is damaged.
-func (s *core) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
+func (s *Caller) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
 	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}

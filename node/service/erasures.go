@@ -51,8 +51,9 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 	}
 
 	out := &api.ErasureBatch{
-		Seq: b.LastSeq, Filters: s.ownFilters(b.Queued), RewrittenFiles: uint64(b.Files), RewrittenBytes: uint64(b.Bytes),
-		DueTime: api.Timestamp(b.Due), BeginTime: api.Timestamp(b.Begun), DoneTime: api.Timestamp(b.Done),
+		Seq: b.LastSeq, Filters: s.ownFilters(b.Queued), RewrittenFiles: uint64(b.Files),
+		RewrittenBytes: s.visibleSize(uint64(b.Bytes)),
+		DueTime:        api.Timestamp(b.Due), BeginTime: api.Timestamp(b.Begun), DoneTime: api.Timestamp(b.Done),
 	}
 	out.First, out.Last = b.Erasures.Span()
 	for _, c := range b.Copies {

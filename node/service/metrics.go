@@ -51,7 +51,7 @@ func (s *core) countRefusal(err error) {
 
 // getMetrics returns the metrics as the caller may see them.
 func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, error) {
-	all := prometheus.Gatherers{s.metrics.Registry, monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
+	all := prometheus.Gatherers{s.hideSizesIn(s.metrics.Registry), monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
 	if s.token.Operates() {
 		all = append(all, s.metrics.Usage.Metrics())
 	}

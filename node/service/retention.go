@@ -31,7 +31,8 @@ func (s *Caller) getRetention(ctx context.Context, q *api.GetRetentionRequest) (
 	}
 
 	out := &api.GetRetentionResponse{
-		OldestSeq: k.Oldest, OldestTime: api.Timestamp(k.OldestTime), Bytes: uint64(k.Bytes), Version: k.Version,
+		OldestSeq: k.Oldest, OldestTime: api.Timestamp(k.OldestTime), Version: k.Version,
+		Bytes: s.visibleSize(uint64(k.Bytes)),
 	}
 	if k.Retention != (raftfsm.Retention{}) {
 		out.Policies = []*api.RetentionPolicy{{

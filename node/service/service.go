@@ -67,6 +67,8 @@ type Options struct {
 	SessionLifetime time.Duration
 	// Plaintext says that the node accepts connections without TLS. Callers without credentials then count as nodes.
 	Plaintext bool
+	// RefuseTokens makes CreateToken fail, because the node has no TLS, and its operator may not know what that means.
+	RefuseTokens bool
 
 	// SavedRevocations is the list that the node had before it was restarted, or nil. See
 	// replica.Replica.Revocations.

@@ -55,7 +55,7 @@ func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHe
 }
 
 // getStatus handles GetStatus. It also works if the node isn't ready.
-func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+func (s *Caller) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	if q.GetCurrent() && s.cluster() != "" {
 		if err := s.replica.Sync(ctx); err != nil {
 			return nil, err
@@ -84,6 +84,7 @@ func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.Get
 	if s.drained.Load() {
 		out.State = string(status.RoleDraining)
 	}
+	s.hideSizes(out)
 	return out, nil
 }
 

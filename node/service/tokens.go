@@ -36,7 +36,16 @@ func (s *Caller) changeAccess(ctx context.Context, c access.Change) error {
 	return s.replica.AsLeader().ChangeAccess(ctx, c)
 }
 
+// Without TLS, a node can't tell other nodes from clients, so it can't require a token of anybody.
+var errTokensNeedTLS = newError(Refused, "REFUSED", "no token was created, because it would protect nothing: "+
+	"this node has no TLS, so it gives all rights to clients without a token. Set up TLS (see chorale certs --help). "+
+	"To try tokens without protection, use chorale dev, or start all nodes with --allow-anonymous", nil)
+
 func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*api.TokenSecret, error) {
+	if s.options.RefuseTokens {
+		return nil, errTokensNeedTLS
+	}
+
 	r := q.GetRights()
 	t := access.Token{
 		Name: q.Name,

@@ -101,4 +101,6 @@ const (
 	KindOldData        Kind = "old_data"
 	KindClockWrong     Kind = "clock_wrong"
 	KindObjectStore    Kind = "object_store"
+
+	KindTokensUnenforced Kind = "tokens_unenforced"
 )

@@ -123,7 +123,7 @@ class Cluster:
     def _start(self, node: int) -> None:
         name, nodes = _node_id(node), len(self._ports)
         command = [self._binary, "serve", "--id", name, "--data", str(self._dir / name)]
-        command += ["--bootstrap-expect", str(nodes), "--tip-size", "16MiB"]
+        command += ["--bootstrap-expect", str(nodes), "--tip-size", "16MiB", "--allow-anonymous"]
         command += ["--election-timeout", "200ms" if nodes == 1 else "500ms"]
         command += [f"--{kind}-addr={address}" for kind, address in self._ports[node].items()]
         if nodes > 1:
