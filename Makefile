@@ -109,7 +109,7 @@ vet: ## run go vet, staticcheck, govulncheck, and actionlint if it is installed
 	GOOS=darwin $(GO) list -deps -test ./... >/dev/null # only files for Linux may import packages for Linux
 	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done
 	$(GO) run honnef.co/go/tools/cmd/staticcheck ./...
-	@if $(GOVULNCHECK) -scan package ./internal/bom 2>&1 | grep -q 'fetching vulnerabilities'; \
+	@if $(GOVULNCHECK) -scan package ./internal/wait 2>&1 | grep -q 'fetching vulnerabilities'; \
 	  then echo 'govulncheck: its database cannot be reached from here; not checked'; \
 	  else echo govulncheck; $(GOVULNCHECK) ./...; fi
 

@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/bom"
+	"chorale/internal/textfile"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -31,13 +30,9 @@ type TokenSource func(ctx context.Context) (string, error)
 // that the client never reads half of a token.
 func TokenFile(path string) TokenSource {
 	return func(context.Context) (string, error) {
-		content, err := os.ReadFile(path)
-		if err != nil {
-			return "", err
-		}
-
-		token, err := bom.Strip(string(content))
-		if token = strings.TrimSpace(token); err == nil && token == "" {
+		text, err := textfile.Read(path, textfile.TokenBytes)
+		token := textfile.Value(text)
+		if err == nil && token == "" {
 			err = fmt.Errorf("%s is empty", path)
 		}
 		return token, err

@@ -8,12 +8,11 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"time"
 
 	"chorale/cmd/internal/cli"
-	"chorale/internal/bom"
+	"chorale/internal/textfile"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/check/judge"
@@ -101,7 +100,7 @@ func (c *runCmd) scenario(cmd *cobra.Command, args []string) (s scenario.Scenari
 
 // load reads a scenario file, or else a built-in scenario.
 func load(name string) (scenario.Scenario, error) {
-	text, err := os.ReadFile(name)
+	text, err := textfile.Read(name, textfile.SettingsBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		all := chaos.Builtins()
 		i := slices.IndexFunc(all, func(b chaos.Builtin) bool { return b.Name == name })
@@ -109,13 +108,12 @@ func load(name string) (scenario.Scenario, error) {
 			return scenario.Scenario{}, cli.Usagef("%q is neither a file nor a built-in scenario: see 'chorale-chaos list'",
 				name)
 		}
-		text = []byte(all[i].Text)
+		text = all[i].Text
 		err = nil
 	}
 
-	plain, encoding := bom.Strip(string(text))
-	s, bad := scenario.Parse(plain)
-	if err = cmp.Or(err, encoding, bad); err != nil {
+	s, bad := scenario.Parse(text)
+	if err = cmp.Or(err, bad); err != nil {
 		return s, cli.Usagef("%s: %w", name, err)
 	}
 	return s, nil

@@ -10,14 +10,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/bom"
 	"chorale/internal/certs"
+	"chorale/internal/human"
+	"chorale/internal/textfile"
 	"chorale/jepsen/chaos"
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
@@ -183,17 +183,13 @@ func (s *setup) prepareAttach(ctx context.Context) error {
 		return err
 	}
 
-	var text []byte
+	var text string
 	if s.hooks != "" {
-		if text, err = os.ReadFile(s.hooks); err != nil {
+		if text, err = textfile.Read(s.hooks, textfile.SettingsBytes); err != nil {
 			return &cli.UsageError{Err: err}
 		}
 	}
-	plain, err := bom.Strip(string(text))
-	if err != nil {
-		return cli.Usagef("%s: %w", s.hooks, err)
-	}
-	hooks, err := testbed.ParseHooks(plain)
+	hooks, err := testbed.ParseHooks(text)
 	if err != nil {
 		return cli.Usagef("%s: %w", s.hooks, err)
 	}
@@ -247,24 +243,14 @@ func (s *setup) link(dir string) {
 // command returns the command that runs a scenario file in the same way.
 func (s *setup) command(cmd *cobra.Command, file string) string {
 	// Name the program as the user did, because it may not be in PATH.
-	words := []string{quote(os.Args[0]), "run", quote(file)}
+	words := []string{human.Word(os.Args[0]), "run", human.Word(file)}
 	for _, line := range s.app.Exec {
-		words = append(words, "--exec", quote(line))
+		words = append(words, "--exec", human.Word(line))
 	}
 	for _, name := range repeated {
 		if f := cmd.Flag(name); f.Value.String() != f.DefValue {
-			words = append(words, "--"+name, quote(f.Value.String()))
+			words = append(words, "--"+name, human.Word(f.Value.String()))
 		}
 	}
 	return strings.Join(words, " ")
-}
-
-var plainWord = regexp.MustCompile(`^[\w./:,=@+-]+$`)
-
-// quote quotes a word for the shell.
-func quote(word string) string {
-	if plainWord.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }

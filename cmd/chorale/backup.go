@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/disk"
+	"chorale/internal/human"
 	"chorale/node"
 	"chorale/node/backup"
 	"chorale/node/replica/datadir"
@@ -419,11 +419,12 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n"+
 		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
 		"Without TLS, every client has all rights, even if the backup has tokens.\n"+
-		"If the nodes are systemd services, start those instead:  systemctl enable --now chorale\n", b.id, b.data)
+		"If the nodes are systemd services, start those instead:  systemctl enable --now chorale\n",
+		b.id, human.Word(b.data))
 	if err == nil && d.LeftOutFiles > 0 {
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
-			"Old messages are in the object store, so add this to both commands:  --object-store '%s'\n",
-			strings.ReplaceAll(b.objectStore, "'", "%27"))
+			"Old messages are in the object store, so add this to both commands:  --object-store %s\n",
+			human.Quote(b.objectStore))
 	}
 	return err
 }

@@ -2,10 +2,10 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"strings"
 
 	"chorale/cmd/internal/cli"
+	"chorale/internal/textfile"
 	"chorale/node/backup"
 
 	"filippo.io/age"
@@ -46,12 +46,12 @@ func (k *backupKeys) recipients(cmd *cobra.Command) (list []age.Recipient, _ err
 	if k.recipientsFile == "" && !cmd.Flags().Changed("recipients-file") {
 		return list, nil
 	}
-	text, err := os.ReadFile(k.recipientsFile)
+	text, err := textfile.Read(k.recipientsFile, textfile.SettingsBytes)
 	if err != nil {
 		return nil, fmt.Errorf("--recipients-file: %w", err)
 	}
 
-	for i, line := range strings.Split(string(text), "\n") {
+	for i, line := range strings.Split(text, "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
@@ -73,18 +73,17 @@ func (k *backupKeys) identities() ([]age.Identity, error) {
 	if k.identityFile == "" {
 		return nil, nil
 	}
-	// The error of os.Open would print the key.
+	// The error for a missing file would print the key.
 	if strings.HasPrefix(strings.ToUpper(k.identityFile), "AGE-SECRET-KEY-") {
 		return nil, cli.Usagef("--identity is a secret key: give the name of a file that has the key")
 	}
 
-	f, err := os.Open(k.identityFile)
+	text, err := textfile.Read(k.identityFile, textfile.SettingsBytes)
 	if err != nil {
 		return nil, fmt.Errorf("--identity: %w", err)
 	}
-	defer f.Close()
 
-	list, err := age.ParseIdentities(f)
+	list, err := age.ParseIdentities(strings.NewReader(text))
 	if err != nil {
 		return nil, fmt.Errorf("--identity: %s isn't a file from age-keygen, with a line that begins with "+
 			"AGE-SECRET-KEY-: if it has a passphrase, use --identity <(age --decrypt FILE)", k.identityFile)

@@ -1,16 +1,16 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"strings"
 	"time"
 
 	"chorale/cmd/internal/cli"
 	"chorale/internal/certs"
+	"chorale/internal/human"
+	"chorale/internal/textfile"
 
 	"github.com/spf13/cobra"
 )
@@ -144,7 +144,7 @@ func (c *certCmd) ca(cmd *cobra.Command, _ []string) error {
 	return c.report(cmd, f, ca.Expires,
 		fmt.Sprintf("Wrote %s and %s, the CA for clients.\nWrote %s. Keep all keys secret.\n\n"+
 			"Next, create a certificate for each node:\n\n  chorale certs node n1 --host n1.example.org --dir %s",
-			f.ClientCA, c.dir.Files(certs.ClientCAName).Key, f.GossipKeys, c.dir))
+			f.ClientCA, c.dir.Files(certs.ClientCAName).Key, f.GossipKeys, human.Word(string(c.dir))))
 }
 
 func (c *certCmd) node(cmd *cobra.Command, args []string) error {
@@ -156,9 +156,9 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 
 	// A renewal keeps the hosts of the old certificate. An editor may have put a byte order mark before it.
 	f := c.dir.Files(args[0])
-	old, _ := os.ReadFile(f.Cert) // a new node has none
+	old, _ := textfile.Read(f.Cert, textfile.SettingsBytes) // a new node has none
 	if !cmd.Flags().Changed("host") {
-		c.hosts = certs.Hosts(bytes.TrimPrefix(old, []byte("\ufeff")))
+		c.hosts = certs.Hosts([]byte(old))
 	}
 
 	p, err := c.issue(args[0], c.dir.CA, func(ca *certs.CA) (certs.Pair, error) {
@@ -169,13 +169,13 @@ func (c *certCmd) node(cmd *cobra.Command, args []string) error {
 	}
 
 	hosts := "Hosts: " + strings.Join(certs.Hosts(p.Cert), ", ") + "\n"
-	if old != nil {
+	if old != "" {
 		return c.report(cmd, f, p.Expires, hosts+"\nNext, copy both files to the node. It loads them without a restart.")
 	}
 	return c.report(cmd, f, p.Expires,
 		hosts+fmt.Sprintf("\nNext, copy these five files to the node, and add the flags to chorale serve:\n\n"+
 			"  --tls-ca %s --tls-client-ca %s \\\n  --gossip-key-file %s \\\n  --tls-cert %s --tls-key %s",
-			f.CA, f.ClientCA, f.GossipKeys, f.Cert, f.Key))
+			human.Word(f.CA), human.Word(f.ClientCA), human.Word(f.GossipKeys), human.Word(f.Cert), human.Word(f.Key)))
 }
 
 func (c *certCmd) client(cmd *cobra.Command, args []string) error {
@@ -192,7 +192,8 @@ func (c *certCmd) client(cmd *cobra.Command, args []string) error {
 		fmt.Sprintf("\nNext, copy these three files to the client, and add the flags to its commands:\n\n  --tls-ca %s \\\n"+
 			"  --tls-cert %s --tls-key %s\n\nIf its name matches a token for many certificates, such as 'sensor-*', "+
 			"the client has those rights.\nOtherwise it has none. Grant some, for example:\n\n"+
-			"  chorale tokens create %s --certificate --subscribe 'app/**'", f.CA, f.Cert, f.Key, args[0]))
+			"  chorale tokens create %s --certificate --subscribe 'app/**'",
+			human.Word(f.CA), human.Word(f.Cert), human.Word(f.Key), human.Word(args[0])))
 }
 
 // issue loads a CA, calls sign, and saves the result.

@@ -13,6 +13,7 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
@@ -208,7 +209,8 @@ func (s *consumeCmd) stopAt(ctx context.Context, c *client.Client, errs io.Write
 			printedBefore = printed
 			reporter = newWaitReporter(errs)
 		}
-		reporter.report(fmt.Sprintf("slot %d hasn't handled all its messages yet: see chorale groups show %s", slot, name))
+		reporter.report(fmt.Sprintf("slot %d hasn't handled all its messages yet: see chorale groups show %s",
+			slot, human.Argument(name)))
 	}
 	return nil
 }

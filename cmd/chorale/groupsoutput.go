@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 )
 
 // This file formats the text output of "chorale groups list" and "chorale groups show". The lag of a group is the
@@ -133,12 +134,12 @@ func stateText(g *api.Group) string {
 		return "stopped: the group has unhandled messages, but no member runs"
 	case api.Group_STUCK:
 		if blockedSlots(g) > 0 {
-			return "stuck: fix the cause, or run chorale groups skip " + g.Name
+			return "stuck: fix the cause, or run chorale groups skip " + human.Argument(g.Name)
 		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member",
 			stalledSlot(g), roughly(g.Lag.Stalled.AsDuration()))
 	case api.Group_DEAD_LETTERS:
-		return "dead_letters: see chorale groups dead-letters list " + g.Name
+		return "dead_letters: see chorale groups dead-letters list " + human.Argument(g.Name)
 	case api.Group_BEHIND:
 		return "behind: the members make progress, but haven't caught up"
 	default:

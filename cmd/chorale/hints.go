@@ -9,10 +9,13 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/human"
 )
 
 // A mistyped filter is usually valid, and just matches nothing. The hints in this file explain such an empty result,
 // and suggest what the user may have meant. They never make a command fail.
+
+const filterSyntax = "Levels are separated by /, * is any one level, ** everything below"
 
 // meant translates a name whose levels are separated by dots, as in NATS. It returns "" if there is nothing to suggest.
 func meant(name string) string {
@@ -37,11 +40,11 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 		}
 		hint := ""
 		if m := meant(f); m != "" {
-			hint = fmt.Sprintf("; did you mean '%s'? Levels are separated by /, * is any one level, ** everything below", m)
+			hint = fmt.Sprintf("; did you mean %s? %s", human.Quote(m), filterSyntax)
 		} else if !strings.HasSuffix(f, "**") && surelyExists(ctx, c, f+"/**") {
-			hint = fmt.Sprintf("; to include the topics below it, write '%s/**'", f)
+			hint = fmt.Sprintf("; to include the topics below it, write %s", human.Quote(f+"/**"))
 		}
-		fmt.Fprintf(w, "chorale: no topic matches '%s' yet%s\n", f, hint)
+		fmt.Fprintf(w, "chorale: no topic matches %s yet%s\n", human.Quote(f), hint)
 	}
 }
 
@@ -49,10 +52,11 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 // People expect a name to include the topics below it, as a directory does. matched says whether the filter has topics.
 func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter string, matched bool) {
 	if m := meant(filter); m != "" && !matched && surelyExists(ctx, c, m) {
-		fmt.Fprintf(w, "chorale: did you mean '%s'? Levels are separated by /, * is any one level, ** everything below\n", m)
+		fmt.Fprintf(w, "chorale: did you mean %s? %s\n", human.Quote(m), filterSyntax)
 	}
 	if !strings.HasSuffix(filter, "**") && surelyExists(ctx, c, filter+"/*/**") {
-		fmt.Fprintf(w, "chorale: '%s' doesn't match the topics below it; to include them, write '%[1]s/**'\n", filter)
+		fmt.Fprintf(w, "chorale: %s doesn't match the topics below it; to include them, write %s\n",
+			human.Quote(filter), human.Quote(filter+"/**"))
 	}
 }
 
@@ -62,7 +66,8 @@ func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) 
 	defer cancel()
 
 	if m := meant(name); m != "" && !exists(ctx, c, name) {
-		fmt.Fprintf(w, "chorale: '%s' is a new single-level topic; did you mean '%s'? Levels are separated by /\n", name, m)
+		fmt.Fprintf(w, "chorale: %s is a new single-level topic; did you mean %s? Levels are separated by /\n",
+			human.Quote(name), human.Quote(m))
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/cmd/internal/kcat"
+	"chorale/internal/human"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
@@ -346,7 +347,7 @@ func (k *kafkaImport) keepLastCheckpoint(ctx context.Context, name string) {
 	if err := keepLast(limited, admin.New(k.client), name); err != nil && ctx.Err() == nil {
 		k.bar.Close()
 		fmt.Fprintf(k.cmd.ErrOrStderr(), "chorale: warning: old checkpoints aren't removed: %v\n"+
-			"Ask an administrator to run: chorale retention set '%s' --keep-last 1\n", err, name)
+			"Ask an administrator to run: chorale retention set --keep-last 1 %s\n", err, human.Argument(name))
 	}
 }
 

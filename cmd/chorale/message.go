@@ -4,13 +4,13 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"strconv"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"chorale/client"
+	"chorale/cmd/internal/cli"
 )
 
 // This file prints single messages, for all commands that read them.
@@ -105,11 +105,7 @@ func toJSONMessage(d client.Delivery) jsonMessage {
 	return m
 }
 
-func printJSONLine(w *bufio.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
-	return e.Encode(v)
-}
+func printJSONLine(w *bufio.Writer, v any) error { return cli.JSONEncoder(w).Encode(v) }
 
 // jsonBytes returns b as text if it is valid UTF-8, and otherwise as bytes. The other result is nil.
 func jsonBytes(b []byte) (text *string, other []byte) {

@@ -14,9 +14,9 @@ import (
 	"unicode/utf8"
 
 	"chorale/client"
-	"chorale/internal/bom"
 	"chorale/internal/message"
 	"chorale/internal/strictjson"
+	"chorale/internal/textfile"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 )
@@ -133,18 +133,16 @@ func jsonEntries(r io.Reader) entries {
 		}
 		defer text.Close()
 
-		lines := bufio.NewScanner(text)
+		lines := bufio.NewScanner(textfile.Decode(text))
 		lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
 		number := uint64(0)
 		for lines.Scan() {
 			number++
-			var e entry
-			line, err := bom.Strip(lines.Text())
-			if err == nil && strings.TrimSpace(line) == "" {
+			line := strings.TrimPrefix(lines.Text(), textfile.Mark)
+			if strings.TrimSpace(line) == "" {
 				continue
-			} else if err == nil {
-				e, err = parseJSON([]byte(line))
 			}
+			e, err := parseJSON([]byte(line))
 			e.number = number
 			if err != errNoMessage && !yield(e, malformed(e.number, err)) {
 				return

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -211,7 +210,7 @@ type mirrorEvent struct {
 func (m *mirrorCmd) print(w io.Writer, event string, instance *mirror.Mirror) {
 	s := instance.Status()
 	if m.json {
-		_ = json.NewEncoder(w).Encode(mirrorEvent{
+		_ = cli.JSONEncoder(w).Encode(mirrorEvent{
 			Event: event, Name: m.name, Source: s.Position.Cluster(), Seq: s.Position.Seq(), SourceSeq: s.SourceSeq,
 			Messages: s.Messages, Bytes: s.Bytes, Skipped: s.Skipped, Omitted: s.Omitted, Deletions: s.Deletions,
 			LagSeconds: mirrorLag(s).Seconds(),

@@ -481,7 +481,7 @@ func (p *publishCmd) publishAtomic(
 func (p *publishCmd) print(out io.Writer, seq uint64, duplicate bool, topic string) (err error) {
 	switch {
 	case p.json:
-		err = json.NewEncoder(out).Encode(struct {
+		err = cli.JSONEncoder(out).Encode(struct {
 			Seq       uint64 `json:"seq"`
 			Topic     string `json:"topic"`
 			Duplicate bool   `json:"duplicate,omitempty"`

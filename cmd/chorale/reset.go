@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 	"chorale/node/replica/datadir"
 
 	"github.com/spf13/cobra"
@@ -105,7 +106,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 		return none, err
 	}
 	to, err := r.MoveAside()
-	done := fmt.Sprintf("Moved %s to %s.\nTo delete it, run: chorale reset --old %s", what, to, dir)
+	done := fmt.Sprintf("Moved %s to %s.\nTo delete it, run: chorale reset --old %s", what, to, human.Argument(dir))
 	return resetResult{Changed: true, MovedTo: to, Done: done + restart}, err
 }
 

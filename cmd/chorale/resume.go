@@ -9,13 +9,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/bom"
 	"chorale/internal/disk"
+	"chorale/internal/textfile"
 	"chorale/internal/topic"
 
 	"github.com/gofrs/flock"
@@ -51,7 +50,7 @@ func (r *resumeFile) lock() (unlock func() error, err error) {
 // --add-filter. Any other change of filters is refused: the position shows only that the messages of its own filters
 // were delivered.
 func (r *resumeFile) load(filters, added []string, start *client.Start) error {
-	text, err := os.ReadFile(r.path)
+	text, err := textfile.Read(r.path, textfile.PositionBytes)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("--resume: %w", err)
 	}
@@ -60,11 +59,7 @@ func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	}
 
 	var p client.Position
-	line, err := bom.Strip(string(text))
-	if err == nil {
-		err = p.UnmarshalText([]byte(strings.TrimSpace(line)))
-	}
-	if err != nil {
+	if err := p.UnmarshalText([]byte(textfile.Value(text))); err != nil {
 		return cli.Usagef("--resume %s: %w. To start again, use a new file", r.path, err)
 	}
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,6 +17,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/certs"
+	"chorale/internal/textfile"
 
 	"github.com/spf13/cobra"
 )
@@ -91,7 +91,7 @@ func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
 	}
 
 	for _, arg := range args {
-		text, err := os.ReadFile(arg)
+		text, err := textfile.Read(arg, textfile.SettingsBytes)
 		if err != nil && hashLike.MatchString(arg) {
 			r.revocation.Fingerprints = append(r.revocation.Fingerprints, arg)
 			continue
@@ -100,7 +100,7 @@ func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
 				"To find a fingerprint by name, use chorale certs list --search NAME", err)
 		}
 
-		c, err := certs.ParseLeaf([]byte(strings.TrimPrefix(string(text), "\ufeff")))
+		c, err := certs.ParseLeaf([]byte(text))
 		if err != nil {
 			return cli.Usagef("%s: %w", arg, err)
 		}

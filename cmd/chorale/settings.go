@@ -2,13 +2,13 @@ package main
 
 import (
 	"fmt"
-	"strconv"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 
 	"github.com/spf13/cobra"
 )
@@ -63,7 +63,7 @@ func checkSetting(cmd *cobra.Command, args []string) error {
 // value can be 0.
 func settingChange(args []string) (admin.Settings, error) {
 	if args[0] == "topic-limit" {
-		n, err := strconv.ParseUint(args[1], 10, 64)
+		n, err := human.ParseCount(args[1])
 		if err != nil || n == 0 {
 			return admin.Settings{}, cli.Usagef("topic-limit = %q: want a number above 0", args[1])
 		}

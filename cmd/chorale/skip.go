@@ -3,13 +3,12 @@ package main
 import (
 	"fmt"
 	"io"
-	"strconv"
-	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 
 	"github.com/spf13/cobra"
 )
@@ -41,7 +40,7 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 	name := args[0]
 	seq := uint64(0) // the oldest blocker
 	if len(args) > 1 {
-		n, err := strconv.ParseUint(strings.ReplaceAll(args[1], ",", ""), 10, 64)
+		n, err := human.ParseCount(args[1])
 		if err != nil || n == 0 {
 			return cli.Usagef("invalid seq: want a number from 1, as in chorale groups show")
 		}

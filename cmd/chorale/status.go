@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +14,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 	"chorale/internal/jump"
 	"chorale/internal/wait"
 	"chorale/node/status"
@@ -171,7 +171,8 @@ func printTroubledGroups(ctx context.Context, w io.Writer, c *client.Client) {
 			if state == api.Group_DEAD_LETTERS {
 				what = "with dead letters"
 			}
-			fmt.Fprintf(w, "\nwarning: %s %s: see chorale groups show %s\n", cli.Plural(n, "group"), what, names[state][0])
+			fmt.Fprintf(w, "\nwarning: %s %s: see chorale groups show %s\n", cli.Plural(n, "group"), what,
+				human.Argument(names[state][0]))
 		}
 	}
 	if len(names) > 0 && err != io.EOF {
@@ -349,7 +350,7 @@ func (s *statusCmd) repeatJSON(cmd *cobra.Command, c *client.Client) (err error)
 	ctx := cmd.Context()
 	wait.Until(ctx, s.every, func() bool {
 		if object := s.watchedObject(ctx, c); ctx.Err() == nil {
-			err = json.NewEncoder(cmd.OutOrStdout()).Encode(object)
+			err = cli.JSONEncoder(cmd.OutOrStdout()).Encode(object)
 		}
 		return err != nil
 	})

@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/human"
 	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
@@ -61,11 +62,11 @@ func newTopicsCmd() *cobra.Command {
 
 // onlyLists is the advice for someone who has tried another subcommand of chorale topics.
 const onlyLists = "chorale topics alone lists them. To create a topic, publish to it. " +
-	"To delete one, use chorale delete. To list a subtree, write '%s/'"
+	"To delete one, use chorale delete. To list a subtree, write %s"
 
 func checkTopicsArgs(cmd *cobra.Command, args []string) error {
 	for _, word := range args {
-		if err := cli.RefuseVerb(cmd, word, fmt.Sprintf(onlyLists, word)); err != nil {
+		if err := cli.RefuseVerb(cmd, word, fmt.Sprintf(onlyLists, human.Quote(word+"/"))); err != nil {
 			return err
 		}
 	}
@@ -98,7 +99,7 @@ func defaultDepth(filters []string) int {
 func checkWords(cmd *cobra.Command, c *client.Client, args []string) error {
 	for _, word := range args {
 		if !strings.ContainsAny(word, "/*") && !exists(cmd.Context(), c, word+"/**") {
-			return cli.Usagef("%q is neither a topic nor a command. "+onlyLists, word, word)
+			return cli.Usagef("%q is neither a topic nor a command. "+onlyLists, word, human.Quote(word+"/"))
 		}
 	}
 	return nil

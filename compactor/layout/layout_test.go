@@ -8,6 +8,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
+	"chorale/internal/human"
 )
 
 func compare(t *testing.T, h History) Comparison {
@@ -110,7 +111,7 @@ func TestArticle(t *testing.T) {
 	h.Example = ArticleExample
 	var got []string
 	for _, w := range compare(t, h).Waste {
-		got = append(got, fmt.Sprint(w.Stores, ": ", formatBytes(w.Example.Wasted)))
+		got = append(got, fmt.Sprint(w.Stores, ": ", human.DecimalSize(w.Example.Wasted)))
 	}
 	if want := []string{"4: 27.5 MB", "4: 29 kB", "4: 0 B", "1: 0 B"}; !slices.Equal(got, want) {
 		t.Errorf("got the stores and waste %q, want %q", got, want)

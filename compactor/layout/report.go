@@ -6,6 +6,8 @@ import (
 	"math"
 	"strconv"
 	"text/tabwriter"
+
+	"chorale/internal/human"
 )
 
 const introduction = `
@@ -27,7 +29,7 @@ rewrite and repair small files.
 // ratio of bytes read to bytes wanted, and the waste of one example topic.
 func (c Comparison) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(t, "%s: %d topics, %s before compression\n", c.Stream, c.Root.Topics, formatBytes(c.Root.Bytes))
+	fmt.Fprintf(t, "%s: %d topics, %s before compression\n", c.Stream, c.Root.Topics, human.DecimalSize(c.Root.Bytes))
 	fmt.Fprint(t, introduction)
 	if c.Readers < c.Root.Topics {
 		fmt.Fprintf(t, "The figures are for a sample of %d topics. Others can waste more.\n", c.Readers)
@@ -35,12 +37,12 @@ func (c Comparison) WriteTable(w io.Writer) error {
 
 	fmt.Fprintln(t, "\nreads\tsplit\tstores\tsum\tmost waste\tworst ratio\tone topic")
 	for _, x := range c.Waste {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", x.Reads, x.Split, x.Stores, formatBytes(x.Sum.Wasted),
-			formatBytes(x.MostWaste.Wasted), formatNumber(x.WorstRatio.ratio()), formatBytes(x.Example.Wasted))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", x.Reads, x.Split, x.Stores, human.DecimalSize(x.Sum.Wasted),
+			human.DecimalSize(x.MostWaste.Wasted), formatNumber(x.WorstRatio.ratio()), human.DecimalSize(x.Example.Wasted))
 	}
 
 	example := c.Waste[0].Example
-	fmt.Fprintf(t, "\nThe one topic is %s, with %s.\n", example.Topic, formatBytes(example.Wanted))
+	fmt.Fprintf(t, "\nThe one topic is %s, with %s.\n", example.Topic, human.DecimalSize(example.Wanted))
 	fmt.Fprint(t, aboutBlocks, "\n")
 	for _, note := range c.Notes {
 		fmt.Fprintln(t, note)
@@ -48,22 +50,11 @@ func (c Comparison) WriteTable(w io.Writer) error {
 
 	fmt.Fprintln(t, "\nStores of Chorale's split\nsize\ttopics\tfirst topic")
 	for _, s := range c.Stores {
-		fmt.Fprintf(t, "%s\t%d\t%s\n", formatBytes(s.Bytes), s.Topics, s.FirstTopic)
+		fmt.Fprintf(t, "%s\t%d\t%s\n", human.DecimalSize(s.Bytes), s.Topics, s.FirstTopic)
 	}
 
 	fmt.Fprintln(t, "\nUse --html or --json to see the tree, and which topics are worst.")
 	return t.Flush()
-}
-
-// formatBytes uses decimal units, as the article does.
-func formatBytes(bytes uint64) string {
-	units := []string{"B", "kB", "MB", "GB", "TB", "PB", "EB"}
-	size := float64(bytes)
-	for size >= 999.5 {
-		size /= 1000
-		units = units[1:]
-	}
-	return formatNumber(size) + " " + units[0]
 }
 
 // formatNumber rounds to three digits, or to a whole number if that has more.

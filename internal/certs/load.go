@@ -10,12 +10,11 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
-	"chorale/internal/bom"
+	"chorale/internal/textfile"
 )
 
 // This file reads and parses credentials. A running node reads its files again and again, and may catch one that is
@@ -70,12 +69,8 @@ func (f Files) ClientConfig() (*tls.Config, error) {
 
 // read returns the content of a file. If a secret was given in place of the path, the error doesn't repeat it.
 func read(what, path string) (string, error) {
-	b, err := os.ReadFile(path)
+	text, err := textfile.Read(path, textfile.SettingsBytes)
 	if err == nil {
-		text, err := bom.Strip(string(b))
-		if err != nil {
-			return "", fmt.Errorf("read the %s file %s: %w", what, path, err)
-		}
 		return text, nil
 	}
 

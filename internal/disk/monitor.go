@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/internal/human"
 	"chorale/internal/wait"
 
 	"github.com/hashicorp/go-hclog"
@@ -76,15 +77,7 @@ func (s SpaceStatus) String() string {
 	if files := s.reservedFiles(); s.FreeFiles < files+files/margin {
 		return fmt.Sprintf("%d of %d inodes free, %d reserved", s.FreeFiles, s.Files, files)
 	}
-	return fmt.Sprintf("%s of %s free, %s reserved", FormatSize(s.Free), FormatSize(s.Total), FormatSize(s.Reserve))
-}
-
-// FormatSize formats an amount of disk space for a message.
-func FormatSize(n int64) string {
-	if n >= 10<<30 {
-		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
-	}
-	return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
+	return fmt.Sprintf("%s of %s free, %s reserved", human.Size(s.Free), human.Size(s.Total), human.Size(s.Reserve))
 }
 
 // SpaceMonitor watches the free space of a disk, so that a node can refuse messages before the disk is full. It

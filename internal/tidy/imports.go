@@ -13,7 +13,7 @@ const module = "chorale/"
 // Tests may import anything.
 var layers = [][]string{
 	{"api", "client/python", "internal/human", "internal/installed", "internal/plot"},
-	{"internal/bom", "internal/memory", "internal/strictjson", "internal/tidy", "internal/wait"},
+	{"internal/memory", "internal/strictjson", "internal/textfile", "internal/tidy", "internal/wait"},
 	{"client/java/javatest", "internal/idmap", "internal/must"},
 	{"client/typescript", "internal/jump", "internal/message", "internal/ports", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},

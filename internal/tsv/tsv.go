@@ -17,7 +17,7 @@ import (
 	"strconv"
 	"strings"
 
-	"chorale/internal/bom"
+	"chorale/internal/textfile"
 	"chorale/internal/topic"
 
 	"github.com/klauspost/compress/zstd"
@@ -54,7 +54,7 @@ func Lines(r io.Reader) iter.Seq2[Line, error] {
 		}
 		defer text.Close()
 
-		in := bufio.NewReaderSize(text, MaxLineBytes)
+		in := bufio.NewReaderSize(textfile.Decode(text), MaxLineBytes)
 		for number := uint64(1); ; number++ {
 			line, err := next(in, number)
 			if err == io.EOF || !yield(line, err) || (err != nil && !errors.As(err, new(*LineError))) {
@@ -83,12 +83,8 @@ func next(in *bufio.Reader, number uint64) (Line, error) {
 		return Line{}, &LineError{number, fmt.Sprintf("longer than %d bytes", MaxLineBytes)}
 	}
 
-	text, err := bom.Strip(strings.TrimSuffix(strings.TrimSuffix(string(raw), "\n"), "\r"))
-	if err != nil {
-		return Line{}, fmt.Errorf("line %d: %w", number, err)
-	}
-
-	line, reason := parse(text)
+	text := strings.TrimSuffix(strings.TrimSuffix(string(raw), "\n"), "\r")
+	line, reason := parse(strings.TrimPrefix(text, textfile.Mark))
 	if reason != "" {
 		return Line{}, &LineError{number, reason}
 	}

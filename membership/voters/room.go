@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"chorale/internal/disk"
+	"chorale/internal/human"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -151,7 +152,7 @@ func (r *Room) Full(log raftfsm.LogSize) (nodes []string) {
 		text := fmt.Sprintf("node %s: %v", v.id, v.disk)
 		if !v.disk.Low {
 			unstored := max(log.DiskBytes()-v.applied.DiskBytes(), 0) + v.missing
-			text += fmt.Sprintf(", up to %s needed for the messages that it has yet to store", disk.FormatSize(unstored))
+			text += fmt.Sprintf(", up to %s needed for the messages that it has yet to store", human.Size(unstored))
 		}
 		nodes = append(nodes, text)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/human"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 
@@ -25,8 +26,8 @@ func checkRoot(t *access.Token, root string, filters []string) error {
 		return err
 	}
 	if t.CheckPublish(root+"/**") != nil {
-		return fmt.Errorf("%w: token %s may not store dead letters below %s: use a token with --publish '%[3]s/**'",
-			access.ErrDenied, t.Name, root)
+		return fmt.Errorf("%w: token %s may not store dead letters below %s: use a token with --publish %s",
+			access.ErrDenied, t.Name, root, human.Quote(root+"/**"))
 	}
 	return nil
 }

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"syscall"
 
-	"chorale/internal/bom"
 	"chorale/internal/certs"
 	"chorale/internal/disk"
+	"chorale/internal/textfile"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -54,19 +54,14 @@ func CurrentContext() (string, error) {
 		return NoContext, nil // services and containers often have no home directory
 	}
 
-	name, err := os.ReadFile(filepath.Join(string(c), currentFile))
+	name, err := textfile.Read(filepath.Join(string(c), currentFile), textfile.SettingsBytes)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return NoContext, nil
-	}
-
-	var text string
-	if err == nil {
-		text, err = bom.Strip(string(name))
 	}
 	if err != nil {
 		return "", fmt.Errorf("can't read the current context: %w. Use --addr to connect without it", err)
 	}
-	return strings.TrimSpace(text), nil
+	return textfile.Value(name), nil
 }
 
 // ContextFlags returns a new set of the flags that a context can hold.

@@ -39,7 +39,7 @@ func TestContextPrecedence(t *testing.T) {
 	must.OK(t, c.Save("open", parsed(t, "--addr=open:1").Flags()))
 	must.OK(t, c.Use("prod"))
 	from := func(text string) source {
-		file, err := parseConfig("f", strings.NewReader(strings.ReplaceAll(text, " ", "\n")), append(testKeys, "context"))
+		file, err := parseConfig("f", strings.ReplaceAll(text, " ", "\n"), append(testKeys, "context"))
 		must.OK(t, err)
 		return fromFile(file)
 	}

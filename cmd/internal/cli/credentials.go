@@ -3,11 +3,10 @@ package cli
 import (
 	"cmp"
 	"context"
-	"strings"
 	"time"
 
 	"chorale/client"
-	"chorale/internal/bom"
+	"chorale/internal/textfile"
 
 	"github.com/spf13/cobra"
 )
@@ -77,11 +76,9 @@ func (n *Connection) WithCredentials(o client.Options) (client.Options, error) {
 		return o, err
 	}
 
-	token, err := bom.Strip(n.Token) // the value may be the contents of a file
-	o.Token = strings.TrimSpace(token)
+	var err error
+	o.Token = textfile.Value(n.Token) // the value may be the contents of a file
 	switch {
-	case err != nil:
-		return o, Usagef("--token: %w", err)
 	case o.Token == "" && n.Token != "":
 		return o, Usagef("--token is blank: give the token's secret")
 	case (n.TLS.Cert == "") != (n.TLS.Key == ""):

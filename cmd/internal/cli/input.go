@@ -8,9 +8,10 @@ import (
 	"io"
 	"iter"
 	"strings"
+	"unicode/utf8"
 
-	"chorale/internal/bom"
 	"chorale/internal/message"
+	"chorale/internal/textfile"
 	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
@@ -19,8 +20,8 @@ import (
 // MaxLineBytes limits the length of a line on stdin. It leaves room for the largest payload plus a topic.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It
-// stops after yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
+// Lines yields the lines of the input, without LF or CR LF, as textfile.Decode reads them. It stops after yielding an
+// error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return LongLines(ctx, in, MaxLineBytes)
 }
@@ -28,7 +29,7 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 // LongLines is like Lines, with another limit for the bytes of a line.
 func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		s := bufio.NewScanner(Interruptible(ctx, in))
+		s := bufio.NewScanner(decodeLive(Interruptible(ctx, in)))
 		s.Buffer(nil, limit)
 		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
 			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
@@ -36,15 +37,7 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 
 		n := 1
 		for ; s.Scan(); n++ {
-			line := s.Text()
-			if n == 1 {
-				var err error
-				if line, err = bom.Strip(line); err != nil {
-					yield("", fmt.Errorf("stdin: %w", err))
-					return
-				}
-			}
-			if !yield(line, nil) {
+			if !yield(s.Text(), nil) {
 				return
 			}
 		}
@@ -55,6 +48,16 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 			yield("", err)
 		}
 	}
+}
+
+// decodeLive is textfile.Decode for a terminal or a pipe. The decoder would hold back a short first line, such as the
+// answer "y", until more input comes. No byte order mark begins with ASCII.
+func decodeLive(in io.Reader) io.Reader {
+	buffered := bufio.NewReader(in)
+	if first, err := buffered.Peek(1); err == nil && first[0] < utf8.RuneSelf {
+		return buffered
+	}
+	return textfile.Decode(buffered)
 }
 
 // Interruptible returns a reader whose calls fail when ctx ends. Reading a terminal or a pipe can't be

@@ -1,13 +1,16 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
@@ -79,10 +82,39 @@ func IsTerminal(stream any) bool {
 
 // JSON prints v as an indented object. Convert a protobuf message with api.Object before you pass it to JSON.
 func JSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
+	e := JSONEncoder(w)
 	e.SetIndent("", "  ")
 	return e.Encode(v)
+}
+
+// JSONEncoder returns the encoder for all JSON that a command prints. It writes one line per value.
+func JSONEncoder(w io.Writer) *json.Encoder {
+	e := json.NewEncoder(controlEscaper{w})
+	e.SetEscapeHTML(false)
+	return e
+}
+
+// controlEscaper escapes the control characters that JSON allows in strings: U+007F to U+009F. A terminal would obey
+// them, for example U+009B, which begins an escape sequence. Each call of Write must have whole characters.
+type controlEscaper struct{ w io.Writer }
+
+func (c controlEscaper) Write(text []byte) (int, error) {
+	if bytes.IndexByte(text, 0x7f) < 0 && bytes.IndexByte(text, 0xc2) < 0 { // the first bytes of these characters
+		return c.w.Write(text)
+	}
+
+	escaped := make([]byte, 0, len(text))
+	for _, r := range string(text) {
+		if r >= 0x7f && r <= 0x9f {
+			escaped = fmt.Appendf(escaped, `\u%04x`, r)
+		} else {
+			escaped = utf8.AppendRune(escaped, r)
+		}
+	}
+	if _, err := c.w.Write(escaped); err != nil {
+		return 0, err
+	}
+	return len(text), nil
 }
 
 // Report prints a report as JSON or as a table.

@@ -3,21 +3,16 @@
 package cli
 
 import (
-	"bufio"
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"chorale/internal/bom"
 	"chorale/internal/certs"
 )
 
@@ -26,6 +21,27 @@ const envPrefix = "CHORALE_"
 // commandLineOnly are the flags that neither the environment nor the config file can set. A persistent "yes" would
 // confirm every deletion.
 var commandLineOnly = []string{"config", "help", "version", "yes"}
+
+// homonyms lists the commands in which a flag means something else than the setting of that name. There, only the
+// command line can set it. For example, CHORALE_ID names a node, and must not select a dead letter.
+var homonyms = map[string][]string{
+	"data":   {"bench"},
+	"dir":    {"certs"},
+	"id":     {"groups"},
+	"limit":  {"certs", "groups dead-letters"},
+	"name":   {"import"},
+	"stores": {"explain"},
+	"topics": {"inspect"},
+	"ttl":    {"certs"},
+	"wait":   {"erasures"},
+}
+
+// IsSetting reports whether the environment and the config file can set a flag of a command.
+func IsSetting(cmd *cobra.Command, flag string) bool {
+	_, path, _ := strings.Cut(cmd.CommandPath()+" ", " ")
+	within := func(parent string) bool { return strings.HasPrefix(path, parent+" ") }
+	return !slices.Contains(commandLineOnly, flag) && !slices.ContainsFunc(homonyms[flag], within)
+}
 
 // otherVariables have the prefix of settings, but are meant for other programs: compose.yaml reads CHORALE_IMAGE.
 var otherVariables = []string{"CHORALE_IMAGE"}
@@ -130,7 +146,7 @@ func SetBy(cmd *cobra.Command, flag string) string {
 func fill(cmd *cobra.Command, find source) (err error) {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		s, ok := find(f.Name)
-		if err != nil || !ok || f.Changed || slices.Contains(commandLineOnly, f.Name) {
+		if err != nil || !ok || f.Changed || !IsSetting(cmd, f.Name) {
 			return
 		}
 		if bad := f.Value.Set(s.value); bad != nil {
@@ -203,16 +219,6 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	return readConfig(path, flagNames(cmd.Root()))
 }
 
-// readConfig returns a UsageError only if the content is wrong. A file that can't be read may be mounted later.
-func readConfig(path string, allowed []string) (map[string]setting, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return parseConfig(path, f, allowed)
-}
-
 // flagNames lists the flags of all commands. The config file may set any of them, so a node and the clients on the
 // same machine can share one file. Each command uses only its own keys.
 func flagNames(root *cobra.Command) []string {
@@ -230,47 +236,4 @@ func flagNames(root *cobra.Command) []string {
 		delete(names, name)
 	}
 	return slices.Sorted(maps.Keys(names))
-}
-
-// keyShape matches what could be the name of a flag. Secrets are too long to match, so errors don't quote them.
-var keyShape = regexp.MustCompile(`^[\w-]{1,24}\s*$`)
-
-// parseConfig reads lines "key = value". It skips empty lines and lines that start with #. A value
-// can be in double quotes. Errors never quote a line or a value, because it may be a secret. If allowed is nil,
-// any key is.
-func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting, error) {
-	out := map[string]setting{}
-	in := bufio.NewScanner(r)
-	for n := 1; in.Scan(); n++ {
-		line, err := bom.Strip(in.Text())
-		if err != nil {
-			return nil, Usagef("%s: %w", path, err)
-		}
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
-			continue
-		}
-
-		place := fmt.Sprintf("%s:%d", path, n)
-		key, value, ok := strings.Cut(line, "=")
-		if !ok || !keyShape.MatchString(key) {
-			return nil, Usagef("%s: want a line \"key = value\"", place)
-		}
-		key, value = strings.TrimSpace(key), strings.TrimSpace(value)
-		if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
-			value = value[1 : len(value)-1]
-		}
-
-		if allowed != nil && !slices.Contains(allowed, key) {
-			return nil, Usagef("%s: unknown key %q%s", place, key, didYouMean(key, allowed, ""))
-		}
-		if before, twice := out[key]; twice {
-			return nil, Usagef("%s: key %q is already set by %s", place, key, before.place)
-		}
-		out[key] = setting{value, place + ": " + key}
-	}
-
-	if err := in.Err(); errors.Is(err, bufio.ErrTooLong) {
-		return nil, Usagef("%s: %w", path, err)
-	}
-	return out, in.Err()
 }

@@ -25,18 +25,42 @@ func TestServiceLinks(t *testing.T) {
 	}
 }
 
-// TestByteOrderMark: editors on Windows begin a file with one.
-func TestByteOrderMark(t *testing.T) {
-	got, err := parseConfig("c.conf", strings.NewReader("\ufeffaddr = a:1\r\n"), []string{"addr"})
-	if err != nil || got["addr"].value != "a:1" {
-		t.Errorf("got %v, %v", got, err)
+func TestConfigValues(t *testing.T) {
+	for text, want := range map[string]string{
+		"data = /disk  # the big disk":        "/disk",
+		"data = /disk\t#big":                  "/disk",
+		`data = "/disk" # the "big" disk`:     "/disk",
+		"data = '/disk'# it's big":            "/disk",
+		"# a node\rdata = /disk\r":            "/disk",
+		"# a node\r\ndata\u00a0= /disk\r\n":   "/disk",
+		"data = /disk#1":                      "/disk#1",
+		"data = /O'Brien":                     "/O'Brien",
+		`data = "/a #1; b"`:                   "/a #1; b",
+		`data = "C:\new"`:                     `C:\new`,
+		`data = "topic == "a""`:               `topic == "a"`,
+		"data = [::1]:7070, [fe80::1%a]:7070": "[::1]:7070, [fe80::1%a]:7070",
+		"data = s3://bucket?a=b":              "s3://bucket?a=b",
+		"data = # none":                       "",
+	} {
+		if got, err := parseConfig("c.conf", text, nil); err != nil || len(got) != 1 || got["data"].value != want {
+			t.Errorf("%q: got %v, %v", text, got, err)
+		}
+	}
+
+	for _, value := range []string{
+		`"/disk`, `'/disk"`, `"/disk" big`, "“/disk”", "„/disk“", "`/disk`", "/disk ; big", "/disk // big", "/disk;", "a:1,",
+		`["a:1"]`, "[a:1, b:2]", "$HOME/disk", "= /disk", "/caf\xe9", "/disk\u200b", `/disk \`,
+	} {
+		_, err := parseConfig("c.conf", "\ndata ="+value, nil)
+		if err == nil || !strings.HasPrefix(err.Error(), "c.conf:2: data: ") || strings.Contains(err.Error(), "disk") {
+			t.Errorf("%q: %v", value, err)
+		}
 	}
 }
 
 func TestParseConfig(t *testing.T) {
 	allowed := []string{"addr", "data-dir", "tip-size"}
-	got, err := parseConfig("c.conf", strings.NewReader("# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n"),
-		allowed)
+	got, err := parseConfig("c.conf", "# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n", allowed)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,14 +68,13 @@ func TestParseConfig(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	for in, want := range map[string]string{
-		"addr\n":                        `c.conf:1: want a line "key = value"`,
-		"\ntip-siz = 1GiB\n":            `c.conf:2: unknown key "tip-siz"; did you mean tip-size?`,
-		"token: secret==\n":             `c.conf:1: want a line "key = value"`,
-		"colour = red\n":                `c.conf:1: unknown key "colour"`,
-		"addr = a:1\n#\naddr = a:2\n":   `c.conf:3: key "addr" is already set by c.conf:1: addr`,
-		"addr = " + long(70_000) + "\n": `c.conf: bufio.Scanner: token too long`,
+		"addr\n":                      `c.conf:1: want a line "key = value" in UTF-8`,
+		"\ntip-siz = 1GiB\n":          `c.conf:2: unknown key "tip-siz"; did you mean tip-size?`,
+		"token: secret==\n":           `c.conf:1: want a line "key = value" in UTF-8`,
+		"colour = red\n":              `c.conf:1: unknown key "colour"`,
+		"addr = a:1\n#\naddr = a:2\n": `c.conf:3: key "addr" is already set by c.conf:1: addr`,
 	} {
-		_, err := parseConfig("c.conf", strings.NewReader(in), allowed)
+		_, err := parseConfig("c.conf", in, allowed)
 		var usage *UsageError
 		if err == nil || err.Error() != want || !errors.As(err, &usage) {
 			t.Errorf("%.20q: got %v, want %s", in, err, want)

@@ -4,11 +4,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"chorale/internal/human"
 )
 
 // UsageError is a mistake in how the program was called. The exit code is 2.
@@ -45,7 +49,7 @@ func verbOf(word string) string {
 // shell completion to every Choice flag, its aliases to each of the Verbs, and the singular to each plural noun.
 //
 // A command takes no arguments unless its usage line has some. Arguments and flags that are local paths
-// refuse anything else.
+// refuse anything else. Integers are decimal.
 func Prepare(root *cobra.Command) {
 	root.SetFlagErrorFunc(flagError)
 	prepareHelp(root)
@@ -95,11 +99,28 @@ func prepare(cmd *cobra.Command) {
 		if c, ok := f.Value.(*Choice); ok {
 			CompleteFlag(cmd, f.Name, c.Allowed...)
 		}
+		if _, done := f.Value.(decimal); !done && integerType.MatchString(f.Value.Type()) {
+			f.Value = decimal{f.Value}
+		}
 	})
 
 	for _, sub := range cmd.Commands() {
 		prepare(sub)
 	}
+}
+
+var integerType = regexp.MustCompile(`^u?int\d*$`)
+
+// decimal parses one of pflag's integers with human.ParseCount, because pflag reads 010 as eight.
+type decimal struct{ pflag.Value }
+
+func (d decimal) Set(text string) error {
+	digits := strings.TrimPrefix(text, "-")
+	n, err := human.ParseCount(digits)
+	if err != nil {
+		return err
+	}
+	return d.Value.Set(strings.TrimSuffix(text, digits) + strconv.FormatUint(n, 10))
 }
 
 // refuseEmpty refuses an empty argument, which usually comes from a variable that isn't set. A command could take it

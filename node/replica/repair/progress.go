@@ -3,6 +3,8 @@ package repair
 import (
 	"fmt"
 	"time"
+
+	"chorale/internal/human"
 )
 
 // This file measures how a copy advances. The time that is left follows from how fast the missing bytes shrink, and not
@@ -33,17 +35,15 @@ func (s FetchStatus) leftBytes() int64 { return s.MissingBytes - s.PartialBytes 
 
 func (s FetchStatus) String() string {
 	text := fmt.Sprintf("%.1f %% of the data is here, %d files (%s) are missing",
-		100*(1-float64(s.leftBytes())/float64(max(s.AllBytes, 1))), s.Missing, mib(s.leftBytes()))
+		100*(1-float64(s.leftBytes())/float64(max(s.AllBytes, 1))), s.Missing, human.Size(s.leftBytes()))
 	switch {
 	case s.NotGaining:
-		text += fmt.Sprintf(", and the missing part isn't shrinking at a copy rate of %s/s", mib(int64(s.Rate)))
+		text += fmt.Sprintf(", and the missing part isn't shrinking at a copy rate of %s/s", human.Size(int64(s.Rate)))
 	case s.Left > 0:
-		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), mib(int64(s.Rate)))
+		text += fmt.Sprintf(", %v left at %s/s", s.Left.Round(time.Second), human.Size(int64(s.Rate)))
 	}
 	return text
 }
-
-func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20)) }
 
 // FetchStatus returns the progress of fetching missing files. Files that this node is building, or reads from a twin,
 // don't count as missing.

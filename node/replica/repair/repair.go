@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/human"
 	"chorale/internal/wait"
 	"chorale/segments"
 
@@ -291,7 +292,7 @@ func (r *repair) report() {
 	switch {
 	case last:
 		rp.o.Log.Info("no file is missing any more", "fetched", counts.Files-r.atStart.Files,
-			"received", mib(counts.Received-r.atStart.Received), "took", now.Sub(r.started).Round(time.Millisecond))
+			"received", human.Size(counts.Received-r.atStart.Received), "took", now.Sub(r.started).Round(time.Millisecond))
 		r.started, r.reported = time.Time{}, time.Time{}
 		return
 	case first:

@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,6 +20,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
+
+	"chorale/internal/textfile"
 )
 
 // Errors of this package wrap one of these, unless a context has ended.
@@ -95,8 +96,8 @@ func (c Config) clientSecret() (string, error) {
 		return "", nil
 	}
 
-	content, err := os.ReadFile(c.ClientSecretFile)
-	secret := strings.TrimSpace(string(content))
+	content, err := textfile.Read(c.ClientSecretFile, textfile.TokenBytes)
+	secret := strings.TrimSpace(content)
 	if err == nil && secret == "" {
 		err = errors.New("the file is empty")
 	}
@@ -120,12 +121,12 @@ func CheckURL(address string) error {
 func NewClient(caFile string) (*http.Client, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	if caFile != "" {
-		content, err := os.ReadFile(caFile)
+		content, err := textfile.Read(caFile, textfile.SettingsBytes)
 		if err != nil {
 			return nil, err
 		}
 		transport.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(content) {
+		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(content)) {
 			return nil, errors.New("the file has no certificate in PEM format")
 		}
 	}
