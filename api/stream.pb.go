@@ -565,7 +565,7 @@ type SubscribeRequest struct {
 	// the reason EXPIRED, even with allow_gaps.
 	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
-	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
+	// docs/how-to/reading.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
 	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. A position of
 	// such a read needs the same condition. Experimental.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`

@@ -9,7 +9,7 @@ import (
 
 // Two publishers with the same producer ID, such as a paused program and its replacement, would send different messages
 // under the same numbers. So each opens a higher instance of the producer before it sends anything. That fences the
-// earlier instances: the cluster refuses their batches from then on. docs/decisions/producers.md has the reasons.
+// earlier instances: the cluster refuses their batches from then on. raftfsm/DESIGN.md has the reasons.
 
 // NamedProducer returns the ID for a producer name, which must have 1 to 255 printable ASCII characters and no spaces.
 // The HTTP API, the Python client and the command line derive the same ID from the name. The error is ErrInvalid.

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file tells a silent node from a busy one, for all calls and streams. docs/decisions/silent-nodes.md has the rule
+// This file tells a silent node from a busy one, for all calls and streams. client/DESIGN.md has the rule
 // and its reasons.
 //
 // A timeout can't do that: a short one makes a crowd hop between busy nodes, and a long one never expires for a caller

@@ -99,7 +99,7 @@ type SubscribeOptions struct {
 	//
 	//	json.total > 100 && headers.type == "paid"
 	//
-	// It can use topic, levels, headers, payload, json, seq, time and publisher; see docs/reference/search.md. A message
+	// It can use topic, levels, headers, payload, json, seq, time and publisher; see docs/how-to/reading.md. A message
 	// doesn't match if it lacks a field that the condition needs. The subscription still verifies that the node has left
 	// out no message untested, and it reports all gaps in the topics of its filters. Resume needs the same text.
 	//
@@ -138,7 +138,7 @@ type SubscribeOptions struct {
 	// Last, if all matching messages up to the moment are deleted. A position doesn't include the end.
 	//
 	// Subscribe returns ErrInvalid if From and Until are swapped, or are the same midnight. A start directly after the end
-	// is an empty range, and so is a position beyond it. See "Ranges that are refused" in docs/how-to/history.md.
+	// is an empty range, and so is a position beyond it. See "Ranges that are refused" in docs/how-to/reading.md.
 	Until Moment
 	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has
 	// no majority. The messages are correct and in order, but newer ones may be missing. AtTip, Tip, Latest and Last

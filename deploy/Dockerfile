@@ -8,7 +8,7 @@ VOLUME /data
 # API, HTTP (/v1, health and metrics), Raft, and gossip over TCP and UDP.
 # Untrusted networks must reach only the proxy, and none of these ports: see proxy/public.conf.
 EXPOSE 7070 7071 7072 7073 7073/udp
-# The node listens on all addresses, so it needs TLS or CHORALE_INSECURE=true: see compose.md.
+# The node listens on all addresses, so it needs TLS or CHORALE_INSECURE=true: see deploy/README.md.
 # "docker stop" kills the process after 10 s, so the node must finish its shutdown before that.
 ENV CHORALE_DATA=/data \
     CHORALE_API_ADDR=0.0.0.0:7070 \

@@ -1,4 +1,4 @@
-# Three nodes with TLS on one machine, and Prometheus in the profile "metrics". compose.md has the steps.
+# Three nodes with TLS on one machine, and Prometheus in the profile "metrics". deploy/README.md has the steps.
 #
 # On the host, the APIs have the ports 7070, 7080 and 7090, and HTTP has 7071, 7081 and 7091.
 # Variables like PORT_A and HTTP_PORT_A change them.
@@ -11,7 +11,7 @@ x-node: &node
   stop_grace_period: 15s
   read_only: true
   cap_drop: [ALL]
-  group_add: &key-readers ["${KEY_GROUP:?name the group that can read the keys, as in compose.md}"]
+  group_add: &key-readers ["${KEY_GROUP:?name the group that can read the keys, as in deploy/README.md}"]
 
 x-environment: &environment
   CHORALE_JOIN: chorale-a:7073,chorale-b:7073,chorale-c:7073

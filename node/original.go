@@ -10,7 +10,7 @@ import (
 )
 
 // This file keeps a copy of a data directory from running next to the original, for example after a virtual machine
-// was cloned. Two processes with one ID could vote twice in a term. See docs/decisions/identity.md.
+// was cloned. Two processes with one ID could vote twice in a term. See membership/DESIGN.md.
 
 const (
 	// originalWait is how long the start waits for the result of seekOriginal. An original that runs normally answers

@@ -20,7 +20,7 @@ import (
 
 // This file handles a refusal: an error that says that the node must not run with its data directory, for example
 // because the directory is damaged or the node was removed. With Config.StayUp, such a node doesn't exit. It runs
-// without Raft, and tells operators and other nodes the reason. See docs/decisions/identity.md.
+// without Raft, and tells operators and other nodes the reason. See membership/DESIGN.md.
 
 // saveRefusal saves the error with which the node ends, if a restart could otherwise harm data.
 func (p *process) saveRefusal(cause error) {

@@ -13,7 +13,7 @@ import (
 
 // This file applies the cluster's revoked certificates to the node's connections. The list is in the replicated state.
 // A node accepts connections before it has replayed its log, so it also saves a copy in its data directory. See
-// docs/decisions/revocation.md.
+// node/service/DESIGN.md.
 
 // revocations returns the newest list that the node knows. After a restart, that is the saved one until the node has
 // replayed its log.

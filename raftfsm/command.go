@@ -23,7 +23,7 @@ var (
 
 // A Raft entry starts with an 8-byte header: one byte for the kind of command, one for its version, and six zero
 // bytes. Publish entries are frequent, so their body is binary. All other commands are JSON. Their field names are
-// pinned by tags and golden files; docs/decisions/upgrade.md explains how to add one.
+// pinned by tags and golden files; raftfsm/DESIGN.md explains how to add one.
 const (
 	entryHeadBytes   = 8
 	entryVersion     = 1

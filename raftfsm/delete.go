@@ -28,7 +28,7 @@ var ErrDeletionsFull = errors.New("the cluster has too many recent deletions: " 
 var ErrOutdatedCopies = errors.New("the places that can have copies of the messages have changed: try again")
 
 // Delete is the command that deletes all matching topics, with their messages. If one of the names is used again, it
-// counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
+// counts as a new topic. The deletion takes a seq. See internal/retention/DESIGN.md.
 //
 // It leaves a tombstone for its filter, which tells readers why the messages are missing. Their bytes stay in the files
 // until compaction or an erasure rewrites those.

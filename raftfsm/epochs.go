@@ -7,7 +7,7 @@ import (
 
 // An Epoch is a part of the stream that was written in one Raft term. If all nodes go back to older copies of their
 // data, the cluster uses seqs again, but in a new epoch. A node can then refuse a position from the lost epoch. See
-// docs/decisions/epochs.md.
+// raftfsm/DESIGN.md.
 //
 // For example, a subscriber has read up to seq 900 in epoch A. The nodes go back to 800, and write 801 to 950 in epoch
 // B. Resuming after 900 would silently skip 100 new messages. But 900 is now in B, so the position (A, 900) is refused.

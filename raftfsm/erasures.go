@@ -11,7 +11,7 @@ import (
 )
 
 // Erasures is the state of all erasures. An erasure removes the bytes of deleted messages from all disks; see
-// docs/decisions/erasure.md. The value is immutable.
+// internal/retention/DESIGN.md. The value is immutable.
 //
 // Erasures are numbered from 1. Each waits in a queue until a batch begins. The leader then has the files rewritten.
 // After that, the state forgets the filters, and each node purges what it still has of the old files and the old log.

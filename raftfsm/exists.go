@@ -2,7 +2,7 @@ package raftfsm
 
 // This file says whether a topic exists. It does while it has a message that is neither expired nor deleted. Its name
 // stays in the table until it is forgotten, but clients must not depend on when that happens. See
-// docs/decisions/absent-topics.md.
+// internal/retention/DESIGN.md.
 //
 // So a condition on a topic's last seq sees 0 as soon as the last message has expired or was deleted.
 

@@ -9,7 +9,7 @@ import (
 // FeatureLevel is the version of the replicated log: it decides which commands, encodings and files the log may
 // contain. The leader raises the cluster's level only when all members support the new level. So nodes can be
 // upgraded one at a time, and no node gets an entry that it can't read. The level never decreases.
-// docs/decisions/upgrade.md explains how to add a level.
+// raftfsm/DESIGN.md explains how to add a level.
 type FeatureLevel uint8
 
 // newestFeatures is the level of this version of the program.

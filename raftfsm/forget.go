@@ -19,7 +19,7 @@ import (
 var ErrBadForget = errors.New("bad list of topics")
 
 // Forget is the command that removes topics whose messages have all expired or were deleted. Their IDs become free.
-// If one of the names is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
+// If one of the names is used again, it counts as a new topic. internal/retention/DESIGN.md explains what readers see.
 type Forget struct {
 	Topics []uint32 `json:"topics,omitempty"` // IDs, ascending
 }

@@ -33,7 +33,7 @@ func golden(t *testing.T, name, text string) string {
 	}
 	want := strings.TrimSuffix(string(b), "\n")
 	if text != want {
-		t.Errorf("the format of %s has changed. Read docs/decisions/upgrade.md, then run make generate. Got\n%s\nwant\n%s",
+		t.Errorf("the format of %s has changed. Read raftfsm/DESIGN.md, then run make generate. Got\n%s\nwant\n%s",
 			name, text, want)
 	}
 	return want

@@ -16,7 +16,7 @@ import (
 
 // This file makes a new cluster from the state of an old one, for a restore or a quorum recovery. The old
 // cluster may have gone further, and other systems may have stored its numbers. So the new cluster's numbers begin
-// above them; see docs/decisions/lost-quorum.md.
+// above them; see membership/DESIGN.md.
 //
 // For example, a backup ends at seq 800, but a database has already stored that it has handled seq 900. If the new
 // cluster continued at 801, that database would ignore the next 100 messages. So the seqs jump.

@@ -29,7 +29,7 @@ import (
 // would get NumberReused. Without that check, the new message would be acknowledged but dropped.
 //
 // The sources are the client sessions in section 6.3 of Ongaro's dissertation on Raft, and Kafka's idempotent producer
-// (KIP-98). docs/decisions/producers.md gives the reasons for fencing, fingerprints and the limits.
+// (KIP-98). raftfsm/DESIGN.md gives the reasons for fencing, fingerprints and the limits.
 
 // OutcomeWindow is how many outcomes are remembered per producer, to answer retries. Fewer may be remembered if
 // MaxOutcomeBytes is reached.

@@ -16,7 +16,7 @@ import (
 // This file decides the condition message.Unchanged: store a message only if nothing that matches some filters has
 // changed since a seq. For example, a program reads orders/** up to seq 100, and publishes on that condition. If
 // orders/7 has got seq 105 meanwhile, the outcome is Changed. Other entries wait during the search, so it has fixed
-// limits. If it can't decide within them, the outcome is TooOld. See docs/decisions/conditions.md.
+// limits. If it can't decide within them, the outcome is TooOld. See raftfsm/DESIGN.md.
 //
 // The outcome depends only on the names and last seqs of the topics, on the tombstones, and on the last seq of the
 // stream. A filter's root is its part before the first wildcard.

@@ -27,7 +27,7 @@ import (
 // needs no more memory than before.
 
 // MaxGatherBytes limits the records of the neighbouring segments whose medium topics a merge gathers. Eight segments of
-// the default size fit. docs/decisions/row-groups.md has the measurements.
+// the default size fit. segments/DESIGN.md has the reasons.
 const MaxGatherBytes = 144 << 20
 
 // joinShare is how many times smaller than MergeOptions.GatherBytes a joined row group is at least.
@@ -164,7 +164,7 @@ type gatherer struct {
 	free   []byte         // the unused end of the last chunk
 }
 
-// gatherChunk is a buffer of a fixed size. Growing one large buffer took a sixth of the time of all merges.
+// gatherChunk is a buffer of a fixed size. Growing one large buffer instead would slow down merges.
 type gatherChunk [512 << 10]byte
 
 var gatherChunks = sync.Pool{New: func() any { return new(gatherChunk) }}

@@ -42,7 +42,7 @@ var layoutShapes = map[string]func(n int) string{
 }
 
 // TestLayout pins what a merge writes. All nodes must build the same content, so a change of testdata/layout needs a
-// feature level; see docs/decisions/upgrade.md.
+// feature level; see raftfsm/DESIGN.md.
 //
 //	merge shape=NAME    merges eight segments of layoutShapes[NAME] into one store
 func TestLayout(t *testing.T) {

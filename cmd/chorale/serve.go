@@ -58,8 +58,8 @@ site" in deploy/proxy/README.md.
 
 To listen on a network, a node needs TLS or --insecure. "chorale certs" creates the files for
 --tls-ca, --tls-cert, --tls-key and --gossip-key-file, and for the optional --tls-client-ca. The
-node reloads them when they change. See docs/how-to/tls.md for --tls-mode, and
-docs/how-to/single-sign-on.md for the --oidc flags.`
+node reloads them when they change. See docs/how-to/security.md for --tls-mode and the
+--oidc flags.`
 
 const serveExample = `  chorale serve --id n1 --data /var/lib/chorale \
     --api-addr :7070 --http-addr :7071 --raft-addr :7072 --gossip-addr :7073 \

@@ -150,7 +150,7 @@ var documentPatterns = []string{
 	"deploy/*.md", "deploy/monitoring", "deploy/proxy", "deploy/compose*", "deploy/helm/chorale/values.yaml",
 	"deploy/packaging/cluster.conf", "deploy/packaging/chorale.service", "deploy/packaging/preinstall.sh",
 	"api/*.proto", "node/web/openapi.json",
-	":!RELEASING.md", ":!*_test.*",
+	":!RELEASING.md", ":!deploy/DESIGN.md", ":!*_test.*",
 }
 
 // contents returns the files that archives and packages have in common, with the names that they have in an archive.

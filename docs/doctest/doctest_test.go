@@ -120,7 +120,7 @@ func TestIndex(t *testing.T) {
 	placed := regexp.MustCompile(`^docs/(tutorials/|how-to/|reference/|explanation/|examples/|README)`)
 	for page := range pages {
 		switch {
-		case !strings.HasPrefix(page, "docs/"), strings.HasPrefix(page, "docs/decisions/"):
+		case !strings.HasPrefix(page, "docs/"):
 		case !placed.MatchString(page):
 			t.Errorf("%s: move the page to tutorials, how-to, reference or explanation", page)
 		case !listed[page]:

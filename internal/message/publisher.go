@@ -12,7 +12,7 @@ import (
 
 const (
 	// PublisherHeader names the authenticated caller that has published a message. Only the leader writes it, and it is
-	// always the last header. See docs/decisions/publisher.md.
+	// always the last header. See node/service/DESIGN.md.
 	PublisherHeader = "chorale-publisher"
 	// ClaimedPublisherHeader is what becomes of a PublisherHeader that a client sends. Both keys have the same length,
 	// so the change can't make a message too large.

@@ -1,5 +1,5 @@
 // Package retention defines rules and trim points. A rule is the retention policy of a subtree or a topic. A trim point
-// records which messages a rule has removed. See docs/decisions/subtree-retention.md.
+// records which messages a rule has removed. See internal/retention/DESIGN.md.
 package retention
 
 import (

@@ -17,7 +17,7 @@ type TopicPoint struct {
 // TopicPoints is an immutable set of trim points by topic ID. nil is the empty set.
 //
 // There can be millions of these points, which is too many to send to clients. Clients get upper bounds instead: one
-// TrimPoint per rule, at least as high as every point that the rule has set. See docs/decisions/keep-last.md.
+// TrimPoint per rule, at least as high as every point that the rule has set. See internal/retention/DESIGN.md.
 type TopicPoints struct {
 	version uint64
 	bounds  *TrimPoints

@@ -55,7 +55,7 @@ func check(fsys fs.FS) ([]string, error) {
 	return t.findings, nil
 }
 
-// load is an fs.WalkDirFunc that parses Go files and checks Markdown files.
+// load is an fs.WalkDirFunc that parses Go files.
 func (t *tree) load(p string, d fs.DirEntry, err error) error {
 	base := path.Base(p)
 	switch {
@@ -63,17 +63,13 @@ func (t *tree) load(p string, d fs.DirEntry, err error) error {
 		return err
 	case d.IsDir() && p != "." && (base == "testdata" || base == "bin" || base[0] == '.' || base[0] == '_'):
 		return fs.SkipDir
-	case d.IsDir() || (path.Ext(p) != ".go" && path.Ext(p) != ".md"):
+	case d.IsDir() || path.Ext(p) != ".go":
 		return nil
 	}
 
 	src, err := fs.ReadFile(t.fsys, p)
 	if err != nil {
 		return err
-	}
-	if path.Ext(p) == ".md" {
-		t.checkPage(p, string(src))
-		return nil
 	}
 
 	parsed, err := parser.ParseFile(t.fset, p, src, parser.ParseComments|parser.SkipObjectResolution)

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/fstest"
 
 	"golang.org/x/tools/txtar"
 )
@@ -56,22 +55,5 @@ func TestRules(t *testing.T) {
 				t.Errorf("got:\n%swant:\n%s", got.String(), want)
 			}
 		})
-	}
-}
-
-func TestPages(t *testing.T) {
-	for name, c := range map[string]struct {
-		page, text string
-		want       int
-	}{
-		"link to a decision": {"docs/reference/http.md", "[why](../decisions/gaps.md)", 1},
-		"link to all":        {"docs/README.md", "[why](decisions)", 1},
-		"path of a decision": {"deploy/README.md", "see docs/decisions/gaps.md", 1},
-		"for contributors":   {"tip/DESIGN.md", "[why](../docs/decisions/gaps.md)", 0},
-	} {
-		fsys := fstest.MapFS{c.page: {Data: []byte(c.text)}}
-		if findings, err := check(fsys); err != nil || len(findings) != c.want {
-			t.Errorf("%s: got %v, %v, want %d findings", name, findings, err, c.want)
-		}
 	}
 }

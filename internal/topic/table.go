@@ -52,7 +52,7 @@ type Table struct {
 // message 20. Without First, it would receive that expired message under the name pay/b.
 //
 // The technique is read-copy-update (RCU): views share their unchanged pages, and the garbage collector frees a view
-// after its last reader. docs/decisions/forgetting.md says why ids are reused, and what that means for files.
+// after its last reader. internal/retention/DESIGN.md says why ids are reused, and what that means for files.
 type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it

@@ -32,7 +32,7 @@ type program struct {
 	producer int    // the number from which its producer ID is made
 
 	// unconfirmedOpens counts the program's processes that have crashed while they opened the producer. Their request may
-	// still be on its way, so each can fence one later process. See docs/decisions/producers.md.
+	// still be on its way, so each can fence one later process. See raftfsm/DESIGN.md.
 	unconfirmedOpens int
 }
 

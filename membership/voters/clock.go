@@ -39,8 +39,8 @@ const (
 // are a majority, so the cluster's time is 12:00:03. The leader reports that its own clock is wrong, and hands over.
 // The uptime isn't affected, so nothing expires early.
 //
-// Looking for clocks that agree resembles Marzullo's algorithm, with a fixed tolerance. docs/decisions/clocks.md has
-// the costs and the rejected alternatives.
+// Looking for clocks that agree resembles Marzullo's algorithm, with a fixed tolerance. internal/retention/DESIGN.md
+// has the special cases.
 type Clock struct {
 	wall func() time.Time
 	log  hclog.Logger

@@ -23,7 +23,7 @@ import (
 
 const (
 	// The pause is the wait times a factor: baseFactor, plus one for each messagesPerFactor of the frame. It is at most
-	// the number of messages, so a quiet subscription soon stops pausing. docs/decisions/live-delivery.md has the trials.
+	// the number of messages, so a quiet subscription soon stops pausing. node/admission/DESIGN.md has the reasons.
 	baseFactor, maxFactor, messagesPerFactor = 5, 64, 4
 	maxLinger                                = 250 * time.Millisecond
 

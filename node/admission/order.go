@@ -21,7 +21,7 @@ var maxPassed = [Classes]int{Recovery: 4, Compute: 8, Background: 8}
 // behind a reader of everything. If all took turns, each of 1,000 reads of 3 ms would finish only after about 3 s. So
 // the levels take turns, and each serves its tasks in the order of arrival. The short read then has the first level to
 // itself, and half of the crowd is done after 1.5 s. Likewise, a read of 10 ms waits for only the first 32 ms of each
-// read of 200 ms. docs/decisions/row-groups.md has what each level gains.
+// read of 200 ms.
 var levelEnds = [...]int{8, 64, 512}
 
 const (

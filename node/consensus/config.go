@@ -11,7 +11,7 @@ import (
 // the follower is catching up. The number of entries that stay in the log after a snapshot (minTrailing) depends on it.
 const maxAppendEntries = 64
 
-// DefaultConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
+// DefaultConfig returns the Raft configuration of a real node. node/consensus/DESIGN.md has the reasons.
 func DefaultConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.HeartbeatTimeout = 800 * time.Millisecond

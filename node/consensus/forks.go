@@ -22,7 +22,7 @@ import (
 //
 // So the leader describes its history in its requests, and a follower compares that with its own before Raft sees the
 // request. If they differ, the follower stops, because it may have the last copy of acknowledged messages. See
-// docs/decisions/epochs.md.
+// raftfsm/DESIGN.md.
 
 // evidence describes the leader's history. It travels in the field Leader of a request, which Raft no longer reads.
 // Requests in a pipeline have none, because a pipeline only follows a request that the follower has accepted.

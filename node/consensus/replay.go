@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file lets a node serve readers without a leader; see docs/decisions/stale-reads.md.
+// This file lets a node serve readers without a leader; see node/recovery/DESIGN.md.
 
 // replayAfter is how long a node that has just started waits for a leader before it replays its log alone.
 const replayAfter = time.Second

@@ -34,7 +34,7 @@ const (
 // For example, two slots are at 100 and 900, and the group changes to four. All four start at 100. They deliver the
 // first old slot's topics from 101 on, and the second one's from 901 on.
 //
-// docs/decisions/groups.md says why the group doesn't wait for its slots to reach one seq instead.
+// node/groups/DESIGN.md says why the group doesn't wait for its slots to reach one seq instead.
 // A watermark whose layout has no slots only says where a subtree begins; see starts.go.
 type Watermark struct {
 	Layout     Layout            `json:"layout"`

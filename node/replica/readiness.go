@@ -244,7 +244,7 @@ func (r *Replica) Revocations(saved *access.Revocations) *access.Revocations {
 
 // ServesStale reports whether this node can serve readers that accept outdated results. The node needs no leader for
 // that, but it must have applied everything that it knew to be committed when it started. See
-// docs/decisions/stale-reads.md.
+// node/recovery/DESIGN.md.
 func (r *Replica) ServesStale() bool {
 	v := r.fsm.View()
 	known := r.env.CommitIndex

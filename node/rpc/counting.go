@@ -97,7 +97,7 @@ func (s *Server) countUnary(method string, handle grpc.MethodHandler) grpc.Metho
 }
 
 // growStack gives the goroutine the stack that a read needs. gRPC starts each call with a small one, and Go copies it
-// whenever it must double. Deep within a short read, those copies took 7 % of a node's time.
+// whenever it must double. Deep within a short read, those copies are costly.
 //
 //go:noinline
 func growStack(i int) byte {

@@ -21,7 +21,7 @@ import (
 // This file revokes certificates, and tells operators which ones there are. A revocation names the fingerprint of the
 // certificate's key, so it also covers a renewed certificate with the same stolen key. The revocations and the
 // certificates of nodes are replicated. Those of clients are known only to the nodes to which they have connected.
-// docs/decisions/revocation.md has the reasons.
+// node/service/DESIGN.md has the reasons.
 
 // maxRevokedAtOnce keeps a request within maxAuditedBytes.
 const maxRevokedAtOnce = 50

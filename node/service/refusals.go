@@ -23,7 +23,7 @@ import (
 
 // This file writes refused calls to the audit log. A refusal only adds to a queue in memory, and one goroutine writes
 // each queue at a limited rate. Otherwise an unauthenticated caller could start a Raft commit with each request.
-// A refusal that gets no record of its own is counted in another record. docs/decisions/refusals.md has the reasons.
+// A refusal that gets no record of its own is counted in another record. node/service/DESIGN.md has the reasons.
 
 const (
 	// A node writes refusalBurst records of each queue at once, and then one per refusalEvery.

@@ -18,7 +18,7 @@ import (
 
 // This file issues user tokens, authenticates their callers, and keeps the cluster's details out of their errors. A
 // user token is a JWT with which a backend's token, the issuer, lets an end user read some of its topics. Nodes keep
-// nothing about a user between calls. docs/decisions/user-tokens.md has the reasons.
+// nothing about a user between calls. node/service/DESIGN.md has the reasons.
 
 // A user token can't be revoked on its own, so its lifetime is short.
 const defaultUserTTL, maxUserTTL = 15 * time.Minute, 24 * time.Hour

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This file watches reads for the Watchdog. docs/decisions/hanging-reads.md has the reasons.
+// This file watches reads for the Watchdog. node/DESIGN.md has the reasons.
 //
 // A fixed time limit doesn't fit reads, because a crowd of readers can queue minutes of work on a slow but healthy
 // disk. Nor does a finished read show that the disk works, because the page cache may have served it. So a read gets

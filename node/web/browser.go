@@ -45,7 +45,7 @@ func CheckHost(name string) error {
 }
 
 // guard keeps pages of other web sites from using a browser's access to this node. It also answers CORS preflight
-// requests. docs/decisions/proxies.md has the reasons for its rules.
+// requests. node/web/DESIGN.md has the reasons for its rules.
 func (x *exchange) guard() (answered bool, err error) {
 	if x.foreignHost() {
 		return false, refuse(http.StatusForbidden, "FOREIGN_HOST",

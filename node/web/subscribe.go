@@ -273,7 +273,7 @@ func (w *eventWriter) takeBatches(r *delivery.Response) bool {
 
 // take writes a response, whose messages are either in r or in batches.
 func (w *eventWriter) take(r *api.ReadResponse, batches []delivery.Batch) bool {
-	// Growing a new buffer for each response took a fifth of the time of a delivery.
+	// The buffer is pooled, because growing a new one for each response is a large part of the cost of a delivery.
 	pooled := api.Buffers.Get(w.estimateEventBytes(r.Messages, batches))
 	w.buffer = (*pooled)[:0]
 	defer func() {

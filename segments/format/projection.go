@@ -31,10 +31,10 @@ import (
 //
 // The blocks of the projection are ordinary blocks with the highest numbers, and both indexes list them as usual. The
 // directory says where they begin. A projection has either all of a topic's messages in the file, or none.
-// segments/scan/order.go chooses the order for each reader, and docs/decisions/row-groups.md has the costs.
+// segments/scan/order.go chooses the order for each reader, and segments/DESIGN.md has the costs.
 
 // These constants decide what a store contains, and all nodes must build the same content. So changing one needs a
-// feature level (docs/decisions/upgrade.md). Readers have their own constants for their estimates.
+// feature level (raftfsm/DESIGN.md). Readers have their own constants for their estimates.
 const (
 	// PieceBytes is the size of records from which a piece is worth a read of its own. A common cloud volume allows 3,000
 	// reads and 125 MiB per second, which is 43 KiB of compressed records per read.

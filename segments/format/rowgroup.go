@@ -108,7 +108,7 @@ func (g *RowGroup) Add(records []byte) {
 	}
 }
 
-// sortChunks holds buffers for RowGroup.Add. Growing a new one for each store took a tenth of a merge's time.
+// sortChunks holds buffers for RowGroup.Add. Growing a new one for each store would slow down merges.
 var sortChunks = sync.Pool{New: func() any { return new([sortChunkBytes]byte) }}
 
 const sortChunkBytes = 8 * BlockBytes

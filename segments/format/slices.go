@@ -30,7 +30,7 @@ type blockRule struct {
 }
 
 var (
-	// With slices of 4 KiB, 1,000 equally busy topics took 9 % more space, and publishing was a tenth slower.
+	// Smaller slices would make the files of many equally busy topics larger, and publishing slower.
 	rowGroupRule = blockRule{
 		sharedBytes: 4 << 10, sharedRecords: 16, sharedSlices: RowGroupSlices,
 		sliceBytes: 6 << 10, sliceRecords: 2, mostSlices: RowGroupSlices,

@@ -1,4 +1,4 @@
-"""Loading a topic, and appending to it; see docs/decisions/entities.md."""
+"""Loading a topic, and appending to it; see node/recovery/DESIGN.md."""
 
 from collections import deque
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Tells a silent node from a busy one. docs/decisions/silent-nodes.md has the rule and its reasons.
+"""Tells a silent node from a busy one. client/DESIGN.md has the rule and its reasons.
 
 If a node owes an answer and sends nothing, the client pings it. If the ping gets no answer while
 another node, the witness, does answer, the node is silent, and everything on it fails over.

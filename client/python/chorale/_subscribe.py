@@ -40,7 +40,7 @@ _WITH_POSITION = "opened", "batch", "deleted", "progress", "live", "end"
 _NO_WAIT = Wait(0)  # lets other tasks run
 _MAX_FILTERS, _MAX_FILTER_BYTES = 10_000, 1 << 20  # all clients have these limits
 _SELECTION = "filter", "add_filter", "where"  # the long parameters, which don't grow when a read resumes
-_MAX_URL_SELECTION, _MAX_URL_QUERY = 40 << 10, 46 << 10  # see "One limit on filters" in docs/decisions/clients.md
+_MAX_URL_SELECTION, _MAX_URL_QUERY = 40 << 10, 46 << 10  # see "One limit on filters" in client/suite/DESIGN.md
 _THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 

@@ -1,4 +1,4 @@
-// Numbers, instances and fencing; see docs/decisions/producers.md.
+// Numbers, instances and fencing; see raftfsm/DESIGN.md.
 
 import type {Signals} from "./async.js";
 import type {Cluster, Request} from "./cluster.js";

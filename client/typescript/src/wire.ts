@@ -50,7 +50,7 @@ function isEnd(key: string): boolean {
 
 /**
  * Reports whether the encoded query of a read belongs into a URL. Its long parameters don't grow, so a read that opens
- * with a GET also resumes with one. See "One limit on filters" in docs/decisions/clients.md.
+ * with a GET also resumes with one. See "One limit on filters" in client/suite/DESIGN.md.
  */
 export function fitsIntoUrl(query: string): boolean {
   const selection = query.slice(1).split("&").filter((pair) => /^(filter|where)=/.test(pair));

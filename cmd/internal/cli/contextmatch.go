@@ -25,7 +25,7 @@ import (
 // n3 for the members, and sends the token to n4 only if that answer has n4's address.
 //
 // What n4 says about itself proves nothing, and neither does its certificate, because one CA can sign the certificates
-// of many clusters. See docs/decisions/contexts.md.
+// of many clusters. See cmd/DESIGN.md.
 
 const (
 	// probeTimeout limits the attempt to connect to an address without credentials.

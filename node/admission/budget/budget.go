@@ -4,7 +4,7 @@
 // Every accepted connection has an owner. The connection is unauthenticated until it makes a call with valid
 // credentials. It then belongs to the tenant of that token, or to the other nodes. An owner that takes much has to
 // wait (backpressure). If that isn't enough, the owner that uses most loses connections. The other nodes never wait and
-// never lose a connection. See DESIGN.md.
+// never lose a connection. See node/admission/DESIGN.md.
 package budget
 
 import (

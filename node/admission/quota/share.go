@@ -96,7 +96,7 @@ func (s *Share) Enter(ctx context.Context, tenant access.ID, batch []byte, windo
 // A tenant that publishes as fast as it can fills the queues and the processors, and each message of another tenant
 // then waits behind its work. So while several tenants publish, each may have only a small window of batches in flight.
 // A tenant that wants more than its window also rests for as long as it has worked. A tenant that is alone has no
-// limit. See docs/decisions/access.md.
+// limit. See node/service/DESIGN.md.
 func (s *Share) enterBytes(ctx context.Context, tenant access.ID, bytes int) (release func(), err error) {
 	if !s.Crowded(tenant) {
 		return func() {}, nil

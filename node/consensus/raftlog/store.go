@@ -89,7 +89,7 @@ func (s *Store) Close() error {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore. Returning true makes Raft delete the log when it installs a snapshot.
-// See docs/decisions/diverged-log.md.
+// See node/consensus/DESIGN.md.
 func (s *Store) IsMonotonic() bool { return true }
 
 // FirstIndex implements raft.LogStore.

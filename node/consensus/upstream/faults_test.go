@@ -1,5 +1,5 @@
 // Package upstream reproduces safety faults of hashicorp/raft on the plain library. It imports nothing of Chorale, so
-// you can attach the folder to a report. See docs/decisions/raft-library.md.
+// you can attach the folder to a report. See node/consensus/DESIGN.md.
 //
 // A test passes while the library has its fault, and -v prints what has happened.
 package upstream

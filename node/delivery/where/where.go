@@ -2,7 +2,7 @@
 // messages by their topic, headers and payload.
 //
 // Any subscriber can send a predicate, so the package bounds what one costs. The unit of cost is a byte examined, as in
-// the quota for reads. See DESIGN.md.
+// the quota for reads. See node/recovery/DESIGN.md.
 package where
 
 import (

@@ -10,7 +10,7 @@ import (
 
 // This file lets a new reader of a topic ignore the former topics of that name. A read from seq 0 normally gets a gap
 // if matching messages have expired. But a topic that has expired as a whole no longer exists, and must read like one
-// that never did. See docs/decisions/absent-topics.md.
+// that never did. See internal/retention/DESIGN.md.
 
 // isNewReader reports whether a request starts at seq 0 or at a time, and reads up to the present. A reader that
 // resumes names its cluster, even at seq 0.

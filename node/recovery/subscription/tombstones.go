@@ -16,7 +16,7 @@ import (
 //   - Topics that expired and were then forgotten are a gap if the subscriber may have missed one of their messages
 //     (noteForgotten).
 //
-// See docs/decisions/deletion.md.
+// See internal/retention/DESIGN.md.
 
 // One call of Next stops at the deletion with which it reaches one of these limits. Steps measure the work of comparing
 // tombstones with the subscription's filters.

@@ -1,6 +1,6 @@
 // Package erasure removes the bytes of deleted messages. The leader's Director has the data files rewritten, one batch
 // of erasures at a time. Then each node's Purger removes the copies that the node still has. See
-// docs/decisions/erasure.md.
+// internal/retention/DESIGN.md.
 package erasure
 
 import (

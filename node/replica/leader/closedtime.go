@@ -27,7 +27,7 @@ import (
 //     Full disks refuse that entry, so the read fails until the second case applies.
 //
 // So the rule fails only if the cluster's time goes back by more than maxSetBack, which takes a wrong clock that a
-// majority doesn't outvote. docs/decisions/closed-time.md has the costs and the rejected alternatives.
+// majority doesn't outvote. raftfsm/DESIGN.md has the reasons.
 
 // maxSetBack is how far the clock of a later leader can be behind that of this one. Each is within Tolerance of the
 // clocks of a majority, and two majorities share a voter. The third Tolerance allows for delays: that of a comparison

@@ -2,7 +2,7 @@
 // built from them.
 //
 // Any node can rewrite any register, also during an upgrade. So values follow the rule for commands in
-// docs/decisions/upgrade.md: their bytes are pinned, a new field needs a new feature level, and a node neither uses nor
+// raftfsm/DESIGN.md: their bytes are pinned, a new field needs a new feature level, and a node neither uses nor
 // overwrites a value that it doesn't fully understand.
 package registers
 

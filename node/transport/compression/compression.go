@@ -18,7 +18,7 @@ import (
 // Name is the name of the encoding, in gRPC and in HTTP.
 const Name = "gzip"
 
-// level was chosen by the measurements in docs/decisions/compression.md.
+// level is low, because higher ones take much longer for little gain.
 const level = 2
 
 // The parts of a gzip stream that never change (RFC 1952 and RFC 1951).

@@ -1,6 +1,6 @@
 // Package fence records in an object store who may delete a cluster's objects, and who still needs them. The records
 // are in the store because the parties can't reach each other: a cluster, its copies, its backups, and the clusters
-// that were restored from them. See docs/decisions/object-store.md.
+// that were restored from them. See segments/objects/DESIGN.md.
 package fence
 
 import (

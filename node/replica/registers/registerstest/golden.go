@@ -33,7 +33,7 @@ func Golden[T any](t *testing.T, name string) {
 
 	want, err := os.ReadFile(file)
 	if err != nil || !bytes.Equal(got, want) {
-		t.Fatalf("the format of %s has changed. Read docs/decisions/upgrade.md, then run make generate. Got\n%swant\n%s%v",
+		t.Fatalf("the format of %s has changed. Read raftfsm/DESIGN.md, then run make generate. Got\n%swant\n%s%v",
 			name, got, want, err)
 	}
 	if err := registers.Decode(want, &decoded); err != nil || !reflect.DeepEqual(decoded, sample) {

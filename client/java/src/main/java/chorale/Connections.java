@@ -102,7 +102,7 @@ final class Connections {
         contents = current;
     }
 
-    /** DESIGN.md explains the version and the executor. */
+    /** client/suite/DESIGN.md explains the version and the executor. */
     private static HttpClient.Builder builder() {
         return HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Runnable::run);
     }

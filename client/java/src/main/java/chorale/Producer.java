@@ -6,7 +6,7 @@ import java.util.concurrent.ThreadLocalRandom;
 
 /**
  * Numbers a publisher's messages, so that the cluster recognizes a retry. It sends one request at a time. See
- * docs/decisions/producers.md.
+ * raftfsm/DESIGN.md.
  */
 final class Producer {
     private final Cluster cluster;

@@ -15,7 +15,7 @@ import java.util.function.Supplier;
 final class Request {
     /** A node stops reading a larger body, and the JDK would report only a broken connection. */
     static final int MAX_BODY_BYTES = 32 << 20;
-    // See "One limit on filters" in docs/decisions/clients.md.
+    // See "One limit on filters" in client/suite/DESIGN.md.
     private static final int MAX_URL_SELECTION = 40 << 10;
     private static final int MAX_URL_QUERY = 46 << 10;
 

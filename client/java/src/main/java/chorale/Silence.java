@@ -14,7 +14,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
 /**
- * Tells a silent node from a busy one. docs/decisions/silent-nodes.md has the rule and its reasons.
+ * Tells a silent node from a busy one. client/DESIGN.md has the rule and its reasons.
  *
  * <p>If a node owes an answer and sends nothing, the client pings it. If the ping gets no answer while another node,
  * the witness, does answer, the node is silent, and everything on it fails over. A thread of the client does that, so
