@@ -109,7 +109,9 @@ func TestRepeatedErasureForgetsNoDeadLetterTopic(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
 	r.Publish("", "in/42")
-	request := &api.DeleteRequest{Filter: "dead/**", Erase: true, Forgotten: true, UnlessDeletedSince: new(r.State().End())}
+	request := &api.DeleteRequest{
+		Filter: "dead/**", Erase: true, Forgotten: true, UnlessDeletedSince: new(r.State().End()),
+	}
 	must.Get(Delete.Do(ctx, r.root, request))
 
 	// This is what a group leaves behind if it stores a letter, and is then deleted.

@@ -94,7 +94,8 @@ func TestErasureMustMatch(t *testing.T) {
 	must.OK(t, r.sendTo("customers/42/mail"))
 
 	for _, filter := range []string{" customers/42/**", "customers/42", "customers/24/**", "*/mail", composed} {
-		if _, err := Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, Erase: true}); kindOf(err) != NotFound {
+		_, err := Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, Erase: true})
+		if kindOf(err) != NotFound {
 			t.Errorf("%q: %v", filter, err)
 		}
 	}
