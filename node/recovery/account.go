@@ -9,7 +9,7 @@ import (
 // leaves slots idle, it may also use what the node can spare: one allowance for all groups of the node.
 
 const (
-	// A delivered byte pays for idleWorth decoded ones. That is less than three, because passes overdraw before they merge.
+	// A delivered byte pays for idleWorth decoded ones. That is below three, because passes overdraw before they merge.
 	// While recoveries queue for the node's processors or memory, each further pass slows down all of them. A byte then
 	// pays only for busyWorth.
 	idleWorth, busyWorth = 2.5, 1.25

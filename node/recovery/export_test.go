@@ -27,8 +27,8 @@ func SetFanOutBytes(n int) (old int) {
 	return old
 }
 
-// SetPassBytes scales the accounts of shared scans, and the node's allowance, to a short stream. It returns the previous
-// value.
+// SetPassBytes scales the accounts of shared scans, and the node's allowance, to a short stream. It returns the
+// previous value.
 func SetPassBytes(n int64) (old int64) {
 	old, passBytes = passBytes, n
 	return old

@@ -79,8 +79,8 @@ func (f *fanOut) suits(last *sharedReader, now time.Time) bool {
 	return f.serves(last) && (inPass.Covers(f.slots) || now.Sub(f.opened) < minFanOutAge)
 }
 
-// openFanOut gives a new fan-out to the pass whose rearmost reader is last. It leaves out the slots that are more than a
-// quarter of the remaining way ahead, whose topics it would long decode in vain. They get a new fan-out when the pass
+// openFanOut gives a new fan-out to the pass whose rearmost reader is last. It leaves out the slots that are more than
+// a quarter of the remaining way ahead, whose topics it would long decode in vain. They get a new fan-out when the pass
 // reaches them.
 func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
 	f := &fanOut{opened: now, began: last.through, pos: last.through}

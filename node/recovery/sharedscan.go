@@ -187,7 +187,8 @@ func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int)
 	}
 	s := all.byKey[key]
 	if s == nil {
-		s = &sharedScan{sharedScanKey: key, now: all.Now, busy: all.Busy, began: all.Now(), account: account{node: &all.spare}}
+		s = &sharedScan{sharedScanKey: key, now: all.Now, busy: all.Busy, began: all.Now()}
+		s.account.node = &all.spare
 		all.byKey[key] = s
 	}
 
