@@ -75,12 +75,18 @@ cluster is used again. That value is calculated from this machine's clock, so th
 right. You can also choose the value with --first-seq. It must be higher than every seq and lease
 number that was ever in use.`
 
+const revivedLong = `A restore also brings back what was removed after the backup: revoked tokens and certificates and
+the old secrets of rotated tokens are valid, and deleted or erased messages can be read. Revoke,
+rotate, delete and erase them again before you start applications or mirrors.`
+
 const firstSeqUsage = "`seq` of the first new message (default: from the clock)"
 
 const restoreLong = `Create a new cluster from a backup. The command fills the data directory of the new cluster's
 first node. Sequence numbers, times, topics, producers, retention policies, tokens and quotas stay
 the same. The cluster gets a new id, so that nodes and subscribers of the old cluster notice
 the change.
+
+` + revivedLong + `
 
 ` + jumpLong + `
 
@@ -261,7 +267,7 @@ func printTaken(w io.Writer, taken backup.Taken) error {
 	fmt.Fprintf(t, "copied\t%s, %s, and the cluster's state",
 		cli.Plural(taken.Copied, "file"), cli.Bytes(uint64(taken.CopiedBytes)))
 	if taken.Bad > 0 {
-		fmt.Fprintf(t, "; %d replaced a damaged one", taken.Bad)
+		fmt.Fprintf(t, "; %d replaced a damaged or missing one", taken.Bad)
 	}
 	fmt.Fprintf(t, "\nkept\t%s from before\n", cli.Plural(taken.Kept, "file"))
 	if taken.Removed > 0 {
@@ -393,6 +399,7 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return fmt.Errorf("restore %s: %w", args[0], diskFull(err))
 	}
+	defer fmt.Fprintf(cmd.ErrOrStderr(), "\nWARNING: the backup was taken at %s.\n%s\n", localTime(d.Taken), revivedLong)
 
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
