@@ -28,7 +28,8 @@ and has its original, lower sequence number. So the handler must not discard it 
 message that fails again becomes a new dead letter.
 
 The command returns before the members have handled the messages. "chorale groups show" says how
-many dead letters are left.`
+many dead letters are left. The exit code is 1 if some can't be retried, for example because they
+have expired.`
 
 const dropLettersLong = `Remove dead letters from the dead-letter queue of a group, without handling them. They can't
 be retried afterwards. You can still read the copies in the dead-letter topic, until they expire
@@ -163,17 +164,25 @@ func (d *deadLettersCmd) change(
 	if err != nil {
 		return err
 	}
-	// The group also counts letters that have expired or were deleted, which the call couldn't find.
-	if waiting := g.DeadLetters.GetWaiting(); d.which == (client.Letters{}) && done.Letters < waiting {
-		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s of %s can't be found any more. If they have expired, "+
-			"keep them longer: see chorale retention.\n", cli.Count(waiting-done.Letters), cli.Plural(waiting, "dead letter"))
-	}
 
 	if d.json {
-		return printObject(cmd, done)
+		err = printObject(cmd, done)
+	} else {
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), result, name, cli.Plural(done.Letters, "dead letter"))
 	}
-	_, err = fmt.Fprintf(cmd.OutOrStdout(), result, name, cli.Plural(done.Letters, "dead letter"))
-	return err
+
+	// The group also counts letters that have expired or were deleted, which the call couldn't find.
+	waiting := g.DeadLetters.GetWaiting()
+	if err != nil || d.which != (client.Letters{}) || done.Letters >= waiting {
+		return err
+	}
+	lost := fmt.Sprintf("%s of %s can't be found any more. If they have expired, keep them longer: see chorale retention",
+		cli.Count(waiting-done.Letters), cli.Plural(waiting, "dead letter"))
+	if cmd.Name() == "retry" && !g.DeadLetters.Retrying { // an earlier retry may have handled them meanwhile
+		return fmt.Errorf("%s. To stop counting them, run chorale groups dead-letters drop after the retry", lost)
+	}
+	warnIfMissed(cmd, lost)
+	return nil
 }
 
 // deadLettersText describes the dead letters of a group that has a topic for them.

@@ -47,7 +47,7 @@ then shows their progress, or only that of the erasure NUMBER.
 
 With --wait, the command returns when the nodes are finished. It gives consumer groups only some
 seconds to remove their own copies, and then lists the groups that still have copies. The exit
-code is 0 even then, so a script must check that "groups" is empty in the output of --json.`
+code is 1 if there are any.`
 
 const forgetBackupLong = `Tell the cluster that a backup no longer exists. A backup still contains erased messages until
 you run "chorale backup" to the same place again, so "chorale erasures list" warns about it. If
@@ -127,7 +127,7 @@ func newErasuresCmd() *cobra.Command {
 	}
 
 	for _, c := range []*cobra.Command{list, begin} {
-		c.Flags().BoolVar(&e.wait, "wait", false, "wait until all erasures that were requested so far are done")
+		c.Flags().BoolVar(&e.wait, "wait", false, "wait until the erasures are done; fail if groups still have copies")
 	}
 	cli.AddYes(forget)
 	cmd.AddCommand(e.command(list, e.run), e.command(begin, e.begin), e.command(forget, e.forgetBackup))
@@ -176,18 +176,31 @@ func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) erro
 	}
 
 	batches, err := e.list(ctx, a)
+	var last uint64 // the newest erasure that the command waits for
 	if err == nil && e.wait && len(batches) > 0 {
-		batches, err = e.await(cmd, a, batches)
+		last = slices.MaxFunc(batches, func(a, b *api.ErasureBatch) int { return cmp.Compare(a.Last, b.Last) }).Last
+		batches, err = e.await(cmd, a, batches, last)
 	}
 
 	switch {
 	case err != nil:
-		return err
 	case e.json:
-		return printObject(cmd, &api.ListErasuresResponse{Batches: batches})
+		err = printObject(cmd, &api.ListErasuresResponse{Batches: batches})
+	default:
+		_, err = io.WriteString(cmd.OutOrStdout(), describeErasures(batches))
 	}
-	_, err = io.WriteString(cmd.OutOrStdout(), describeErasures(batches))
-	return err
+	return cmp.Or(err, checkNoCopies(batches, last))
+}
+
+// checkNoCopies returns an error if a group may have copies from one of the erasures up to last.
+func checkNoCopies(batches []*api.ErasureBatch, last uint64) error {
+	for _, b := range batches {
+		if b.First <= last && len(b.Groups) > 0 {
+			return fmt.Errorf("the nodes are finished, but the group %s may still have copies of erased messages: "+
+				"see its state in chorale erasures list. To wait for only one erasure, give its number", b.Groups[0].Name)
+		}
+	}
+	return nil
 }
 
 func (e *erasuresCmd) list(ctx context.Context, a *admin.Admin) ([]*api.ErasureBatch, error) {
@@ -202,14 +215,13 @@ func (e *erasuresCmd) list(ctx context.Context, a *admin.Admin) ([]*api.ErasureB
 	return []*api.ErasureBatch{batch}, nil
 }
 
-// await waits until the erasures of the given batches are done, and returns the batches of that moment. It reports what
-// it is waiting for.
+// await waits until the erasures up to last are done, and returns the batches of that moment. It reports what it is
+// waiting for.
 func (e *erasuresCmd) await(
-	cmd *cobra.Command, a *admin.Admin, batches []*api.ErasureBatch,
+	cmd *cobra.Command, a *admin.Admin, batches []*api.ErasureBatch, last uint64,
 ) (_ []*api.ErasureBatch, err error) {
 	ctx := cmd.Context()
 	start := time.Now()
-	last := slices.MaxFunc(batches, func(a, b *api.ErasureBatch) int { return cmp.Compare(a.Last, b.Last) }).Last
 
 	for said := ""; err == nil; batches, err = e.list(ctx, a) {
 		open := slices.DeleteFunc(slices.Clone(batches), func(b *api.ErasureBatch) bool {
