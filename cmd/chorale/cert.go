@@ -23,8 +23,8 @@ each node also needs client-ca.crt. Clients need ca.crt. Don't give ca.key to no
 anyone with that key can create a node's certificate, which has all rights. With client-ca.key,
 you can create only client certificates.
 
-Nodes load changed files within seconds, without a restart. docs/how-to/security.md explains how to use
-your own CA, change the CA, and move a running cluster to TLS.`
+Nodes load changed files within seconds, without a restart. docs/how-to/security.md explains how to
+use your own CA, change the CA, and move a running cluster to TLS.`
 
 const certExample = `  chorale certs ca
   chorale certs node n1 --host n1.example.org
