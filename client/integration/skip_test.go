@@ -78,7 +78,8 @@ func TestSkipOfAnEventNamesAllItsSlots(t *testing.T) {
 	s.put("orders/1", "error") // this slot doesn't reach the event
 	s.start(s.c, o, misbehave)
 	s.blockedBy("an error")
-	s.eraseNow("orders/*/x")
+	_, eraseErr := admin.New(s.c).EraseForgotten(s.ctx, "orders/*/x")
+	s.must(eraseErr)
 	if got, err := s.c.PreviewSkip(s.ctx, "billing", s.blockedBy("deletion").Seq); err != nil || len(got.Slots) < 2 {
 		t.Errorf("got %+v, %v", got, err)
 	}
@@ -91,7 +92,7 @@ func TestErasureNamesAGroupThatPassedItsEvent(t *testing.T) {
 	s.start(s.c, o, copyOrder)
 	s.groupUntil("a member", func(g client.Group) bool { return len(g.Members) == 1 })
 	for _, how := range []string{"skip", "seek"} {
-		done, err := admin.New(s.c).Erase(s.ctx, "orders/"+how)
+		done, err := admin.New(s.c).EraseForgotten(s.ctx, "orders/"+how)
 		s.must(err)
 		if how == "skip" {
 			_, err = s.c.Skip(s.ctx, "billing", client.Skip{Seq: done.Seq})
