@@ -3,7 +3,6 @@ package check
 import (
 	"bytes"
 	"cmp"
-	"math"
 	"slices"
 
 	"chorale/jepsen/check/model"
@@ -33,10 +32,9 @@ func selectAll(stream []history.Message, filters ...string) []history.Message {
 // group is what the stream shows of the group's work.
 type group struct {
 	*history.History
-	inputs      []history.Message
-	handled     map[uint64][]uint64 // by input: the seqs of its copies and dead letters
-	newest      map[string]output   // by key
-	oldestAdded uint64              // the first handled input that only the next version asks for
+	inputs  []history.Message
+	handled map[uint64][]uint64 // by input: the seqs of its copies and dead letters
+	newest  map[string]output   // by key
 }
 
 // output is a copy or a dead letter.
@@ -78,7 +76,7 @@ func newGroup(f *findings, h *history.History, stream []history.Message) *group 
 	w := h.Work
 	g := &group{
 		History: h, inputs: selectAll(stream, slices.Concat(w.Inputs, w.Added)...), handled: map[uint64][]uint64{},
-		newest: map[string]output{}, oldestAdded: math.MaxUint64,
+		newest: map[string]output{},
 	}
 
 	for _, m := range selectAll(stream, history.CopyPrefix+"*", history.DeadLetters+"/**") {
@@ -103,9 +101,6 @@ func newGroup(f *findings, h *history.History, stream []history.Message) *group 
 
 		g.handled[in.Seq] = append(g.handled[in.Seq], m.Seq)
 		g.newest[key] = output{seq: m.Seq, input: in.Seq}
-		if !model.Match(w.Inputs, in.Topic) {
-			g.oldestAdded = min(g.oldestAdded, in.Seq)
-		}
 	}
 	return g
 }
@@ -126,7 +121,7 @@ func (g *group) due(in history.Message) bool {
 
 	if !model.Match(w.Inputs, in.Topic) {
 		// After a seek, filters that the group doesn't have at the moment begin anew.
-		if in.Seq < g.oldestAdded || len(g.Seeks) > 0 {
+		if len(g.Seeks) > 0 {
 			return false
 		}
 		if !w.Upgraded {
