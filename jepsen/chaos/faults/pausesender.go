@@ -16,7 +16,8 @@ import (
 )
 
 // transferDelay stretches a transfer of a few packets over several round trips, so that the tool can hit it.
-const transferDelay = 150 * time.Millisecond
+// With much more, the handshakes of a new connection would time out.
+const transferDelay = 100 * time.Millisecond
 
 // transferBegins has what the receiver logs when each kind of transfer begins.
 var transferBegins = map[string]string{"snapshot": "creating new snapshot", "copy": "fetching missing files"}
@@ -52,7 +53,7 @@ func pauseSender(ctx context.Context, e *Event) error {
 	err := receiver.Kill()
 	isBehind := err == nil && e.awaitTruncation(waiting, leader)
 
-	toReceiver := testbed.Between(e.Cluster.Others(receiver), []*testbed.Node{receiver})
+	toReceiver := testbed.Links(e.Cluster.Others(receiver), []*testbed.Node{receiver})
 	speedUp, failed := e.Cluster.Delay(toReceiver, netns.Quality{Delay: transferDelay})
 	if err := errors.Join(err, failed, receiver.Start()); err != nil {
 		return errors.Join(err, speedUp())

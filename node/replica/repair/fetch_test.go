@@ -299,7 +299,8 @@ func TestSlowNodesWithDamage(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if w.run(ctx, w.restart()); !w.done(w.files[0]) {
+		w.run(ctx, w.restart())
+		if !w.done(w.files[0]) {
 			t.Errorf("the file is missing after %d damaged copies", w.bad[w.files[0].Hash])
 		}
 	})
