@@ -418,7 +418,7 @@ func names(s *scene) {
 	var all []event
 	for i, topic := range []string{
 		".", "..", "a/../b/./c", "%2F/%zz/100%", "q?x=1&y#z;+", " a b ", "-x", `"a,b"\'<{{Count}}>`,
-		"é/e\u0301/日本/🎵\u2028", strings.Repeat("é", 512), strings.Repeat("a/", 31) + "a",
+		"é/q\u0301/日本/🎵\u2028", strings.Repeat("é", 512), strings.Repeat("a/", 31) + "a",
 	} {
 		content := []byte(contents[i%len(contents)])
 		m := s.publish(d.publisher(publishing{}), message{Topic: topic, Payload: content, Header: content})

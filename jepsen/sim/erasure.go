@@ -120,7 +120,7 @@ func (c *cluster) deleteTopics(ctx context.Context) {
 			confirmed = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && confirmed
 		}
 
-		remove(pick(p.rng, deletedFilters...), pick(p.rng, operator.Delete, operator.Erase))
+		remove(pick(p.rng, deletedFilters...), pick(p.rng, operator.Delete, operator.EraseForgotten))
 		pause()
 		if p.rng.IntN(3) == 0 {
 			remove(fmt.Sprintf("%s%d/**", secrets, n), operator.Delete) // the audit log keeps the filter of a plain deletion
@@ -128,7 +128,7 @@ func (c *cluster) deleteTopics(ctx context.Context) {
 		}
 
 		// A publish without an answer may still be on its way.
-		if number := remove(root+"/**", operator.Erase); number > 0 && confirmed {
+		if number := remove(root+"/**", operator.EraseForgotten); number > 0 && confirmed {
 			c.erasures.note(marker{text: text, erasure: number}, requested)
 		}
 	}

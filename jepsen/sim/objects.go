@@ -155,7 +155,7 @@ func (c *cluster) eraseAll() error {
 	if _, err := cl.DeleteGroup(ctx, consumers.Group); err != nil {
 		return fmt.Errorf("delete the group of the copy: %w", err)
 	}
-	removed, err := admin.New(cl).Erase(ctx, "**")
+	removed, err := admin.New(cl).EraseForgotten(ctx, "**")
 	if err != nil {
 		return fmt.Errorf("erase in the copy: %w", err)
 	}
