@@ -107,7 +107,7 @@ copies them to the new cluster's own directory in the object store.
 The data directory must be empty or not exist yet. Run the command as the user that will run the
 node. A new backup is readable only for its owner, so first let the node's user read it. Outside a
 container, you can run the command as root instead, if the directory already belongs to the node's
-user. For containers, see deploy/compose.md or deploy/helm/README.md. If the restore is
+user. For containers, see deploy/README.md or deploy/helm/README.md. If the restore is
 interrupted, run the command again to continue.`
 
 // backupCmd has the flags of "backup", "backup verify" and "restore". Package node/backup does the copying.
