@@ -45,6 +45,7 @@ type shape struct {
 type pattern struct {
 	*regexp.Regexp
 	instructions int
+	folded       string // if the pattern is a plain text in any case, such as (?i)timeout, the result of fold for it
 }
 
 // bytes estimates the memory of the compiled predicate.
@@ -141,7 +142,11 @@ func (s *shape) addPattern(e ast.Expr) error {
 	}
 
 	compiled, err := regexp.Compile(text)
-	s.patterns[text] = pattern{compiled, len(program.Inst)}
+	p := pattern{Regexp: compiled, instructions: len(program.Inst)}
+	if tree.Op == syntax.OpLiteral && tree.Flags&syntax.FoldCase != 0 {
+		p.folded = fold(string(tree.Rune))
+	}
+	s.patterns[text] = p
 	return err
 }
 

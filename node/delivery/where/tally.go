@@ -2,6 +2,7 @@ package where
 
 import (
 	"strings"
+	"unicode"
 
 	"cel.dev/cel-go/common/operators"
 	"cel.dev/cel-go/common/overloads"
@@ -120,6 +121,12 @@ func (tl *tally) matcher(patterns map[string]pattern) *interpreter.RegexOptimiza
 			}
 
 			cost := int64(len(subject)+1) * int64(p.instructions)
+			// A long text would cost too much in a large payload, but it needs no automaton.
+			if p.folded != "" && cost > longMatch && p.instructions > allocateCost {
+				tl.spend(allocateCost*int64(len(subject)) + containsCost(len(subject), len(p.folded)))
+				return types.Bool(strings.Contains(fold(string(subject)), p.folded))
+			}
+
 			tl.spend(cost)
 			if cost > longMatch {
 				return types.Bool(p.MatchReader(&steppedText{strings.NewReader(string(subject)), tl, int64(p.instructions)}))
@@ -128,6 +135,20 @@ func (tl *tally) matcher(patterns map[string]pattern) *interpreter.RegexOptimiza
 		}), nil
 	}
 	return &interpreter.RegexOptimization{Function: overloads.Matches, RegexIndex: 1, Factory: replace}
+}
+
+// fold replaces each letter with the lowest of its cases, so that two texts are equal if (?i) takes them for equal.
+func fold(text string) string {
+	return strings.Map(func(r rune) rune {
+		if r <= unicode.MaxASCII {
+			return unicode.ToUpper(r)
+		}
+		lowest := r
+		for other := unicode.SimpleFold(r); other != r; other = unicode.SimpleFold(other) {
+			lowest = min(lowest, other)
+		}
+		return lowest
+	}, text)
 }
 
 // steppedText is the subject of a long match. It ends early if the evaluation is stopped.
@@ -160,7 +181,10 @@ func (tl *tally) payForContains(step interpreter.InterpretableV2) (interpreter.I
 		if !isText || !isPart {
 			return types.NoSuchOverloadErr()
 		}
-		tl.spend(int64(max(len(text)-len(part), 0)) * int64(len(part)/compareBytes))
+		tl.spend(containsCost(len(text), len(part)))
 		return types.Bool(strings.Contains(string(text), string(part)))
 	}), nil
 }
+
+// containsCost is the worst case of comparisons for a search, from the lengths of the text and the wanted part.
+func containsCost(text, part int) int64 { return int64(max(text-part, 0)) * int64(part/compareBytes) }

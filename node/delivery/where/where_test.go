@@ -195,6 +195,19 @@ func TestCostIsBounded(t *testing.T) {
 	}
 }
 
+// TestLongTextInLargePayload searches as the console does.
+func TestLongTextInLargePayload(t *testing.T) {
+	wanted := strings.Repeat("Order 4711, Straße ſ; ", 10)
+	c, padding := compile(t, `payload.matches("(?i)`+wanted+`")`), strings.Repeat("x\xff", 1<<19)
+	for end, want := range map[string]bool{
+		wanted: true, strings.ToUpper(wanted): true, strings.ReplaceAll(wanted, "ß", "ẞ"): true, wanted[1:]: false,
+	} {
+		if matches, _, err := c.Match("a", record(padding+end)); matches != want || err != nil {
+			t.Errorf("%q: got %t and %v", end, matches, err)
+		}
+	}
+}
+
 // TestLoopsAreLinear doubles the length of an array and of an object.
 func TestLoopsAreLinear(t *testing.T) {
 	c := compile(t, `json.all(x, x != 1)`)
