@@ -18,8 +18,8 @@ import (
 // lossNotes follow the state in a list.
 var lossNotes = map[api.Lag_Loss]string{
 	api.Lag_SOON:     ", messages expire soon",
-	api.Lag_POSSIBLE: ", messages may have expired",
-	api.Lag_CERTAIN:  ", messages have expired",
+	api.Lag_POSSIBLE: ", messages may be lost",
+	api.Lag_CERTAIN:  ", messages lost",
 }
 
 // messagesText returns a text such as "1 message" or "about 1,200 messages".

@@ -60,6 +60,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		return err
 	}
 
+	lag.AddReportedGaps(lags, slots)
 	for i, l := range lags {
 		out.Slots[i].Lag = l.Describe()
 	}

@@ -77,6 +77,16 @@ type Lag struct {
 	Policy string
 }
 
+// AddReportedGaps counts each gap that blocks a slot as a loss. Measure can miss it, because a member notices a gap
+// only at the topic's next message, when it may have committed a position after the expired ones.
+func AddReportedGaps(lags []Lag, slots []groups.Slot) {
+	for i := range lags {
+		if slots[i].Failure.Gap {
+			lags[i].Loss = CertainLoss
+		}
+	}
+}
+
 // Total returns the lag of a group: the sum of the messages, and the worst value of each other field.
 func Total(slots []Lag) (sum Lag) {
 	for _, l := range slots {

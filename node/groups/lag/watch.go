@@ -184,6 +184,7 @@ func (w *Watch) measure(ctx context.Context, survey *Survey, name string, g *wat
 	if err == nil {
 		g.idle, g.idleUntil = w.findIdle(g, measured, lags, survey.End()), survey.End()
 	}
+	AddReportedGaps(lags, g.slots)
 	g.Lag = Total(lags)
 	g.Measured = time.Now()
 	g.Known = true
