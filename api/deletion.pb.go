@@ -99,9 +99,11 @@ type PreviewDeletionResponse struct {
 	// Experimental.
 	Impacts []*Impact `protobuf:"bytes,6,rep,name=impacts,proto3" json:"impacts,omitempty"`
 	// See DeleteResponse.
-	Warning       *string `protobuf:"bytes,7,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warning *string `protobuf:"bytes,7,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
+	// How many topics with dead letters of these topics would be deleted too. The other fields leave them out.
+	DeadLetterTopics uint64 `protobuf:"varint,8,opt,name=dead_letter_topics,json=deadLetterTopics,proto3" json:"dead_letter_topics,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PreviewDeletionResponse) Reset() {
@@ -181,6 +183,13 @@ func (x *PreviewDeletionResponse) GetWarning() string {
 		return *x.Warning
 	}
 	return ""
+}
+
+func (x *PreviewDeletionResponse) GetDeadLetterTopics() uint64 {
+	if x != nil {
+		return x.DeadLetterTopics
+	}
+	return 0
 }
 
 type DeleteRequest struct {
@@ -342,7 +351,7 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\x16PreviewDeletionRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
 	"\aimpacts\x18\x02 \x01(\bR\aimpacts\x12\x14\n" +
-	"\x05erase\x18\x03 \x01(\bR\x05erase\"\x92\x02\n" +
+	"\x05erase\x18\x03 \x01(\bR\x05erase\"\xc0\x02\n" +
 	"\x17PreviewDeletionResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12.\n" +
@@ -350,7 +359,8 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12\x1a\n" +
 	"\bexamples\x18\x05 \x03(\tR\bexamples\x12,\n" +
 	"\aimpacts\x18\x06 \x03(\v2\x12.chorale.v1.ImpactR\aimpacts\x12\x1d\n" +
-	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
+	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01\x12,\n" +
+	"\x12dead_letter_topics\x18\b \x01(\x04R\x10deadLetterTopicsB\n" +
 	"\n" +
 	"\b_warning\"\xab\x01\n" +
 	"\rDeleteRequest\x12\x16\n" +

@@ -1929,7 +1929,10 @@ type SkipRequest struct {
 	// Skip a gap, and never a message. Copy it from the preview.
 	Gap bool `protobuf:"varint,3,opt,name=gap,proto3" json:"gap,omitempty"`
 	// Skip only a failure with this part. Copy it from the preview.
-	Part          *string `protobuf:"bytes,4,opt,name=part,proto3,oneof" json:"part,omitempty"`
+	Part *string `protobuf:"bytes,4,opt,name=part,proto3,oneof" json:"part,omitempty"`
+	// Keep the message as a dead letter in the group's newest dead-letter topic, so that it can be retried. If that isn't
+	// possible, the call fails, and skips nothing.
+	DeadLetter    bool `protobuf:"varint,5,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1992,6 +1995,13 @@ func (x *SkipRequest) GetPart() string {
 	return ""
 }
 
+func (x *SkipRequest) GetDeadLetter() bool {
+	if x != nil {
+		return x.DeadLetter
+	}
+	return false
+}
+
 type SkipResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Skip  *Skip                  `protobuf:"bytes,1,opt,name=skip,proto3" json:"skip,omitempty"`
@@ -2001,9 +2011,11 @@ type SkipResponse struct {
 	Topic  string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// An earlier call has skipped it.
-	Duplicate     bool `protobuf:"varint,5,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Duplicate bool `protobuf:"varint,5,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
+	// The dead-letter topic in which this call has kept the message, or in a preview could keep it. Otherwise empty.
+	DeadLetterTopic string `protobuf:"bytes,6,opt,name=dead_letter_topic,json=deadLetterTopic,proto3" json:"dead_letter_topic,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SkipResponse) Reset() {
@@ -2069,6 +2081,13 @@ func (x *SkipResponse) GetDuplicate() bool {
 		return x.Duplicate
 	}
 	return false
+}
+
+func (x *SkipResponse) GetDeadLetterTopic() string {
+	if x != nil {
+		return x.DeadLetterTopic
+	}
+	return ""
 }
 
 type DeleteGroupRequest struct {
@@ -2345,19 +2364,22 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\afilters\x18\x03 \x03(\tR\afilters\"s\n" +
 	"\x13PreviewSeekResponse\x12,\n" +
 	"\askipped\x18\x01 \x01(\v2\x12.chorale.v1.AmountR\askipped\x12.\n" +
-	"\brepeated\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\brepeated\"g\n" +
+	"\brepeated\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\brepeated\"\x88\x01\n" +
 	"\vSkipRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x10\n" +
 	"\x03gap\x18\x03 \x01(\bR\x03gap\x12\x17\n" +
-	"\x04part\x18\x04 \x01(\tH\x00R\x04part\x88\x01\x01B\a\n" +
-	"\x05_part\"\x96\x01\n" +
+	"\x04part\x18\x04 \x01(\tH\x00R\x04part\x88\x01\x01\x12\x1f\n" +
+	"\vdead_letter\x18\x05 \x01(\bR\n" +
+	"deadLetterB\a\n" +
+	"\x05_part\"\xc2\x01\n" +
 	"\fSkipResponse\x12$\n" +
 	"\x04skip\x18\x01 \x01(\v2\x10.chorale.v1.SkipR\x04skip\x12\x14\n" +
 	"\x05slots\x18\x02 \x03(\rR\x05slots\x12\x14\n" +
 	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1c\n" +
-	"\tduplicate\x18\x05 \x01(\bR\tduplicate\"(\n" +
+	"\tduplicate\x18\x05 \x01(\bR\tduplicate\x12*\n" +
+	"\x11dead_letter_topic\x18\x06 \x01(\tR\x0fdeadLetterTopic\"(\n" +
 	"\x12DeleteGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"Z\n" +
 	"\x13DeleteGroupResponse\x12\x18\n" +

@@ -53,6 +53,8 @@ type Skip struct {
 	GapThrough uint64
 	// End is where the stream ended at the time of the skip.
 	End uint64
+	// DeadLetter makes Client.Skip keep the message in the group's dead-letter topic, so that it can be retried.
+	DeadLetter bool
 }
 
 func newSkip(s *api.Skip) Skip {
@@ -68,6 +70,8 @@ type Skipped struct {
 	Topic, Reason string
 	// Duplicate means that an earlier call has skipped it.
 	Duplicate bool
+	// DeadLetterTopic is where a skip has kept the message, or after a preview where it could. It can be empty.
+	DeadLetterTopic string
 }
 
 // PreviewSkip says what skipping a seq would do, and changes nothing. If seq is 0, it finds the oldest thing that holds
@@ -81,15 +85,16 @@ func (c *Client) PreviewSkip(ctx context.Context, group string, seq uint64) (Ski
 func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error) {
 	// Find out first which failure is meant. Otherwise a retry could skip the next one at the same seq, such as the first
 	// message of a batch that the first attempt has only split up.
-	if s == (Skip{Seq: s.Seq}) && s.Seq != 0 {
+	if keep := s.DeadLetter; s == (Skip{Seq: s.Seq, DeadLetter: keep}) && s.Seq != 0 {
 		preview, err := c.PreviewSkip(ctx, group, s.Seq)
 		if err != nil {
 			return Skipped{}, err
 		}
 		s = preview.Skip
+		s.DeadLetter = keep
 	}
 
-	q := &api.SkipRequest{Name: group, Seq: s.Seq, Gap: s.GapThrough != 0, Part: &s.Part}
+	q := &api.SkipRequest{Name: group, Seq: s.Seq, Gap: s.GapThrough != 0, Part: &s.Part, DeadLetter: s.DeadLetter}
 	return c.askSkip(ctx, api.GroupsClient.SkipInGroup, q)
 }
 
@@ -107,6 +112,7 @@ func (c *Client) askSkip(
 	}
 
 	out := Skipped{Skip: newSkip(r.Skip), Topic: r.Topic, Reason: r.Reason, Duplicate: r.Duplicate}
+	out.DeadLetterTopic = r.DeadLetterTopic
 	for _, number := range r.Slots {
 		out.Slots = append(out.Slots, int(number))
 	}

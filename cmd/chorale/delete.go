@@ -133,6 +133,9 @@ func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionRe
 	if more := due.Topics - uint64(len(due.Examples)); more > 0 {
 		text += "\n  and " + cli.Count(more) + " more"
 	}
+	if due.DeadLetterTopics > 0 {
+		text += "\nIt would also delete their copies in " + cli.Plural(due.DeadLetterTopics, "dead-letter topic") + "."
+	}
 	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Impacts))
 	return err
 }

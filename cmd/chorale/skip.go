@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -23,7 +24,10 @@ messages, the command skips nothing yet, because the bad message is unknown. It 
 handle that batch one message at a time. Run the command again when the handler hangs again.
 
 With SEQ, the command skips the unhandled message with that sequence number, even if no member
-runs. Use SEQ in scripts, because repeating such a command doesn't skip a second message.`
+runs. Use SEQ in scripts, because repeating such a command doesn't skip a second message.
+
+With --dead-letter, the group keeps the message in its dead-letter topic, so that you can retry it
+with "chorale groups dead-letters retry". Otherwise the group never handles the message.`
 
 func (g *groupsCmd) newSkipCmd() *cobra.Command {
 	cmd := &cobra.Command{
@@ -32,11 +36,14 @@ func (g *groupsCmd) newSkipCmd() *cobra.Command {
 		Example: "  chorale groups skip shop/billing\n  chorale groups skip shop/billing 151003 --yes",
 	}
 	cmd.Flags().BoolVar(&g.dryRun, "dry-run", false, "show what would be skipped, and change nothing")
+	keep := cmd.Flags().Bool("dead-letter", false, "keep the message as a dead letter, which you can retry")
 	cli.AddYes(cmd)
-	return g.command(cmd, g.skip)
+	return g.command(cmd, func(cmd *cobra.Command, c *client.Client, args []string) error {
+		return g.skip(cmd, c, args, *keep)
+	})
 }
 
-func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) error {
+func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string, keep bool) error {
 	name := args[0]
 	seq := uint64(0) // the oldest blocker
 	if len(args) > 1 {
@@ -47,9 +54,12 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 		seq = n
 	}
 
-	s, err := groupsStub(c).PreviewSkip(cmd.Context(), &api.SkipRequest{Name: name, Seq: seq})
+	s, err := groupsStub(c).PreviewSkip(cmd.Context(), &api.SkipRequest{Name: name, Seq: seq, DeadLetter: keep})
 	if err != nil {
 		return err
+	}
+	if keep && !s.Duplicate && s.DeadLetterTopic == "" { // the node has ignored the field
+		return errors.New("the node is too old to keep the message as a dead letter: upgrade it first")
 	}
 
 	plan := "%s would skip %s.\n"
@@ -65,6 +75,11 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 	if s.Reason != "" {
 		text += "Reason: " + s.Reason + "\n"
 	}
+	if keep {
+		text += "It would become a dead letter below " + s.DeadLetterTopic + ".\n"
+	} else if s.DeadLetterTopic != "" {
+		text += "It can't be retried afterwards, unless you add --dead-letter.\n"
+	}
 
 	switch {
 	case s.Duplicate:
@@ -77,10 +92,16 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 
 		// Name exactly what the user has confirmed, because the oldest blocker may be another one by now.
 		q := &api.SkipRequest{Name: name, Seq: s.Skip.Seq, Gap: s.Skip.GapThrough != 0, Part: &s.Skip.Part}
+		q.DeadLetter = keep
 		if s, err = groupsStub(c).SkipInGroup(cmd.Context(), q); err != nil {
 			return err
 		}
 		text = fmt.Sprintf(result, name, skippedText(s))
+		if s.DeadLetterTopic != "" {
+			text += "It is a dead letter now: see chorale groups dead-letters list.\n"
+		} else if keep && !s.Duplicate {
+			return fmt.Errorf("%s has skipped seq %d, but the node is too old to keep it as a dead letter", name, q.Seq)
+		}
 	}
 
 	if g.json {

@@ -71,6 +71,8 @@ type Blocker struct {
 	Slots         []int
 	Topic, Reason string
 	Duplicate     bool // it is skipped already
+	// Letter, if not nil, is a dead letter for the message. It is stored in the same atomic batch as the skip.
+	Letter *message.Entry
 }
 
 // Skip records the blocker that find returns, and ends the leases of its slots. It moves no position, because earlier
@@ -78,10 +80,13 @@ type Blocker struct {
 //
 // If a handler hangs on a batch of messages (api.PartBatch), the bad one isn't known, so Skip only ends the lease. The
 // failure stays, and tells the next owner to handle these messages one by one.
+//
+// Unless the outcome is zero or Stored, the blocker's letter was refused, and nothing is skipped.
 func (gs *Groups) Skip(
 	ctx context.Context, write Write, name string, find func(Group, []Slot) (Blocker, error),
-) (o Blocker, err error) {
-	_, err = gs.update(ctx, write, func(s State) (registers.Change, error) {
+) (o Blocker, outcome raftfsm.Outcome, err error) {
+	outcome, err = gs.update(ctx, write, func(s State) (registers.Change, error) {
+		deletion := gs.lastDeletion() // before find reads the message
 		g, slots, err := s.WithSlots(name)
 		if err != nil {
 			return registers.Change{}, err
@@ -114,9 +119,17 @@ func (gs *Groups) Skip(
 			}
 			writes = append(writes, slot.write(name))
 		}
-		return registers.Change{Writes: writes}, nil
+		if o.Letter == nil {
+			return registers.Change{Writes: writes}, nil
+		}
+
+		// As in a commit, the letter must not bring back a message that is deleted meanwhile.
+		l, err := s.Letters(name)
+		l.commit(0, 1)
+		writes = append(writes, l.write(name), g.unchanged().UnlessDeleted(deletion))
+		return registers.Change{Messages: []message.Entry{*o.Letter}, Writes: writes}, err
 	})
-	return o, err
+	return o, outcome, err
 }
 
 // missed returns g.Missed with the erasures in the seqs (after, through] that await a slot.

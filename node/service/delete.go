@@ -30,14 +30,14 @@ func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
 
 // victims returns what a command would delete now.
 func (s *Caller) victims(ctx context.Context, c raftfsm.Delete) (expiry.Victims, error) {
+	var err error
+	if c.Copies, err = s.groups.State().LettersOf(c.Filter); err != nil {
+		return expiry.Victims{}, err
+	}
+
+	// Dead letters can outlive their topics, and are then the examples.
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
-	if err == nil && v.Topics == 0 { // dead letters can outlive their topics
-		c.Copies, err = s.groups.State().LettersOf(c.Filter)
-	}
-	if len(c.Copies) > 0 {
-		v, err = s.replica.AsLeader().PreviewDeletion(ctx, c)
-		v.Examples = slices.DeleteFunc(v.Examples, func(name string) bool { return s.token.CheckSubscribe(name) != nil })
-	}
+	v.Examples = slices.DeleteFunc(v.Examples, func(name string) bool { return s.token.CheckSubscribe(name) != nil })
 	return v, err
 }
 
@@ -58,6 +58,7 @@ func (s *Caller) previewDeletion(
 		}
 		out.Seq = v.End
 		out.Topics += v.Topics
+		out.DeadLetterTopics += v.Copies
 		out.Examples = append(out.Examples, v.Examples...)
 		messages, bytes = messages.Plus(v.Messages), bytes.Plus(v.Bytes)
 

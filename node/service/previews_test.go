@@ -84,5 +84,8 @@ func TestPreviewFindsCopiesThatOutliveTheirTopics(t *testing.T) {
 		if done := r.remove(filter, false); due.Topics != 1 || due.Examples[0] != want || done.Topics != 1 {
 			t.Errorf("%s: got the preview %v, and the result %v", filter, due, done)
 		}
+		if (due.DeadLetterTopics == 1) != (filter == "in/both") {
+			t.Errorf("%s: got %d more topics with dead letters", filter, due.DeadLetterTopics)
+		}
 	}
 }

@@ -38,6 +38,13 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 			replica.ErrInvalid, message.Size(n), message.Size(raftfsm.MinSegmentBytes))
 	}
 
+	if isDryRun(ctx) {
+		if err := s.replica.State().Settings().With(change).Check(); err != nil {
+			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+		return nil, nil
+	}
+
 	settings, err := s.replica.AsLeader().ChangeSettings(ctx, change)
 	if err != nil {
 		return nil, err

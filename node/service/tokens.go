@@ -33,6 +33,10 @@ func newSecret() (secret, hash string) {
 // uncertain converts the error, so that clients don't repeat the call.
 func (s *Caller) changeAccess(ctx context.Context, c access.Change) error {
 	c.By = s.token.Credential()
+	if isDryRun(ctx) {
+		_, err := s.policy().Apply(math.MaxUint64, c) // the index would become the ID of a new token
+		return err
+	}
 	return s.replica.AsLeader().ChangeAccess(ctx, c)
 }
 

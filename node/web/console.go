@@ -127,6 +127,13 @@ func (x *exchange) changeSettings() error {
 	if x.query.Has("record_publisher") {
 		q.RecordPublisher = &record
 	}
+
+	switch dryRun, err := x.flag("dry_run"); {
+	case err != nil:
+		return err
+	case dryRun:
+		return x.done(unary(x, service.TryChangeSettings, q))
+	}
 	return x.replyObject(unary(x, service.ChangeSettings, q))
 }
 

@@ -100,11 +100,12 @@ func (x *exchange) skip() error { return x.askSkip(service.SkipInGroup) }
 func (x *exchange) askSkip(call *service.Unary[api.SkipRequest, api.SkipResponse]) error {
 	seq, seqErr := x.number("seq", 1, unlimited)
 	gap, gapErr := x.flag("gap")
-	if err := cmp.Or(seqErr, gapErr); err != nil {
+	keep, keepErr := x.flag("dead_letter")
+	if err := cmp.Or(seqErr, gapErr, keepErr); err != nil {
 		return err
 	}
 
-	q := &api.SkipRequest{Name: x.name, Seq: seq, Gap: gap}
+	q := &api.SkipRequest{Name: x.name, Seq: seq, Gap: gap, DeadLetter: keep}
 	if x.query.Has("part") {
 		q.Part = new(x.text("part"))
 	}

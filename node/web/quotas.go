@@ -64,6 +64,12 @@ func (x *exchange) setQuota() error {
 		return invalid("the request has no limit: add one, such as stored_bytes")
 	}
 
+	switch dryRun, err := x.flag("dry_run"); {
+	case err != nil:
+		return err
+	case dryRun:
+		return x.done(unary(x, service.TrySetQuota, q))
+	}
 	return x.replyObject(unary(x, service.SetQuota, q))
 }
 

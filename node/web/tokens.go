@@ -31,7 +31,8 @@ func (x *exchange) createToken() error {
 	certificate, err := x.flag("certificate")
 	operate, operateErr := x.flag("operate")
 	ttl, ttlErr := x.duration("ttl")
-	if err := cmp.Or(err, operateErr, ttlErr); err != nil {
+	dryRun, dryRunErr := x.flag("dry_run")
+	if err := cmp.Or(err, operateErr, ttlErr, dryRunErr); err != nil {
 		return err
 	}
 	for _, key := range rightParameters {
@@ -42,12 +43,17 @@ func (x *exchange) createToken() error {
 		}
 	}
 
-	secret, err := unary(x, service.CreateToken, &api.CreateTokenRequest{
+	q := &api.CreateTokenRequest{
 		Name: x.tokenName().Name, Ttl: api.Duration(ttl), Certificate: certificate, Group: x.text("group"),
 		Rights: &api.Rights{
 			Publish: x.query["publish"], Subscribe: x.query["subscribe"], Admin: x.query["admin"], Operate: operate,
 		},
-	})
+	}
+	if dryRun {
+		return x.done(unary(x, service.TryCreateToken, q))
+	}
+
+	secret, err := unary(x, service.CreateToken, q)
 	if err != nil {
 		return err
 	}
@@ -55,6 +61,12 @@ func (x *exchange) createToken() error {
 }
 
 func (x *exchange) rotateToken() error {
+	switch dryRun, err := x.flag("dry_run"); {
+	case err != nil:
+		return err
+	case dryRun:
+		return x.done(unary(x, service.TryRotateToken, x.tokenName()))
+	}
 	return x.replyObject(unary(x, service.RotateToken, x.tokenName()))
 }
 

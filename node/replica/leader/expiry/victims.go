@@ -16,11 +16,11 @@ const examples = 5
 const cheapLookups = 4096
 
 // Victims describes the topics that a raftfsm.Delete would delete, for a dry run. A deletion also removes copies of
-// their messages, such as dead letters. Those count only if no topic itself is left.
+// their messages, such as dead letters. Only Copies counts those, unless no topic itself is left.
 type Victims struct {
 	End             uint64 // the last seq of the stream
 	Last            uint64 // the seq of their newest message
-	Topics          uint64
+	Topics, Copies  uint64
 	Messages, Bytes segments.Amount
 	Examples        []string // the first names, in tree order
 	// Costly means that the state machine must check many topics, which slows publishers down.
@@ -65,6 +65,11 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 		}
 		// The first target has the topics themselves, and the others have their copies.
 		if n == 0 && v.Topics > 0 {
+			for _, copies := range targets[1:] {
+				for range raftfsm.Victims(copies, names, &stats, points) {
+					v.Copies++
+				}
+			}
 			break
 		}
 	}

@@ -107,6 +107,9 @@ func (v visit) refusals(t *testing.T) {
 		{"tokens", "Create", "several filters", map[string]string{"name": "a", "publish": "a/orders, b/orders"}},
 		{"tokens", "Create", "several filters", map[string]string{"name": "a", "admin": "a/** b/**"}},
 		{"tokens", "Create", `Valid for "soon"`, map[string]string{"name": "a", "admin": "a", "ttl": "soon"}},
+		{"tokens", "Create", "ops", map[string]string{"name": "ops", "admin": "a"}},
+		{"quotas", "Preview", "nobody", map[string]string{"owner": "nobody", "subscriptions": "5"}},
+		{"settings", "Preview", "are allowed", map[string]string{"payload_limit": "1GiB"}},
 		{"retention", "Preview", `Keep per topic "few"`, map[string]string{"filter": "a", "last": "few"}},
 	} {
 		v.open("operate", "part", c.part)
@@ -126,8 +129,11 @@ func (v visit) previewedDeletion(t *testing.T) {
 	}
 	must.OK(t, v.publisher.Flush(t.Context()))
 	v.open("operate", "part", "deletion")
-	v.fill("Filter", " customers/420/**")
 	v.click("Erase the bytes")
+	v.fill("Filter", "costumers/420/**")
+	v.ask("Preview", "No topic matches...Even of forgotten topics")
+	v.click("Cancel")
+	v.fill("Filter", " customers/420/**")
 	v.ask("Preview", "This deletes 25 topics...customers/420/00...customers/420/24")
 	v.publish(t, "customers/420/new", "x")
 	v.confirm("erase")

@@ -45,6 +45,7 @@ func TestConsumers(t *testing.T) {
 	v.step(t, "changes", v.groupChanges)
 	v.step(t, "skip", v.skip)
 	v.step(t, "letters", v.deadLetters)
+	v.step(t, "skip into letters", v.skipIntoLetters)
 	v.step(t, "many", v.manyGroups)
 }
 
@@ -345,6 +346,29 @@ func (v visit) deadLetters(t *testing.T) {
 	v.see(".problems", "The members keep up")
 }
 
+// skipIntoLetters skips a message of a stopped group, and finds it among the dead letters.
+func (v visit) skipIntoLetters(t *testing.T) {
+	group := client.GroupOptions{Name: "bank/auditor", Filters: []string{"bank/audits"}}
+	member, stop := context.WithCancel(t.Context())
+	v.publish(t, "bank/audits", "good")
+	v.client.Consume(member, client.ConsumeOptions{Group: group, DeadLetter: "bank/failed"},
+		func(context.Context, client.Input) ([]client.Message, error) {
+			stop()
+			return nil, nil
+		})
+
+	seq := fmt.Sprint("#", v.publish(t, "bank/audits", "doubtful"))
+	v.open("consumers", "group", group.Name)
+	v.fill("Seq to skip", seq)
+	v.ask("Skip…", "keep it as a dead letter below bank/failed")
+	v.confirm("skip")
+	v.see("dialog", "It is a dead letter now")
+	v.click("Close")
+	v.see("main", "1 waiting...bank/audits "+seq+" an operator has skipped it")
+	v.click(seq)
+	v.see(".messages", "doubtful")
+}
+
 // manyGroups creates idle groups whose names sort before those with problems.
 func (v visit) manyGroups(t *testing.T) {
 	const creators = 50
@@ -362,7 +386,7 @@ func (v visit) manyGroups(t *testing.T) {
 	}
 	creating.Wait()
 	v.open("consumers")
-	v.see("main", "logs/export...Stuck...Stuck...accounts/00000...20 of "+grouped(*groupCount+8))
+	v.see("main", "logs/export...Stuck...Stuck...accounts/00000...20 of "+grouped(*groupCount+9))
 	t.Logf("the list took %d ms", v.MustEval(`() => Math.round(performance.getEntriesByType("resource").find(
 		(e) => e.name.includes("v1/group-summaries")).duration)`).Int())
 	v.audit("consumers-many")

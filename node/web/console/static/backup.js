@@ -1,4 +1,4 @@
-// The backups on the Operate page. The console doesn't take them; docs/decisions/console.md says why.
+// The backups on the Operate page. The console doesn't take them; node/web/DESIGN.md says why.
 
 import {get, subscribe} from "./api.js";
 import {card, h, soft, update} from "./dom.js";

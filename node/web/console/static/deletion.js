@@ -17,7 +17,9 @@ export function deletionCard({parameters, caller, signal}) {
           "them. An erasure also removes the bytes from all nodes.",
         form(askToDelete,
           field("Filter", nameInput("filter", parameters.filter, "a/b, a/b/** or a/*/c", {required: true})),
-          h("label.check", h("input", {type: "checkbox", name: "erase"}), "Erase the bytes"), h("button", "Preview…"))),
+          h("label.check", h("input", {type: "checkbox", name: "erase"}), "Erase the bytes"),
+          h("label.check", h("input", {type: "checkbox", name: "forgotten"}), "Even of forgotten topics"),
+          h("button", "Preview…"))),
     card("Erasures",
       "The cluster collects erasures, and carries them out in batches. A finished batch shows no filters, " +
         "because the names are erased too.",
@@ -43,12 +45,17 @@ function nameList(filter, page) {
   return list;
 }
 
-function askToDelete({filter, erase}) {
+function askToDelete({filter, erase, forgotten}) {
   async function preview() {
     const {seq, topics, messages, bytes: size, examples, impacts, warning, dead_letter_topics: letters} =
       await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
     if (topics === 0 && !erase && !impacts?.length)
       throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
+    if (topics === 0 && erase && warning && !forgotten) {
+      throw new Error(`${warning}. If the topics were deleted or have expired so long ago that the cluster has ` +
+        "forgotten their names, choose “Even of forgotten topics”");
+    }
+    const request = {filter, unless_deleted_since: seq, erase: erase && true, forgotten: erase && forgotten && true};
 
     const page = topics > examples.length ? await get("topics", {filter}) : {topics: examples.map((name) => ({name}))};
     const amount = `${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))}`;
@@ -68,7 +75,7 @@ function askToDelete({filter, erase}) {
       ],
       basis: [topics, page.topics.map(({name}) => name)],
       drift: "If more matching topics appear before you confirm, they are deleted too.",
-      run: () => post("deletions", {filter, unless_deleted_since: seq, erase: Boolean(erase) || null}).then(outcome),
+      run: () => post("deletions", request).then(outcome),
     };
   }
   confirmChange({

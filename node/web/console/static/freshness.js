@@ -13,9 +13,16 @@ const retrySeconds = 2;
 export const banner = h("div.banner");
 
 const parts = new Set(); // the loops whose figures the page shows
-let heartbeat = {}; // "sent" is the time of the oldest one without an answer, and "failed" says that one has failed
 
-const isSilent = () => heartbeat.sent > node.heard && (heartbeat.failed || Date.now() > heartbeat.sent + patience);
+// heartbeat has the time at which the open one was sent, and the time at which the last one failed.
+const idle = {
+  sent: Infinity,
+  failed: 0
+};
+let heartbeat = idle;
+
+// Any answer counts, because a heartbeat can wait in the browser for a free connection.
+const isSilent = () => heartbeat.failed > node.heard || Date.now() > Math.max(heartbeat.sent, node.heard) + patience;
 const isLate = (loop) => loop.error !== undefined || Date.now() > loop.due + patience;
 
 // ticking shows the age of a time, and keeps it up to date without the node.
@@ -41,16 +48,13 @@ document.addEventListener("visibilitychange", judge);
 // watchNode sends heartbeats until the signal is aborted. It goes on in a hidden tab, because the answer also tells
 // whether the session has ended.
 export async function watchNode(signal) {
-  const mine = (heartbeat = {});
-  signal.addEventListener("abort", () => (heartbeat = {}));
+  const mine = (heartbeat = {...idle});
+  signal.addEventListener("abort", () => (heartbeat = idle));
   while (!signal.aborted) {
-    if (!(mine.sent > node.heard)) [mine.sent, mine.failed] = [Math.max(Date.now(), node.heard + 1), false];
+    mine.sent = Date.now();
     const answer = await get("status", {members_only: true}, signal).catch((error) => error);
     node.name = answer.node_id ?? node.name;
-    if (answer.unanswered)
-      mine.failed = true;
-    else
-      mine.sent = undefined;
+    [mine.sent, mine.failed] = [Infinity, answer.unanswered ? Date.now() : 0];
     judge();
     await sleep(heartbeatPause);
   }

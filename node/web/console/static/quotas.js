@@ -134,6 +134,7 @@ function askToSet(values, editor) {
     const old = await current(scope), changes = await changedLimits(limits, old, values);
     if (changes.length === 0) throw new Error("nothing would change: enter a new limit, or 0 to remove one");
     const request = {...scope, ...changeParameters(changes)};
+    await post("quotas", {...request, dry_run: true});
     return {
       effects: [
         ...await excesses(scope, old, newValues(changes)),

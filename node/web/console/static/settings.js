@@ -84,6 +84,7 @@ function askToChange(values, editor) {
     const changes = await changedLimits(settings, await current(), values), request = changeParameters(changes);
     if (changes.length === 0) throw new Error("nothing would change: enter a new value");
     if (changes.some((change) => change.after === 0)) throw new Error("a setting can't be 0: enter a higher value");
+    await post("settings", {...request, dry_run: true});
     return {
       effects: changes.map((change) => [h("strong", describeChange(change)), " ", change.about]),
       basis: changes,

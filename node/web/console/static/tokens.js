@@ -42,8 +42,7 @@ export function tokensCard({parameters: {search = ""}, caller, signal}, searchFo
     ];
   };
   return [
-    !caller.name &&
-      notice("warn", "This cluster accepts clients without a token. You can try tokens, but they protect nothing."),
+    !caller.name && notice("warn", "This cluster accepts clients without a token. Tokens protect nothing here."),
     h("section.card", h("div.toolbar", h("h2", "Tokens"), searchForm("part of a name")),
       h("p.about", "A token stops working when its parent expires or is revoked. ",
         !isAdmin && "To create tokens, you need one that administers a filter."),
@@ -133,6 +132,7 @@ function askToCreate({name, ttl, kind, group = "", operate, ...lists}, caller) {
       throw new Error("the token has no rights: give it at least one filter");
     const seconds = ttl && await parse("duration", ttl, "Valid for");
     const request = {...granted, ttl: ttl && `${seconds}s`, certificate, group, operate: Boolean(operate)};
+    await post(path, {...request, dry_run: true});
     const may = (right, verb) =>
       granted[right].length > 0 && [`It may ${verb} `, h("span.topic", levelList(granted[right])), "."];
     return {
@@ -171,14 +171,18 @@ async function family(name) {
 }
 
 function askToRotate(name) {
-  const preview = async () => ({
-    effects: [
-      "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
-      "Its rights, its quota and its descendants stay.",
-    ],
-    basis: (await family(name)).get(name),
-    run: () => post(`rotate/${encodeURIComponent(name)}`).then(secretView),
-  });
+  const path = `rotate/${encodeURIComponent(name)}`;
+  async function preview() {
+    await post(path, {dry_run: true});
+    return {
+      effects: [
+        "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
+        "Its rights, its quota and its descendants stay.",
+      ],
+      basis: (await family(name)).get(name),
+      run: () => post(path).then(secretView),
+    };
+  }
   confirmChange({title: `Rotate the token ${name}`, action: "Rotate", typed: name, preview});
 }
 
