@@ -98,7 +98,7 @@ func TestBatchBytes(t *testing.T) {
 // TestOptionsReachRequest sets one field of SubscribeOptions at a time, so it also covers those that are added later.
 func TestOptionsReachRequest(t *testing.T) {
 	examples := map[reflect.Type]any{}
-	for _, v := range []any{true, 1, "b", []string{"b"}, Tip(), AtSeq(1)} {
+	for _, v := range []any{true, 1, "b", []string{"b"}, Tip(), AtSeq(1), SkipOnError} {
 		examples[reflect.TypeOf(v)] = v
 	}
 	plain := SubscribeOptions{Filters: []string{"a"}}
