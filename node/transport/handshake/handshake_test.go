@@ -275,7 +275,7 @@ func TestRestarted(t *testing.T) {
 		called := newLayer(t, id, 1)
 		called.Node.Directory = func() members.Directory { return members.Directory{StartIDs: []members.StartID{startID}} }
 		go serve(called)
-		conn, err := caller.dial(raft.ServerID(id), called.Listener.Addr().String(), time.Minute)
+		conn, err := caller.dial(t.Context(), raft.ServerID(id), called.Listener.Addr().String(), time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -286,7 +286,7 @@ func TestRestarted(t *testing.T) {
 	other := open("b", 1)
 	silent, failed := newLayer(t, "a", 1), make(chan error)
 	go func() {
-		_, err := caller.dial("a", silent.Listener.Addr().String(), time.Hour)
+		_, err := caller.dial(t.Context(), "a", silent.Listener.Addr().String(), time.Hour)
 		failed <- err
 	}()
 	if _, err := silent.Accept(); err != nil {
