@@ -790,7 +790,7 @@ type GroupSlot struct {
 	Seq uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
 	// The same place as a resume position.
 	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
-	// When the position last changed.
+	// When the position last changed, or the slot last had to wait for its node.
 	Moved *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=moved,proto3" json:"moved,omitempty"`
 	// Set if Group.lag is.
 	Lag *Lag `protobuf:"bytes,7,opt,name=lag,proto3" json:"lag,omitempty"`

@@ -454,7 +454,7 @@ func (x *SetRetentionRequest) GetVersion() uint64 {
 type SetRetentionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set if the request has probably missed its target: no topic matches the filter, or there was no policy to remove.
-	// Also set if a wider policy deletes what a narrower one is meant to keep.
+	// Also set if the policy still defeats a narrower one, as it did before. A new such conflict is refused.
 	Warning       *string `protobuf:"bytes,1,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -29,7 +29,8 @@ import (
 	"hash/crc32"
 	"iter"
 	"math/bits"
-	"strings"
+
+	"chorale/internal/human"
 )
 
 const (
@@ -200,16 +201,10 @@ type Size int64
 
 func (s Size) String() string {
 	exact := fmt.Sprintf("%d bytes", int64(s))
-	rounded := float64(s)
-	unit := -1
-	for ; rounded >= 1024 && unit < 3; unit++ {
-		rounded /= 1024
-	}
-
-	if unit < 0 {
+	if s < 1024 {
 		return exact
 	}
-	return fmt.Sprintf("%s %ciB (%s)", strings.TrimSuffix(fmt.Sprintf("%.1f", rounded), ".0"), "KMGT"[unit], exact)
+	return fmt.Sprintf("%s (%s)", human.Size(s), exact)
 }
 
 // EncodedBytes returns the size of the padded record.

@@ -25,7 +25,7 @@ const (
 	sectionAnnotation = "section"
 )
 
-// Experimental marks a command and its subcommands as outside the promise of compatibility. It returns cmd.
+// Experimental marks a command and its subcommands as less proven, and likelier to change. It returns cmd.
 func Experimental(cmd *cobra.Command) *cobra.Command {
 	cmd.Short += experimentalMark
 	return cmd
