@@ -12,12 +12,12 @@ const (
 	// A delivered byte pays for idleWorth decoded ones. That is below three, because passes overdraw before they merge.
 	// While recoveries queue for the node's processors or memory, each further pass slows down all of them. A byte then
 	// pays only for busyWorth.
-	idleWorth, busyWorth = 2.5, 1.25
+	idleWorth, busyWorth = 2, 1.25
 
 	// The following amounts are multiples of passBytes.
 
 	// An account saves up to maxSaved.
-	maxSaved = 8
+	maxSaved = 4
 	// The allowance grows by sparePerSecond, which costs a few percent of one processor, up to maxSpare.
 	sparePerSecond, maxSpare = 4, 128
 )

@@ -18,7 +18,7 @@ import (
 //   - If the group has decoded too much, two neighbouring passes merge. The front one waits for the other to arrive.
 //
 // For example, 16 slots have mixed keys, and the client of slot 3 is stuck. The other 15 go ahead, and a pass that
-// stands still costs nothing. If all 16 have different speeds instead, the group settles at about three passes. And
+// stands still costs nothing. If all 16 have different speeds instead, the group settles at two or three passes. And
 // after an import of one key after the other, each slot gets its own pass, because no block is decoded twice.
 //
 // Time only decides who reads, never what is delivered.
