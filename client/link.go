@@ -327,7 +327,7 @@ func (l *link) Invoke(ctx context.Context, method string, q, answer any, options
 func (l *link) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	c, err := l.useFor(ctx, options).await(ctx)
+	c, err := l.useFor(ctx, options)
 	if err != nil {
 		return nil, err
 	}

@@ -153,6 +153,19 @@ func TestSilentNode(t *testing.T) {
 				return err
 			}
 		},
+		"slot of a large group": func(_ *testing.T, g *grayCluster) operation { // it opens a further connection
+			slot := all
+			slot.slot = &api.Slot{Count: 64}
+			return func(ctx context.Context) error {
+				g.client.nodes.streams.Store(0)
+				s, err := g.client.Subscribe(ctx, slot)
+				if err == nil {
+					s.Close()
+				}
+				synctest.Wait()
+				return err
+			}
+		},
 		"receive": func(t *testing.T, g *grayCluster) operation {
 			s := subscribe(t, g.client, all)
 			return func(ctx context.Context) error {

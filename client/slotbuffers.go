@@ -2,10 +2,12 @@ package client
 
 import (
 	"context"
+	"errors"
 
 	"chorale/api"
 
 	"google.golang.org/grpc"
+	health "google.golang.org/grpc/health/grpc_health_v1"
 )
 
 // This file limits the memory in which the messages of a member wait for its handler. Each slot is a subscription, for
@@ -48,17 +50,40 @@ func slotWindow(slot *api.Slot) grpc.CallOption {
 	return windowOption{bytes: window}
 }
 
-// useFor returns the link that a stream with these options must use, and counts the stream until ctx ends.
-func (l *link) useFor(ctx context.Context, options []grpc.CallOption) *link {
+// useFor returns the channel that a stream with these options must use, and counts the stream until ctx ends.
+func (l *link) useFor(ctx context.Context, options []grpc.CallOption) (*channel, error) {
+	used := l
 	for _, option := range options {
 		if o, ok := option.(windowOption); ok && o.bytes != 0 {
-			l = l.withWindow(o.bytes)
-			defer l.closeWhenIdle()
+			used = l.withWindow(o.bytes)
 		}
 	}
 
-	context.AfterFunc(ctx, l.use())
-	return l
+	context.AfterFunc(ctx, used.use())
+	if used != l {
+		used.closeWhenIdle()
+		if err := l.pingBefore(ctx, used); err != nil {
+			return nil, err
+		}
+	}
+	return used.await(ctx)
+}
+
+// pingBefore makes sure that the node isn't silent, if its narrow link has yet to connect. The client has chosen the
+// node because l is connected, and only a call on l can correct that. An attempt to connect would just hang.
+func (l *link) pingBefore(ctx context.Context, narrow *link) error {
+	l.nodes.mu.Lock()
+	connected := narrow.connected()
+	l.nodes.mu.Unlock()
+	if connected {
+		return nil
+	}
+
+	_, err := health.NewHealthClient(l).Check(ctx, &health.HealthCheckRequest{})
+	if errors.Is(err, errStalled) || (err != nil && ctx.Err() != nil) {
+		return err
+	}
+	return nil // even a refusal is a sign of life
 }
 
 // withWindow returns the link to the same node whose streams have a window of the given size.
