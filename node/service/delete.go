@@ -30,10 +30,11 @@ func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
 
 // victims returns what a command would delete now.
 func (s *Caller) victims(ctx context.Context, c raftfsm.Delete) (expiry.Victims, error) {
-	var err error
-	if c.Copies, err = s.groups.State().LettersOf(c.Filter); err != nil {
+	copies, err := s.groups.State().LettersOf(c.Filter)
+	if err != nil {
 		return expiry.Victims{}, err
 	}
+	c.Copies = copies
 
 	// Dead letters can outlive their topics, and are then the examples.
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)

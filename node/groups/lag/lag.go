@@ -1,5 +1,6 @@
 // Package lag measures how far consumer groups are behind, and whether retention deletes what they haven't handled.
-// It needs only their positions, so it works while no member runs. DESIGN.md explains how its work is bounded.
+// It needs only their positions, so it works while no member runs. node/groups/DESIGN.md explains how its work is
+// bounded.
 //
 // On the leader, a Watch measures all groups, and advances the slots that have nothing to handle.
 package lag

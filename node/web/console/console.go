@@ -1,5 +1,5 @@
 // Package console has the pages of the web console. They are static: their scripts get all data from the HTTP API, with
-// the rights of the token that signs in. docs/how-to/console.md is the guide for users.
+// the rights of the token that signs in. docs/how-to/monitoring.md is the guide for users.
 package console
 
 import (
