@@ -422,3 +422,26 @@ func TestMirrorToATargetThatRecordsPublishers(t *testing.T) {
 		t.Errorf("the target has %d messages", got)
 	}
 }
+
+func TestMirrorComposesNames(t *testing.T) {
+	t.Parallel()
+	const composed, decomposed = "Zo\u00eb", "Zoe\u0308"
+	a, b := newMirroredSites(t, mirror.Config{Prefix: decomposed})
+	// Only the topics of dead letters can be new in any spelling. This one stands for a topic that is older than the rule.
+	old := decomposed + "/z/_dead/" + decomposed
+	b.add(old)
+	a.add("x", "x", "y", "z/_dead/"+decomposed)
+
+	var warnings []mirror.Warning
+	warn := func(w mirror.Warning) { warnings = append(warnings, w) }
+	onlyPublishing := b.as(admin.Rights{Publish: []string{"**"}, Subscribe: []string{"m"}})
+	b.check(onlyPublishing.copyFrom(a, mirror.Options{OnWarning: warn}))
+
+	b.want(fmt.Sprintf("%[1]s %[2]s/x %[2]s/x %[2]s/y %[1]s", old, composed))
+	if len(warnings) != 2 || warnings[0].Kind != mirror.Respelled || warnings[1].Seq != a.read()[2].Seq {
+		t.Errorf("got the warnings %v", warnings)
+	}
+	if _, isCopy := b.read()[1].Origin(); !isCopy {
+		t.Error("a respelled copy has no origin, so a mirror would bring it back")
+	}
+}

@@ -66,3 +66,9 @@ func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 func (c *copier) hasTarget(clusters []byte) bool {
 	return slices.ContainsFunc(c.targets, func(id string) bool { return bytes.Contains(clusters, []byte(id)) })
 }
+
+// rename gives a copy another topic, and its origin header the checksum that belongs to that.
+func rename(m *client.Message, name string) {
+	origin, index := message.FindOrigin(m.Headers, m.Topic, m.Payload)
+	m.Topic, m.Headers[index].Value = name, message.AppendOriginSum(origin, name, m.Payload)
+}

@@ -24,6 +24,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/message"
+	"chorale/internal/respell"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -94,6 +95,8 @@ const (
 	Omitted WarningKind = "omitted" // the copy of a message would be invalid in any cluster
 	Split   WarningKind = "split"   // an atomic batch may have been divided
 	Deleted WarningKind = "deleted" // the source has deleted or erased topics, and the target keeps their copies
+
+	Respelled WarningKind = "respelled" // the copies of a topic get its name in Unicode's composed form (NFC)
 )
 
 // Mirror is an instance of a mirror. It copies the matching messages of a source into a target: each once, in the same
@@ -173,6 +176,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 		return nil, inTarget(err)
 	}
 	r.reserveCapacityFor(own)
+	r.names = respell.Names{Target: target, Options: client.PublisherOptions{GiveUpAfter: forever, OnWait: o.OnTargetWait}}
 	return &Mirror{reader: r, writer: w}, nil
 }
 
@@ -199,6 +203,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 	var readErr error // it doesn't stop the other stages, which store what was read before
 	stages.Go(func() error {
 		defer close(chunks)
+		defer m.reader.names.Close(running)
 		readErr = m.reader.run(running, chunks)
 		return nil
 	})

@@ -10,6 +10,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/message"
+	"chorale/internal/respell"
 	"chorale/internal/topic"
 )
 
@@ -31,6 +32,7 @@ const (
 type reader struct {
 	sub     *client.Subscription
 	copier  copier
+	names   respell.Names
 	options Options
 	out     chan<- chunk
 
@@ -138,6 +140,18 @@ func (r *reader) add(ctx context.Context, d client.Delivery) error {
 	if !ok {
 		r.skipped.Add(1)
 		return nil
+	}
+
+	name, firstChange, err := r.names.InTarget(ctx, m.Topic)
+	if err != nil {
+		return inTarget(err)
+	}
+	if firstChange {
+		r.warn(Respelled, d.Seq, "the topic of seq %d has a name that isn't in Unicode's composed form (NFC). "+
+			"The target gets its messages under the composed name", d.Seq)
+	}
+	if name != m.Topic {
+		rename(&m, name)
 	}
 
 	size, err := encodedSize(m)

@@ -18,6 +18,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/respell"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 
@@ -162,6 +163,9 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
+
+	run.names = run.namesIn(cmd, c)
+	defer run.names.Close(cmd.Context())
 
 	run.bar.Add(int(before))
 	begun := time.Now()
@@ -373,11 +377,13 @@ type importRun struct {
 	*importCmd
 	bar    *cli.Progress
 	fits   func(topic string) bool
+	names  *respell.Names
 	before uint64 // lines that earlier runs have stored
 
 	skipped      uint64 // malformed lines
 	reserved     uint64 // messages that stay in their cluster, such as those of the audit log
 	timesDropped uint64 // messages whose headers have no room for the original time
+	respelled    uint64 // topics that get their composed name
 	missing      uint64 // Kafka offsets without a record, before the last imported one of their partition
 
 	// Accessed only by callbacks, until the publisher is closed.
@@ -392,6 +398,25 @@ func (r *importRun) onWait(cmd *cobra.Command) func(client.Wait) {
 		r.bar.Close()
 		cli.Waiting(cmd.ErrOrStderr())(w)
 	}
+}
+
+func (r *importRun) namesIn(cmd *cobra.Command, c *client.Client) *respell.Names {
+	return &respell.Names{Target: c, Options: client.PublisherOptions{
+		GiveUpAfter: r.timeout, WaitForQuota: true, OnWait: r.onWait(cmd),
+	}}
+}
+
+// respell gives a message the name that its topic can have in the cluster.
+func (r *importRun) respell(ctx context.Context, e *entry) error {
+	name, firstChange, err := r.names.InTarget(ctx, e.Topic)
+	if err != nil {
+		return fmt.Errorf("line %d: %w", e.number, err)
+	}
+	if firstChange {
+		r.respelled++
+	}
+	e.Topic = name
+	return nil
 }
 
 // checkReadAny fails if --skip-bad has left out every line. The input then probably has another format.
@@ -446,6 +471,9 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		if number <= r.before {
 			continue
 		}
+		if err := r.respell(ctx, &line); err != nil {
+			return err
+		}
 		if !r.fits(line.Topic) {
 			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line",
 				line.number, client.ErrTooManyTopics)
@@ -497,7 +525,11 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			TimesKept    uint64  `json:"times_kept"`
 			TimesDropped uint64  `json:"times_dropped"`
 			Missing      uint64  `json:"missing_offsets,omitzero"`
-		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped, r.missing})
+			Respelled    uint64  `json:"respelled_topics,omitzero"`
+		}{
+			r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved, r.timesKept, r.timesDropped, r.missing,
+			r.respelled,
+		})
 	}
 
 	text := cli.Plural(r.stored, "message") + " stored"
@@ -522,6 +554,10 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.timesDropped > 0 {
 		text += fmt.Sprintf("\nThe original time of %s wasn't kept, because the size limit for headers left "+
 			"no room for it.", cli.Plural(r.timesDropped, "message"))
+	}
+	if r.respelled > 0 {
+		text += fmt.Sprintf("\nThe import has changed the name of %s to Unicode's composed form (NFC), which looks the "+
+			"same. New topics must have that form.", cli.Plural(r.respelled, "topic"))
 	}
 	if r.missing > 0 {
 		text += fmt.Sprintf("\nThe import has no record for %s. That is normal with compaction, transactions or "+

@@ -341,3 +341,26 @@ func TestImportKafkaWithKcat(t *testing.T) {
 		t.Errorf("the tombstone has the headers %s", got)
 	}
 }
+
+func TestImportComposesNames(t *testing.T) {
+	const composed, decomposed = "Zo\u00eb", "Zoe\u0308"
+	r := newImportRig(t)
+	// Only the topics of dead letters can be new in any spelling. This one stands for a topic that is older than the rule.
+	runAt(t, r.cluster, nil, "publish", "old/_dead/"+decomposed, "0")
+
+	var lines strings.Builder
+	for i, name := range []string{"a/" + decomposed, "old/_dead/" + decomposed, "a/" + composed, "a/" + decomposed,
+		"new/_dead/" + decomposed, "\u212a"} {
+		fmt.Fprintf(&lines, `{"topic": "%s", "payload": "%d"}`+"\n", name, i+1)
+	}
+	r.imports(strings.NewReader(lines.String()), "^exit 0: 6 messages stored.*name of 3 topics to .*NFC")
+	r.imports(strings.NewReader(lines.String()), "^exit 0: 0 messages stored; 6 were stored before")
+	r.wantPayloads("a/"+composed, "1 3 4")
+	r.wantPayloads("old/_dead/"+decomposed, "0 2")
+	r.wantPayloads("new/_dead/"+composed, "5")
+	r.wantPayloads("K", "6")
+
+	records := strings.ReplaceAll(kcatLines(7, 0, 1), `"key":"7"`, `"key":"`+decomposed+`"`)
+	r.importsKafka(records, "^exit 0.*1 topic to .*NFC")
+	r.wantPayloads("k/"+composed, "0 1")
+}

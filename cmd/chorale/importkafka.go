@@ -104,6 +104,8 @@ func (p *importCmd) runKafka(cmd *cobra.Command, c *client.Client, file string) 
 		return err
 	}
 	defer k.publisher.Close(ctx)
+	k.names = k.namesIn(cmd, c)
+	defer k.names.Close(ctx)
 
 	lines := make(chan kafkaLine, 16)
 	go readKafkaLines(ctx, in, lines)
@@ -232,6 +234,9 @@ func (k *kafkaImport) add(ctx context.Context, line kafkaLine) error {
 	e, err := k.entryOf(line)
 	if err != nil {
 		return malformed(line.number, err)
+	}
+	if err := k.respell(ctx, &e); err != nil {
+		return err
 	}
 	k.missing += source.progress.Add(line.Record)
 	source.pending = append(source.pending, e)

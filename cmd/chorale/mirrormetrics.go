@@ -44,11 +44,11 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 		Name: "replaced_total", Help: "Gaps in topics that keep only their last messages.",
 	})
 	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
-		Name: "warnings_total", Help: "Messages that were omitted, and atomic batches that were split.",
+		Name: "warnings_total", Help: "Omitted messages, split atomic batches, and respelled topics.",
 	}, []string{"kind"})
 
 	// Export each series from the start, so that Prometheus sees the first warning as an increase.
-	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split}
+	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split, mirror.Respelled}
 	for _, kind := range kinds {
 		m.warnings.WithLabelValues(string(kind))
 	}
