@@ -40,3 +40,6 @@ func (s *Saved) Epochs() Epochs { return s.decoded.state.epochs }
 // Erased returns the number of the newest batch of erasures whose messages are in none of the manifest's files.
 // A backup notes it in its pin, so that those erasures needn't wait for the pin. It is 0 if there is no such batch.
 func (s *Saved) Erased() uint64 { return s.decoded.state.erasures.Rewritten().Number }
+
+// HasTokens reports whether the cluster has at least one token.
+func (s *Saved) HasTokens() bool { return s.decoded.state.access.HasTokens() }

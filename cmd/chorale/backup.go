@@ -162,7 +162,8 @@ func newRestoreCmd() *cobra.Command {
 		Short: "Create a new cluster from a backup",
 		Long:  restoreLong,
 		Example: "  chorale restore /backup/chorale --id n1 --data /var/lib/chorale\n" +
-			"  chorale serve --id n1 --data /var/lib/chorale",
+			"  chorale serve --id n1 --data /var/lib/chorale --tls-ca ca.crt \\\n" +
+			"    --tls-cert n1.crt --tls-key n1.key --gossip-key-file gossip.key",
 		RunE: r.restore,
 	}
 
@@ -422,18 +423,30 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 		return err
 	}
 
-	_, err = fmt.Fprintf(cmd.OutOrStdout(), "\nStart it with:  chorale serve --id %s --data %s\n"+
-		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT\n"+
-		"For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"+
-		"Without TLS, every client has all rights, even if the backup has tokens.\n"+
-		"If the nodes are systemd services, start those instead:  systemctl enable --now chorale\n",
-		b.id, human.Word(b.data))
+	_, err = fmt.Fprint(cmd.OutOrStdout(), b.startAdvice(target.HasTokens))
 	if err == nil && d.LeftOutFiles > 0 {
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
 			"Old messages are in the object store, so add this to both commands:  --object-store %s\n",
 			human.Quote(b.objectStore))
 	}
 	return err
+}
+
+// startAdvice says how to start a restored cluster. Tokens protect nothing without TLS, so with them each way has it.
+func (b *backupCmd) startAdvice(hasTokens bool) string {
+	flags := ""
+	tls := "For TLS, add --tls-ca, --tls-cert, --tls-key and --gossip-key-file to both.\n"
+	systemd := "If the nodes are systemd services, start those instead:"
+	if hasTokens {
+		flags = " \\\n    --tls-ca CA_FILE --tls-cert CERT_FILE --tls-key KEY_FILE --gossip-key-file GOSSIP_KEY_FILE"
+		tls = "The backup has tokens, which protect the data only with TLS. See chorale certs for the files.\n"
+		systemd = "If the nodes are systemd services, check that /etc/chorale/chorale.conf sets these four flags,\n" +
+			"which it doesn't as installed. Then start those services instead:"
+	}
+
+	return fmt.Sprintf("\nStart it with:  chorale serve --id %s --data %s%s\n", b.id, human.Word(b.data), flags) +
+		"Add others with:  chorale serve --id ID --data EMPTY --join HOST:GOSSIP_PORT" + flags + "\n" +
+		tls + systemd + "  systemctl enable --now chorale\n"
 }
 
 // diskFull adds advice to a disk-full error.

@@ -27,6 +27,8 @@ import (
 type Restore struct {
 	// FirstSeq is the seq of the first new message. If it is 0, Bootstrap sets it; see raftfsm.View.Successor.
 	FirstSeq uint64
+	// HasTokens is set by Bootstrap if the backup has tokens.
+	HasTokens bool
 
 	dir  *Dir
 	node string
@@ -138,7 +140,7 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 		return cluster, err
 	}
 	cluster = next.ID
-	r.FirstSeq = next.FirstSeq
+	r.FirstSeq, r.HasTokens = next.FirstSeq, s.HasTokens()
 
 	state, err := s.ForNewCluster(next, r.Files(), r.Dir())
 	if err != nil {
