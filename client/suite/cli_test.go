@@ -148,8 +148,10 @@ func (d *cliDriver) publisher(o publishing) func(message) event {
 
 func (d *cliDriver) subscribe(o reading, report func(event)) event {
 	file := filepath.Join(d.dir, fmt.Sprint(d.files.Add(1)))
-	if err := os.WriteFile(file, []byte(o.Position), 0o600); err != nil {
-		return event{Kind: unexpected, Text: err.Error()}
+	if o.Position != "" {
+		if err := os.WriteFile(file, []byte(o.Position), 0o600); err != nil {
+			return event{Kind: unexpected, Text: err.Error()}
+		}
 	}
 	args := []string{
 		"--resume", file,

@@ -112,7 +112,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 			return err
 		}
 		if x.resume.saved == "" {
-			return cli.Usagef("--resume %s: the file is missing or empty: "+
+			return cli.Usagef("--resume %s: the file is missing: "+
 				"give the file that chorale subscribe --resume has written", x.resume.path)
 		}
 	}

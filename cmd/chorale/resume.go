@@ -46,20 +46,24 @@ func (r *resumeFile) lock() (unlock func() error, err error) {
 	return l.Unlock, nil
 }
 
-// load sets start to the saved position. It changes nothing if the file is missing or empty. added has the filters of
+// load sets start to the saved position. It changes nothing if the file is missing. added has the filters of
 // --add-filter. Any other change of filters is refused: the position shows only that the messages of its own filters
 // were delivered.
 func (r *resumeFile) load(filters, added []string, start *client.Start) error {
 	text, err := textfile.Read(r.path, textfile.PositionBytes)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
 		return fmt.Errorf("--resume: %w", err)
 	}
-	if len(text) == 0 {
-		return nil
+	if text = textfile.Value(text); text == "" { // save never leaves such a file, so something else has lost the position
+		return cli.Usagef("--resume %s: the file is empty, so the position is unknown. Restore the file. "+
+			"To start anew, delete it, and choose the start with --from", r.path)
 	}
 
 	var p client.Position
-	if err := p.UnmarshalText([]byte(textfile.Value(text))); err != nil {
+	if err := p.UnmarshalText([]byte(text)); err != nil {
 		return cli.Usagef("--resume %s: %w. To start again, use a new file", r.path, err)
 	}
 
