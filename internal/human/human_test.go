@@ -57,7 +57,7 @@ func TestDuration(t *testing.T) {
 		// JavaScript and Java
 		"PT1H30M": 90 * time.Minute, "P1DT12H": 36 * hour, "P7D": 7 * day, "PT0.5S": time.Second / 2,
 	}, "15", "-1s", "+1s", "d", "1d-12h", "1dx", "1 5m", "1,5h", "12:30", "1M", "P1M", "P", "1 mon", "1 month", "1 year",
-		"1y", "200000d", "9999999999h", "1:60:00")
+		"1y", "200000d", "9999999999h", "1:60:00", "1 02:00:00", "30 0:00:00", "1, 2:00:00", "1. 2:00:00")
 }
 
 func TestTime(t *testing.T) {

@@ -20,8 +20,8 @@ var spellings = []struct {
 	pattern *regexp.Regexp
 	as      string
 }{
-	// Python and PostgreSQL: "1 day, 12:00:00" and "1 day 12:00:00".
-	{regexp.MustCompile(`(?:^|,? )(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$`), "${1}h${2}m${3}s"},
+	// Python and PostgreSQL: "1 day, 12:00:00" and "1 day 12:00:00". Without its unit, the 1 would join the hours.
+	{regexp.MustCompile(`(?:^|([a-z]),? )(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)$`), "$1${2}h${3}m${4}s"},
 	// Words, as in "7 days", or in the console's "5 min".
 	{regexp.MustCompile(`(\d) ?(?:(w)eek|(d)ay|(h)our|(m)in(?:ute)?|(s)ec(?:ond)?)s?`), "$1$2$3$4$5$6"},
 	{regexp.MustCompile(`(\d) ([a-zµ])`), "$1$2"},
