@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/internal/must"
+	"chorale/internal/textfile"
 
 	"github.com/spf13/cobra"
 )
@@ -114,5 +115,20 @@ func TestConfirmationNamesContext(t *testing.T) {
 	})
 	if err != nil || !strings.Contains(printed, "You are using context prod (prod:1).\nDelete all?") {
 		t.Errorf("printed %q, error %v", printed, err)
+	}
+}
+
+func TestCAFilesAreComparedAsText(t *testing.T) {
+	file := func(text string) string {
+		path := filepath.Join(t.TempDir(), "ca.crt")
+		must.OK(t, os.WriteFile(path, []byte(text), 0o600))
+		return path
+	}
+
+	if !sameCA(file("a"), file(textfile.Mark+"a")) || sameCA(file("a"), file("b")) {
+		t.Error("only a byte order mark may make no difference")
+	}
+	if huge := strings.Repeat("a", textfile.SettingsBytes+1); sameCA(file(huge), file(huge)) {
+		t.Error("a huge file was read whole")
 	}
 }

@@ -1,17 +1,16 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/textfile"
 
 	health "google.golang.org/grpc/health/grpc_health_v1"
 )
@@ -228,9 +227,9 @@ func without(addresses, list []string) []string {
 
 // sameCA reports whether two values of --tls-ca are equal, or name files with the same content.
 func sameCA(a, b string) bool {
-	pemA, errA := os.ReadFile(a)
-	pemB, errB := os.ReadFile(b)
-	return a == b || (errA == nil && errB == nil && bytes.Equal(pemA, pemB))
+	pemA, errA := textfile.Read(a, textfile.SettingsBytes)
+	pemB, errB := textfile.Read(b, textfile.SettingsBytes)
+	return a == b || (errA == nil && errB == nil && pemA == pemB)
 }
 
 // RetryContext reports whether a context that didn't apply may apply now, for example because a new node has joined its
