@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/respell"
 	"chorale/internal/message"
-	"chorale/internal/respell"
 
 	"golang.org/x/sync/errgroup"
 )

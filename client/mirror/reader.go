@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/respell"
 	"chorale/internal/message"
-	"chorale/internal/respell"
 	"chorale/internal/topic"
 )
 

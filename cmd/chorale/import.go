@@ -17,8 +17,8 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/client/respell"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/respell"
 	"chorale/internal/topic"
 	"chorale/internal/tsv"
 

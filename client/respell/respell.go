@@ -3,6 +3,8 @@
 // A new topic must have a name in Unicode's composed form (NFC), but stored data can have other spellings; see
 // topic.Composed. Such a topic gets its composed name. The exception is a target that has the stored spelling already,
 // because its messages would otherwise be divided between two topics.
+//
+// It serves the command and package mirror, and is no part of the public API.
 package respell
 
 import (
@@ -53,7 +55,8 @@ func (n *Names) InTarget(ctx context.Context, stored string) (name string, first
 // subscribe. So it publishes a message whose condition can't hold, and learns the topic's last seq from the refusal.
 func (n *Names) exists(ctx context.Context, name string) (_ bool, err error) {
 	if n.prober == nil {
-		if n.prober, err = n.Target.Publisher(n.Options); err != nil {
+		n.prober, err = n.Target.Publisher(n.Options)
+		if err != nil {
 			return false, err
 		}
 		n.chosen = map[string]string{}
