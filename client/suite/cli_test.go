@@ -28,7 +28,7 @@ var cliErrors = []struct {
 	pattern *regexp.Regexp
 	kind    string
 }{
-	{regexp.MustCompile(`^exit status 2|too much work`), invalid},
+	{regexp.MustCompile(`^exit status 2|too much work|can't judge`), invalid},
 	{regexp.MustCompile(`denied: `), denied},
 	{regexp.MustCompile(`--unchanged failed`), changed},
 	{regexp.MustCompile(`add --allow-gaps|leave out --stop-at-deleted`), expired},
