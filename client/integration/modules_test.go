@@ -15,8 +15,10 @@ import (
 var lightModules = []string{
 	"github.com/cespare/xxhash/v2",
 	"github.com/cockroachdb/datadriven",
+	"github.com/dustin/go-humanize",
 	"github.com/google/go-cmp",
 	"github.com/pmezard/go-difflib",
+	"github.com/xhit/go-str2duration/v2",
 	"go.uber.org/goleak",
 	"golang.org/x/net",
 	"golang.org/x/sync",
