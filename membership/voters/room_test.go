@@ -100,8 +100,8 @@ func TestFullNodesAreDescribed(t *testing.T) {
 	laggard := withRoom(mib).lagging(mib).fetching(mib)
 
 	must.Equal(t, roomOfVoters(withRoom(1), withRoom(0), laggard).Full(testLog), []string{
-		"node n1: 0 B of 8 MiB free, 0 B reserved",
-		"node n2: 2 MiB of 8 MiB free, 0 B reserved, up to 3 MiB needed for the messages that it has yet to store",
+		"node n1: 99 B of 8 MiB free, 100 B reserved",
+		"node n2: 2 MiB of 8 MiB free, 100 B reserved, up to 3 MiB needed for the messages that it has yet to store",
 	})
 }
 

@@ -47,16 +47,18 @@ func TestConsole(t *testing.T) {
 	s.want("POST /v1/deletions", "400...exactly one filter")
 
 	s.want("GET /v1/retention/preview?filter=a/**&bytes=1", `200..."messages":{"estimate":`)
-	for _, policy := range []string{"**&age=30d", "a/**&age=1h", "b&bytes=1000&keep_last=7", "a/**&age=2h", "c&age=1h"} {
+	for _, policy := range []string{"**&age=30d", "a/**&age=1h", "b&bytes=1000", "a/**&age=2h", "c&age=1h"} {
 		s.want("POST /v1/retention?filter="+policy, "200")
 	}
+	s.want("POST /v1/retention?filter=b&bytes=1000&keep_last=7", "400...even the last messages")
+	s.want("POST /v1/retention?filter=b&bytes=1000&keep_last=7&age=30d", "200")
 	s.want("DELETE /v1/retention?filter=c", "200")
 	s.want("GET /v1/retention",
 		`200..."filter":"**"..."filter":"a/**"..."max_age_seconds":7200...},`+
 			`{..."filter":"b","keep_last":7..."max_bytes":1000...}]`)
 	s.want("DELETE /v1/retention?filter=**", "200")
 	for _, late := range []string{"**", "a/**", "c"} { // set or removed after version 1
-		s.want("POST /v1/retention?version=1&age=1ns&filter="+late, "409...POLICY_CHANGED")
+		s.want("POST /v1/retention?version=1&age=30d&filter="+late, "409...POLICY_CHANGED")
 	}
 	s.want("DELETE /v1/retention?version=1&filter=unchanged", "200")
 	s.want("POST /v1/retention?version=1&age=1ns&filter=unchanged", "409...POLICY_CHANGED")
