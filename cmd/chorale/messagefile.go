@@ -60,6 +60,9 @@ func parseJSON(text []byte) (m entry, err error) {
 	if !utf8.Valid(text) { // encoding/json would replace such bytes
 		return m, errors.New("invalid UTF-8: put a binary payload into payload_base64")
 	}
+	if half := strictjson.LoneSurrogate(text); half != nil {
+		return m, fmt.Errorf("%s is only half of a character: put a binary payload into payload_base64", half)
+	}
 
 	var line jsonLine
 	if err = strictjson.Unmarshal(text, &line); err != nil { // other events have other fields

@@ -1,6 +1,7 @@
 package textfile
 
 import (
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -40,5 +41,19 @@ func TestLimit(t *testing.T) {
 		if _, err := Read(path, limit); err == nil || !strings.Contains(err.Error(), path+": the file has more than") {
 			t.Errorf("%s: %v", path, err)
 		}
+	}
+}
+
+func TestInvalidUTF16IsRefused(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	long := "\xff\xfe" + strings.Repeat("\xac\x20", 9000)
+	for _, saved := range []string{"\xff\xfe\x01\x02\x03", "\xfe\xff\xd8\x00\x00a", long + "\x00\xdc", long + "a"} {
+		must.OK(t, os.WriteFile(path, []byte(saved), 0o600))
+		if text, err := Read(path, TokenBytes); !errors.Is(err, errUTF16) || !strings.Contains(err.Error(), path) {
+			t.Errorf("%.20q is read as %.20q: %v", saved, text, err)
+		}
+	}
+	if got := must.Get(io.ReadAll(Decode(strings.NewReader(long)))); string(got) != strings.Repeat("€", 9000) {
+		t.Errorf("valid text is read as %.20q", got)
 	}
 }

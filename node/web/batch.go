@@ -6,12 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/strictjson"
 	"chorale/internal/topic"
 	"chorale/node/admission/budget"
 )
@@ -49,7 +48,7 @@ func (x *exchange) batch() (messages []*api.Message, err error) {
 	if !utf8.Valid(body) { // the decoder would replace the bytes silently
 		return nil, invalid("the body isn't UTF-8: use payload_base64 for binary payloads")
 	}
-	if half := loneSurrogate(body); half != nil { // it would also replace such an escape
+	if half := strictjson.LoneSurrogate(body); half != nil { // it would also replace such an escape
 		return nil, invalid("the body has %s, which is only half of a character: use payload_base64 for binary payloads",
 			half)
 	}
@@ -232,34 +231,4 @@ func explainMismatch(err error) error {
 		return fmt.Errorf("%s is a JSON %s: want a seq", mismatch.Field, mismatch.Value)
 	}
 	return fmt.Errorf("%s has a JSON %s: want a string", mismatch.Field, mismatch.Value)
-}
-
-// loneSurrogate returns the first escape in JSON text that is half of a UTF-16 surrogate pair, or nil.
-func loneSurrogate(text []byte) []byte {
-	for {
-		at := bytes.IndexByte(text, '\\')
-		if at < 0 {
-			return nil
-		}
-		text = text[at:]
-		switch first := codeUnit(text); {
-		case !utf16.IsSurrogate(first):
-			text = text[min(2, len(text)):] // the second byte may be a backslash, too
-		case utf16.DecodeRune(first, codeUnit(text[escapeBytes:])) == utf8.RuneError:
-			return text[:escapeBytes]
-		default:
-			text = text[2*escapeBytes:]
-		}
-	}
-}
-
-const escapeBytes = len(`\u0000`)
-
-// codeUnit returns the value of the \u escape at the start of text, or 0 if there is none.
-func codeUnit(text []byte) rune {
-	if len(text) < escapeBytes || !bytes.HasPrefix(text, []byte(`\u`)) {
-		return 0
-	}
-	n, _ := strconv.ParseUint(string(text[2:escapeBytes]), 16, 16) // the decoder reports bad digits
-	return rune(n)
 }

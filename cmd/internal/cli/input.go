@@ -8,7 +8,6 @@ import (
 	"io"
 	"iter"
 	"strings"
-	"unicode/utf8"
 
 	"chorale/internal/message"
 	"chorale/internal/textfile"
@@ -20,8 +19,12 @@ import (
 // MaxLineBytes limits the length of a line on stdin. It leaves room for the largest payload plus a topic.
 const MaxLineBytes = message.MaxPayloadBytes + 2048
 
-// Lines yields the lines of the input, without LF or CR LF, as textfile.Decode reads them. It stops after yielding an
-// error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
+var errUTF16 = errors.New("stdin begins with the byte order mark of UTF-16: convert text with iconv -f UTF-16 -t " +
+	"UTF-8, or put binary data into payload_base64 of a JSON line")
+
+// Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It
+// refuses UTF-16 instead of decoding it, because a binary payload can begin with the same bytes. It stops after
+// yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 	return LongLines(ctx, in, MaxLineBytes)
 }
@@ -29,7 +32,7 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 // LongLines is like Lines, with another limit for the bytes of a line.
 func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		s := bufio.NewScanner(decodeLive(Interruptible(ctx, in)))
+		s := bufio.NewScanner(Interruptible(ctx, in))
 		s.Buffer(nil, limit)
 		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
 			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
@@ -37,7 +40,15 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 
 		n := 1
 		for ; s.Scan(); n++ {
-			if !yield(s.Text(), nil) {
+			line := s.Text()
+			if n == 1 {
+				if textfile.IsUTF16(line) {
+					yield("", errUTF16)
+					return
+				}
+				line = strings.TrimPrefix(line, textfile.Mark)
+			}
+			if !yield(line, nil) {
 				return
 			}
 		}
@@ -48,16 +59,6 @@ func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, e
 			yield("", err)
 		}
 	}
-}
-
-// decodeLive is textfile.Decode for a terminal or a pipe. The decoder would hold back a short first line, such as the
-// answer "y", until more input comes. No byte order mark begins with ASCII.
-func decodeLive(in io.Reader) io.Reader {
-	buffered := bufio.NewReader(in)
-	if first, err := buffered.Peek(1); err == nil && first[0] < utf8.RuneSelf {
-		return buffered
-	}
-	return textfile.Decode(buffered)
 }
 
 // Interruptible returns a reader whose calls fail when ctx ends. Reading a terminal or a pipe can't be

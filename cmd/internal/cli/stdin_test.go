@@ -20,6 +20,8 @@ func TestLines(t *testing.T) {
 		"a\nb":             {"a", "b"},
 		"\n\r\n":           {"", ""},
 		"a\rb\r\r\n\tc \n": {"a\rb\r", "\tc "},
+		"\ufeff\xff\n":     {"\xff"},
+		"\xff\n\xff\xfe":   {"\xff", "\xff\xfe"},
 		"a\x00\xff\n":      {"a\x00\xff"},
 	} {
 		var got []string
