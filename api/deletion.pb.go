@@ -102,8 +102,10 @@ type PreviewDeletionResponse struct {
 	Warning *string `protobuf:"bytes,7,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	// How many topics with dead letters of these topics would be deleted too. The other fields leave them out.
 	DeadLetterTopics uint64 `protobuf:"varint,8,opt,name=dead_letter_topics,json=deadLetterTopics,proto3" json:"dead_letter_topics,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// With `erase`: the error with which the erasure would fail, unless it has the option `forgotten`.
+	Refusal       *string `protobuf:"bytes,9,opt,name=refusal,proto3,oneof" json:"refusal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PreviewDeletionResponse) Reset() {
@@ -192,6 +194,13 @@ func (x *PreviewDeletionResponse) GetDeadLetterTopics() uint64 {
 	return 0
 }
 
+func (x *PreviewDeletionResponse) GetRefusal() string {
+	if x != nil && x.Refusal != nil {
+		return *x.Refusal
+	}
+	return ""
+}
+
 type DeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A topic, or a filter such as a/b/** or a/*/c. A wildcard on the first level doesn't match names that begin with "_".
@@ -274,8 +283,10 @@ type DeleteResponse struct {
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// How many topics were deleted. It is 0 for a repeated call.
 	Topics uint64 `protobuf:"varint,2,opt,name=topics,proto3" json:"topics,omitempty"`
-	// The number of the erasure, if one was requested.
+	// The number of the erasure, if one was requested. It doesn't leave the state purging before other_erasures do.
 	Erasure uint64 `protobuf:"varint,30,opt,name=erasure,proto3" json:"erasure,omitempty"`
+	// The numbers of the erasures for the other Unicode spellings of the filter.
+	OtherErasures []uint64 `protobuf:"varint,4,rep,packed,name=other_erasures,json=otherErasures,proto3" json:"other_erasures,omitempty"`
 	// Set if the request has probably missed its target: no topic matches the filter, and the cluster remembers none that
 	// did.
 	// It is also set if topics stay because they are below the filter, or because all began after unless_deleted_since.
@@ -335,6 +346,13 @@ func (x *DeleteResponse) GetErasure() uint64 {
 	return 0
 }
 
+func (x *DeleteResponse) GetOtherErasures() []uint64 {
+	if x != nil {
+		return x.OtherErasures
+	}
+	return nil
+}
+
 func (x *DeleteResponse) GetWarning() string {
 	if x != nil && x.Warning != nil {
 		return *x.Warning
@@ -351,7 +369,7 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\x16PreviewDeletionRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
 	"\aimpacts\x18\x02 \x01(\bR\aimpacts\x12\x14\n" +
-	"\x05erase\x18\x03 \x01(\bR\x05erase\"\xc0\x02\n" +
+	"\x05erase\x18\x03 \x01(\bR\x05erase\"\xeb\x02\n" +
 	"\x17PreviewDeletionResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12.\n" +
@@ -360,19 +378,23 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\bexamples\x18\x05 \x03(\tR\bexamples\x12,\n" +
 	"\aimpacts\x18\x06 \x03(\v2\x12.chorale.v1.ImpactR\aimpacts\x12\x1d\n" +
 	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01\x12,\n" +
-	"\x12dead_letter_topics\x18\b \x01(\x04R\x10deadLetterTopicsB\n" +
+	"\x12dead_letter_topics\x18\b \x01(\x04R\x10deadLetterTopics\x12\x1d\n" +
+	"\arefusal\x18\t \x01(\tH\x01R\arefusal\x88\x01\x01B\n" +
 	"\n" +
-	"\b_warning\"\xab\x01\n" +
+	"\b_warningB\n" +
+	"\n" +
+	"\b_refusal\"\xab\x01\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x125\n" +
 	"\x14unless_deleted_since\x18\x02 \x01(\x04H\x00R\x12unlessDeletedSince\x88\x01\x01\x12\x14\n" +
 	"\x05erase\x18\x1e \x01(\bR\x05erase\x12\x1c\n" +
 	"\tforgotten\x18\x1f \x01(\bR\tforgottenB\x17\n" +
-	"\x15_unless_deleted_since\"\x7f\n" +
+	"\x15_unless_deleted_since\"\xa6\x01\n" +
 	"\x0eDeleteResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12\x18\n" +
-	"\aerasure\x18\x1e \x01(\x04R\aerasure\x12\x1d\n" +
+	"\aerasure\x18\x1e \x01(\x04R\aerasure\x12%\n" +
+	"\x0eother_erasures\x18\x04 \x03(\x04R\rotherErasures\x12\x1d\n" +
 	"\awarning\x18\x03 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
 	"\b_warningB7\n" +

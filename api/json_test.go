@@ -27,7 +27,7 @@ func TestObject(t *testing.T) {
 	}{
 		{&Latency{P99: Duration(1500 * time.Millisecond)}, `{"median_seconds":0,"p99_seconds":1.5}`},
 		{&BackupRecord{}, `{"place":"","seq":0}`},
-		{&DeleteResponse{}, `{"erasure":0,"seq":0,"topics":0}`},
+		{&DeleteResponse{}, `{"erasure":0,"other_erasures":[],"seq":0,"topics":0}`},
 		{&StoreFile{Place: StoreFile_COLD}, `{"place":"cold"}`},
 		{&GroupSummaries{States: map[string]uint64{"ok": 2}}, `{"at_risk":0,"groups":[],"states":{"ok":2},"total":0}`},
 		{letter, `{"due":false,"id":1152921504606846976,"input":{"seq":0,"prev":0,"time":"1970-01-01T00:00:00Z","topic":"",` +

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 
@@ -76,6 +77,8 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filter, due.Topics > 0)
 
 	switch {
+	case due.Refusal != nil && !d.forgotten:
+		return errors.New(*due.Refusal)
 	case d.dryRun && d.json:
 		return printObject(cmd, due)
 	case d.dryRun:

@@ -91,9 +91,13 @@ func (d *deleteCmd) runErase(
 	if d.json {
 		return printObject(cmd, done)
 	}
-	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Deleted %s, up to seq %s.\nErasure %d removes the bytes in the background. "+
-		"To follow it: chorale erasures list %[3]d --wait\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq),
-		done.Erasure)
+	text := fmt.Sprintf("Deleted %s, up to seq %s.\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq))
+	for _, other := range done.OtherErasures {
+		text += fmt.Sprintf("Erasure %d covers another Unicode spelling of the filter. Its bytes are removed no later "+
+			"than those of erasure %d.\n", other, done.Erasure)
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%sErasure %d removes the bytes in the background. "+
+		"To follow it: chorale erasures list %[2]d --wait\n", text, done.Erasure)
 	return err
 }
 

@@ -25,6 +25,7 @@ var unknownNames = []string{
 	"quotas delete none/**", "quotas delete none", "quotas delete --default",
 	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",
 	"tokens revoke none --yes", "tokens rotate none --yes", "delete none/** --erase --yes",
+	"delete none/** --erase --dry-run",
 }
 
 // unmatchedFilters select nothing. That can be intended, so they must succeed, and say so.

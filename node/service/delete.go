@@ -76,19 +76,44 @@ func (s *Caller) previewDeletion(
 		}
 	}
 
+	if q.Erase {
+		out.Refusal, err = s.erasureRefusal(ctx, q.Filter)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	out.Impacts = distinct(out.Impacts) // several spellings can have the same impact
 	out.Messages, out.Bytes = lag.DescribeAmount(messages), lag.DescribeAmount(bytes)
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)
 	return out, nil
 }
 
-// delete answers with the seq and the erasure of its last command. Erasures are finished in the order of their numbers.
+// distinct leaves out each impact without a count of messages that repeats an earlier one.
+func distinct(impacts []*api.Impact) (out []*api.Impact) {
+	seen := map[string]bool{}
+	for _, impact := range impacts {
+		if !seen[impact.Text] || impact.Messages != nil {
+			out = append(out, impact)
+		}
+		seen[impact.Text] = true
+	}
+	return out
+}
+
+// delete answers with the seq of its last command, and with its highest erasure first. The nodes finish erasures in the
+// order of their numbers, so waiting for that one covers the bytes of all.
 func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteResponse, error) {
 	commands, err := s.deletions(ctx, q.Filter, q.Erase)
-	if err == nil && q.Erase && !q.Forgotten {
-		err = s.checkErasureMatches(ctx, commands)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if q.Erase && !q.Forgotten {
+		if refusal, err := s.erasureRefusal(ctx, q.Filter); err != nil {
+			return nil, err
+		} else if refusal != nil {
+			return nil, newError(NotFound, "NOT_FOUND", *refusal, nil)
+		}
 	}
 
 	out := new(api.DeleteResponse)
@@ -97,6 +122,9 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 		done, err := s.commitDeletion(ctx, c, q.UnlessDeletedSince)
 		if err != nil {
 			return nil, err
+		}
+		if other := min(out.Erasure, done.Erasure); other != 0 {
+			out.OtherErasures = append(out.OtherErasures, other)
 		}
 		out.Seq, out.Erasure = done.Seq, max(out.Erasure, done.Erasure)
 		out.Topics += done.Topics

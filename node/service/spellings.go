@@ -40,25 +40,29 @@ func (s *Caller) deletions(ctx context.Context, filter string, erase bool) ([]ra
 	return append(all, own), nil
 }
 
-// checkErasureMatches refuses an erasure unless the cluster remembers a topic that it covers, or has a dead letter of
-// one. A mistyped erasure would otherwise be reported as done, while the messages stay readable.
-func (s *Caller) checkErasureMatches(ctx context.Context, commands []raftfsm.Delete) error {
+// erasureRefusal says why an erasure is refused. It returns nil if the cluster remembers a topic that the erasure
+// covers, or has a dead letter of one. A mistyped erasure would otherwise be reported as done, while the messages stay
+// readable.
+func (s *Caller) erasureRefusal(ctx context.Context, filter string) (*string, error) {
+	commands, err := s.deletions(ctx, filter, true)
+	if err != nil {
+		return nil, err
+	}
 	for _, c := range commands {
 		if s.remembers(c.Filter) {
-			return nil
+			return nil, nil
 		}
 		if v, err := s.victims(ctx, c); err != nil || v.Topics > 0 {
-			return err
+			return nil, err
 		}
 	}
 
-	filter := commands[len(commands)-1].Filter
 	why := fmt.Sprintf("no topic matches %q", filter)
 	if warning := s.deletionWarning(filter, 0); warning != nil {
 		why = *warning
 	}
-	return newError(NotFound, "NOT_FOUND", "nothing was erased, because "+why+". If the topics were deleted or expired "+
-		"long ago, the cluster may have forgotten their names: erase them with the option forgotten (--forgotten)", nil)
+	return new("nothing was erased, because " + why + ". If the topics were deleted or expired " +
+		"long ago, the cluster may have forgotten their names: erase them with the option forgotten (--forgotten)"), nil
 }
 
 // remembers reports whether a valid filter matches a topic that exists, or that has left a tombstone with its name.

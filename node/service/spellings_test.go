@@ -1,6 +1,7 @@
 package service
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -96,7 +97,11 @@ func TestErasureMustMatch(t *testing.T) {
 	for _, filter := range []string{" customers/42/**", "customers/42", "customers/24/**", "*/mail", composed} {
 		_, err := Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, Erase: true})
 		if kindOf(err) != NotFound {
-			t.Errorf("%q: %v", filter, err)
+			t.Fatalf("%q: %v", filter, err)
+		}
+		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Erase: true}))
+		if due.Refusal == nil || !strings.Contains(err.Error(), *due.Refusal) {
+			t.Errorf("%q: the preview is %v, but the error is %v", filter, due, err)
 		}
 	}
 	if list := must.Get(ListErasures.Do(t.Context(), r.root, &api.ListErasuresRequest{})); len(list.Batches) > 0 {
@@ -111,5 +116,30 @@ func TestErasureMustMatch(t *testing.T) {
 	forgotten := &api.DeleteRequest{Filter: "customers/24/**", Erase: true, Forgotten: true}
 	if done := must.Get(Delete.Do(t.Context(), r.root, forgotten)); done.Erasure == 0 {
 		t.Errorf("got no erasure: %v", done)
+	}
+}
+
+func TestEachErasureIsNamed(t *testing.T) {
+	r := newRig(t, true)
+	count := uint64(0)
+	for _, filter := range []string{composed, decomposed, mixed} {
+		r.storeUnchecked(composed, mixed)
+		done := r.remove(filter, true)
+		if want := []uint64{count + 1, count + 2}; done.Erasure != count+3 || !slices.Equal(done.OtherErasures, want) {
+			t.Errorf("%+q: got %v after %d erasures", filter, done, count)
+		}
+		count = done.Erasure
+	}
+}
+
+func TestSpellingsShareImpacts(t *testing.T) {
+	r := newRig(t, true)
+	r.storeUnchecked(composed, decomposed)
+	backup := raftfsm.Backup{Place: "thin", Index: 1, Pin: "backup-1"}
+	must.OK(t, r.AsLeader().RecordBackup(t.Context(), backup))
+
+	q := &api.PreviewDeletionRequest{Filter: decomposed, Erase: true, Impacts: true}
+	if due := must.Get(PreviewDeletion.Do(t.Context(), r.root, q)); len(due.Impacts) != 1 {
+		t.Errorf("want one impact, got %v", due.Impacts)
 	}
 }
