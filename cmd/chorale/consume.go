@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/signal"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"chorale/client"
@@ -32,6 +34,10 @@ Delivery is at-least-once: the command writes messages first, and commits their 
 afterwards. After a crash or a broken pipe, the next member may repeat messages. On Linux, a message
 in a pipe counts as handled once the other program has read it, and the command fails if that
 program exits earlier. Use --limit instead of "| head", which reads more than it prints.
+
+A program behind a pipe reads ahead, so it loses the messages that it has read if it crashes. To
+lose none, append the output to a file and process that, or handle the messages with a client
+library, which commits after your handler.
 
 The messages of one slot are printed in order. Messages of different slots can be interleaved in
 any order. See "chorale subscribe --help" for the output formats.
@@ -110,6 +116,7 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 		return err
 	}
 
+	signal.Ignore(syscall.SIGPIPE) // otherwise SIGPIPE kills the program before it leaves the group, and says why
 	ctx, s.stop = context.WithCancel(ctx)
 	defer s.stop()
 	s.stdout = cmd.OutOrStdout()
@@ -141,6 +148,8 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	switch {
 	case errors.Is(err, client.ErrExpired):
 		return adviseGaps(err)
+	case errors.Is(err, syscall.EPIPE):
+		return errReaderExited
 	case stopped && errors.Is(err, context.Canceled):
 		err = nil
 	}

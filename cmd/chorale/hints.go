@@ -10,6 +10,8 @@ import (
 
 	"chorale/client"
 	"chorale/internal/human"
+
+	"golang.org/x/text/unicode/norm"
 )
 
 // A mistyped filter is usually valid, and just matches nothing. The hints in this file explain such an empty result,
@@ -41,6 +43,8 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 		hint := ""
 		if m := meant(f); m != "" {
 			hint = fmt.Sprintf("; did you mean %s? %s", human.Quote(m), filterSyntax)
+		} else if advice := spellingAdvice(ctx, c, f); advice != "" {
+			hint = "; " + advice
 		} else if !strings.HasSuffix(f, "**") && surelyExists(ctx, c, f+"/**") {
 			hint = fmt.Sprintf("; to include the topics below it, write %s", human.Quote(f+"/**"))
 		}
@@ -54,10 +58,25 @@ func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter st
 	if m := meant(filter); m != "" && !matched && surelyExists(ctx, c, m) {
 		fmt.Fprintf(w, "chorale: did you mean %s? %s\n", human.Quote(m), filterSyntax)
 	}
+	if !matched {
+		if advice := spellingAdvice(ctx, c, filter); advice != "" {
+			fmt.Fprintf(w, "chorale: %s\n", advice)
+		}
+	}
 	if !strings.HasSuffix(filter, "**") && surelyExists(ctx, c, filter+"/*/**") {
 		fmt.Fprintf(w, "chorale: %s doesn't match the topics below it; to include them, write %s\n",
 			human.Quote(filter), human.Quote(filter+"/**"))
 	}
+}
+
+// spellingAdvice returns advice if a filter has matches in Unicode's composed form, but is written in another one.
+func spellingAdvice(ctx context.Context, c *client.Client, filter string) string {
+	composed := norm.NFC.String(filter)
+	if composed == filter || !surelyExists(ctx, c, composed) {
+		return ""
+	}
+	return fmt.Sprintf("a name that looks the same exists in Unicode's composed form (NFC): normalize %+q to %+q",
+		filter, composed)
 }
 
 // hintTopic warns if a new topic looks like a NATS name.

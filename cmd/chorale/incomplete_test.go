@@ -39,6 +39,7 @@ func TestRetryOfExpiredLettersFails(t *testing.T) {
 		return strings.Contains(output, "No dead letter")
 	})
 
+	n.expect("groups dead-letters retry failing --id 1 --yes", exitFailure, "use the column ID")
 	n.expect("groups dead-letters retry failing --yes", exitFailure, "1 of 1 dead letter can't be found")
 	n.expect("groups dead-letters drop failing --yes", exitOK, "1 of 1 dead letter can't be found")
 	n.expect("groups dead-letters retry failing --yes", exitOK, "0 dead letters")

@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"os/signal"
 	"slices"
+	"syscall"
 	"time"
 
 	"chorale/api"
@@ -57,6 +59,8 @@ Delivery with --resume is at-least-once: the command writes messages first, and 
 position afterwards. After a crash or a broken pipe, the next run may repeat messages. On Linux, a
 message in a pipe counts as delivered once the other program has read it, and the command fails
 if that program exits earlier. Use --limit instead of "| head", which reads more than it prints.
+A program behind a pipe reads ahead, so it loses the messages that it has read if it crashes. To
+lose none, append the output to a file and process that.
 
 A saved position is valid only with the same filters. To add a filter, repeat the old ones, and
 give the new one with --add-filter. The command doesn't print messages of the new filter from
@@ -206,6 +210,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 			return err
 		}
 		defer unlock()
+		signal.Ignore(syscall.SIGPIPE) // so that the command can say that messages weren't delivered
 		if err := s.resume.load(filters, s.added, &s.from.Start); err != nil {
 			return err
 		}
@@ -259,6 +264,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", s.position.Seq()+1)
 		}
 		return nil
+	}
+	if errors.Is(err, syscall.EPIPE) {
+		return errReaderExited
 	}
 	return adviseGaps(err)
 }

@@ -11,6 +11,11 @@ import (
 
 var errDuration = errors.New("want a duration with a unit, such as 500ms, 90s, 36h or 7d")
 
+// ErrCalendar means that a duration has years or months.
+var ErrCalendar = errors.New("years and months vary in length: write 365d for a year, or 30d for a month")
+
+var calendarUnit = regexp.MustCompile(`(?i)\d ?(y|mo)`)
+
 // isoDuration matches ISO 8601, as JavaScript and Java print it: P1DT12H. An M before the T would mean months.
 var isoDuration = regexp.MustCompile(`^P((?:[\d.]+[WD])*)(?:T((?:[\d.]+[HMS])+))?$`)
 
@@ -44,7 +49,9 @@ func ParseDuration(text string) (time.Duration, error) {
 	}
 
 	d, err := str2duration.ParseDuration(text)
-	if err != nil {
+	if err != nil && calendarUnit.MatchString(text) {
+		return 0, ErrCalendar
+	} else if err != nil {
 		return 0, errDuration
 	}
 	return d, nil

@@ -300,7 +300,8 @@ func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selecti
 
 	n, err := b.count(ctx, q.Id-1, q.Id)
 	if err == nil && n == 0 {
-		err = fmt.Errorf("%w with the ID %d waits in %s: see chorale groups dead-letters list", ErrNoLetter, q.Id, q.Group)
+		err = fmt.Errorf("%w with the ID %d waits in %s: use the column ID of chorale groups dead-letters list, "+
+			"and not SEQ, which is the seq of the original message", ErrNoLetter, q.Id, q.Group)
 	}
 	return Selection{Seq: q.Id, Only: true}, n, err
 }

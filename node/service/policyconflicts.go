@@ -26,11 +26,11 @@ type conflict struct {
 func (c conflict) String() string {
 	if c.lastValues {
 		return fmt.Sprintf("even the last messages of %[1]q would be deleted, because the limit on %[2]s for %[3]q also "+
-			"applies: to keep them, replace that policy with policies for narrower filters; "+
+			"applies: to keep them, set that limit on narrower filters instead of %[3]q; "+
 			"to accept that, give %[1]q the same limit", c.narrow, c.limit, c.wide)
 	}
 	return fmt.Sprintf("the limit on %[2]s for %[1]q would have no effect, because the lower one for %[3]q also applies: "+
-		"use the same limit for both, or replace the policy for %[3]q with policies for narrower filters",
+		"use the same limit for both, or set the lower limit on narrower filters instead of %[3]q",
 		c.narrow, c.limit, c.wide)
 }
 

@@ -56,6 +56,9 @@ func (d *Duration) Set(s string) error {
 		*d.value = v
 		return nil
 	}
+	if errors.Is(err, human.ErrCalendar) {
+		return err
+	}
 	if d.min > 0 {
 		return errors.New("want a positive duration with a unit, such as 500ms, 90s, 36h or 7d")
 	}
