@@ -17,8 +17,8 @@ import (
 // pass one check, consensus.Node.enqueue.
 //
 // For example, a read until now makes the leader write an entry that closes the time, which takes 4 KiB. Without the
-// rule, 6,000 such reads took the last 35 MiB of a disk. The node could then no longer elect itself, and nobody could
-// lower the retention limits.
+// rule, some thousand such reads use up the reserve. The node can then no longer elect itself, so nobody can lower the
+// retention limits.
 //
 // Raft writes two kinds of entries without a proposal: an empty one after each election, and one for each change of
 // the servers. Both keep the cluster alive, and only an operator or a node can cause them.
