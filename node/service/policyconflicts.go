@@ -19,12 +19,19 @@ import (
 type conflict struct {
 	wide, narrow string // the filters
 	limit        string // of the wider policy
-	// lastValues means that the narrower policy has no such limit, but keeps the last messages of each topic.
-	lastValues bool
+	// unnamed means that the narrower policy has no limit of that kind.
+	unnamed bool
 }
 
+const perTopic = "messages per topic"
+
 func (c conflict) String() string {
-	if c.lastValues {
+	switch {
+	case c.unnamed && c.limit == perTopic:
+		return fmt.Sprintf("the topics of %[1]q would keep only their last messages, because the limit on %[2]s for %[3]q "+
+			"also applies: to keep their history, set that limit on narrower filters instead of %[3]q; "+
+			"to accept that, give %[1]q the same limit", c.narrow, c.limit, c.wide)
+	case c.unnamed:
 		return fmt.Sprintf("even the last messages of %[1]q would be deleted, because the limit on %[2]s for %[3]q also "+
 			"applies: to keep them, set that limit on narrower filters instead of %[3]q; "+
 			"to accept that, give %[1]q the same limit", c.narrow, c.limit, c.wide)
@@ -72,7 +79,7 @@ func judgeConflicts(rule retention.Rule, all []retention.Rule) (warning *string,
 
 // conflicts returns the limits of the policy wide that defeat narrow.
 func conflicts(wide, narrow retention.Rule) (found []conflict) {
-	if wide.Unlimited() || !isWider(wide.Filter, narrow.Filter) {
+	if wide.Unlimited() || narrow.Unlimited() || !isWider(wide.Filter, narrow.Filter) {
 		return nil
 	}
 
@@ -84,12 +91,14 @@ func conflicts(wide, narrow retention.Rule) (found []conflict) {
 		{"age", wide.Age, narrow.Age, true},
 		// The policy for ** counts compressed files, and the others count messages.
 		{"size", wide.Bytes, narrow.Bytes, wide.Filter != retention.WholeStream},
-		{"messages per topic", wide.KeepLast, narrow.KeepLast, true},
+		{perTopic, wide.KeepLast, narrow.KeepLast, true},
 	} {
 		isLower := l.comparable && l.wide < l.narrow
-		lastValues := l.narrow == 0 && narrow.KeepLast > 0
-		if l.wide > 0 && (isLower || lastValues) {
-			found = append(found, conflict{wide.Filter, narrow.Filter, l.name, lastValues})
+		// Keeping the last messages and keeping a history exclude each other, unless the narrower policy names both.
+		unnamed := l.narrow == 0
+		mixes := unnamed && (l.name == perTopic || narrow.KeepLast > 0)
+		if l.wide > 0 && (isLower || mixes) {
+			found = append(found, conflict{wide.Filter, narrow.Filter, l.name, unnamed})
 		}
 	}
 	return found

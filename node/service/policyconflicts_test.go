@@ -41,7 +41,10 @@ func TestWiderPolicies(t *testing.T) {
 		{&policy{Filter: "**", MaxAge: day}, &policy{Filter: "a/b/**", KeepLast: 1}, lastValues, false},
 		{&policy{Filter: "**", MaxBytes: gib}, &policy{Filter: "a/b/**", KeepLast: 1}, lastValues, false},
 		{&policy{Filter: "a/**", MaxAge: day}, &policy{Filter: "a/b", KeepLast: 1, MaxBytes: gib}, lastValues, false},
+		{&policy{Filter: "a/**", KeepLast: 1}, &policy{Filter: "a/b/**", MaxAge: day}, "the topics of ", false},
+		{&policy{Filter: "a/**", KeepLast: 1}, &policy{Filter: "a/b", MaxBytes: gib}, "the topics of ", false},
 
+		{&policy{Filter: "a/**", KeepLast: 1}, &policy{Filter: "a/b", MaxAge: day, KeepLast: 1}, "", false},
 		{&policy{Filter: "c/**", MaxAge: day}, &policy{Filter: "a/b", KeepLast: 1}, "", false},
 		{&policy{Filter: "**", MaxAge: year}, &policy{Filter: "a/**", MaxAge: day}, "", false},
 		{&policy{Filter: "**", MaxAge: day}, &policy{Filter: "a/**", MaxAge: day, KeepLast: 1}, "", false},
