@@ -31,11 +31,18 @@ type TokenSource func(ctx context.Context) (string, error)
 func TokenFile(path string) TokenSource {
 	return func(context.Context) (string, error) {
 		text, err := textfile.Read(path, textfile.TokenBytes)
-		token := textfile.Value(text)
-		if err == nil && token == "" {
-			err = fmt.Errorf("%s is empty", path)
+		if err != nil {
+			return "", err
 		}
-		return token, err
+
+		token := textfile.Value(text)
+		if token == "" {
+			return "", fmt.Errorf("%s is empty", path)
+		}
+		if err := checkToken(token); err != nil {
+			return "", fmt.Errorf("%s: %w", path, err)
+		}
+		return token, nil
 	}
 }
 

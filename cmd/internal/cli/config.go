@@ -16,12 +16,12 @@ import (
 // would put the data on another disk. Errors never quote a line or a value, because it may be a secret.
 
 // readConfig returns a UsageError only if the content is wrong. A file that can't be read may be mounted later.
-func readConfig(path string, allowed []string) (map[string]setting, error) {
+func readConfig(path string, allowed []string, parse valueParser) (map[string]setting, error) {
 	text, err := textfile.Read(path, textfile.SettingsBytes)
 	if err != nil {
 		return nil, err
 	}
-	return parseConfig(path, text, allowed)
+	return parseConfig(path, text, allowed, parse)
 }
 
 var (
@@ -31,7 +31,7 @@ var (
 )
 
 // parseConfig reads lines "key = value". It skips empty lines and comments. If allowed is nil, any key is.
-func parseConfig(path, text string, allowed []string) (map[string]setting, error) {
+func parseConfig(path, text string, allowed []string, parse valueParser) (map[string]setting, error) {
 	out := map[string]setting{}
 	for i, line := range lineEnd.Split(text, -1) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
@@ -50,7 +50,7 @@ func parseConfig(path, text string, allowed []string) (map[string]setting, error
 			return nil, Usagef("%s: key %q is already set by %s", place, key, before.place)
 		}
 
-		value, err := parseValue(value)
+		value, err := parse(value)
 		if err != nil {
 			return nil, Usagef("%s: %s: %w", place, key, err)
 		}
@@ -61,16 +61,30 @@ func parseConfig(path, text string, allowed []string) (map[string]setting, error
 
 var (
 	// quotedValue matches a value in quotes, and a comment. There are no escapes, so a path can have backslashes.
-	quotedValue = regexp.MustCompile(`^(?:"(.*?)"|'(.*?)')[\t\pZ]*(?:#.*)?$`)
+	quotedValue = regexp.MustCompile(`^(?:"([^"]*)"|'([^']*)')[\t\pZ]*(?:#.*)?$`)
 	// As in a shell, a comment begins only after a blank.
 	comment = regexp.MustCompile(`[\t\pZ]#.*`)
 	// otherSyntax matches the quotes, lists, variables, comments and terminators of other languages.
 	otherSyntax = regexp.MustCompile("^[\"'`„‚\\p{Pi}\\p{Pf}=[$]|[\\t\\pZ](;|//)|[;,\\\\]$")
+	// variable matches $HOME, ${HOME}, $(pwd) and %APPDATA%, but not the escapes of a URL, such as %C3%A9.
+	variable = regexp.MustCompile(`\$[\w{(]|%[A-Za-z_][\w()]{2,}%`)
 	// ipv6 matches an address such as [::1]:7070, which is no list.
 	ipv6 = regexp.MustCompile(`^\[[^\]\s"']*:[^\]\s"']*\]:\d`)
 )
 
-// parseValue returns the value in the text after an equals sign.
+// A valueParser returns the value in the text after an equals sign.
+type valueParser func(text string) (string, error)
+
+// parseSavedValue is the valueParser for contexts. Contexts.Save puts double quotes around a value, whatever it has.
+func parseSavedValue(text string) (string, error) {
+	value, err := parseValue(text)
+	if err != nil && len(text) > 2 && strings.HasPrefix(text, ` "`) && strings.HasSuffix(text, `"`) {
+		return text[2 : len(text)-1], nil
+	}
+	return value, err
+}
+
+// parseValue is the valueParser for files that people write. As in a shell, only single quotes make a $ literal.
 func parseValue(text string) (string, error) {
 	invisible := func(r rune) bool { return r != '\t' && unicode.In(r, unicode.Cc, unicode.Cf) }
 
@@ -83,13 +97,16 @@ func parseValue(text string) (string, error) {
 	switch {
 	case !utf8.ValidString(value):
 		return "", errors.New("the value isn't UTF-8: save the file as UTF-8")
+	case variable.MatchString(value) && (quoted == nil || quoted[2] == ""):
+		return "", errors.New("the value has a variable, but config files don't expand $NAME or %NAME%: " +
+			"write the value out, or put it in single quotes if you mean these characters")
 	case quoted != nil:
 		return value, nil
 	case strings.ContainsFunc(value, invisible):
 		return "", errors.New("the value has an invisible character: type it again")
 	case otherSyntax.MatchString(value) && !ipv6.MatchString(value):
-		return "", errors.New("the value has unmatched or curly quotes, or the syntax of another kind of file: " +
-			"write it plainly or in straight quotes, and begin a comment with #")
+		return "", errors.New("the value has extra, unmatched or curly quotes, or the syntax of another kind of " +
+			"file: write it plainly or in one pair of straight quotes, and begin a comment with #")
 	}
 	return value, nil
 }

@@ -157,7 +157,7 @@ func (c Contexts) read(name string, keys []string) (map[string]setting, error) {
 	if err := c.check(name); err != nil {
 		return nil, err
 	}
-	return readConfig(c.File(name), keys)
+	return readConfig(c.File(name), keys, parseSavedValue)
 }
 
 // Show returns the settings of a context, with secrets hidden.

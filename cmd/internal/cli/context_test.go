@@ -40,7 +40,7 @@ func TestContextPrecedence(t *testing.T) {
 	must.OK(t, c.Save("open", parsed(t, "--addr=open:1").Flags()))
 	must.OK(t, c.Use("prod"))
 	from := func(text string) source {
-		file, err := parseConfig("f", strings.ReplaceAll(text, " ", "\n"), append(testKeys, "context"))
+		file, err := parseConfig("f", strings.ReplaceAll(text, " ", "\n"), append(testKeys, "context"), parseValue)
 		must.OK(t, err)
 		return fromFile(file)
 	}

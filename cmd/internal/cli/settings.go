@@ -101,7 +101,7 @@ func ConnectionTo(addresses []string, tls certs.Files) (*Connection, error) {
 	var file map[string]setting
 	if path := os.Getenv(EnvName("config")); path != "" {
 		var err error
-		if file, err = readConfig(path, nil); err != nil { // only chorale knows all of its keys
+		if file, err = readConfig(path, nil, parseValue); err != nil { // only chorale knows all of its keys
 			return nil, err
 		}
 	}
@@ -216,7 +216,7 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	if err := checkPath(path); err != nil {
 		return nil, Usagef("--config: %w", err)
 	}
-	return readConfig(path, flagNames(cmd.Root()))
+	return readConfig(path, flagNames(cmd.Root()), parseValue)
 }
 
 // flagNames lists the flags of all commands. The config file may set any of them, so a node and the clients on the

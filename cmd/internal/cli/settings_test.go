@@ -37,12 +37,15 @@ func TestConfigValues(t *testing.T) {
 		"data = /O'Brien":                     "/O'Brien",
 		`data = "/a #1; b"`:                   "/a #1; b",
 		`data = "C:\new"`:                     `C:\new`,
-		`data = "topic == "a""`:               `topic == "a"`,
+		`data = '$HOME/${A}/%APPDATA%'`:       "$HOME/${A}/%APPDATA%",
+		`data = "/a$" # not $HOME`:            "/a$",
+		"data = s3://b/%C3%A9%20/100%":        "s3://b/%C3%A9%20/100%",
+		`data = 'topic == "a"'`:               `topic == "a"`,
 		"data = [::1]:7070, [fe80::1%a]:7070": "[::1]:7070, [fe80::1%a]:7070",
 		"data = s3://bucket?a=b":              "s3://bucket?a=b",
 		"data = # none":                       "",
 	} {
-		if got, err := parseConfig("c.conf", text, nil); err != nil || len(got) != 1 || got["data"].value != want {
+		if got, err := parseConfig("c.conf", text, nil, parseValue); err != nil || len(got) != 1 || got["data"].value != want {
 			t.Errorf("%q: got %v, %v", text, got, err)
 		}
 	}
@@ -50,17 +53,43 @@ func TestConfigValues(t *testing.T) {
 	for _, value := range []string{
 		`"/disk`, `'/disk"`, `"/disk" big`, "“/disk”", "„/disk“", "`/disk`", "/disk ; big", "/disk // big", "/disk;", "a:1,",
 		`["a:1"]`, "[a:1, b:2]", "$HOME/disk", "= /disk", "/caf\xe9", "/disk\u200b", `/disk \`,
+		`"$HOME/disk"`, "disk/${USER}", "/disk/$USER", "/disk/$(id -un)", "%APPDATA%/disk", `"%ProgramFiles(x86)%\disk"`,
+		`"disk" "b"`, `'disk' 'b'`, `"disk", "b"`, `"disk" 'b'`, `"disk\"b"`, `'disk'/$USER/'b'`,
 	} {
-		_, err := parseConfig("c.conf", "\ndata ="+value, nil)
+		_, err := parseConfig("c.conf", "\ndata ="+value, nil, parseValue)
 		if err == nil || !strings.HasPrefix(err.Error(), "c.conf:2: data: ") || strings.Contains(err.Error(), "disk") {
 			t.Errorf("%q: %v", value, err)
 		}
 	}
 }
 
+func TestContextKeepsAnyValue(t *testing.T) {
+	contexts := Contexts(t.TempDir())
+	for _, value := range []string{"$HOME", "%APPDATA%", `a" "b`, `it's "$1"`} {
+		flags := ContextFlags()
+		must.OK(t, flags.Set("token", value))
+		must.OK(t, contexts.Save("c", flags))
+		if got, err := contexts.read("c", nil); err != nil || got["token"].value != value {
+			t.Errorf("%q: got %v, %v", value, got, err)
+		}
+	}
+}
+
+func TestMalformedTokenFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "token")
+	for _, text := range []string{"Bearer secret", "secret\nsecret", "s\x00e\x00", "\u201csecret\u201d"} {
+		must.OK(t, os.WriteFile(path, []byte(text), 0o600))
+		_, err := (&Connection{TokenFile: path}).tokenSource()
+		want := "--token-file: " + path + ": the token contains a space, a line break or another invalid character"
+		if _, ok := errors.AsType[*UsageError](err); !ok || err.Error() != want {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
 func TestParseConfig(t *testing.T) {
 	allowed := []string{"addr", "data-dir", "tip-size"}
-	got, err := parseConfig("c.conf", "# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n", allowed)
+	got, err := parseConfig("c.conf", "# a node\n\naddr = a:1,b:2\n data-dir=\"/var/lib/a b\"  \n", allowed, parseValue)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +103,7 @@ func TestParseConfig(t *testing.T) {
 		"colour = red\n":              `c.conf:1: unknown key "colour"`,
 		"addr = a:1\n#\naddr = a:2\n": `c.conf:3: key "addr" is already set by c.conf:1: addr`,
 	} {
-		_, err := parseConfig("c.conf", in, allowed)
+		_, err := parseConfig("c.conf", in, allowed, parseValue)
 		var usage *UsageError
 		if err == nil || err.Error() != want || !errors.As(err, &usage) {
 			t.Errorf("%.20q: got %v, want %s", in, err, want)
