@@ -31,8 +31,9 @@ func (a *Admin) Delete(ctx context.Context, filter string) (*api.DeleteResponse,
 // store. That includes messages of matching topics that were deleted or have expired earlier.
 //
 // The cluster does that in the background, in batches; see Settings.EraseInterval. Call Erasure to see how far it is.
-// The error is ErrThrottled if too many erasures are waiting, and ErrRefused if the cluster remembers no matching
-// topic. Nothing is deleted then.
+// The error is ErrRefused if the cluster remembers no matching topic, and nothing is deleted then. It is ErrThrottled
+// if too many erasures are waiting. Each Unicode spelling of the filter is its own erasure, so the topics of some
+// spellings may be deleted already. Call Erase again later for the rest.
 func (a *Admin) Erase(ctx context.Context, filter string) (*api.DeleteResponse, error) {
 	return a.delete(ctx, &api.DeleteRequest{Filter: filter, Erase: true})
 }

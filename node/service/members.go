@@ -195,13 +195,21 @@ func (s *core) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse,
 	return &api.JoinResponse{ClusterId: s.cluster(), Registered: registered}, nil
 }
 
-// listMembers handles ListMembers. The leader knows most about the members. If it doesn't answer, this node
-// returns what it knows itself.
 func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*api.ListMembersResponse, error) {
+	list := s.findMembers(ctx, q)
+	for _, m := range list.Members {
+		m.MissingBytes = s.visibleSize(m.MissingBytes)
+	}
+	return list, nil
+}
+
+// findMembers asks the leader, which knows most about the members. If it doesn't answer, this node returns what it
+// knows itself.
+func (s *Caller) findMembers(ctx context.Context, q *api.ListMembersRequest) *api.ListMembersResponse {
 	leader, local := s.replica.Raft().Leader()
 	if leader == "" {
 		if list := s.listOfAnyLeader(ctx); list != nil {
-			return list, nil
+			return list
 		}
 	}
 
@@ -211,7 +219,7 @@ func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		out := new(api.ListMembersResponse)
 		err := s.forward(ask, leader, "ListMembers", q, out)
 		if err == nil {
-			return out, nil
+			return out
 		}
 		s.log.Debug("the leader didn't list the members", "leader", leader, "error", err)
 		leader = ""
@@ -220,7 +228,7 @@ func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 	return &api.ListMembersResponse{
 		Members:  monitor.Members(s.replica, s.options.Members(), leader, local),
 		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: s.replica.Status().FeatureLevel(),
-	}, nil
+	}
 }
 
 // listOfAnyLeader returns the list of another node that leads, or nil. The cluster can have a leader of which this node

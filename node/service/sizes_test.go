@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"regexp"
@@ -10,6 +11,11 @@ import (
 
 	"chorale/api"
 	"chorale/internal/must"
+	"chorale/membership/voters"
+	"chorale/node/replica"
+	"chorale/node/service/servicetest"
+
+	"github.com/hashicorp/raft"
 )
 
 // sizeField matches the sizes in an api.Object, except for the length of the topics' names.
@@ -53,6 +59,31 @@ func TestSizesAreRounded(t *testing.T) {
 		exact := strings.Join(exactSizes(r.token(r.root, name, rights)), " ")
 		if !strings.Contains(exact, "all_bytes") || !strings.Contains(exact, "chorale_data_bytes") {
 			t.Errorf("%s sees only these exact sizes: %v", name, exact)
+		}
+	}
+}
+
+// copyingPeers answers for nodes that lack a file.
+type copyingPeers struct{ servicetest.NoPeers }
+
+func (copyingPeers) Health(context.Context, raft.ServerID, replica.HealthRequest) (voters.Health, error) {
+	return voters.Health{MissingFiles: 1, MissingBytes: 1234}, nil
+}
+
+func TestSizesOfMembersAreRounded(t *testing.T) {
+	_, transport := raft.NewInmemTransport("a")
+	r := newRigOn(t, servicetest.Start(t, transport, copyingPeers{},
+		raft.Server{ID: "a", Address: "a"}, raft.Server{ID: "b", Address: "b", Suffrage: raft.Nonvoter}))
+	r.Until("it is ready", func() bool { return r.Readiness().Ready() })
+
+	for s, want := range map[*Caller]uint64{r.root: 1234, r.token(r.root, "tenant", adminOf("a/**")): sizeStep} {
+		var b *api.Member
+		r.Until("b has reported", func() bool {
+			b = must.Get(ListMembers.Do(t.Context(), s, &api.ListMembersRequest{})).Members[1]
+			return b.Heard
+		})
+		if b.MissingBytes != want {
+			t.Errorf("got %d missing bytes, want %d", b.MissingBytes, want)
 		}
 	}
 }
