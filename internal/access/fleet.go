@@ -157,5 +157,8 @@ func (p *Policy) Oversees(by *Token) func(identity string) bool {
 	return func(identity string) bool { return seen[identity] }
 }
 
+// Filters returns the filters of all rights. For a fleet, they cover all its certificates.
+func (r Rights) Filters() []string { return fill(slices.Concat(r.Publish, r.Subscribe, r.Admin), "*") }
+
 // writable returns the filters that the token may publish to. For a fleet, they cover all its certificates.
 func (t *Token) writable() []string { return fill(slices.Concat(t.Publish, t.Admin), "*") }

@@ -24,14 +24,20 @@ func NotComposed(name string) error {
 		"name looks the same; normalize %+.80q to %+.80q", name, norm.NFC.String(name)))
 }
 
+// FilterNotComposed returns the error for a new filter that isn't Composed, and matches no topic. It wraps ErrFilter.
+func FilterNotComposed(filter string) error {
+	return invalid(ErrFilter, filter, fmt.Sprintf("it can never match, because the names of new topics are in Unicode's "+
+		"composed form (NFC); normalize %+.80q to %+.80q", filter, norm.NFC.String(filter)))
+}
+
 // Spellings returns other filters that look like a valid filter. Together with it, they match each topic of the view
 // that looks like a match. They include its composed and its decomposed form, whether or not those match a topic.
 func (v *View) Spellings(filter string) []string {
 	composed := norm.NFC.String(filter)
 	all := []string{composed, norm.NFD.String(filter)}
 
-	for id := range v.uncomposed.all() {
-		if name := v.Name(id); Covers(composed, norm.NFC.String(name)) {
+	for id := range v.disguised.all() {
+		if name := v.Name(id); !norm.NFC.IsNormalString(name) && Covers(composed, norm.NFC.String(name)) {
 			all = append(all, spellLike(filter, name))
 		}
 	}

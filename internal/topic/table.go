@@ -8,8 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"unsafe"
-
-	"golang.org/x/text/unicode/norm"
 )
 
 // Table assigns ids to topics and to their partitions. A new topic gets the lowest free id, so the id of a
@@ -57,7 +55,7 @@ type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
 	reserved   idSet      // the topics with reserved names
-	uncomposed idSet      // those whose names aren't Composed
+	disguised  idSet      // those whose names differ from their appearance
 	searches   searches
 
 	end atomic.Uint64
@@ -133,8 +131,8 @@ func (v *View) add(t Topic, later *bulk) {
 		v.reserved.add(t.ID)
 	}
 	v.topics.add(t.ID, t.Name, t.First, p, later)
-	if !norm.NFC.IsNormalString(t.Name) { // afterwards, because readers of this set look up the name
-		v.uncomposed.add(t.ID)
+	if appearance(t.Name) != t.Name { // afterwards, because readers of this set look up the name
+		v.disguised.add(t.ID)
 	}
 }
 
@@ -180,7 +178,7 @@ func (v *View) without(ids []uint32) *View {
 	next := new(View)
 	next.end.Store(math.MaxUint64)
 	next.reserved.fork(&v.reserved, ids)
-	next.uncomposed.fork(&v.uncomposed, ids)
+	next.disguised.fork(&v.disguised, ids)
 	next.topics.fork(&v.topics, ids)
 	next.partitions.fork(&v.partitions, emptied)
 	return next

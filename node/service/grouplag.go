@@ -80,7 +80,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if q.Start == nil {
 		return nil, fmt.Errorf("%w: missing start: give a new start position for the group", replica.ErrInvalid)
 	}
-	filters, err := groupFilters(ctx, s.token, q.Filters)
+	filters, err := s.groupFilters(ctx, q.Name, q.Filters)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/admission/budget"
@@ -40,14 +39,19 @@ func (s *core) newGroups() *groups.Groups {
 }
 
 // groupFilters checks the filters of a request, and returns them in the form that a group stores. They can be empty.
-func groupFilters(ctx context.Context, t *access.Token, filters []string) ([]string, error) {
+func (s *Caller) groupFilters(ctx context.Context, name string, filters []string) ([]string, error) {
 	if len(filters) == 0 {
 		return nil, nil
 	}
-	if err := checkFilters(ctx, t, filters); err != nil {
+	if err := checkFilters(ctx, s.token, filters); err != nil {
 		return nil, err
 	}
-	return groups.Canonical(filters)
+
+	filters, err := groups.Canonical(filters)
+	if err != nil {
+		return nil, err
+	}
+	return filters, s.checkGroupSpelling(ctx, name, filters)
 }
 
 func (s *Caller) createGroup(ctx context.Context, q *api.GroupConfig) (*api.Group, error) {
@@ -73,7 +77,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 
 	c = groups.Config{Name: q.Name}
 	c.Slots, c.KeyLevels = int(q.Slots), int(q.KeyLevels)
-	c.Filters, err = groupFilters(ctx, s.token, q.Filters)
+	c.Filters, err = s.groupFilters(ctx, q.Name, q.Filters)
 	return c, cmp.Or(err, c.Check())
 }
 
@@ -105,7 +109,7 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 		return nil, fmt.Errorf("%w: the request changes nothing in the group: give a new start, new filters, or both",
 			replica.ErrInvalid)
 	}
-	filters, err := groupFilters(ctx, s.token, q.Filters)
+	filters, err := s.groupFilters(ctx, q.Name, q.Filters)
 	if err != nil {
 		return nil, err
 	}

@@ -34,6 +34,10 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 		*limits[name] = 1
 	}
 
+	if err := s.checkQuotaSpelling(*c.Limit); err != nil {
+		return nil, err
+	}
+
 	// The warning says that the request has probably missed its target. It depends on the quotas before the change.
 	warning := s.quotaWarning(c)
 	if err := s.changeAccess(ctx, c); err != nil {

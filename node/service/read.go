@@ -65,29 +65,35 @@ func (s *Caller) subscribe(ctx context.Context, q *api.SubscribeRequest, send fu
 	if err := s.restrictUserRead(q); err != nil {
 		return err
 	}
+	if err := s.checkReadSpelling(ctx, q); err != nil {
+		return err
+	}
 	return s.delivery.Subscribe(ctx, reading{s}, q, send)
 }
 
 func (s *Caller) read(ctx context.Context, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
-	if err := s.checkRead(q); err != nil {
+	if err := s.checkRead(ctx, q); err != nil {
 		return err
 	}
 	return s.delivery.Read(ctx, reading{s}, q, send)
 }
 
 func (s *Caller) readBatches(ctx context.Context, q *api.SubscribeRequest, send func(*delivery.Response) error) error {
-	if err := s.checkRead(q); err != nil {
+	if err := s.checkRead(ctx, q); err != nil {
 		return err
 	}
 	return s.delivery.ReadBatches(ctx, reading{s}, q, send)
 }
 
 // checkRead checks the request of a Read, and limits it to what an end user may ask for.
-func (s *Caller) checkRead(q *api.SubscribeRequest) error {
+func (s *Caller) checkRead(ctx context.Context, q *api.SubscribeRequest) error {
 	if err := q.CheckForRead(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	return s.restrictUserRead(q)
+	if err := s.restrictUserRead(q); err != nil {
+		return err
+	}
+	return s.checkReadSpelling(ctx, q)
 }
 
 func (s *Caller) get(ctx context.Context, q *api.GetRequest) (*api.Delivery, error) {

@@ -101,6 +101,9 @@ func (s *Caller) previewRetention(
 	if err := s.token.CheckAdmin(rule.Filter); err != nil {
 		return nil, err
 	}
+	if err := s.checkPolicySpelling(rule); err != nil {
+		return nil, err
+	}
 	stillDefeats, err := s.checkConflicts(rule)
 	if err != nil {
 		return nil, err
@@ -161,6 +164,9 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 		return nil, err
 	}
 	defer s.settingPolicy.Release(1)
+	if err := s.checkPolicySpelling(rule); err != nil {
+		return nil, err
+	}
 	stillDefeats, err := s.checkConflicts(rule)
 	if err != nil {
 		return nil, err

@@ -57,6 +57,9 @@ func (s *Caller) createToken(ctx context.Context, q *api.CreateTokenRequest) (*a
 			Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin(), Operate: r.GetOperate(),
 		},
 	}
+	if err := s.checkSpelling(t.Rights.Filters()...); err != nil {
+		return nil, err
+	}
 
 	ttl := int64(q.Ttl.AsDuration())
 	if ttl < 0 {

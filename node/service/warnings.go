@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"chorale/internal/access"
@@ -17,10 +18,34 @@ import (
 // come before its topics, and files can have messages of topics that the cluster has forgotten. Each function returns
 // nil if there is nothing to say.
 
-// deletionWarning judges a deletion or an erasure that has found a number of topics. People expect a name to include
-// the topics below it, as a directory does. Finding none is no mistake if the cluster remembers matching topics, as
-// after an attempt whose answer was lost.
+// deletionWarning judges a deletion or an erasure that has found a number of topics.
 func (s *Caller) deletionWarning(filter string, topics uint64) *string {
+	return also(s.scopeWarning(filter, topics), s.lookalikeWarning(filter))
+}
+
+// lookalikeWarning names a few topics that the caller may read, and would expect a filter to match.
+func (s *Caller) lookalikeWarning(filter string) *string {
+	const shown = 5
+	var names []string
+	state := s.replica.State()
+	for name := range state.Topics().Lookalikes(filter) {
+		if s.token.CheckSubscribe(name) != nil || state.LastSeqOf(name) == 0 {
+			continue
+		}
+		if len(names) == shown {
+			names = append(names, "and more")
+			break
+		}
+		names = append(names, strconv.QuoteToASCII(name))
+	}
+	return warnUnless(names == nil, "%+q doesn't match topics that differ from it only in blanks or invisible "+
+		"characters, so they stay readable: %s. To remove them, use their exact names", filter, strings.Join(names, ", "))
+}
+
+// scopeWarning judges what the filter of a deletion matches. People expect a name to include the topics below it, as a
+// directory does. Finding none is no mistake if the cluster remembers matching topics, as after an attempt whose answer
+// was lost.
+func (s *Caller) scopeWarning(filter string, topics uint64) *string {
 	if !strings.HasSuffix(filter, "**") && s.inUse(filter+"/*/**") {
 		return new(fmt.Sprintf("%q doesn't match the topics below it: to include them, write %q", filter, filter+"/**"))
 	}
