@@ -74,11 +74,15 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
-	hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filter, due.Topics > 0)
+	if due.Topics == 0 {
+		hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filter)
+	}
+	if due.Refusal != nil && !d.forgotten {
+		return errors.New(*due.Refusal)
+	}
+	warnIfMissed(cmd, due.GetWarning())
 
 	switch {
-	case due.Refusal != nil && !d.forgotten:
-		return errors.New(*due.Refusal)
 	case d.dryRun && d.json:
 		return printObject(cmd, due)
 	case d.dryRun:

@@ -86,7 +86,9 @@ func (d *deleteCmd) runErase(
 	if err != nil {
 		return err
 	}
-	warnIfMissed(cmd, done.GetWarning())
+	if done.GetWarning() != due.GetWarning() {
+		warnIfMissed(cmd, done.GetWarning())
+	}
 
 	if d.json {
 		return printObject(cmd, done)

@@ -89,7 +89,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	if oneTopic && g.at.IsZero() {
 		d, err := getMessage(cmd, c, filters[0], g.Stale)
 		if errors.Is(err, client.ErrNoMessage) && !g.Stale { // a listing needs the leader
-			hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filters[0], false)
+			hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filters[0])
 		}
 		if err != nil {
 			return err

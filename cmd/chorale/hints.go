@@ -53,15 +53,13 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 }
 
 // hintUnmatched names the filter that the user may have meant, for a command that acts on exactly the given one.
-// People expect a name to include the topics below it, as a directory does. matched says whether the filter has topics.
-func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter string, matched bool) {
-	if m := meant(filter); m != "" && !matched && surelyExists(ctx, c, m) {
+// People expect a name to include the topics below it, as a directory does.
+func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter string) {
+	if m := meant(filter); m != "" && surelyExists(ctx, c, m) {
 		fmt.Fprintf(w, "chorale: did you mean %s? %s\n", human.Quote(m), filterSyntax)
 	}
-	if !matched {
-		if advice := spellingAdvice(ctx, c, filter); advice != "" {
-			fmt.Fprintf(w, "chorale: %s\n", advice)
-		}
+	if advice := spellingAdvice(ctx, c, filter); advice != "" {
+		fmt.Fprintf(w, "chorale: %s\n", advice)
 	}
 	if !strings.HasSuffix(filter, "**") && surelyExists(ctx, c, filter+"/*/**") {
 		fmt.Fprintf(w, "chorale: %s doesn't match the topics below it; to include them, write %s\n",

@@ -131,8 +131,8 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 	}
 
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)
-	if out.Warning == nil && out.Topics == 0 && q.UnlessDeletedSince != nil {
-		out.Warning = s.asOfWarning(q.Filter, *q.UnlessDeletedSince)
+	if out.Topics == 0 && q.UnlessDeletedSince != nil {
+		out.Warning = also(s.asOfWarning(q.Filter, *q.UnlessDeletedSince), out.Warning)
 	}
 	return out, nil
 }

@@ -10,8 +10,6 @@ import (
 	"chorale/internal/must"
 )
 
-func errorOf[R any](_ R, err error) error { return err }
-
 // usesOfFilter returns the outcome of each call that takes a new filter.
 func usesOfFilter(ctx context.Context, s *Caller, name, filter string) map[string]error {
 	filters := []string{filter}

@@ -47,11 +47,11 @@ function nameList(filter, page) {
 
 function askToDelete({filter, erase, forgotten}) {
   async function preview() {
-    const {seq, topics, messages, bytes: size, examples, impacts, warning, dead_letter_topics: letters} =
+    const {seq, topics, messages, bytes: size, examples, impacts, warning, refusal, dead_letter_topics: letters} =
       await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
     if (topics === 0 && !erase && !impacts?.length)
       throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
-    if (topics === 0 && erase && warning && !forgotten) {
+    if (refusal && !forgotten) {
       throw new Error(`${warning}. If the topics were deleted or have expired so long ago that the cluster has ` +
         "forgotten their names, choose “Even of forgotten topics”");
     }
