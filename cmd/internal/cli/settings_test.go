@@ -45,7 +45,8 @@ func TestConfigValues(t *testing.T) {
 		"data = s3://bucket?a=b":              "s3://bucket?a=b",
 		"data = # none":                       "",
 	} {
-		if got, err := parseConfig("c.conf", text, nil, parseValue); err != nil || len(got) != 1 || got["data"].value != want {
+		got, err := parseConfig("c.conf", text, nil, parseValue)
+		if err != nil || len(got) != 1 || got["data"].value != want {
 			t.Errorf("%q: got %v, %v", text, got, err)
 		}
 	}
