@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"cel.dev/cel-go/common/ast"
+	"cel.dev/cel-go/common/operators"
 	"cel.dev/cel-go/common/types"
 	"cel.dev/cel-go/common/types/ref"
 )
@@ -39,6 +41,37 @@ func isNull(v ref.Val) bool { return v.Type() == types.NullType }
 // isMissing reports whether an error is about an absent key or index. CEL doesn't export their type.
 func isMissing(err error) bool {
 	return err != nil && (strings.HasPrefix(err.Error(), "no such key") || strings.HasPrefix(err.Error(), "index "))
+}
+
+// containerGuard is the name of the function wantContainer. No predicate can spell it.
+const containerGuard = "@container"
+
+// wantContainer returns its argument, unless that is a string, a number or another value that can have no fields.
+func wantContainer(v ref.Val) ref.Val {
+	if t := v.Type(); t == types.MapType || t == types.ListType || isNull(v) {
+		return v
+	}
+	return types.NewErr("a %s has no fields or elements", v.Type().TypeName())
+}
+
+// guardSelections turns x.f into @container(x).f, and x[i] likewise.
+// CEL itself reports "no such key" for a field of a string, as if an object lacked that field. has(x.f) stays false.
+func guardSelections(checked *ast.AST) {
+	nodes, id := ast.NewExprFactory(), ast.MaxID(checked)
+	guard := func(x ast.Expr) ast.Expr {
+		id++
+		return nodes.NewCall(id, containerGuard, x)
+	}
+
+	ast.PostOrderVisit(checked.Expr(), ast.NewExprVisitor(func(e ast.Expr) {
+		switch {
+		case e.Kind() == ast.SelectKind && !e.AsSelect().IsTestOnly():
+			e.SetKindCase(nodes.NewSelect(e.ID(), guard(e.AsSelect().Operand()), e.AsSelect().FieldName()))
+		case e.Kind() == ast.CallKind && e.AsCall().FunctionName() == operators.Index:
+			args := e.AsCall().Args()
+			e.SetKindCase(nodes.NewCall(e.ID(), operators.Index, guard(args[0]), args[1]))
+		}
+	}))
 }
 
 // undecided explains why an evaluation is neither true nor false. It returns nil if only values are missing.

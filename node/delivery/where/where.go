@@ -46,6 +46,8 @@ var environment = sync.OnceValue(func() *cel.Env {
 		cel.Variable("seq", cel.IntType),
 		cel.Variable("time", cel.TimestampType),
 		cel.Variable("publisher", cel.StringType),
+		cel.Function(containerGuard,
+			cel.Overload("container_dyn", []*cel.Type{cel.DynType}, cel.DynType, cel.UnaryBinding(wantContainer))),
 		cel.ClearMacros(),
 		cel.Macros(cel.HasMacro, cel.AllMacro, cel.ExistsMacro),
 		cel.CrossTypeNumericComparisons(true),
@@ -90,6 +92,7 @@ func Compile(text string) (*Predicate, error) {
 	if err := checkTypes(checked.NativeRep()); err != nil {
 		return nil, err
 	}
+	guardSelections(checked.NativeRep())
 
 	// The tally adds up the cost of an evaluation, and aborts it at MaxCost. "matches" and "contains" can take more than
 	// linear time, so they are replaced by versions that pay before they run.

@@ -81,7 +81,8 @@ func TestUndecided(t *testing.T) {
 	const wrongType, notJSON, noBool = "wrong type or form", "isn't JSON", "neither true nor false"
 	for text, payloads := range map[string]map[string]string{
 		`json.total > 100`: {
-			`{}`: "", `{"total":null}`: "", ``: "", `7`: "", `[]`: wrongType, `{"total":80}`: "",
+			`{}`: "", `{"total":null}`: "", ``: "", `null`: "", `[]`: wrongType, `{"total":80}`: "",
+			`42`: wrongType, `true`: wrongType, `"{\"total\":300}"`: wrongType,
 			`{"total":"300"}`: wrongType, `{"total":[300]}`: wrongType, `{"total":true}`: wrongType,
 			"\ufeff{}": notJSON, `{"total":500,"rate":NaN}`: notJSON, `{"total":500`: notJSON, `text`: notJSON,
 		},
@@ -89,6 +90,12 @@ func TestUndecided(t *testing.T) {
 		`json.a > 1 && json.b > 1`:             {`{"a":0,"b":"2"}`: "", `{"a":2,"b":"2"}`: wrongType},
 		`json.exists(i, i.n > 1)`:              {`[{},{"n":null}]`: "", `[{},{"n":"2"}]`: wrongType},
 		`json.a[1].b > 1`:                      {`{"a":[]}`: "", `{"a":null}`: ""},
+		`json.c.age > 18`:                      {`{"c":{}}`: "", `{"c":null}`: "", `{"c":"text"}`: wrongType},
+		`json["c"][0] == 1`:                    {`{"c":[]}`: "", `{"c":"text"}`: wrongType, `1`: wrongType},
+		`json.a.n > 1 || json.b.n > 1`:         {`{"a":{},"b":null}`: "", `{"a":{},"b":2}`: wrongType},
+		`json.exists(i, i.paid)`:               {`[{},null]`: "", `[{},"paid"]`: wrongType},
+		`has(json.a) && json.a > 1`:            {`42`: ""},
+		`json.a == 1`:                          {`{"a":"1"}`: ""},
 		`json.s.contains("x")`:                 {`{"s":null}`: "", `{"s":1}`: wrongType},
 		`json.s.matches("x")`:                  {`{"s":null}`: "", `{"s":1}`: wrongType},
 		`json.s.startsWith("x")`:               {`{"s":null}`: "", `{"s":1}`: wrongType},
