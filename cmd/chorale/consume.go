@@ -120,7 +120,7 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	ctx, s.stop = context.WithCancel(ctx)
 	defer s.stop()
 	s.stdout = cmd.OutOrStdout()
-	s.out = bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	s.out = bufio.NewWriterSize(stoppable{cmd.Context(), cmd.OutOrStdout()}, 256<<10)
 	s.stderr = errs
 	s.expired = printExpired(errs)
 

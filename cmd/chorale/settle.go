@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -13,7 +14,8 @@ import (
 
 // This file says when output counts as delivered, so that its position may be saved or committed. A successful write
 // isn't enough. A file can lose the bytes in a power failure. And a pipe takes 64 KiB even if the program at its other
-// end, such as psql without a database, exits before it has read any.
+// end, such as psql without a database, exits before it has read any. So does a Unix socket, which is what
+// Node.js gives to a child process as its "pipe".
 
 const (
 	// Nothing signals that a pipe is empty, so awaitReader looks after pauses that double up to lastPipePause.
@@ -38,20 +40,30 @@ func settle(ctx context.Context, out io.Writer) error {
 	case info.Mode().IsRegular():
 		return f.Sync()
 	case info.Mode()&fs.ModeNamedPipe != 0:
-		return awaitReader(ctx, f)
+		return awaitReader(ctx, f, pipeState)
+	case info.Mode()&fs.ModeSocket != 0:
+		return awaitReader(ctx, f, socketState)
 	}
 	return nil
 }
 
-// awaitReader waits until a pipe is empty.
-func awaitReader(ctx context.Context, pipe *os.File) error {
+// awaitReader waits until a pipe or a socket is empty. The function state reports whether bytes wait in it, and whether
+// the reader has closed it without reading them.
+func awaitReader(ctx context.Context, f *os.File, state func(fd int) (waiting, lost bool, err error)) error {
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return err
+	}
+
 	var sinceStop time.Duration
 	for pause := firstPipePause; sinceStop < pipeGrace; pause = min(2*pause, lastPipePause) {
-		switch unread, closed, err := pipeState(pipe); {
-		case err != nil || unread == 0:
-			return err
-		case closed:
+		var waiting, lost bool
+		closedErr := raw.Control(func(fd uintptr) { waiting, lost, err = state(int(fd)) })
+		switch {
+		case lost:
 			return errReaderExited
+		case !waiting || err != nil:
+			return cmp.Or(closedErr, err)
 		}
 
 		time.Sleep(pause)
@@ -60,4 +72,33 @@ func awaitReader(ctx context.Context, pipe *os.File) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// stoppable is an output that fails if a write still blocks pipeGrace after the command was asked to stop. That write
+// goes on in the background, so the caller must not use its buffer again. A bufio.Writer doesn't after an error.
+type stoppable struct {
+	ctx context.Context
+	out io.Writer
+}
+
+func (s stoppable) Write(b []byte) (int, error) {
+	var n int
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		n, err = s.out.Write(b)
+		done <- err
+	}()
+
+	select {
+	case err := <-done:
+		return n, err
+	case <-s.ctx.Done():
+	}
+	select {
+	case err := <-done:
+		return n, err
+	case <-time.After(pipeGrace):
+		return 0, s.ctx.Err()
+	}
 }

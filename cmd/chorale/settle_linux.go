@@ -3,30 +3,36 @@ package main
 import (
 	"cmp"
 	"errors"
-	"os"
 
 	"golang.org/x/sys/unix"
 )
 
-// pipeState returns how many bytes wait in a pipe, and whether all its readers have closed it.
-func pipeState(pipe *os.File) (unread int, closed bool, err error) {
-	raw, err := pipe.SyscallConn()
-	if err != nil {
-		return 0, false, err
+// pipeState is the state of a pipe for awaitReader.
+func pipeState(fd int) (waiting, lost bool, err error) {
+	// In this order, a reader that reads the rest and then exits is no failure.
+	closed, pollErr := hasError(fd)
+	unread, err := unix.IoctlGetUint32(fd, unix.TIOCINQ) // FIONREAD
+	return unread > 0, closed && unread > 0, cmp.Or(pollErr, err)
+}
+
+// socketState is the state of a socket for awaitReader. Only a Unix socket knows what its reader has read.
+func socketState(fd int) (waiting, lost bool, err error) {
+	if domain, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || domain != unix.AF_UNIX {
+		return false, false, err
 	}
 
-	var pollErr, countErr error
-	err = raw.Control(func(fd uintptr) {
-		// In this order, a reader that reads the rest and then exits is no failure.
-		state := []unix.PollFd{{Fd: int32(fd)}}
-		if _, pollErr = unix.Poll(state, 0); errors.Is(pollErr, unix.EINTR) {
-			pollErr = nil
-		}
-		closed = state[0].Revents&unix.POLLERR != 0
+	// If the reader closes with unread bytes, Linux sets ECONNRESET and then discards them. So the count comes first.
+	unread, err := unix.IoctlGetUint32(fd, unix.SIOCOUTQ)
+	reset, pollErr := hasError(fd)
+	return unread > 0, reset, cmp.Or(err, pollErr)
+}
 
-		var count uint32
-		count, countErr = unix.IoctlGetUint32(int(fd), unix.TIOCINQ) // FIONREAD
-		unread = int(count)
-	})
-	return unread, closed, cmp.Or(err, pollErr, countErr)
+// hasError reports whether poll returns POLLERR.
+func hasError(fd int) (bool, error) {
+	for {
+		state := []unix.PollFd{{Fd: int32(fd)}}
+		if _, err := unix.Poll(state, 0); !errors.Is(err, unix.EINTR) {
+			return state[0].Revents&unix.POLLERR != 0, err
+		}
+	}
 }

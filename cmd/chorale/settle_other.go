@@ -2,7 +2,7 @@
 
 package main
 
-import "os"
+// Only Linux is known to tell the writer how many bytes wait, so pipes and sockets count as empty.
 
-// pipeState reports an empty pipe. Only Linux is known to tell the writer how many bytes wait.
-func pipeState(*os.File) (unread int, closed bool, err error) { return 0, false, nil }
+func pipeState(int) (waiting, lost bool, err error)   { return false, false, nil }
+func socketState(int) (waiting, lost bool, err error) { return false, false, nil }

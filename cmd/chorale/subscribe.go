@@ -333,7 +333,7 @@ const silence = 2 * time.Second
 func (s *subscribeCmd) print(
 	cmd *cobra.Command, sub *client.Subscription, bar *cli.Progress, hint *time.Timer,
 ) (n uint64, err error) {
-	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	out := bufio.NewWriterSize(stoppable{cmd.Context(), cmd.OutOrStdout()}, 256<<10)
 	write := messagePrinter(s.output.Value)
 	s.position = sub.Position()
 	start := s.position.Seq()
