@@ -284,16 +284,17 @@ func readStrictly(t *testing.T, cl *Client, o SubscribeOptions, style string) (s
 	}
 }
 
-// TestFirstUnderRetention deletes more messages while a subscription from First is paused after seq 3. Only a subtree
-// that it hasn't entered may start later, and only up to the end of the stream when it subscribed.
+// TestFirstUnderRetention deletes more messages while a subscription from First is closed after seq 3. They are a gap,
+// even in a subtree that it hasn't entered. What had expired before is none.
 func TestFirstUnderRetention(t *testing.T) {
 	for _, x := range []struct {
 		filter string
 		before uint64
 		want   string
 	}{
-		{"logs/**", 7, "5 7 8 9"},
-		{"logs/**", 9, "5 7 expired"},
+		{"logs/**", 5, "5 6 7 8 9"},
+		{"logs/**", 7, "5 expired"},
+		{"logs/**", 9, "5 expired"},
 		{"orders/**", 6, "expired"},
 		{"**", 6, "expired"},
 	} {

@@ -76,6 +76,9 @@ type gaps struct {
 	atStart *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
 	version uint64                // the highest trim point version received so far
 
+	highestStarts    *retention.TrimPoints // like starts, but Switch doesn't lower them
+	openedWithStarts bool                  // the first frame had the trim points
+
 	found []Gap // not yet returned by Verifier.Gaps
 	fatal *Gap  // the gap at which the subscription ends; see StopAtGap
 
@@ -215,9 +218,24 @@ func (v *Verifier) reportForgotten(filter string, last uint64) {
 // inSpan reports whether a message reveals a gap: its predecessor, prev, lies in a span that is still open at seq.
 func (v *Verifier) inSpan(topic string, prev, seq uint64) bool {
 	return slices.ContainsFunc(v.gaps.spans, func(s Span) bool {
-		return s.Version == 0 && prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic) &&
-			!(s.Merged && prev <= v.start && v.gaps.neverDeleted(topic, prev))
+		return s.has(topic, prev, seq) && !(s.Merged && prev <= v.start && v.gaps.neverDeleted(topic, prev))
 	})
+}
+
+// RevealsGap reports whether a message after the position points back into an open span. The topic's previous message
+// has the seq prev. If the span is Merged, the gap isn't certain, because that message may have been delivered.
+func (p Position) RevealsGap(topic string, prev, seq uint64) (gap, certain bool) {
+	for _, s := range p.Spans {
+		if s.has(topic, prev, seq) && prev >= p.History.Unread().Of(topic) {
+			gap, certain = true, certain || !s.Merged
+		}
+	}
+	return gap, certain
+}
+
+// has reports whether prev has expired in the span, and the span is still open at seq.
+func (s Span) has(topic string, prev, seq uint64) bool {
+	return s.Version == 0 && prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic)
 }
 
 // neverDeleted reports whether a message is known to have been there until the subscription resumed. A restore can

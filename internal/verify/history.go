@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"slices"
 
+	"chorale/api"
 	"chorale/internal/retention"
 )
 
@@ -15,6 +16,9 @@ import (
 // The start of a subtree moves with its trim point until the subscription gets there, but never beyond End. So the
 // subscriber gets each subtree without holes, and all messages that were published after it subscribed.
 //
+// Only an open subscription moves its starts. Its positions pin them, because the subscriber may stay away for any
+// time. If a/** starts at 100 when a position is saved, and has expired up to 900 at the resume, that is a gap.
+//
 // The zero value describes a subscription that asks for every message after its position.
 type History struct {
 	End    uint64                // the end of the stream when the subscription began
@@ -23,6 +27,9 @@ type History struct {
 	// Pinned, if not nil, has the seqs beyond which the starts don't move; see Position.PinHistory.
 	Pinned *retention.TrimPoints
 }
+
+// WantsHistory reports whether a request begins a subscription with a History.
+func WantsHistory(q *api.SubscribeRequest) bool { return q.Start == nil || q.GetFromLast() > 0 }
 
 // PinHistory returns a position that asks for all messages that the given trim points have left. If one of them expires
 // before it is delivered, that is a gap. Otherwise a consumer group that fails at its first message would never pass
@@ -62,6 +69,13 @@ func (h History) at(seq uint64) History {
 	return out
 }
 
+// listsUnread reports whether the text of a position must name each unread subtree. Otherwise it calls the whole stream
+// unread, which takes half the room, and means the same: a start that is pinned before the position can't move. But
+// that would excuse the seqs before the position, where an open span may still have a gap.
+func (p Position) listsUnread() bool {
+	return p.History.Pinned == nil || len(p.Spans) > 0 || len(p.History.starts) == 0
+}
+
 // maxPinnedBytes is the room for the pinned subtrees in a short position. Each of them can also be listed as unread.
 const maxPinnedBytes = maxShortBytes / 4
 
@@ -72,21 +86,40 @@ func (p Position) SplitStarts() (Position, []retention.TrimPoint) {
 	if _, saved := dropSubtrees(starts, math.MaxInt, pinnedBytes); saved <= maxPinnedBytes {
 		return p, nil
 	}
-	p.History = p.History.shorten(math.MaxInt)
+	p.History = p.History.shorten(math.MaxInt, true)
 	return p, starts
 }
 
 // shorten leaves out subtrees, until the text of the position has lost at least this many bytes. Such a subtree starts
 // with the one around it, so its expired messages become a gap. Moving the other starts up to it would hide real gaps:
 // with a/** at 100 and b/** at 900, a common start of 900 would excuse the loss of the seqs 100 to 899 in a/**.
-func (h History) shorten(bytes int) History {
-	starts, saved := dropSubtrees(h.starts, bytes, unreadBytes)
-	h.starts = starts
+func (h History) shorten(bytes int, listsUnread bool) History {
+	if h.Pinned != nil {
+		listed, dropped := map[string]bool{}, map[string]bool{}
+		for _, s := range h.starts {
+			listed[s.Filter] = listsUnread
+		}
+		_, saved := dropSubtrees(h.Pinned.List(), bytes, func(p retention.TrimPoint) int {
+			dropped[p.Filter] = true
+			if listed[p.Filter] {
+				return pinnedBytes(p) + unreadBytes(p)
+			}
+			return pinnedBytes(p)
+		})
+		h = h.without(func(p retention.TrimPoint) bool { return dropped[p.Filter] })
+		bytes -= saved
+	}
 
-	if h.Pinned != nil && saved < bytes {
-		pinned, _ := dropSubtrees(h.Pinned.List(), bytes-saved, pinnedBytes)
+	h.starts, _ = dropSubtrees(h.starts, bytes, unreadBytes)
+	return h
+}
+
+// without returns a history that lacks the chosen subtrees.
+func (h History) without(chosen func(retention.TrimPoint) bool) History {
+	h.starts = slices.DeleteFunc(slices.Clone(h.starts), chosen)
+	if h.Pinned != nil {
 		whole := retention.TrimPoint{Filter: retention.WholeStream, Seq: 1} // without any, no start would be pinned
-		h.Pinned = retention.NewTrimPoints(append(pinned, whole))
+		h.Pinned = h.Pinned.DropPoints(chosen).With(whole)
 	}
 	return h
 }
@@ -132,6 +165,16 @@ func (v *Verifier) raiseStarts(points []retention.TrimPoint) {
 		}
 	}
 	v.gaps.starts = v.gaps.starts.With(raised...)
+	v.gaps.highestStarts = v.gaps.highestStarts.With(raised...)
+}
+
+// pins returns History.Pinned for the positions. It is nil until a node has sent its trim points, because all that has
+// ever expired would count as a gap. A node sends them when it opens a new subscription, or with its first progress.
+func (v *Verifier) pins() *retention.TrimPoints {
+	if v.gaps.pinned != nil || (!v.gaps.openedWithStarts && v.scanned == v.start) {
+		return v.gaps.pinned
+	}
+	return v.gaps.highestStarts
 }
 
 // lowerStarts moves the starts back to the position, because another node may still have the messages after it.

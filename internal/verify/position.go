@@ -147,6 +147,7 @@ const maxShortBytes = 1024
 // is missing, but never hides one. First of all, it joins the spans of each subtree, because a subscriber that lags
 // gets new ones each time it resumes.
 func (p Position) Short() Position {
+	filters := p.Filters
 	if p.Filters != nil {
 		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
 	}
@@ -156,6 +157,9 @@ func (p Position) Short() Position {
 	}
 
 	p.Spans = join(p.Spans)
+	if filters != nil {
+		p.History = p.History.without(func(t retention.TrimPoint) bool { return !overlap(t.Filter, filters...) })
+	}
 	if len(p.String()) > maxShortBytes {
 		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version > 0 })
 	}
@@ -163,7 +167,7 @@ func (p Position) Short() Position {
 		p.Spans = widen(p.Spans, func(s Span) bool { return s.Version == 0 })
 	}
 	if excess := len(p.String()) - maxShortBytes; excess > 0 {
-		p.History = p.History.shorten(excess)
+		p.History = p.History.shorten(excess, p.listsUnread())
 	}
 	return p
 }
@@ -265,8 +269,12 @@ func (p Position) String() string {
 	if p.NotBefore != 0 {
 		add("time", strconv.FormatInt(p.NotBefore, 10))
 	}
-	for _, s := range p.History.starts {
-		add("unread", s.Filter)
+	if p.listsUnread() {
+		for _, s := range p.History.starts {
+			add("unread", s.Filter)
+		}
+	} else {
+		add("unread", retention.WholeStream)
 	}
 	if p.WhereSum != "" {
 		add("where", p.WhereSum)

@@ -31,6 +31,39 @@ func TestShortPosition(t *testing.T) {
 	}
 }
 
+// TestShortPositionPinsStarts checks that no start can move after a resume, however many there are. They stay exact as
+// long as those of the subscriber's own subtrees fit.
+func TestShortPositionPinsStarts(t *testing.T) {
+	for own, exact := range map[int]bool{1: true, 20: true, 200: false} {
+		for _, spans := range [][]Span{nil, {{Filter: "own/x", Last: 5, Until: 9000}}} {
+			p := Position{Cluster: "c", Seq: 10, Filters: []string{"own/**"}, Spans: spans, History: History{End: 9000}}
+			for i := range 100 + own {
+				filter := fmt.Sprintf("own/%d/**", i)
+				if i < 100 {
+					filter = fmt.Sprintf("other/%d/**", i)
+				}
+				p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: uint64(100 + i)})
+			}
+			p.History.Pinned = p.History.Unread()
+			if spans != nil && own == 20 { // an open span halves the room
+				p.History = p.History.without(func(s retention.TrimPoint) bool { return s.Seq >= 210 })
+			}
+
+			text := p.Short().At(p.Seq).String()
+			got := must.Get(ParsePosition(text)).History
+			if len(text) > maxShortBytes || (spans != nil && got.Unread().Of("own/x") > 0) {
+				t.Errorf("%d subtrees: %s is too long, or excuses an open span", own, text)
+			}
+			for _, s := range p.History.starts[100:] {
+				kept := got.Unread().Of(s.Filter) > p.Seq && got.MaxStart(s.Filter) == s.Seq
+				if got.MaxStart(s.Filter) > s.Seq || (exact && !kept) {
+					t.Errorf("%d subtrees: %s has lost the start %v", own, text, s)
+				}
+			}
+		}
+	}
+}
+
 // TestShortPositionAfterManyResumes is about a subscriber that lags, and resumes again and again inside the deleted
 // part of two subtrees. Its position must not claim that any other messages are deleted.
 func TestShortPositionAfterManyResumes(t *testing.T) {

@@ -99,7 +99,7 @@ func Open(
 		Spans: resumeAt.Spans, History: resumeAt.History, LastDeletion: firstFrame.LastDeletion,
 		WhereSum: whereSum(q),
 	}
-	if q.Start == nil || q.GetFromLast() > 0 {
+	if WantsHistory(q) {
 		p.History = History{
 			End:    max(firstFrame.TipSeq, o.UntilSeq),
 			starts: []retention.TrimPoint{{Filter: retention.WholeStream, Seq: p.Seq + 1}},
@@ -130,6 +130,11 @@ func Open(
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
 	v.gaps.pinned = p.History.Pinned
 	v.historyEnd = p.History.End
+	v.gaps.highestStarts = v.gaps.starts
+	if WantsHistory(q) && len(points) > 0 {
+		v.gaps.highestStarts, v.gaps.openedWithStarts = v.gaps.starts.With(points...), true
+		p.History.Pinned = v.pins()
+	}
 	return v, p
 }
 
@@ -143,7 +148,7 @@ func SlotOf(q *api.SubscribeRequest) topic.Slot {
 func (v *Verifier) Update(p *Position, f *api.Frame) {
 	p.Spans = v.gaps.spans
 	p.History.starts = v.gaps.starts.List()
-	p.History.Pinned = v.gaps.pinned
+	p.History.Pinned = v.pins()
 	p.Epoch = f.Epoch
 	p.LastDeletion = max(p.LastDeletion, f.LastDeletion)
 }

@@ -142,6 +142,9 @@ func (n *Node) FindStart(
 			points = append(points, point)
 		}
 	}
+	if start.GetPosition() == "" {
+		p.History.Pinned = nil // the short text may have left out subtrees
+	}
 	return p.PinHistory(points), nil
 }
 

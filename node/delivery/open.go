@@ -3,9 +3,11 @@ package delivery
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/retention"
 	"chorale/internal/verify"
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
@@ -102,6 +104,11 @@ func (n *Node) subscribe(
 	if q.ReportLive {
 		opened.LiveSeq = new(sub.Live)
 	}
+	trimPoints := sub.AllTrimPoints
+	if verify.WantsHistory(q) { // even the first position pins the starts, so the list must never be empty
+		trimPoints = append(slices.Clip(n.Replica.State().TrimPoints().List()),
+			retention.TrimPoint{Filter: retention.WholeStream, Seq: sub.Oldest})
+	}
 	first := &api.Frame{
 		Opened:          opened,
 		KeepAliveMillis: d.keepAliveMillis,
@@ -109,7 +116,7 @@ func (n *Node) subscribe(
 		Stale:           sub.Stale || d.stale(),
 		Epoch:           sub.Epoch(sub.After),
 		LastDeletion:    sub.LastDeletion(),
-		TrimPoints:      TrimPoints(metered.token, sub.AllTrimPoints, 0),
+		TrimPoints:      TrimPoints(metered.token, trimPoints, 0),
 	}
 	if err := send(first); err != nil {
 		return err

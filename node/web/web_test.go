@@ -234,6 +234,34 @@ func TestExpired(t *testing.T) {
 	s.want(two, "200...error\nid: end\n...EXPIRED...a/x", sse, "Last-Event-ID: "+id)
 }
 
+// TestResumeBeforeTheOldestMessage saves positions before a subtree's oldest message, which then expires.
+func TestResumeBeforeTheOldestMessage(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	expire := func(filter, name string) {
+		s.want("POST /v1/retention?age=1ns&filter="+filter, "200")
+		must.Eventually(t, name+" expires",
+			func() bool { return strings.Contains(s.want("GET /v1/messages/"+name, ""), "NO_MESSAGE") })
+		s.want("DELETE /v1/retention?filter="+filter, "200")
+	}
+	s.want(`POST /v1/messages {"topic":"b"}{"topic":"b"}{"topic":"a/old"}`, "201")
+	expire("a/**", "a/old")
+	s.want("POST /v1/messages/a/new", "201")
+
+	const get = "GET /v1/messages?filter=**&until=tip"
+	body := s.want(get+"&limit=1", "200", sse)
+	ids := []string{regexp.MustCompile(`chorale1:[^"\s]*`).FindString(body), lastID(body)}
+	if !strings.Contains(ids[0], "seq=0&") || !strings.Contains(ids[1], "seq=1&") {
+		t.Fatalf("want the positions before and after the first message, got %q", ids)
+	}
+	for _, id := range ids {
+		s.want(get+"&position="+url.QueryEscape(id), `200..."seq":2..."seq":4..."end"`)
+	}
+	expire("a/**", "a/new")
+	for _, id := range ids {
+		s.want(get+"&position="+url.QueryEscape(id), `200..."seq":2..."code":"EXPIRED"..."topic":"a/new"`)
+	}
+}
+
 // lastID returns the last position among server-sent events.
 func lastID(body string) string {
 	ids := regexp.MustCompile(`id: (chorale1:.*)`).FindAllStringSubmatch(body, -1)

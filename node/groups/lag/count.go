@@ -380,6 +380,18 @@ func (p *part) note(r message.Record, names *topic.View, points *retention.TrimP
 		p.unseen--
 	}
 
+	// A member stops right before the message that reveals a gap, so the expired ones can lie before its position.
+	if len(p.position.Spans) > 0 && r.Prev() <= p.position.Seq {
+		name := names.Name(r.Topic())
+		switch gap, certain := p.position.RevealsGap(name, r.Prev(), r.Seq()); {
+		case !gap || r.Prev() <= p.watermarks.Waived(name):
+		case certain:
+			p.loss = CertainLoss
+		case r.Prev() < points.Of(name):
+			p.loss = max(p.loss, PossibleLoss)
+		}
+	}
+
 	if p.atRisk == 0 || r.Prev() == 0 || r.Prev() >= points.Highest() {
 		return
 	}

@@ -395,6 +395,24 @@ func TestStartAtFirstLosesNothingOld(t *testing.T) {
 	}
 }
 
+// TestLossBeforeThePosition has a group that has passed an expired message, and stopped before the one that reveals it.
+func TestLossBeforeThePosition(t *testing.T) {
+	for _, c := range []struct {
+		expired string
+		merged  bool
+		want    Loss
+	}{{"a/x", false, CertainLoss}, {"a/x", true, PossibleLoss}, {"a/other", false, NoLoss}, {"a/other", true, NoLoss}} {
+		w, g := newWorld(t, 4<<10), group("a/x", "b")
+		w.publish("a/x", c.expired, "b", "a/x")
+		w.trim("a/**", 3)
+		passed := verify.Span{Filter: "a/**", From: 1, After: 1, Last: 2, Until: 4, Merged: c.merged}
+		g.Slots[0].Position = verify.Position{Seq: 3, Spans: []verify.Span{passed}}
+		if got := w.total(g); got.Loss != c.want {
+			t.Errorf("%+v: got %+v", c, got)
+		}
+	}
+}
+
 func TestRisk(t *testing.T) {
 	const minute, hour = int64(time.Minute), int64(time.Hour)
 	for _, c := range []struct {
