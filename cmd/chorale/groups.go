@@ -351,8 +351,11 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 // skip the stored messages of an added filter. Only such a node refuses a preview without a start.
 func previewFilters(ctx context.Context, c *client.Client, g *api.Group, filters []string) error {
 	_, err := groupsStub(c).PreviewSeek(ctx, &api.SeekGroupRequest{Name: g.Name, Filters: filters})
-	if !errors.Is(err, client.ErrInvalid) || !strings.Contains(err.Error(), "missing start") {
+	if !errors.Is(err, client.ErrInvalid) {
 		return err
+	}
+	if _, err := c.PreviewSeek(ctx, g.Name, client.Tip(), filters...); err != nil {
+		return err // the refusal had another reason
 	}
 
 	for _, filter := range filters {
