@@ -55,11 +55,20 @@ func (c *cluster) verifyAll() {
 }
 
 func metricsOf(ctx context.Context, n *procs.Node) (string, error) {
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTP+"/metrics", nil)
+	o, err := n.ClientOptions()
 	if err != nil {
 		return "", err
 	}
-	r, err := http.DefaultClient.Do(q)
+	scheme := "http://"
+	if o.TLS != nil {
+		scheme = "https://"
+	}
+
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+n.HTTP+"/metrics", nil)
+	if err != nil {
+		return "", err
+	}
+	r, err := (&http.Transport{TLSClientConfig: o.TLS, DisableKeepAlives: true}).RoundTrip(q)
 	if err != nil {
 		return "", err
 	}
