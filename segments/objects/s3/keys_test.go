@@ -15,6 +15,17 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
+func TestEachPartOfTheKeysIsFound(t *testing.T) {
+	var s keySource
+	s.hold(credentials.Value{AccessKeyID: "ID", SecretAccessKey: "SECRET", SessionToken: "TOKEN"},
+		credentials.Value{AccessKeyID: "OLD"})
+
+	for _, part := range []string{"ID", "SECRET", "TOKEN", "OLD"} {
+		must.Equal(t, s.appearIn("bad value "+part), true)
+	}
+	must.Equal(t, s.appearIn("bad value"), false)
+}
+
 func TestFailedRefreshOfARole(t *testing.T) {
 	var (
 		down, hanging atomic.Bool
