@@ -28,8 +28,8 @@ func TestSlowOriginal(t *testing.T) {
 	go func() {
 		if conn, err := original.Accept(); err == nil {
 			defer conn.Close()
-			wait.Until(t.Context(), time.Millisecond, func() bool { return log.says("entering follower state") })
-			chance, cancel := context.WithTimeout(t.Context(), time.Second) // a node that isn't passive leads by then
+			// A node that isn't passive leads by then. The copy waits only 2 s for the answer, however slowly it starts.
+			chance, cancel := context.WithTimeout(t.Context(), 1200*time.Millisecond)
 			defer cancel()
 			wait.Until(chance, time.Millisecond, func() bool { return log.says("leading") })
 			_, _ = conn.Write([]byte(`{"Run": 1}`)) // the copy keeps running if this fails
