@@ -18,6 +18,11 @@ import (
 // Composed reports whether a name is in Unicode's Normalization Form C. That is cheap for ASCII.
 func Composed(name []byte) bool { return norm.NFC.IsNormal(name) }
 
+// ComposedString is like Composed. It allocates nothing for ordinary names, which IsNormalString alone would.
+func ComposedString(name string) bool {
+	return norm.NFC.QuickSpanString(name) == len(name) || norm.NFC.IsNormalString(name)
+}
+
 // NotComposed returns the error for a new topic whose name isn't Composed. It wraps ErrTopic.
 func NotComposed(name string) error {
 	return invalid(ErrTopic, name, fmt.Sprintf("a new name must be in Unicode's composed form (NFC), so that no other "+

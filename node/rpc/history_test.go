@@ -51,7 +51,7 @@ type pastMessage struct {
 var (
 	pastFilters = [][]string{{"**"}, {"a/**"}, {"a/1"}, {"a/*/2", "b/**"}, {"k/**"}, {"b/x/3", "k/0"}, {"nothing/**"}}
 	pastTrimmed = retention.Rule{Filter: "a/**", Bytes: 1 << 50}
-	pastKept    = retention.Rule{Filter: "k/**", KeepLast: 10_000}
+	pastKept    = retention.Rule{Filter: "k/**", KeepLast: 10_000, Bytes: 1 << 50} // the size allows one for **
 )
 
 // TestHistoryAgainstModel compares all reads of the past with the model, through the Go client. The streams are long

@@ -274,7 +274,7 @@ func TestGapBlocksOneSlot(t *testing.T) {
 	stream := open(r, JoinGroup, r.root,
 		&api.JoinGroupRequest{Group: config, Deliver: true, Deletions: true, Timeout: api.Duration(10 * time.Minute)})
 	must.Get(stream.Recv())
-	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "kept/**", Erase: true}))
+	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "kept/**", Erase: true, Forgotten: true}))
 	wantEvent := func(slot int) {
 		for {
 			if d := must.Get(stream.Recv()).Delivered; len(d.GetRead().GetDeletions()) > 0 {

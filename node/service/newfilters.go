@@ -21,7 +21,7 @@ import (
 // uncomposed reports whether a filter can match only topics that exist. The names of dead letters and of reserved
 // topics are made from other names, so new ones can have any spelling.
 func uncomposed(filter string) bool {
-	return !topic.Composed([]byte(filter)) && !topic.Reserved(filter) && !message.HasLetters(filter)
+	return !topic.ComposedString(filter) && !topic.Reserved(filter) && !message.HasLetters(filter)
 }
 
 // checkSpelling checks filters against this node's topics. It accepts those that the caller may not read, because the
