@@ -195,8 +195,8 @@ func isRange(header http.Header, size, off, n int64) bool {
 	return off == 0 || size == 0 || size == n
 }
 
-// List ignores its context, because the library's only call for a single page takes none. The transport's timeouts end
-// a request that hangs.
+// List ignores its context, because the library's only call for a single page takes none. Package cold abandons an
+// overdue attempt, but a response that stalls in its body keeps the connection until the other side closes it.
 func (s *store) List(_ context.Context, dir, token string) (objects.Page, error) {
 	prefix := s.prefix + strings.TrimPrefix(dir+"/", "./")
 	found, err := s.client.Load().ListObjectsV2(s.bucket, prefix, "", token, "", 0)
