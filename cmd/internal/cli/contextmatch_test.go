@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 )
 
 // testCA is a CA and the file with its certificate. The zero value stands for plain text.
@@ -42,6 +44,7 @@ type fakeNode struct {
 	api.UnimplementedStreamServer
 	address string
 	server  *grpc.Server
+	open    atomic.Int64 // connections
 
 	mu      sync.Mutex
 	cluster string
@@ -58,25 +61,61 @@ func startFakeNode(t *testing.T, ca testCA, cluster string) *fakeNode {
 	}
 
 	listener := must.Get(net.Listen("tcp", "127.0.0.1:0"))
-	n := &fakeNode{address: listener.Addr().String(), server: grpc.NewServer(options...), cluster: cluster}
+	n := &fakeNode{address: listener.Addr().String(), cluster: cluster}
+	n.server = grpc.NewServer(append(options, grpc.InTapHandle(n.recordToken))...)
 	api.RegisterStreamServer(n.server, n)
-	go n.server.Serve(listener)
+	go n.server.Serve(countingListener{listener, &n.open})
 	t.Cleanup(n.server.Stop)
 	return n
 }
 
+// countingListener counts the connections that the server hasn't closed yet.
+type countingListener struct {
+	net.Listener
+	open *atomic.Int64
+}
+
+type countedConn struct {
+	net.Conn
+	close func() error
+}
+
+func (c countedConn) Close() error { return c.close() }
+
+func (l countingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+
+	l.open.Add(1)
+	return countedConn{conn, sync.OnceValue(func() error {
+		defer l.open.Add(-1)
+		return conn.Close()
+	})}, nil
+}
+
+func bearerToken(ctx context.Context) string {
+	return strings.TrimPrefix(strings.Join(metadata.ValueFromIncomingContext(ctx, api.AuthorizationKey), ""), "Bearer ")
+}
+
+// recordToken runs in the goroutine that reads a connection, so it has seen all calls when that connection ends.
+func (n *fakeNode) recordToken(ctx context.Context, _ *tap.Info) (context.Context, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if token := bearerToken(ctx); token != "" && !slices.Contains(n.tokens, token) {
+		n.tokens = append(n.tokens, token)
+	}
+	return ctx, nil
+}
+
 func (n *fakeNode) GetStatus(ctx context.Context, _ *api.GetStatusRequest) (*api.GetStatusResponse, error) {
-	header := strings.Join(metadata.ValueFromIncomingContext(ctx, api.AuthorizationKey), "")
-	token := strings.TrimPrefix(header, "Bearer ")
+	if token := bearerToken(ctx); token == "" || token == "revoked" {
+		return nil, status.Error(codes.Unauthenticated, "no valid token")
+	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if token != "" && !slices.Contains(n.tokens, token) {
-		n.tokens = append(n.tokens, token)
-	}
-	if token == "" || token == "revoked" {
-		return nil, status.Error(codes.Unauthenticated, "no valid token")
-	}
 	return &api.GetStatusResponse{ClusterId: n.cluster, Members: n.members}, nil
 }
 
@@ -86,8 +125,13 @@ func (n *fakeNode) addMember(member *fakeNode) {
 	n.members = append(n.members, &api.MemberStatus{ApiAddress: member.address})
 }
 
-// takeTokens returns the tokens that the node has got since the last call.
+// takeTokens returns the tokens that the node has got since the last call. All clients must be closed. A client also
+// makes calls in the background, and those can arrive after its end, so takeTokens waits for the connections to end.
 func (n *fakeNode) takeTokens() string {
+	for n.open.Load() > 0 {
+		time.Sleep(time.Millisecond)
+	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	tokens := strings.Join(n.tokens, ",")
