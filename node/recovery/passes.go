@@ -14,7 +14,8 @@ import (
 // The node can't know that in advance, and flow control hides how fast a client is. So the passes follow the cost that
 // they turn out to have (account.go):
 //
-//   - A pass that waits for some of its clients splits, if the group can afford it. The other slots go ahead.
+//   - A pass that waits for some of its clients splits, if the group can afford it. The other slots go ahead. On a
+//     busy node, the commits must show that those clients are slow.
 //   - If the group has decoded too much, two neighbouring passes merge. The front one waits for the other to arrive.
 //
 // For example, 16 slots have mixed keys, and the client of slot 3 is stuck. The other 15 go ahead, and a pass that
@@ -34,6 +35,8 @@ const (
 	maxWait = 5 * time.Minute
 	// For needyFor after a slot was idle, the node's allowance also prevents merges that would cause a long wait.
 	needyFor = 5 * time.Second
+	// A client that keeps up has committed each message within commitWithin.
+	commitWithin = 3 * time.Second
 )
 
 // pass is the readers that share a fan-out, and wait for each other. The lock of the shared scan guards it.
@@ -111,6 +114,18 @@ func (r *sharedReader) idle(now time.Time) bool {
 	return young || waited >= maxWait || r.committed == nil || r.committed() >= r.taken
 }
 
+// clientLags reports whether the slot's member is slower than the node. On a busy node a full queue doesn't show that,
+// because the slot may only be waiting for its turn.
+func (r *sharedReader) clientLags(now time.Time) bool { return now.Sub(r.keptUpAt) >= commitWithin }
+
+// noteTaken records that the cursor has just taken records.
+func (r *sharedReader) noteTaken(now time.Time) {
+	r.takenAt = now
+	if r.committed == nil || r.committed() >= r.due {
+		r.due, r.keptUpAt = r.taken, now
+	}
+}
+
 // place puts a new reader into the nearest pass behind it. If all passes have gone past it, it gets its own, so that a
 // member that keeps crashing doesn't stop the others each time.
 func (s *sharedScan) place(r *sharedReader, now time.Time) {
@@ -170,6 +185,9 @@ func (s *sharedScan) splitFor(r *sharedReader, now time.Time) {
 	holdsBack := func(o *sharedReader) bool { return o.through == last.through && (o.blocks() || o.through < r.through) }
 	gathers := p.fanOut == nil && !last.blocks() // see gatherWait
 	if gathers || !holdsBack(last) || holdsBack(r) || !p.waitsForClients(now) {
+		return
+	}
+	if r.busy() && !last.clientLags(now) {
 		return
 	}
 

@@ -109,6 +109,8 @@ type sharedReader struct {
 	committed func() uint64 // see Sharing
 	taken     uint64        // the seq of the last record that the cursor has taken, or 0
 	takenAt   time.Time     // the time of that, or of joining
+	keptUpAt  time.Time     // when the slot was last seen to have committed "due", or the time of joining
+	due       uint64        // what the cursor had taken at that time
 
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
 	queue    []byte
@@ -169,6 +171,7 @@ func (c *Cursor) joinSharedScan() {
 		joined:     s.arrived,
 		committed:  c.sharing.Committed,
 		takenAt:    s.arrived,
+		keptUpAt:   s.arrived,
 		through:    c.pos,
 		capacity:   c.sharing.AheadBytes,
 		wake:       wait.NewSignal(),
@@ -267,7 +270,7 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 	before := len(dst)
 	dst, p := r.take(dst, limit)
 	if p.Count > 0 {
-		r.takenAt = r.now()
+		r.noteTaken(r.now())
 		r.account.earn(len(dst)-before, r.busy())
 	}
 
