@@ -18,7 +18,6 @@ type copier struct {
 	to       *format.Writer
 	sorter   *format.RowGroup // gets the messages of the projection, or of a joined group
 	gatherer gatherer         // gets the blocks of medium topics
-	hashing  bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
 	// Exactly one of these is set.
 	group     *inputGroup     // the inputs whose row groups are being written
@@ -186,12 +185,7 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block, kept *keptPage
 
 	for len(parts) > 0 {
 		n, size := format.Neighbours(parts)
-		// Pace throttles the merge. Hashing is exempt, or finding a store after a restart would take as long as writing it.
-		paced := size
-		if c.hashing {
-			paced = 0
-		}
-		if err := c.o.Pace(paced); err != nil {
+		if err := c.o.Pace(size); err != nil {
 			return err
 		}
 

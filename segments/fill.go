@@ -16,13 +16,12 @@ const sortBytes = 8 << 20
 // fill writes the messages of a store.
 // If the output is io.Discard, the merge only wants the hash, to find a store that it has written before.
 func (m *merge) fill(to io.Writer, store topic.Span) (format.Summary, error) {
-	hashing := to == io.Discard
-	if !hashing && m.o.Allocate != nil {
+	if to != io.Discard && m.o.Allocate != nil {
 		to = allocatingWriter{to, m.o.Allocate}
 	}
 
 	w := format.NewWriter(to, m.header).With(m.h.o.Compressor)
-	c := copier{merge: m, to: w, sorter: w.NewSorter(m.o.Yield), hashing: hashing}
+	c := copier{merge: m, to: w, sorter: w.NewSorter(m.o.Yield)}
 	for _, c.group = range m.groups {
 		for _, span := range c.group.spans(store) {
 			if err := c.copySpan(c.group.files, span); err != nil {

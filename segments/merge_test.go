@@ -122,6 +122,45 @@ func TestPaceEndsAMerge(t *testing.T) {
 	}
 }
 
+// TestRestartedMergeIsPaced interrupts a merge at each of its reads. After a restart, the merge reads the inputs of its
+// finished stores again to recognize them, so the rate limit must count at least the bytes of an undisturbed merge.
+func TestRestartedMergeIsPaced(t *testing.T) {
+	// merge gives up after a number of reads, unless that is negative.
+	merge := func(s *stream, reads int) (paced int64, err error) {
+		_, err = s.log.Merge(MergeOptions{
+			Inputs: s.log.Manifest().Files, Cuts: s.cuts(3), TrimPoint: func(uint32, string) uint64 { return 0 },
+			Pace: func(bytes int64) error {
+				if reads--; reads == -1 {
+					return io.ErrClosedPipe
+				}
+				paced += bytes
+				return nil
+			},
+		})
+		return paced, err
+	}
+	want := must.Get(merge(segmented(t, disk.NewMem(1).Mount(), 2, 90, 300, 1), -1))
+
+	for reads, interrupted := 0, true; interrupted; reads++ {
+		mem := disk.NewMem(1)
+		s := segmented(t, mem.Mount(), 2, 90, 300, 1)
+		_, err := merge(s, reads)
+		if interrupted = errors.Is(err, io.ErrClosedPipe); !interrupted {
+			must.OK(t, err)
+		}
+
+		m := s.log.Manifest()
+		s.reopen(t, mem.Mount())
+		must.OK(t, s.log.Restore(m, m.End()+1))
+		if !interrupted && s.log.Stats().Orphans == 0 {
+			t.Fatal("no store has survived the restart")
+		}
+		if got := must.Get(merge(s, -1)); got < want {
+			t.Fatalf("after %d reads and a restart, the merge was paced for %d bytes, want %d", reads, got, want)
+		}
+	}
+}
+
 // TestEditDuringMerge: faster nodes have built a run, and one of its stores is deleted already, while this node still
 // builds it. Afterwards the disk has the files of the manifest and no others.
 func TestEditDuringMerge(t *testing.T) {
