@@ -408,7 +408,7 @@ class Cluster:
         if self._id:
             headers["Chorale-Cluster"] = self._id
         if request.stream:
-            headers["Accept"] = _frames.CONTENT_TYPE
+            headers["Accept"] = _frames.ACCEPT
         tls = node.tls.context() if node.tls else None
         watcher = Listener(self.silence, node) if request.probe else Expectation(self.silence, node, on_late)
         connection = yield from self._connect(node, tls, request, watcher)

@@ -9,6 +9,7 @@ from ._io import Broken
 from ._types import After, Delivery, Header, Headers
 
 CONTENT_TYPE = "application/vnd.chorale.frames"
+ACCEPT = CONTENT_TYPE
 
 _FRAME_HEAD = struct.Struct("<IIII")  # the length of the body, the kind, and the checksums of the body and the head
 _CHECKED_HEAD_BYTES = 12

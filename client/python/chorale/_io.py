@@ -20,6 +20,8 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 T = TypeVar("T")
 
+_BACKLOG_BYTES = 1 << 16
+
 
 class Broken(Exception):
     """A connection has failed. Unlike an OSError, this can't come from a signal handler."""
@@ -55,7 +57,8 @@ class Wait(NamedTuple):
     def block(self, until: float) -> None:
         seconds = self.seconds(until)
         if self.socket is None:
-            time.sleep(seconds)
+            if seconds:  # on Linux, even sleep(0) takes 50 µs
+                time.sleep(seconds)
         elif self.socket.fileno() < 0:  # closed by a fork
             return
         elif hasattr(select, "poll"):
@@ -167,12 +170,21 @@ class Socket(socket.socket):
         self.waiters: dict[object, object] = {}  # for the asyncio client
 
 
+class Closable(Protocol):
+    def close(self) -> None: ...
+
+
 class Scope:
     """The sockets of a client or a subscription, which any thread can shut down."""
 
     def __init__(self) -> None:
         self.closed = False
         self._sockets: set[weakref.ref[socket.socket]] = set()
+        self._followers: set[weakref.ref[Closable]] = set()
+
+    def close_with(self, follower: Closable) -> None:
+        """Close an object together with this scope, without keeping it alive."""
+        self._followers.add(weakref.ref(follower, self._followers.discard))
 
     def add(self, s: socket.socket) -> None:
         self._sockets.add(weakref.ref(s, self._sockets.discard))
@@ -190,6 +202,9 @@ class Scope:
         for s in self.sockets():
             with suppress(OSError):
                 socket.socket.shutdown(s, socket.SHUT_RDWR)  # SSLSocket's would turn off TLS
+        for ref in self._followers.copy():
+            if follower := ref():
+                follower.close()
 
 
 class _Process:
@@ -236,6 +251,7 @@ class Connection:
     remote: str  # the IP address and the port
     context: ssl.SSLContext | None = None
     watcher: Watcher | None = None
+    read_bytes = _BACKLOG_BYTES  # the most that one read returns
     dial_timeout = 3.0  # how long an attempt to connect waits for an answer from TCP
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
@@ -281,11 +297,10 @@ class Connection:
 
     def read(self) -> Steps[bytes]:
         """Return the next bytes, or none at the end of the connection."""
-        limit = 1 << 16
-        data = yield from self._when_ready(lambda: self.socket.recv(limit))
+        data = yield from self._when_ready(lambda: self.socket.recv(self.read_bytes))
 
         # A slow reader's backlog is no sign of life, because the node may have sent it long ago.
-        is_backlog = len(data) == limit
+        is_backlog = len(data) >= _BACKLOG_BYTES
         if data and not is_backlog and self.watcher:
             self.watcher.hear()
         return data
@@ -354,9 +369,15 @@ class TLSConnection(Connection):
     def read(self) -> Steps[bytes]:
         def decrypt() -> bytes:
             try:
-                return self._tls.read(1 << 16)
+                parts = [self._tls.read(1 << 14)]
             except (ssl.SSLEOFError, ssl.SSLZeroReturnError):  # HTTP notices a truncated response
                 return b""
+            while parts[-1] and self._incoming.pending:  # each read returns one record of at most 16 KiB
+                try:
+                    parts.append(self._tls.read(1 << 14))
+                except ssl.SSLError:  # the next read gets the same error, or finds the connection ended
+                    break
+            return b"".join(parts)
 
         return self._exchange(decrypt)
 
