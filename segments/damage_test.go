@@ -393,7 +393,9 @@ func TestReaderOutlivesRemoval(t *testing.T) {
 	must.OK(t, err)
 	b, p2, err := r.Read(nil, 1<<20)
 	must.OK(t, err)
-	if got := d.seqs(t, b, p2.Count); got[0] != p.Scanned+1 || got[len(got)-1] != 18 {
+	b, p3, err := r.Read(b, 1<<20) // the first has ended with its window
+	must.OK(t, err)
+	if got := d.seqs(t, b, p2.Count+p3.Count); got[0] != p.Scanned+1 || got[len(got)-1] != 18 {
 		t.Fatalf("read %v after %d", got, p.Scanned)
 	}
 	r.Close()

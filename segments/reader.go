@@ -32,8 +32,6 @@ type Reader struct {
 
 	fromMemory int64  // bytes examined in memtables
 	loaded     uint64 // last seq of the newest window
-	refunds    int64  // bytes of the loads that didn't count; see BytesExamined
-	refunded   bool   // the last load was one of them
 	detached   uint64 // History.detached at the last Read
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
@@ -55,7 +53,8 @@ func (r *Reader) StopAt(seq uint64) { r.stop = seq }
 // cheap, but reading on costs more. It doesn't stop Read.
 func (r *Reader) EndAt(seq uint64) { r.end = seq }
 
-// Loaded returns the last seq of the newest window. Reading up to there adds nothing to BytesExamined.
+// Loaded returns the last seq of the newest window. Reading up to there adds nothing to BytesExamined, unless the
+// reader stalls. A Read that begins inside a window ends with it, so the caller can pause there and waste nothing.
 func (r *Reader) Loaded() uint64 { return r.loaded }
 
 // Wanted is a set with at most one message per topic.
@@ -103,10 +102,8 @@ func (r *Reader) Skip(seq uint64) {
 // BytesRead returns how many bytes this reader has read from files.
 func (r *Reader) BytesRead() int64 { return r.q.BytesRead }
 
-// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory. If
-// the reader had to give a window back, only every second load of that window counts. A read quota then makes the
-// reader pause once per window, and can't be evaded by pausing.
-func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined - r.refunds + r.fromMemory }
+// BytesExamined returns how many bytes of indexes and records this reader has examined, from files or from memory.
+func (r *Reader) BytesExamined() int64 { return r.q.BytesExamined + r.fromMemory }
 
 // Bytes returns the memory of the loaded messages, unless they count against Options.WindowBytes.
 func (r *Reader) Bytes() int64 {
@@ -142,9 +139,14 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 		r.q.Until = r.stop
 	}
 
+	stop := r.stop
+	if r.pos < r.loaded {
+		stop = min(stop, r.loaded)
+	}
+
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error
-	for spent := int64(0); err == nil && spent < scanBudget && !out.Full && r.pos < r.stop; {
+	for spent := int64(0); err == nil && spent < scanBudget && !out.Full && r.pos < stop; {
 		var n int64
 		if n, err = r.step(&out); n == 0 {
 			break
@@ -304,7 +306,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	}
 
 	r.q.End = r.end
-	if r.pos < r.loaded { // a window that was given back must end where it did, or it would count again
+	if r.pos < r.loaded { // a window that was given back ends where it did, as Loaded has promised
 		r.q.End = r.loaded
 	}
 
@@ -313,7 +315,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 		return 0, nil
 	}
 
-	before, end := r.q.BytesExamined, c.End()
+	end := c.End()
 	n, err := c.Load()
 	if err != nil {
 		r.closeScan()
@@ -324,18 +326,9 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	}
 
 	r.stall.blocking = 0
-
-	// Loading a window again is free every second time, as BytesExamined explains.
-	refund := r.pos < r.loaded && c.Goal() <= r.loaded && !r.refunded
-	if refund {
-		r.refunds += r.q.BytesExamined - before
+	if isComplete := c.End() != end; isComplete {
+		r.loaded = c.End()
 	}
-
-	if c.End() == end { // the window isn't complete yet
-		return n + 1, nil
-	}
-	r.refunded = refund
-	r.loaded = c.End()
 	return n + 1, nil
 }
 

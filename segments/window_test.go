@@ -287,39 +287,24 @@ func TestFewWantedInLittleMemory(t *testing.T) {
 	}
 }
 
-// TestLostPartIsFree lets a reader lose a part of a row group, as it does while it waits for a read quota. If loading
-// that again counted, it would wait and lose it after each response.
-func TestLostPartIsFree(t *testing.T) {
+// TestReadEndsWithItsWindow checks that a caller can pause between two windows, and that a lost window counts again.
+func TestReadEndsWithItsWindow(t *testing.T) {
 	s := oneRowGroup(t)
 	s.log.scanner.Window, s.log.scanner.Budget = 16<<10, scan.NewBudget(1<<20)
-	r := s.slowReader(t, "**")
-	r.step(t)
-	paid := r.BytesExamined()
-	s.log.DetachReaders()
-	r.step(t)
-	if again := r.BytesExamined() - paid; again > paid/10 {
-		t.Errorf("the first load counted %d bytes, the second %d", paid, again)
-	}
-	r.finish(t, "**", 0)
-}
-
-// TestEverySecondLoadCounts checks that a reader can't evade a read quota by losing its window again and again.
-func TestEverySecondLoadCounts(t *testing.T) {
-	crowded(t, func(t *testing.T, s *stream) {
+	for _, loses := range []bool{false, true} {
 		r := s.slowReader(t, "**")
 		r.step(t)
-		first := r.BytesExamined()
-
-		for i, want := range []bool{false, true, false, true} {
-			before := r.BytesExamined()
+		loaded, examined := r.Loaded(), r.BytesExamined()
+		if loses {
 			s.log.DetachReaders()
-			r.step(t)
-
-			added := r.BytesExamined() - before
-			if counts := added > first/10; counts != want {
-				t.Errorf("load %d counted %d bytes, and the first %d; should count: %t", i+2, added, first, want)
-			}
 		}
-		r.finish(t, "**", 0)
-	})
+
+		_, p, err := r.Read(nil, 64<<20)
+		must.OK(t, err)
+		if p.Scanned != loaded || (r.BytesExamined() > examined) != loses {
+			t.Errorf("loses=%t: read up to %d of %d, and examined %d bytes after %d",
+				loses, p.Scanned, loaded, r.BytesExamined(), examined)
+		}
+		r.Close()
+	}
 }

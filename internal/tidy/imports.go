@@ -43,12 +43,15 @@ var layers = [][]string{
 	{"node/replica"},
 
 	// Its features and protocols.
-	{"node/backup", "node/delivery/where", "node/groups", "node/monitor/traces"},
-	{"node/groups/lag", "node/service/openid", "node/service/usertoken"},
+	{"node/backup", "node/delivery/where", "node/monitor/traces"},
+	{"node/service/openid", "node/service/usertoken"},
 	{"node/transport/compression", "node/transport/handshake", "node/transport/secure"},
-	{"node/service/openid/openidtest", "node/service/preview"},
+	{"node/service/openid/openidtest"},
 	{"node/replica/datadir", "node/monitor", "node/service/peers"},
 	{"node/delivery"},
+	{"node/groups"}, // they stand on reading and monitoring, which don't know them
+	{"node/groups/lag"},
+	{"node/service/preview"},
 	{"node/replica/joining", "node/service", "node/service/servicetest"},
 	{"node/rpc", "node/web", "node/web/console"},
 	{"node"},

@@ -9,7 +9,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/recovery"
 	"chorale/node/replica"
@@ -136,7 +135,7 @@ func (x *explanation) add(p recovery.Part) error {
 		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
-		DecodedBytes: p.Decoded, Bytes: lag.DescribeAmount(p.Bytes), Messages: lag.DescribeAmount(p.Messages), Tier: tier,
+		DecodedBytes: p.Decoded, Bytes: monitor.Amount(p.Bytes), Messages: monitor.Amount(p.Messages), Tier: tier,
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores, DiskReads: p.Reads,
 	})
 
@@ -220,8 +219,8 @@ func (x *explanation) total() *api.ExplainTotal {
 		ReadBytes:    x.read,
 		CachedBytes:  x.cached,
 		DecodedBytes: x.decoded,
-		Bytes:        lag.DescribeAmount(x.bytes),
-		Messages:     lag.DescribeAmount(x.messages),
+		Bytes:        monitor.Amount(x.bytes),
+		Messages:     monitor.Amount(x.messages),
 		DiskReads:    x.diskReads,
 		ColdRequests: x.requests,
 		ColdBytes:    x.fetched,

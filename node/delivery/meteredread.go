@@ -142,8 +142,9 @@ func withSingleAnswer(ctx context.Context) context.Context {
 // UnnamedQuota is what end users are told in place of the name and the size of a quota.
 const UnnamedQuota = "a quota is used up: slow down, or try again later"
 
-// Take waits for the quotas and charges them. It calls keepAlive early in a wait, so that the
-// client learns the reason, and then after each api.KeepAlive.
+// Take waits for the quotas and charges them a deposit, which settle returns. Without it, all waiting reads of a token
+// would begin at once. Take calls keepAlive early in a wait, so that the client learns the reason, and then after each
+// api.KeepAlive.
 func (a *MeteredRead) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -60,7 +60,8 @@ func (n *Node) subscribe(
 	if err != nil {
 		return err
 	}
-	defer closeAndCharge(sub, metered)
+	d.pacer = pacer{metered: metered, sub: sub}
+	defer d.pacer.close()
 	n.Metrics.Subscriptions.Add(1)
 	defer n.Metrics.Subscriptions.Add(-1)
 
@@ -122,14 +123,6 @@ func (n *Node) subscribe(
 		return err
 	}
 	return d.run(ctx)
-}
-
-// closeAndCharge closes a subscription. Closing can add to its cost: the last slot that leaves a shared scan pays for
-// what the scan has loaded but not delivered.
-func closeAndCharge(sub *subscription.Subscription, metered *MeteredRead) {
-	before := sub.BytesExamined()
-	sub.Close()
-	metered.Charge(sub.BytesExamined() - before)
 }
 
 // Open opens the subscription of a metered read. The caller must close it. The function queued reports whether the

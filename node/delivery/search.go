@@ -37,6 +37,7 @@ type search struct {
 	buffer  *[]byte
 	readErr error // of the read that returned the pending records
 
+	cost     int64  // of the tests since takeCost
 	caughtUp uint64 // the end of the subscription or of the stream, as of the start
 	warned   bool
 }
@@ -86,6 +87,14 @@ func (x *search) match(name string, r message.Record) (matches bool, cost int64,
 		return false, cost, &SearchError{Seq: r.Seq(), Topic: name, Err: err}
 	}
 	return matches, cost, err
+}
+
+// takeCost returns what the tests have cost since its last call. The search may be nil.
+func (x *search) takeCost() (cost int64) {
+	if x != nil {
+		cost, x.cost = x.cost, 0
+	}
+	return cost
 }
 
 // close releases the memory of a search, which may be nil.
@@ -189,7 +198,7 @@ func (d *sender) test() (frame *api.Frame, count int, err error) {
 	buffer := api.Buffers.Get(len(found))
 	copy(*buffer, found)
 	frame.SetRecords(buffer)
-	d.metered.Charge(spent)
+	x.cost += spent
 	d.node.Metrics.SearchCost.Add(float64(spent))
 	return frame, count, err
 }

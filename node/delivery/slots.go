@@ -5,9 +5,9 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/admission/budget"
-	"chorale/node/groups"
 	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
 )
@@ -41,9 +41,17 @@ func (n *Node) ReadSlot(
 	return r.run(ctx, subscribe, q, min(max(memberBatchBytes/int(q.Slot.Count), MinBatchBytes), readBatchBytes))
 }
 
-// AwaitMessage returns when a slot has a message, a gap or a wanted deletion after a position. It implements
-// groups.Join.AwaitMessage. It sleeps like an idle subscription, but sends no positions.
-func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot int, after verify.Position) error {
+// WatchedSlot is what AwaitMessage waits for.
+type WatchedSlot struct {
+	Group     string
+	Filters   []string
+	Topics    topic.Slot
+	Deletions bool // the group wants their events
+}
+
+// AwaitMessage returns when a slot has a message, a gap or a wanted deletion after a position. It sleeps like an idle
+// subscription, but sends no positions.
+func (n *Node) AwaitMessage(ctx context.Context, c Client, g WatchedSlot, after verify.Position) error {
 	// Each slot builds its own set of filters.
 	if err := c.CheckFilters(ctx, g.Filters); err != nil {
 		return err
@@ -52,22 +60,23 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 
 	metered := n.Allow(c, g.Filters)
 	q := subscription.Request{
-		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest,
+		Filters: g.Filters, Slot: g.Topics, After: after.Seq, Latest: after.Latest,
 		Owner: metered.owner(ctx),
 	}
 	if found, err := n.hasRecent(ctx, q, metered); found || err != nil {
 		return err
 	}
 
-	q.Sharing = metered.sharedScan(ctx, readers{group: g.Name, watchers: true}, g.Slots(), MinBatchBytes)
+	q.Sharing = metered.sharedScan(ctx, readers{group: g.Group, watchers: true}, g.Topics.Count, MinBatchBytes)
 	sub, err := n.Replica.Stream().Subscribe(ctx, q)
 	if err != nil {
 		return err
 	}
-	defer closeAndCharge(sub, metered)
+	paced := pacer{metered: metered, sub: sub}
+	defer paced.close()
 
 	for ctx.Err() == nil && sub.Wait(ctx) == nil {
-		if found, err := readAny(ctx, sub, metered); found || err != nil {
+		if found, err := paced.readAny(ctx); found || err != nil {
 			return err
 		}
 
@@ -97,8 +106,9 @@ func (n *Node) hasRecent(ctx context.Context, q subscription.Request, metered *M
 	if err != nil {
 		return false, err
 	}
-	defer sub.Close()
-	return readAny(ctx, sub, metered)
+	paced := pacer{metered: metered, sub: sub}
+	defer paced.close()
+	return paced.readAny(ctx)
 }
 
 // readers identifies the cursors that read together. They have one token, because any of them can pay for a read.
@@ -118,12 +128,11 @@ func (a *MeteredRead) sharedScan(ctx context.Context, key readers, slots, batch 
 }
 
 // readAny reads the next part of the stream within the quotas, and reports whether it has a matching message.
-func readAny(ctx context.Context, sub *subscription.Subscription, metered *MeteredRead) (found bool, err error) {
-	if err := metered.Take(ctx, 0, ctx.Err); err != nil {
+func (p *pacer) readAny(ctx context.Context) (found bool, err error) {
+	if err := p.admit(ctx, 0, ctx.Err); err != nil {
 		return false, err
 	}
-	before := sub.BytesExamined()
-	_, progress, err := sub.Next(ctx, nil, MinBatchBytes)
-	metered.Charge(sub.BytesExamined() - before)
+	_, progress, err := p.sub.Next(ctx, nil, MinBatchBytes)
+	p.charge(0)
 	return progress.Count > 0, err
 }

@@ -72,15 +72,11 @@ type sender struct {
 	sub     *subscription.Subscription
 	search  *search // nil without a predicate
 	metered *MeteredRead
+	pacer   pacer
 	out     func(*api.Frame) error
 	call    *budget.Call
 	charged int64 // bytes of the cursor and of named that are charged to the call
 	limit   int   // bytes per batch
-
-	// A read is interrupted if it has returned only to wait for memory or for the object store. It keeps what it has
-	// prepaid, and doesn't queue for the quota again. Otherwise it could lose its download before each of its turns.
-	interrupted bool
-	prepaid     int64
 
 	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
 	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
@@ -129,14 +125,13 @@ func (d *sender) run(ctx context.Context) error {
 		// Only the wait reveals whether the next matching message is still in the tip.
 		d.setRecovering(d.behind || d.sub.InHistory())
 		d.progress.SetLive(!d.recovering)
-		examined := d.sub.BytesExamined()
 		if err := d.acquire(ctx); err != nil {
 			return err
 		}
 
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, readErr := d.next(ctx)
-		d.settle(d.sub.BytesExamined() - examined)
+		d.pacer.charge(d.search.takeCost())
 		if d.recovering && !d.lateness.wasLive { // a live subscription that has fallen behind stays ahead of a crowd
 			d.metered.recovery.Delivered(len(frame.RecordBytes()))
 		}
@@ -173,19 +168,16 @@ func (d *sender) run(ctx context.Context) error {
 
 // acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response.
 func (d *sender) acquire(ctx context.Context) error {
-	if !d.interrupted {
-		d.progress.Begin(api.SubscriptionStatus_THROTTLED)
-		d.prepaid = d.prepaidBytes()
-		if err := d.metered.Take(ctx, d.prepaid, d.keepAlive); err != nil {
-			return err
-		}
-	}
-	d.interrupted = false
-
-	task := d.live
+	task, deposit := d.live, 0
 	if d.recovering {
-		task = d.metered.recovery
+		task, deposit = d.metered.recovery, d.limit
 	}
+
+	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
+	if err := d.pacer.admit(ctx, int64(deposit), d.keepAlive); err != nil {
+		return err
+	}
+
 	// An idle read only moves the position. If it queued, the keep-alive that is due would go first, with the old one.
 	if !d.sub.Idle() {
 		if err := d.awaitPermit(ctx, task); err != nil {
@@ -201,23 +193,6 @@ func (d *sender) acquire(ctx context.Context) error {
 	}
 	d.progress.Begin(api.SubscriptionStatus_SENDING) // the tenant's earlier responses must leave first
 	return d.keepingAlive(ctx, d.call.Reserve)
-}
-
-// prepaidBytes returns how much of the quota a read pays in advance, so that the recoveries of one token take turns.
-func (d *sender) prepaidBytes() int64 {
-	if d.recovering {
-		return int64(d.limit)
-	}
-	return 0
-}
-
-// settle charges the quota for the bytes that a read has examined.
-func (d *sender) settle(examined int64) {
-	if d.interrupted {
-		d.metered.Charge(examined)
-	} else {
-		d.metered.settle(examined, d.prepaid)
-	}
 }
 
 // awaitPermit waits until admission control lets a task of the subscription run.
@@ -355,9 +330,7 @@ func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
 	limit := crowdedBatchBytes(d.limit, d.node.Metrics.Recovering.Load())
 	buffer := api.Buffers.Get(limit)
 	end := min(d.end(), d.sub.Head())
-	before := d.sub.Position()
 	records, p, err := d.readAlive(ctx, (*buffer)[:0], limit)
-	d.interrupted = d.sub.Position() == before && d.sub.Waiting()
 	*buffer = records
 	d.behind = d.sub.Position() < end || d.sub.FindingValues()
 	if !d.behind {

@@ -49,6 +49,11 @@ func Store(f segments.FileMeta) *api.Store {
 	}
 }
 
+// Amount describes an estimate.
+func Amount(a segments.Amount) *api.Amount {
+	return &api.Amount{Estimate: a.Estimate, Low: a.Low, High: a.High}
+}
+
 // place says where the node can read a file: on its own disk (Here), in the object store (Stored), or both.
 func place(f segments.FileState) api.StoreFile_Place {
 	switch {

@@ -95,7 +95,7 @@ func (c *Cursor) skipEmptyRange() bool {
 	if c.pos >= c.emptyRanges.end && c.pos+1 < c.source.Tip.First() {
 		var examined int
 		c.emptyRanges, examined = c.source.findEmptyRanges(c.filters, c.pos, c.historyEnd())
-		c.examined += int64(examined) // so that read quotas limit this work
+		c.examined += int64(examined)
 	}
 
 	from, _ := c.emptyRanges.next(c.pos)
@@ -106,8 +106,7 @@ func (c *Cursor) skipEmptyRange() bool {
 		return false
 	}
 
-	c.leaveHistory()
-	c.tip = nil
+	c.closeReader()
 	c.pos = from
 	return true
 }

@@ -56,13 +56,13 @@ var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 type fanOut struct {
 	slots  topic.SlotSet
 	opened time.Time
-	began  uint64  // pos at that time
-	pos    uint64  // the last seq that was distributed
-	bytes  int64   // its memory after the last read
-	readBy *Cursor // the cursor that is reading, or nil; only its goroutine may use the fields below
+	began  uint64        // pos at that time
+	pos    uint64        // the last seq that was distributed
+	bytes  int64         // its memory after the last read
+	loaded uint64        // Cursor.Loaded after the last read
+	readBy *sharedReader // the one that is reading, or nil; only its goroutine may use the fields below
 
 	cursor       *Cursor
-	counted      int64  // the part of cursor.examined that already counts toward a reader's quota
 	buffer, rest []byte // rest has the records between pos and the position of the cursor
 }
 
@@ -82,24 +82,25 @@ func (f *fanOut) suits(last *sharedReader, now time.Time) bool {
 // openFanOut gives a new fan-out to the pass whose rearmost reader is last. It leaves out the slots that are more than
 // a quarter of the remaining way ahead, whose topics it would long decode in vain. They get a new fan-out when the pass
 // reaches them.
-func (c *Cursor) openFanOut(last *sharedReader, now time.Time) *fanOut {
+func (r *sharedReader) openFanOut(last *sharedReader, now time.Time) *fanOut {
+	c := r.owner.cursor
 	f := &fanOut{opened: now, began: last.through, pos: last.through}
 	s := last.sharedScan
 	reach := last.through + uint64(max(last.lag(), 0))/4
-	for _, r := range last.pass.readers {
-		if r.through <= reach {
-			f.slots.Add(r.number)
+	for _, o := range last.pass.readers {
+		if o.through <= reach {
+			f.slots.Add(o.number)
 		}
 	}
 
 	source := c.source
 	source.Owner = segments.Owner{Tenant: source.Owner.Tenant, Yield: func() error {
-		_ = f.readBy.source.yield() // the other readers need this read, even if that cursor has been canceled
+		_ = f.readBy.owner.cursor.source.yield() // the others need this read, even if that cursor has been canceled
 		return nil
 	}}
 
 	filters := c.filters.InSlot(f.slots.Union(s.slots, s.keyLevels))
-	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos}
+	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos, reader: noReader{}}
 	s.retireFanOut(last.pass)
 	last.pass.fanOut = f
 	return f
@@ -114,7 +115,8 @@ func (s *sharedScan) retireFanOut(p *pass) {
 
 // closeRetiredFanOuts closes those that no cursor is reading, and accounts for the memory of the passes. The caller
 // doesn't hold the lock.
-func (s *sharedScan) closeRetiredFanOuts(caller *Cursor) {
+func (r *sharedReader) closeRetiredFanOuts() {
+	s := r.sharedScan
 	s.mu.Lock()
 	var unused []*fanOut
 	s.retired = slices.DeleteFunc(s.retired, func(f *fanOut) bool {
@@ -127,55 +129,44 @@ func (s *sharedScan) closeRetiredFanOuts(caller *Cursor) {
 	s.mu.Unlock()
 
 	for _, f := range unused {
-		caller.countExamined(f)
 		f.cursor.Close()
 	}
 }
 
-// countExamined adds the bytes that a fan-out has examined to those of this cursor, for read quotas. Each byte counts
-// for only one cursor. A removed fan-out needs no lock.
-func (c *Cursor) countExamined(f *fanOut) {
-	c.examined += f.cursor.examined - f.counted
-	f.counted = f.cursor.examined
-}
-
-// readUnlocked reserves a fan-out for this cursor, and releases the shared scan's lock while it calls use.
-func (c *Cursor) readUnlocked(f *fanOut, use func() error) error {
-	r := c.sharedReader
+// readUnlocked reserves a fan-out for this reader, and releases the shared scan's lock while it calls use. What the
+// fan-out examines meanwhile counts for this reader.
+func (r *sharedReader) readUnlocked(f *fanOut, use func() error) error {
 	p, began, before := r.pass, r.now(), f.cursor.examined
-	f.readBy = c
+	f.readBy = r
 	r.mu.Unlock()
 	defer func() {
 		r.mu.Lock()
 		f.readBy = nil
 		f.bytes = int64(cap(f.buffer)) + f.cursor.Bytes()
+		f.loaded = f.cursor.Loaded()
 		p.reading += r.now().Sub(began)
+		r.examined += f.cursor.examined - before
 		r.account.add(before - f.cursor.examined)
 	}()
 	return use()
 }
 
 // fill reads from a fan-out until a queue is full, or the fan-out has to stop.
-func (c *Cursor) fill(f *fanOut) {
-	s, p := c.sharedReader.sharedScan, c.sharedReader.pass
-	from := f.pos
+func (r *sharedReader) fill(f *fanOut) {
+	s, p := r.sharedScan, r.pass
 	before := f.cursor.examined
 	deadline := s.now().Add(fillTime)
 
 	var err error
 	for more := true; more && err == nil && f.cursor.examined-before < fillBytes; {
 		if f.pos == f.cursor.pos {
-			err = c.readUnlocked(f, f.read)
+			err = r.readUnlocked(f, f.read)
 		}
 		if p.fanOut != f { // the pass has merged with another one during the read
 			return
 		}
-		distributedAll := f.pos < f.cursor.pos && s.distribute(f, c.sharedReader)
-		more = distributedAll && f.pos < c.source.Tip.Head() && s.now().Before(deadline)
-	}
-
-	if f.pos > from || err != nil { // otherwise a read quota could pause the readers until a half-loaded window is lost
-		c.countExamined(f)
+		distributedAll := f.pos < f.cursor.pos && s.distribute(f, r)
+		more = distributedAll && f.pos < r.tip.Head() && s.now().Before(deadline)
 	}
 
 	// Wake the cursors that have something to do now, and one more that can continue the reading.
@@ -190,7 +181,7 @@ func (c *Cursor) fill(f *fanOut) {
 	p.wakeNext()
 }
 
-// read refills the buffer. Only the cursor in f.readBy calls it, without the lock.
+// read refills the buffer. Only the reader in f.readBy calls it, without the lock.
 func (f *fanOut) read() (err error) {
 	if cap(f.buffer) > 2*fanOutBytes && len(f.buffer) <= fanOutBytes { // the large records have ended
 		f.buffer = nil

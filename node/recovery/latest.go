@@ -153,7 +153,7 @@ func (c *Cursor) markValues() error {
 		}
 	} else {
 		l.values = newValueSet(l.start, l.seq, jumps, c.estimateMatches(l.last.Topics), l.last.Topics, l.valueOf)
-		c.examined += int64(l.last.Topics) // so that read quotas limit this work
+		c.examined += int64(l.last.Topics)
 		for id := range l.last.Topics {
 			if c.sel.Match(id) {
 				mark(id)
@@ -198,18 +198,15 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	from, to := l.values.nextInterval(c.pos) // (from, to] is worth reading, and (c.pos, from] has no value
 	if from > c.pos {
 		c.pos = from
-		c.tip = nil
+		if c.readsTip() {
+			c.closeReader()
+		}
 	}
 
 	switch first := c.source.Tip.First(); {
 	case from == to: // no value is left
 	case from+1 < first:
-		if c.history == nil {
-			c.history = c.source.History.NewReader(c.sel, from)
-			c.history.SetOwner(c.source.Owner)
-			c.history.Only(l.values)
-		}
-		c.history.Skip(from)
+		c.useFiles().Skip(from)
 		dst, _, err = c.readHistory(dst, limit, min(to, first-1))
 	default:
 		dst, _, err = c.readTip(dst, int(min(uint64(limit), (to-from)*typicalRecordBytes)))
@@ -223,10 +220,10 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 }
 
 // leaveLatest ends the delivery of values, so that the cursor delivers all matching messages from now on. It also
-// discards the readers, because they were set up for values.
+// discards the reader, because it was set up for values.
 func (c *Cursor) leaveLatest() {
-	c.leaveHistory()
-	c.latest, c.tip = nil, nil
+	c.closeReader()
+	c.latest = nil
 }
 
 // endValues calls leaveLatest if all values are delivered.

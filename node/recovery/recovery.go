@@ -1,5 +1,5 @@
 // Package recovery delivers the messages of a subscription in order: first from files, then from memory, then as they
-// are published. A reader that falls behind goes back to the files. Cursor.read chooses between files and memory.
+// are published. A reader that falls behind goes back to the files. Cursor.read chooses the reader.
 package recovery
 
 import (
@@ -76,11 +76,11 @@ type Cursor struct {
 
 	pos      uint64 // the last seq that was delivered or skipped
 	end      uint64 // the caller needs nothing after this seq; 0 without EndAt
-	examined int64  // bytes, for the read quotas
+	examined int64  // see BytesExamined
 
-	// At most one of the readers is open.
-	history *segments.Reader
-	tip     *tip.Reader
+	reader reader // never nil
+	// offer, unless it is nil, is asked before each read for a paced reader. It returns nil if it has none.
+	offer func() reader
 
 	// What the cursor can skip without reading.
 	watcher     *tip.Watcher // nil until Watch or Wait
@@ -96,18 +96,13 @@ type Cursor struct {
 
 	latest *latest // nil unless the cursor delivers only the last message of each topic
 	ledger *ledger // nil without ReportLostValues
-
-	sharedScans  *SharedScans // nil without Share
-	sharing      Sharing
-	sharedReader *sharedReader // nil while the cursor reads alone
-	aloneUntil   uint64        // it joins no shared scan before this position
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
 func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	sel := topic.NewSelection(s.Topics, f)
 	t := trimmer{topics: sel.View()}
-	return &Cursor{source: s, filters: f, sel: sel, trimmer: t, pos: after}
+	return &Cursor{source: s, filters: f, sel: sel, trimmer: t, pos: after, reader: noReader{}}
 }
 
 // Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may
@@ -123,7 +118,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 }
 
 func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
-	if c.sharedReader == nil {
+	if !c.reader.Paced() {
 		if err := c.AwaitReadyInTime(ctx); err != nil {
 			return dst, message.Progress{Scanned: c.pos}, err
 		}
@@ -157,13 +152,13 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
 
-		if err != nil || c.pos > before || c.sharedReader != nil || c.Waiting() {
+		if err != nil || c.pos > before || c.reader.Paced() || c.Waiting() {
 			return dst, p, err
 		}
 
 		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just
 		// evicted from the tip, Wait returns at once and the loop continues in the files. It also does so
-		// while a large window is loaded. If Next returned, a read quota could pause it until the window is lost.
+		// while a large window is loaded.
 		if err := c.source.Tip.Wait(ctx, c.pos); err != nil {
 			return dst, p, err
 		}
@@ -174,11 +169,12 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 }
 
 // Waiting reports whether the cursor's next read of files must wait for memory or for the object store.
-func (c *Cursor) Waiting() bool { return c.history != nil && c.history.Waiting() }
+func (c *Cursor) Waiting() bool { return c.reader.Waiting() }
 
 // AwaitReadyInTime is like AwaitReady, but waits for the object store only until Source.StoreDeadline.
 func (c *Cursor) AwaitReadyInTime(ctx context.Context) error {
-	if c.source.StoreDeadline.IsZero() || c.history == nil || !c.history.WaitingForStore() {
+	files, inFiles := c.reader.(fileReader)
+	if c.source.StoreDeadline.IsZero() || !inFiles || !files.WaitingForStore() {
 		return c.AwaitReady(ctx)
 	}
 
@@ -194,18 +190,12 @@ func (c *Cursor) AwaitReadyInTime(ctx context.Context) error {
 // files. Next returns early when that happens, so that its caller can release what it holds, and waits at its next
 // call. Call AwaitReady first to wait with another deadline. The error is that of ctx.
 //
-// After Share, it also blocks while other slots must go first. Next doesn't wait for those.
+// With a paced reader, it also blocks while other cursors must go first. Next doesn't wait for them.
 func (c *Cursor) AwaitReady(ctx context.Context) error {
-	if c.sharedReader != nil {
-		return c.awaitSharedScan(ctx)
-	}
-	if c.history != nil {
-		return c.history.Wait(ctx)
-	}
 	if c.latest != nil && c.latest.search != nil {
 		return c.latest.search.Wait(ctx)
 	}
-	return nil
+	return c.reader.Wait(ctx)
 }
 
 // followTopics switches to the current view of the topics if the cursor's view has ended. While the cursor reads files,
@@ -215,16 +205,14 @@ func (c *Cursor) AwaitReady(ctx context.Context) error {
 // A view maps topic IDs to names. It ends when the cluster forgets topics, because later messages can reuse their IDs.
 func (c *Cursor) followTopics() {
 	v := c.sel.View()
-	cheapToSwitch := c.history == nil && c.sharedReader == nil
-	if v != c.source.Topics.View() && (cheapToSwitch || c.pos >= v.End()) {
+	if v != c.source.Topics.View() && (c.readsTip() || c.pos >= v.End()) {
 		c.renewTopics()
 	}
 }
 
 // renewTopics drops everything that the cursor knows about topic IDs.
 func (c *Cursor) renewTopics() {
-	c.leaveHistory()
-	c.tip = nil
+	c.closeReader()
 	c.sel = topic.NewSelection(c.source.Topics, c.filters)
 	c.trimmer.topics, c.trimmer.newest = c.sel.View(), c.sel.View()
 	c.trimmer.dropCache()
@@ -246,16 +234,16 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	}
 
 	if c.pos < c.slept { // skip here rather than in Wait, so that Next reports the trim points of this range
-		c.pos = c.slept
-		c.leaveHistory()
-		if c.tip != nil {
-			c.tip.Seek(c.pos)
-		}
+		c.seek(c.slept)
 	}
 
-	c.joinSharedScan()
-	if c.sharedReader != nil {
-		return c.readShared(dst, limit)
+	if c.offer != nil && !c.reader.Paced() {
+		if r := c.offer(); r != nil {
+			c.use(r)
+		}
+	}
+	if c.reader.Paced() {
+		return c.advance(dst, limit)
 	}
 
 	if c.skipEmptyRange() {
@@ -274,12 +262,7 @@ func (c *Cursor) EndAt(seq uint64) { c.end = seq }
 
 // Loaded returns the seq up to which the cursor has decoded the files, or its position if that is later. A caller that
 // closes the cursor earlier wastes that work, which can be several MiB.
-func (c *Cursor) Loaded() uint64 {
-	if c.history == nil {
-		return c.pos
-	}
-	return max(c.pos, c.history.Loaded())
-}
+func (c *Cursor) Loaded() uint64 { return max(c.pos, c.reader.Loaded()) }
 
 // historyEnd returns the seq at which the next read of the files stops.
 func (c *Cursor) historyEnd() uint64 {
@@ -288,49 +271,6 @@ func (c *Cursor) historyEnd() uint64 {
 		return min(end, c.end)
 	}
 	return end
-}
-
-func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, message.Progress, error) {
-	c.tip = nil
-	if c.history == nil {
-		c.history = c.source.History.NewReader(c.sel, c.pos)
-		c.history.SetOwner(c.source.Owner)
-	}
-	c.history.StopAt(stop)
-	c.history.EndAt(c.end)
-
-	before := c.history.BytesExamined()
-	dst, p, err := c.history.Read(dst, limit)
-	c.examined += c.history.BytesExamined() - before
-	c.pos = p.Scanned
-	return dst, p, err
-}
-
-func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error) {
-	c.leaveHistory()
-	if c.tip == nil {
-		c.tip = c.source.Tip.NewReader(c.sel, c.pos)
-	}
-	c.tip.Use(c.watcher)
-
-	before := len(dst)
-	dst, p, err := c.tip.Read(dst, limit)
-	c.examined += int64(len(dst) - before)
-	c.pos = p.Scanned
-	if errors.Is(err, tip.ErrEvicted) {
-		// The cursor has fallen behind. That is no failure: the next read finds the messages in the history.
-		c.tip = nil
-		err = nil
-	}
-	return dst, p, err
-}
-
-func (c *Cursor) leaveHistory() {
-	c.leaveSharedScan()
-	if c.history != nil {
-		c.history.Close()
-		c.history = nil
-	}
 }
 
 // Watch makes the tip index the cursor's messages from now on. Call it early for a cursor that will stay, so that it
@@ -344,7 +284,7 @@ func (c *Cursor) Watch() {
 // Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips
 // the non-matching messages that arrived during the wait, without reading them.
 func (c *Cursor) Wait(ctx context.Context) (err error) {
-	if c.latest != nil || c.sharedReader != nil {
+	if c.latest != nil || c.reader.Paced() {
 		return nil
 	}
 
@@ -365,13 +305,9 @@ func (c *Cursor) Done() uint64 { return max(c.pos, c.slept) }
 // didn't match. In the tip, only matching messages count.
 func (c *Cursor) BytesExamined() int64 { return c.examined }
 
-// Bytes returns the memory that the cursor keeps between two reads. It leaves out what Sharing.Memory counts.
+// Bytes returns the memory that the cursor keeps between two reads.
 func (c *Cursor) Bytes() int64 {
-	n := c.valueBytes() + c.sel.Bytes() + c.trimmer.ids.Bytes()
-	if c.history != nil {
-		n += c.history.Bytes()
-	}
-	return n
+	return c.valueBytes() + c.sel.Bytes() + c.trimmer.ids.Bytes() + c.reader.Bytes()
 }
 
 // Close releases the resources of the cursor.

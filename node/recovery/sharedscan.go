@@ -97,9 +97,20 @@ type sharedScan struct {
 	largeBytes int
 }
 
-// sharedReader is a cursor's place in a shared scan.
+// sharer is a cursor that may join shared scans.
+type sharer struct {
+	Sharing
+	all        *SharedScans
+	cursor     *Cursor
+	aloneUntil uint64 // it joins none before this position
+}
+
+// sharedReader is a cursor's place in a shared scan. It implements reader.
 type sharedReader struct {
 	*sharedScan
+	owner    *sharer
+	examined int64 // its part of what the fan-outs have examined
+
 	number int // of the slot
 	tip    *tip.Tip
 	memory Memory
@@ -132,53 +143,49 @@ func (r *sharedReader) failed() bool { return r.pass == nil }
 // AwaitReady.
 func (c *Cursor) Share(all *SharedScans, s Sharing) {
 	if s.Key != nil && c.filters.Slot().Count > 1 {
-		c.sharedScans, c.sharing = all, s
+		c.offer = (&sharer{Sharing: s, all: all, cursor: c}).join
 	}
 }
 
-// joinSharedScan gives the cursor a shared reader if it has much to read.
-func (c *Cursor) joinSharedScan() {
-	if c.sharedScans == nil || c.sharedReader != nil || c.end != 0 || c.pos < c.aloneUntil {
-		return
-	}
-	if c.pos+1 >= c.source.Tip.First() && c.pos+nearSeqs >= c.source.Tip.Head() {
-		return
+// join returns a shared reader if the cursor has much to read, and otherwise nil.
+func (o *sharer) join() reader {
+	c := o.cursor
+	isNearEnd := c.pos+1 >= c.source.Tip.First() && c.pos+nearSeqs >= c.source.Tip.Head()
+	if isNearEnd || c.end != 0 || c.pos < o.aloneUntil {
+		return nil
 	}
 
 	slot := c.filters.Slot()
 	filters := strings.Join(c.filters.Canonical(), "\x00")
-	key := sharedScanKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
-	s, users := c.sharedScans.use(key, 1)
-	err := c.sharing.Memory.ChargeMemory(int64(c.sharing.AheadBytes))
+	key := sharedScanKey{o.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
+	s, users := o.all.use(key, 1)
+	err := o.Memory.ChargeMemory(int64(o.AheadBytes))
 	if err != nil || users > maxSharedReaders {
-		c.sharedScans.use(key, -1)
-		c.sharing.Memory.Release(int64(c.sharing.AheadBytes))
-		c.aloneUntil = c.pos + retrySeqs
-		return
+		o.all.use(key, -1)
+		o.Memory.Release(int64(o.AheadBytes))
+		o.aloneUntil = c.pos + retrySeqs
+		return nil
 	}
-
-	c.leaveHistory()
-	c.tip = nil
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.arrived = s.now()
 	r := &sharedReader{
 		sharedScan: s,
+		owner:      o,
 		number:     slot.Number,
 		tip:        c.source.Tip,
-		memory:     c.sharing.Memory,
+		memory:     o.Memory,
 		joined:     s.arrived,
-		committed:  c.sharing.Committed,
+		committed:  o.Committed,
 		takenAt:    s.arrived,
-		keptUpAt:   s.arrived,
 		through:    c.pos,
-		capacity:   c.sharing.AheadBytes,
+		capacity:   o.AheadBytes,
 		wake:       wait.NewSignal(),
 	}
 	s.place(r, r.joined)
 	s.readers = append(s.readers, r)
-	c.sharedReader = r
+	return r
 }
 
 // use adds 1 or -1 to the users of a shared scan, and returns it.
@@ -202,13 +209,23 @@ func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int)
 	return s, s.users
 }
 
-func (c *Cursor) leaveSharedScan() {
-	r := c.sharedReader
-	if r == nil {
-		return
-	}
-	c.sharedReader = nil
+func (r *sharedReader) Paced() bool          { return true }
+func (r *sharedReader) Waiting() bool        { return false }
+func (r *sharedReader) BytesExamined() int64 { return r.examined }
+func (r *sharedReader) Bytes() int64         { return 0 } // Sharing.Memory counts them
 
+// Loaded includes the window of the fan-out.
+func (r *sharedReader) Loaded() uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.failed() || r.pass.fanOut == nil {
+		return r.through
+	}
+	return max(r.through, r.pass.fanOut.loaded)
+}
+
+// Close leaves the shared scan.
+func (r *sharedReader) Close() {
 	r.mu.Lock()
 	r.readers = slices.DeleteFunc(r.readers, func(o *sharedReader) bool { return o == r })
 	r.dropLarge()
@@ -216,8 +233,8 @@ func (c *Cursor) leaveSharedScan() {
 	r.displace(r)
 	r.mu.Unlock()
 
-	r.closeRetiredFanOuts(c)
-	c.sharedScans.use(r.sharedScanKey, -1)
+	r.closeRetiredFanOuts()
+	r.owner.all.use(r.sharedScanKey, -1)
 	r.memory.Release(int64(r.capacity) + r.pays)
 }
 
@@ -243,27 +260,26 @@ func (s *sharedScan) count() {
 	r.pays = bytes
 }
 
-// readShared is read for a cursor with a shared reader. It doesn't wait.
-func (c *Cursor) readShared(dst []byte, limit int) ([]byte, message.Progress, error) {
-	dst, p, done := c.readQueue(dst, limit)
-	c.sharedReader.closeRetiredFanOuts(c)
+// Read takes records from the queue. Near the end of the stream, and after a failure, the cursor continues alone.
+func (r *sharedReader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
+	dst, p, done := r.readQueue(dst, limit)
+	r.closeRetiredFanOuts()
 	if done {
-		c.leaveSharedScan()
+		return dst, p, errLeave
 	}
 	return dst, p, nil
 }
 
 // readQueue takes records from the queue, which it first tries to fill. It also reports whether to continue alone.
-func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, bool) {
-	r := c.sharedReader
+func (r *sharedReader) readQueue(dst []byte, limit int) ([]byte, message.Progress, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	r.beginCall()
 	defer r.endCall()
-	if !c.served() {
-		if f := c.chooseFanOut(); f != nil {
-			c.fill(f)
+	if !r.served() {
+		if f := r.chooseFanOut(); f != nil {
+			r.fill(f)
 		}
 	}
 
@@ -274,22 +290,20 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 		r.account.earn(len(dst)-before, r.busy())
 	}
 
-	c.pos = p.Scanned
 	if r.failed() {
-		c.aloneUntil = r.through + 1
+		r.owner.aloneUntil = r.through + 1
 	}
-	return dst, p, len(r.queue) == 0 && c.served()
+	return dst, p, len(r.queue) == 0 && r.served()
 }
 
 // served reports whether the cursor can continue without a fan-out: with its queue, or alone.
-func (c *Cursor) served() bool {
-	r, tip := c.sharedReader, c.source.Tip
+func (r *sharedReader) served() bool {
 	if len(r.queue) > 0 || r.failed() {
 		return true
 	}
 
 	// A cursor leaves much nearer to the end than it joins, so that it doesn't join again at once.
-	return r.through+1 >= tip.First() && r.through+nearSeqs/16 >= tip.Head()
+	return r.through+1 >= r.tip.First() && r.through+nearSeqs/16 >= r.tip.Head()
 }
 
 // take moves records from the queue to dst.
@@ -345,8 +359,8 @@ func (r *sharedReader) endCall() { r.present = false }
 func (r *sharedReader) lag() int64 { return int64(r.tip.Head() - r.through) }
 
 // chooseFanOut returns the fan-out with which the cursor's pass continues, or nil if the cursor must wait.
-func (c *Cursor) chooseFanOut() *fanOut {
-	r, now := c.sharedReader, c.sharedReader.now()
+func (r *sharedReader) chooseFanOut() *fanOut {
+	now := r.now()
 	r.mergeIfOverdrawn(now)
 	r.splitFor(r, now)
 
@@ -367,20 +381,19 @@ func (c *Cursor) chooseFanOut() *fanOut {
 	if moreMayArrive && now.Sub(last.joined) < maxGather {
 		return nil
 	}
-	return c.openFanOut(last, now)
+	return r.openFanOut(last, now)
 }
 
-// awaitSharedScan blocks until readShared has something to do.
-func (c *Cursor) awaitSharedScan(ctx context.Context) error {
-	r := c.sharedReader
+// Wait blocks until Read has something to do.
+func (r *sharedReader) Wait(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.beginCall()
 	defer r.endCall()
 
-	for pause := gatherWait; !c.served() && r.through == c.pos; pause = min(2*pause, maxPoll) {
-		if f := c.chooseFanOut(); f != nil {
-			return c.readUnlocked(f, func() error { return f.cursor.AwaitReady(ctx) })
+	for pause := gatherWait; !r.served() && r.through == r.owner.cursor.pos; pause = min(2*pause, maxPoll) {
+		if f := r.chooseFanOut(); f != nil {
+			return r.readUnlocked(f, func() error { return f.cursor.AwaitReady(ctx) })
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -390,7 +403,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
-		case <-c.sharedScans.After(pause):
+		case <-r.owner.all.After(pause):
 		case <-ctx.Done():
 		}
 

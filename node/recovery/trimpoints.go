@@ -146,8 +146,7 @@ func (c *Cursor) skip() bool {
 	}
 
 	before := c.pos
-	c.leaveHistory()
-	c.tip = nil
+	c.closeReader()
 	c.pos = oldest - 1
 	c.endValues()
 

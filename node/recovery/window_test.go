@@ -11,7 +11,7 @@ import (
 )
 
 // TestInterruptedWindow reads a window that takes several steps to load, with a context that has ended. Each step must
-// count for the quotas, and the next call must continue the work.
+// count as examined, and the next call must continue the work.
 func TestInterruptedWindow(t *testing.T) {
 	const topics, messages, payload = 2000, 6000, 4100 // three messages of a topic are too few for slices
 	w := newWorld(t, 64<<10, 16<<20)

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"chorale/api"
-	"chorale/node/groups/lag"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/node/replica/leader/expiry"
 	"chorale/node/service/preview"
@@ -84,7 +84,7 @@ func (s *Caller) previewDeletion(
 	}
 
 	out.Impacts = distinct(out.Impacts) // several spellings can have the same impact
-	out.Messages, out.Bytes = lag.DescribeAmount(messages), lag.DescribeAmount(bytes)
+	out.Messages, out.Bytes = monitor.Amount(messages), monitor.Amount(bytes)
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)
 	return out, nil
 }

@@ -296,5 +296,6 @@ func (s *Caller) watermarks(ctx context.Context, slot *api.Slot) (*api.Watermark
 
 // awaitMessage implements groups.Join.AwaitMessage. Each slot has its own goroutine.
 func (s *Caller) awaitMessage(ctx context.Context, g groups.Group, slot int, after verify.Position) error {
-	return s.guard("JoinGroup", func() error { return s.delivery.AwaitMessage(ctx, reading{s}, g, slot, after) })
+	watched := delivery.WatchedSlot{Group: g.Name, Filters: g.Filters, Topics: g.Topics(slot), Deletions: g.Deletions}
+	return s.guard("JoinGroup", func() error { return s.delivery.AwaitMessage(ctx, reading{s}, watched, after) })
 }

@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/groups"
+	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -67,7 +68,7 @@ func (s *Caller) groupMetrics() prometheus.Gatherer {
 		visible = func(groups.Group) bool { return false }
 	}
 
-	registry.MustRegister(monitor.GroupCollector(s.groupWatch, visible))
+	registry.MustRegister(lag.Collector(s.groupWatch, visible))
 	registry.MustRegister(monitor.DeletionMetrics(s.replica, s.seesConsumer))
 	return registry
 }

@@ -13,7 +13,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/delivery"
-	"chorale/node/groups/lag"
+	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/node/replica/leader/expiry"
 	"chorale/node/service/preview"
@@ -115,7 +115,7 @@ func (s *Caller) previewRetention(
 	}
 
 	out := &api.PreviewRetentionResponse{
-		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
+		BeforeSeq: d.Before, Messages: monitor.Amount(d.Messages), Bytes: monitor.Amount(d.Bytes),
 	}
 	out.Warning = also(stillDefeats, s.policyWarning(rule, raftfsm.ChangeID{}))
 	if warning := s.replica.AsLeader().SpaceWarning(ctx, rule, d); warning != "" {

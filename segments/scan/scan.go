@@ -216,14 +216,6 @@ func (c *Scan) Files() (list []*files.File) {
 // End returns the last seq of the window.
 func (c *Scan) End() uint64 { return c.end }
 
-// Goal is like End, but includes a window that is still being loaded.
-func (c *Scan) Goal() uint64 {
-	if c.loading != nil {
-		return c.first + uint64(c.loading.end)
-	}
-	return c.end
-}
-
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 

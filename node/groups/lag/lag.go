@@ -15,6 +15,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/groups"
+	"chorale/node/monitor"
 	"chorale/segments"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -124,7 +125,7 @@ func (l *Lag) addRisk(other Lag) {
 func (l Lag) Describe() *api.Lag {
 	millis := func(d time.Duration) *durationpb.Duration { return durationpb.New(d.Truncate(time.Millisecond)) }
 	out := &api.Lag{
-		Messages: DescribeAmount(l.Messages), Age: millis(l.Age), AgeEstimated: l.AgeEstimated,
+		Messages: monitor.Amount(l.Messages), Age: millis(l.Age), AgeEstimated: l.AgeEstimated,
 		OldestSeq: l.Oldest, Stalled: millis(l.Stalled), Policy: l.Policy,
 	}
 	if l.Expires {
@@ -140,11 +141,6 @@ func (l Lag) Describe() *api.Lag {
 		out.Loss = api.Lag_SOON
 	}
 	return out
-}
-
-// DescribeAmount returns an amount for the API.
-func DescribeAmount(a segments.Amount) *api.Amount {
-	return &api.Amount{Estimate: a.Estimate, Low: a.Low, High: a.High}
 }
 
 // Charge is called before work that grows with topics or messages. If it returns an error, the work isn't done.
@@ -350,5 +346,5 @@ func (s *Survey) PreviewSeek(
 	if highest > 0 { // only some of the messages up to there are handled
 		repeated.Low = 0
 	}
-	return &api.PreviewSeekResponse{Skipped: DescribeAmount(skipped), Repeated: DescribeAmount(repeated)}, nil
+	return &api.PreviewSeekResponse{Skipped: monitor.Amount(skipped), Repeated: monitor.Amount(repeated)}, nil
 }

@@ -200,8 +200,8 @@ func (s *Subscription) Epoch(position uint64) uint64 {
 // FindingValues reports whether Next may read much without moving Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
 
-// Waiting reports whether Next must wait for memory or for the object store.
-func (s *Subscription) Waiting() bool { return s.cursor.Waiting() }
+// Loaded returns the seq up to which the messages are decoded already; see recovery.Cursor.Loaded.
+func (s *Subscription) Loaded() uint64 { return s.cursor.Loaded() }
 
 // InHistory reports whether the next message that may match is older than the tip.
 func (s *Subscription) InHistory() bool { return s.cursor.Done()+1 < s.source.Tip.First() }

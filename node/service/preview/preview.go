@@ -18,6 +18,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
+	"chorale/node/monitor"
 	"chorale/raftfsm"
 )
 
@@ -153,11 +154,11 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 		return false
 	case a.Replaces: // the count includes the last messages of each topic, which stay
 		n.Low = 0
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint("up to ", n.High)), lag.DescribeAmount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint("up to ", n.High)), monitor.Amount(n))
 	case n.Low != n.High:
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint("about ", n.Estimate)), lag.DescribeAmount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint("about ", n.Estimate)), monitor.Amount(n))
 	default:
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint(n.Estimate)), lag.DescribeAmount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint(n.Estimate)), monitor.Amount(n))
 	}
 	return true
 }

@@ -1,10 +1,10 @@
-package monitor
+package lag
 
 import (
 	"time"
 
 	"chorale/node/groups"
-	"chorale/node/groups/lag"
+	"chorale/node/monitor"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -24,57 +24,65 @@ const (
 type groupMetric struct {
 	desc  *prometheus.Desc
 	adds  bool // the value of several groups is their sum, not their maximum
-	value func(lag.Report) float64
+	value func(Report) float64
 }
 
-func perGroup(name, help string, adds bool, value func(lag.Report) float64) groupMetric {
+func perGroup(name, help string, adds bool, value func(Report) float64) groupMetric {
 	combined := "maximum"
 	if adds {
 		combined = "sum"
 	}
 	help += ` The group "*" has the ` + combined + " of the groups that aren't named."
-	return groupMetric{prometheus.NewDesc(Namespace+"_group_"+name, help, []string{"group"}, nil), adds, value}
+	return groupMetric{prometheus.NewDesc(monitor.Namespace+"_group_"+name, help, []string{"group"}, nil), adds, value}
+}
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
 }
 
 var groupMetrics = []groupMetric{
 	perGroup("members", "Members of a consumer group.", true,
-		func(r lag.Report) float64 { return float64(len(r.Group.Members)) }),
+		func(r Report) float64 { return float64(len(r.Group.Members)) }),
 	perGroup("lag_messages", "Messages that a consumer group hasn't handled. A large number can be an estimate.", true,
-		func(r lag.Report) float64 { return float64(r.Lag.Messages.Estimate) }),
+		func(r Report) float64 { return float64(r.Lag.Messages.Estimate) }),
 	perGroup("lag_seconds", "Age of the oldest message that a consumer group hasn't handled; 0 if there is none.", false,
-		func(r lag.Report) float64 { return r.Lag.Age.Seconds() }),
+		func(r Report) float64 { return r.Lag.Age.Seconds() }),
 	perGroup("stalled_seconds",
 		"How long a slot of a consumer group has had unhandled messages without progress; 0 if the group has no members.",
-		false, func(r lag.Report) float64 { return r.Lag.Stalled.Seconds() * float64(min(len(r.Group.Members), 1)) }),
+		false, func(r Report) float64 { return r.Lag.Stalled.Seconds() * float64(min(len(r.Group.Members), 1)) }),
 	perGroup("blocked_slots", "Slots of a consumer group that wait at a failing message or a gap.", true,
-		func(r lag.Report) float64 { return float64(r.Blocked) }),
+		func(r Report) float64 { return float64(r.Blocked) }),
 	perGroup("stopped", "1 if a consumer group has unhandled messages, but no members.", true,
-		func(r lag.Report) float64 {
-			return float64(toInt(r.Lag.Messages.High > 0 && len(r.Group.Members) == 0))
+		func(r Report) float64 {
+			return oneIf(r.Lag.Messages.High > 0 && len(r.Group.Members) == 0)
 		}),
 	perGroup("dead_letters", "Messages on which a consumer group has given up, and that weren't retried or dropped.", true,
-		func(r lag.Report) float64 { return float64(r.Letters.Waiting) }),
+		func(r Report) float64 { return float64(r.Letters.Waiting) }),
 	perGroup("expires_soon",
 		"1 if the unhandled messages of a consumer group have used three quarters of a retention limit.", true,
-		func(r lag.Report) float64 { return float64(toInt(r.Lag.Soon)) }),
+		func(r Report) float64 { return oneIf(r.Lag.Soon) }),
 	perGroup("expired", "1 if retention has deleted messages that a consumer group hasn't handled.", true,
-		func(r lag.Report) float64 { return float64(toInt(r.Lag.Loss == lag.CertainLoss)) }),
+		func(r Report) float64 { return oneIf(r.Lag.Loss == CertainLoss) }),
 }
 
 var (
-	groupsDesc     = newDesc("groups", "Consumer groups in the cluster. Only the leader reports them.")
-	groupDelayDesc = newDesc("groups_measure_delay_seconds",
-		"Age of the oldest measurement in the metrics of consumer groups.")
+	groupsDesc = prometheus.NewDesc(monitor.Namespace+"_groups",
+		"Consumer groups in the cluster. Only the leader reports them.", nil, nil)
+	groupDelayDesc = prometheus.NewDesc(monitor.Namespace+"_groups_measure_delay_seconds",
+		"Age of the oldest measurement in the metrics of consumer groups.", nil, nil)
 )
 
-// GroupCollector returns the metrics of the groups. It names the most urgent groups for which visible returns true, and
+// Collector returns the metrics of the groups. It names the most urgent groups for which visible returns true, and
 // combines the others. It has no metrics unless the node leads.
-func GroupCollector(w *lag.Watch, visible func(groups.Group) bool) prometheus.Collector {
+func Collector(w *Watch, visible func(groups.Group) bool) prometheus.Collector {
 	return groupCollector{w, visible}
 }
 
 type groupCollector struct {
-	watch   *lag.Watch
+	watch   *Watch
 	visible func(groups.Group) bool
 }
 
@@ -104,7 +112,9 @@ func (c groupCollector) Collect(out chan<- prometheus.Metric) {
 		}
 
 		own := named < namedGroups && c.visible(*r.Group)
-		named += toInt(own)
+		if own {
+			named++
+		}
 		for i, m := range groupMetrics {
 			switch v := m.value(r); {
 			case own:
