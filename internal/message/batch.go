@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"slices"
 )
 
 // A batch is what a publisher sends and what a Raft entry contains:
@@ -298,6 +299,9 @@ type Entry struct {
 	// Unchanged, if not nil, is a condition on filters. It must have at least one, and each must be valid.
 	Unchanged *Unchanged
 }
+
+// Grow makes room for records of n more bytes; see Draft.EncodedBytes.
+func (b *Builder) Grow(n int) { b.records = slices.Grow(b.records, n) }
 
 // Add adds an atomic batch. number is its producer number, or 0 if the batch has no producer. Add
 // doesn't check size limits.

@@ -268,6 +268,27 @@ func headerBytes(hs []Header) int {
 
 func uvarintLen(v uint64) int { return (bits.Len64(v|1) + 6) / 7 }
 
+// ParseBody decodes the body of a record. The payload and the values point into b. It calls admit before it allocates
+// each header, and stops if that fails.
+func ParseBody(b []byte, admit func() error) (d Draft, err error) {
+	if err := checkBody(b); err != nil {
+		return d, err
+	}
+
+	var headers []byte
+	headers, d.Payload, _ = lengthPrefixed(b)
+	for len(headers) > 0 {
+		if err := admit(); err != nil {
+			return d, err
+		}
+		key, rest, _ := lengthPrefixed(headers)
+		h := Header{Key: string(key)}
+		h.Value, headers, _ = lengthPrefixed(rest)
+		d.Headers = append(d.Headers, h)
+	}
+	return d, nil
+}
+
 // checkBody checks the encoding of the headers.
 func checkBody(b []byte) error {
 	headers, _, ok := lengthPrefixed(b)

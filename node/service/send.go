@@ -20,10 +20,49 @@ import (
 // This file handles Send, the unary way to publish. Its clients, such as those of the HTTP API, don't know the binary
 // format of a batch. So the node encodes their messages, submits the batch as Publish does, and waits for the result.
 
-func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendResponse, error) {
+// SendBatches is Send for an adapter that has decoded the messages itself. gRPC has no such method.
+var SendBatches = &Unary[SendBatchesRequest, api.PublishResponse]{Send.rule, (*Caller).sendBatches}
+
+// SendBatchesRequest is like an api.SendRequest, but can have several atomic batches of any length.
+type SendBatchesRequest struct {
+	Producer         string
+	Number, Instance uint64
+	Entries          []message.Entry
+	// Lengths has the number of messages in each atomic batch. They are positive, and add up to len(Entries).
+	Lengths []int
+}
+
+func (s *Caller) send(ctx context.Context, q *api.SendRequest) (_ *api.SendResponse, err error) {
 	if err := budget.From(ctx).ChargeMemory(entriesBytes(q.Messages)); err != nil {
 		return nil, err
 	}
+
+	batches := &SendBatchesRequest{
+		Producer: q.Producer, Number: q.Number, Instance: q.Instance,
+		Entries: make([]message.Entry, len(q.Messages)), Lengths: []int{len(q.Messages)},
+	}
+	if !q.Atomic {
+		batches.Lengths = slices.Repeat([]int{1}, len(q.Messages))
+	}
+	for i, m := range q.Messages {
+		if m.InputTopic != "" || m.InputSeq != 0 || m.Failure != "" {
+			return nil, fmt.Errorf("%w: message %d: input_topic, input_seq and failure can only be set in the commit of a "+
+				"consumer group: leave them out", replica.ErrInvalid, i)
+		}
+		if batches.Entries[i], err = toEntry(m); err != nil {
+			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
+		}
+	}
+
+	answer, err := s.sendBatches(ctx, batches)
+	if err != nil {
+		return nil, err
+	}
+	return acknowledge(answer.Outcomes), nil
+}
+
+// sendBatches returns outcomes only if all atomic batches have used their numbers.
+func (s *Caller) sendBatches(ctx context.Context, q *SendBatchesRequest) (*api.PublishResponse, error) {
 	batch, err := encodeBatch(q)
 	if err != nil {
 		return nil, err
@@ -37,7 +76,8 @@ func (s *Caller) send(ctx context.Context, q *api.SendRequest) (*api.SendRespons
 	case err != nil:
 		return nil, err
 	}
-	return acknowledge(publishResponse(0, outcomes, nil).Outcomes, q.Number)
+	answer := publishResponse(0, outcomes, nil)
+	return answer, checkNumbering(answer.Outcomes, q.Number)
 }
 
 // submitAndWait is like submit, but returns the result.
@@ -63,12 +103,12 @@ func (s *Caller) submitAndWait(ctx context.Context, batch []byte, kind batchKind
 }
 
 // encodeBatch checks a request and returns it as a batch.
-func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
-	if n := len(q.Messages); n == 0 || n > message.MaxBatchMessages {
+func encodeBatch(q *SendBatchesRequest) (_ []byte, err error) {
+	if n := len(q.Entries); n == 0 || n > message.MaxBatchMessages {
 		return nil, fmt.Errorf("%w: %d messages: 1 to %d are allowed", replica.ErrInvalid, n, message.MaxBatchMessages)
 	}
 	onlyOneGiven := (q.Producer == "") != (q.Number == 0)
-	overflows := q.Number+uint64(len(q.Messages)) < q.Number
+	overflows := q.Number+uint64(len(q.Entries)) < q.Number
 	if onlyOneGiven || overflows {
 		return nil, fmt.Errorf("%w: give both a producer and a number that counts from 1, or neither: "+
 			"deduplication needs both fields", replica.ErrInvalid)
@@ -87,33 +127,29 @@ func encodeBatch(q *api.SendRequest) (_ []byte, err error) {
 		step = 1
 	}
 
-	entries := make([]message.Entry, len(q.Messages))
-	for i, m := range q.Messages {
-		if m.InputTopic != "" || m.InputSeq != 0 || m.Failure != "" {
-			return nil, fmt.Errorf("%w: message %d: input_topic, input_seq and failure can only be set in the commit of a "+
-				"consumer group: leave them out", replica.ErrInvalid, i)
-		}
-		entries[i], err = batchEntry(m)
-		if err != nil {
+	recordBytes := 0
+	for i := range q.Entries {
+		e := &q.Entries[i]
+		if err := checkEntry(e, i > 0 && e.Topic == q.Entries[i-1].Topic); err != nil {
 			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
 		}
+		recordBytes += e.Draft.EncodedBytes()
 	}
 
 	var b message.Builder
-	if err := b.FiltersWith(entries...).Check(); err != nil {
+	if err := b.FiltersWith(q.Entries...).Check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if q.Atomic {
-		b.Add(q.Number, entries...)
-	} else {
-		for i, e := range entries {
-			b.Add(q.Number+step*uint64(i), e)
-		}
+	b.Grow(recordBytes)
+	rest := q.Entries
+	for i, n := range q.Lengths {
+		b.Add(q.Number+step*uint64(i), rest[:n]...)
+		rest = rest[n:]
 	}
 	if err := checkBatchBytes(&b); err != nil {
 		return nil, err
 	}
-	return b.EncodeInstance(nil, producer, q.Instance), nil
+	return b.EncodeInstance(make([]byte, 0, b.Bytes()), producer, q.Instance), nil
 }
 
 func checkBatchBytes(b *message.Builder) error {
@@ -133,8 +169,32 @@ func entriesBytes(messages []*api.Message) (bytes int64) {
 	return bytes
 }
 
-// batchEntry checks and converts a message. Its payload, header keys and header values can each be text or bytes.
+// batchEntry converts and checks a message.
 func batchEntry(m *api.Message) (message.Entry, error) {
+	e, err := toEntry(m)
+	if err != nil {
+		return e, err
+	}
+	return e, checkEntry(&e, false)
+}
+
+// checkEntry checks a message. It leaves out the topic if that is known to be valid.
+func checkEntry(e *message.Entry, validTopic bool) error {
+	if e.Unchanged != nil {
+		if err := topic.CheckFilters(e.Unchanged.Filters...); err != nil {
+			return fmt.Errorf("condition: %w", err)
+		}
+	}
+
+	var topicErr error
+	if !validTopic {
+		topicErr = topic.CheckPublishable(e.Topic)
+	}
+	return errors.Join(topicErr, e.Draft.Validate(message.MaxPayloadBytes))
+}
+
+// toEntry converts a message. Its payload, header keys and header values can each be text or bytes.
+func toEntry(m *api.Message) (message.Entry, error) {
 	var both bool
 	either := func(text string, b []byte) []byte {
 		if text == "" {
@@ -158,18 +218,15 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	}
 
 	if u := m.Unchanged; u != nil {
-		if err := topic.CheckFilters(u.Filters...); err != nil {
-			return e, fmt.Errorf("condition: %w", err)
-		}
 		e.Unchanged = &message.Unchanged{Filters: u.Filters, Since: u.SinceSeq}
 	}
-	return e, errors.Join(topic.CheckPublishable(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
+	return e, nil
 }
 
-// acknowledge turns the outcomes of a batch into one Ack per atomic batch. The batch must come from encodeBatch, which
-// puts either all messages into one atomic batch, or each message into its own.
+// acknowledge turns the outcomes of a batch into one Ack per atomic batch. The batch must come from send, which puts
+// either all messages into one atomic batch, or each message into its own.
 // One outcome can stand for several consecutive atomic batches.
-func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
+func acknowledge(outcomes []*api.Outcome) *api.SendResponse {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {
 		for i := range uint64(o.AtomicBatches) {
@@ -180,21 +237,28 @@ func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse
 			case api.Outcome_CONDITION_FAILED, api.Outcome_CHANGED, api.Outcome_TOO_OLD:
 				ack.Index = uint32(len(out.Acks)) + o.Index
 				ack.LastSeq = o.Seq
-			case api.Outcome_NUMBER_GAP:
-				return nil, wrongNumber(o.Kind,
-					"the producer has skipped a number, but must number its messages without gaps", o.Seq)
-			case api.Outcome_PRODUCER_UNKNOWN:
-				return nil, wrongNumber(o.Kind,
-					"the producer is new, or the cluster has forgotten it and its deduplication state", 1)
-			case api.Outcome_FENCED:
-				return nil, errFenced
-			case api.Outcome_NUMBER_REUSED:
-				return nil, reusedNumber(firstNumber+uint64(o.Index), o.Seq)
 			}
 			out.Acks = append(out.Acks, ack)
 		}
 	}
-	return out, nil
+	return out
+}
+
+// checkNumbering returns an error if the cluster has refused a batch because of its producer or its numbers.
+func checkNumbering(outcomes []*api.Outcome, firstNumber uint64) error {
+	for _, o := range outcomes {
+		switch o.Kind {
+		case api.Outcome_NUMBER_GAP:
+			return wrongNumber(o.Kind, "the producer has skipped a number, but must number its messages without gaps", o.Seq)
+		case api.Outcome_PRODUCER_UNKNOWN:
+			return wrongNumber(o.Kind, "the producer is new, or the cluster has forgotten it and its deduplication state", 1)
+		case api.Outcome_FENCED:
+			return errFenced
+		case api.Outcome_NUMBER_REUSED:
+			return reusedNumber(firstNumber+uint64(o.Index), o.Seq)
+		}
+	}
+	return nil
 }
 
 func wrongNumber(kind api.Outcome_Kind, why string, next uint64) error {

@@ -15,7 +15,7 @@ import (
 	"chorale/node/admission/budget"
 )
 
-// This file decodes the body of a batch or a commit, which has a JSON object for each message.
+// This file decodes the JSON body of a batch or a commit, which has a JSON object for each message.
 //
 // The size of the body is a weak limit: the header {} has 2 bytes, and needs over 100 when it is decoded. So lists are
 // decoded one element at a time. Each element is checked, counted and charged to the memory budget before the next.
@@ -39,8 +39,12 @@ var (
 	errFilters = errors.New(`unchanged: want a list of filters such as ["a/**"]`)
 )
 
-// batch reads a body that has one message per line.
+// batch reads a body that has one message per line, or the binary body of a commit.
 func (x *exchange) batch() (messages []*api.Message, err error) {
+	if x.hasBinaryBody() {
+		return x.binaryOutputs()
+	}
+
 	body, err := x.body(api.MaxMessageBytes)
 	if err != nil {
 		return nil, err
@@ -56,14 +60,13 @@ func (x *exchange) batch() (messages []*api.Message, err error) {
 		return nil, err
 	}
 
-	d := &batchDecoder{lines: strictDecoder(body), call: budget.From(x.r.Context())}
+	d := &batchDecoder{lines: strictDecoder(body), elementCounts: elementCounts{call: budget.From(x.r.Context())}}
 	for {
 		m, err := d.next()
-		_, exceedsLimit := errors.AsType[*problem](err)
 		switch {
 		case err == io.EOF:
 			return messages, nil
-		case exceedsLimit || errors.Is(err, budget.ErrClosed):
+		case exceedsLimit(err):
 			return nil, err
 		case err != nil:
 			return nil, invalid(`message %d: %.200v; send lines such as {"topic":"a/b","payload":"text"}`,
@@ -91,14 +94,12 @@ type line struct {
 
 // batchDecoder decodes the messages of one body. Don't use it after an error.
 type batchDecoder struct {
+	elementCounts
 	lines *json.Decoder
-	call  *budget.Call
 
 	// elements reads from list, which has the current list. A new decoder for each list would cost 1 KiB.
 	elements *json.Decoder
 	list     bytes.Reader
-
-	messages, headers, filters int // decoded so far
 }
 
 // next returns the next message, or io.EOF.
@@ -110,7 +111,7 @@ func (d *batchDecoder) next() (*api.Message, error) {
 	if in.Topic == "" {
 		return nil, topic.Validate(in.Topic)
 	}
-	if err := d.count(&d.messages, message.MaxBatchMessages, "messages"); err != nil {
+	if err := d.countMessage(); err != nil {
 		return nil, err
 	}
 
@@ -155,7 +156,7 @@ func (d *batchDecoder) decodeHeaders(list json.RawMessage) (headers []*api.Heade
 			out.Text = *h.Value
 		}
 		headers = append(headers, out)
-		return d.count(&d.headers, maxBatchHeaders, "headers")
+		return d.countHeader()
 	})
 	return headers, err
 }
@@ -169,7 +170,7 @@ func (d *batchDecoder) decodeFilters(list json.RawMessage) ([]string, error) {
 	filters := []string{}
 	err := eachElement(d, list, errFilters, func(filter string) error {
 		filters = append(filters, filter)
-		return d.count(&d.filters, message.MaxBatchFilters, "filters in its conditions")
+		return d.countFilter()
 	})
 	return filters, err
 }
@@ -204,14 +205,36 @@ func eachElement[T any](d *batchDecoder, list json.RawMessage, wrongType error, 
 	return err
 }
 
-// count adds an element to one of the decoder's counters, and charges its memory until the request ends.
-func (d *batchDecoder) count(counter *int, limit int, what string) error {
+// elementCounts says how many elements of a body have been decoded, and limits them.
+type elementCounts struct {
+	call                       *budget.Call
+	messages, headers, filters int
+}
+
+func (c *elementCounts) countMessage() error {
+	return c.count(&c.messages, message.MaxBatchMessages, "messages")
+}
+
+func (c *elementCounts) countHeader() error { return c.count(&c.headers, maxBatchHeaders, "headers") }
+
+func (c *elementCounts) countFilter() error {
+	return c.count(&c.filters, message.MaxBatchFilters, "filters in its conditions")
+}
+
+// exceedsLimit reports whether an error comes from elementCounts, and so is about the whole body.
+func exceedsLimit(err error) bool {
+	_, counted := errors.AsType[*problem](err)
+	return counted || errors.Is(err, budget.ErrClosed)
+}
+
+// count adds an element to one of the counters, and charges its memory until the request ends.
+func (c *elementCounts) count(counter *int, limit int, what string) error {
 	*counter++
 	switch {
 	case *counter > limit:
 		return invalid("the batch has more than %d %s: send fewer at a time", limit, what)
 	case *counter%entriesPerCharge == 0:
-		return d.call.ChargeMemory(entriesPerCharge * entryBytes)
+		return c.call.ChargeMemory(entriesPerCharge * entryBytes)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -14,8 +15,8 @@ import (
 )
 
 // This file serves POST /v1/messages. With a topic in the path, the body is the payload of one message. Without one,
-// the body has a JSON object for each message. Both become a call of service.Send. The headers below name a producer
-// and number its messages, so that the cluster can recognize a retry.
+// the body has a JSON object for each message. Both become a call of service.Send, and binary.go has a third form.
+// The headers below name a producer and number its messages, so that the cluster can recognize a retry.
 
 const (
 	producerHeader = "Chorale-Producer"
@@ -63,6 +64,10 @@ func (x *exchange) publish() error {
 }
 
 func (x *exchange) publishBatch() error {
+	if x.hasBinaryBody() {
+		return x.publishBinary()
+	}
+
 	atomic, err := x.flag("atomic")
 	if err != nil {
 		return err
@@ -106,18 +111,8 @@ func (x *exchange) body(limit int) ([]byte, error) {
 // send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other
 // request, the response has one line per message.
 func (x *exchange) send(q *api.SendRequest) (err error) {
-	q.Producer = x.r.Header.Get(producerHeader)
-	if text := x.r.Header.Get(numberHeader); text != "" {
-		q.Number, err = parseNumber(numberHeader, text, 1, unlimited)
-		if err != nil {
-			return err
-		}
-	}
-	if text := x.r.Header.Get(instanceHeader); text != "" {
-		q.Instance, err = parseNumber(instanceHeader, text, 0, api.MaxInstance)
-		if err != nil {
-			return err
-		}
+	if q.Producer, q.Number, q.Instance, err = x.numbering(); err != nil {
+		return err
 	}
 
 	answer, err := unary(x, service.Send, q)
@@ -125,9 +120,7 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 		return err
 	}
 
-	if q.Producer != "" {
-		x.w.Header().Set(nextNumberHeader, strconv.FormatUint(q.Number+uint64(len(answer.Acks)), 10))
-	}
+	x.setNextNumber(q.Producer, q.Number, len(answer.Acks))
 	if q.Atomic {
 		return x.replyJSON(outcome(answer.Acks[0], q.Messages))
 	}
@@ -146,6 +139,24 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 	return x.reply(status, ndjsonType, lines)
 }
 
+// numbering parses the headers that make a retry safe.
+func (x *exchange) numbering() (producer string, number, instance uint64, err error) {
+	var numberErr, instanceErr error
+	if text := x.r.Header.Get(numberHeader); text != "" {
+		number, numberErr = parseNumber(numberHeader, text, 1, unlimited)
+	}
+	if text := x.r.Header.Get(instanceHeader); text != "" {
+		instance, instanceErr = parseNumber(instanceHeader, text, 0, api.MaxInstance)
+	}
+	return x.r.Header.Get(producerHeader), number, instance, cmp.Or(numberErr, instanceErr)
+}
+
+func (x *exchange) setNextNumber(producer string, first uint64, used int) {
+	if producer != "" {
+		x.w.Header().Set(nextNumberHeader, strconv.FormatUint(first+uint64(used), 10))
+	}
+}
+
 type ack struct {
 	Seq       uint64 `json:"seq"`
 	Duplicate bool   `json:"duplicate,omitempty"`
@@ -153,22 +164,30 @@ type ack struct {
 
 // outcome returns the answer to an atomic batch, which can be a single message.
 func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
-	var p *problem
 	switch a.Outcome {
 	case api.Outcome_STORED:
 		return http.StatusCreated, ack{Seq: a.Seq}
 	case api.Outcome_DUPLICATE:
 		return http.StatusOK, ack{Seq: a.Seq, Duplicate: true}
+	}
+
+	// A reused number gets the outcome of an earlier atomic batch, which can be longer.
+	m := messages[min(int(a.Index), len(messages)-1)]
+	p := explainRefusal(a, m.Topic, m.ExpectedLastSeq)
+	return p.status, p
+}
+
+// explainRefusal says why an atomic batch wasn't stored. The topic and its expected seq are those of message a.Index.
+func explainRefusal(a *api.Ack, topic string, expected *uint64) (p *problem) {
+	switch a.Outcome {
 	case api.Outcome_OUTCOME_FORGOTTEN:
 		p = refuse(http.StatusGone, a.Outcome.String(),
 			"the message may or may not be stored: the cluster has forgotten the outcome of its number (the producer's "+
 				"deduplication number), so it can't deduplicate the retry; read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
-		// A reused number gets the outcome of an earlier atomic batch, which can be longer.
-		m := messages[min(int(a.Index), len(messages)-1)]
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(),
 			"the condition of message %d failed: the version (last seq) of topic %q is %d, not %d; read the topic again",
-			a.Index, m.Topic, a.LastSeq, m.GetExpectedLastSeq())
+			a.Index, topic, a.LastSeq, *cmp.Or(expected, new(uint64)))
 		p.Index, p.LastSeq = &a.Index, &a.LastSeq
 	case api.Outcome_CHANGED, api.Outcome_TOO_OLD:
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(), "the condition of message %d failed: %s",
@@ -187,5 +206,5 @@ func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 	default:
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
 	}
-	return p.status, p
+	return p
 }
