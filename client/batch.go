@@ -243,6 +243,20 @@ func (b *batch) resolve(r *api.PublishResponse) {
 	})
 }
 
+// acknowledged counts the messages that an answer reports as stored, now or before.
+func (b *batch) acknowledged(r *api.PublishResponse) (messages uint64) {
+	rest := b.atomicBatches
+	for _, o := range r.Outcomes {
+		if o.Kind == api.Outcome_STORED || o.Kind == api.Outcome_DUPLICATE {
+			for i := range o.AtomicBatches {
+				messages += uint64(rest[i].messages)
+			}
+		}
+		rest = rest[o.AtomicBatches:]
+	}
+	return messages
+}
+
 // fail gives each atomic batch an error.
 func (b *batch) fail(err error) {
 	each(b.atomicBatches, func(ab atomicBatch) { ab.resolve(Ack{}, err) })

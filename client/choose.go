@@ -286,6 +286,7 @@ func (n *node) forgetFailures() {
 
 // failed records that a call to a node has failed.
 func (s *nodes) failed(n *node, e *nodeError) {
+	s.client.counters.retries.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -56,6 +56,9 @@ type Options struct {
 	// safe for concurrent use; see Wait. Without it, package slog warns of waits that last several seconds, at most once
 	// per minute.
 	OnWait func(Wait)
+	// OnState is called with each change of Client.State, one call at a time, and with StateClosed before Close returns.
+	// It should return quickly, and must not close the client.
+	OnState func(State)
 	// Nodes says which nodes the client uses. The default is AllNodes.
 	Nodes NodeChoice
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
@@ -92,6 +95,9 @@ type Client struct {
 	onWait                       func(Wait) // may be nil
 	waitLog, searchLog, probeLog rareLog
 
+	state    stateWatch
+	counters counters
+
 	appenders  publisherPool // the publishers that Append borrows
 	publishers sync.Map      // has a key for each *Publisher that hasn't ended
 
@@ -120,6 +126,9 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	if err != nil {
 		c.cancel()
 		return nil, invalid{err}
+	}
+	if o.OnState != nil {
+		c.watchState(o.OnState)
 	}
 	return c, nil
 }

@@ -224,6 +224,13 @@ func (c *committer) begin(first *Input, inputs int) {
 	}
 }
 
+// endCall notes that no call is running, although nothing was added or reported.
+func (c *committer) endCall() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running = call{}
+}
+
 // watchCall reports a call if it is still running after slowCall. The caller holds the lock.
 func (c *committer) watchCall(watched call) {
 	c.watch = time.AfterFunc(slowCall, func() {

@@ -1,26 +1,26 @@
 package client
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"log/slog"
-
-	"chorale/internal/topic"
+	"time"
 )
 
-const defaultAttempts, defaultBatch = 3, 500
+const defaultBatch = 500
 
 // ConsumeOptions configure Consume and ConsumeBatches.
 type ConsumeOptions struct {
 	Group GroupOptions
-	// DeadLetter, if set, lets a slot continue after a message has failed Attempts times. The message is then copied to
-	// the topic DeadLetter/_dead/TOPIC, exactly once, and waits there for RetryDeadLetters. The token must be allowed to
-	// publish to DeadLetter/**. Experimental.
+	// DeadLetter, if set, lets a slot continue without a message whose error is Permanent, or that keeps failing. The
+	// message is then copied to the topic DeadLetter/_dead/TOPIC, exactly once, and waits there for RetryDeadLetters. The
+	// token must be allowed to publish to DeadLetter/**. Experimental.
 	DeadLetter string
-	// Attempts is how often a message fails before it becomes a dead letter. The default is 3, and a negative value
+	// Attempts is how often a message must fail before it becomes a dead letter. The default is 3, and a negative value
 	// means no limit. The count begins again if the slot moves. Experimental.
 	Attempts int
+	// DeadLetterAfter is how long it must also have been failing, so that an outage of a database makes no dead letters.
+	// The default is 5 minutes, or none if Attempts is 1 or 2. A negative value means none. The time begins again if the
+	// slot moves, and after a pause. Experimental.
+	DeadLetterAfter time.Duration
 	// MaxBatch limits the messages in one call of the handler of ConsumeBatches. The default is 500.
 	MaxBatch int
 	// OnFailure is called after each failed attempt. For a gap or a deletion, the Input has a seq, but no topic. Without
@@ -73,18 +73,12 @@ func (in Input) forProgram() Input {
 //
 // After ctx has ended, Consume commits what was handled, leaves the group, and returns nil. It has the errors of
 // JoinGroup. It always waits for handle to return, but it leaves the group after at most GroupOptions.Timeout.
+//
+// To pause the member, or to see its slots, lag and counters, use Client.Consumer.
 func (c *Client) Consume(
 	ctx context.Context, o ConsumeOptions, handle func(context.Context, Input) ([]Message, error),
 ) error {
-	if o.MaxBatch != 0 {
-		return fmt.Errorf("%w: MaxBatch has no effect on Consume: use ConsumeBatches", ErrInvalid)
-	}
-
-	o.MaxBatch = 1
-	return c.consume(ctx, o, func(ctx context.Context, inputs []Input, outputs [][]Message) (err error) {
-		outputs[0], err = handle(ctx, inputs[0])
-		return err
-	})
+	return c.Consumer(o).Run(ctx, handle)
 }
 
 // ConsumeBatches is like Consume, but passes several messages of one slot at once, for example for one transaction. A
@@ -97,67 +91,5 @@ func (c *Client) Consume(
 func (c *Client) ConsumeBatches(
 	ctx context.Context, o ConsumeOptions, handle func(context.Context, []Input) ([][]Message, error),
 ) error {
-	if o.MaxBatch < 0 {
-		return fmt.Errorf("%w: MaxBatch is %d: it must not be negative", ErrInvalid, o.MaxBatch)
-	}
-
-	o.MaxBatch = cmp.Or(o.MaxBatch, defaultBatch)
-	return c.consume(ctx, o, func(ctx context.Context, inputs []Input, outputs [][]Message) error {
-		results, err := handle(ctx, append([]Input(nil), inputs...)) // it may keep or change the slice
-		if err == nil && len(results) != 0 && len(results) != len(inputs) {
-			err = fmt.Errorf("%w: the handler has returned %d lists of outputs for %d inputs: return one for each, or nil",
-				ErrInvalid, len(results), len(inputs))
-		}
-		copy(outputs, results)
-		return err
-	})
-}
-
-// batchHandler sets the outputs of each input.
-type batchHandler func(ctx context.Context, inputs []Input, outputs [][]Message) error
-
-// consumer is what the slots of one call of Consume share.
-type consumer struct {
-	ConsumeOptions
-	handle batchHandler
-}
-
-func (c *Client) consume(ctx context.Context, o ConsumeOptions, handle batchHandler) error {
-	if o.DeadLetter != "" {
-		if err := topic.Validate(o.DeadLetter); err != nil {
-			return invalid{fmt.Errorf("the dead-letter topic: %w", err)}
-		}
-	}
-
-	o.Attempts = cmp.Or(o.Attempts, defaultAttempts)
-	o.Group.Deletions = o.OnDeleted != nil
-	o.Group.deadLetter = o.DeadLetter
-	return c.JoinGroup(ctx, o.Group, (&consumer{ConsumeOptions: o, handle: handle}).work)
-}
-
-// failed tells the program of a failed attempt.
-func (c *consumer) failed(in Input, err error) {
-	if c.OnFailure != nil {
-		c.OnFailure(in.forProgram(), err)
-		return
-	}
-
-	text := "a slot is blocked, so this partition of the group gets no more messages: fix the cause, " +
-		"or use chorale groups skip"
-	if c.givesUp(in) {
-		text = "a message becomes a dead letter, because its handler keeps failing: see chorale groups dead-letters"
-	} else if c.DeadLetter != "" && in.Topic != "" && c.Attempts > 0 {
-		text = "a message has failed, and is tried again"
-	}
-	slog.Warn(text, "group", c.Group.Name, "slot", in.Slot, "seq", in.Seq, "topic", in.Topic, "attempt", in.Attempt,
-		"error", err)
-}
-
-// givesUp reports whether an input that has just failed becomes a dead letter.
-// An input without a topic stands for a gap or a deletion, which can't be set aside.
-func (c *consumer) givesUp(in Input) bool {
-	if in.Letter != 0 { // it must not hold up the other letters
-		return in.Attempt >= c.Attempts
-	}
-	return c.DeadLetter != "" && in.Topic != "" && c.Attempts > 0 && in.Attempt >= c.Attempts
+	return c.Consumer(o).RunBatches(ctx, handle)
 }

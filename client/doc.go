@@ -107,9 +107,10 @@
 //			return []client.Message{{Topic: "app/invoices", Payload: in.Payload}}, nil
 //		})
 //
-// The messages that the handler returns are stored exactly once. Client.JoinGroup gives you control over each commit,
-// and Client.Group says how far a group is behind. For a program with a state in memory, see
-// docs/tutorials/snapshot.md. Package node/choraletest runs a cluster inside a test.
+// The messages that the handler returns are stored exactly once. Permanent and Temporary mark its errors, and
+// Client.Consumer returns a member that you can pause. Client.JoinGroup gives you control over each commit, and
+// Client.Group says how far a group is behind. For a program with a state in memory, see docs/tutorials/snapshot.md.
+// Package node/choraletest runs a cluster inside a test.
 //
 // # Waiting
 //

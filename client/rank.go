@@ -115,14 +115,8 @@ func (s *nodes) reconsider(n *node) {
 func (s *nodes) probe(ctx context.Context, n *node) (load *uint64, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	st, err := n.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
-	if err == nil {
-		err = s.belongs(n, st.ClusterId)
-	}
-
-	ready := err == nil && st.NotReady == ""
-	hidden := status.Code(err) == codes.PermissionDenied // a user token learns only that the node answers
-	if !ready && !hidden {
+	load, ok, err := s.askReady(ctx, n)
+	if !ok {
 		s.reportProbe(n, err)
 		return nil, false
 	}
@@ -130,10 +124,22 @@ func (s *nodes) probe(ctx context.Context, n *node) (load *uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n.forgetFailures()
-	if hidden {
-		return nil, true
+	return load, true
+}
+
+// askReady asks a node whether it is ready. The error is nil if it has answered that it isn't.
+func (s *nodes) askReady(ctx context.Context, n *node) (load *uint64, ready bool, err error) {
+	st, err := n.stream.GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
+	if status.Code(err) == codes.PermissionDenied { // a user token learns only that the node answers
+		return nil, true, nil
 	}
-	return st.RecoveryLoad, true
+	if err == nil {
+		err = s.belongs(n, st.ClusterId)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	return st.RecoveryLoad, st.NotReady == "", nil
 }
 
 // reportProbe logs the error of a probe, unless it is nil or the node is just down, busy or not ready. Other causes,

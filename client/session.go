@@ -240,6 +240,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 			p.forgotten = ErrForgotten
 			p.mu.Unlock()
 		}
+		p.client.counters.published.Add(b.acknowledged(r))
 		p.retire(b, func() { b.resolve(r) })
 	}
 }

@@ -37,6 +37,7 @@ var errStalled = errors.New("no answer in time")
 
 // patience has the times of the rule. The comments give the defaults.
 type patience struct {
+	stallAfter   time.Duration // 3 s: for the answer to a check of the state
 	quiet        time.Duration // 1.5 s: from the last sign of life to the ping
 	step         time.Duration // 0.75 s: from the ping to asking a witness, and from its answer to leaving the node
 	late         time.Duration // 0.5 s: from a missed keep-alive to the ping
@@ -49,6 +50,7 @@ type patience struct {
 func newPatience(stallAfter time.Duration) patience {
 	stallAfter = min(stallAfter, 365*24*time.Hour) // its multiples must not overflow
 	return patience{
+		stallAfter:   stallAfter,
 		quiet:        stallAfter / 2,
 		step:         stallAfter / 4,
 		late:         stallAfter / 6,

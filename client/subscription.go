@@ -614,6 +614,7 @@ func (s *Subscription) verify(in fetchResult) *Batch {
 		return nil
 	}
 
+	s.fetcher.client.counters.received.Add(uint64(count))
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
 	if s.deleted != nil {
 		s.events = s.verifier.Deletions()

@@ -31,7 +31,7 @@ var errGoexit = errors.New("a handler has ended its goroutine, as t.FailNow does
 // A batch can fail in the handler or in the commit. In both cases, the worker halves it until the bad message is alone.
 // That message blocks the slot until it succeeds, becomes a dead letter, or an operator skips it.
 type worker struct {
-	*consumer
+	*consumption
 	lease *Lease
 	// A call of the handler that is running when "reading" ends can finish, unless ctx ends too.
 	ctx, reading context.Context
@@ -51,7 +51,10 @@ type step struct {
 }
 
 // work runs a worker until its lease is released or lost, or the member stops. JoinGroup calls it for each lease.
-func (c *consumer) work(ctx context.Context, lease *Lease) error {
+func (c *consumption) work(ctx context.Context, lease *Lease) error {
+	c.consumer.leases.Store(lease, nil)
+	defer c.consumer.leases.Delete(lease)
+
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
@@ -60,7 +63,7 @@ func (c *consumer) work(ctx context.Context, lease *Lease) error {
 		}
 	}()
 
-	w := &worker{consumer: c, lease: lease, ctx: ctx, reading: reading}
+	w := &worker{consumption: c, lease: lease, ctx: ctx, reading: reading}
 	w.commits = startCommitter(ctx, lease, w.store, stop)
 	read, retried := spawn(w.read, stop), spawn(w.retryLetters, stop)
 
@@ -182,7 +185,7 @@ func (w *worker) stopAt(p Position, err error) error {
 		}
 	}
 	w.failed(w.input(Delivery{Seq: f.Seq}), &subkind{kind: err, text: what +
-		"; to continue without them, run chorale groups skip, or set ConsumeOptions.OnExpired"})
+		"; to continue without them, run chorale groups skip, or set ConsumeOptions.OnExpired"}, new(streak))
 
 	if err := w.commits.add(&step{position: &p}); err != nil {
 		return err
@@ -203,7 +206,7 @@ func (w *worker) forget(d Deletion) error {
 			return err
 		}
 
-		w.failed(in, err)
+		w.failed(in, err, new(streak))
 		// The error may name what was erased.
 		w.commits.report(Failure{Seq: d.Seq, Reason: "the member can't handle a deletion: see its log"})
 		if !w.pause(in.Attempt) {
@@ -238,14 +241,14 @@ func inHalves(steps []step, do func([]step) error) error {
 
 // persist calls the handler for a batch of one message, until that has outputs or a dead letter.
 func (w *worker) persist(batch []step) error {
+	var failures streak
 	for s := &batch[0]; ; s.Attempt++ {
 		err := w.attempt(batch)
 		if err == nil || err == errStopped {
 			return err
 		}
 
-		w.failed(s.Input, err)
-		if w.givesUp(s.Input) {
+		if w.failed(s.Input, err, &failures) {
 			s.giveUp(err)
 			return nil
 		}
@@ -275,6 +278,9 @@ func (w *worker) attempt(batch []step) error {
 		for i := 0; i < len(batch) && err == nil; i++ {
 			err = batch[i].setOutputs(w.outputs[i])
 		}
+		if err == nil {
+			w.consumer.handled.Add(uint64(len(batch)))
+		}
 		return err
 	})
 }
@@ -284,6 +290,10 @@ func (w *worker) attempt(batch []step) error {
 func (w *worker) call(first *Input, n int, code func() error) (err error) {
 	w.permit.Lock()
 	defer w.permit.Unlock()
+	if w.consumer.Paused() {
+		w.commits.endCall()
+		w.consumer.awaitResume(w.reading)
+	}
 	if w.reading.Err() != nil {
 		return errStopped
 	}
@@ -342,12 +352,13 @@ func (w *worker) store(ctx context.Context, steps []step) error {
 		resume := w.commits.block()
 		defer resume()
 	}
+	var failures streak
 	for ; refused; s.Attempt++ {
 		err = fmt.Errorf("the outputs of message %d were refused: %w", s.Seq, err)
-		w.failed(s.Input, err)
+		givesUp := w.failed(s.Input, err, &failures)
 
 		// An output with a Failure is already the request for a dead letter, so it can only be tried again.
-		if letter := s; w.givesUp(s.Input) && s.outputs[0].Failure == "" {
+		if letter := s; givesUp && s.outputs[0].Failure == "" {
 			letter.giveUp(err)
 			if refused, err := w.commit(ctx, letter); !refused {
 				return err
@@ -378,6 +389,12 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 		err = w.lease.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
 	} else {
 		err = w.lease.progress.commit(ctx, &commit{position: *cmp.Or(last.position, new(last.Position())), outputs: outputs})
+	}
+
+	for _, m := range outputs {
+		if m.Failure != "" && err == nil {
+			w.consumer.deadLetters.Add(1)
+		}
 	}
 
 	rejected := errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)

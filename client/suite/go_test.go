@@ -31,6 +31,9 @@ func dialGo(s *settings) driver {
 	if s.GivenOnly {
 		o.Nodes = client.GivenOnly
 	}
+	if s.Watch {
+		o.OnState = s.service.onState
+	}
 
 	c, err := client.Dial(s.api, o)
 	must.OK(s.t, err)

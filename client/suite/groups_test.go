@@ -31,7 +31,16 @@ type member interface {
 // of its faults, except in a retried letter. It copies the payload "foreign" to that topic, which the token can't use.
 // The payload "none" has no output. The handler and the callback for failures overwrite their input, unless the
 // language makes it immutable.
-type consuming struct{ Group, Filter, Output, DeadLetter string }
+//
+// The handler also fails while its database is away (see control). The payload "temporary" marks that error. The
+// payload "permanent" always causes an error with that mark, except in a retried letter.
+type consuming struct {
+	Group, Filter, Output, DeadLetter string
+	// Defaults leaves the number of attempts as the README has it.
+	Defaults bool
+	// After is how long a message fails before it becomes a dead letter. 0 stands for the default.
+	After time.Duration
+}
 
 // groups breaks the connections of a member. It stores each output once, and doesn't bring a deleted group back.
 func groups(s *scene) {
@@ -71,12 +80,17 @@ func groups(s *scene) {
 	s.holds(all...)
 }
 
+// putInput stores an input for a member. It has its payload as a header too, which awaitGroup expects in dead letters.
+func (s *scene) putInput(payload string) event {
+	m := s.message("in", payload)
+	m.Header = m.Payload
+	return s.put(m)
+}
+
 // joinWithDeadLetters stores the inputs, and then starts a member, so that it gets them together.
 func (s *scene) joinWithDeadLetters(d library, payloads ...string) (inputs []event, calls <-chan event) {
 	for _, payload := range payloads {
-		m := s.message("in", payload)
-		m.Header = m.Payload
-		inputs = append(inputs, s.put(m))
+		inputs = append(inputs, s.putInput(payload))
 	}
 
 	o := consuming{Group: s.root + "/group", Filter: s.root + "/in", Output: s.root + "/out"}
@@ -206,8 +220,20 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 	options := client.ConsumeOptions{
 		Group:      client.GroupOptions{Name: o.Group, Filters: []string{o.Filter}},
 		DeadLetter: o.DeadLetter, Attempts: 2, OnFailure: func(in client.Input, _ error) { overwrite(in) },
+		DeadLetterAfter: o.After,
 	}
-	err := d.client.Consume(d.ctx, options, func(_ context.Context, in client.Input) ([]client.Message, error) {
+	if o.Defaults {
+		options.Attempts = 0
+	}
+
+	consumer := d.client.Consumer(options)
+	ctx, stop := context.WithCancel(d.ctx)
+	defer stop()
+	d.service.mu.Lock()
+	d.service.consumer, d.service.stop = consumer, stop
+	d.service.mu.Unlock()
+
+	err := consumer.Run(ctx, func(_ context.Context, in client.Input) ([]client.Message, error) {
 		defer overwrite(in)
 		in.Delivery = in.Clone() // for the report and the output
 
@@ -220,6 +246,9 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 		if fault := goFaults[string(in.Payload)]; fault != nil && in.Letter == 0 {
 			return nil, fault()
 		}
+		if err := d.service.useDatabase(in); err != nil {
+			return nil, err
+		}
 		if string(in.Payload) == "none" {
 			return nil, nil
 		}
@@ -228,7 +257,7 @@ func (d goDriver) consume(o consuming, report func(event)) event {
 		}
 		return []client.Message{output}, nil
 	})
-	return goFailure(errors.Join(err, d.ctx.Err()))
+	return goFailure(errors.Join(err, ctx.Err()))
 }
 
 // TestGoexit ends the goroutine of a handler. Go can't recover from that, so the member must end instead of hanging.

@@ -22,6 +22,7 @@ import (
 type library interface {
 	driver
 	member
+	service
 	// create appends a message to a topic with the version 0.
 	create(m message) event
 	// publishAndClose begins to publish copies of a message, and closes at once. It then reports their outcomes.

@@ -28,6 +28,8 @@ type processCall struct {
 	Reading                reading
 	Consuming              consuming
 	Closing                closingOptions
+	Control                control
+	Burst                  burst
 }
 
 type processEvent struct {

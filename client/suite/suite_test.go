@@ -58,6 +58,7 @@ type settings struct {
 	tuning
 	// The driver sets these when the client says why it waits.
 	throttled, outage atomic.Bool
+	service           goService // only for Go
 }
 
 // tuning has the settings that only a library knows. The zero value stands for the defaults.
@@ -70,6 +71,8 @@ type tuning struct {
 	NoCallbacks bool
 	// GivenOnly keeps a client that finds other nodes from bypassing the relay.
 	GivenOnly bool
+	// Watch gives the client a callback for its state.
+	Watch bool
 }
 
 type publishing struct {
@@ -164,6 +167,7 @@ func TestClients(t *testing.T) {
 	// The scenarios mostly wait, so they don't use t.Parallel, which allows only one per core.
 	var all sync.WaitGroup
 	defer all.Wait()
+	all.Go(func() { t.Run("operation", func(t *testing.T) { operation(t, binary) }) })
 	for _, s := range scenarios {
 		run := func() {
 			t.Run(s.name, func(t *testing.T) {

@@ -123,7 +123,7 @@ func (m Member) consume(ctx context.Context, c *client.Client) error {
 		return nil
 	}
 	if m.DeadLetters {
-		o.DeadLetter = history.DeadLetters
+		o.DeadLetter, o.DeadLetterAfter = history.DeadLetters, -1
 	}
 
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
