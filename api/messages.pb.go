@@ -1157,6 +1157,338 @@ func (x *LoadResponse) GetPartial() bool {
 	return false
 }
 
+// Experimental.
+type LoadManyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 64.
+	Loads         []*TopicLoad `protobuf:"bytes,1,rep,name=loads,proto3" json:"loads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadManyRequest) Reset() {
+	*x = LoadManyRequest{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadManyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadManyRequest) ProtoMessage() {}
+
+func (x *LoadManyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadManyRequest.ProtoReflect.Descriptor instead.
+func (*LoadManyRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *LoadManyRequest) GetLoads() []*TopicLoad {
+	if x != nil {
+		return x.Loads
+	}
+	return nil
+}
+
+// TopicLoad is a LoadRequest or a GetRequest. Experimental.
+type TopicLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See LoadRequest for these fields.
+	Topic        string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	AfterVersion uint64 `protobuf:"varint,2,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
+	AllowStale   bool   `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
+	AllowGaps    bool   `protobuf:"varint,4,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	// Return the last message, as Get does. The fields after_version and allow_gaps then have no effect.
+	OnlyLast      bool `protobuf:"varint,5,opt,name=only_last,json=onlyLast,proto3" json:"only_last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicLoad) Reset() {
+	*x = TopicLoad{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicLoad) ProtoMessage() {}
+
+func (x *TopicLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicLoad.ProtoReflect.Descriptor instead.
+func (*TopicLoad) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *TopicLoad) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TopicLoad) GetAfterVersion() uint64 {
+	if x != nil {
+		return x.AfterVersion
+	}
+	return 0
+}
+
+func (x *TopicLoad) GetAllowStale() bool {
+	if x != nil {
+		return x.AllowStale
+	}
+	return false
+}
+
+func (x *TopicLoad) GetAllowGaps() bool {
+	if x != nil {
+		return x.AllowGaps
+	}
+	return false
+}
+
+func (x *TopicLoad) GetOnlyLast() bool {
+	if x != nil {
+		return x.OnlyLast
+	}
+	return false
+}
+
+// Experimental.
+type LoadManyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each load, in order.
+	Results       []*LoadResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadManyResponse) Reset() {
+	*x = LoadManyResponse{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadManyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadManyResponse) ProtoMessage() {}
+
+func (x *LoadManyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadManyResponse.ProtoReflect.Descriptor instead.
+func (*LoadManyResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *LoadManyResponse) GetResults() []*LoadResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+// Experimental.
+type LoadResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All wanted messages, encoded as in SubscribeResponse.
+	Records []byte `protobuf:"bytes,1,opt,name=records,proto3" json:"records,omitempty"`
+	// See LoadResponse for these fields.
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	Stale   bool   `protobuf:"varint,3,opt,name=stale,proto3" json:"stale,omitempty"`
+	Partial bool   `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`
+	// The node hasn't made this load, because it would delay the others: it is large, or must wait for a disk or a quota.
+	// Call Load or Get instead.
+	NeedsOwnCall bool `protobuf:"varint,5,opt,name=needs_own_call,json=needsOwnCall,proto3" json:"needs_own_call,omitempty"`
+	// Set if this load has failed. The stream goes on.
+	Error         *LoadError `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadResult) Reset() {
+	*x = LoadResult{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadResult) ProtoMessage() {}
+
+func (x *LoadResult) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadResult.ProtoReflect.Descriptor instead.
+func (*LoadResult) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *LoadResult) GetRecords() []byte {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *LoadResult) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *LoadResult) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
+func (x *LoadResult) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *LoadResult) GetNeedsOwnCall() bool {
+	if x != nil {
+		return x.NeedsOwnCall
+	}
+	return false
+}
+
+func (x *LoadResult) GetError() *LoadError {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+// LoadError has the parts of the status that Load or Get would return. Experimental.
+type LoadError struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the status code, such as NotFound.
+	Code    string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// As in google.rpc.ErrorInfo.
+	Reason        string            `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Metadata      map[string]string `protobuf:"bytes,4,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadError) Reset() {
+	*x = LoadError{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadError) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadError) ProtoMessage() {}
+
+func (x *LoadError) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadError.ProtoReflect.Descriptor instead.
+func (*LoadError) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *LoadError) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *LoadError) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *LoadError) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *LoadError) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
 var File_chorale_v1_messages_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_messages_proto_rawDesc = "" +
@@ -1257,12 +1589,41 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
 	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x18\n" +
-	"\apartial\x18\x05 \x01(\bR\apartial2\xf7\x01\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial\">\n" +
+	"\x0fLoadManyRequest\x12+\n" +
+	"\x05loads\x18\x01 \x03(\v2\x15.chorale.v1.TopicLoadR\x05loads\"\xa3\x01\n" +
+	"\tTopicLoad\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12#\n" +
+	"\rafter_version\x18\x02 \x01(\x04R\fafterVersion\x12\x1f\n" +
+	"\vallow_stale\x18\x03 \x01(\bR\n" +
+	"allowStale\x12\x1d\n" +
+	"\n" +
+	"allow_gaps\x18\x04 \x01(\bR\tallowGaps\x12\x1b\n" +
+	"\tonly_last\x18\x05 \x01(\bR\bonlyLast\"D\n" +
+	"\x10LoadManyResponse\x120\n" +
+	"\aresults\x18\x01 \x03(\v2\x16.chorale.v1.LoadResultR\aresults\"\xc3\x01\n" +
+	"\n" +
+	"LoadResult\x12\x18\n" +
+	"\arecords\x18\x01 \x01(\fR\arecords\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
+	"\x05stale\x18\x03 \x01(\bR\x05stale\x12\x18\n" +
+	"\apartial\x18\x04 \x01(\bR\apartial\x12$\n" +
+	"\x0eneeds_own_call\x18\x05 \x01(\bR\fneedsOwnCall\x12+\n" +
+	"\x05error\x18\x06 \x01(\v2\x15.chorale.v1.LoadErrorR\x05error\"\xcf\x01\n" +
+	"\tLoadError\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12?\n" +
+	"\bmetadata\x18\x04 \x03(\v2#.chorale.v1.LoadError.MetadataEntryR\bmetadata\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x012\xc2\x02\n" +
 	"\bMessages\x129\n" +
 	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12@\n" +
 	"\x04Read\x12\x1c.chorale.v1.SubscribeRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x123\n" +
 	"\x03Get\x12\x16.chorale.v1.GetRequest\x1a\x14.chorale.v1.Delivery\x129\n" +
-	"\x04Load\x12\x17.chorale.v1.LoadRequest\x1a\x18.chorale.v1.LoadResponseB7\n" +
+	"\x04Load\x12\x17.chorale.v1.LoadRequest\x1a\x18.chorale.v1.LoadResponse\x12I\n" +
+	"\bLoadMany\x12\x1b.chorale.v1.LoadManyRequest\x1a\x1c.chorale.v1.LoadManyResponse(\x010\x01B7\n" +
 	"\n" +
 	"chorale.v1B\rMessagesProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -1279,7 +1640,7 @@ func file_chorale_v1_messages_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_messages_proto_rawDescData
 }
 
-var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_chorale_v1_messages_proto_goTypes = []any{
 	(*Message)(nil),               // 0: chorale.v1.Message
 	(*Unchanged)(nil),             // 1: chorale.v1.Unchanged
@@ -1294,41 +1655,53 @@ var file_chorale_v1_messages_proto_goTypes = []any{
 	(*GetRequest)(nil),            // 10: chorale.v1.GetRequest
 	(*LoadRequest)(nil),           // 11: chorale.v1.LoadRequest
 	(*LoadResponse)(nil),          // 12: chorale.v1.LoadResponse
-	(Outcome_Kind)(0),             // 13: chorale.v1.Outcome.Kind
-	(*Opened)(nil),                // 14: chorale.v1.Opened
-	(*Deletion)(nil),              // 15: chorale.v1.Deletion
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*Moment)(nil),                // 17: chorale.v1.Moment
-	(*SubscribeRequest)(nil),      // 18: chorale.v1.SubscribeRequest
+	(*LoadManyRequest)(nil),       // 13: chorale.v1.LoadManyRequest
+	(*TopicLoad)(nil),             // 14: chorale.v1.TopicLoad
+	(*LoadManyResponse)(nil),      // 15: chorale.v1.LoadManyResponse
+	(*LoadResult)(nil),            // 16: chorale.v1.LoadResult
+	(*LoadError)(nil),             // 17: chorale.v1.LoadError
+	nil,                           // 18: chorale.v1.LoadError.MetadataEntry
+	(Outcome_Kind)(0),             // 19: chorale.v1.Outcome.Kind
+	(*Opened)(nil),                // 20: chorale.v1.Opened
+	(*Deletion)(nil),              // 21: chorale.v1.Deletion
+	(*timestamppb.Timestamp)(nil), // 22: google.protobuf.Timestamp
+	(*Moment)(nil),                // 23: chorale.v1.Moment
+	(*SubscribeRequest)(nil),      // 24: chorale.v1.SubscribeRequest
 }
 var file_chorale_v1_messages_proto_depIdxs = []int32{
 	2,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
 	1,  // 1: chorale.v1.Message.unchanged:type_name -> chorale.v1.Unchanged
 	0,  // 2: chorale.v1.SendRequest.messages:type_name -> chorale.v1.Message
 	5,  // 3: chorale.v1.SendResponse.acks:type_name -> chorale.v1.Ack
-	13, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
-	14, // 5: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
+	19, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
+	20, // 5: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
 	8,  // 6: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
 	9,  // 7: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
 	7,  // 8: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	15, // 9: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
-	16, // 10: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	21, // 9: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
+	22, // 10: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
 	2,  // 11: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
-	17, // 12: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
+	23, // 12: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
 	7,  // 13: chorale.v1.LoadResponse.messages:type_name -> chorale.v1.Delivery
-	3,  // 14: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
-	18, // 15: chorale.v1.Messages.Read:input_type -> chorale.v1.SubscribeRequest
-	10, // 16: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
-	11, // 17: chorale.v1.Messages.Load:input_type -> chorale.v1.LoadRequest
-	4,  // 18: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	6,  // 19: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	7,  // 20: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
-	12, // 21: chorale.v1.Messages.Load:output_type -> chorale.v1.LoadResponse
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	14, // 14: chorale.v1.LoadManyRequest.loads:type_name -> chorale.v1.TopicLoad
+	16, // 15: chorale.v1.LoadManyResponse.results:type_name -> chorale.v1.LoadResult
+	17, // 16: chorale.v1.LoadResult.error:type_name -> chorale.v1.LoadError
+	18, // 17: chorale.v1.LoadError.metadata:type_name -> chorale.v1.LoadError.MetadataEntry
+	3,  // 18: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
+	24, // 19: chorale.v1.Messages.Read:input_type -> chorale.v1.SubscribeRequest
+	10, // 20: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
+	11, // 21: chorale.v1.Messages.Load:input_type -> chorale.v1.LoadRequest
+	13, // 22: chorale.v1.Messages.LoadMany:input_type -> chorale.v1.LoadManyRequest
+	4,  // 23: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	6,  // 24: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	7,  // 25: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
+	12, // 26: chorale.v1.Messages.Load:output_type -> chorale.v1.LoadResponse
+	15, // 27: chorale.v1.Messages.LoadMany:output_type -> chorale.v1.LoadManyResponse
+	23, // [23:28] is the sub-list for method output_type
+	18, // [18:23] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_messages_proto_init() }
@@ -1344,7 +1717,7 @@ func file_chorale_v1_messages_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_messages_proto_rawDesc), len(file_chorale_v1_messages_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,10 +21,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Messages_Send_FullMethodName = "/chorale.v1.Messages/Send"
-	Messages_Read_FullMethodName = "/chorale.v1.Messages/Read"
-	Messages_Get_FullMethodName  = "/chorale.v1.Messages/Get"
-	Messages_Load_FullMethodName = "/chorale.v1.Messages/Load"
+	Messages_Send_FullMethodName     = "/chorale.v1.Messages/Send"
+	Messages_Read_FullMethodName     = "/chorale.v1.Messages/Read"
+	Messages_Get_FullMethodName      = "/chorale.v1.Messages/Get"
+	Messages_Load_FullMethodName     = "/chorale.v1.Messages/Load"
+	Messages_LoadMany_FullMethodName = "/chorale.v1.Messages/LoadMany"
 )
 
 // MessagesClient is the client API for Messages service.
@@ -50,6 +51,10 @@ type MessagesClient interface {
 	// It sees every message that the cluster acknowledged before the call. A topic that doesn't exist has no messages
 	// and the version 0.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
+	// LoadMany makes many calls of Load and Get on one open stream, which costs far less than a call for each. Each
+	// request gets one response, in order. It sees every message that the cluster acknowledged before that request was
+	// sent. A user token can't make this call. Experimental.
+	LoadMany(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LoadManyRequest, LoadManyResponse], error)
 }
 
 type messagesClient struct {
@@ -109,6 +114,19 @@ func (c *messagesClient) Load(ctx context.Context, in *LoadRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *messagesClient) LoadMany(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[LoadManyRequest, LoadManyResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Messages_ServiceDesc.Streams[1], Messages_LoadMany_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[LoadManyRequest, LoadManyResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Messages_LoadManyClient = grpc.BidiStreamingClient[LoadManyRequest, LoadManyResponse]
+
 // MessagesServer is the server API for Messages service.
 // All implementations must embed UnimplementedMessagesServer
 // for forward compatibility.
@@ -132,6 +150,10 @@ type MessagesServer interface {
 	// It sees every message that the cluster acknowledged before the call. A topic that doesn't exist has no messages
 	// and the version 0.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
+	// LoadMany makes many calls of Load and Get on one open stream, which costs far less than a call for each. Each
+	// request gets one response, in order. It sees every message that the cluster acknowledged before that request was
+	// sent. A user token can't make this call. Experimental.
+	LoadMany(grpc.BidiStreamingServer[LoadManyRequest, LoadManyResponse]) error
 	mustEmbedUnimplementedMessagesServer()
 }
 
@@ -153,6 +175,9 @@ func (UnimplementedMessagesServer) Get(context.Context, *GetRequest) (*Delivery,
 }
 func (UnimplementedMessagesServer) Load(context.Context, *LoadRequest) (*LoadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
+}
+func (UnimplementedMessagesServer) LoadMany(grpc.BidiStreamingServer[LoadManyRequest, LoadManyResponse]) error {
+	return status.Error(codes.Unimplemented, "method LoadMany not implemented")
 }
 func (UnimplementedMessagesServer) mustEmbedUnimplementedMessagesServer() {}
 func (UnimplementedMessagesServer) testEmbeddedByValue()                  {}
@@ -240,6 +265,13 @@ func _Messages_Load_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messages_LoadMany_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(MessagesServer).LoadMany(&grpc.GenericServerStream[LoadManyRequest, LoadManyResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Messages_LoadManyServer = grpc.BidiStreamingServer[LoadManyRequest, LoadManyResponse]
+
 // Messages_ServiceDesc is the grpc.ServiceDesc for Messages service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -265,6 +297,12 @@ var Messages_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "Read",
 			Handler:       _Messages_Read_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "LoadMany",
+			Handler:       _Messages_LoadMany_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "chorale/v1/messages.proto",

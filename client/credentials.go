@@ -67,16 +67,26 @@ func (o Options) tokenSource() (TokenSource, error) {
 // tokenTimeout is how long one attempt waits for a TokenSource.
 const tokenTimeout = 10 * time.Second
 
+type tokenKey struct{}
+
+// withToken returns the context for a call that must use a token which the source has already returned.
+func withToken(ctx context.Context, token string) context.Context {
+	return context.WithValue(ctx, tokenKey{}, token)
+}
+
 func (source TokenSource) get(ctx context.Context) (string, error) {
+	if token, ok := ctx.Value(tokenKey{}).(string); ok {
+		return token, nil
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 	return source(ctx)
 }
 
-// authorize puts the token into the metadata of a call. It replaces any token that ctx has, as the context of another
-// call does, because a node refuses a call with two.
-func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
-	token, err = source.get(ctx)
+// checked is like get, but returns only a token that can be sent.
+func (source TokenSource) checked(ctx context.Context) (string, error) {
+	token, err := source.get(ctx)
 	if err == nil && token == "" { // without a token, a call might get the rights of an anonymous caller
 		err = errors.New("the TokenSource returned an empty token")
 	}
@@ -84,7 +94,17 @@ func (source TokenSource) authorize(ctx context.Context) (_ context.Context, tok
 		err = checkToken(token)
 	}
 	if err != nil {
-		return nil, "", needsToken("can't get a token: " + err.Error())
+		return "", needsToken("can't get a token: " + err.Error())
+	}
+	return token, nil
+}
+
+// authorize puts the token into the metadata of a call. It replaces any token that ctx has, as the context of another
+// call does, because a node refuses a call with two.
+func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
+	token, err = source.checked(ctx)
+	if err != nil {
+		return nil, "", err
 	}
 
 	md, ok := metadata.FromOutgoingContext(ctx) // a copy

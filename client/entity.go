@@ -47,8 +47,8 @@ func (c *Client) Load(ctx context.Context, name string, o LoadOptions) (Entity, 
 
 	e := Entity{Version: o.After}
 	for {
-		q := &api.LoadRequest{Topic: name, AfterVersion: e.Version, AllowGaps: o.AllowGaps, AllowStale: o.AllowStale}
-		page, err := api.NewMessagesClient(c.Conn()).Load(ctx, q)
+		q := &api.TopicLoad{Topic: name, AfterVersion: e.Version, AllowGaps: o.AllowGaps, AllowStale: o.AllowStale}
+		page, err := c.loadPage(ctx, q, e.Version == o.After)
 		if deletedMeanwhile := errors.Is(err, ErrNoMessage) && e.Version != o.After; deletedMeanwhile {
 			e = Entity{Version: o.After}
 			continue
@@ -64,19 +64,16 @@ func (c *Client) Load(ctx context.Context, name string, o LoadOptions) (Entity, 
 		if len(page.Messages) > 0 {
 			before = page.Messages[0].Prev
 		}
-		if before != e.Version {
-			e.Messages = nil // retention has overtaken the earlier pages
-		}
-		e.Messages = slices.Grow(e.Messages, len(page.Messages))
-		for _, m := range page.Messages {
-			m.Topic = name
-			e.Messages = append(e.Messages, deliveryOf(m))
+		if before == e.Version && e.Messages != nil {
+			e.Messages = append(e.Messages, page.Messages...)
+		} else { // this is the first page, or retention has overtaken the earlier ones
+			e.Messages = page.Messages
 		}
 
 		e.Version = page.Version
 		e.Stale = page.Stale
 		e.Partial = e.Partial || page.Partial
-		if !page.More {
+		if !page.more {
 			return e, nil
 		}
 	}

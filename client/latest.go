@@ -40,16 +40,27 @@ func (c *Client) Get(ctx context.Context, name string, o GetOptions) (Delivery, 
 		return Delivery{}, invalid{err}
 	}
 
-	q := &api.GetRequest{Topic: name, At: o.At.at, AllowStale: o.AllowStale}
-	m, err := api.NewMessagesClient(c.Conn()).Get(ctx, q)
-	if err != nil {
-		return Delivery{}, err
-	}
-
-	if m.Stale && o.OnStale != nil {
+	m, stale, err := c.get(ctx, name, o)
+	if stale && o.OnStale != nil {
 		o.OnStale()
 	}
-	return deliveryOf(m), nil
+	return m, err
+}
+
+func (c *Client) get(ctx context.Context, name string, o GetOptions) (_ Delivery, stale bool, err error) {
+	if o.At.at == nil {
+		p, err := c.loadPage(ctx, &api.TopicLoad{Topic: name, OnlyLast: true, AllowStale: o.AllowStale}, true)
+		if err != nil {
+			return Delivery{}, false, err
+		}
+		return p.Messages[0], p.Stale, nil
+	}
+
+	m, err := api.NewMessagesClient(c.Conn()).Get(ctx, &api.GetRequest{Topic: name, At: o.At.at, AllowStale: o.AllowStale})
+	if err != nil {
+		return Delivery{}, false, err
+	}
+	return deliveryOf(m), m.Stale, nil
 }
 
 // deliveryOf converts a message of the Messages service.

@@ -40,6 +40,7 @@ type node struct {
 	conn    *link
 	stream  api.StreamClient
 	groups  api.GroupsClient
+	loads   loadQueue
 
 	// See names.go.
 	name  *hostName // nil unless the program has given a DNS name
@@ -60,6 +61,7 @@ type nodes struct {
 	choice      NodeChoice
 	patience    patience
 	source      TokenSource // that of the options, or nil
+	token       string      // that of the options, or ""
 	options     []grpc.DialOption
 	credentials credentials.TransportCredentials
 	system      system
@@ -97,7 +99,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		client: c, choice: o.Nodes, seed: maphash.MakeSeed(), key: rand.Uint64(),
 		source: o.TokenSource, credentials: insecure.NewCredentials(), jitter: 0.5 + rand.Float64(),
 		learnedFirst: make(chan struct{}), changed: make(chan struct{}), patience: newPatience(o.StallAfter),
-		system: realSystem(),
+		system: realSystem(), token: o.Token,
 	}
 	if len(addresses) > 1 && o.Nodes == GivenFirst { // it can fail over already, so it spares the nodes a call at first
 		s.learnAt = nextLearning()
@@ -149,6 +151,7 @@ func (s *nodes) add(n *node) (err error) {
 	}
 	n.renews = s.source != nil
 	n.conn = &link{nodes: s, node: n}
+	n.loads.link = n.conn
 	n.stream, n.groups = api.NewStreamClient(n.conn), api.NewGroupsClient(n.conn)
 
 	// A channel has several goroutines, so an unused node gets none. But only gRPC can check the other forms of address.

@@ -150,11 +150,18 @@ func (v visitor) callGRPC(t *testing.T, m protoreflect.MethodDescriptor, request
 		q = &api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}
 		r = published
 	}
+	loaded := new(api.LoadManyResponse)
+	if m.Name() == "LoadMany" {
+		r = loaded
+	}
 	stream, err := v.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true},
 		fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
 	if err == nil {
 		_ = stream.SendMsg(q) // RecvMsg returns the error
 		err = stream.RecvMsg(r)
+	}
+	if len(loaded.Results) > 0 {
+		err = loaded.Results[0].Error.Err()
 	}
 	switch e := published.Error; {
 	case e.GetKind() == api.PublishError_DENIED:

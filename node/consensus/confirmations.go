@@ -1,6 +1,8 @@
 package consensus
 
 import (
+	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -75,6 +77,19 @@ func (c *confirmations) request(id raft.ServerID, read uint64, send func()) {
 		f.busy = false
 		c.wakeReads()
 	})
+}
+
+// sortByPromise puts the followers first that have confirmed the newest reads, and the failing ones last.
+func (c *confirmations) sortByPromise(followers []raft.Server) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	promise := func(s raft.Server) uint64 {
+		if f := c.of(s.ID); !f.failing {
+			return f.read + 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(followers, func(a, b raft.Server) int { return cmp.Compare(promise(b), promise(a)) })
 }
 
 // nextAnswer returns a channel that is closed when the state of a follower has changed.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"chorale/internal/wait"
 	"chorale/node/status/failure"
@@ -122,6 +123,9 @@ func (c *committer) awaitApplied(ctx context.Context, commit position) error {
 	}
 }
 
+// hedgeAfter is how long a read waits for a bare majority, before it asks all voters.
+const hedgeAfter = time.Millisecond
+
 // awaitMajority waits for condition 2.
 func (n *Node) awaitMajority(ctx context.Context, term uint64, report TermReport) error {
 	heartbeats := &n.transport.confirmations
@@ -134,7 +138,8 @@ func (n *Node) awaitMajority(ctx context.Context, term uint64, report TermReport
 		return s.ID == n.options.ID || hasReported || heartbeats.confirms(s.ID, read)
 	}
 
-	for {
+	var hedge <-chan time.Time
+	for askAll := false; ; {
 		answered := heartbeats.nextAnswer()
 		leaderChanged := n.leadership.nextChange()
 		missing = slices.DeleteFunc(missing, hasConfirmed)
@@ -147,10 +152,21 @@ func (n *Node) awaitMajority(ctx context.Context, term uint64, report TermReport
 			return nil
 		}
 
-		for _, voter := range missing {
+		// A majority is enough. Ask the voters that have answered last, and the others only if that takes long.
+		asked := missing
+		if !askAll {
+			heartbeats.sortByPromise(missing)
+			asked = missing[:len(missing)-minority]
+			if hedge == nil {
+				hedge = time.After(hedgeAfter)
+			}
+		}
+		for _, voter := range asked {
 			heartbeats.request(voter.ID, read, func() { n.sendHeartbeat(voter, term) })
 		}
 		select {
+		case <-hedge:
+			askAll = true
 		case <-answered:
 		case <-leaderChanged:
 		case <-ctx.Done():

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -22,17 +23,14 @@ func (n *Node) Get(ctx context.Context, c Client, q *api.GetRequest) (*api.Deliv
 		return n.getAt(withSingleAnswer(ctx), c, q)
 	}
 
-	found, err := n.readTopic(ctx, c, topicRequest{name: q.Topic, onlyLast: true, text: q.Text, allowStale: q.AllowStale})
+	page, err := n.LoadPage(ctx, c, &api.TopicLoad{Topic: q.Topic, OnlyLast: true, AllowStale: q.AllowStale})
 	if err != nil {
 		return nil, err
 	}
-	if len(found.Messages) == 0 {
-		return nil, noMessage(q.Topic, found.Stale)
-	}
 
-	d := found.Messages[0]
-	d.Topic = q.Topic
-	d.Stale = found.Stale
+	last, _, _ := message.Split(page.Records) // the page is checked
+	d := decodeRecord(last, q.Topic, q.Text)
+	d.Stale = page.Stale
 	return d, nil
 }
 

@@ -94,6 +94,7 @@ func TestLoad(t *testing.T) {
 	replaceBefore("k/again", newValue)
 	p.propose(raftfsm.Trim{Points: []raftfsm.RulePoint{{Rule: pastTrimmed, Seq: newestFile}}})
 
+	withOwnCalls := p.goClient("", withoutLoadMany)
 	for _, c := range []struct {
 		topic   string
 		after   uint64
@@ -125,15 +126,17 @@ func TestLoad(t *testing.T) {
 		{topic: "k/value", after: firstValue, gaps: true, want: []uint64{value}, version: value, partial: true},
 		{topic: "k/again", after: formerValue, err: client.ErrNoMessage},
 	} {
-		e, err := p.c.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
-		if got := loadedSeqs(e); !errors.Is(err, c.err) || !slices.Equal(got, c.want) || e.Version != c.version {
-			t.Errorf("%+v: got %v, version %d, error %v", c, got, e.Version, err)
-		}
-		if e.Partial != c.partial {
-			t.Errorf("%+v: partial is %t", c, e.Partial)
-		}
-		if errors.Is(err, client.ErrExpired) && !strings.HasSuffix(err.Error(), "set AllowGaps") {
-			t.Errorf("the error doesn't name the option: %v", err)
+		for _, via := range []*client.Client{p.c, withOwnCalls} {
+			e, err := via.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
+			if got := loadedSeqs(e); !errors.Is(err, c.err) || !slices.Equal(got, c.want) || e.Version != c.version {
+				t.Errorf("%+v: got %v, version %d, error %v", c, got, e.Version, err)
+			}
+			if e.Partial != c.partial {
+				t.Errorf("%+v: partial is %t", c, e.Partial)
+			}
+			if errors.Is(err, client.ErrExpired) && !strings.HasSuffix(err.Error(), "set AllowGaps") {
+				t.Errorf("the error doesn't name the option: %v", err)
+			}
 		}
 	}
 

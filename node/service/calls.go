@@ -22,9 +22,13 @@ var (
 	Read      = streaming("Read", users, allowsStale|allowsUserTokens, (*Caller).read)
 	Get       = unary("Get", users, allowsStale|allowsUserTokens, (*Caller).get)
 	Load      = unary("Load", users, allowsStale|allowsUserTokens, (*Caller).load)
+	LoadMany  = manyLoads("LoadMany", users, allowsStale)
 
 	// ReadBatches is Read for an adapter that passes the records on without decoding them. gRPC has no such method.
 	ReadBatches = &Streaming[api.SubscribeRequest, delivery.Response]{Read.rule, (*Caller).readBatches}
+	// LoadPage and GetPage are the same for Load and Get.
+	LoadPage = &Unary[api.TopicLoad, delivery.Page]{Load.rule, (*Caller).loadPage}
+	GetPage  = &Unary[api.TopicLoad, delivery.Page]{Get.rule, (*Caller).loadPage}
 
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 

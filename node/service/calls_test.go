@@ -68,7 +68,12 @@ func tryWith(ctx context.Context, s *Caller, name, request string) Kind {
 	}
 	receive := receiving(cmp.Or(request, servicetest.Rights[name].Request, "{}"))
 	enough := &Error{}
-	return kindOf(Lookup(name).Serve(ctx, s, receive, func(any) error { return enough }))
+	return kindOf(Lookup(name).Serve(ctx, s, receive, func(response any) error {
+		if r, ok := response.(*api.LoadManyResponse); ok {
+			return &Error{Kind: Kind(r.Results[0].Error.GetCode())}
+		}
+		return enough
+	}))
 }
 
 // receiving returns a function for Method.Serve that receives a request, which is given in JSON.

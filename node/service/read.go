@@ -104,6 +104,10 @@ func (s *Caller) load(ctx context.Context, q *api.LoadRequest) (*api.LoadRespons
 	return s.delivery.Load(ctx, reading{s}, q)
 }
 
+func (s *Caller) loadPage(ctx context.Context, q *api.TopicLoad) (*delivery.Page, error) {
+	return s.delivery.LoadPage(ctx, reading{s}, q)
+}
+
 func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
 	if err := q.CheckForStream(); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)

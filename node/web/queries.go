@@ -13,62 +13,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file serves short requests with one JSON answer: a topic's latest message (get), its messages and version
-// (load), producers, the node's status, the cost of a read (explain), and the list of topics.
+// This file serves short requests with one JSON answer: producers, the node's status, the cost of a read (explain), and
+// the list of topics.
 //
-// A topic's version is its last seq. Handlers that collect a stream into one answer pass each piece through kept,
-// which charges it to the node's memory budget, and sets x.full if that fails.
+// Handlers that collect a stream into one answer pass each piece through kept, which charges it to the node's memory
+// budget, and sets x.full if that fails.
 
 // The number of entries in a page of topics.
 const defaultPage, maxPage = 1000, 10_000
-
-func (x *exchange) get() error {
-	stale, err := x.flag("stale")
-	if err != nil {
-		return err
-	}
-	at, err := x.moment("at")
-	if err != nil {
-		return err
-	}
-
-	m, err := unary(x, service.Get, &api.GetRequest{Topic: x.name, Text: true, AllowStale: stale, At: at})
-	if err != nil {
-		return err
-	}
-	return x.replyJSON(http.StatusOK, m.JSON())
-}
-
-// entity is the JSON form of an api.LoadResponse.
-type entity struct {
-	Messages []*api.DeliveryJSON `json:"messages"`
-	Version  uint64              `json:"version"`
-	More     bool                `json:"more"`
-	Stale    bool                `json:"stale,omitempty"`
-	Partial  bool                `json:"partial,omitempty"`
-}
-
-func (x *exchange) load() error {
-	after, afterErr := x.number("after", 0, unlimited)
-	allowGaps, gapsErr := x.flag("allow_gaps")
-	stale, staleErr := x.flag("stale")
-	if err := cmp.Or(afterErr, gapsErr, staleErr); err != nil {
-		return err
-	}
-
-	q := &api.LoadRequest{Topic: x.name, AfterVersion: after, AllowGaps: allowGaps, AllowStale: stale, Text: true}
-	page, err := unary(x, service.Load, q)
-	if err != nil {
-		return err
-	}
-
-	messages := make([]*api.DeliveryJSON, len(page.Messages))
-	for i, m := range page.Messages {
-		m.Topic = x.name
-		messages[i] = m.JSON()
-	}
-	return x.replyJSON(http.StatusOK, entity{messages, page.Version, page.More, page.Stale, page.Partial})
-}
 
 func (x *exchange) producer() error {
 	return x.replyObject(unary(x, service.GetProducer, &api.GetProducerRequest{Producer: x.name}))

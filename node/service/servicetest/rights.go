@@ -64,6 +64,7 @@ var Rights = map[string]struct {
 	"Read":                 {"noasc", `{"filters":["a/**"]}`, false},
 	"Get":                  {"noasc", `{"topic":"a/x"}`, false},
 	"Load":                 {"noasc", `{"topic":"a/x"}`, false},
+	"LoadMany":             {"noasc", `{"loads":[{"topic":"a/x"}]}`, false},
 	"CreateGroup":          {"noa", `{"name":"a/g","filters":["a/**"]}`, false},
 	"JoinGroup":            {"noa", `{"group":{"name":"a/g","filters":["a/**"]}}`, false},
 	"Commit":               {"noap", `{"group":"a/none"}`, false},
