@@ -114,7 +114,7 @@ const Listeners = ^access.ID(0)
 // NewTask returns a task without a permit. Work that is done for no tenant belongs to tenant 0.
 func (q *Queue) NewTask(c Class, tenant access.ID) *Task {
 	first := rank{class: c, tenant: tenant, arrival: q.order.arrivals.Add(1)}
-	return &Task{queue: q, granted: make(chan time.Time, 1), rank: first}
+	return &Task{queue: q, rank: first}
 }
 
 // CaughtUp makes the task count as short again, and keeps its time of arrival. So a live subscription that falls behind
@@ -136,6 +136,20 @@ func (t *Task) Delivered(bytes int) { t.delivered = min(t.delivered+bytes, headS
 // for long. It fails only if ctx ends. The task keeps its place even then, so the caller can tell its client that it
 // is still waiting, and call Acquire again.
 func (t *Task) Acquire(ctx context.Context) error { return t.acquire(ctx, false) }
+
+// TryAcquire is like Acquire, but returns false instead of queueing. A caller that limits its wait can so do without a
+// timer on a node that has room.
+func (t *Task) TryAcquire() bool {
+	if time.Until(t.expires) > 0 {
+		return true
+	}
+
+	t.yieldToProcesses()
+	q := t.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.grantAtOnce(t, false)
+}
 
 // SkipEmptyQueue gives the task a permit at once if no other task is waiting, even though no processor is idle. It is
 // for work that takes less time than the wait itself would. The caller must limit how many tasks do that at once,
@@ -166,7 +180,6 @@ func (t *Task) acquire(ctx context.Context, midStep bool) error {
 	if mustWait := t.queue.request(t, midStep); mustWait {
 		return t.queue.await(ctx, t)
 	}
-	t.expires = time.Now().Add(timeSlice)
 	return nil
 }
 
@@ -186,17 +199,29 @@ func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	q.order.update(t, midStep)
-	if q.inBurst(t) || q.hasRoom(t.class) {
-		t.permits++
+	if q.grantAtOnce(t, midStep) {
 		return false
 	}
 
+	if t.granted == nil {
+		t.granted = make(chan time.Time, 1)
+	}
 	q.order.push(t)
 	if !q.dispatching {
 		q.dispatching = true
 		go q.dispatch()
 	}
+	return true
+}
+
+// grantAtOnce reports whether the task has got a permit without queueing. The caller holds q.mu.
+func (q *Queue) grantAtOnce(t *Task, midStep bool) bool {
+	q.order.update(t, midStep)
+	if !q.inBurst(t) && !q.hasRoom(t.class) {
+		return false
+	}
+	t.permits++
+	t.expires = time.Now().Add(timeSlice)
 	return true
 }
 

@@ -235,9 +235,9 @@ func (b Mailbox) change(ctx context.Context, edit func(*Letters)) error {
 }
 
 // List returns a page of the waiting letters. If the group no longer reads the topic of one, its input is left out
-// unless that topic is readable.
+// unless that topic is readable. The page counts toward the memory of the call.
 func (b Mailbox) List(
-	ctx context.Context, q *api.ListDeadLettersRequest, readable func(topic string) bool,
+	ctx context.Context, call *budget.Call, q *api.ListDeadLettersRequest, readable func(topic string) bool,
 ) (*api.ListDeadLettersResponse, error) {
 	out, size := &api.ListDeadLettersResponse{}, 0
 	limit := int(min(cmp.Or(q.Limit, defaultListedLetters), maxListedLetters))
@@ -251,7 +251,7 @@ func (b Mailbox) List(
 		}
 		out.Letters = append(out.Letters, l)
 		size += proto.Size(l)
-		return budget.From(ctx).ChargeMemory(budget.Size(l))
+		return call.ChargeMemory(budget.Size(l))
 	})
 
 	// A letter without a copy gets its input from the stream. That enlarges the page, so it is measured again.

@@ -45,14 +45,14 @@ func (gs *Groups) Retrier(j Join, member string, open func(s State, group string
 // Told notes that the member knows a lease.
 func (r *Retrier) Told(slot int, lease uint64) { r.told.Store(slot, lease) }
 
-// Run returns when ctx ends. It sleeps while no letter is due.
-func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
+// Run returns when ctx ends. It sleeps while no letter is due. An offer counts toward the member's call.
+func (r *Retrier) Run(ctx context.Context, call *budget.Call, log hclog.Logger) error {
 	for ctx.Err() == nil {
 		state := r.groups.State()
 		var again <-chan time.Time
 		l, err := state.Letters(r.group)
 		if err == nil && l.Retrying() {
-			if err := r.step(ctx, state); err != nil && ctx.Err() == nil {
+			if err := r.step(ctx, call, state); err != nil && ctx.Err() == nil {
 				log.Debug("can't retry a dead letter yet", "group", r.group, "error", err)
 			}
 			again = time.After(retryCheck)
@@ -73,7 +73,7 @@ func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
 }
 
 // step offers the next letter if it is for this member. If there is none, it ends the retry.
-func (r *Retrier) step(ctx context.Context, state State) error {
+func (r *Retrier) step(ctx context.Context, call *budget.Call, state State) error {
 	b, err := r.open(state, r.group)
 	if err != nil || !slices.Contains(b.Group.Assigned, r.member) {
 		return err
@@ -110,7 +110,7 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 		return err
 	}
 	offer := &api.Retry{Slot: uint32(slot.Number), Lease: slot.Lease, Letter: l.Id, Input: l.Input}
-	return budget.From(ctx).While(budget.Size(offer), func() error {
+	return call.While(budget.Size(offer), func() error {
 		select {
 		case r.Offers <- offer:
 			r.letter, r.lease = l.Id, slot.Lease

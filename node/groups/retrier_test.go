@@ -33,7 +33,7 @@ func TestRetrierDoesNotWakeAtEachCommit(t *testing.T) {
 		retrier := New(Options{Registers: registers.Table{Source: source}}).Retrier(Join{Group: name}, "b", nil)
 		ctx, stop := context.WithCancel(c.t.Context())
 		defer stop()
-		go func() { _ = retrier.Run(ctx, hclog.NewNullLogger()) }()
+		go func() { _ = retrier.Run(ctx, nil, hclog.NewNullLogger()) }()
 
 		const commits = 100
 		for seq := range uint64(commits) {

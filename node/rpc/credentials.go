@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/admission/budget"
 	"chorale/node/service"
 	"chorale/node/transport/handshake"
 
@@ -28,6 +29,7 @@ func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.
 		Authorization: header(ctx, api.AuthorizationKey),
 		Clusters:      metadata.ValueFromIncomingContext(ctx, api.ClusterKey),
 		Protocol:      "grpc",
+		Budget:        budget.From(ctx),
 		Forwarded:     header(ctx, api.ForwardedKey) != "",
 	}
 	if p, ok := peer.FromContext(ctx); ok {

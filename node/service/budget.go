@@ -1,8 +1,6 @@
 package service
 
 import (
-	"context"
-
 	"chorale/api"
 	"chorale/node/admission/budget"
 	"chorale/node/delivery"
@@ -20,8 +18,7 @@ func resultBytes(r *api.PublishResponse) int64 {
 }
 
 // counted wraps a function that takes responses, so that the call counts each one until the function returns.
-func counted[R any](ctx context.Context, send func(*R) error) func(*R) error {
-	call := budget.From(ctx)
+func counted[R any](call *budget.Call, send func(*R) error) func(*R) error {
 	return func(response *R) error {
 		return call.While(delivery.ResponseBytes(response), func() error { return send(response) })
 	}
@@ -30,8 +27,8 @@ func counted[R any](ctx context.Context, send func(*R) error) func(*R) error {
 // identify makes the caller the owner of the call and its connection. A program that only borrows a node's certificate
 // sends no Hello, and counts as an operator.
 // The owner nil stands for another node. A Hello is the handshake that nodes add to their calls.
-func (s *Caller) identify(ctx context.Context) {
-	switch call := budget.From(ctx); {
+func (s *Caller) identify() {
+	switch call := s.call; {
 	case call == nil:
 	case s.node && s.sentHello:
 		call.Identify(nil)

@@ -37,6 +37,8 @@ type Credentials struct {
 	Protocol string
 	// Clusters lists cluster IDs. A node refuses the caller unless each of them is its own.
 	Clusters []string
+	// Budget counts the memory of the request that has brought the credentials. If it is nil, nothing is counted.
+	Budget *budget.Call
 
 	// The remaining fields are for calls between nodes. They are ignored unless the caller turns out to be a node.
 
@@ -69,8 +71,9 @@ type Caller struct {
 	address  string
 	protocol string
 
-	// usage counts the work for the caller.
+	// usage counts the work for the caller, and call the memory of its request.
 	usage *monitor.UsageCounter
+	call  *budget.Call
 
 	// node is true if the caller is another node. If this node accepts connections without TLS, any caller can claim to
 	// be a node.
@@ -103,6 +106,7 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	if err != nil {
 		return nil, err
 	}
+	caller.call = c.Budget
 	caller.address = known.address
 	caller.protocol = known.protocol
 	caller.key = known.key
@@ -110,7 +114,7 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	caller.forwarded = caller.node && c.Forwarded
 	caller.sentHello = c.CheckHello != nil
 	known = caller
-	caller.identify(ctx)
+	caller.identify()
 
 	if err := caller.checkAudience(r); err != nil {
 		return nil, err
@@ -118,7 +122,7 @@ func (s *Service) Authenticate(ctx context.Context, c Credentials, first Call) (
 	if err := caller.checkTarget(c); err != nil {
 		return nil, err
 	}
-	if caller.endUser && !budget.From(ctx).CountUser() {
+	if caller.endUser && !caller.call.CountUser() {
 		return nil, errTooManyCalls
 	}
 	return caller, nil
@@ -168,10 +172,10 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 			return nil, unauthenticated(`the authorization header must be "Bearer" and a token`)
 		}
 		if keyID, ok := usertoken.KeyID(secret); ok {
-			return s.recognizeUser(ctx, r, secret, keyID)
+			return s.recognizeUser(ctx, c.Budget, r, secret, keyID)
 		}
 		if openid.IsJWT(secret) {
-			return s.recognizeJWT(ctx, r, secret)
+			return s.recognizeJWT(ctx, c.Budget, r, secret)
 		}
 		if strings.HasPrefix(secret, signInPrefix) {
 			return s.recognizeSignIn(ctx, r, secret)

@@ -106,7 +106,7 @@ func streaming[Q, R any](
 func (c *Streaming[Q, R]) Do(ctx context.Context, s *Caller, q *Q, send func(*R) error) error {
 	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
 		// Before each response, guarded checks the token again, and counted charges the memory budget.
-		return c.handle(s, ctx, q, guarded(s, counted(ctx, send)))
+		return c.handle(s, ctx, q, guarded(s, counted(s.call, send)))
 	})
 }
 
@@ -117,7 +117,7 @@ func (c *Streaming[Q, R]) Serve(ctx context.Context, s *Caller, receive, send fu
 		if err := receive(q); err != nil {
 			return err
 		}
-		return c.handle(s, ctx, q, guarded(s, counted(ctx, func(response *R) error { return send(response) })))
+		return c.handle(s, ctx, q, guarded(s, counted(s.call, func(response *R) error { return send(response) })))
 	})
 }
 
@@ -202,7 +202,7 @@ func (s *Caller) authorize(ctx context.Context, r *rule) error {
 		}
 	}
 
-	s.identify(ctx)
+	s.identify()
 	return s.checkAudience(r)
 }
 

@@ -219,11 +219,10 @@ func TestReadsReserveNoMemoryWhileTheyWaitForTheStore(t *testing.T) {
 			charged := make(chan int64, 1)
 			time.AfterFunc(api.KeepAlive/2, func() { charged <- b.Status().ChargedBytes })
 
-			asRequest(r.t, conn, func(ctx context.Context) {
-				r.root.identify(ctx)
-				budget.From(ctx).Expect(responseBytes)
-				budget.From(ctx).Unreserve()
-				if err := call(ctx, r.root); err == nil {
+			asRequest(r.t, conn, r.root, func(ctx context.Context, caller *Caller) {
+				caller.call.Expect(responseBytes)
+				caller.call.Unreserve()
+				if err := call(ctx, caller); err == nil {
 					t.Errorf("%s: the read hasn't needed the store", name)
 				}
 			})

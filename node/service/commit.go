@@ -12,7 +12,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/groups"
@@ -31,7 +30,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	}
 
 	// Each message has an entry before and after outputs.Sift.
-	if err := budget.From(ctx).ChargeMemory(2 * entriesBytes(q.Messages)); err != nil {
+	if err := s.call.ChargeMemory(2 * entriesBytes(q.Messages)); err != nil {
 		return nil, err
 	}
 	outputs, err := s.readOutputs(ctx, q)

@@ -58,8 +58,8 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 		}
 
 		reader := s.asNode()
-		reader.usage = s.usage
-		err := reader.read(ctx, q, counted(ctx, func(r *api.ReadResponse) error {
+		reader.usage, reader.call = s.usage, s.call
+		err := reader.read(ctx, q, counted(s.call, func(r *api.ReadResponse) error {
 			if stopAtLoss && len(r.Expired) > 0 {
 				return errors.New("dead letters have expired")
 			}
@@ -107,7 +107,7 @@ func (s *Caller) listDeadLetters(
 		return nil, err
 	}
 
-	out, err := b.List(ctx, q, func(name string) bool { return s.token.CheckSubscribe(name) == nil })
+	out, err := b.List(ctx, s.call, q, func(name string) bool { return s.token.CheckSubscribe(name) == nil })
 	return out, cmp.Or(err, s.checkValid())
 }
 

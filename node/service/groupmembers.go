@@ -11,7 +11,6 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 	"chorale/node/replica"
@@ -92,7 +91,7 @@ func (s *Caller) joinGroup(
 		caller: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
 		leases: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
 	}
-	m.tasks.Go(func() { end(s.guard("JoinGroup", func() error { return m.retrier.Run(ctx, s.log) })) })
+	m.tasks.Go(func() { end(s.guard("JoinGroup", func() error { return m.retrier.Run(ctx, s.call, s.log) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
 		end(s.guard("JoinGroup", func() error { return membership.Run(ctx) }))
 		// If this node is stopping or isn't ready, the member stays in the group, and can keep its slots at another node.
@@ -101,7 +100,7 @@ func (s *Caller) joinGroup(
 
 	end(m.run(ctx, membership))
 	m.tasks.Wait()
-	budget.From(ctx).Release(int64(len(m.leases)) * leaseBytes) // the call lasts until its last byte is sent
+	s.call.Release(int64(len(m.leases)) * leaseBytes) // the call lasts until its last byte is sent
 	return context.Cause(ctx)
 }
 
@@ -190,7 +189,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 
 	if stop, known := m.leases[number]; known {
 		stop()
-	} else if err := budget.From(ctx).ChargeMemory(leaseBytes); err != nil {
+	} else if err := m.caller.call.ChargeMemory(leaseBytes); err != nil {
 		return nil, err
 	}
 	m.leases[number] = func() {}
@@ -220,9 +219,8 @@ func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func(
 	}
 
 	s := m.caller
-	call := budget.From(ctx)
 	scanned := leased.Seq
-	permits := call.NewReader()
+	permits := s.call.NewReader()
 	pass := func(r *api.ReadResponse) error {
 		scanned = r.ScannedSeq
 		if !m.request.Deletions {
@@ -244,7 +242,7 @@ func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func(
 
 	m.tasks.Go(func() {
 		defer close(done)
-		err := call.While(slotReadBytes, func() error {
+		err := s.call.While(slotReadBytes, func() error {
 			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, permits, pass) })
 		})
 		if e, ok := errors.AsType[*Error](s.toError(err)); ok && e.Reason == api.ReasonExpired {

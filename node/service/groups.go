@@ -9,7 +9,6 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 	"chorale/node/replica"
@@ -200,7 +199,7 @@ func (s *Caller) listGroups(
 	names := state.Names(func(name string) bool {
 		return wanted.Match(name) && s.seesGroup(name)
 	})
-	if err := budget.From(ctx).ChargeMemory(int64(len(names)) * delivery.ListedBytes); err != nil {
+	if err := s.call.ChargeMemory(int64(len(names)) * delivery.ListedBytes); err != nil {
 		return err
 	}
 

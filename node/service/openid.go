@@ -43,7 +43,7 @@ type refusedPerson struct {
 func (e refusedPerson) Unwrap() error { return e.error }
 
 // recognizeJWT returns a caller that is valid until the JWT expires.
-func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, error) {
+func (s *core) recognizeJWT(ctx context.Context, call *budget.Call, r *rule, jwt string) (*Caller, error) {
 	provider := s.options.Provider
 	if provider == nil {
 		return nil, unauthenticated("the token is a JWT, but this node has no OpenID Connect provider: " +
@@ -52,7 +52,7 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 	}
 
 	cost := verifyCost + time.Duration(len(jwt))*jwtByteCost
-	claims, err := provider.Verify(ctx, jwt, func() error { return budget.ThrottleUnauthenticated(ctx, cost) })
+	claims, err := provider.Verify(ctx, jwt, func() error { return call.ThrottleUnauthenticated(ctx, cost) })
 	if err != nil {
 		return nil, ProviderError(err)
 	}

@@ -10,7 +10,6 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/monitor"
 	"chorale/node/replica"
@@ -51,7 +50,7 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 		return err
 	}
 	send := guarded(s, pipeline.Send)
-	call := budget.From(ctx)
+	call := s.call
 	if err := call.ChargeMemory(publishStreamBytes); err != nil {
 		return err
 	}
@@ -130,7 +129,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 		start := time.Now()
 		id, batch := frame.ID, frame.BatchBytes()
 		// The adapter counts the batch only until the next Receive. If the connection is closed, the handler ends.
-		call := budget.From(ctx)
+		call := s.call
 		charged := int64(0)
 		_ = call.Resize(&charged, int64(cap(batch)))
 		done := func(outcomes []raftfsm.Outcome, err error) {

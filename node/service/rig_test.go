@@ -175,11 +175,17 @@ func (r *rig) metrics(s *Caller, name string) map[string]float64 {
 	return values
 }
 
-// asRequest runs a handler as one HTTP request on a connection from Budget.Add, so that the budget counts it.
-func asRequest(t testing.TB, conn net.Conn, handle func(context.Context)) {
+// asRequest runs a handler as one HTTP request on a connection from Budget.Add, so that the budget counts it. The
+// handler gets a copy of the caller for that request.
+func asRequest(t testing.TB, conn net.Conn, s *Caller, handle func(context.Context, *Caller)) {
 	server := &http.Server{
-		HTTP2:   &http.HTTP2Config{},
-		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) }),
+		HTTP2: &http.HTTP2Config{},
+		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			caller := *s
+			caller.call = budget.OfRequest(r)
+			caller.identify()
+			handle(r.Context(), &caller)
+		}),
 	}
 	budget.CountRequests(server)
 

@@ -272,9 +272,9 @@ func TestBackwardCountsTopics(t *testing.T) {
 	conn := b.Add(raw)
 	defer conn.Close()
 	var charged int64
-	asRequest(t, conn, func(ctx context.Context) {
+	asRequest(t, conn, r.root, func(ctx context.Context, caller *Caller) {
 		q := &api.SubscribeRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
-		must.Get(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
+		must.Get(0, Read.Do(ctx, caller, q, func(response *api.ReadResponse) error {
 			if len(response.Messages) > 0 {
 				charged = b.Status().ChargedBytes
 			}

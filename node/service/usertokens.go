@@ -64,9 +64,9 @@ func (c Credentials) claimsUserToken() bool {
 
 // recognizeUser returns a caller that is valid until its user token expires. A backend can sign any claims, so this
 // repeats all checks of issueUserToken.
-func (s *core) recognizeUser(ctx context.Context, r *rule, jwt, keyID string) (*Caller, error) {
+func (s *core) recognizeUser(ctx context.Context, call *budget.Call, r *rule, jwt, keyID string) (*Caller, error) {
 	cost := verifyCost + time.Duration(min(len(jwt), usertoken.MaxBytes))*jwtByteCost
-	if err := budget.ThrottleUnauthenticated(ctx, cost); err != nil {
+	if err := call.ThrottleUnauthenticated(ctx, cost); err != nil {
 		return nil, err
 	}
 
@@ -99,7 +99,7 @@ func (s *core) recognizeUser(ctx context.Context, r *rule, jwt, keyID string) (*
 	}
 
 	// The call keeps the decoded claims.
-	if err := budget.From(ctx).ChargeMemory(int64(len(jwt))); err != nil {
+	if err := call.ChargeMemory(int64(len(jwt))); err != nil {
 		return nil, err
 	}
 	return &Caller{core: s, token: t, validity: until, who: whoHas(t)}, nil

@@ -265,7 +265,7 @@ func TestUserCannotKeepOthersOut(t *testing.T) {
 	b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 100, Processors: 1}, hclog.NewNullLogger())
 	connect := func(s *Caller) (isOpen func() bool) {
 		near, far := net.Pipe()
-		asRequest(t, b.Add(far), s.identify)
+		asRequest(t, b.Add(far), s, func(context.Context, *Caller) {})
 		return func() bool { return near.SetDeadline(time.Time{}) == nil } // it fails once either end is closed
 	}
 	mallory := r.user("mallory")

@@ -24,7 +24,7 @@ const (
 
 // parseForm sets x.query from the body. It must not be called before the caller is authenticated.
 func (x *exchange) parseForm() error {
-	ofUser := budget.From(x.r.Context()).OfUser()
+	ofUser := budget.OfRequest(x.r).OfUser()
 	limit := maxFormBytes
 	if ofUser {
 		limit = 2 * maxURLBytes

@@ -182,7 +182,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	if r.ProtoMajor == 1 {
-		ctx, cancel := outlastHalfClose(r.Context())
+		ctx, cancel := outlastHalfClose(r)
 		defer cancel()
 		x.r = r.WithContext(ctx)
 	}
@@ -203,13 +203,14 @@ func (x *exchange) endless(r route) bool {
 // outlastHalfClose returns a context that ends halfCloseLimit after that of a request. A client of HTTP/1 may close its
 // sending side and still wait for the answer. The server can't tell it from one that has left, and cancels the request.
 // If the node has closed the connection to free its memory, the context ends at once.
-func outlastHalfClose(request context.Context) (context.Context, context.CancelFunc) {
+func outlastHalfClose(r *http.Request) (context.Context, context.CancelFunc) {
+	request := r.Context()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(request))
 	stop := context.AfterFunc(request, func() {
 		defer cancel()
 		limited, end := context.WithTimeout(ctx, halfCloseLimit)
 		defer end()
-		wait.Until(limited, halfClosePoll, func() bool { return budget.From(request).ChargeMemory(0) != nil })
+		wait.Until(limited, halfClosePoll, func() bool { return budget.OfRequest(r).ChargeMemory(0) != nil })
 	})
 	return ctx, func() {
 		stop()
@@ -406,7 +407,7 @@ func credentialsOf(r *http.Request) service.Credentials {
 	authorization := slices.DeleteFunc(slices.Clone(r.Header.Values("Authorization")), forProxy)
 	c := service.Credentials{
 		Authorization: strings.Join(authorization, ","), Address: r.RemoteAddr, Protocol: "http",
-		Clusters: r.Header.Values(api.ClusterKey),
+		Clusters: r.Header.Values(api.ClusterKey), Budget: budget.OfRequest(r),
 	}
 
 	// A browser adds its cookie and its client certificate for any page. If they counted, a script in an application's
@@ -455,7 +456,7 @@ func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 // kept charges a value to the node's memory budget until the request ends, and returns it. If the budget then closes
 // the connection, the next response of a stream fails.
 func kept[T any](x *exchange, v T) T {
-	x.full = cmp.Or(x.full, budget.From(x.r.Context()).ChargeMemory(budget.Size(v)))
+	x.full = cmp.Or(x.full, budget.OfRequest(x.r).ChargeMemory(budget.Size(v)))
 	return v
 }
 

@@ -12,8 +12,8 @@ import (
 //
 // It is for expensive checks of credentials, such as the signature of a JWT. Anybody can cause that work, so all
 // unauthenticated callers share a small part of the processors. They get the time back if the credentials are valid.
-func ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
-	return Await(ctx, func(limited context.Context) error { return From(ctx).awaitWork(limited, cost) })
+func (k *Call) ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
+	return Await(ctx, func(limited context.Context) error { return k.awaitWork(limited, cost) })
 }
 
 // Await calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the

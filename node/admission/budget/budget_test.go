@@ -196,7 +196,7 @@ func TestCrowdWithJWTsIsNoFlood(t *testing.T) {
 			request := func(c *Conn) {
 				k := c.beginHandler()
 				defer k.endHandler()
-				if ThrottleUnauthenticated(context.WithValue(t.Context(), callKey{}, k), 2*time.Millisecond) != nil {
+				if k.ThrottleUnauthenticated(t.Context(), 2*time.Millisecond) != nil {
 					refused.Add(1)
 					return
 				}

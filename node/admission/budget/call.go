@@ -13,8 +13,8 @@ var ErrClosed = errors.New("the connection is closed")
 // dropped. A nil *Call counts nothing and never waits. It is safe for concurrent use.
 //
 // Memory is charged to the call, and through it to its connection and its tenant. If the node's total exceeds the
-// limit, the budget closes connections, possibly this one. A handler gets its call with From, and reports its own
-// allocations with ChargeMemory. Whatever is still charged is released when the call ends.
+// limit, the budget closes connections, possibly this one. An adapter passes the call to its handler, which reports
+// its own allocations with ChargeMemory. Whatever is still charged is released when the call ends.
 //
 // An unauthenticated connection also pays for processor time. Conn.credit is what it has paid in advance. If a call
 // makes that negative, the connection's next read waits for the throttle that unauthenticated callers share.
@@ -212,17 +212,34 @@ func (k *Call) Resize(charged *int64, bytes int64) error {
 	return nil
 }
 
-// While counts memory until use returns. If it returns ErrClosed, it hasn't called use.
-func (k *Call) While(bytes int64, use func() error) error {
-	// The fixed charge of each call already covers includedBytes.
-	if bytes <= includedBytes {
-		return use()
-	}
+// Held is memory that a call counts until Release.
+type Held struct {
+	call  *Call
+	bytes int64
+}
 
-	defer k.Release(bytes)
+// Hold counts memory for a part of the call. After ErrClosed, there is nothing to release.
+func (k *Call) Hold(bytes int64) (Held, error) {
+	if bytes <= includedBytes { // the fixed charge of each call already covers them
+		return Held{}, nil
+	}
 	if err := k.ChargeMemory(bytes); err != nil {
+		k.Release(bytes)
+		return Held{}, err
+	}
+	return Held{k, bytes}, nil
+}
+
+// Release ends the hold. Call it once.
+func (h Held) Release() { h.call.Release(h.bytes) }
+
+// While holds memory until use returns. If it returns ErrClosed, it hasn't called use.
+func (k *Call) While(bytes int64, use func() error) error {
+	held, err := k.Hold(bytes)
+	if err != nil {
 		return err
 	}
+	defer held.Release()
 	return use()
 }
 

@@ -97,6 +97,12 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 	}
 }
 
+// OfRequest returns the call of a request, or nil if its server doesn't count requests.
+func OfRequest(r *http.Request) *Call {
+	k, _ := r.Context().Value(callKey{}).(*Call)
+	return k
+}
+
 // headBytes estimates the memory of a request without its body. The server keeps the method and the host apart from the
 // other headers, but a client can make them just as long.
 func headBytes(r *http.Request) int64 {
