@@ -134,7 +134,7 @@ type faultyProxy struct {
 	finished atomic.Bool
 }
 
-const frameHeadBytes, batchFrame = 16, 2
+const frameHeadBytes, eventFrame = 16, 1
 
 func (p *faultyProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	response := forward(p.node, w, r)
@@ -156,7 +156,7 @@ func passUntilSecondBatch(w io.Writer, body io.Reader) (frame []byte) {
 	for batches := 0; batches < 2; {
 		w.Write(frame)
 		frame = readFrame(body)
-		if binary.LittleEndian.Uint32(frame[4:]) == batchFrame {
+		if binary.LittleEndian.Uint32(frame[4:]) != eventFrame {
 			batches++
 		}
 	}

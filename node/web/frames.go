@@ -16,7 +16,7 @@ const (
 	batchHeadBytes = 20
 
 	// The kinds of frames.
-	eventFrame, batchFrame = 1, 2
+	eventFrame, recordsFrame, columnsFrame = 1, 2, 3
 	// The flags of a batch.
 	resetsTopics, hasAppeared = 1, 2
 
@@ -45,7 +45,7 @@ func (w *eventWriter) messageJSON(m *api.Delivery) *api.DeliveryJSON {
 }
 
 // appendBatchFrame appends a frame with a batch, whose last message has the given position.
-func appendBatchFrame(dst []byte, b *delivery.Batch, position string) []byte {
+func appendBatchFrame(dst []byte, b *delivery.Batch, position string, columns bool) []byte {
 	flags := 0
 	if b.ResetTopics {
 		flags |= resetsTopics
@@ -69,8 +69,13 @@ func appendBatchFrame(dst []byte, b *delivery.Batch, position string) []byte {
 	}
 
 	dst = append(dst, b.Appeared...)
-	dst = append(dst, b.Records()...)
-	finishFrame(dst[start:], batchFrame)
+	if columns {
+		dst = appendColumns(dst, b.Records(), b.Count)
+		finishFrame(dst[start:], columnsFrame)
+	} else {
+		dst = append(dst, b.Records()...)
+		finishFrame(dst[start:], recordsFrame)
+	}
 	return dst
 }
 

@@ -30,6 +30,7 @@ type seenEvent struct {
 	TipSeq                                  uint64 `json:"tip_seq"`
 	Time                                    time.Time
 	Appeared, More                          bool
+	Headers                                 []struct{ Key, Value string }
 }
 
 // frameReader decodes frames as docs/reference/http.md says, without the node's code.
@@ -39,7 +40,8 @@ type frameReader struct {
 	names     map[uint32]string
 	mostNames int // the largest size that names has had
 	batches   int
-	resets    int // how often names were dropped
+	kind      uint32 // of the last batch's frame
+	resets    int    // how often names were dropped
 }
 
 // next returns the events of the next frame, or nil at the end.
@@ -55,7 +57,8 @@ func (r *frameReader) next() []seenEvent {
 	must.OK(r.t, err)
 	must.Equal(r.t, number(head, 2), crc32.ChecksumIEEE(body))
 
-	if number(head, 1) == 2 {
+	if kind := number(head, 1); kind != 1 {
+		r.kind = kind
 		return r.messages(body)
 	}
 	var e seenEvent
@@ -86,21 +89,60 @@ func (r *frameReader) messages(body []byte) (events []seenEvent) {
 	}
 	r.mostNames = max(r.mostNames, len(r.names))
 
-	for m := range message.Records(rest.Bytes()) {
-		must.OK(r.t, m.Check())
-		events = append(events, seenEvent{
-			Event:    "message",
-			Seq:      m.Seq(),
-			Prev:     m.Prev(),
-			Time:     time.Unix(0, m.Time()).UTC(),
-			Topic:    r.names[m.Topic()],
-			Payload:  string(m.Payload()),
-			Position: positionAt(position, m.Seq()),
-			Appeared: appeared != nil && appeared[len(events)] == 1,
-		})
+	if r.kind == 2 {
+		events = r.records(rest.Bytes())
+	} else {
+		events = r.columns(rest, count)
+	}
+	for i := range events {
+		e := &events[i]
+		e.Event, e.Position, e.Appeared = "message", positionAt(position, e.Seq), appeared != nil && appeared[i] == 1
 	}
 	must.Equal(r.t, len(events), count)
 	must.Equal(r.t, events[count-1].Position, position)
+	return events
+}
+
+func (r *frameReader) records(body []byte) (events []seenEvent) {
+	for m := range message.Records(body) {
+		must.OK(r.t, m.Check())
+		e := seenEvent{Seq: m.Seq(), Prev: m.Prev(), Time: time.Unix(0, m.Time()).UTC()}
+		e.Topic, e.Payload = r.names[m.Topic()], string(m.Payload())
+		m.EachHeader(func(key string, value []byte) bool {
+			e.Headers = append(e.Headers, struct{ Key, Value string }{key, string(value)})
+			return true
+		})
+		events = append(events, e)
+	}
+	return events
+}
+
+func (r *frameReader) columns(body *bytes.Buffer, n int) []seenEvent {
+	events, long := make([]seenEvent, n), binary.LittleEndian.Uint64
+	seqs, prevs, times, topics, sizes := body.Next(8*n), body.Next(8*n), body.Next(8*n), body.Next(4*n), body.Next(4*n)
+	for i := range events {
+		events[i] = seenEvent{
+			Seq: long(seqs[8*i:]), Prev: long(prevs[8*i:]), Time: time.Unix(0, int64(long(times[8*i:]))).UTC(),
+			Topic: r.names[number(topics, i)], Payload: string(body.Next(int(number(sizes, i)))),
+		}
+	}
+	if body.Len() == 0 {
+		return events
+	}
+
+	counts, headerSizes, lengths := body.Next(4*n), body.Next(4*n), make([][]byte, n)
+	for i := range events {
+		lengths[i] = body.Next(8 * int(number(counts, i)))
+	}
+	for i := range events {
+		before := body.Len()
+		for pair := range slices.Chunk(lengths[i], 8) {
+			key, value := body.Next(int(number(pair, 0))), body.Next(int(number(pair, 1)))
+			events[i].Headers = append(events[i].Headers, struct{ Key, Value string }{string(key), string(value)})
+		}
+		must.Equal(r.t, before-body.Len(), int(number(headerSizes, i)))
+	}
+	must.Equal(r.t, body.Len(), 0)
 	return events
 }
 
@@ -119,8 +161,8 @@ func positionAt(position string, seq uint64) string {
 }
 
 // readFrames returns all events of a response in frames, except those that only report progress.
-func (s site) readFrames(request string) (events []seenEvent, _ *frameReader) {
-	response := s.open(request, framesAccepted)
+func (s site) readFrames(request, accepted string) (events []seenEvent, _ *frameReader) {
+	response := s.open(request, accepted)
 	defer response.Body.Close()
 	must.Equal(s.t, response.Header.Get("Content-Type"), framesType)
 
@@ -162,6 +204,9 @@ func TestFramesHaveTheSameEventsAsLines(t *testing.T) {
 	s.want("POST /v1/deletions?filter=*/gone/**", "200") // two events with one seq
 	s.publishNumbered("a/old", 3)
 	s.publishNumbered("b/new", 4)
+	headers := `[{"key":"k","value":""},{"key":"long","value":"` + strings.Repeat("v", 200) + `"},{"key":"k","value":"2"}]`
+	s.want(`POST /v1/messages?atomic=true {"topic":"a/h","payload":"","headers":`+headers+`}`+
+		`{"topic":"a/h","payload":"none"}{"topic":"b/h","payload":"one","headers":[{"key":"a","value":"b"}]}`, "201")
 
 	for _, query := range []string{
 		"until=tip", "until=tip&from=3", "until=tip&from=latest", "until=tip&last=4", "until=tip&report_live=true",
@@ -171,12 +216,14 @@ func TestFramesHaveTheSameEventsAsLines(t *testing.T) {
 		query = "filter=a/**&filter=b/**&" + query
 		want := s.readLines("GET /v1/messages?" + query)
 		for _, request := range []string{"GET /v1/messages?" + query, "POST /v1/read " + query} {
-			got, r := s.readFrames(request)
-			if fmt.Sprint(got) != fmt.Sprint(want) {
-				t.Errorf("%s:\ngot  %+v\nwant %+v", request, got, want)
-			}
-			if r.batches == 0 || r.batches > 3 {
-				t.Errorf("%s: got %d batches", request, r.batches)
+			for kind, accepted := range map[uint32]string{2: framesAccepted, 3: framesAccepted + "; layout=columns"} {
+				got, r := s.readFrames(request, accepted)
+				if fmt.Sprint(got) != fmt.Sprint(want) {
+					t.Errorf("%s, %s:\ngot  %+v\nwant %+v", request, accepted, got, want)
+				}
+				if r.batches == 0 || r.batches > 3 || r.kind != kind {
+					t.Errorf("%s, %s: got %d batches of kind %d", request, accepted, r.batches, r.kind)
+				}
 			}
 		}
 	}
@@ -189,7 +236,7 @@ func TestFramesBoundTheTopicNames(t *testing.T) {
 	s.publishNumbered("a", topics)
 
 	for _, query := range []string{"until=tip", "backward=true"} {
-		events, r := s.readFrames("GET /v1/messages?filter=a/**&" + query)
+		events, r := s.readFrames("GET /v1/messages?filter=a/**&"+query, framesAccepted)
 		messages := slices.DeleteFunc(events, func(e seenEvent) bool { return e.Event != "message" })
 		must.Equal(t, len(messages), topics)
 		for _, m := range messages {
@@ -210,7 +257,7 @@ func TestFramesNameReturningTopics(t *testing.T) {
 	}
 
 	for _, query := range []string{"until=tip", "backward=true"} {
-		events, r := s.readFrames("GET /v1/messages?filter=a/**&" + query)
+		events, r := s.readFrames("GET /v1/messages?filter=a/**&"+query, framesAccepted)
 		messages := slices.DeleteFunc(events, func(e seenEvent) bool { return e.Event != "message" })
 		must.Equal(t, len(messages), rounds*topics)
 		for _, m := range messages {
