@@ -27,6 +27,7 @@ type pyproject struct {
 	RequiresPython string `toml:"requires-python"`
 
 	EntryPoints map[string]map[string]string `toml:"entry-points"`
+	Extras      map[string][]string          `toml:"optional-dependencies"`
 }
 
 func (p *project) pyproject() (pyproject, error) {
@@ -114,6 +115,12 @@ func (p *project) wheelMetadata(py pyproject) ([]byte, error) {
 	}
 	if p.public() {
 		text = fmt.Appendf(text, "Project-URL: Homepage, %s\n", p.homepage())
+	}
+	for _, extra := range slices.Sorted(maps.Keys(py.Extras)) {
+		text = fmt.Appendf(text, "Provides-Extra: %s\n", extra)
+		for _, requirement := range py.Extras[extra] {
+			text = fmt.Appendf(text, "Requires-Dist: %s; extra == %q\n", requirement, extra)
+		}
 	}
 
 	readme, err := p.readme(pythonDir + "/" + py.Readme)

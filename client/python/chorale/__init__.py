@@ -18,7 +18,9 @@ For a secured cluster, pass tls_ca="ca.crt" and token=secret to `dial`.
 For asyncio, import chorale.aio.
 """
 
+from ._batches import Batch
 from ._consumer import Consumer
+from ._consuming import ConsumerOptions, ConsumerStats
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Impact
 from ._entities import Entity
 from ._errors import (
@@ -45,9 +47,10 @@ from ._errors import (
     UncertainError,
     ViolationError,
 )
+from ._failures import PermanentError, TemporaryError
 from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, SeekPreview, Skip, Skipped
 from ._letters import DeadLetter
-from ._member import ConsumerOptions
+from ._outputs import Outputs
 from ._settings import Options
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._sync import Client, Publisher, Subscription, dial
@@ -75,9 +78,12 @@ from ._types import (
 from ._users import UserToken
 from ._waits import Wait
 
+__version__ = "0.1.0"
+
 __all__ = [
     "Ack",
     "BackwardOptions",
+    "Batch",
     "BatchError",
     "ChangedError",
     "Client",
@@ -85,6 +91,7 @@ __all__ = [
     "ConditionError",
     "Consumer",
     "ConsumerOptions",
+    "ConsumerStats",
     "DeadLetter",
     "DeleteResult",
     "Deletion",
@@ -117,6 +124,8 @@ __all__ = [
     "Options",
     "OtherClusterError",
     "OutOfRangeError",
+    "Outputs",
+    "PermanentError",
     "Position",
     "ProducerError",
     "Publisher",
@@ -129,6 +138,7 @@ __all__ = [
     "SubscribeOptions",
     "Subscription",
     "TLSError",
+    "TemporaryError",
     "TooOldError",
     "TopicStats",
     "UnavailableError",

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from . import _errors as errors
 from . import _loop, _member
 from ._calls import EXITS, Handler
-from ._groups import Input
+from ._groups import Input, Lag
 from ._io import process
 from ._lease import Lease
 from ._outputs import Outputs
@@ -138,6 +138,10 @@ class Consumer(_member.Consumer):
         skips the bad message.
         """
         self._run(Handler(handler, max_batch or 0))
+
+    def lag(self) -> Lag:
+        """Ask the cluster for the lag of the whole group. Raise RefusedError if the node can't measure it."""
+        return _member.lag_of(self._describe(self._settings.group, lag=True))
 
     def _run(self, handler: Handler) -> None:
         for f in handler.function, self._settings.on_deleted:

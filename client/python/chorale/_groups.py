@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from . import _errors as errors
 from ._cluster import Cluster, Request, check_filters, escape
 from ._io import Steps
-from ._types import Delivery, Position, Start
+from ._types import Delivery, Position, Start, raw_headers, raw_time
 
 Query = dict[str, Any]  # a value of None is left out
 
@@ -30,6 +30,34 @@ class Input(Delivery):
     lease: int
     attempt: int
     letter: int = 0
+
+
+class _DraftInput(Delivery):
+    """An Input whose fields can still be assigned; see Draft."""
+
+    __slots__ = Input.__slots__
+    __setattr__ = object.__setattr__
+    __delattr__ = object.__delattr__
+
+
+def as_input(d: Delivery, slot: int, lease: int, attempt: int, letter: int = 0) -> Input:
+    """Return a message for a handler, without decoding its time or its headers."""
+    m: Any = object.__new__(_DraftInput)
+    m.seq, m.prev, m.topic = d.seq, d.prev, d.topic
+    m.payload, m.appeared, m._after = d.payload, False, getattr(d, "_after", None)
+    m.time = raw_time.__get__(d)
+    m.headers = headers = raw_headers.__get__(d)
+    if isinstance(headers, bytes):
+        m._field_sizes = d._field_sizes
+    m.slot, m.lease = slot, lease
+    m.attempt, m.letter = attempt, letter
+    m.__class__ = Input
+    return m  # type: ignore[no-any-return]
+
+
+def again(m: Input) -> Input:
+    """Return the input of the next attempt."""
+    return as_input(m, m.slot, m.lease, m.attempt + 1, m.letter)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,68 +8,74 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from . import _errors as errors
 from . import _groups, _loop, _outputs
 from ._calls import Call, Handler
 from ._cluster import Backoff, Cluster
-from ._groups import Input, Query
+from ._consuming import OnFailure
+from ._failures import DEFAULT_ATTEMPTS, Patience, Streak
+from ._groups import Input, Query, again, as_input
 from ._io import Steps, process
 from ._subscribe import Event, OnDeleted, OnExpired, SlotSource, Source, SubscribeOptions
-from ._types import Delivery, decode_delivery, position_at, resume
+from ._types import NO_HEADERS, Delivery, decode_delivery, position_at, resume
 
 T = TypeVar("T")
-OnFailure: TypeAlias = Callable[[Input, BaseException], object]
 TakeTurn: TypeAlias = Callable[["Lease"], Awaitable[None]]
 
 _TURN_SECONDS = 0.1  # after this long, the handler of a blocking consumer gets another slot
 _POSITION_SECONDS = 1.0  # for this long after a commit, a position without outputs waits for later ones
+_OUTPUT_SECONDS = 0.02  # the same for outputs, but only while the handler has more messages
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0  # seconds between two attempts
 # The handler waits while it is this far ahead of the commit in flight.
 _AHEAD_MESSAGES, _AHEAD_BYTES = 10_000, 1 << 20
+_FULL_SLOTS = 16  # a group with more slots divides this many times those limits among them
 _INPUT_WEIGHT = 32  # inputs stay in memory too; this many of their bytes count as one
 _SLOW_SECONDS = 5  # after this long, a call is reported to operators
-_DELIVERY_FIELDS = [f.name for f in fields(Delivery)]
-DEFAULT_ATTEMPTS = 3
 
 _log = logging.getLogger("chorale")
 
 
 @dataclass(slots=True)
 class Settings:
-    """What all members of a consumer share. Only `stopped` changes."""
+    """What all members of a consumer share. Only the fields with a default change."""
 
     cluster: Cluster
     group: str
-    attempts: int | None
-    dead_letter: str | None
+    patience: Patience
     on_failure: OnFailure | None
     on_expired: OnExpired | None
     on_deleted: OnDeleted | None
+
     stopped: bool = False
+    paused: bool = False
+    resumed_at: float = -math.inf  # time.monotonic
 
-    def gives_up(self, m: Input) -> bool:
-        """Whether an input that has just failed becomes a dead letter."""
-        if m.letter:  # it must not hold up the other letters
-            return m.attempt >= (self.attempts or 1)
-        return bool(self.dead_letter and m.topic) and m.attempt >= (self.attempts or math.inf)
+    # See ConsumerStats.
+    handled: int = 0
+    failures: int = 0
+    dead_letters: int = 0
 
-    def failed(self, m: Input, error: BaseException) -> None:
-        """Tell the program of a failed attempt."""
+    def failed(self, m: Input, error: BaseException, streak: Streak) -> bool:
+        """Tell the program of a failed attempt, and return whether the input becomes a dead letter."""
+        gives_up = self.patience.gives_up(m, error, streak.add(self.resumed_at))
+        self.failures += 1
         if self.on_failure:
             self.on_failure(m, error)
-            return
+            return gives_up
+
         text = "group %s: attempt %d for seq %d (%s) has failed, and "
-        if self.gives_up(m):
+        if gives_up:
             text += "it becomes a dead letter: see chorale groups dead-letters"
-        elif self.dead_letter and m.topic and self.attempts:
+        elif self.patience.dead_letter and m.topic and self.patience.attempts:
             text += "it is tried again"
         else:
             text += "it holds up its slot: fix the cause, or use chorale groups skip"
         _log.warning(text, self.group, m.attempt, m.seq, m.topic or "no message", exc_info=error)
+        return gives_up
 
     async def persist(self, steps: Callable[[float], Steps[T]]) -> T:
         """Repeat a call until a node gives a final answer. The function gets `retrying_since` for Cluster.call."""
@@ -84,12 +90,14 @@ class Settings:
             await asyncio.sleep(backoff.pause())
 
 
-class _Handled(NamedTuple):
+@dataclass(slots=True)
+class _Handled:
     seq: int
     position: str  # of the whole batch
     outputs: list[bytes]
     size: int
     input: Input | None  # kept for outputs, and for a dead letter
+    is_dead: bool = False  # the output is the input's dead letter
 
 
 def _pause_after(attempt: int) -> float:
@@ -120,7 +128,7 @@ class Lease:
         self.ended: asyncio.Future[None] = self._loop.create_future()  # handle no more messages
         self._aborted = self._releasing = self._at_gap = False
         self.lost = False  # the cluster has ended the lease
-        self._attempt, self._pause = 1, 0.0
+        self._attempt, self._pause, self._streak = 1, 0.0, Streak()
         self._narrowed = 0, 0  # up to this seq, a batch has at most this many messages
         self._one_by_one: bool = leased.get("one_by_one", False)  # for the first max_batch messages
         self._count = 0  # of the messages that were handled
@@ -133,13 +141,21 @@ class Lease:
         self._uncommitted: deque[_Handled] = deque()
         self._bytes_added = self._bytes_taken = 0  # each thread writes only one of them
         self._committed: int = leased["seq"]
-        self._position_due_at = -math.inf
-        self._urgent = False  # the next commit must not wait for that time
-        self._added, self._taken, self.renew = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._last_commit_at = -math.inf
+        self._commit_delay = _POSITION_SECONDS  # the next commit is due this long after the last one began
+        shares = max(leased["slots"] / _FULL_SLOTS, 1)
+        self._ahead_messages, self._ahead_bytes = _AHEAD_MESSAGES / shares, _AHEAD_BYTES / shares
+        self._added, self.renew = asyncio.Event(), asyncio.Event()
+        self.unblocked = asyncio.Event()  # the handler may be neither ahead nor paused any more
         self._former = [former.task] if former else []
         self.worker = asyncio.create_task(self._work(leased, turn))
         self.worker.add_done_callback(lambda _: self._added.set())
         self.task = asyncio.create_task(self._run())  # it ends last
+
+    @property
+    def may_call(self) -> bool:
+        """Whether a call that `calls` has yielded a moment ago may still begin. If not, it is made again later."""
+        return not self._settings.paused
 
     def calls(self, handler: Handler) -> Iterator[Call]:
         """Yield the calls of one turn. Call `succeeded` or `failed` after each."""
@@ -160,14 +176,17 @@ class Lease:
             if event.deletion and self._settings.on_deleted:
                 m = self._no_message(event.deletion.seq)
                 return Call(self._settings.on_deleted, event.deletion, [m], [event])
+            if event.message and not handler.max_batch:
+                m = self._input(event.message)
+                return Call(handler.function, m, [m], [event])
             through, narrowed = self._narrowed
             limit = narrowed if event.seq <= through else handler.max_batch or 1
             if self._one_by_one and self._count < (handler.max_batch or 1):
                 limit = 1
             inputs, events = [], []
             while event and len(events) < limit and not (event.gaps or event.deletion):
-                if event.messages:  # there is only one; see SlotSource
-                    inputs.append(self._input(event.messages[0]))
+                if event.message:  # there is only one; see SlotSource
+                    inputs.append(self._input(event.message))
                     events.append(event)
                 event = event.next
         return Call(handler.function, inputs[:] if handler.max_batch else inputs[0], inputs, events)
@@ -190,40 +209,52 @@ class Lease:
             passed.next, passed = None, following
 
     def _needs_call(self, event: Event) -> bool:
-        return bool(event.messages or event.deletion and self._settings.on_deleted)
+        return bool(event.message or event.deletion and self._settings.on_deleted)
 
     def _input(self, d: Delivery) -> Input:
-        message = {name: getattr(d, name) for name in _DELIVERY_FIELDS}
-        return Input(**message, slot=self.slot, lease=self.token, attempt=self._attempt)
+        return as_input(d, self.slot, self.token, self._attempt)
 
     def _no_message(self, seq: int) -> Input:
         """Return what on_failure gets for a gap or a deletion."""
-        return self._input(Delivery(seq, 0, datetime.now(UTC), "", (), b""))
+        return self._input(Delivery(seq, 0, datetime.now(UTC), "", NO_HEADERS, b""))
 
     def succeeded(self, call: Call, outputs: list[list[bytes]]) -> None:
         """Mark the inputs of a call as handled."""
-        for m, event, lines in zip(call.inputs, call.events, outputs):
-            self._add(event, lines, m if lines or m.letter else None)
-        if call.inputs[0].letter:
-            self._letters.popleft()
-        else:
-            self._attempt = 1
-            self._count += sum(bool(m.topic) for m in call.inputs)
+        count = len(outputs) if call.inputs[0].topic else 0
+        self._settings.handled += count
+        self._finish(call, outputs, is_dead=False)
 
-    def _add(self, event: Event, outputs: list[bytes], m: Input | None = None) -> None:
+    def _finish(self, call: Call, outputs: list[list[bytes]], is_dead: bool) -> None:
+        first = call.inputs[0]
+        if first.letter or any(outputs):
+            for m, event, encoded in zip(call.inputs, call.events, outputs):
+                self._add(event, encoded, m if encoded or m.letter else None, is_dead)
+            following = self._handled.next
+            has_more = following and following.message and not (first.letter or is_dead)
+            self._commit_within(_OUTPUT_SECONDS if has_more else 0)
+        else:  # only the last position matters
+            self._add(call.events[-1], [])
+
+        if first.letter:
+            self._letters.popleft()
+            return
+        if self._attempt > 1 or is_dead:
+            self._attempt, self._streak = 1, Streak()
+        if first.topic:
+            self._count += len(outputs)
+
+    def _add(self, event: Event, outputs: list[bytes], m: Input | None = None, is_dead: bool = False) -> None:
         size = sum(map(len, outputs)) + len(m.payload) // _INPUT_WEIGHT if m else 0
         self._bytes_added += size
-        self._uncommitted.append(_Handled(event.seq, event.position, outputs, size, m))
+        self._uncommitted.append(_Handled(event.seq, event.position, outputs, size, m, is_dead))
         self._pass(event)
-        if m or len(self._uncommitted) >= _AHEAD_MESSAGES:
-            self._commit_soon()
         if len(self._uncommitted) == 1:  # otherwise the commits are still under way
             _loop.call_soon(self._loop, self._added.set)
 
-    def _commit_soon(self) -> None:
-        """End the wait of a position, because outputs, a dead letter, a report or the handler need the commit."""
-        if not self._urgent:
-            self._urgent = True
+    def _commit_within(self, seconds: float) -> None:
+        """Shorten the wait of a position, because outputs, a dead letter, a report or the handler need the commit."""
+        if seconds < self._commit_delay:
+            self._commit_delay = seconds
             _loop.call_soon(self._loop, self._added.set)
 
     def failed(self, call: Call, error: BaseException) -> None:
@@ -235,31 +266,30 @@ class Lease:
             self._narrowed = m.seq, max(len(call.inputs) // 2, 1)
         if len(call.inputs) > 1:
             return
-        s.failed(m, error)
-        if s.gives_up(m):
-            self.succeeded(call, [_outputs.dead_letter(m, error)])
+        if s.failed(m, error, Streak() if m.letter else self._streak):
+            self._finish(call, [_outputs.dead_letter(m, error)], is_dead=True)
             return
         self._pause = _pause_after(m.attempt)
         if m.letter:
-            self._letters[0] = replace(m, attempt=m.attempt + 1)
+            self._letters[0] = again(m)
             return
         self._attempt += 1
         if not m.topic:  # the error may name what was erased
             self._report(_failure(m, "the member can't handle a deletion: see its log"))
-        elif not s.dead_letter or m.attempt >= DEFAULT_ATTEMPTS:
+        elif not s.patience.dead_letter or m.attempt >= DEFAULT_ATTEMPTS:
             self._report(_failure(m, _outputs.reason(error)))
 
     def _report(self, failure: Query) -> None:
         self._failure.append(failure)
-        self._urgent = True
+        self._commit_delay = 0
         _loop.call_soon(self._loop, self._added.set)
 
     def offer(self, retry: dict[str, Any]) -> None:
         """Take a dead letter that the node has sent."""
         if retry["letter"] != self._last_letter:
             self._last_letter = retry["letter"]
-            m = self._input(decode_delivery(retry["input"]))
-            self._letters.append(replace(m, attempt=1, letter=self._last_letter))
+            m = decode_delivery(retry["input"])
+            self._letters.append(as_input(m, self.slot, self.token, 1, self._last_letter))
             _loop.wake(self._offered)
 
     def _report_gap(self, event: Event) -> None:
@@ -270,14 +300,15 @@ class Lease:
             self._add(event, [])
 
     def _may_continue(self) -> bool:
-        return self._process == process() and not (self._stops() or self._pause or self._is_ahead())
+        is_blocked = self._pause or self._settings.paused or self._is_ahead()
+        return not (is_blocked or self._stops()) and self._process == process()
 
     def _stops(self) -> bool:
         return self.ended.done() or self._settings.stopped
 
     def _is_ahead(self) -> bool:
         size = self._bytes_added - self._bytes_taken
-        return self._refused or len(self._uncommitted) >= _AHEAD_MESSAGES or size >= _AHEAD_BYTES
+        return self._refused or len(self._uncommitted) >= self._ahead_messages or size >= self._ahead_bytes
 
     def end(self, release: bool = False) -> None:
         """Let the handler finish its message, and commit."""
@@ -311,7 +342,7 @@ class Lease:
         try:
             await self._unless_ended(subscribe())
             while not self._stops():
-                if self._pause or self._is_ahead():
+                if self._pause or s.paused or self._is_ahead():
                     await self._unless_ended(self._rest())
                 if not self._letters:
                     self._offered = self._loop.create_future()
@@ -356,9 +387,11 @@ class Lease:
         """Wait until the handler may continue."""
         await asyncio.sleep(self._pause)
         self._pause = 0
-        while self._is_ahead():
-            self._taken.clear()
-            await self._taken.wait()
+        while self._settings.paused or self._is_ahead():
+            if self._is_ahead():
+                self._commit_within(0)
+            self.unblocked.clear()
+            await self.unblocked.wait()
 
     async def _read(self, source: Source) -> None:
         """Wait until the handler has something to do. After a gap, that is never the case."""
@@ -372,7 +405,7 @@ class Lease:
     def _stop_at_gap(self, error: errors.ExpiredError) -> None:
         self._at_gap = True
         m = self._no_message(self._handled.seq + 1)
-        self._settings.failed(m, error)
+        self._settings.failed(m, error, Streak())
         self._add(self._handled, [])
         failure = _failure(m, "retention has deleted messages before the group handled them")
         topic = error.gap.filter if error.gap.certain else None
@@ -427,20 +460,20 @@ class Lease:
 
     async def _await_due(self) -> None:
         """Wait until the next commit is due."""
-        while not (self._urgent or self.worker.done()) and self._loop.time() < self._position_due_at:
+        while not self.worker.done() and self._loop.time() < (due_at := self._last_commit_at + self._commit_delay):
             self._added.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(self._position_due_at):
+                async with asyncio.timeout_at(due_at):
                     await self._added.wait()
 
     async def _commit(self) -> None:
         await self._await_due()
-        self._urgent = False  # before the batch is taken, or later outputs could wait
-        self._position_due_at = self._loop.time() + _POSITION_SECONDS
+        self._commit_delay = _POSITION_SECONDS  # before the batch is taken, or later outputs could wait
+        self._last_commit_at = self._loop.time()
 
         batch = [self._uncommitted.popleft() for _ in range(len(self._uncommitted))]
         self._bytes_taken += sum(h.size for h in batch)
-        self._taken.set()
+        self.unblocked.set()
         for _, part in itertools.groupby(batch, lambda h: h.input.letter if h.input else 0):
             await self._store(list(part))
 
@@ -450,6 +483,8 @@ class Lease:
             return
         outputs = [line for h in batch for line in h.outputs]
         if not (refusal := await self._try_commit(batch[-1], outputs)):
+            dead = sum(h.is_dead for h in batch)  # no other thread may run between reading and writing the counter
+            self._settings.dead_letters += dead
             return
         if half := len(batch) // 2:
             await self._store(batch[:half])
@@ -457,28 +492,32 @@ class Lease:
         else:
             self._refused = True
             self._refused = not await self._insist(batch[0], refusal)
-            self._taken.set()
+            self.unblocked.set()
 
     async def _insist(self, h: _Handled, refusal: errors.Error | None) -> bool:
         """Repeat a refused commit, or store a dead letter. Return False if the lease ends first."""
-        s, m = self._settings, h.input
+        s, m, streak = self._settings, h.input, Streak()
         while m and refusal:
-            s.failed(m, refusal)
-            if s.gives_up(m) and not await self._try_commit(h, _outputs.dead_letter(m, refusal)):
-                break
+            if s.failed(m, refusal, streak) and not await self._try_commit(h, _outputs.dead_letter(m, refusal)):
+                s.dead_letters += 1
+                return True
             if not m.letter:
                 reason = f"the outputs of message {m.seq} were refused: {refusal}"
                 await self._send(_failure(m, reason), [])
+
             await asyncio.wait([self.ended], timeout=_pause_after(m.attempt))
+            while s.paused and not self.ended.done():
+                await asyncio.wait([self.ended], timeout=_FIRST_PAUSE)
             if self.ended.done():
                 return False
-            m = replace(m, attempt=m.attempt + 1)
+            m = again(m)
             refusal = await self._try_commit(h, h.outputs)
+        s.dead_letters += h.is_dead
         return True
 
     async def _try_commit(self, last: _Handled, outputs: list[bytes]) -> errors.Error | None:
         """Return an error that the outputs may have caused, and raise any other."""
-        query: Query = {"dead_letter": self._settings.dead_letter}
+        query: Query = {"dead_letter": self._settings.patience.dead_letter}
         try:
             if last.input and last.input.letter:
                 await self._send(query | {"letter": last.input.letter}, outputs)

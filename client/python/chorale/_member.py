@@ -1,73 +1,46 @@
 """A member of a group. It runs in an event loop, for the blocking consumer too."""
 
 import asyncio
-import inspect
 import os
 import socket
 import time
 import uuid
-from typing import Any, TypedDict
+from collections.abc import Callable
+from typing import Any
 
 from . import _errors as errors
-from . import _groups, _loop, _outputs
+from . import _groups, _loop
 from ._cluster import Cluster, Request, escape
-from ._groups import Query
+from ._consuming import ConsumerOptions, ConsumerStats, check_options
+from ._failures import DEFAULT_ATTEMPTS, Patience
+from ._groups import Group, Lag, Query
 from ._http import Response
 from ._io import Broken, Scope, Steps
-from ._lease import DEFAULT_ATTEMPTS, Lease, OnFailure, Settings, TakeTurn
+from ._lease import Lease, Settings, TakeTurn
 from ._nodes import chance
 from ._settings import Node
-from ._subscribe import OnDeleted, OnExpired
-from ._types import Start
 
-
-class ConsumerOptions(TypedDict, total=False):
-    """The keyword arguments of `Client.consumer`.
-
-    slots, key_levels, start: see `Client.create_group`. Filters that the consumer adds to a group
-        also begin at `start`.
-    member: a name for people. The default is host:pid.
-    timeout: after how many seconds a paused member loses its slots, 1 to 600. It is also the time
-        to finish a message when another member needs the slot. The default is 10.
-    dead_letter: lets a slot continue after a message has failed `attempts` times. The message is
-        copied to dead_letter/_dead/TOPIC; see `Client.retry_dead_letters`. Without it, the
-        message holds up its slot until it succeeds, or an operator skips it.
-    attempts: the default is 3, and None means no limit. The pause after a failure begins with
-        0.1 s, and doubles up to 10 s.
-    on_failure: a plain function that gets the Input and the exception of each failed attempt, from
-        any thread. For a gap or a deletion, the topic is empty. Without it, the logger `chorale`
-        warns.
-    on_expired: see `Client.subscribe`. Without it, a gap holds up its slot until it is skipped.
-    on_deleted: gets each Deletion like a handler, so that you can remove your own copies. Each slot
-        that may have such topics calls it. Remove only what came from messages before its seq.
-        Erasures wait for groups that have this option.
-
-    `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
-    """
-
-    slots: int
-    key_levels: int
-    start: Start
-    member: str
-    timeout: float
-    attempts: int | None
-    dead_letter: str | None
-    on_failure: OnFailure | None
-    on_expired: OnExpired | None
-    on_deleted: OnDeleted | None
+_CLEANUP_SECONDS = 1  # how long `run` waits at its very end for a handler that ignores its cancellation
 
 
 class Consumer:
     """What the blocking and the asyncio consumer have in common."""
 
-    def __init__(self, cluster: Cluster, group: str, filters: tuple[str, ...], options: ConsumerOptions) -> None:
-        _check(options)
+    def __init__(
+        self,
+        cluster: Cluster,
+        group: str,
+        filters: tuple[str, ...],
+        options: ConsumerOptions,
+        describe: Callable[..., Any],
+    ) -> None:
+        check_options(options)
+        self._describe = describe  # Client.group
         get = options.get
         self._settings = Settings(
             cluster,
             group,
-            get("attempts", DEFAULT_ATTEMPTS),
-            get("dead_letter"),
+            Patience(get("dead_letter"), get("attempts", DEFAULT_ATTEMPTS), get("dead_letter_after")),
             get("on_failure"),
             get("on_expired"),
             get("on_deleted"),
@@ -82,33 +55,73 @@ class Consumer:
         This doesn't wait. You can call it from the handler, a signal handler or another thread.
         """
         self._settings.stopped = True
+        self._wake()
+
+    def pause(self) -> None:
+        """Keep further calls of the handler and of `on_deleted` from beginning, until `resume`.
+
+        Running calls finish, and are committed. The consumer keeps its slots, and takes part in rebalances. Like
+        `stop`, this doesn't wait, and you can call it from anywhere.
+        """
+        self._settings.paused = True
+
+    def resume(self) -> None:
+        """End a pause, if there is one."""
+        if self._settings.paused:
+            self._settings.resumed_at = time.monotonic()
+            self._settings.paused = False
+            self._wake()
+
+    @property
+    def paused(self) -> bool:
+        return self._settings.paused
+
+    @property
+    def slots(self) -> tuple[int, ...]:
+        """The numbers of the slots that the consumer holds, in order.
+
+        It doesn't ask the cluster, so a consumer that is cut off still lists slots that it may have lost.
+        """
+        return tuple(sorted({slot for member in self._members.copy() for slot in member.slots()}))
+
+    @property
+    def stats(self) -> ConsumerStats:
+        """The counters at this moment."""
+        return ConsumerStats(self._settings.handled, self._settings.failures, self._settings.dead_letters)
+
+    def _wake(self) -> None:
         for member in self._members.copy():
             member.wake()
 
     def _member(self) -> "Member":
         name = self._options.get("member") or f"{socket.gethostname():.64}:{os.getpid()}"
         query: Query = {"member": name, "member_id": uuid.uuid4().hex[:16], "deliver": "false"}
-        query["dead_letter"] = self._settings.dead_letter
+        query["dead_letter"] = self._settings.patience.dead_letter
         query["deletions"] = "true" if self._settings.on_deleted else None
         if (timeout := self._options.get("timeout")) is not None:
             query["timeout"] = f"{timeout:f}s"
         return Member(self._settings, self._config, query, self._members)
 
 
-def _check(options: ConsumerOptions) -> None:
-    for key, value in options.items():
-        if key not in ConsumerOptions.__annotations__:
-            known = ", ".join(ConsumerOptions.__annotations__)
-            raise errors.InvalidError(f"unknown option {key}: use {known}")
-        if inspect.iscoroutinefunction(value) and key != "on_deleted":
-            raise errors.InvalidError(f"{key} is an async function: pass a plain function")
-    attempts = options.get("attempts")
-    if attempts is not None and not (isinstance(attempts, int) and attempts >= 1):
-        raise errors.InvalidError("attempts must be at least 1, or None for no limit")
-    if not isinstance(options.get("timeout"), int | float | None):
-        raise errors.InvalidError("timeout must be a number of seconds")
-    if (topic := options.get("dead_letter")) is not None:
-        _outputs.check_topic(topic)
+def lag_of(group: Group) -> Lag:
+    if group.lag is None:
+        raise errors.RefusedError(f"the node can't measure the lag: {group.lag_error}")
+    return group.lag
+
+
+async def _outlast_cancellation(tasks: "set[asyncio.Task[None]]", seconds: float) -> None:
+    """Wait for tasks, up to a limit. If the caller is canceled meanwhile, raise that only afterwards.
+
+    Once a scope of anyio is canceled, it cancels every further await.
+    """
+    deadline, cancellation = time.monotonic() + seconds, None
+    while tasks and (left := deadline - time.monotonic()) > 0:
+        try:
+            _, tasks = await asyncio.wait(tasks, timeout=left)
+        except asyncio.CancelledError as e:
+            tasks, cancellation = {task for task in tasks if not task.done()}, e
+    if cancellation:
+        raise cancellation
 
 
 class Member:
@@ -128,8 +141,12 @@ class Member:
         self.interrupted = False  # leave without waiting for the handlers
         self._error: BaseException | None = None
 
+    def slots(self) -> list[int]:
+        """Return the slots that the member holds. Any thread may call this."""
+        return [slot for slot, lease in self._leases.copy().items() if not (lease.lost or lease.task.done())]
+
     def wake(self) -> None:
-        """Act on `interrupted` and `Settings.stopped` now, rather than at the node's next event.
+        """Act on `interrupted` and the flags of `Settings` now, rather than at the node's next event.
 
         Any thread may call this.
         """
@@ -141,6 +158,9 @@ class Member:
             self._abort()
         elif self._settings.stopped:
             self._ending.set()
+        elif not self._settings.paused:
+            for lease in self._leases.values():
+                lease.unblocked.set()
 
     def _abort(self) -> None:
         self._ending.set()
@@ -174,9 +194,8 @@ class Member:
         """Wait for the last commits, and end the connection. That frees the slots."""
         self._abort()
         try:
-            if self._tasks:
-                await asyncio.wait(self._tasks, timeout=self._settings.cluster.silence.dead)
-            if self._tasks:
+            await _outlast_cancellation(set(self._tasks), self._settings.cluster.silence.dead)
+            if not all(task.done() for task in self._tasks):
                 self._error = self._error or errors.UncertainError(
                     "the last commit got no answer, so the next owner may handle messages again"
                 )
@@ -185,7 +204,7 @@ class Member:
             self._scope.close()
             for task in (tasks := [staying, *self._tasks]):
                 task.cancel()
-        await asyncio.wait(tasks)
+        await asyncio.wait(tasks, timeout=_CLEANUP_SECONDS)
 
     def _join(self, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         live = [f"{c.slot}:{c.token}" for c in self._leases.values() if not c.task.done()]

@@ -11,10 +11,11 @@ from typing import Any, TypedDict
 from urllib.parse import quote, urlencode
 
 from . import _errors as errors
+from ._batches import Columns
 from ._cluster import Backoff, Cluster, Request, check_filters
 from ._handled import Reporter
 from ._http import Response
-from ._io import Broken, Scope, Step, Steps, Wait, sleep, within
+from ._io import Broken, Scope, Steps, Wait, sleep, within
 from ._move import MOVE_SECONDS, Search
 from ._nodes import chance, new_key
 from ._settings import Node
@@ -23,7 +24,6 @@ from ._types import (
     Delivery,
     Gap,
     Moment,
-    Position,
     Start,
     decode_deletion,
     decode_gap,
@@ -41,6 +41,7 @@ _NO_WAIT = Wait(0)  # lets other tasks run
 _MAX_FILTERS, _MAX_FILTER_BYTES = 10_000, 1 << 20  # all clients have these limits
 _SELECTION = "filter", "add_filter", "where"  # the long parameters, which don't grow when a read resumes
 _MAX_URL_SELECTION, _MAX_URL_QUERY = 40 << 10, 46 << 10  # see "One limit on filters" in client/suite/DESIGN.md
+_READ_BYTES = 256 << 10  # the work after each read costs as much as hundreds of messages
 _THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 
@@ -164,17 +165,13 @@ class Event:
     until: int  # where a subscription ends, if it has an end
     stale: bool
     gaps: tuple[Gap, ...] = ()  # they come before the messages
-    messages: Sequence[Delivery] = ()
+    columns: Columns | None = None  # the messages
+    message: Delivery | None = None  # instead of columns; see SlotSource
     deletion: Deletion | None = None  # instead of messages
     live: bool = False  # the subscription has caught up, here or earlier
     warning: str = ""  # about the search
     last: bool = False
     next: "Event | None" = None
-
-    # How far a Subscription has got within the messages: 0 <= handled <= returned <= len(messages).
-    returned: int = 0
-    handled: int = 0
-    before: tuple[int, str] = 0, ""  # the seq and the position of the previous event
 
 
 class Source:
@@ -199,8 +196,9 @@ class Source:
         self.cluster_id, self.scope = "", Scope()
 
         until = options.get("until")
+        self.is_diff = since is not None
         self._exact = until is not None or since is not None or self._backward
-        self._ends = bool(options.get("until_tip")) or self._exact
+        self.ends = bool(options.get("until_tip")) or self._exact
         self._until = "tip" if until is None else encode_moment("until", until)
         self._since = "" if since is None else encode_moment("since", since)
 
@@ -212,7 +210,7 @@ class Source:
         self._parameters["backward" if self._backward else "report_handled"] = "true"
 
         self._stale_end = False  # a node without a leader has chosen the end
-        self._key = cluster.nodes.key if self._ends else new_key()
+        self._key = cluster.nodes.key if self.ends else new_key()
         self._waiting_since: float | None = None  # None unless it waits for a node or a quota
         self._throttled_until = -math.inf
 
@@ -232,7 +230,7 @@ class Source:
         self._added = ()
         self._note_opened(node, opened)
         stale = opened.get("stale", False)
-        self._stale_end = stale and self._ends
+        self._stale_end = stale and self.ends
         self._since = str(opened.get("since_seq", ""))
         first = self._first(start, opened, stale)
         return first, self.follow(first, (node, response))
@@ -246,7 +244,7 @@ class Source:
 
     def _reached(self, seq: int, until: int) -> bool:
         """Whether a position is the end."""
-        return self._ends and seq >= until
+        return self.ends and seq >= until
 
     def _resume(self, tail: Event, until: int) -> tuple[Query, str]:
         """Return the start and the end of the request that continues after an event."""
@@ -264,14 +262,14 @@ class Source:
     def _request(self, start: Query, until: str) -> Request:
         query = [("filter", f) for f in self.filters] + [*start, *self._parameters.items()]
         query += [("add_filter", f) for f in self._added]
-        if self._ends:
+        if self.ends:
             query.append(("until", until))
-        if self._ends and not self._exact and until != "tip":
+        if self.ends and not self._exact and until != "tip":
             query.append(("extend", "true"))
         if self._since:
             query.append(("diff", self._since))
         request = _read_request(query)
-        request.stream, request.ends, request.key = self.scope, self._ends, self._key
+        request.stream, request.ends, request.key = self.scope, self.ends, self._key
         if "compress" in self._parameters:
             request.headers["Accept-Encoding"] = "gzip"
         return request
@@ -295,6 +293,8 @@ class Source:
                 search.restart()
                 continue
             node, response = stream
+            if not self._is_slot:  # a member can have hundreds of slots
+                response.connection.read_bytes = _READ_BYTES
             try:
                 while not response.frames.peek():
                     if response.done:
@@ -320,7 +320,7 @@ class Source:
                         same_seq.append(e)
                     elif e["event"] in _WITH_POSITION:
                         if e["event"] == "batch":
-                            self.reporter.received = e["messages"][-1].seq
+                            self.reporter.received = e["columns"].seqs[-1]
                         elif e["event"] == "opened":
                             self._note_opened(node, e)
                         self._tip = e.get("tip_seq", self._tip)
@@ -339,11 +339,11 @@ class Source:
                     continue
 
                 yield from self.cluster.refresh(node)
-                end = min(until, self._tip) if self._ends else self._tip
+                end = min(until, self._tip) if self.ends else self._tip
                 pace = search.meter.measure(tail.seq, end, self.reporter.received > received, throttled)
                 if pace is not None and self._may_move_while_behind():
                     search.start_by_load(node, self._opened["node_id"], pace, end - tail.seq)
-                if not self._ends:
+                if not self.ends:
                     idle = e["event"] == "progress" and e["seq"] == e.get("tip_seq")
                     yield from search.start_by_rank(node, cut_off=idle and tail.stale)
 
@@ -412,8 +412,7 @@ class Source:
         event = Event(seq, e.get("position", ""), until, old.stale, gaps, last=kind == "end")
         event.live = old.live or kind == "live"
         if kind == "batch":
-            event.messages = e["messages"]
-            event.before = old.seq, old.position
+            event.columns = e["columns"]
         elif kind == "deleted":
             after = (self.cluster_id, self.filters, event.position) if event.position else None
             event.deletion = decode_deletion(e, after)
@@ -430,10 +429,10 @@ class SlotSource(Source):
     """
 
     def _append(self, tail: Event, event: Event) -> Event:
-        if len(event.messages) <= 1:
+        if not event.columns:
             return super()._append(tail, event)
 
-        events = [Event(m.seq, event.position, event.until, event.stale, messages=(m,)) for m in event.messages]
+        events = [Event(m.seq, event.position, event.until, event.stale, (), None, m) for m in event.columns.messages()]
         events[0].gaps = event.gaps
         for earlier, later in pairwise(events):
             earlier.next = later
@@ -469,7 +468,7 @@ class BackwardSource(Source):
 def _seqs(e: dict[str, Any], start_field: str) -> tuple[int, int]:
     """Return the first and the last seq of an event. Only those of a batch can differ."""
     if e["event"] == "batch":
-        return e["messages"][0].seq, e["messages"][-1].seq
+        return e["columns"].seqs[0], e["columns"].seqs[-1]
     seq = e[start_field if e["event"] == "opened" else "seq"]
     return seq, seq
 
@@ -491,132 +490,6 @@ def _error(event: dict[str, Any]) -> Exception:
     )
     error.code, error.gap = "EXPIRED", gap
     return error
-
-
-class Subscription:
-    """What the blocking and the asyncio subscription have in common.
-
-    `_current` is the event that the program has reached, and its field `returned` counts the messages
-    that the program has got from it. Assigning these two are the only changes that matter, so an
-    exception at any other point can at most cost the connection. The field `handled` follows
-    `returned` when the program asks for the next message.
-    """
-
-    def __init__(self, source: Source, first: Event, steps: Steps[None], options: Mapping[str, Any]) -> None:
-        self._source, self._current, self._on_live = source, first, options.get("on_live")
-        self._on_expired, self._on_deleted = options.get("on_expired"), options.get("on_deleted")
-        self._on_replaced = options.get("on_replaced") or options.get("on_expired")
-        self._on_warning = options.get("on_warning") or source.cluster.warn_of_search
-        self._steps: Steps[None] | None = steps
-        self._scope, self._client_scope = source.scope, source.cluster.scope
-        self._report_at = -math.inf  # see Reporter.due_at
-
-    @property
-    def position(self) -> Position:
-        """Where a new subscription continues after the messages that you have handled.
-
-        A message counts as handled once you ask for the next one, even if that times out or ends the
-        iteration. So any thread or task can save the position at any moment, and a restart never skips
-        a message. To save a state together with the message that you have just applied, or to stop
-        after a message, use that message's `position`.
-
-        It also moves past the messages of other topics. So save it while you are idle, too. A position
-        that retention has passed can cause a false gap.
-        """
-        seq, text = self._handled()
-        if not text:
-            raise errors.InvalidError("a backward read has no position: continue with until=seq")
-        return Position(self._source.cluster_id, seq, self._source.filters, text)
-
-    def _handled(self) -> tuple[int, str]:
-        """Return the seq of `position`, and the text of the position of its batch or event."""
-        event = self._current
-        handled = event.handled  # read once, because another thread may iterate
-        if handled == len(event.messages):
-            return event.seq, event.position
-        return (event.messages[handled - 1].seq, event.position) if handled else event.before
-
-    @property
-    def stale(self) -> bool:
-        """Whether newer messages may be missing, because the node can't reach the leader."""
-        return self._current.stale
-
-    def close(self) -> None:
-        """End the subscription and its iteration."""
-        self._source.scope.close()
-        self._steps = None
-
-    def _take_ready(self) -> Delivery | None:
-        """Return the next message of the current batch, or None if `_peek` has something to do first.
-
-        Nearly all messages of a recovery take only this way, so it does as little as it can.
-        """
-        event = self._current
-        index = event.handled = event.returned
-        if index == len(event.messages) or time.monotonic() >= self._report_at:
-            return None
-        if self._scope.closed or self._client_scope.closed:
-            return None
-        event.returned = index + 1  # Python runs no signal handler between this line and the caller's return
-        return event.messages[index]
-
-    def _peek(self, until: float) -> Event | Step | None:
-        """Return the event with the next message, or what to wait for, or None at the end.
-
-        Raise TimeoutError instead of waiting after the time `until`.
-        """
-        self._current.handled = self._current.returned
-        while not self._source.closed:
-            if self._current.live and self._on_live:
-                self._go_live()
-                continue
-            if waits := self._source.reporter.step(self._handled()[0], until):
-                return waits
-            if self._current.returned < len(self._current.messages):
-                self._report_at = self._source.reporter.due_at
-                return self._current
-            if event := self._current.next:
-                while event.gaps:
-                    gap = event.gaps[0]
-                    # Without on_expired, all gaps are replaced messages.
-                    if report := self._on_replaced if gap.cause == "replaced" else self._on_expired:
-                        report(gap)
-                    event.gaps = event.gaps[1:]
-                if event.deletion and self._on_deleted:
-                    self._on_deleted(event.deletion)
-                if event.warning:
-                    self._on_warning(event.warning)
-                passed, self._current = self._current, event
-                passed.next = None  # see Event
-                continue
-            steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
-            steps = steps or self._source.follow(self._current)
-            try:
-                step = next(steps, None)
-            except errors.Error:
-                if self._current.next:  # it recurs after the events that came before it
-                    continue
-                raise
-            self._steps = steps
-            self._source.cluster.log()
-            if isinstance(step, Wait) and not self._current.next and time.monotonic() >= until:
-                raise TimeoutError("no message has arrived")
-            if step is None and not self._source.closed:  # after a failover, the end can come first
-                self._go_live()
-            return step
-        self._steps = None
-        return None
-
-    @staticmethod
-    def _take(event: Event) -> Delivery:
-        """Return the next message of the event that `_peek` has returned."""
-        event.returned += 1  # Python runs no signal handler between this line and the caller's return
-        return event.messages[event.returned - 1]
-
-    def _go_live(self) -> None:
-        on_live, self._on_live = self._on_live, None
-        if on_live:
-            on_live()
 
 
 Opening = Steps[tuple[Source, Event, Steps[None]]]

@@ -3,20 +3,22 @@
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable
-from typing import Any, Self, TypeVar, Unpack, cast
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast
 
-from . import _deletion, _entities, _groups, _letters, _publish, _subscribe
+from . import _deletion, _entities, _groups, _letters, _publish, _subscribe, _subscription
+from ._batches import Batch
 from ._cluster import Cluster, Publish
 from ._consumer import Consumer
+from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
 from ._groups import Group
 from ._io import Lookup, Step, Steps
 from ._letters import DeadLetter
-from ._member import ConsumerOptions
 from ._settings import Options
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
+from ._subscription import Place
 from ._types import (
     Ack,
     Delivery,
@@ -30,6 +32,9 @@ from ._types import (
     first,
 )
 from ._users import Filters, UserToken, issue
+
+if TYPE_CHECKING:
+    import pyarrow
 
 T = TypeVar("T")
 
@@ -105,7 +110,7 @@ class Publisher:
         return self._call(lambda nested: self._core.send(lines, False, nested))
 
 
-class Subscription(_subscribe.Subscription):
+class Subscription(_subscription.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
     Only one thread may iterate. Another one may read `position`, or call `close`. After an exception,
@@ -117,21 +122,45 @@ class Subscription(_subscribe.Subscription):
 
         Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
         """
-        return self._take_ready() or self._await(math.inf if timeout is None else time.monotonic() + timeout)
+        if message := self._take_ready():
+            return message
+        place = self._await(timeout)
+        return place.take() if place else None
+
+    def next_batch(self, timeout: float | None = None) -> Batch | None:
+        """Like `next`, but return consecutive messages that have arrived together. It doesn't wait for more."""
+        place = self._await(timeout)
+        return place.take_batch() if place else None
+
+    def batches(self) -> Iterator[Batch]:
+        """Iterate over batches instead of messages, which is faster; see `next_batch`."""
+        return iter(self.next_batch, None)
+
+    def to_arrow(self) -> "pyarrow.Table":
+        """Read up to the end, and return a table for pandas, Polars or DuckDB. It needs the package pyarrow.
+
+        The subscription needs an end, such as `until_tip`. The columns are seq, prev, time, topic, headers (a list of
+        key and value) and payload. A diff also has appeared. If the call fails, the subscription is closed, and its
+        position stays where it was. For more than fits into memory, use `Batch.to_arrow`.
+        """
+        with self._building_table() as builder:
+            while batch := self.next_batch():
+                builder.add(batch)
+            return builder.table()
 
     def __next__(self) -> Delivery:
-        message = self._take_ready() or self._await(math.inf)
-        if message is None:
+        if (message := self._take_ready() or self.next()) is None:
             raise StopIteration
         return message
 
-    def _await(self, until: float) -> Delivery | None:
+    def _await(self, timeout: float | None = None) -> Place | None:
+        until = math.inf if timeout is None else time.monotonic() + timeout
         while isinstance(found := self._peek(until), Step):
             _wait(found, until)
-        return None if found is None else self._take(found)
+        return found
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[Delivery]:
+        return _subscription.loop(self._await)
 
     def __enter__(self) -> Self:
         return self
@@ -279,8 +308,9 @@ class Client:
         With filters, `run` creates the group if necessary. `ConsumerOptions` lists all keywords.
 
         `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
+        `dead_letter_after` is experimental.
         """
-        return Consumer(self._cluster, group, filters, options)
+        return Consumer(self._cluster, group, filters, options, self.group)
 
     def create_group(
         self,

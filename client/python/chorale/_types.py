@@ -1,14 +1,21 @@
 """Messages, positions and other values."""
 
 import json
+import operator
+import sys
+from array import array
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal, NamedTuple
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, SupportsIndex, TypeVar, overload
 from urllib.parse import parse_qs, urlencode
 
-from ._errors import InvalidError
+from ._errors import InvalidError, ViolationError
+
+T = TypeVar("T")
 
 
 class Header(NamedTuple):
@@ -23,17 +30,49 @@ class Headers(tuple[Header, ...]):
 
     __slots__ = ()
 
-    def get(self, key: str, default: bytes | None = None) -> bytes | None:
-        """Return the last value of a key, or `default`."""
-        return dict(self).get(key, default)
+    @overload
+    def get(self, key: str) -> bytes | None:
+        ...
 
-    def __getitem__(self, key: Any) -> Any:
-        return dict(self)[key] if isinstance(key, str) else super().__getitem__(key)
+    @overload
+    def get(self, key: str, default: T) -> bytes | T:
+        ...
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the last value of a key, or `default`."""
+        for name, value in self:
+            if name == key:
+                default = value
+        return default
+
+    def items(self) -> tuple[Header, ...]:
+        """Return all pairs of a key and a value, also those whose key repeats."""
+        return tuple(self)
+
+    @overload
+    def __getitem__(self, key: str, /) -> bytes:
+        ...
+
+    @overload
+    def __getitem__(self, key: SupportsIndex, /) -> Header:
+        ...
+
+    @overload
+    def __getitem__(self, key: slice, /) -> tuple[Header, ...]:
+        ...
+
+    def __getitem__(self, key: Any, /) -> Any:
+        if not isinstance(key, str):
+            return super().__getitem__(key)
+        if (value := self.get(key)) is None:
+            raise KeyError(key)
+        return value
 
     def __contains__(self, key: object) -> bool:
-        return key in dict(self) if isinstance(key, str) else super().__contains__(key)
+        return self.get(key) is not None if isinstance(key, str) else super().__contains__(key)
 
 
+NO_HEADERS = Headers()
 HeadersLike = Mapping[str, bytes | str] | Sequence[tuple[str, bytes | str]]
 
 
@@ -85,15 +124,24 @@ class Ack:
 After = tuple[str, tuple[str, ...], str]
 
 
-def _position(after: After | None, seq: int) -> "Position":
+def position_after(after: After | None, seq: int) -> "Position":
     if after is None:
         raise InvalidError("only the messages and deletions of a forward subscription have a position")
     cluster, filters, text = after
     return Position(cluster, seq, filters, text)
 
 
+class _Hidden:
+    """What a Delivery has beside its fields. Data frames make a column of each field, and of each annotation."""
+
+    __slots__ = "_after", "_field_sizes"
+    if TYPE_CHECKING:
+        _after: After | None
+        _field_sizes: bytes  # see _headers_of
+
+
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(_Hidden):
     """A stored message. `prev` is the seq of the topic's previous message, or 0.
 
     `appeared` is experimental. Only `Client.diff` sets it: the topic had no message at the earlier moment.
@@ -106,7 +154,10 @@ class Delivery:
     headers: Headers
     payload: bytes
     appeared: bool = field(default=False, kw_only=True, compare=False)
-    _after: After | None = field(default=None, kw_only=True, compare=False, repr=False)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        values = {name: getattr(self, name) for name in self.__dataclass_fields__}
+        return _restore, (type(self), values | {"_after": getattr(self, "_after", None)})
 
     @property
     def position(self) -> "Position":
@@ -116,7 +167,7 @@ class Delivery:
         other threads or tasks handle the messages. It covers all earlier messages and deletions, so save
         it only when those are done too.
         """
-        return _position(self._after, self.seq)
+        return position_after(getattr(self, "_after", None), self.seq)
 
     @property
     def publisher(self) -> str | None:
@@ -129,18 +180,60 @@ class Delivery:
         return None
 
 
-# A datetime costs about as much as the rest of a message. So the slot of `time` may hold the nanoseconds since 1970
-# instead, and this property converts them when a program asks.
-_time_slot = vars(Delivery)["time"]
+def _restore(kind: type[Delivery], values: dict[str, Any]) -> Delivery:
+    """Return a copy of a message that has its position, too."""
+    message = object.__new__(kind)
+    for name, value in values.items():
+        object.__setattr__(message, name, value)
+    return message
+
+
+class Draft(_Hidden):
+    """A Delivery whose fields can still be assigned.
+
+    The constructor of a frozen dataclass calls object.__setattr__ for each field, which takes several times as long as
+    all other work for a message. A draft has the same slots, so it can become a Delivery by changing its class.
+    """
+
+    __slots__ = Delivery.__slots__
+
+
+# A datetime or a header costs more than the rest of a message. So the slots of `time` and `headers` may hold what the
+# node has sent instead, and these properties convert that when a program asks.
+raw_time, raw_headers = vars(Delivery)["time"], vars(Delivery)["headers"]
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def _time_of(message: Delivery) -> datetime:
-    time: datetime | int = _time_slot.__get__(message)
+    time: datetime | int = raw_time.__get__(message)  # nanoseconds since 1970
     return _UNIX_EPOCH + timedelta(0, 0, time // 1000) if isinstance(time, int) else time
 
 
-setattr(Delivery, "time", property(_time_of, _time_slot.__set__))
+def _headers_of(message: Delivery) -> Headers:
+    raw: Headers | bytes = raw_headers.__get__(message)  # keys and values in turn, whose lengths are in _field_sizes
+    if not isinstance(raw, bytes):
+        return raw
+
+    sizes = integers("I", message._field_sizes)
+    if sum(sizes) != len(raw):  # only the total of the batch was checked
+        raise ViolationError(f"the node has sent malformed headers for seq {message.seq}")
+    parts, pairs = map(BytesIO(raw).read, sizes), []
+    for key in parts:
+        pairs.append(tuple.__new__(Header, (key.decode("utf-8", "surrogateescape"), next(parts))))
+    raw_headers.__set__(message, headers := Headers(pairs))
+    return headers
+
+
+setattr(Delivery, "time", property(_time_of, raw_time.__set__))
+setattr(Delivery, "headers", property(_headers_of, raw_headers.__set__))
+
+
+def integers(kind: str, data: bytes) -> "array[int]":
+    """Decode little-endian integers. The kind is a type code of the module array."""
+    column = array(kind, data)
+    if sys.byteorder == "big":
+        column.byteswap()
+    return column
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +274,7 @@ class Deletion:
     @property
     def position(self) -> "Position":
         """Where a new subscription continues after this event. It is before `seq` if more follows with that seq."""
-        return _position(self._after, self.seq - 1 if self._more else self.seq)
+        return position_after(self._after, self.seq - 1 if self._more else self.seq)
 
     def matches(self, topic: str) -> bool:
         """Whether `filter` matches a topic."""
@@ -336,7 +429,7 @@ def from_time(time: datetime) -> Start:
             f"the time has type {type(time).__name__}: pass a datetime, such as "
             "datetime.fromtimestamp(seconds) or datetime(day.year, day.month, day.day)"
         )
-    return Start(("from", time.astimezone(UTC).isoformat()))
+    return Start(("from", _encode_time(time)))
 
 
 def resume(position: Position | str) -> Start:
@@ -348,7 +441,7 @@ def resume(position: Position | str) -> Start:
     return Start(("position", position._short()), position.filters)
 
 
-Moment = int | datetime
+Moment = SupportsIndex | datetime
 """A point of the stream: after a seq, or after the last message at or before a time.
 
 A time without a zone is local time. Nodes compare whole microseconds, so the `time` of a message
@@ -358,10 +451,16 @@ includes that message.
 
 def encode_moment(name: str, moment: Moment) -> str:
     if isinstance(moment, datetime):
-        return moment.astimezone(UTC).isoformat()
-    if not isinstance(moment, int) or isinstance(moment, bool) or moment < 0:
-        raise InvalidError(f"{name} is {moment!r}: pass a seq or a datetime")
-    return str(moment)
+        return _encode_time(moment)
+    with suppress(TypeError):
+        if not isinstance(moment, bool) and (seq := operator.index(moment)) >= 0:  # NumPy's integers are no int
+            return str(seq)
+    raise InvalidError(f"{name} is {moment!r}: pass a seq or a datetime")
+
+
+def _encode_time(time: datetime) -> str:
+    plain = datetime.combine(time.date(), time.timetz())  # the subclass of pandas refuses to assume the local zone
+    return plain.astimezone(UTC).isoformat()
 
 
 def as_message(topic: Message | str, payload: bytes | str | None, headers: HeadersLike) -> Message:

@@ -11,22 +11,24 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
-from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe
+from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe, _subscription
+from ._batches import Batch
 from ._calls import EXITS, Call, Handler
 from ._cluster import Cluster, Publish
+from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
-from ._groups import Group, Input
+from ._groups import Group, Input, Lag
 from ._io import Step, Steps
 from ._lease import Lease
 from ._letters import DeadLetter
-from ._member import ConsumerOptions
 from ._outputs import Outputs
 from ._settings import Options
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
+from ._subscription import Place
 from ._types import (
     Ack,
     Delivery,
@@ -40,6 +42,9 @@ from ._types import (
     first,
 )
 from ._users import Filters, UserToken, issue
+
+if TYPE_CHECKING:
+    import pyarrow
 
 __all__ = ["Client", "Consumer", "Publisher", "Subscription", "dial"]
 
@@ -122,7 +127,7 @@ class Publisher:
         return await self._call(self._core.send(encode_messages(messages), False, nested=False))
 
 
-class Subscription(_subscribe.Subscription):
+class Subscription(_subscription.Subscription):
     """Iterates over exactly the matching messages, in order, whichever nodes serve them.
 
     Only one task may iterate. Another one may read `position`, or call `close`.
@@ -133,18 +138,46 @@ class Subscription(_subscribe.Subscription):
 
         Raise TimeoutError after `timeout` seconds without a message. You can then call it again.
         """
-        return self._take_ready() or await self._await(math.inf if timeout is None else time.monotonic() + timeout)
+        if message := self._take_ready():
+            return message
+        place = await self._await(timeout)
+        return place.take() if place else None
+
+    async def next_batch(self, timeout: float | None = None) -> Batch | None:
+        """Like `next`, but return consecutive messages that have arrived together. It doesn't wait for more."""
+        place = await self._await(timeout)
+        return place.take_batch() if place else None
+
+    def batches(self) -> AsyncIterator[Batch]:
+        """Iterate over batches instead of messages, which is faster; see `next_batch`."""
+        return _subscription.AsyncBatches(self.next_batch)
+
+    async def to_arrow(self) -> "pyarrow.Table":
+        """Read up to the end, and return a table for pandas, Polars or DuckDB. It needs the package pyarrow.
+
+        The subscription needs an end, such as `until_tip`. The columns are seq, prev, time, topic, headers (a list of
+        key and value) and payload. A diff also has appeared. If the call fails, the subscription is closed, and its
+        position stays where it was. For more than fits into memory, use `Batch.to_arrow`.
+        """
+        with self._building_table() as builder:
+            while batch := await self.next_batch():
+                builder.add(batch)
+            return builder.table()
+
+    async def aclose(self) -> None:
+        """The same as `close`, for `contextlib.aclosing`."""
+        self.close()
 
     async def __anext__(self) -> Delivery:
-        message = self._take_ready() or await self._await(math.inf)
-        if message is None:
+        if (message := self._take_ready() or await self.next()) is None:
             raise StopAsyncIteration
         return message
 
-    async def _await(self, until: float) -> Delivery | None:
+    async def _await(self, timeout: float | None) -> Place | None:
+        until = math.inf if timeout is None else time.monotonic() + timeout
         while isinstance(found := self._peek(until), Step):
             await _loop.wait(found, until)
-        return None if found is None else self._take(found)
+        return found
 
     def __aiter__(self) -> Self:
         return self
@@ -189,8 +222,14 @@ class Consumer(_member.Consumer):
         """
         await self._run(Handler(handler, max_batch or 0))
 
+    async def lag(self) -> Lag:
+        """Ask the cluster for the lag of the whole group. Raise RefusedError if the node can't measure it."""
+        return _member.lag_of(await self._describe(self._settings.group, lag=True))
+
     async def _run(self, handler: Handler) -> None:
         async def attempt(lease: Lease, call: Call, failures: list[BaseException]) -> None:
+            if not lease.may_call:  # another task has run since the call was made
+                return
             try:
                 result = call.function(call.argument)
                 is_async = inspect.isawaitable(result)
@@ -210,14 +249,18 @@ class Consumer(_member.Consumer):
                 # example, a failed TaskGroup leaves cancelling() raised before Python 3.13. The worker's state thus
                 # says only whether the consumer is canceled. The await passes that cancellation on to the handler.
                 failures: list[BaseException] = []
-                with suppress(asyncio.CancelledError):
-                    await asyncio.create_task(attempt(lease, call, failures))
+                task = asyncio.create_task(attempt(lease, call, failures))
+                try:
+                    if task.done():  # it is eager, and a handler that never waits would hold up the commits
+                        await asyncio.sleep(0)
+                    await task
+                except asyncio.CancelledError:
+                    pass
                 if lease.worker.cancelling():
                     raise asyncio.CancelledError
 
                 if failures:
                     lease.failed(call, failures.pop())
-                await asyncio.sleep(0)  # with eager tasks, a handler that never waits would hold up the commits
 
         await self._member().run(turn)
 
@@ -365,8 +408,9 @@ class Client:
         With filters, `run` creates the group if necessary. `ConsumerOptions` lists all keywords.
 
         `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
+        `dead_letter_after` is experimental.
         """
-        return Consumer(self._cluster, group, filters, options)
+        return Consumer(self._cluster, group, filters, options, self.group)
 
     async def create_group(
         self,

@@ -8,6 +8,7 @@ import json
 import logging
 import math
 import os
+import pathlib
 import pickle
 import random
 import re
@@ -56,25 +57,35 @@ def frame(kind, body, length=None):
     return head + struct.pack("<I", zlib.crc32(head)) + body
 
 
-def record(seq, topic=7, body=b"\0"):
-    unpadded = struct.pack("<IIQQq8x", 40 + len(body), topic, seq, 0, 1767225600_123456789) + body
-    return unpadded + bytes(-len(unpadded) % 8)
+def record(seq, topic=7, payload=b"", headers=()):
+    return seq, topic, payload, headers
 
 
 def batch(*records, position="", names={7: "a"}, flags=0, appeared=b""):
     """Return the body of a batch's frame."""
-    ids = struct.pack(f"<{len(names)}I", *names)
+
+    def column(kind, values):
+        return b"".join(struct.pack("<" + kind, value) for value in values)
+
     text = "".join(name + "\n" for name in names.values()).encode()
-    head = struct.pack("<5I", flags, len(records), len(position), len(names), len(text))
-    return head + position.encode() + ids + text + appeared + b"".join(records)
+    body = struct.pack("<5I", flags, len(records), len(position), len(names), len(text))
+    body += position.encode() + column("I", names) + text + appeared
+
+    seqs, topics, payloads, headers = zip(*records) if records else [()] * 4
+    body += column("Q", seqs) + bytes(8 * len(seqs)) + column("q", [1767225600_123456789] * len(seqs))
+    body += column("I", topics) + column("I", map(len, payloads)) + b"".join(payloads)
+    if fields := [field for pairs in headers for pair in pairs for field in pair]:
+        body += column("I", map(len, headers)) + column("I", (sum(len(k + v) for k, v in pairs) for pairs in headers))
+        body += column("I", map(len, fields)) + b"".join(fields)
+    return body
 
 
 def encode(event):
     """Return the frame of an event. A message becomes a batch of its own, and bytes are the body of a batch."""
     if isinstance(event, bytes):
-        return frame(2, event)
+        return frame(3, event)
     if event["event"] == "message":
-        return frame(2, batch(record(event["seq"]), position=event["position"]))
+        return frame(3, batch(record(event["seq"]), position=event["position"]))
     return frame(1, json.dumps(event).encode())
 
 
@@ -156,23 +167,24 @@ class FramesTest(unittest.TestCase):
         return list(iter(decoder.pop, None))
 
     def test_fields(self):
-        headers = b"\x01k\x01v" + b"\x01\xff\x82\x01" + bytes(130)
-        records = record(3, body=b"\0plain"), record(4, topic=8, body=b"\x8a\x01" + headers + b"payload")
+        headers = (b"k", b"v"), (b"\xff", bytes(130))
+        records = record(3, payload=b"plain"), record(4, topic=8, payload=b"payload", headers=headers)
         (event,) = self.decode(encode(batch(*records, names={7: "a", 8: "ü"}, flags=2, appeared=b"\0\1")))
 
         moment = datetime(2026, 1, 1, 0, 0, 0, 123456, UTC)
         first = chorale.Delivery(3, 0, moment, "a", (), b"plain")
         second = chorale.Delivery(4, 0, moment, "ü", (("k", b"v"), ("\udcff", bytes(130))), b"payload")
-        self.assertEqual(event["messages"], [first, second])
-        self.assertEqual([m.appeared for m in event["messages"]], [False, True])
+        messages = event["columns"].messages()
+        self.assertEqual(messages, [first, second])
+        self.assertEqual([m.appeared for m in messages], [False, True])
 
-        decoded = event["messages"][0]
+        decoded = messages[0]
         self.assertEqual((pickle.loads(pickle.dumps(decoded)), hash(decoded)), (first, hash(first)))
         self.assertRaises(AttributeError, setattr, decoded, "time", moment)
 
     def test_names_last_until_a_reset(self):
         named, unnamed = encode(batch(record(1))), encode(batch(record(2), names={}))
-        self.assertEqual(self.decode(named + unnamed)[1]["messages"][0].topic, "a")
+        self.assertEqual(self.decode(named + unnamed)[1]["columns"].topics[0], "a")
         self.assertRaises(Broken, self.decode, named + encode(batch(record(2), names={}, flags=1)))
 
     def test_each_cut_and_each_flipped_bit(self):
@@ -185,7 +197,7 @@ class FramesTest(unittest.TestCase):
             self.assertRaises(Broken, self.decode, damaged)
 
     def test_malformed_frames(self):
-        for data in frame(3, b"{}"), frame(1, b"[]"), frame(2, b""), frame(2, b"", 1 << 26), encode(batch()):
+        for data in frame(4, b"{}"), frame(1, b"[]"), frame(3, b""), frame(3, b"", 1 << 26), encode(batch()):
             self.assertRaises(Broken, self.decode, data)
 
     def test_errors_name_their_cause(self):
@@ -195,15 +207,16 @@ class FramesTest(unittest.TestCase):
             self.assertRaisesRegex(Broken, "unknown flags", self.decode, encode(batch(record(1), flags=1 << bit)))
 
     def test_fuzz(self):
-        """Any body with a right checksum is decoded, or raises Broken."""
+        """Any body with a right checksum is decoded, or refused."""
         chance = random.Random(1)
-        valid = batch(record(1), record(2, body=b"\x04\x01k\x01v"), position="p2", flags=2, appeared=b"\0\1")
+        valid = batch(record(1), record(2, headers=[(b"k", b"v")]), position="p2", flags=2, appeared=b"\0\1")
         for _ in range(5000):
             body = bytearray(valid)
             for _ in range(chance.randint(1, 3)):
                 body[chance.randrange(len(body))] = chance.choice((0, 255, chance.randrange(256)))
-            with suppress(Broken):
-                self.decode(frame(2, bytes(body)))
+            with suppress(Broken, chorale.ViolationError):
+                for m in self.decode(frame(3, bytes(body)))[0]["columns"].messages():
+                    self.assertIsInstance(m.headers, chorale.Headers)
 
 
 class EntityTest(unittest.TestCase):
@@ -229,6 +242,10 @@ class EntityTest(unittest.TestCase):
 
 
 class FirstStepsTest(unittest.TestCase):
+    def test_version_is_that_of_the_package(self):
+        text = (pathlib.Path(__file__).parent.parent / "pyproject.toml").read_text()
+        self.assertIn(f'\nversion = "{chorale.__version__}"\n', text)
+
     def test_headers_by_key(self):
         pairs = [dict(key=k, value=v) for k, v in (("a", "1"), ("b", "2"), ("a", "3"))]
         headers = Script(self, [answer(message(1) | dict(headers=pairs))]).client.get("a").headers

@@ -8,7 +8,7 @@ from collections import Counter
 from unittest import mock
 
 import chorale
-from chorale import _cluster, _handled, _io, _move, _nodes, _silence, _subscribe
+from chorale import _cluster, _handled, _io, _move, _nodes, _silence, _subscribe, _subscription
 
 from .test_core import PLAIN, answer, error, frames, message, stream
 
@@ -28,7 +28,7 @@ class World:
         test.enterContext(mock.patch.object(_io._process, "scope", _io.Scope()))  # a fork closes its sockets
         test.enterContext(mock.patch.object(_io, "Socket", lambda _: self.socket()))
         test.enterContext(mock.patch.object(_io.Wait, "block", lambda wait, until: self.sleep(wait.seconds(until))))
-        for module in _io, _cluster, _handled, _move, _nodes, _silence, _subscribe:
+        for module in _io, _cluster, _handled, _move, _nodes, _silence, _subscribe, _subscription:
             test.enterContext(mock.patch.object(module, "time", self))
         self.client = chorale.dial(*(f"127.0.0.1:{port}" for port in ports), **PLAIN | dict(token=TOKEN) | options)
 

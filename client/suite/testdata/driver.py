@@ -41,6 +41,7 @@ if not tuning["NoCallbacks"]:
 
 dial = chorale.aio.dial if use_asyncio else chorale.dial
 client, publishers, output = dial(*addresses, **options), {}, threading.Lock()
+consumers, away = {}, set()  # by group; the database of a group's handler can be away
 
 
 def emit(**fields):
@@ -152,6 +153,10 @@ async def consume(call):
         emit(ID=call["ID"], More=True, **delivery(m) | {"Kind": kind})
 
         payload = m.payload.decode()
+        if payload == "permanent" and not m.letter:
+            raise RuntimeError("wrapped") from chorale.PermanentError("bad")
+        if o["Group"] in away:
+            raise RuntimeError("away") from (chorale.TemporaryError() if payload == "temporary" else None)
         if payload in FAULTS and not m.letter:
             return FAULTS[payload]()
         if payload == "none":
@@ -162,9 +167,37 @@ async def consume(call):
         return handle(m)
 
     o = call["Consuming"]
-    failing = dict(dead_letter=o["DeadLetter"] or None, attempts=2, on_failure=lambda *_: None)
-    consumer = client.consumer(o["Group"], o["Filter"], **failing)
+    failing = dict(dead_letter=o["DeadLetter"] or None, on_failure=lambda *_: None)
+    if not o.get("Defaults"):
+        failing["attempts"] = 2
+    if o.get("After"):
+        failing["dead_letter_after"] = o["After"] / 1e9
+    consumer = consumers[o["Group"]] = client.consumer(o["Group"], o["Filter"], **failing)
     await done(consumer.run(handle_async if use_asyncio else handle))
+    return {"Kind": "end"}
+
+
+async def control(call):
+    group, action = call["Control"]["Group"], call["Control"]["Action"]
+    if action in ("pause", "resume", "stop"):
+        getattr(consumers[group], action)()
+    elif action == "away":
+        away.add(group)
+    elif action == "back":
+        away.discard(group)
+    elif action == "close":
+        await done(client.close())
+    return {"Kind": "end"}
+
+
+async def inspect(call):
+    found = {}
+    if consumer := consumers.get(call["Control"]["Group"]):
+        own = consumer.stats
+        found |= dict(Slots=consumer.slots, Handled=own.handled, Failures=own.failures, DeadLetters=own.dead_letters)
+        if call["Control"]["Action"] == "lag":
+            found["Lag"] = (await done(consumer.lag())).messages
+    return {"Kind": "end", "Text": json.dumps(found)}
 
 
 async def create(call):

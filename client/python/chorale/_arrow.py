@@ -1,0 +1,89 @@
+"""Turns batches into an Arrow table. Importing this module imports pyarrow, which is optional."""
+
+from collections.abc import Iterable
+from itertools import chain
+from typing import Any
+
+from ._batches import Batch, Columns
+from ._types import integers
+
+try:
+    import pyarrow as pa
+    import pyarrow.compute as pc
+except ImportError as e:
+    raise ImportError(f"to_arrow needs the package pyarrow ({e}): run pip install pyarrow") from e
+
+# A call of pyarrow costs as much as dozens of messages, so many batches share a chunk of the table.
+_CHUNK_BYTES = 4 << 20
+
+
+class TableBuilder:
+    """Collects batches. Only the first one may lack the beginning of its frame."""
+
+    def __init__(self, has_appeared: bool) -> None:
+        self._has_appeared = has_appeared
+        self._chunks: list[pa.Table] = []
+        self._pending: list[Columns] = []
+        self._pending_bytes = self._skipped = 0
+
+    def add(self, batch: Batch) -> None:
+        self._skipped += batch._first
+        self._pending.append(batch._columns)
+        self._pending_bytes += len(batch._columns.body)
+        if self._pending_bytes >= _CHUNK_BYTES:
+            self._flush()
+
+    def table(self) -> pa.Table:
+        if self._pending or not self._chunks:
+            self._flush()
+        return pa.concat_tables(self._chunks).slice(self._skipped)
+
+    def _flush(self) -> None:
+        frames = self._pending
+        columns = {
+            "seq": _numbers(pa.int64(), (integers("q", c.body[c.seqs_at]) for c in frames)),
+            "prev": _numbers(pa.int64(), (integers("q", c.body[c.prevs_at]) for c in frames)),
+            "time": _numbers(pa.timestamp("ns", "UTC"), (integers("q", c.body[c.times_at]) for c in frames)),
+            "topic": pa.array(list(chain.from_iterable(c.topics for c in frames)), pa.string()),
+            "headers": _headers(frames),
+            "payload": _binary((c.payload_sizes for c in frames), (memoryview(c.body)[c.payloads_at] for c in frames)),
+        }
+        if self._has_appeared:
+            columns["appeared"] = _numbers(pa.uint8(), (c.appeared for c in frames)).cast(pa.bool_())
+        self._chunks.append(pa.table(columns))
+        self._pending, self._pending_bytes = [], 0
+
+
+def _numbers(kind: Any, parts: Iterable[Any]) -> Any:
+    data = b"".join(parts)
+    return _array(kind, len(data) // kind.byte_width, pa.py_buffer(data))
+
+
+def _array(kind: Any, length: int, *buffers: Any) -> Any:
+    no_nulls: Any = None
+    return pa.Array.from_buffers(kind, length, [no_nulls, *buffers])
+
+
+def _offsets(sizes: Iterable[Any]) -> Any:
+    """Return where each element begins, and where the last one ends."""
+    return pc.cumulative_sum_checked(_numbers(pa.int32(), [bytes(4), *sizes]))
+
+
+def _binary(sizes: Iterable[Any], parts: Iterable[memoryview]) -> Any:
+    offsets = _offsets(sizes)
+    return _array(pa.binary(), len(offsets) - 1, offsets.buffers()[1], pa.py_buffer(b"".join(parts)))
+
+
+def _headers(frames: list[Columns]) -> Any:
+    counts = (c.header_counts if c.has_headers else bytes(4 * len(c.seqs)) for c in frames)
+    some = [c for c in frames if c.has_headers]
+    sizes = (integers("I", c.body[c.field_sizes_at]) for c in some)
+    fields = _binary(sizes, (memoryview(c.body)[c.fields_at] for c in some))
+
+    is_key = _array(pa.bool_(), len(fields), pa.py_buffer(b"\x55" * (len(fields) // 8 + 1)))  # every other bit
+    keys, values = fields.filter(is_key), fields.filter(pc.invert(is_key))
+    try:
+        keys = keys.cast(pa.string())
+    except pa.ArrowInvalid:  # a key can be any bytes, but Arrow's strings must be UTF-8
+        keys = pa.array([key.decode(errors="backslashreplace") for key in keys.to_pylist()], pa.string())
+    return pa.ListArray.from_arrays(_offsets(counts), pa.StructArray.from_arrays([keys, values], ["key", "value"]))

@@ -1,0 +1,161 @@
+"""Tests of what a consumer does about failures, pauses and cancellations, with scripted nodes."""
+
+import asyncio
+import itertools
+import re
+import unittest
+from unittest import mock
+
+import chorale
+from chorale import PermanentError, TemporaryError
+from chorale._failures import Patience, Streak, is_permanent
+
+from .test_core import POSITION, SILENCE, Script, answer, batch, frames, record, stream
+
+
+def caused(*errors):
+    for outer, inner in itertools.pairwise(errors):
+        outer.__cause__ = inner
+    return errors[0]
+
+
+def given(attempt, topic="a", letter=0):
+    return chorale.Input(1, 0, None, topic, (), b"", slot=0, lease=1, attempt=attempt, letter=letter)
+
+
+class RulesTest(unittest.TestCase):
+    def test_marks(self):
+        cycle, while_handling = KeyError(), OSError()
+        while_handling.__context__ = PermanentError()
+        for want, error in (
+            (None, caused(cycle, OSError(), cycle)),
+            (None, while_handling),
+            (True, caused(KeyError(), PermanentError(), TemporaryError())),
+            (False, caused(TemporaryError(), PermanentError())),
+            (True, ExceptionGroup("", [PermanentError(), caused(KeyError(), PermanentError())])),
+            (False, ExceptionGroup("", [PermanentError(), TemporaryError()])),
+            (None, ExceptionGroup("", [PermanentError(), OSError()])),
+        ):
+            self.assertIs(is_permanent(error), want, repr(error))
+
+    def test_when_to_give_up(self):
+        default, plain = Patience("dead", 3, None), OSError()
+        for want, patience, m, error, seconds in (
+            (False, default, given(50), plain, 299),
+            (False, default, given(2), plain, 301),
+            (True, default, given(3), plain, 300),
+            (True, Patience("dead", 2, None), given(2), plain, 0),
+            (False, Patience("dead", 2, 5), given(2), plain, 4),
+            (True, Patience("dead", 3, 0), given(3), plain, 0),
+            (False, Patience("dead", None, 0), given(50), plain, 1000),
+            (True, Patience("dead", None, None), given(1), PermanentError(), 0),
+            (False, default, given(50), TemporaryError(), 1000),
+            (False, Patience(None, 3, None), given(50), PermanentError(), 1000),
+            (False, default, given(50, topic=""), PermanentError(), 1000),
+            (True, default, given(3, letter=7), plain, 0),
+            (False, default, given(3, letter=7), TemporaryError(), 0),
+        ):
+            self.assertEqual(patience.gives_up(m, error, seconds), want, (patience, m, error, seconds))
+
+    def test_the_clock_begins_again_after_a_pause(self):
+        streak = Streak()
+        with mock.patch("time.monotonic", side_effect=[10, 30, 500, 510]):
+            self.assertEqual([streak.add(resumed_at) for resumed_at in (0, 0, 400, 400)], [0, 20, 0, 10])
+
+
+class ConsumerTest(unittest.TestCase):
+    def start(self, use_asyncio, messages, commit=lambda _: answer({}), **options):
+        """Return a consumer whose only slot has the seqs from 1 to `messages`."""
+        leased = {
+            "event": "leased",
+            "slot": 0,
+            "slots": 1,
+            "key_levels": 0,
+            "lease": 1,
+            "filters": ["**"],
+            "seq": 0,
+            "position": POSITION,
+        }
+
+        def respond(request):
+            if "/join/" in request:
+                return frames({"event": "joined", "cluster_id": "c"}, leased), SILENCE
+            if "/messages" in request:
+                return stream(batch(*map(record, range(1, messages + 1)), position=POSITION)), SILENCE
+            return commit(request)
+
+        self.script = Script(self, itertools.repeat(respond))
+        return (self.script.aio if use_asyncio else self.script.client).consumer("g", "**", **options)
+
+    def run_until_stopped(self, consumer, handle):
+        async def handle_async(m):
+            return handle(m)
+
+        if isinstance(consumer, chorale.Consumer):
+            consumer.run(handle)
+        else:
+            asyncio.run(consumer.run(handle_async))
+
+    def committed(self):
+        return [int(seq) for r in self.script.requests for seq in re.findall(r"/commit/.*seq%3D(\d+)", r)]
+
+    def test_each_message_has_its_own_time(self):
+        """Each attempt takes 100 s. The first and the third message fail for 200 s, and the second one for good."""
+
+        def handle(m):
+            nonlocal passed
+            calls.append(m.seq)
+            passed += 100
+            if m.seq == 4:
+                consumer.stop()
+            elif m.seq == 2 or m.attempt <= 3:
+                raise OSError
+
+        self.enterContext(mock.patch("chorale._lease._FIRST_PAUSE", 1e-6))
+        self.enterContext(mock.patch("chorale._failures.time", mock.Mock(monotonic=lambda: passed)))
+        for use_asyncio in False, True:
+            calls, passed = [], 0
+            consumer = self.start(use_asyncio, 4, dead_letter="dead", on_failure=lambda *_: None)
+            self.run_until_stopped(consumer, handle)
+            self.assertEqual(calls, [1] * 4 + [2] * 4 + [3] * 4 + [4])
+            self.assertEqual((consumer.stats, consumer.slots), (chorale.ConsumerStats(3, 10, 1), ()))
+
+    def test_a_paused_consumer_commits_and_calls_nothing(self):
+        def handle(m):
+            calls.append((m.seq, consumer.paused, consumer.slots))
+            consumer.pause()
+
+        def commit(_):
+            consumer.resume() if len(calls) < 3 else consumer.stop()
+            return answer({})
+
+        self.enterContext(mock.patch("chorale._lease._POSITION_SECONDS", 0))
+        for use_asyncio in False, True:
+            calls, consumer = [], self.start(use_asyncio, 5, commit)
+            self.run_until_stopped(consumer, handle)
+            self.assertEqual((calls, self.committed()), ([(seq, False, (0,)) for seq in (1, 2, 3)], [1, 2, 3]))
+
+    def test_repeated_cancellation_still_commits(self):
+        """anyio cancels a task in every round of the event loop, until the task ends."""
+
+        async def handle(m):
+            if m.seq == 4:
+                hangs.set()
+                await asyncio.Event().wait()
+
+        async def main():
+            task = asyncio.create_task(self.start(True, 4).run(handle))
+            await hangs.wait()
+            while task.cancel():
+                await asyncio.sleep(0)
+            self.assertTrue(task.cancelled())
+
+        hangs = asyncio.Event()
+        asyncio.run(main())
+        self.assertEqual(self.committed()[-1:], [3])
+
+    def test_stop_ends_without_an_answer(self):
+        for use_asyncio in False, True:
+            consumer = self.start(use_asyncio, 1, lambda _: SILENCE)
+            consumer._settings.cluster.silence.dead = 0.05
+            self.assertRaises(chorale.UncertainError, self.run_until_stopped, consumer, lambda _, c=consumer: c.stop())
