@@ -24,6 +24,8 @@ var (
 	Load      = unary("Load", users, allowsStale|allowsUserTokens, (*Caller).load)
 	LoadMany  = manyLoads("LoadMany", users, allowsStale)
 
+	// SendBatches is Send for an adapter that has decoded the messages itself. gRPC has no such method.
+	SendBatches = &Unary[SendBatchesRequest, api.PublishResponse]{Send.rule, (*Caller).sendBatches}
 	// ReadBatches is Read for an adapter that passes the records on without decoding them. gRPC has no such method.
 	ReadBatches = &Streaming[api.SubscribeRequest, delivery.Response]{Read.rule, (*Caller).readBatches}
 	// LoadPage and GetPage are the same for Load and Get.

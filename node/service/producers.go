@@ -67,9 +67,12 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	}
 
 	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.tenant(), q.Instance)
-	if errors.Is(err, raftfsm.ErrFenced) {
+	switch {
+	case errors.Is(err, raftfsm.ErrFenced):
 		return nil, errFenced
-	} else if err != nil {
+	case errors.Is(err, raftfsm.ErrProducersFull):
+		return nil, errProducersFull
+	case err != nil:
 		return nil, err
 	}
 	return &api.GetProducerResponse{LastNumber: last, Instance: q.Instance}, nil
@@ -78,6 +81,12 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 var errFenced = newError(Refused, api.Outcome_FENCED.String(),
 	"another instance of the producer has taken over, because a process has opened the same producer since: "+
 		"stop publishing, or open the producer again to fence that instance",
+	nil)
+
+var errProducersFull = newError(Refused, "PRODUCERS_FULL",
+	"can't open a producer that the cluster doesn't know: the tenant has too many named producers, so the cluster may "+
+		"have forgotten this one and its last number. Reuse producer names, or leave out the name. "+
+		"An operator can make room by raising the topic limit",
 	nil)
 
 // producerID returns the ID under which the cluster knows the producer in a request.

@@ -20,9 +20,6 @@ import (
 // This file handles Send, the unary way to publish. Its clients, such as those of the HTTP API, don't know the binary
 // format of a batch. So the node encodes their messages, submits the batch as Publish does, and waits for the result.
 
-// SendBatches is Send for an adapter that has decoded the messages itself. gRPC has no such method.
-var SendBatches = &Unary[SendBatchesRequest, api.PublishResponse]{Send.rule, (*Caller).sendBatches}
-
 // SendBatchesRequest is like an api.SendRequest, but can have several atomic batches of any length.
 type SendBatchesRequest struct {
 	Producer         string

@@ -199,7 +199,7 @@ func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Pr
 }
 
 // OpenProducer fences the other instances of a producer, and returns the number of its last atomic batch. It returns
-// raftfsm.ErrFenced if a higher instance was opened. The call is safe to repeat.
+// raftfsm.ErrFenced if a higher instance was opened, or raftfsm.ErrProducersFull. The call is safe to repeat.
 func (c *Calls) OpenProducer(
 	ctx context.Context, id message.ProducerID, tenant access.ID, instance uint64,
 ) (last uint64, err error) {
@@ -207,8 +207,13 @@ func (c *Calls) OpenProducer(
 		return 0, err
 	}
 
-	uptime := c.duties.Clock.Now().Uptime
-	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Tenant: tenant, Instance: instance, Uptime: uptime})
+	command, err := c.state.PrepareOpen(raftfsm.OpenProducer{
+		Producer: id, Tenant: tenant, Instance: instance, Uptime: c.duties.Clock.Now().Uptime,
+	})
+	if err != nil {
+		return 0, err
+	}
+
 	result, err := c.raft.Commit(ctx, command)
 	switch p, known := c.state.Producer(id); {
 	case err != nil:
