@@ -79,6 +79,10 @@ define with
   else echo 'SKIPPED $(1), because it is not installed'; [ -z "$$REQUIRE_PROGRAMS" ]; fi
 endef
 PYTHON     := $$(git ls-files '*.py')
+# ruff and mypy check the Python files that came after release 0.1.0, and mypy leaves out the tests.
+NEW_PYTHON := $$(git ls-files '*.py' | grep -vxFf .ci/older-python)
+NEW_SOURCE := $$(git ls-files '*.py' ':!*/tests/*' ':!*/testdata/*' | grep -vxFf .ci/older-python)
+python      = --version && client/python/tools.sh -m $(1)
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
 # The arguments of tsc and javac. If the compiler is installed, a script then runs the formatter.
 typescript = --version && node client/typescript/format.mjs "$$(command -v tsc)" $(1) $$(git ls-files '*.ts')
@@ -93,6 +97,8 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	  if [ -n "$$unformatted" ]; then echo 'run make format, because gofmt would change:'; echo "$$unformatted"; exit 1; fi
 	$(call with,black,--line-length 120 --quiet --check --diff $(PYTHON))
 	$(call with,pyflakes3,$(PYTHON))
+	$(call with,python3,$(call python,ruff check --no-cache $(NEW_PYTHON)))
+	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix $(JAVASCRIPT))
 	$(call with,tsc,$(call typescript,--check))

@@ -89,19 +89,9 @@ func TestPython(t *testing.T) {
 
 // TestPytest runs the tests that use the fixture of the Python package.
 func TestPytest(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow: use make test-all")
-	}
-	// Debian's python3-pytest belongs to the system's Python, which may not be the first in the path.
-	pythons := []string{"python3", "/usr/bin/python3"}
-	var err error
-	i := slices.IndexFunc(pythons, func(p string) bool {
-		err = exec.Command(p, "-c", "import pytest").Run()
-		return err == nil
-	})
-	installed.Require(t, "pytest (package python3-pytest)", err)
-	python := exec.CommandContext(t.Context(), pythons[i], "-B", "-m", "pytest", "-p", "chorale.pytest_plugin",
-		"-p", "no:cacheprovider", "--durations=0", "tests/fixture_test.py")
+	needPython(t)
+	python := exec.CommandContext(t.Context(), installed.PythonTools(t), "-B", "-m", "pytest",
+		"-p", "chorale.pytest_plugin", "-p", "no:cacheprovider", "--durations=0", "tests/fixture_test.py")
 	python.Dir = "../python"
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = append(inherited, "CHORALE_BINARY="+procstest.Build(t))

@@ -37,6 +37,7 @@ func TestOwnersDecisions(t *testing.T) {
 	repo.run(t, "make set-license FILE=bin/terms SPDX=LicenseRef-Test; ! git grep LicenseRef-Mistake -- ':!*_test.go'")
 	repo.run(t, "make set-module MODULE=$M")
 	repo.run(t, `sed -i 's/^version = .*/version = "0.1.0"/' `+pyprojectFile)
+	repo.run(t, `sed -i 's/^__version__ = .*/__version__ = "0.1.0"/' `+pythonInitFile)
 	repo.run(t, `sed -i 's/^  "version": .*/  "version": "0.1.0",/' `+packageFile)
 	repo.run(t, `sed -i 's|^  <version>.*|  <version>0.1.0</version>|' `+pomFile)
 	repo.run(t, "sed -i 's/TO BE FILLED IN.*/security@example.com**/' SECURITY.md")

@@ -61,7 +61,7 @@ func TestInvalidArguments(t *testing.T) {
 	wantError(t, run("../..", out, "0.1.0", "", "msi", false), "Choose from: archive")
 	wantError(t, run("../..", out, "0.1.0", "darwin/arm64", "deb", false), "nothing to build")
 	wantError(t, run("../..", out, "0.0.0", "", "wheel", true), "doesn't have the tag v0.0.0")
-	for _, name := range []string{pyprojectFile, packageFile, pomFile} {
+	for _, name := range []string{pyprojectFile, pythonInitFile, packageFile, pomFile} {
 		wantError(t, run("../..", out, "0.0.0", "", "wheel", true), name+" doesn't have the version 0.0.0")
 	}
 }
@@ -76,7 +76,8 @@ func TestUnfinishedPages(t *testing.T) {
 	}
 	repo := shell{dir: t.TempDir(), env: []string{"GIT_CONFIG_GLOBAL=/dev/null"}}
 	repo.run(t, "git init -q; git -c user.name=Test -c user.email=test@example.com commit -q --allow-empty -m Test")
-	for _, name := range []string{"go.mod", "deploy/release/project.json", pyprojectFile, packageFile, pomFile} {
+	clients := []string{pyprojectFile, pythonInitFile, packageFile, pomFile}
+	for _, name := range append(clients, "go.mod", "deploy/release/project.json") {
 		must.OK(t, file{name: name, data: []byte("{}")}.writeTo(repo.dir))
 	}
 	for name, text := range pages {
@@ -94,5 +95,5 @@ func TestMissingTools(t *testing.T) {
 	err := build(nil, t.TempDir(), allTargets, allArtifacts)
 	wantError(t, err, "npm needs tsc (in Debian: node-typescript)")
 	wantError(t, err, "jar needs mvn")
-	wantError(t, err, ",wheel,pom,")
+	wantError(t, err, ",notices,pom,")
 }

@@ -163,6 +163,7 @@ func (p *project) outdatedClients() ([]string, error) {
 		want    string
 	}{
 		{pyprojectFile, regexp.MustCompile(`(?m)^version = "(.*)"`), pythonVersion(p.version)},
+		{pythonInitFile, regexp.MustCompile(`(?m)^__version__ = "(.*)"`), pythonVersion(p.version)},
 		{packageFile, regexp.MustCompile(`(?m)^  "version": "(.*)"`), p.version},
 		{pomFile, pomVersion, p.version},
 	} {

@@ -61,7 +61,8 @@ func TestArtifacts(t *testing.T) {
 	// No real release has this version, so docker load replaces no real image.
 	const version, base = "0.0.1-rc.2", "chorale_0.0.1-rc.2_linux_" + runtime.GOARCH
 	out := shell{dir: t.TempDir()}
-	must.OK(t, run("../..", out.dir, version, hostTarget, "archive,deb,rpm,image,sbom,notices,wheel,chart", false))
+	const artifacts = "archive,deb,rpm,image,sbom,notices,wheel,server-wheel,chart"
+	must.OK(t, run("../..", out.dir, version, hostTarget, artifacts, false))
 	out.run(t, "sha256sum --check --strict SHA256SUMS; test $(ls | wc -l) = $(($(wc -l <SHA256SUMS) + 1))")
 	out.run(t, "tar xzf "+base+".tar.gz; "+base+"/chorale version", "chorale v"+version+" ")
 	out.run(t, "cd "+base+"; cmp THIRD-PARTY-NOTICES ../*.notices.txt; cat THIRD-PARTY-NOTICES",
@@ -102,9 +103,10 @@ func TestArtifacts(t *testing.T) {
 	})
 	t.Run("wheel", func(t *testing.T) {
 		need(t, "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'")
-		out.run(t, "python3 -m venv venv; venv/bin/pip install --no-index *.whl", "chorale-0.0.1rc2")
+		out.run(t, "python3 -m venv venv; venv/bin/pip install --no-index *.whl", "client-0.0.1rc2")
+		out.run(t, "cmp venv/bin/chorale "+program)
 		must.OK(t, file{name: "use.py", data: []byte(useWheel)}.writeTo(out.dir))
-		out.run(t, "CHORALE_BINARY="+program+" venv/bin/python -I use.py", "b'hello'", "chorale.pytest_plugin")
+		out.run(t, "venv/bin/python -I use.py", "b'hello'", "chorale.pytest_plugin")
 	})
 	t.Run("sbom", func(t *testing.T) {
 		modules := out.run(t, "go version -m "+program+" "+program+"-chaos")

@@ -5,6 +5,7 @@ package installed
 import (
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"testing"
 )
@@ -40,4 +41,22 @@ var checkPython = sync.OnceValue(func() error {
 func Python(t testing.TB) {
 	t.Helper()
 	Require(t, "python3, version 3.11 or later", checkPython())
+}
+
+var findPythonTools = sync.OnceValues(func() (string, error) {
+	const script = `"$(dirname "$(go env GOMOD)")"/client/python/tools.sh -c 'import sys; print(sys.executable)'`
+	cmd := exec.Command("sh", "-c", script)
+	cmd.Stderr = os.Stderr
+	path, err := cmd.Output()
+	return strings.TrimSpace(string(path)), err
+})
+
+// PythonTools returns the path of a Python that has the packages of client/python/requirements-dev.txt. The first call
+// on a machine downloads them.
+func PythonTools(t testing.TB) string {
+	t.Helper()
+	Python(t)
+	path, err := findPythonTools()
+	Require(t, "the packages of client/python/requirements-dev.txt", err)
+	return path
 }

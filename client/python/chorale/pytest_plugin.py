@@ -1,4 +1,4 @@
-"""The fixture `chorale_cluster`. Only pytest imports this module.
+"""The fixtures `chorale_cluster` and `chorale_session_cluster`. Only pytest imports this module.
 
 pytest finds it if the package is installed. Otherwise, add `-p chorale.pytest_plugin`.
 """
@@ -11,7 +11,7 @@ from .testing import Cluster
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "chorale(nodes, binary): the arguments of chorale_cluster")
+    config.addinivalue_line("markers", "chorale(nodes, binary, tls): the arguments of chorale_cluster")
 
 
 @pytest.fixture
@@ -21,3 +21,10 @@ def chorale_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
         yield cluster
         print(cluster.logs())  # pytest shows it if the test has failed
+
+
+@pytest.fixture(scope="session")
+def chorale_session_cluster() -> Iterator[Cluster]:
+    """One node with TLS that all tests share, so give each test its own topics."""
+    with Cluster(tls=True) as cluster:
+        yield cluster

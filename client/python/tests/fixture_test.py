@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -53,6 +54,38 @@ def test_cleanup():
         Cluster(binary="/missing")
     with pytest.raises(RuntimeError, match="didn't become ready"):
         Cluster(binary="false")
+
+
+def test_tls(chorale_session_cluster):
+    cluster = chorale_session_cluster
+    publish(cluster.client(), "mine/a", "other")
+    limited = cluster.client(token=cluster.create_token("limited", subscribe="mine/**"))
+    assert topics(limited.subscribe("mine/**", until_tip=True)) == ["mine/a"]
+    for client in limited, cluster.client(token=""):
+        with pytest.raises(chorale.DeniedError):
+            client.get("other")
+    with pytest.raises(chorale.InvalidError, match="can't create the token"):
+        cluster.create_token("wrong", publish="a//b")
+
+    async def issue():
+        async with cluster.aio_client() as client:
+            return await client.issue_user_token("alice", ["mine/a"])
+
+    assert cluster.client(token=asyncio.run(issue()).token).get("mine/a")
+
+
+def test_cluster_ends_with_a_killed_process():
+    code = "import chorale.testing as t; c = t.Cluster(); print(c.addresses[0], c._dir, flush=True); input()"
+    with subprocess.Popen([sys.executable, "-B", "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        address, files = process.stdout.readline().decode().split()
+        process.kill()
+    for _ in polls():
+        if not os.path.exists(files):
+            break
+    for _ in polls():
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", int(address.split(":")[1]))):
+                break
 
 
 @pytest.mark.chorale(nodes=3)

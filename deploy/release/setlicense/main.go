@@ -62,8 +62,6 @@ func setLicense(root, file, spdx string) error {
 	for _, e := range []struct{ file, pattern, replacement string }{
 		{"deploy/release/project.json", `"license": ".*"`, `"license": "SPDX"`},
 		{pyproject, `(?m)^(readme = .*\n)(license = .*\n)?`, "${1}license = \"SPDX\"\n"},
-		// Older versions of setuptools refuse an SPDX expression.
-		{pyproject, `"setuptools>=(61|77)"`, `"setuptools>=77"`},
 		{
 			"client/typescript/package.json", `(?m)^(  "description": .*\n)(  "license": .*\n)?`,
 			"${1}  \"license\": \"SPDX\",\n",
