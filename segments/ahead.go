@@ -10,8 +10,9 @@ import (
 // range.
 //
 // To open a scan, a reader needs a file's directory, then pages of the topic index, then pages of the block index, and
-// only then its first blocks. A reader of a quiet topic finds few messages in each range, and would spend its time
-// waiting for these reads. So while it reads one range, other goroutines already open the scans of the next ones.
+// only then its first blocks. A reader that finds few messages in each range would spend its time waiting for these
+// reads. So while it reads one range, other goroutines already open the scans of the next ones. The smallest readers
+// need none of this for local files; see direct.go.
 //
 // A reader never waits for the object store inside Read. If it needs something from there, it hands its scan to another
 // goroutine, puts it at the front of the ranges that are opened ahead, and returns. Reader.Waiting is then true.
@@ -20,10 +21,6 @@ import (
 // slower.
 const localRangesAhead, remoteRangesAhead = 8, 64
 
-// Opening a range in the background costs a goroutine and some system calls. That is more than it saves if the indexes
-// are cached, and the reader wants fewer bytes than this from a local range.
-const leastAheadBytes = 256 << 10
-
 // ahead is the state of a reader's read-ahead.
 type ahead struct {
 	ranges  []*scan.Early // the scans that have been opened ahead, or are being opened; ascending by seq
@@ -31,9 +28,6 @@ type ahead struct {
 	end     uint64        // last seq of the ranges that have been considered
 	depth   int           // how many ranges to open ahead, or 0 before the reader has opened one
 	adapted uint64        // last seq of the range for which depth was set
-	// worthwhile says whether to open local ranges ahead, too. It is true if the range that the reader opened last had to
-	// read its indexes from files, or had at least leastAheadBytes for the reader.
-	worthwhile bool
 }
 
 // adapt sets the depth, given how many bytes of indexes and blocks the newest scan has read or requested. The depth
@@ -85,8 +79,7 @@ func (r *Reader) readAhead(v *view, after uint64) {
 
 		next, _, err := r.choose(v, a.end+1)
 		isLocal := len(next.Files) > 0 && !next.Remote()
-		enoughLocal := !a.worthwhile || len(a.ranges) >= localRangesAhead
-		if err != nil || (isLocal && enoughLocal) {
+		if err != nil || (isLocal && len(a.ranges) >= localRangesAhead) {
 			return
 		}
 

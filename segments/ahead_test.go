@@ -15,6 +15,7 @@ type coldDisk struct {
 	disk.FS
 	cached       map[filePage]bool
 	reads, bytes int64
+	busy         bool // no requested read has finished, as far as ReadIfCached can tell
 }
 
 type filePage struct {
@@ -138,21 +139,5 @@ func TestReadAheadGrowsWithTheRead(t *testing.T) {
 	}
 	if forFirstHalf < d.bytes*9/10 {
 		t.Errorf("halfway, the reader has requested only %d of its %d bytes", forFirstHalf, d.bytes)
-	}
-}
-
-// TestSmallCachedRangesNeedNoGoroutine reads a quiet topic twice. The first reader must open its next ranges in the
-// background, because it reads their indexes from the files. For the second, that would cost more than it saves.
-func TestSmallCachedRangesNeedNoGoroutine(t *testing.T) {
-	s := segmentsOf(t, disk.NewMem(1).Mount(), 8, 100, func(n int) string { return fmt.Sprint("bank/", n%50) })
-	s.log.ClearCache()
-
-	goroutines := func() (n int) {
-		s.log.scanner.Go = func(work func()) { n++; work() }
-		s.expect(t, 0, 1<<20, "bank/7")
-		return n
-	}
-	if cold, cached := goroutines(), goroutines(); cold == 0 || cached > 0 {
-		t.Errorf("the first reader has started %d goroutines, and the second %d", cold, cached)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
+	"chorale/segments/scan"
 )
 
 // cluster is a set of nodes that apply the same log. Each builds files, loses and repairs them, and restarts
@@ -339,6 +340,7 @@ func (c *cluster) follow(t *testing.T, n *member, r *follower) error {
 	if r.Reader == nil {
 		r.Reader = n.log.NewReader(topic.NewSelection(c.table, f), r.at)
 	}
+	n.log.scanner.Direct = [...]int{0, 2000, scan.DirectBytes}[r.limit%3]
 	out, p, err := r.Read(nil, r.limit)
 	got := n.seqs(t, out, p.Count)
 	var want []uint64

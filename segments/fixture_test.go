@@ -112,9 +112,15 @@ func (s *stream) open(fsys disk.FS) (*History, error) {
 
 // openChecked opens a history that ends the tests as soon as the states of its files contradict each other. A panic
 // would leave the history locked, so that deferred calls would hang.
+//
+// Its readers always scan. Most histories of these tests are so small that they would otherwise test only direct reads.
 func openChecked(o Options) (*History, error) {
 	o.CheckStates = func(err error) { log.Fatalf("%v\n%s", err, debug.Stack()) }
-	return Open(o)
+	h, err := Open(o)
+	if h != nil {
+		h.scanner.Direct = 0
+	}
+	return h, err
 }
 
 // upToDate marks the log as replayed. It may be called repeatedly.

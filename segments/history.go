@@ -74,6 +74,9 @@ type Options struct {
 	WindowBytes int64
 	// CacheBytes limits the block cache. The index cache has its own limit of the same size. 0 means DefaultCacheBytes.
 	CacheBytes int64
+	// DirectBytes limits the messages of a direct read; 0 means scan.DirectBytes, which is also the most. Tests with tiny
+	// files lower it, or they would never scan.
+	DirectBytes int
 
 	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled, and
 	// a file doesn't stay open between its readers.
@@ -142,6 +145,7 @@ type History struct {
 	copies      map[string]bool // orphans that were imported from the leader before their edit; see HasCopy
 
 	detached atomic.Uint64 // counts the calls of DetachReaders
+	clears   atomic.Uint64 // counts the calls of ClearCache
 
 	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
 	installing disk.IOLock
@@ -191,7 +195,8 @@ func Open(o Options) (*History, error) {
 		Cache:     scan.NewCache(cmp.Or(o.CacheBytes, DefaultCacheBytes)),
 		Budget:    scan.NewBudget(windows),
 		Downloads: scan.NewBudget(downloads),
-		Window:    scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
+		Window:    scan.WindowBytes, Direct: cmp.Or(o.DirectBytes, scan.DirectBytes),
+		Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
 	}
 	h.view.Store(&view{})
 

@@ -77,8 +77,16 @@ func (h *History) stillWriting(seq, index uint64) bool {
 	return slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
 }
 
-// ClearCache drops the indexes and blocks that readers share in memory.
-func (h *History) ClearCache() { h.scanner.Cache.Clear() }
+// ClearCache drops the indexes and blocks that readers share in memory. An IndexWarmer then loads the indexes of the
+// current files again.
+func (h *History) ClearCache() {
+	h.scanner.Cache.Clear()
+	h.clears.Add(1)
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.change(func(*view) {}) // wakes the warmer
+}
 
 // DetachReaders makes all readers give their files back: at their next Read, or when they have stalled. They continue
 // with the files of the current manifest. Otherwise a slow reader could keep a replaced file for hours.

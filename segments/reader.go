@@ -16,8 +16,9 @@ import (
 // Reader reads the wanted messages of the history in order. It is not safe for concurrent use.
 //
 // It takes the next message from a memtable if one has it. Otherwise it opens a scan.Scan on the files of that range.
-// The scan loads one window at a time: the wanted messages of consecutive seqs, sorted in memory. A reader that stalls
-// gives its window and its files back, and loads them again at the next Read.
+// The scan loads one window at a time: the wanted messages of consecutive seqs, sorted in memory. A small reader gets
+// one window for many ranges; see direct.go. A reader that stalls gives its window and its files back, and loads them
+// again at the next Read.
 type Reader struct {
 	h    *History
 	q    *scan.Query
@@ -33,6 +34,7 @@ type Reader struct {
 	fromMemory int64  // bytes examined in memtables
 	loaded     uint64 // last seq of the newest window
 	detached   uint64 // History.detached at the last Read
+	large      bool   // a direct read has given up
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
 	mu    sync.Mutex
@@ -75,12 +77,15 @@ type Owner struct {
 	// Queued, if not nil, reports whether the owner is waiting for its turn to call Read. The reader then doesn't count as
 	// stalled. Any goroutine may call this function.
 	Queued func() bool
+	// Impatient makes Read fail with ErrMustWait unless a direct read finds the files' part in memory.
+	Impatient bool
 }
 
 // SetOwner sets the owner. Call it before Read.
 func (r *Reader) SetOwner(o Owner) {
 	r.q.Tenant = o.Tenant
 	r.q.Yield = o.Yield
+	r.q.Impatient = o.Impatient
 	r.stall.queued = o.Queued
 }
 
@@ -183,6 +188,13 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress
 	}
+
+	if n, err := r.readDirect(v); n > 0 || err != nil {
+		return n, err
+	}
+	if r.q.Impatient {
+		return 0, ErrMustWait
+	}
 	return r.openRange(v, out)
 }
 
@@ -212,7 +224,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 
 // openRange sets r.scan to a scan of the files that have the next message, unless it must wait for the object store.
 func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
-	before, readBefore := r.q.BytesExamined, r.q.BytesRead
+	before := r.q.BytesExamined
 	r.q.End = r.end
 	x, _, err := r.choose(v, r.pos+1)
 
@@ -258,7 +270,6 @@ func (r *Reader) openRange(v *view, out *scan.Output) (int64, error) {
 	if isNewRange := r.ahead.adapted != x.Last; isNewRange {
 		r.ahead.adapted = x.Last
 		r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
-		r.ahead.worthwhile = r.q.BytesRead > readBefore || r.scan.Ahead() >= leastAheadBytes
 	}
 	return r.q.BytesExamined - before + 1, nil
 }
@@ -294,15 +305,15 @@ func (r *Reader) choose(v *view, seq uint64) (chosen scan.Range, all int, err er
 
 // stepFile appends the remaining messages of the scan's current window, or loads the next window.
 func (r *Reader) stepFile(out *scan.Output) (int64, error) {
-	c := r.scan
+	c, before := r.scan, len(out.Bytes)
 	if r.pos < c.End() {
-		before := len(out.Bytes)
-		r.pos = c.Emit(out, r.pos)
-		return int64(len(out.Bytes)-before) + 1, nil
+		if r.pos = c.Emit(out, r.pos); out.Full || !c.Done() {
+			return int64(len(out.Bytes)-before) + 1, nil
+		}
 	}
 	if c.Done() {
 		r.closeScan()
-		return 1, nil
+		return int64(len(out.Bytes)-before) + 1, nil
 	}
 
 	r.q.End = r.end

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"errors"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,15 @@ func (o osFile) Forget() { _ = unix.Fadvise(int(o.Fd()), 0, 0, unix.FADV_DONTNEE
 // ReadAhead starts loading n bytes into the page cache without waiting, so that a later read needn't wait as long.
 func (o osFile) ReadAhead(off, n int64) {
 	eachHint(off, n, func(off, n int64) { _ = unix.Fadvise(int(o.Fd()), off, n, unix.FADV_WILLNEED) })
+}
+
+// ReadIfCached implements Impatient. After a miss, Linux has begun to read the bytes.
+func (o osFile) ReadIfCached(b []byte, off int64) bool {
+	n, err := unix.Preadv2(int(o.Fd()), [][]byte{b}, off, unix.RWF_NOWAIT)
+	if errors.Is(err, errors.ErrUnsupported) { // by this kernel or file system
+		n, _ = o.ReadAt(b, off)
+	}
+	return n == len(b)
 }
 
 // safeHint is the largest hint that Linux follows in full on any device with default settings. It is the default of

@@ -163,6 +163,22 @@ type Cached interface {
 	ReadAhead(off, n int64)
 }
 
+// Impatient is a File that can tell whether a read would wait for the device.
+type Impatient interface {
+	// ReadIfCached implements the function ReadIfCached.
+	ReadIfCached(b []byte, off int64) bool
+}
+
+// ReadIfCached fills b from the page cache. It returns false if that lacks some of the bytes, and after any error. A
+// file that can't tell what is cached is simply read.
+func ReadIfCached(f File, b []byte, off int64) bool {
+	if x, ok := f.(Impatient); ok {
+		return x.ReadIfCached(b, off)
+	}
+	n, _ := f.ReadAt(b, off)
+	return n == len(b)
+}
+
 // Forget asks the operating system to drop the file from the page cache, so that the next reads come from the
 // device. It does nothing on systems other than Linux.
 // Call it before you check a file for damage, which the cached copy would hide.

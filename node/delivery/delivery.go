@@ -36,7 +36,8 @@ type Node struct {
 	// Cluster returns the ID of the cluster.
 	Cluster func() string
 
-	topicReads atomic.Int64 // the calls of Load and Get that are in progress
+	topicReads  atomic.Int64 // the calls of Load and Get that are in progress
+	withBatches atomic.Int64 // the subscriptions that are catching up, and have begun to read; see crowdBytes
 }
 
 // Client is the party for which a read is made.

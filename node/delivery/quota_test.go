@@ -34,13 +34,13 @@ func TestQuotaAllowsOneTurn(t *testing.T) {
 		least, most int // messages; a frame has one, and a window several
 	}{
 		{"local files", local, false, 2, 3},
-		{"cold files", cold, false, 2, 4},
+		{"cold files", cold, false, 2, 8},
 		{"the first read only finds the values at a past seq", local, true, 0, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRigOn(t, c.start(t))
 			payload := string(make([]byte, 40<<10))
-			for range 5 {
+			for range 9 { // too much for a direct read, which would be one window
 				r.Publish(payload, "wanted")
 			}
 			for range 40 { // these push the others out of the tip
@@ -48,7 +48,7 @@ func TestQuotaAllowsOneTurn(t *testing.T) {
 			}
 			time.Sleep(time.Minute) // for merges and uploads
 
-			q := &api.SubscribeRequest{Filters: []string{"wanted"}, Until: api.AtSeq(4), MaxBatchBytes: 64 << 10}
+			q := &api.SubscribeRequest{Filters: []string{"wanted"}, Until: api.AtSeq(8), MaxBatchBytes: 64 << 10}
 			if c.latest {
 				q.Start = &api.SubscribeRequest_FromLatest{FromLatest: true}
 			}

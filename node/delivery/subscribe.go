@@ -24,7 +24,8 @@ const (
 	MinBatchBytes = 4 << 10
 	maxBatchBytes = 4 << 20
 	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two
-	// batches and their topic names in memory.
+	// batches and their topic names in memory. A recovery that waits for its first turn has none, and doesn't count.
+	// Otherwise each client of a crowd would get its few messages in several frames.
 	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
 	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
 	// interrupt and a system call.
@@ -81,6 +82,7 @@ type sender struct {
 	// A subscription is catching up, or recovering, while one read of the tip doesn't get it to the end. Otherwise it is
 	// live. The number of messages in other topics doesn't matter, because a live subscription never looks at them.
 	recovering bool
+	hasBatches bool            // it counts in Node.withBatches
 	behind     bool            // the last read has stopped before the end
 	live       *admission.Task // gets the permits while the subscription is live
 	queued     atomic.Bool     // the subscription is waiting for a permit
@@ -281,6 +283,10 @@ func (d *sender) setRecovering(now bool) {
 	case !now && d.recovering:
 		d.node.Metrics.Recovering.Add(-1)
 		d.metered.recovery.CaughtUp()
+		if d.hasBatches {
+			d.hasBatches = false
+			d.node.withBatches.Add(-1)
+		}
 	}
 	d.recovering = now
 }
@@ -327,7 +333,11 @@ func (d *sender) end() uint64 {
 
 // read reads a batch and counts its messages.
 func (d *sender) read(ctx context.Context) (*api.Frame, int, error) {
-	limit := crowdedBatchBytes(d.limit, d.node.Metrics.Recovering.Load())
+	if d.recovering && !d.hasBatches {
+		d.hasBatches = true
+		d.node.withBatches.Add(1)
+	}
+	limit := crowdedBatchBytes(d.limit, d.node.withBatches.Load())
 	buffer := api.Buffers.Get(limit)
 	end := min(d.end(), d.sub.Head())
 	records, p, err := d.readAlive(ctx, (*buffer)[:0], limit)

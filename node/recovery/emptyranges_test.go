@@ -43,7 +43,7 @@ func TestEmptyRangesNeedNoFiles(t *testing.T) {
 	w.restore(w.open()) // a restart empties the caches
 
 	for filter, want := range map[string]struct{ reads, lastAfter uint64 }{
-		"none/**": {1, perFile * files}, "rare/**": {5, 5 * perFile}, "rare/20": {3, 20 * perFile},
+		"none/**": {1, perFile * files}, "rare/**": {2, 5 * perFile}, "rare/20": {1, 20 * perFile},
 	} {
 		f := w.parsed(filter)
 

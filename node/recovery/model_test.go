@@ -59,6 +59,7 @@ func newWorld(t rapid.TB, ring, target int64) *world {
 func (w *world) open() *segments.History {
 	l, err := segments.Open(segments.Options{
 		FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3, Go: func(f func()) { go f() },
+		DirectBytes: int(w.target / 4),
 	})
 	must.OK(w.t, err)
 	return l
@@ -418,17 +419,24 @@ func TestSparseReaderSwitchesEarly(t *testing.T) {
 	const perFile = 10
 	w := newWorld(t, 16<<10, 1)
 	for range 30 {
-		w.publish(slices.Repeat([]string{"a/b"}, perFile), func() int { return 100 })
+		w.publish(slices.Repeat([]string{"a/0", "a/b"}, perFile/2), func() int { return 100 })
 		w.build()
 		w.install()
 	}
 	source := w.source()
 	source.Lifetimes = nil // as for a large subtree
-	c := recovery.NewCursor(source, w.parsed("other"), 0)
+	c := recovery.NewCursor(source, w.parsed("a/a"), 0)
 	defer c.Close()
 	_, p, err := c.Next(t.Context(), nil, 1<<20)
-	if first := w.tip.First(); err != nil || p.Scanned >= first+perFile {
-		t.Errorf("read files up to seq %d, error %v; the tip starts at %d", p.Scanned, err, first)
+	must.OK(t, err)
+	must.Equal(t, p.Scanned, w.tip.Head())
+
+	stopped := w.history.NewReader(topic.NewSelection(w.table, w.parsed("a/a")), 0)
+	defer stopped.Close()
+	stopped.StopAt(w.tip.First() - 1)
+	_, _, err = stopped.Read(nil, 1<<20)
+	if got, want := c.BytesExamined(), stopped.BytesExamined(); err != nil || got != want || want == 0 {
+		t.Errorf("examined %d bytes, but the files before the tip take %d; error: %v", got, want, err)
 	}
 }
 

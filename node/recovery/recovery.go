@@ -246,14 +246,42 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 		return c.advance(dst, limit)
 	}
 
-	if c.skipEmptyRange() {
+	return c.readAlone(dst, limit)
+}
+
+// readAlone goes through an empty range, the files and the tip, as far as it gets without filling half of the limit.
+// So a small read takes one call, and its client gets one frame.
+func (c *Cursor) readAlone(dst []byte, limit int) ([]byte, message.Progress, error) {
+	before, start := c.pos, len(dst)
+	goesOn := func() bool { // with an offer, the paced reader gets a chance first
+		return c.offer == nil && len(dst)-start < limit/2 && (before >= c.end || c.pos < c.end)
+	}
+	if c.skipEmptyRange() && !goesOn() {
 		return dst, message.Progress{Scanned: c.pos}, nil
 	}
-	if c.pos+1 < c.source.Tip.First() {
-		_, beforeEmpty := c.emptyRanges.next(c.pos)
-		return c.readHistory(dst, limit, min(c.historyEnd(), beforeEmpty))
+	if c.pos+1 >= c.source.Tip.First() {
+		return c.readTip(dst, limit)
 	}
-	return c.readTip(dst, limit)
+
+	_, beforeEmpty := c.emptyRanges.next(c.pos)
+	dst, fromFiles, err := c.readHistory(dst, limit, min(c.historyEnd(), beforeEmpty))
+	if err != nil || !goesOn() {
+		return dst, fromFiles, err
+	}
+	c.skipEmptyRange()
+	fromFiles.Scanned = c.pos
+	if !goesOn() || c.pos+1 < c.source.Tip.First() {
+		return dst, fromFiles, nil
+	}
+
+	all, p, err := c.readTip(dst, limit-(len(dst)-start))
+	if fromFiles.Count > 0 && len(all)-start > limit { // only the first record may exceed the limit
+		c.pos = fromFiles.Scanned
+		c.closeReader()
+		return all[:len(dst)], fromFiles, nil
+	}
+	p.Count += fromFiles.Count
+	return all, p, err
 }
 
 // EndAt says that the caller needs nothing after seq, so that Next doesn't search later files just to fill its buffer.

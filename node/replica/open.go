@@ -120,6 +120,7 @@ func (r *Replica) openFiles() (err error) {
 		Builders:    s.Builders,
 		WindowBytes: min(windows, s.HeapBytes/windowShare),
 		CacheBytes:  s.HeapBytes / cacheShare,
+		DirectBytes: s.DirectBytes,
 		Replayed:    r.replayed.Done(),
 		MayDelete:   r.mayDeleteFiles.Done(),
 		Go:          func(f func()) { go f() },

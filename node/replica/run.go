@@ -51,7 +51,7 @@ func (r *Replica) Run(ctx context.Context) error {
 
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.watchProgress,
-		r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics, r.purger.Run,
+		r.history.Build, r.builder.Run, r.warmUp.run, r.warmIndexes, r.sortTopics, r.purger.Run,
 		r.files.Repair, r.files.Scrub, r.files.Watch,
 		r.offloader.Evict, r.offloader.WatchObjects, r.offloader.CacheIndexes,
 	} {
@@ -94,6 +94,19 @@ const sortPause = 100 * time.Millisecond
 // sortTopics keeps the topic table in tree order until ctx ends.
 func (r *Replica) sortTopics(ctx context.Context) error {
 	r.topics.KeepSorted(ctx, r.env.Admission.InBackground(ctx), func() { wait.Sleep(ctx, sortPause) })
+	return nil
+}
+
+// warmIndexes keeps the indexes of the files that the tip doesn't cover in memory, until ctx ends. It begins when the
+// log is replayed, because the files keep changing until then.
+func (r *Replica) warmIndexes(ctx context.Context) error {
+	warmer, pause := r.history.NewIndexWarmer(), r.env.Admission.InBackground(ctx)
+	yield := func() error { pause(); return ctx.Err() }
+
+	for next := r.replayed.Done(); wait.For(ctx, next); {
+		next = r.history.Changed()
+		warmer.Warm(r.tip.First(), yield)
+	}
 	return nil
 }
 

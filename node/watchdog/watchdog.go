@@ -234,6 +234,12 @@ func (f watchedFile) ReadAt(b []byte, off int64) (int, error) {
 	return f.File.ReadAt(b, off)
 }
 
+// ReadIfCached implements disk.Impatient.
+func (f watchedFile) ReadIfCached(b []byte, off int64) bool {
+	defer f.watchdog.BeginRead("reading", f.name).End()
+	return disk.ReadIfCached(f.File, b, off)
+}
+
 // Size implements disk.File.
 func (f watchedFile) Size() (int64, error) {
 	defer f.watchdog.BeginRead("getting the size of", f.name).End()

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // File holds the header and the footer of a data file. Its methods read the rest from an io.ReaderAt, and are safe for
@@ -95,6 +96,11 @@ func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if err := f.readInto(r, buf, parts[0].Off); err != nil {
 		return err
 	}
+	return f.CheckParts(parts, buf)
+}
+
+// CheckParts verifies the checksums of neighbouring parts, given their bytes.
+func (f *File) CheckParts(parts []Part, buf []byte) error {
 	for _, p := range parts {
 		if got := message.Sum(buf[:p.Bytes]); got != p.Sum {
 			return f.Damage(p.Off, fmt.Errorf("%s checksum %08x, want %08x", f.partAt(p.Off), got, p.Sum))
@@ -189,9 +195,9 @@ func (f *File) DecodeBlocks(dst []Block, d *Directory, first int, l Leaf, b []by
 }
 
 // DecodeTopics appends the entries of a leaf of the topic index to dst, given the bytes of the leaf. The entries refer
-// to these bytes.
-func (f *File) DecodeTopics(dst []Topic, d *Directory, l Leaf, b []byte) ([]Topic, error) {
-	dst, err := decodeTopics(dst, l.key, b, f.Header, d)
+// to these bytes. If only isn't nil, it leaves out the topics that don't match, without decoding their blocks.
+func (f *File) DecodeTopics(dst []Topic, d *Directory, l Leaf, b []byte, only *topic.Filters) ([]Topic, error) {
+	dst, err := decodeTopics(dst, l.key, b, f.Header, d, only)
 	if err != nil {
 		return nil, f.Damage(l.Off, err)
 	}
@@ -225,7 +231,7 @@ func (f *File) Topics(dst []Topic, r io.ReaderAt, d *Directory, from, to int) ([
 	}
 
 	err := f.eachLeaf(r, pages, func(l Leaf, b []byte) (err error) {
-		dst, err = f.DecodeTopics(dst, d, l, b)
+		dst, err = f.DecodeTopics(dst, d, l, b, nil)
 		return err
 	})
 	return dst, err

@@ -57,7 +57,7 @@ func FuzzTopicPage(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, key string, b []byte, blocks uint16) {
 		d := &Directory{Blocks: int(blocks), RowGroupBlocks: int(blocks) / 2}
-		topics, _ := decodeTopics(nil, key, b, Header{First: 1, Last: 9}, d)
+		topics, _ := decodeTopics(nil, key, b, Header{First: 1, Last: 9}, d, nil)
 		for _, x := range topics {
 			if list := slices.Collect(x.GatheredBlocks()); len(list) == 0 || slices.Max(list) >= uint32(blocks) {
 				t.Fatalf("%q has the blocks %d of %d", x.Name, list, blocks)

@@ -6,6 +6,7 @@ import (
 	"iter"
 	"math"
 	"strings"
+	"unsafe"
 
 	"chorale/internal/topic"
 )
@@ -56,18 +57,21 @@ type runPosition struct {
 func (t *Topic) Projected() bool { return t.end > t.projection }
 
 // Blocks returns the numbers of the topic's blocks in the row groups, in the order of its messages.
-func (t *Topic) Blocks() iter.Seq[uint32] { return blocksIn(t.runs, runPosition{}, 0, t.projection) }
+func (t *Topic) Blocks() iter.Seq[uint32] { return t.BlocksIn(false) }
 
 // AllBlocks is like Blocks, but continues with the topic's blocks in the projection.
 func (t *Topic) AllBlocks() iter.Seq[uint32] { return eachBlock(t.runs) }
 
 // GatheredBlocks is like Blocks, but returns the blocks of the projection if that has the topic.
-func (t *Topic) GatheredBlocks() iter.Seq[uint32] {
-	from := uint32(0)
-	if t.Projected() {
-		from = t.projection
+func (t *Topic) GatheredBlocks() iter.Seq[uint32] { return t.BlocksIn(t.Projected()) }
+
+// BlocksIn returns the topic's blocks in the projection, or else in the row groups.
+func (t *Topic) BlocksIn(projection bool) iter.Seq[uint32] {
+	start, from, to := runPosition{}, uint32(0), t.projection
+	if projection {
+		start, from, to = t.gathered, t.projection, t.end
 	}
-	return blocksIn(t.runs, t.gathered, from, t.end)
+	return blocksIn(t.runs, start, from, to)
 }
 
 // eachBlock returns the numbers of the blocks in valid encoded runs.
@@ -105,17 +109,25 @@ type nameDecoder struct {
 
 // take decodes the next name into d.name, and returns the rest of b.
 func (d *nameDecoder) take(b []byte) (rest []byte, ok bool) {
+	shared, own, rest, ok := takeName(b, len(d.name))
+	if ok {
+		start := d.text.Len()
+		d.text.WriteString(d.name[:shared])
+		d.text.Write(own)
+		d.name = d.text.String()[start:]
+	}
+	return rest, ok
+}
+
+// takeName is the inverse of appendName, given the length of the previous name. It returns how many bytes of that one
+// the name shares, and the bytes that follow them.
+func takeName(b []byte, before int) (shared int, own, rest []byte, ok bool) {
 	var n [2]uint64
 	b, ok = takeUvarints(b, n[:])
-	if !ok || n[0] > uint64(len(d.name)) || n[1] > uint64(len(b)) || n[0]+n[1] > topic.MaxBytes {
-		return nil, false
+	if !ok || n[0] > uint64(before) || n[1] > uint64(len(b)) || n[0]+n[1] > topic.MaxBytes || n[0]+n[1] == 0 {
+		return 0, nil, nil, false
 	}
-
-	start := d.text.Len()
-	d.text.WriteString(d.name[:n[0]])
-	d.text.Write(b[:n[1]])
-	d.name = d.text.String()[start:]
-	return b[n[1]:], d.name != ""
+	return int(n[0]), b[:n[1]], b[n[1]:], true
 }
 
 // appendTopic encodes an entry of the topic index. before is the previous name in the leaf, or the leaf's key.
@@ -125,30 +137,47 @@ func appendTopic(b []byte, h Header, before string, v TopicVolume, runs []byte) 
 	return append(b, runs...)
 }
 
-// decodeTopics decodes a leaf of the topic index.
-func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory) ([]Topic, error) {
-	names := nameDecoder{name: key}
-	names.text.Grow(2 * min(len(b), topicLeafBytes))
+// decodeTopics decodes a leaf of the topic index. If only isn't nil, it skips the topics that don't match.
+func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory, only *topic.Filters) ([]Topic, error) {
+	var names strings.Builder // those of the result share one buffer
+	if only == nil {
+		names.Grow(2 * min(len(b), topicLeafBytes))
+	}
+	malformed := func(i int) error {
+		return fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
+	}
+
+	name := append(make([]byte, 0, 128), key...)
 	for i := 0; len(b) > 0; i++ {
 		var f [6]uint64 // ID, messages, bytes, first seq, distance to the last seq, size of the runs
-		rest, ok := names.take(b)
+		shared, own, rest, ok := takeName(b, len(name))
 		if ok {
 			rest, ok = takeUvarints(rest, f[:])
 		}
-		var t Topic
-		if ok = ok && f[5] <= uint64(len(rest)); ok {
-			ok = t.setRuns(rest[:f[5]], d)
+		if !ok || f[0] > math.MaxUint32 || f[1] == 0 || f[5] > uint64(len(rest)) {
+			return nil, malformed(i)
 		}
-		if !ok || f[0] > math.MaxUint32 || f[1] == 0 {
-			return nil, fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
+		name, b = append(name[:shared], own...), rest[f[5]:]
+
+		if only != nil {
+			text := unsafe.String(unsafe.SliceData(name), len(name)) // valid until the next entry
+			if next, more := only.Next(text); !more {
+				break
+			} else if next != text || !only.Match(text) {
+				continue
+			}
 		}
 
-		first := h.First + f[3]
+		var t Topic
+		if !t.setRuns(rest[:f[5]], d) {
+			return nil, malformed(i)
+		}
+		start, first := names.Len(), h.First+f[3]
+		names.Write(name)
 		t.TopicVolume = TopicVolume{
-			Name: names.name, ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4],
+			Name: names.String()[start:], ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4],
 		}
 		topics = append(topics, t)
-		b = rest[f[5]:]
 	}
 	return topics, nil
 }

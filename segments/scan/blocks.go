@@ -133,9 +133,11 @@ const leastCachedBytes = 8 << 10
 
 // cacheable reports whether a block is worth caching. One that compressed poorly isn't: decoding it again costs less
 // than allocating memory for it. Nor is any block if Query.Only is set, because the scan then decodes just a part of
-// it.
+// it. A direct read has so few blocks that each system call counts, so it caches all that are hot.
 func (c *Scan) cacheable(e extent) bool {
 	switch {
+	case c.direct:
+		return e.hot
 	case e.Stored > e.Bytes/4*3 || c.q.Only != nil:
 		return false
 	case e.Bytes < leastCachedBytes:
@@ -229,6 +231,9 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 		if c.q.Only != nil {
 			return e.part.file.DecompressOnly(buf, *e.Block, b, c.q.Only.Has)
 		}
+		if c.direct && !e.hot && e.Topics > 1 {
+			return e.part.file.DecompressOnly(buf, *e.Block, b, func(id uint32, _ uint64) bool { return e.part.mayWant(id) })
+		}
 		return e.part.file.Decompress(buf, *e.Block, b)
 	}
 
@@ -236,10 +241,16 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 		return decode(buf)
 	}
 
-	entry := c.Cache.blocks.find(key{e.part.file, e.Off}, func() ([]byte, int64, error) {
+	load := func() ([]byte, int64, error) {
 		records, err := decode(nil)
 		return records, int64(cap(records)), err
-	})
+	}
+	if c.direct {
+		records, err := c.Cache.blocks.getAlone(key{e.part.file, e.Off}, load)
+		return append(buf, records...), err
+	}
+
+	entry := c.Cache.blocks.find(key{e.part.file, e.Off}, load)
 	if !patient && !entry.ready() {
 		return nil, nil
 	}
@@ -257,6 +268,10 @@ func (d *decoder) block(pieces []piece) ([]byte, error) {
 	}
 
 	if e.part != d.part || e.Off < d.off || e.Off >= d.off+int64(len(*d.stored)) {
+		if err := d.scan.openHandle(e.part); err != nil { // only a direct read hasn't opened it yet
+			return nil, err
+		}
+
 		parts, size := append(d.parts[:0], e.Part()), int64(e.Stored)
 		for _, s := range pieces[1:] {
 			adjacent := s.part == e.part && s.Off == e.Off+size

@@ -145,6 +145,40 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	return e
 }
 
+// peek returns the value for a key if that is loaded.
+func (c *cache[K, V]) peek(key K) (value V, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.entries[key]
+	if e == nil || e.in == nil {
+		return value, false
+	}
+	c.protect(e)
+	return e.value, true
+}
+
+// getAlone is like get, but shares no load: it neither waits for another caller, nor passes its error to one.
+func (c *cache[K, V]) getAlone(key K, load func() (V, int64, error)) (V, error) {
+	if value, ok := c.peek(key); ok {
+		return value, nil
+	}
+	value, bytes, err := load()
+	if err == nil {
+		c.find(key, func() (V, int64, error) { return value, bytes, nil })
+	}
+	return value, err
+}
+
+// remove removes a value, unless it is being loaded.
+func (c *cache[K, V]) remove(key K) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.entries[key]; e != nil && e.in != nil {
+		e.moveTo(nil)
+		delete(c.entries, key)
+	}
+}
+
 // protect notes that an entry was used again. The caller holds c.mu.
 func (c *cache[K, V]) protect(e *entry[K, V]) {
 	e.moveTo(&c.protected)

@@ -31,7 +31,11 @@ func (s blockSet) add(block uint32) {
 		page = new(pageSet)
 		s[block/format.PageBlocks] = page
 	}
-	page[block%format.PageBlocks/format.LeafBlocks] |= 1 << (block % format.LeafBlocks)
+	page.add(block)
+}
+
+func (s *pageSet) add(block uint32) {
+	s[block%format.PageBlocks/format.LeafBlocks] |= 1 << (block % format.LeafBlocks)
 }
 
 func (s blockSet) len() (n int) {
@@ -72,14 +76,29 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 	}
 
 	cached := true
-	v, err := c.Cache.indexes.get(p.indexKey(at), func() (any, int64, error) {
+	read := func() (any, int64, error) {
 		cached = false
 		if err := c.openHandle(p); err != nil {
 			return nil, 0, err
 		}
 		return load()
-	})
+	}
 
+	var v any
+	var err error
+	if c.q.Impatient {
+		v, err = c.Cache.indexes.getAlone(p.indexKey(at), read)
+	} else {
+		v, err = c.Cache.indexes.get(p.indexKey(at), read)
+	}
+
+	c.countIndex(p, at, cached)
+	result, _ := v.(T)
+	return result, c.reportDamage(p.file, err)
+}
+
+// countIndex notes that the scan has examined a part of a file's indexes.
+func (c *Scan) countIndex(p *part, at format.Part, cached bool) {
 	c.q.BytesExamined += at.Bytes
 	c.q.indexBytes += at.Bytes
 	c.q.indexReads.add(p.file, at)
@@ -88,8 +107,6 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 	} else {
 		c.q.BytesRead += at.Bytes
 	}
-	result, _ := v.(T)
-	return result, c.reportDamage(p.file, err)
 }
 
 // readDirectories sets the directory of each part.
@@ -137,20 +154,26 @@ func (c *Scan) table(p *part, page format.Page) ([]format.Leaf, error) {
 }
 
 // eachLeaf passes the bytes of the chosen leaves of a page to the callback. It reads the whole body if it needs most of
-// it, or if each read would be a request to the object store.
+// it, or if each read would be a request to the object store. Otherwise it uses the body only if that is cached.
 func (c *Scan) eachLeaf(
 	p *part, page format.Page, leaves []format.Leaf, chosen []int, use func(i int, b []byte) error,
 ) (err error) {
 	var body, b []byte
-	if 2*len(chosen) > len(leaves) || p.file.Remote != nil {
+	needsBody := 2*len(chosen) > len(leaves) || p.file.Remote != nil
+	if needsBody {
 		if body, err = c.indexBytes(p, page.Body); err != nil {
 			return err
 		}
+	} else if cached, ok := c.Cache.indexes.peek(p.indexKey(page.Body)); ok {
+		body = cached.([]byte)
 	}
 
 	for _, i := range chosen {
 		if body != nil {
 			b = page.Cut(body, leaves[i])
+			if !needsBody {
+				c.countIndex(p, leaves[i].Part, true)
+			}
 		} else if b, err = c.indexBytes(p, leaves[i].Part); err != nil {
 			return err
 		}
@@ -240,17 +263,18 @@ func (c *Scan) eachTopicIn(p *part, f *topic.Filters, page int, use func(*format
 
 	buffer := topicBuffers.Get().(*[]format.Topic)
 	defer topicBuffers.Put(buffer)
-	all := f.CoversAll(p.dir.Bound(page), p.dir.Bound(page+1))
-	return c.eachLeaf(p, at, leaves, p.dir.SearchLeaves(f, page, leaves), func(i int, b []byte) error {
-		topics, err := p.file.DecodeTopics((*buffer)[:0], p.dir, leaves[i], b)
+	chosen, only := p.dir.SearchLeaves(f, page, leaves), f
+	if len(chosen) == len(leaves) && f.CoversAll(p.dir.Bound(page), p.dir.Bound(page+1)) {
+		only = nil
+	}
+	return c.eachLeaf(p, at, leaves, chosen, func(i int, b []byte) error {
+		topics, err := p.file.DecodeTopics((*buffer)[:0], p.dir, leaves[i], b, only)
 		if err != nil {
 			return c.reportDamage(p.file, err)
 		}
 		*buffer = topics
 		for k := 0; k < len(topics) && err == nil; k++ {
-			if all || f.Match(topics[k].Name) {
-				err = use(&topics[k])
-			}
+			err = use(&topics[k])
 		}
 		return err
 	})
@@ -299,10 +323,7 @@ func (c *Scan) want(p *part, t *format.Topic) error {
 		return c.wantOne(p, t)
 	}
 
-	// A short list of IDs lets the scan reject other topics' records quickly. One ID too many marks it as incomplete.
-	if len(p.topics) <= fewTopics {
-		p.topics = append(p.topics, t.ID)
-	}
+	p.listTopic(t.ID)
 	for block := range t.Blocks() {
 		p.wanted.add(block)
 	}

@@ -113,8 +113,8 @@ func (c *Scan) prefersProjection(p *part) bool {
 // reads estimates how many reads some blocks take, for the seqs that the reader needs.
 func (c *Scan) reads(p *part, blocks blockSet) (n int) {
 	for number, set := range blocks {
-		page := p.dir.BlockPages[number]
-		needed := portion(set.pieces(), c.first+uint64(page.First), c.first+uint64(page.Last), c.end+1, c.likelyLast())
+		page, base := p.dir.BlockPages[number], p.file.Meta.First
+		needed := portion(set.pieces(), base+uint64(page.First), base+uint64(page.Last), c.end+1, c.likelyLast())
 
 		// A page can have several row groups, of which the reader needs some. But a piece of the projection spans them all.
 		if inRowGroups := int(number) < p.dir.RowGroupPages(); inRowGroups {

@@ -25,6 +25,8 @@ type Query struct {
 
 	// Yield, if not nil, is called before each page or block is read. Its error ends the scan.
 	Yield func() error
+	// Impatient makes a direct read fail with ErrMustWait instead of waiting for the disk. Other scans can't have it.
+	Impatient bool
 	// Tenant identifies the scans that share one place in the queue for memory; see Budget.
 	Tenant uint64
 	// Slow limits a window to the reader's share of the Budget. segments.Reader sets it once it has made others wait.
@@ -84,6 +86,9 @@ func (q *Query) yield() error {
 
 // Wants reports whether a topic is wanted.
 func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
+
+// WantsAll reports whether all ordinary topics are wanted.
+func (q *Query) WantsAll() bool { return q.filters.AllOrdinary() }
 
 // Concerns reports whether a file may contain a wanted message.
 // It needs only the manifest. A placeholder stands for a range without messages.

@@ -42,6 +42,7 @@ type Scan struct {
 	sliceBytes  int64  // how much of that a scan of the projection would need at once
 	parts       []*part
 	remote      bool // some of the files are read from the object store
+	direct      bool // it has a single window, for several ranges; see direct.go
 
 	// The position in the block indexes:
 	allPages []pageRef // pages of the block index with wanted blocks, sorted by first seq
@@ -70,14 +71,26 @@ type part struct {
 	leaves map[uint32][]format.Block // leaves of the block index that Scan.block has decoded, by number
 
 	projected *projectedRead // nil if only the row groups are read
+
+	// Only a direct read uses these:
+	topicPages []int    // that may have wanted topics
+	numbers    []uint32 // of the wanted blocks, ascending
 }
 
 const fewTopics = 8
 
+// listTopic notes the ID of a wanted topic. A short list lets the scan reject other topics' records quickly. One ID too
+// many marks it as incomplete.
+func (p *part) listTopic(id uint32) {
+	if len(p.topics) <= fewTopics {
+		p.topics = append(p.topics, id)
+	}
+}
+
 // mayWant returns false if the topic index has shown that a topic isn't wanted. Most records in the block of a quiet
 // topic belong to its neighbours, and looking up each of their names would miss the processor's cache twice.
 func (p *part) mayWant(id uint32) bool {
-	listsAll := p.wanted != nil && len(p.topics) <= fewTopics
+	listsAll := 0 < len(p.topics) && len(p.topics) <= fewTopics
 	return !listsAll || slices.Contains(p.topics, id)
 }
 
@@ -96,6 +109,7 @@ type extent struct {
 	*format.Block
 	part      *part
 	requested bool // by prefetchBlocks
+	hot       bool // a direct read caches it; see Cache.isHot
 }
 
 const (
@@ -130,6 +144,7 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 // refFiles returns a scan that protects its files from deletion and has their directories.
 func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, remote: r.Remote(), end: pos}
+	c.parts = make([]*part, 0, len(r.Files))
 	for i, f := range r.Files {
 		if err := f.Ref(); err != nil {
 			c.Close()
@@ -180,10 +195,15 @@ func (c *Scan) openHandle(p *part) error {
 		c.OnDamage(p.file, err)
 		return fmt.Errorf("%w: %s", files.ErrNotHere, p.file.Path)
 	}
-	if err == nil {
-		p.handle = h
+	if err != nil {
+		return err
 	}
-	return err
+
+	p.handle = h
+	if c.q.Impatient {
+		p.handle = impatientFile{h, p.file}
+	}
+	return nil
 }
 
 func (c *Scan) closeHandles() {

@@ -2,9 +2,11 @@
 //
 // A Query says what a reader wants. A Scan finds the blocks for it in the indexes, and loads them in windows: the
 // wanted messages of consecutive seqs, sorted in memory. All scans share a Cache, and a Budget for their windows.
+// A direct read loads the few messages of a small reader from many ranges at once.
 package scan
 
 import (
+	"encoding/binary"
 	"errors"
 	"sync/atomic"
 
@@ -18,6 +20,7 @@ type Scanner struct {
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
 	Order  Order
+	Direct int // bytes of messages that a direct read may have; at most DirectBytes
 	// Downloads limits the compressed blocks that scans have fetched for their next windows; see download.go.
 	Downloads *Budget
 
@@ -51,11 +54,27 @@ const WindowBytes = 512 << 10
 type Cache struct {
 	indexes *cache[indexKey, any]
 	blocks  *cache[key, []byte]
+	asked   []atomic.Uint32 // hashes of the blocks that direct reads have asked for lately; see isHot
 }
+
+// Cache.asked has an element for each block of sharedBlockBytes that fits into the cache, up to mostAsked.
+const mostAsked = 1 << 18
 
 // NewCache returns an empty cache. The limit is in bytes, and applies separately to indexes and to blocks.
 func NewCache(limit int64) *Cache {
-	return &Cache{newCache[indexKey, any](limit), newCache[key, []byte](limit)}
+	asked := make([]atomic.Uint32, min(limit/sharedBlockBytes+1, mostAsked))
+	return &Cache{newCache[indexKey, any](limit), newCache[key, []byte](limit), asked}
+}
+
+// isHot notes that a direct read needs a block, and reports whether one has needed it shortly before.
+//
+// Only such blocks are worth their memory. The clients of a crowd each need other blocks, and so do loads from a
+// history that is far larger than the cache. This is the doorkeeper of TinyLFU (Einziger, Friedman and Manes, "TinyLFU:
+// a highly efficient cache admission policy", 2017), as a table in which a new block replaces an older one.
+func (c *Cache) isHot(k key) bool {
+	const golden = 0x9e3779b97f4a7c15 // Fibonacci hashing; a random seed would keep a simulation from repeating
+	hash := uint32((binary.LittleEndian.Uint64(k.file.Meta.Hash[:]) + uint64(k.off)) * golden >> 32)
+	return c.asked[uint64(hash)*uint64(len(c.asked))>>32].Swap(hash) == hash || c.blocks.has(k)
 }
 
 // Bytes returns how much memory the cache uses.

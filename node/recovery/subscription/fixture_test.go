@@ -35,8 +35,13 @@ type follower struct {
 }
 
 func newFollower(t *testing.T) *follower {
+	return newFollowerOf(t, segments.Options{FS: disk.NewMem(1).Mount()})
+}
+
+func newFollowerOf(t *testing.T, o segments.Options) *follower {
 	topics, recent := topic.NewTable(), tip.New(tip.MinBytes)
-	history, err := segments.Open(segments.Options{FS: disk.NewMem(1).Mount(), Dir: "data", Topics: topics, MaxSealed: 2})
+	o.Dir, o.Topics, o.MaxSealed = "data", topics, 2
+	history, err := segments.Open(o)
 	must.OK(t, err)
 	state := raftfsm.New(raftfsm.Options{Topics: topics, Tip: recent, History: history})
 	source := recovery.Source{History: history, Tip: recent, Topics: topics}

@@ -55,6 +55,35 @@ func (st *Stream) ReadTopic(
 	return &TopicReader{stream: st, name: name, cursor: cursor, after: after, last: last}, nil
 }
 
+// TryReadTopic appends all records that a TopicReader of (after, last] would return, and says how many bytes it has
+// examined. It gives up, and leaves dst as it was, if they have more than limit bytes, if it would have to wait for the
+// disk, and after any error. Use ReadTopic then.
+func (st *Stream) TryReadTopic(
+	dst []byte, name string, after, last uint64, limit int,
+) (_ []byte, examined int64, ok bool) {
+	r, err := st.ReadTopic(name, after, last, segments.Owner{Impatient: true}, time.Time{})
+	if err != nil {
+		return dst, 0, false
+	}
+	defer r.Close()
+
+	all, end := dst, len(dst)+limit
+	for err == nil && !r.Done() && len(all) < end {
+		all, err = r.Next(neverWait, all, end-len(all))
+	}
+	if err != nil || !r.Done() || len(all) > end {
+		return dst, r.BytesExamined(), false
+	}
+	return all, r.BytesExamined(), true
+}
+
+// neverWait is a context that has ended. A cursor looks at its context only when it must wait.
+var neverWait = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
 // Next appends padded records to dst, like recovery.Cursor.Next. If the oldest messages of the part are no longer
 // kept, it begins with the first that is. Errors are ErrTrimmed, segments.ErrNotHere, segments.ErrCorrupt,
 // recovery.ErrSlowStore, and that of ctx.
