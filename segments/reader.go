@@ -307,13 +307,15 @@ func (r *Reader) choose(v *view, seq uint64) (chosen scan.Range, all int, err er
 func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	c, before := r.scan, len(out.Bytes)
 	if r.pos < c.End() {
-		if r.pos = c.Emit(out, r.pos); out.Full || !c.Done() {
-			return int64(len(out.Bytes)-before) + 1, nil
+		r.pos = c.Emit(out, r.pos)
+		if c.Done() && r.pos == c.End() { // a small reader then holds no files when its Read returns
+			r.closeScan()
 		}
+		return int64(len(out.Bytes)-before) + 1, nil
 	}
 	if c.Done() {
 		r.closeScan()
-		return int64(len(out.Bytes)-before) + 1, nil
+		return 1, nil
 	}
 
 	r.q.End = r.end
