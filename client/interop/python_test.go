@@ -60,7 +60,7 @@ func TestPython(t *testing.T) {
 	position := verify.Position{Cluster: strings.Repeat("ab", 16), Seq: 7, Filters: []string{"a b/ü~+/**", "b/*"}}
 
 	var report bytes.Buffer
-	python := exec.CommandContext(ctx, "python3", "-B", "-m", "unittest", "-v")
+	python := exec.CommandContext(ctx, installed.PythonTools(t), "-B", "-m", "unittest", "-v")
 	python.Dir, python.Stderr = "../python", &report
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = slices.Concat(inherited, env, []string{"TEST_POSITION=" + position.String()})
@@ -87,11 +87,12 @@ func TestPython(t *testing.T) {
 	}
 }
 
-// TestPytest runs the tests that use the fixture of the Python package.
+// TestPytest runs the tests that use the test cluster of the Python package. One of them runs the recipe for FastAPI.
 func TestPytest(t *testing.T) {
 	needPython(t)
 	python := exec.CommandContext(t.Context(), installed.PythonTools(t), "-B", "-m", "pytest",
-		"-p", "chorale.pytest_plugin", "-p", "no:cacheprovider", "--durations=0", "tests/fixture_test.py")
+		"-p", "chorale.pytest_plugin", "-p", "no:cacheprovider", "--durations=0", "tests/fixture_test.py",
+		"tests/fastapi_recipe.py")
 	python.Dir = "../python"
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = append(inherited, "CHORALE_BINARY="+procstest.Build(t))

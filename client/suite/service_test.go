@@ -18,9 +18,6 @@ import (
 
 // lacksService names the drivers that don't have these calls yet.
 var lacksService = []string{
-	"python",
-	"asyncio",
-
 	"typescript",
 
 	"java",

@@ -101,12 +101,6 @@ func (p *project) releasePyproject(dir string, legal []file) (file, error) {
 	if p.public() {
 		fields["urls"] = map[string]string{"Homepage": p.homepage()}
 	}
-	for _, extra := range slices.Sorted(maps.Keys(py.Extras)) {
-		text = fmt.Appendf(text, "Provides-Extra: %s\n", extra)
-		for _, requirement := range py.Extras[extra] {
-			text = fmt.Appendf(text, "Requires-Dist: %s; extra == %q\n", requirement, extra)
-		}
-	}
 
 	data, err := toml.Marshal(settings)
 	return file{name: name, data: data}, err

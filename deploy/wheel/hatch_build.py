@@ -21,7 +21,7 @@ TAGS = {
 GO_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-class ProgramHook(BuildHookInterface[Any, Any]):
+class ProgramHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         program = Path(os.environ.get("CHORALE_BINARY") or Path(self.root, "../../bin/chorale")).resolve()
         if not program.is_file():

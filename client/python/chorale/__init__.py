@@ -18,8 +18,9 @@ For a secured cluster, pass tls_ca="ca.crt" and token=secret to `dial`.
 For asyncio, import chorale.aio.
 """
 
+from typing import TYPE_CHECKING
+
 from ._batches import Batch
-from ._consumer import Consumer
 from ._consuming import ConsumerOptions, ConsumerStats
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Impact
 from ._entities import Entity
@@ -51,9 +52,11 @@ from ._failures import PermanentError, TemporaryError
 from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, SeekPreview, Skip, Skipped
 from ._letters import DeadLetter
 from ._outputs import Outputs
-from ._settings import Options
+from ._publisher import Publisher
+from ._settings import Options, State
+from ._state import Stats
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
-from ._sync import Client, Publisher, Subscription, dial
+from ._sync import Client, Subscription, dial
 from ._types import (
     Ack,
     Deletion,
@@ -135,6 +138,8 @@ __all__ = [
     "Skip",
     "Skipped",
     "Start",
+    "State",
+    "Stats",
     "SubscribeOptions",
     "Subscription",
     "TLSError",
@@ -156,3 +161,18 @@ __all__ = [
     "resume",
     "tip",
 ]
+
+if TYPE_CHECKING:
+    from ._consumer import Consumer
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the consumer only for programs that use it. It needs asyncio, which takes long to import."""
+        if name != "Consumer":
+            raise AttributeError(f"module 'chorale' has no attribute {name!r}")
+        from ._consumer import Consumer
+
+        return Consumer
+
+    def __dir__() -> list[str]:
+        return [*globals(), "Consumer"]

@@ -63,7 +63,7 @@ class Columns:
         if self.has_headers:
             fields = map(self._reader(self.fields_at).read, self.header_sizes)
             sizes = map(self._reader(self.field_sizes_at).read, map(mul, self.header_counts, repeat(8)))
-            for m, m.headers, m._field_sizes in zip(messages, fields, sizes):
+            for m, m.headers, m._field_sizes in zip(messages, fields, sizes, strict=True):  # noqa: B007
                 pass
         else:
             for m in messages:
@@ -71,13 +71,13 @@ class Columns:
 
         after = self.after
         for m, m.seq, m.prev, m.time, m.topic, m.payload in zip(
-            messages, self.seqs, prevs, times, self.topics, self.payloads()
+            messages, self.seqs, prevs, times, self.topics, self.payloads(), strict=True
         ):
             m.appeared = False
             m._after = after
             m.__class__ = Delivery
 
-        for m, appeared in zip(messages, self.appeared):
+        for m, appeared in zip(messages, self.appeared, strict=False):  # only a diff has them
             object.__setattr__(m, "appeared", bool(appeared))
         return messages
 

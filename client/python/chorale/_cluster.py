@@ -13,7 +13,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 from . import _errors as errors
@@ -27,9 +27,14 @@ from ._silence import Expectation, Listener, Silence
 from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
 from ._waits import LONG_WAIT_SECONDS, Rarely, Wait, warn_in_background
 
-_CLOSE_SECONDS = 10  # how long closing waits for pending publishes
+if TYPE_CHECKING:
+    from ._queue import Call
+
+T = TypeVar("T")
+
 _LAST_ATTEMPT_SECONDS = 1
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
+_MAX_IDLE = 256  # connections to one node, so that a burst of calls finds those of the last one
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
 _REFRESH_SECONDS = 10, 15  # the range of the pauses between asking for the members, and between probes of failed nodes
 _FIRST_DIAL_SECONDS = 0.25  # how long a call tries to connect to a member that may be out of the client's reach
@@ -67,17 +72,29 @@ class Request:
     ends: bool = False  # the stream ends by itself, so it borrows an idle connection
     key: int | None = None  # ranks the nodes, instead of the client's key
     probe: bool = False  # no caller waits for it
-    lines: int = 1  # a successful response with fewer lines is truncated
     method: str = ""  # if the body doesn't imply it
     once: bool = False  # don't repeat it if it may have taken effect
     unanswered: int = 0  # how many attempts may have taken effect without an answer
+    # Runs just before each attempt is sent, when `unanswered` already counts it. It may change the body. If it returns
+    # False, the call raises Withdrawn instead.
+    revise: Callable[["Request"], bool] | None = None
 
 
-class Publish:
-    """A publish or an append that a thread or a task has begun."""
+class Withdrawn(Exception):
+    """Nobody wants a request any more; see Request.revise."""
 
-    def __init__(self, caller: object) -> None:
-        self.caller, self.process = caller, process()
+
+class _TimedOut(Exception):
+    """Ends the steps of a call, whose timeout is the argument."""
+
+
+def deadline_after(timeout: float | None) -> float:
+    """Check the `timeout` of a call, and return when it passes (time.monotonic)."""
+    if timeout is None:
+        return math.inf
+    if not (isinstance(timeout, int | float) and timeout >= 0):
+        raise errors.InvalidError(f"timeout is {timeout!r:.40}: pass a number of seconds, such as 2.5")
+    return time.monotonic() + timeout
 
 
 class _Idle(NamedTuple):
@@ -107,14 +124,18 @@ class Cluster:
         self.connect_timeout = _settings.seconds(options, "connect_timeout", 5)
         self._silence_timeout = _settings.seconds(options, "connect_timeout", 30)
         stall_timeout = _settings.seconds(options, "stall_timeout", 3)
+        self._stall_timeout = stall_timeout
         weak = weakref.proxy(self)  # a cycle would keep the sockets of a dropped client open
         self.silence = Silence(stall_timeout, self.nodes, lambda node: weak._ping(node))
         self.give_up_after = _settings.seconds(options, "give_up_after", 120)
         self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
         self._limit_is_set = options.get("give_up_after") is not None
         self.scope, self.reached = Scope(), False
-        self._idle: dict[Node, deque[_Idle]] = defaultdict(lambda: deque(maxlen=16))
-        self.publishing: set[Publish] = set()
+        self._idle: dict[Node, deque[_Idle]] = defaultdict(lambda: deque(maxlen=_MAX_IDLE))
+        self.publishing: set[Call] = set()
+        self.close_timeout = _settings.seconds(options, "close_timeout", 10)
+        self.published = self.received = self.retries = 0  # see Stats
+        self.on_state = options.get("on_state")
 
         self._on_wait = options.get("on_wait")
         self._refusal: _Refusal | None = None  # the last one, until its node fails in another way
@@ -124,10 +145,10 @@ class Cluster:
     def await_publishes(self, caller: object) -> Steps[None]:
         """Wait a while for the publishes that have begun.
 
-        The caller is a thread or a task. It can't wait for its own publish, which a signal handler has interrupted.
+        If the caller is a thread, it can't wait for its own publish, which a signal handler has interrupted.
         """
         pending = [p for p in self.publishing.copy() if p.process == process() and p.caller != caller]
-        deadline = time.monotonic() + _CLOSE_SECONDS
+        deadline = time.monotonic() + self.close_timeout
         while not self.publishing.isdisjoint(pending) and time.monotonic() < deadline:
             yield from sleep(0.01)
 
@@ -170,6 +191,7 @@ class Cluster:
 
     def leave(self, node: Node, why: Exception, since: float) -> str:
         """Fail over to another node, and return a description of the failure."""
+        self.retries += 1
         if not isinstance(why, Overdue):
             self.nodes.failed(node)
         if not isinstance(why, Stalled | Silent):  # the failure has settled what the node owed
@@ -188,12 +210,35 @@ class Cluster:
             text = refusal.text
         self.waits(errors.UnavailableError(text), since)
 
+    def limited(self, steps: Steps[T], timeout: float | None) -> Steps[T]:
+        """Run the steps of a call, and make them fail if they still wait after `timeout` seconds."""
+        deadline = deadline_after(timeout)
+        try:
+            step = next(steps)
+            while time.monotonic() < deadline:
+                yield step.before(deadline)
+                step = next(steps)
+            steps.throw(_TimedOut(timeout))  # `call` knows whether a change has been sent
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        except _TimedOut:
+            pass
+        raise errors.timed_out(timeout, uncertain=False)
+
     def call(self, request: Request, retrying_since: float | None = None) -> Steps[tuple[Node, Response]]:
         """Send a request until a node gives a final answer.
 
         A caller that retries forever passes the time at which it began. The call then tries each node once, and
         give_up_after cuts no attempt short.
         """
+        try:
+            return (yield from self._retry(request, retrying_since))
+        except _TimedOut as e:
+            changes = request.body is not None or request.method == "DELETE"
+            raise errors.timed_out(e.args[0], uncertain=changes and request.unanswered > 0) from None
+
+    def _retry(self, request: Request, retrying_since: float | None) -> Steps[tuple[Node, Response]]:
         start = healthy = time.monotonic()  # when the call began, and when it was last throttled
         since, patience = (start, self.give_up_after) if retrying_since is None else (retrying_since, 0)
         has_deadline = patience > 0 and self._limit_is_set  # the default lets a busy node finish its answer
@@ -219,6 +264,7 @@ class Cluster:
                         self.close_idle(asked)  # the given nodes must not keep a connection of every client
                 return node, (yield from within(deadline, self.attempt(node, request, report_late)))
             except errors.QuotaError as e:
+                self.retries += 1
                 healthy, failures = time.monotonic(), {}
                 limit = self.quota_timeout if e.retry_after else patience
                 self.waits(e, since)
@@ -296,10 +342,8 @@ class Cluster:
         try:
             response = yield from self.attempt(node, Request(_MEMBERS), on_late)
             status = _status(response)
-            if self._fixed or not status.get("members"):  # without members, the node has no cluster yet
+            if not (yield from self._follow_members(node, response, status)):
                 return status
-            yield from self.nodes.identify(node, response.connection.remote, status)
-            self.nodes.update(node, status)
         except errors.Error as e:  # a proxy may hide the status, and a user token may not see it
             if on_late is None:
                 self._report_probe(node, e)
@@ -312,6 +356,24 @@ class Cluster:
         for former in self.silence.states.copy().keys() - self.nodes.all:
             self.silence.states.pop(former, None)
         return status
+
+    def _follow_members(self, node: Node, response: Response, status: dict[str, Any]) -> Steps[bool]:
+        if self._fixed or not status.get("members"):  # without members, the node has no cluster yet
+            return False
+        yield from self.nodes.identify(node, response.connection.remote, status)
+        self.nodes.update(node, status)
+        return True
+
+    def is_ready(self, node: Node) -> Steps[bool]:
+        """Ask a node whether it serves calls, without reporting anything. An idle client learns the members here."""
+        deadline = time.monotonic() + self._stall_timeout
+        try:
+            response = yield from within(deadline, self.attempt(node, Request(_MEMBERS, probe=True)))
+            status = _status(response)
+            yield from self._follow_members(node, response, status)
+        except (Broken, errors.Error) as e:
+            return _is_hidden(e)
+        return not status.get("not_ready")
 
     def refresh(self, working: Node | None = None) -> Steps[None]:
         """Keep the nodes up to date in the background. A stream passes its node, which is asked for the members."""
@@ -395,7 +457,15 @@ class Cluster:
         r.reusable = False  # it must not be released twice
         r.connection.watcher = None
         if not stream or r.connection.leave(stream):
-            self._idle[node].append(_Idle(r.connection, time.monotonic()))
+            self._keep(node, r.connection)
+
+    def _keep(self, node: Node, connection: Connection) -> None:
+        """Add an idle connection. Calls take the newest ones, so those of an earlier burst must expire here."""
+        idle, now = self._idle[node], time.monotonic()
+        with suppress(IndexError):
+            while now - idle[0].since >= _IDLE_SECONDS:
+                idle.popleft()
+        idle.append(_Idle(connection, now))
 
     def close_idle(self, node: Node) -> None:
         """Close the connections to a node that no request is using."""
@@ -414,6 +484,11 @@ class Cluster:
         connection = yield from self._connect(node, tls, request, watcher)
         method = request.method or ("GET" if request.body is None else "POST")
         request.unanswered += 1
+        if request.revise and not request.revise(request):
+            request.unanswered -= 1
+            connection.watcher = None
+            self._keep(node, connection)
+            raise Withdrawn
         try:
             target = node.prefix + request.target
             r = yield from _http.send(connection, method, target, headers, request.body or b"")
@@ -434,7 +509,7 @@ class Cluster:
         connection.timeout = self.silence.stream_timeout
         if not request.stream or request.ends:
             self.release(node, r, request.stream)
-        if r.status >= 300 and not r.used_numbers:  # such a refusal is an outcome, which the publisher reads
+        if r.status >= 300:
             if r.status < 500 or r.status == 503 and _failure(r).code:  # not a proxy's 503
                 request.unanswered -= 1
             if self._id and not r.cluster_id and _failure(r).code == "OTHER_CLUSTER":
@@ -448,7 +523,7 @@ class Cluster:
         if request.stream:
             is_usable = r.frames.peek() is not None
         else:
-            is_usable = len(r.lines) >= request.lines and r.lines[0].startswith(b"{")
+            is_usable = bool(r.lines) and r.lines[0].startswith(b"{")
         if not is_usable:
             raise Broken("the response is incomplete, or doesn't come from Chorale")
         return r

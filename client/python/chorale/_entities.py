@@ -1,13 +1,12 @@
 """Loading a topic, and appending to it; see node/recovery/DESIGN.md."""
 
-from collections import deque
 from dataclasses import dataclass, replace
 
 from . import _errors as errors
 from ._cluster import Cluster, escape
+from ._encode import to_seq
 from ._io import Steps
-from ._publish import Publisher
-from ._types import Delivery, Message, decode_delivery, encode_messages
+from ._types import Delivery, Message, decode_delivery
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +27,7 @@ class Entity:
 
 
 def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale: bool) -> Steps[Entity]:
-    _check_version("after", after)
+    after = _version("after", after)
     target = f"load/{escape(topic)}?allow_gaps={bool(allow_gaps):d}&stale={bool(allow_stale):d}"
     messages: list[Delivery] = []
     version = after
@@ -58,29 +57,9 @@ def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale
             return Entity(messages, version, page.get("stale", False), partial)
 
 
-class Appender:
-    """Lends a publisher to one append at a time, so that appends neither wait nor fail together."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._idle: deque[Publisher] = deque()
-
-    def append(self, topic: str, version: int, messages: tuple[Message | bytes | str, ...]) -> Steps[int]:
-        lines = _encode(topic, version, messages)
-        try:
-            publisher = self._idle.pop()
-        except IndexError:
-            publisher = Publisher(self._cluster, None, None)
-
-        try:
-            [ack] = yield from publisher.send(lines, atomic=True, nested=False)
-        finally:
-            self._idle.append(publisher)  # if the outcome is unknown, its next call fences this request
-        return ack.seq + len(lines) - 1
-
-
-def _encode(topic: str, version: int, messages: tuple[Message | bytes | str, ...]) -> list[bytes]:
-    _check_version("version", version)
+def appended(topic: str, version: int, messages: tuple[Message | bytes | str, ...]) -> list[Message]:
+    """Return the atomic batch of an append."""
+    version = _version("version", version)
     if not messages:
         raise errors.InvalidError("nothing to append: pass at least one payload")
 
@@ -88,9 +67,10 @@ def _encode(topic: str, version: int, messages: tuple[Message | bytes | str, ...
     if any(m.topic != topic or m.expected_last_seq is not None for m in batch):
         raise errors.InvalidError("a message has another topic, or its own expected_last_seq: use publish_atomic")
     batch[0] = replace(batch[0], expected_last_seq=version)
-    return encode_messages(batch)
+    return batch
 
 
-def _check_version(name: str, version: int) -> None:
-    if not isinstance(version, int) or isinstance(version, bool) or version < 0:
-        raise errors.InvalidError(f"{name} is {version!r:.40}: pass the version from load or append, or 0")
+def _version(name: str, value: int) -> int:
+    if (version := to_seq(value)) is None:
+        raise errors.InvalidError(f"{name} is {value!r:.40}: pass the version from load or append, or 0")
+    return version

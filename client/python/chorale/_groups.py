@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from . import _errors as errors
+from . import _encode
 from ._cluster import Cluster, Request, check_filters, escape
 from ._io import Steps
 from ._types import Delivery, Position, Start, raw_headers, raw_time
@@ -255,7 +256,7 @@ def delete(cluster: Cluster, name: str) -> Steps[bool]:
 
 
 def commit(cluster: Cluster, name: str, query: Query, lines: Sequence[bytes], retrying_since: float) -> Steps[None]:
-    yield from cluster.call(Request(target("commit/" + escape(name), query), b"\n".join(lines)), retrying_since)
+    yield from cluster.call(_encode.request(target("commit/" + escape(name), query), lines), retrying_since)
 
 
 def _group(g: dict[str, Any]) -> Group:

@@ -18,7 +18,6 @@ class Parser:
         self.status = 0
         self.cluster_id = ""
         self.content_type = "none"
-        self.used_numbers = False  # it answers a publish that has used up numbers of its producer
         self.lines: list[bytearray] = []
         self.frames = Frames()  # it gets the body instead of `lines`, if the response is a stream
         self.is_stream = False
@@ -56,7 +55,6 @@ class Parser:
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
         if cluster := re.search(r"\nchorale-cluster: *([0-9a-f]+)", head):
             self.cluster_id = cluster[1]
-        self.used_numbers = "\nchorale-next-number:" in head
         length = re.search(r"\ncontent-length:\s*(\d+)", head)
         self._length = int(length[1]) if length else None
         closing = re.search("\nconnection:.*close", head)

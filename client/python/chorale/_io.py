@@ -16,7 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -54,6 +54,9 @@ class Wait(NamedTuple):
         """Return how long to wait. It's at most an hour, because poll refuses very long times."""
         return min(max(min(self.until, until) - time.monotonic(), 0), 3600)
 
+    def before(self, deadline: float) -> "Wait":
+        return self._replace(until=deadline) if self.until > deadline else self
+
     def block(self, until: float) -> None:
         seconds = self.seconds(until)
         if self.socket is None:
@@ -84,10 +87,30 @@ class Lookup:
         except socket.gaierror as e:
             self.result = None if flags else e
 
+    def before(self, deadline: float) -> "Lookup":
+        return self  # getaddrinfo has no timeout
+
 
 Step: TypeAlias = Wait | Lookup
 Steps: TypeAlias = Generator[Step, None, T]
 Endpoint: TypeAlias = tuple[int, Any]  # an address family, and a socket address of that family
+
+
+def wait(step: Step, until: float = math.inf) -> None:
+    """Block this thread until the steps can be resumed."""
+    if isinstance(step, Lookup):
+        step.run()
+    else:
+        step.block(until)
+
+
+def run(steps: Steps[T]) -> T:
+    while True:
+        try:
+            step = next(steps)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+        wait(step)
 
 
 def resolve(host: str, port: int) -> Steps[list[Endpoint]]:
@@ -123,7 +146,7 @@ def within(deadline: float, steps: Steps[T]) -> Steps[T]:
         if time.monotonic() >= deadline:
             steps.close()
             raise Overdue("it hasn't answered in time, and may be busy or frozen")
-        yield step._replace(until=deadline) if isinstance(step, Wait) and step.until > deadline else step
+        yield step.before(deadline)
 
 
 class Background:
@@ -171,7 +194,8 @@ class Socket(socket.socket):
 
 
 class Closable(Protocol):
-    def close(self) -> None: ...
+    def close(self) -> None:
+        ...
 
 
 class Scope:
@@ -232,6 +256,20 @@ if hasattr(os, "register_at_fork"):
 def process() -> tuple[int, int]:
     """Return a value that differs from that of all ancestors of this process."""
     return _process.check()
+
+
+class PerProcess(Generic[T]):
+    """A value that is created again after a fork."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._values: dict[object, T] = {}
+
+    def get(self) -> T:
+        key = process()
+        if key not in self._values:
+            self._values.setdefault(key, self._create())  # atomic
+        return self._values[key]
 
 
 class Watcher(Protocol):

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar, cast
 
+from . import _selector
 from ._io import Lookup, Step, Steps
 
 T = TypeVar("T")
@@ -22,6 +23,14 @@ def wake(future: "asyncio.Future[None]") -> None:
         future.set_result(None)
 
 
+async def sleep_until_woken(woken: "asyncio.Future[None]", seconds: float) -> None:
+    timer = woken.get_loop().call_later(seconds, wake, woken)
+    try:
+        await woken
+    finally:
+        timer.cancel()
+
+
 async def wait(step: Step, until: float = math.inf) -> None:
     loop = asyncio.get_running_loop()
     if isinstance(step, Lookup):
@@ -33,15 +42,15 @@ async def wait(step: Step, until: float = math.inf) -> None:
     try:
         (loop.add_writer if step.writing else loop.add_reader)(fd, wake, ready)
     except NotImplementedError:  # the default loop of Windows
-        return await loop.run_in_executor(None, step.block, until)
+        with _selector.watching(step.socket, step.writing, lambda: call_soon(loop, lambda: wake(ready))):
+            return await sleep_until_woken(ready, seconds)
+
     # A canceled task ends later, when another one may have replaced its callback in the loop.
     waiters, key = step.socket.waiters, (loop, step.writing)
     waiters[key] = ready
-    timer = loop.call_later(seconds, wake, ready)
     try:
-        await ready
+        await sleep_until_woken(ready, seconds)
     finally:
-        timer.cancel()
         if waiters.get(key) is ready:
             del waiters[key]
             (loop.remove_writer if step.writing else loop.remove_reader)(fd)

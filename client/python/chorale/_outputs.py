@@ -4,15 +4,15 @@ The client checks outputs itself, because a node could refuse them only after th
 on. So an input that leads to an invalid output fails like any other.
 """
 
-import json
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TypeAlias
 
+from ._encode import derived, encode_messages
 from ._errors import InvalidError
 from ._groups import Input
-from ._types import Message, encode_messages
+from ._types import Message
 
 Outputs: TypeAlias = Iterable[Message] | Message | None
 
@@ -39,7 +39,7 @@ def check_topic(name: str) -> None:
 
 
 def encode(outputs: Outputs, source: Input) -> list[bytes]:
-    """Return a line of JSON for each output. If the handler is a generator, this runs it."""
+    """Return the bytes of each output. If the handler is a generator, this runs it."""
     if outputs is None:
         return []
     messages = list(outputs) if isinstance(outputs, Iterable) else [outputs]
@@ -53,15 +53,13 @@ def encode(outputs: Outputs, source: Input) -> list[bytes]:
         size += _size(m.topic) + _header_bytes(m) + _size(m.payload)
     if len(messages) > _MAX_MESSAGES or size > _MAX_BYTES:
         raise InvalidError("the outputs are too large: at most 65,000 with 16 MiB are allowed")
-    origin = f', "input_seq": {source.seq}, "input_topic": {json.dumps(source.topic)}}}'.encode()
-    return [line[:-1] + origin for line in lines]
+    return [derived(line, source.seq, source.topic) for line in lines]
 
 
 def dead_letter(m: Input, error: BaseException) -> list[bytes]:
     """Return the output that asks the node to store an input as a dead letter."""
     [line] = encode_messages([Message(m.topic, m.payload, headers=m.headers)])
-    failure = f', "input_seq": {m.seq}, "failure": {json.dumps(reason(error))}}}'
-    return [line[:-1] + failure.encode()]
+    return [derived(line, m.seq, "", reason(error))]
 
 
 def reason(error: BaseException) -> str:

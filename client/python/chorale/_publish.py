@@ -2,33 +2,28 @@
 
 import json
 import uuid
+import weakref
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
+from . import _encode
 from . import _errors as errors
-from ._cluster import Cluster, Request, escape
-from ._io import Steps, process
+from ._cluster import Cluster, Request, Withdrawn, escape
+from ._io import PerProcess, Steps, process
 from ._nodes import chance
+from ._queue import Call, Outcome, Queue, consecutive_acks
 from ._settings import WORD
 from ._types import Ack
 
 T = TypeVar("T")
-Outcome = Ack | errors.Error
 
 
-class PerProcess(Generic[T]):
-    """A value that is created again after a fork."""
-
-    def __init__(self, create: Callable[[], T]) -> None:
-        self._create = create
-        self._values: dict[object, T] = {}
-
-    def get(self) -> T:
-        key = process()
-        if key not in self._values:
-            self._values.setdefault(key, self._create())  # atomic
-        return self._values[key]
+class _Pending(NamedTuple):
+    request: Request
+    calls: list[Call]  # whose messages it has
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +36,7 @@ class _State:
     is_open: bool = True  # if False, the instance is yet to be opened, or to be chosen if it is 0
     number: int = 1  # of the next message
     inherited: int | None = None  # the last number of earlier publishers
-    pending: Request | None = None  # it may be stored at any time, under `number`
+    pending: _Pending | None = None  # it may be stored at any time, under `number`
     failure: errors.Error | None = None  # that has ended the publisher
 
 
@@ -50,10 +45,10 @@ def _anonymous() -> _State:
 
 
 class Publisher:
-    """Assigns numbers to messages.
+    """Assigns numbers to the messages of the calls in its queue, and sends them.
 
-    The caller lets in one call at a time. The exception is a nested call, which a signal handler
-    or a finalizer makes while it interrupts another call.
+    Only the leader of the queue runs `send_next`. The exception is a nested call, which a signal handler or a
+    finalizer makes while it interrupts the leader.
     """
 
     def __init__(self, cluster: Cluster, producer: str | None, first_number: int | None) -> None:
@@ -64,6 +59,7 @@ class Publisher:
         self.cluster, self._named = cluster, producer is not None
         self._first_number = first_number if producer else None
         self._state = _State(producer, is_open=False) if producer else _anonymous()
+        self.queue = PerProcess(partial(Queue, cluster))
 
     def _change(self, old: _State, new: _State) -> bool:
         """Replace the state, unless a nested call has already done so."""
@@ -72,47 +68,46 @@ class Publisher:
         self._state = new
         return True
 
-    def open(self, nested: bool) -> Steps[int]:
-        return (yield from self._ready(nested)).inherited or 0
+    @property
+    def inherited(self) -> int:
+        """The last number of earlier publishers, once a call has succeeded."""
+        return self._state.inherited or 0
 
-    def send(self, lines: list[bytes], atomic: bool, nested: bool) -> Steps[list[Ack]]:
-        outcomes: list[Outcome] | None = None if lines or atomic else []
-        while outcomes is None:
-            state = yield from self._ready(nested)
-            headers = {
-                "Chorale-Producer": state.producer,
-                "Chorale-Instance": str(state.instance),
-                "Chorale-Number": str(state.number),
-            }
-            request = Request(f"messages?atomic={atomic:d}", b"\n".join(lines), headers)
-            request.lines = 1 if atomic else len(lines)
-            if self._change(state, sending := replace(state, pending=request)):
-                outcomes = yield from self._submit(sending, request)
-        for outcome in outcomes:
-            if isinstance(outcome, errors.Error):
-                if atomic:
-                    raise outcome
-                error = errors.BatchError(f"not all messages were stored: {outcome}")
-                error.outcomes = outcomes
-                raise error
-        return [o for o in outcomes if isinstance(o, Ack)]
+    def send_next(self, queue: Queue) -> Steps[None]:
+        """Do the next piece of work for the oldest calls. An exception may end it at any point."""
+        state = self._state  # before the calls, so that a nested call can't settle them unnoticed
+        calls = queue.take()
 
-    def _ready(self, nested: bool) -> Steps[_State]:
-        """Return a state in which no earlier request can be stored any more."""
-        while True:
-            state = self._state
-            if state.failure:
-                raise state.failure.with_traceback(None)
-            if state.process not in (None, process()):
-                self._change(state, self._forked(state))
-            elif state.pending and nested:
-                yield from self._finish(state, state.pending)
-            elif state.pending:
-                self._change(state, self._fence(state))
-            elif not state.is_open:
+        if state.failure:
+            self._settle(queue, calls, state.failure)
+        elif state.process not in (None, process()):
+            self._change(state, self._forked(state))
+        elif state.pending:
+            yield from self._submit(queue, state, state.pending)
+        elif not state.is_open:
+            try:
                 yield from self._open(state)
-            else:
-                return state
+            except errors.Error as e:
+                self._settle(queue, calls, e)
+        elif calls and not calls[0].messages:
+            queue.settle(calls[0], [])
+        elif calls:
+            self._change(state, replace(state, pending=_Pending(self._request(state, calls), calls)))
+
+    def _settle(self, queue: Queue, calls: list[Call], error: errors.Error) -> None:
+        for call in calls:
+            queue.settle(call, error.with_traceback(None))
+
+    def _request(self, state: _State, calls: list[Call]) -> Request:
+        request = _encode.request("messages", [call.body for call in calls])
+        request.headers |= {
+            "Chorale-Producer": state.producer,
+            "Chorale-Instance": str(state.instance),
+            "Chorale-Number": str(state.number),
+        }
+        for call in calls:
+            call.request = request
+        return request
 
     def _forked(self, state: _State) -> _State:
         if not self._named:
@@ -132,14 +127,6 @@ class Publisher:
             f"first_number={state.number}, and publish the same messages again"
         )
         return replace(state, failure=failure)
-
-    def _finish(self, state: _State, request: Request) -> Steps[None]:
-        """Complete the request of the interrupted call, which will then see a duplicate."""
-        request.unanswered += 1  # the interrupted call doesn't see this answer
-        try:
-            yield from self._submit(state, request)
-        except errors.UncertainError as e:
-            raise errors.UnavailableError(f"an earlier publish is unfinished: {e.__cause__}") from e
 
     def _open(self, state: _State) -> Steps[None]:
         target = "producers/" + escape(state.producer)
@@ -162,24 +149,130 @@ class Publisher:
         # A producer without a name was idle for too long, or a copy of this process has used it.
         return replace(state, failure=why) if self._named else _anonymous()
 
-    def _submit(self, state: _State, request: Request) -> Steps[list[Outcome] | None]:
-        """Return the outcomes of the pending request, or None if it must be numbered again."""
+    def _revise(self, state: _State, calls: list[Call], request: Request) -> bool:
+        """Leave out the calls that have given up, unless the request may be stored already.
+
+        A caller first leaves, and then reads `unanswered`. Here the order is the opposite. So if the caller reports
+        that nothing was sent, nothing is sent.
+        """
+        # A call with outcomes is stored, and only an interruption has kept its request pending.
+        waiting = [call for call in calls if call.is_waiting() or isinstance(call.result, list)]
+        if self._state is not state or not waiting:
+            return False
+        if len(waiting) == len(calls) or request.unanswered > 1:
+            return True
+        if self._first_number is not None:  # the later messages would get other numbers than the program has planned
+            return False
+
+        request.body, calls[:] = _encode.body([call.body for call in waiting]), waiting
+        return True
+
+    def _submit(self, queue: Queue, state: _State, pending: _Pending) -> Steps[None]:
+        """Send the pending request, and settle its calls. Those that stay unsettled get into a later request."""
+        request, calls = pending
         try:
+            request.revise = partial(self._revise, state, calls)
             _, response = yield from self.cluster.call(request)
-            outcomes = [
-                errors.from_json(response.status, o) if "code" in o else Ack(o["seq"], o.get("duplicate", False))
-                for o in map(json.loads, response.lines)
-            ]
+            results = _distribute(json.loads(response.lines[0]).get("outcomes", []), calls)
+        except Withdrawn:
+            must_fence = request.unanswered or self._first_number is not None
+            self._change(state, self._fence(state) if must_fence else replace(state, pending=None))
         except errors.Error as e:
-            if request.unanswered:
-                raise errors.UncertainError(f"the messages may or may not be stored: {e}") from e
-            elif isinstance(e, errors.ProducerError):
-                self._change(state, self._refused(state, e))
-                if e.code == "NUMBER_GAP":  # the cluster lacks earlier messages, which a new name would hide
-                    raise
-                return None
+            self._change(state, self._failed(queue, state, pending, e.with_traceback(None)))
+        else:
+            for call, outcomes in zip(calls, results, strict=True):
+                if call.result is None:
+                    self.cluster.published += _count_stored(call, outcomes)
+                queue.settle(call, outcomes)
+            self._change(state, replace(state, number=state.number + sum(c.batches for c in calls), pending=None))
+        request.revise = lambda _: False  # without the cycle, which would keep the sockets of a dropped client open
+
+    def _failed(self, queue: Queue, state: _State, pending: _Pending, error: errors.Error) -> _State:
+        """Settle the calls that can't succeed after an error, and return the next state."""
+        request, calls = pending
+        if request.unanswered:
+            uncertain = errors.UncertainError(f"the messages may or may not be stored: {error}")
+            uncertain.__cause__ = error
+            self._settle(queue, calls, uncertain)
+            return self._fence(state)
+
+        if isinstance(error, errors.ProducerError):
+            if error.code == "NUMBER_GAP":  # the cluster lacks earlier messages, which a new name would hide
+                self._settle(queue, calls, error)
+            return self._refused(state, error)
+
+        one_may_be_guilty = isinstance(error, errors.InvalidError) or error.code == "DENIED"
+        if one_may_be_guilty and len(calls) > 1:
+            for call in calls:
+                call.max_calls = len(calls) // 2
+        else:
+            self._settle(queue, calls, error)
+        return replace(state, pending=None)
+
+
+def _distribute(runs: list[dict[str, Any]], calls: list[Call]) -> list[list[Outcome]]:
+    """Return the outcomes of each call. A run is the outcome of `count` consecutive atomic batches."""
+    if sum(run["count"] for run in runs) != sum(call.batches for call in calls):
+        raise errors.UnavailableError("the answer doesn't match the request: check the address, and any proxy")
+
+    results: list[list[Outcome]] = []
+    later, left = iter(runs), 0
+    for call in calls:
+        outcomes: list[Outcome] = []
+        while len(outcomes) < call.batches:
+            if not left:
+                run = next(later)
+                left, seq, duplicate = run["count"], run.get("seq", 0), run.get("duplicate", False)
+
+            count = min(left, call.batches - len(outcomes))
+            if "code" in run:
+                outcomes += [_refusal(run, len(outcomes) + i) for i in range(count)]
+            elif call.atomic:
+                outcomes.append(Ack(seq, duplicate))
             else:
-                self._change(state, replace(state, pending=None))
-                raise
-        self._change(state, replace(state, number=state.number + len(outcomes), pending=None))
-        return outcomes
+                outcomes += consecutive_acks(seq, count, duplicate)
+            left, seq = left - count, seq + (call.messages if call.atomic else count)
+        results.append(outcomes)
+    return results
+
+
+def _refusal(run: dict[str, Any], earlier: int) -> errors.Error:
+    """Return the error of an atomic batch. The node's index doesn't count the earlier messages of publish_many."""
+    index = run.get("index", 0) + earlier
+    text = run["message"].replace("of message 0 ", f"of message {index} ", 1)
+    return errors.from_json(207, run | {"index": index, "message": text})
+
+
+def _count_stored(call: Call, outcomes: list[Outcome]) -> int:
+    return list(map(type, outcomes)).count(Ack) * (call.messages if call.atomic else 1)
+
+
+class _Loan(weakref.ref[Any]):
+    """Refers to the object through which the program uses a publisher."""
+
+    publisher: Publisher
+
+
+class Publishers:
+    """Lends publishers without a name. Otherwise each short-lived one would leave a producer in the cluster."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._loans: dict[int, _Loan] = {}  # a weak reference must exist to call back
+        self._ended: deque[_Loan] = deque()
+
+    def lend(self, wrap: Callable[[Publisher], T], producer: str | None = None, first_number: int | None = None) -> T:
+        """Return a wrapped publisher. One without a name comes back when the program drops the wrapper."""
+        if producer is not None or first_number is not None:
+            return wrap(Publisher(self._cluster, producer, first_number))
+
+        try:
+            publisher = self._ended.pop().publisher
+        except IndexError:
+            publisher = Publisher(self._cluster, None, None)
+
+        wrapper = wrap(publisher)
+        # The callback is a C function, because Python would ignore the exception of a signal handler in any other.
+        loan = self._loans[id(publisher)] = _Loan(wrapper, self._ended.append)
+        loan.publisher = publisher
+        return wrapper

@@ -9,7 +9,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, Literal, TypeAlias, TypedDict
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from ._errors import InvalidError, UnavailableError
@@ -20,6 +20,8 @@ WORD = re.compile("[!-~]+")  # safe in an HTTP header
 _HOST = r"([\w-]{1,63}(\.[\w-]{1,63})*\.?|\[[0-9a-fA-F:.]+\])"
 _PORT = r":\d{1,5}"
 _ADDRESS = re.compile(rf"{_HOST}{_PORT}/?|https?://([^/?#@\[\]\s]+@)?{_HOST}({_PORT})?(/[\w.~%/-]*)?", re.ASCII)
+
+State: TypeAlias = Literal["connecting", "connected", "disconnected", "closed"]
 
 
 class Options(TypedDict, total=False):
@@ -43,6 +45,9 @@ class Options(TypedDict, total=False):
     on_wait: a plain function that gets a `Wait` after each failed attempt, from any thread. It must
         be quick, and must not use the client. Without it, the logger `chorale` warns of waits that
         have lasted 3 s, at most once per minute.
+    on_state: a plain function that gets each change of `Client.state`, in order, from any thread. It
+        must be quick.
+    close_timeout: how long `close` waits for pending publishes. The default is 10.
     fixed: use only the given addresses, such as those of a region. By default, the client follows
         the list of members, and spreads over all of them, unless it talks to a proxy.
     """
@@ -56,6 +61,8 @@ class Options(TypedDict, total=False):
     stall_timeout: float
     give_up_after: float
     on_wait: Callable[[Wait], object] | None
+    on_state: Callable[[State], object] | None
+    close_timeout: float
     fixed: bool
 
 
@@ -231,7 +238,8 @@ def _default_addresses() -> list[str]:
 def nodes(addresses: tuple[str, ...], options: Options) -> list[Node]:
     if unknown := options.keys() - Options.__annotations__.keys():
         raise TypeError(f"dial() got an unexpected keyword argument {min(unknown)!r}")
-    if inspect.iscoroutinefunction(options.get("on_wait")):
-        raise InvalidError("on_wait is an async function: pass a plain function")
+    for name in "on_wait", "on_state":
+        if inspect.iscoroutinefunction(options.get(name)):
+            raise InvalidError(f"{name} is an async function: pass a plain function")
     token, tls = _token(options), TLS(options)
     return [Node(address, token, tls) for address in addresses or _default_addresses()]

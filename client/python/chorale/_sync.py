@@ -3,20 +3,21 @@
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, cast
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
-from . import _deletion, _entities, _groups, _letters, _publish, _subscribe, _subscription
+from . import _deletion, _entities, _groups, _letters, _publish, _state, _subscribe, _subscription
 from ._batches import Batch
-from ._cluster import Cluster, Publish
-from ._consumer import Consumer
+from ._cluster import Cluster
 from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
 from ._groups import Group
-from ._io import Lookup, Step, Steps
+from ._io import Step, Steps, run, wait
 from ._letters import DeadLetter
-from ._settings import Options
+from ._publisher import Publisher
+from ._settings import Options, State
+from ._state import Stats
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._subscription import Place
 from ._types import (
@@ -27,8 +28,6 @@ from ._types import (
     Moment,
     Start,
     TopicStats,
-    as_message,
-    encode_messages,
     first,
 )
 from ._users import Filters, UserToken, issue
@@ -36,78 +35,9 @@ from ._users import Filters, UserToken, issue
 if TYPE_CHECKING:
     import pyarrow
 
+    from ._consumer import Consumer
+
 T = TypeVar("T")
-
-
-def _wait(step: Step, until: float = math.inf) -> None:
-    if isinstance(step, Lookup):
-        step.run()
-    else:
-        step.block(until)
-
-
-def _run(steps: Steps[T]) -> T:
-    while True:
-        try:
-            step = next(steps)
-        except StopIteration as stop:
-            return cast(T, stop.value)
-        _wait(step)
-
-
-class _Permit:
-    def __init__(self) -> None:
-        self.lock = threading.RLock()
-        self.busy = False  # a call is under way in the thread that holds the lock
-
-
-class Publisher:
-    """Publishes messages in the order of the calls. It retries, but stores no message twice.
-
-    Threads can share it. If a publish is interrupted or raises UncertainError, its messages
-    may be stored, but never after those of a later call.
-    """
-
-    def __init__(self, core: _publish.Publisher) -> None:
-        self._core, self._permit = core, _publish.PerProcess(_Permit)
-
-    def _call(self, steps: Callable[[bool], Steps[T]]) -> T:
-        permit, nested = self._permit.get(), False
-        cluster, publish = self._core.cluster, Publish(threading.get_ident())
-        try:
-            cluster.publishing.add(publish)
-            with permit.lock:
-                nested = permit.busy
-                try:
-                    permit.busy = True
-                    return _run(steps(nested))
-                finally:
-                    permit.busy = nested
-        finally:
-            cluster.publishing.discard(publish)
-            if not nested:
-                cluster.log()
-
-    def open(self) -> int:
-        """Take over the producer now, and return the last number of earlier publishers.
-
-        That number is final. A standby calls this before it reads the state that it continues from.
-        """
-        return self._call(self._core.open)
-
-    def publish(self, topic: str | Message, payload: bytes | str | None = None, *, headers: HeadersLike = ()) -> Ack:
-        """Store a payload in a topic, or a `Message`, which can also have conditions."""
-        return self.publish_atomic([as_message(topic, payload, headers)])
-
-    def publish_atomic(self, messages: Iterable[Message]) -> Ack:
-        """Store all messages with consecutive seqs, or none."""
-        lines = encode_messages(messages)
-        return self._call(lambda nested: self._core.send(lines, True, nested))[0]
-
-    def publish_many(self, messages: Iterable[Message]) -> list[Ack]:
-        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
-        lines = encode_messages(messages)
-        return self._call(lambda nested: self._core.send(lines, False, nested))
 
 
 class Subscription(_subscription.Subscription):
@@ -156,7 +86,7 @@ class Subscription(_subscription.Subscription):
     def _await(self, timeout: float | None = None) -> Place | None:
         until = math.inf if timeout is None else time.monotonic() + timeout
         while isinstance(found := self._peek(until), Step):
-            _wait(found, until)
+            wait(found, until)
         return found
 
     def __iter__(self) -> Iterator[Delivery]:
@@ -170,32 +100,66 @@ class Subscription(_subscription.Subscription):
 
 
 class Client:
-    """A client of one cluster. Several threads can share it. See `dial`."""
+    """A client of one cluster. Several threads can share it. See `dial`.
+
+    A call with `timeout` ends after that many seconds. It then raises UncertainError if it may have changed
+    something, and otherwise UnavailableError.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._publishers = _publish.Publishers(cluster)
         self._publisher = self.publisher()
-        self._appender = _entities.Appender(cluster)
+        self._connectivity = _state.Connectivity(cluster)
 
-    def _call(self, steps: Steps[T]) -> T:
+    def _call(self, steps: Steps[T], timeout: float | None = None) -> T:
         try:
-            return _run(steps)
+            return run(steps if timeout is None else self._cluster.limited(steps, timeout))
         finally:
             self._cluster.log()
 
-    def publish(self, topic: str | Message, payload: bytes | str | None = None, *, headers: HeadersLike = ()) -> Ack:
-        """Store one message; see `Publisher.publish`. Calls on one client wait for each other."""
-        return self._publisher.publish(topic, payload, headers=headers)
+    @property
+    def state(self) -> State:
+        """Say whether a node is ready: "connecting", "connected", "disconnected" or "closed". It never blocks.
+
+        The first read starts a thread that asks the nodes once per second. Until its first result, you get
+        "connecting". See also the option `on_state`.
+        """
+        return self._connectivity.state()
+
+    @property
+    def stats(self) -> Stats:
+        """Return a snapshot of the client's counters."""
+        return _state.stats(self._cluster)
+
+    def publish(
+        self,
+        topic: str | Message,
+        payload: bytes | str | None = None,
+        *,
+        headers: HeadersLike = (),
+        timeout: float | None = None,
+    ) -> Ack:
+        """Store one message; see `Publisher.publish`. Concurrent calls share requests, and keep their order."""
+        return self._publisher.publish(topic, payload, headers=headers, timeout=timeout)
+
+    def publish_atomic(self, messages: Iterable[Message], *, timeout: float | None = None) -> Ack:
+        """Store all messages with consecutive seqs, or none."""
+        return self._publisher.publish_atomic(messages, timeout=timeout)
+
+    def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Ack]:
+        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
+        return self._publisher.publish_many(messages, timeout=timeout)
 
     def publisher(self, *, producer: str | None = None, first_number: int | None = None) -> Publisher:
-        """Return a publisher. It buffers nothing, so you needn't close it.
+        """Return a publisher whose calls don't wait for those of others. You needn't close it.
 
         Name a `producer` to continue after a restart. With its first message, the publisher takes
         over that producer, and earlier publishers get FencedError. Each message or atomic batch
         gets the producer's next number. Pass `first_number` to repeat messages whose outcome you
         don't know: the cluster stores each number only once.
         """
-        return Publisher(_publish.Publisher(self._cluster, producer, first_number))
+        return self._publishers.lend(Publisher, producer, first_number)
 
     def subscribe(self, *filters: str, start: Start = first(), **options: Unpack[SubscribeOptions]) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
@@ -229,15 +193,23 @@ class Client:
         steps = _subscribe.diff(self._cluster, filters, since, options)
         return Subscription(*self._call(steps), options)
 
-    def get(self, topic: str, *, at: Moment | None = None) -> Delivery | None:
+    def get(self, topic: str, *, at: Moment | None = None, timeout: float | None = None) -> Delivery | None:
         """Return the last message of a topic, or None if it has none or all have expired.
 
         With `at`, return the last message at or before that seq or datetime, or None if there was
         none. Raise ExpiredError if that message has expired or was replaced.
         """
-        return self._call(self._cluster.get(topic, at))
+        return self._call(self._cluster.get(topic, at), timeout)
 
-    def load(self, topic: str, *, after: int = 0, allow_gaps: bool = False, allow_stale: bool = False) -> Entity:
+    def load(
+        self,
+        topic: str,
+        *,
+        after: int = 0,
+        allow_gaps: bool = False,
+        allow_stale: bool = False,
+        timeout: float | None = None,
+    ) -> Entity:
         """Return the messages of a topic, and its version. A topic that doesn't exist has none.
 
         It sees everything that was acknowledged before the call. For a long topic, use `subscribe`.
@@ -249,9 +221,9 @@ class Client:
 
         `allow_stale` lets a node that can't reach the leader answer. See `Entity.stale`.
         """
-        return self._call(_entities.load(self._cluster, topic, after, allow_gaps, allow_stale))
+        return self._call(_entities.load(self._cluster, topic, after, allow_gaps, allow_stale), timeout)
 
-    def append(self, topic: str, version: int, *messages: Message | bytes | str) -> int:
+    def append(self, topic: str, version: int, *messages: Message | bytes | str, timeout: float | None = None) -> int:
         """Store all payloads if the topic still has this version, and return the new version.
 
         The version 0 creates the topic. For headers, pass a `Message` with the same topic.
@@ -260,33 +232,34 @@ class Client:
         store nothing twice, and cause no conflict. If the call is interrupted or raises
         UncertainError, the messages may be stored. Concurrent calls don't wait for each other.
         """
-        publish = Publish(threading.get_ident())
-        try:
-            self._cluster.publishing.add(publish)
-            return self._call(self._appender.append(topic, version, messages))
-        finally:
-            self._cluster.publishing.discard(publish)
+        batch = _entities.appended(topic, version, messages)
+        ack = self.publisher().publish_atomic(batch, timeout=timeout)
+        return ack.seq + len(batch) - 1
 
-    def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
+    def issue_user_token(
+        self, user: str, *, subscribe: Filters, ttl: float = 900, timeout: float | None = None
+    ) -> UserToken:
         """Experimental. Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
 
         Raise DeniedError if the client lacks one of the rights, or doesn't use the secret of a token.
         """
-        return self._call(issue(self._cluster, user, subscribe, ttl))
+        return self._call(issue(self._cluster, user, subscribe, ttl), timeout)
 
-    def last_number(self, producer: str) -> int:
+    def last_number(self, producer: str, *, timeout: float | None = None) -> int:
         """Return the last number that a producer has used, or 0."""
-        return self._call(self._cluster.last_number(producer))
+        return self._call(self._cluster.last_number(producer), timeout)
 
-    def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
+    def topics(self, *filters: str, depth: int | None = None, timeout: float | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
-        return self._call(self._cluster.topics(filters, depth))
+        return self._call(self._cluster.topics(filters, depth), timeout)
 
-    def preview_deletion(self, filter: str, *, erase: bool = False) -> DeletionPreview:
+    def preview_deletion(self, filter: str, *, erase: bool = False, timeout: float | None = None) -> DeletionPreview:
         """Experimental. Return what `delete` would delete now."""
-        return self._call(_deletion.preview(self._cluster, filter, erase))
+        return self._call(_deletion.preview(self._cluster, filter, erase), timeout)
 
-    def delete(self, filter: str, *, erase: bool = False, forgotten: bool = False) -> DeleteResult:
+    def delete(
+        self, filter: str, *, erase: bool = False, forgotten: bool = False, timeout: float | None = None
+    ) -> DeleteResult:
         """Experimental. Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers continue, and get an event; see `on_deleted`. Your
@@ -296,13 +269,13 @@ class Client:
         background. That includes matching messages that were deleted or have expired earlier.
         The call fails if the cluster remembers no matching topic, unless you pass `forgotten`.
         """
-        return self._call(_deletion.delete(self._cluster, filter, erase, forgotten))
+        return self._call(_deletion.delete(self._cluster, filter, erase, forgotten), timeout)
 
-    def erasure(self, number: int) -> ErasureBatch:
+    def erasure(self, number: int, *, timeout: float | None = None) -> ErasureBatch:
         """Experimental. Return how far an erasure is, given `DeleteResult.erasure`."""
-        return self._call(_deletion.erasure(self._cluster, number))
+        return self._call(_deletion.erasure(self._cluster, number), timeout)
 
-    def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
+    def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> "Consumer":
         """Return a consumer for a group. Its method `run` does the work.
 
         With filters, `run` creates the group if necessary. `ConsumerOptions` lists all keywords.
@@ -310,6 +283,8 @@ class Client:
         `dead_letter` is experimental. `attempts` is experimental. `on_deleted` is experimental.
         `dead_letter_after` is experimental.
         """
+        from ._consumer import Consumer  # it needs asyncio, which takes long to import
+
         return Consumer(self._cluster, group, filters, options, self.group)
 
     def create_group(
@@ -319,6 +294,7 @@ class Client:
         slots: int | None = None,
         key_levels: int | None = None,
         start: Start = first(),
+        timeout: float | None = None,
     ) -> Group:
         """Create a consumer group, unless it exists. Raise RefusedError if that one differs.
 
@@ -328,85 +304,91 @@ class Client:
         effect on an existing group.
         """
         config = _groups.config(filters, start, slots, key_levels)
-        return self._call(_groups.create(self._cluster, name, config))
+        return self._call(_groups.create(self._cluster, name, config), timeout)
 
-    def group(self, name: str, *, lag: bool = False) -> Group:
+    def group(self, name: str, *, lag: bool = False, timeout: float | None = None) -> Group:
         """Describe a consumer group. Raise NoGroupError if it doesn't exist.
 
         `lag` also measures how far it is behind. That counts toward the read quota.
         """
-        return self._call(_groups.get(self._cluster, name, lag))
+        return self._call(_groups.get(self._cluster, name, lag), timeout)
 
-    def groups(self, *names: str, lag: bool = False) -> list[Group]:
+    def groups(self, *names: str, lag: bool = False, timeout: float | None = None) -> list[Group]:
         """List the groups whose names match one of these filters, or all that you may see."""
-        return self._call(_groups.find(self._cluster, names, lag))
+        return self._call(_groups.find(self._cluster, names, lag), timeout)
 
-    def preview_skip(self, name: str, seq: int | None = None) -> _groups.Skipped:
+    def preview_skip(self, name: str, seq: int | None = None, *, timeout: float | None = None) -> _groups.Skipped:
         """Experimental. Say what skipping a seq would do. By default, find the oldest thing that holds up a slot.
 
         Raise RefusedError if there is nothing to skip.
         """
-        return self._call(_groups.preview_skip(self._cluster, name, seq))
+        return self._call(_groups.preview_skip(self._cluster, name, seq), timeout)
 
-    def skip(self, name: str, what: _groups.Skip | int) -> _groups.Skipped:
+    def skip(self, name: str, what: _groups.Skip | int, *, timeout: float | None = None) -> _groups.Skipped:
         """Experimental. Let a group continue without one message or gap. It is safe to repeat.
 
         Pass a seq, or the `skip` of a preview.
         """
-        return self._call(_groups.skip(self._cluster, name, what))
+        return self._call(_groups.skip(self._cluster, name, what), timeout)
 
-    def preview_seek(self, name: str, to: Start) -> _groups.SeekPreview:
+    def preview_seek(self, name: str, to: Start, *, timeout: float | None = None) -> _groups.SeekPreview:
         """Say what `seek_group` would do now, and change nothing."""
         config = _groups.config((), to, None, None)
-        return self._call(_groups.preview_seek(self._cluster, name, config))
+        return self._call(_groups.preview_seek(self._cluster, name, config), timeout)
 
-    def seek_group(self, name: str, to: Start) -> Group:
+    def seek_group(self, name: str, to: Start, *, timeout: float | None = None) -> Group:
         """Move all slots of a group. Running members continue there.
 
         If that is in the past, they publish their outputs again. Raise UncertainError if no answer
         comes.
         """
         config = _groups.config((), to, None, None)
-        return self._call(_groups.seek(self._cluster, name, config))
+        return self._call(_groups.seek(self._cluster, name, config), timeout)
 
-    def set_group_filters(self, name: str, *filters: str) -> Group:
+    def set_group_filters(self, name: str, *filters: str, timeout: float | None = None) -> Group:
         """Replace the filters of a group. Raise RefusedError while a member names others."""
         config = _groups.config(filters, None, None, None)
-        return self._call(_groups.seek(self._cluster, name, config))
+        return self._call(_groups.seek(self._cluster, name, config), timeout)
 
-    def delete_group(self, name: str) -> bool:
+    def delete_group(self, name: str, *, timeout: float | None = None) -> bool:
         """Delete a group with its positions, and report whether it existed. See `seek_group`."""
-        return self._call(_groups.delete(self._cluster, name))
+        return self._call(_groups.delete(self._cluster, name), timeout)
 
-    def dead_letters(self, name: str, *, after: int = 0, limit: int = 100) -> list[DeadLetter]:
+    def dead_letters(
+        self, name: str, *, after: int = 0, limit: int = 100, timeout: float | None = None
+    ) -> list[DeadLetter]:
         """Experimental. List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
-        return self._call(_letters.find(self._cluster, name, after, limit))
+        return self._call(_letters.find(self._cluster, name, after, limit), timeout)
 
-    def retry_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
+    def retry_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None, timeout: float | None = None
+    ) -> int:
         """Experimental. Have a group's members handle dead letters again, and return their number.
 
         Select one `id`, those up to the ID `through`, or by default all. The call doesn't wait for
         the members. No other reader gets the messages again, and outputs are stored exactly once.
         """
-        return self._call(_letters.retry(self._cluster, name, id, through))
+        return self._call(_letters.retry(self._cluster, name, id, through), timeout)
 
-    def drop_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
+    def drop_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None, timeout: float | None = None
+    ) -> int:
         """Experimental. Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
-        return self._call(_letters.drop(self._cluster, name, id, through))
+        return self._call(_letters.drop(self._cluster, name, id, through), timeout)
 
-    def status(self) -> dict[str, Any]:
+    def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """Return the state of one node. See GetStatusResponse in /v1/openapi.json for the fields."""
-        return self._call(self._cluster.ask("status"))
+        return self._call(self._cluster.ask("status"), timeout)
 
     def close(self) -> None:
-        """Wait up to 10 s for the publishes of other threads. Then end all calls, subscriptions and connections.
+        """Wait up to `close_timeout` for the publishes of other threads. Then end all calls and connections.
 
         A publish that is still pending raises ClosedError, or UncertainError if it may be stored.
         """
         try:
-            _run(self._cluster.await_publishes(threading.get_ident()))
+            run(self._cluster.await_publishes(threading.get_ident()))
         finally:
-            self._cluster.close()
+            self._connectivity.close()
 
     def __enter__(self) -> Self:
         return self

@@ -1,11 +1,10 @@
 """Messages, positions and other values."""
 
-import json
 import operator
 import sys
 from array import array
-from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping, Sequence
+from base64 import b64decode
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -91,7 +90,7 @@ class Unchanged:
     since: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Message:
     """A message to publish. Text is encoded as UTF-8.
 
@@ -106,6 +105,27 @@ class Message:
     headers: HeadersLike = ()
     expected_last_seq: int | None = None
     unchanged: Unchanged | None = None
+
+    # The constructor of a frozen dataclass takes twice as long, which would be a third of the cost of publishing.
+    def __init__(
+        self,
+        topic: str,
+        payload: bytes | str = b"",
+        *,
+        headers: HeadersLike = (),
+        expected_last_seq: int | None = None,
+        unchanged: Unchanged | None = None,
+    ) -> None:
+        _set_topic(self, topic)
+        _set_payload(self, payload)
+        _set_headers(self, headers)
+        _set_expected(self, expected_last_seq)
+        _set_unchanged(self, unchanged)
+
+
+_set_topic, _set_payload, _set_headers, _set_expected, _set_unchanged = (
+    vars(Message)[name].__set__ for name in ("topic", "payload", "headers", "expected_last_seq", "unchanged")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,43 +492,6 @@ def as_message(topic: Message | str, payload: bytes | str | None, headers: Heade
     raise InvalidError("pass a topic and a payload, or only a chorale.Message")
 
 
-def encode_messages(messages: Iterable[Message]) -> list[bytes]:
-    """Return a line of JSON for each message."""
-    lines: list[bytes] = []
-    for m in messages:
-        if not isinstance(m, Message):
-            raise InvalidError(f"a message has type {type(m).__name__}: pass chorale.Message(topic, payload)")
-        try:
-            lines.append(json.dumps(_encode(m), ensure_ascii=False).encode())
-        except UnicodeEncodeError as e:
-            raise InvalidError(f"message {len(lines)} has text that isn't Unicode: {e}") from None
-    return lines
-
-
-def _encode(m: Message) -> dict[str, Any]:
-    if not isinstance(m.topic, str):
-        raise InvalidError(f"a topic has type {type(m.topic).__name__}: pass a str")
-    pairs = list(m.headers.items() if isinstance(m.headers, Mapping) else m.headers)
-    if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):
-        raise InvalidError('a header isn\'t a pair: pass headers={"key": "value"}')
-    return {
-        "topic": m.topic,
-        "headers": [{"key_base64": _base64(k), "value_base64": _base64(v)} for k, v in pairs],
-        "payload_base64": _base64(m.payload),
-    } | _conditions(m)
-
-
-def _conditions(m: Message) -> dict[str, Any]:
-    fields: dict[str, Any] = {} if m.expected_last_seq is None else {"expect": m.expected_last_seq}
-    if (u := m.unchanged) is None:
-        return fields
-    if isinstance(u, Unchanged) and isinstance(u.since, int) and isinstance(u.filters, Sequence):
-        filters = [u.filters] if isinstance(u.filters, str) else list(u.filters)
-        if all(isinstance(f, str) for f in filters):
-            return fields | {"unchanged": filters, "since": u.since}
-    raise InvalidError('a condition is invalid: pass unchanged=Unchanged(["a/**"], since=seq)')
-
-
 def decode_delivery(m: dict[str, Any]) -> Delivery:
     headers = Headers(
         Header(_bytes(h, "key").decode(errors="surrogateescape"), _bytes(h, "value")) for h in m.get("headers", ())
@@ -525,14 +508,6 @@ def decode_gap(e: dict[str, Any]) -> Gap:
 def decode_deletion(e: dict[str, Any], after: After | None = None) -> Deletion:
     time = datetime.fromisoformat(e["time"])
     return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"], _after=after, _more=e.get("more", False))
-
-
-def _base64(data: bytes | str) -> str:
-    if isinstance(data, str):
-        data = data.encode(errors="surrogateescape")
-    elif not isinstance(data, bytes | bytearray | memoryview):
-        raise InvalidError(f"a payload or header has type {type(data).__name__}: pass bytes or a str")
-    return b64encode(data).decode()
 
 
 def _bytes(fields: dict[str, str], name: str) -> bytes:

@@ -7,17 +7,16 @@ messages may or may not be stored. A client belongs to no event loop, so you can
 import asyncio
 import inspect
 import math
-import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
-from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe, _subscription
+from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _state, _subscribe, _subscription
+from ._aio_publisher import Publisher
 from ._batches import Batch
 from ._calls import EXITS, Call, Handler
-from ._cluster import Cluster, Publish
+from ._cluster import Cluster
 from ._consuming import ConsumerOptions
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
@@ -26,7 +25,8 @@ from ._io import Step, Steps
 from ._lease import Lease
 from ._letters import DeadLetter
 from ._outputs import Outputs
-from ._settings import Options
+from ._settings import Options, State
+from ._state import Stats
 from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._subscription import Place
 from ._types import (
@@ -37,8 +37,6 @@ from ._types import (
     Moment,
     Start,
     TopicStats,
-    as_message,
-    encode_messages,
     first,
 )
 from ._users import Filters, UserToken, issue
@@ -49,82 +47,6 @@ if TYPE_CHECKING:
 __all__ = ["Client", "Consumer", "Publisher", "Subscription", "dial"]
 
 T = TypeVar("T")
-
-
-class _Permits:
-    """A first-in, first-out lock. Unlike asyncio.Lock, it works across event loops."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._queue: dict[asyncio.Future[None], None] = {}  # the first one has the permit
-
-    @asynccontextmanager
-    async def take(self) -> AsyncIterator[None]:
-        mine = asyncio.get_running_loop().create_future()
-        try:
-            with self._lock:
-                self._queue[mine] = None
-                is_first = self._first() is mine
-            if not is_first:
-                await mine
-            yield
-        finally:
-            with self._lock:
-                self._queue.pop(mine, None)
-                self._first()
-
-    def _first(self) -> "asyncio.Future[None] | None":
-        """Wake the call that has the permit, and return it."""
-        while self._queue:
-            first = next(iter(self._queue))
-            with suppress(RuntimeError):  # its loop was closed while it was under way
-                first.get_loop().call_soon_threadsafe(_loop.wake, first)
-                return first
-            del self._queue[first]
-        return None
-
-
-class Publisher:
-    """Publishes messages in the order of the calls. It retries, but stores no message twice.
-
-    Tasks can share it. If a publish is canceled or raises UncertainError, its messages
-    may be stored, but never after those of a later call.
-    """
-
-    def __init__(self, core: _publish.Publisher) -> None:
-        self._core, self._permits = core, _publish.PerProcess(_Permits)
-
-    async def _call(self, steps: Steps[T]) -> T:
-        cluster, publish = self._core.cluster, Publish(asyncio.current_task())
-        try:
-            cluster.publishing.add(publish)
-            async with self._permits.get().take():
-                return await _loop.run(steps)
-        finally:
-            cluster.publishing.discard(publish)
-            cluster.log()
-
-    async def open(self) -> int:
-        """Take over the producer now, and return the last number of earlier publishers.
-
-        That number is final. A standby calls this before it reads the state that it continues from.
-        """
-        return await self._call(self._core.open(nested=False))
-
-    async def publish(
-        self, topic: str | Message, payload: bytes | str | None = None, *, headers: HeadersLike = ()
-    ) -> Ack:
-        """Store a payload in a topic, or a `Message`, which can also have conditions."""
-        return await self.publish_atomic([as_message(topic, payload, headers)])
-
-    async def publish_atomic(self, messages: Iterable[Message]) -> Ack:
-        """Store all messages with consecutive seqs, or none."""
-        [ack] = await self._call(self._core.send(encode_messages(messages), True, nested=False))
-        return ack
-
-    async def publish_many(self, messages: Iterable[Message]) -> list[Ack]:
-        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
-        return await self._call(self._core.send(encode_messages(messages), False, nested=False))
 
 
 class Subscription(_subscription.Subscription):
@@ -266,34 +188,66 @@ class Consumer(_member.Consumer):
 
 
 class Client:
-    """A client of one cluster. Several tasks can share it. See `dial`."""
+    """A client of one cluster. Several tasks can share it. See `dial`.
+
+    A call with `timeout` ends after that many seconds. It then raises UncertainError if it may have changed
+    something, and otherwise UnavailableError.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._publishers = _publish.Publishers(cluster)
         self._publisher = self.publisher()
-        self._appender = _entities.Appender(cluster)
+        self._connectivity = _state.Connectivity(cluster)
 
-    async def _call(self, steps: Steps[T]) -> T:
+    async def _call(self, steps: Steps[T], timeout: float | None = None) -> T:
         try:
-            return await _loop.run(steps)
+            return await _loop.run(steps if timeout is None else self._cluster.limited(steps, timeout))
         finally:
             self._cluster.log()
 
+    @property
+    def state(self) -> State:
+        """Say whether a node is ready: "connecting", "connected", "disconnected" or "closed". It never blocks.
+
+        The first read starts a thread that asks the nodes once per second. Until its first result, you get
+        "connecting". See also the option `on_state`.
+        """
+        return self._connectivity.state()
+
+    @property
+    def stats(self) -> Stats:
+        """Return a snapshot of the client's counters."""
+        return _state.stats(self._cluster)
+
     async def publish(
-        self, topic: str | Message, payload: bytes | str | None = None, *, headers: HeadersLike = ()
+        self,
+        topic: str | Message,
+        payload: bytes | str | None = None,
+        *,
+        headers: HeadersLike = (),
+        timeout: float | None = None,
     ) -> Ack:
-        """Store one message; see `Publisher.publish`. Calls on one client wait for each other."""
-        return await self._publisher.publish(topic, payload, headers=headers)
+        """Store one message; see `Publisher.publish`. Concurrent calls share requests, and keep their order."""
+        return await self._publisher.publish(topic, payload, headers=headers, timeout=timeout)
+
+    async def publish_atomic(self, messages: Iterable[Message], *, timeout: float | None = None) -> Ack:
+        """Store all messages with consecutive seqs, or none."""
+        return await self._publisher.publish_atomic(messages, timeout=timeout)
+
+    async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Ack]:
+        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
+        return await self._publisher.publish_many(messages, timeout=timeout)
 
     def publisher(self, *, producer: str | None = None, first_number: int | None = None) -> Publisher:
-        """Return a publisher. It buffers nothing, so you needn't close it.
+        """Return a publisher whose calls don't wait for those of others. You needn't close it.
 
         Name a `producer` to continue after a restart. With its first message, the publisher takes
         over that producer, and earlier publishers get FencedError. Each message or atomic batch
         gets the producer's next number. Pass `first_number` to repeat messages whose outcome you
         don't know: the cluster stores each number only once.
         """
-        return Publisher(_publish.Publisher(self._cluster, producer, first_number))
+        return self._publishers.lend(Publisher, producer, first_number)
 
     async def subscribe(
         self, *filters: str, start: Start = first(), **options: Unpack[SubscribeOptions]
@@ -329,15 +283,23 @@ class Client:
         steps = _subscribe.diff(self._cluster, filters, since, options)
         return Subscription(*await self._call(steps), options)
 
-    async def get(self, topic: str, *, at: Moment | None = None) -> Delivery | None:
+    async def get(self, topic: str, *, at: Moment | None = None, timeout: float | None = None) -> Delivery | None:
         """Return the last message of a topic, or None if it has none or all have expired.
 
         With `at`, return the last message at or before that seq or datetime, or None if there was
         none. Raise ExpiredError if that message has expired or was replaced.
         """
-        return await self._call(self._cluster.get(topic, at))
+        return await self._call(self._cluster.get(topic, at), timeout)
 
-    async def load(self, topic: str, *, after: int = 0, allow_gaps: bool = False, allow_stale: bool = False) -> Entity:
+    async def load(
+        self,
+        topic: str,
+        *,
+        after: int = 0,
+        allow_gaps: bool = False,
+        allow_stale: bool = False,
+        timeout: float | None = None,
+    ) -> Entity:
         """Return the messages of a topic, and its version. A topic that doesn't exist has none.
 
         It sees everything that was acknowledged before the call. For a long topic, use `subscribe`.
@@ -349,9 +311,11 @@ class Client:
 
         `allow_stale` lets a node that can't reach the leader answer. See `Entity.stale`.
         """
-        return await self._call(_entities.load(self._cluster, topic, after, allow_gaps, allow_stale))
+        return await self._call(_entities.load(self._cluster, topic, after, allow_gaps, allow_stale), timeout)
 
-    async def append(self, topic: str, version: int, *messages: Message | bytes | str) -> int:
+    async def append(
+        self, topic: str, version: int, *messages: Message | bytes | str, timeout: float | None = None
+    ) -> int:
         """Store all payloads if the topic still has this version, and return the new version.
 
         The version 0 creates the topic. For headers, pass a `Message` with the same topic.
@@ -360,33 +324,36 @@ class Client:
         store nothing twice, and cause no conflict. If the call is canceled or raises
         UncertainError, the messages may be stored. Concurrent calls don't wait for each other.
         """
-        publish = Publish(asyncio.current_task())
-        try:
-            self._cluster.publishing.add(publish)
-            return await self._call(self._appender.append(topic, version, messages))
-        finally:
-            self._cluster.publishing.discard(publish)
+        batch = _entities.appended(topic, version, messages)
+        ack = await self.publisher().publish_atomic(batch, timeout=timeout)
+        return ack.seq + len(batch) - 1
 
-    async def issue_user_token(self, user: str, *, subscribe: Filters, ttl: float = 900) -> UserToken:
+    async def issue_user_token(
+        self, user: str, *, subscribe: Filters, ttl: float = 900, timeout: float | None = None
+    ) -> UserToken:
         """Experimental. Return a token that lets an end user read these filters, for `ttl` seconds (at most a day).
 
         Raise DeniedError if the client lacks one of the rights, or doesn't use the secret of a token.
         """
-        return await self._call(issue(self._cluster, user, subscribe, ttl))
+        return await self._call(issue(self._cluster, user, subscribe, ttl), timeout)
 
-    async def last_number(self, producer: str) -> int:
+    async def last_number(self, producer: str, *, timeout: float | None = None) -> int:
         """Return the last number that a producer has used, or 0."""
-        return await self._call(self._cluster.last_number(producer))
+        return await self._call(self._cluster.last_number(producer), timeout)
 
-    async def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
+    async def topics(self, *filters: str, depth: int | None = None, timeout: float | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
-        return await self._call(self._cluster.topics(filters, depth))
+        return await self._call(self._cluster.topics(filters, depth), timeout)
 
-    async def preview_deletion(self, filter: str, *, erase: bool = False) -> DeletionPreview:
+    async def preview_deletion(
+        self, filter: str, *, erase: bool = False, timeout: float | None = None
+    ) -> DeletionPreview:
         """Experimental. Return what `delete` would delete now."""
-        return await self._call(_deletion.preview(self._cluster, filter, erase))
+        return await self._call(_deletion.preview(self._cluster, filter, erase), timeout)
 
-    async def delete(self, filter: str, *, erase: bool = False, forgotten: bool = False) -> DeleteResult:
+    async def delete(
+        self, filter: str, *, erase: bool = False, forgotten: bool = False, timeout: float | None = None
+    ) -> DeleteResult:
         """Experimental. Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers continue, and get an event; see `on_deleted`. Your
@@ -396,11 +363,11 @@ class Client:
         background. That includes matching messages that were deleted or have expired earlier.
         The call fails if the cluster remembers no matching topic, unless you pass `forgotten`.
         """
-        return await self._call(_deletion.delete(self._cluster, filter, erase, forgotten))
+        return await self._call(_deletion.delete(self._cluster, filter, erase, forgotten), timeout)
 
-    async def erasure(self, number: int) -> ErasureBatch:
+    async def erasure(self, number: int, *, timeout: float | None = None) -> ErasureBatch:
         """Experimental. Return how far an erasure is, given `DeleteResult.erasure`."""
-        return await self._call(_deletion.erasure(self._cluster, number))
+        return await self._call(_deletion.erasure(self._cluster, number), timeout)
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.
@@ -419,6 +386,7 @@ class Client:
         slots: int | None = None,
         key_levels: int | None = None,
         start: Start = first(),
+        timeout: float | None = None,
     ) -> Group:
         """Create a consumer group, unless it exists. Raise RefusedError if that one differs.
 
@@ -428,86 +396,92 @@ class Client:
         effect on an existing group.
         """
         config = _groups.config(filters, start, slots, key_levels)
-        return await self._call(_groups.create(self._cluster, name, config))
+        return await self._call(_groups.create(self._cluster, name, config), timeout)
 
-    async def group(self, name: str, *, lag: bool = False) -> Group:
+    async def group(self, name: str, *, lag: bool = False, timeout: float | None = None) -> Group:
         """Describe a consumer group. Raise NoGroupError if it doesn't exist.
 
         `lag` also measures how far it is behind. That counts toward the read quota.
         """
-        return await self._call(_groups.get(self._cluster, name, lag))
+        return await self._call(_groups.get(self._cluster, name, lag), timeout)
 
-    async def groups(self, *names: str, lag: bool = False) -> list[Group]:
+    async def groups(self, *names: str, lag: bool = False, timeout: float | None = None) -> list[Group]:
         """List the groups whose names match one of these filters, or all that you may see."""
-        return await self._call(_groups.find(self._cluster, names, lag))
+        return await self._call(_groups.find(self._cluster, names, lag), timeout)
 
-    async def preview_skip(self, name: str, seq: int | None = None) -> _groups.Skipped:
+    async def preview_skip(self, name: str, seq: int | None = None, *, timeout: float | None = None) -> _groups.Skipped:
         """Experimental. Say what skipping a seq would do. By default, find the oldest thing that holds up a slot.
 
         Raise RefusedError if there is nothing to skip.
         """
-        return await self._call(_groups.preview_skip(self._cluster, name, seq))
+        return await self._call(_groups.preview_skip(self._cluster, name, seq), timeout)
 
-    async def skip(self, name: str, what: _groups.Skip | int) -> _groups.Skipped:
+    async def skip(self, name: str, what: _groups.Skip | int, *, timeout: float | None = None) -> _groups.Skipped:
         """Experimental. Let a group continue without one message or gap. It is safe to repeat.
 
         Pass a seq, or the `skip` of a preview.
         """
-        return await self._call(_groups.skip(self._cluster, name, what))
+        return await self._call(_groups.skip(self._cluster, name, what), timeout)
 
-    async def preview_seek(self, name: str, to: Start) -> _groups.SeekPreview:
+    async def preview_seek(self, name: str, to: Start, *, timeout: float | None = None) -> _groups.SeekPreview:
         """Say what `seek_group` would do now, and change nothing."""
         config = _groups.config((), to, None, None)
-        return await self._call(_groups.preview_seek(self._cluster, name, config))
+        return await self._call(_groups.preview_seek(self._cluster, name, config), timeout)
 
-    async def seek_group(self, name: str, to: Start) -> Group:
+    async def seek_group(self, name: str, to: Start, *, timeout: float | None = None) -> Group:
         """Move all slots of a group. Running members continue there.
 
         If that is in the past, they publish their outputs again. Raise UncertainError if no answer
         comes.
         """
         config = _groups.config((), to, None, None)
-        return await self._call(_groups.seek(self._cluster, name, config))
+        return await self._call(_groups.seek(self._cluster, name, config), timeout)
 
-    async def set_group_filters(self, name: str, *filters: str) -> Group:
+    async def set_group_filters(self, name: str, *filters: str, timeout: float | None = None) -> Group:
         """Replace the filters of a group. Raise RefusedError while a member names others."""
         config = _groups.config(filters, None, None, None)
-        return await self._call(_groups.seek(self._cluster, name, config))
+        return await self._call(_groups.seek(self._cluster, name, config), timeout)
 
-    async def delete_group(self, name: str) -> bool:
+    async def delete_group(self, name: str, *, timeout: float | None = None) -> bool:
         """Delete a group with its positions, and report whether it existed. See `seek_group`."""
-        return await self._call(_groups.delete(self._cluster, name))
+        return await self._call(_groups.delete(self._cluster, name), timeout)
 
-    async def dead_letters(self, name: str, *, after: int = 0, limit: int = 100) -> list[DeadLetter]:
+    async def dead_letters(
+        self, name: str, *, after: int = 0, limit: int = 100, timeout: float | None = None
+    ) -> list[DeadLetter]:
         """Experimental. List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
-        return await self._call(_letters.find(self._cluster, name, after, limit))
+        return await self._call(_letters.find(self._cluster, name, after, limit), timeout)
 
-    async def retry_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
+    async def retry_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None, timeout: float | None = None
+    ) -> int:
         """Experimental. Have a group's members handle dead letters again, and return their number.
 
         Select one `id`, those up to the ID `through`, or by default all. The call doesn't wait for
         the members. No other reader gets the messages again, and outputs are stored exactly once.
         """
-        return await self._call(_letters.retry(self._cluster, name, id, through))
+        return await self._call(_letters.retry(self._cluster, name, id, through), timeout)
 
-    async def drop_dead_letters(self, name: str, *, id: int | None = None, through: int | None = None) -> int:
+    async def drop_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None, timeout: float | None = None
+    ) -> int:
         """Experimental. Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
-        return await self._call(_letters.drop(self._cluster, name, id, through))
+        return await self._call(_letters.drop(self._cluster, name, id, through), timeout)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """Return the state of one node. See GetStatusResponse in /v1/openapi.json for the fields."""
-        return await self._call(self._cluster.ask("status"))
+        return await self._call(self._cluster.ask("status"), timeout)
 
     async def close(self) -> None:
-        """Wait up to 10 s for the publishes of other tasks. Then end all calls, subscriptions and connections.
+        """Wait up to `close_timeout` for the publishes of other tasks. Then end all calls and connections.
 
         A publish that is still pending raises ClosedError, or UncertainError if it may be stored.
         """
         try:
             await asyncio.sleep(0)  # tasks that were just created begin their publishes
-            await _loop.run(self._cluster.await_publishes(asyncio.current_task()))
+            await _loop.run(self._cluster.await_publishes(caller=self))
         finally:
-            self._cluster.close()
+            self._connectivity.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -69,7 +69,7 @@ def test_tls(chorale_session_cluster):
 
     async def issue():
         async with cluster.aio_client() as client:
-            return await client.issue_user_token("alice", ["mine/a"])
+            return await client.issue_user_token("alice", subscribe=["mine/a"])
 
     assert cluster.client(token=asyncio.run(issue()).token).get("mine/a")
 

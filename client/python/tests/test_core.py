@@ -5,7 +5,6 @@ import gc
 import gzip
 import itertools
 import json
-import logging
 import math
 import os
 import pathlib
@@ -47,9 +46,13 @@ def error(status, code, **fields):
     return answer(dict(code=code, message=code, **fields), status=status)
 
 
-def outcome(next_number, *args, **fields):
+def stored(seq, count=1, **fields):
+    return answer(dict(outcomes=[dict(count=count, seq=seq, **fields)]))
+
+
+def refused(code, **fields):
     """A refusal that has used up a number."""
-    return error(*args, **fields).replace(b"\r\n", b"\r\nChorale-Next-Number: %d\r\n" % next_number, 1)
+    return answer(dict(outcomes=[dict(count=1, code=code, message=code, **fields)]), status=207)
 
 
 def frame(kind, body, length=None):
@@ -135,7 +138,7 @@ class Script:
 
     def serve(self, connection):
         with connection, suppress(OSError):
-            if not (request := connection.recv(1 << 16).decode()):
+            if not (request := connection.recv(1 << 16).decode("latin-1")):
                 return
             if self.refused and "members_only" in request:  # the ping before a failover
                 return connection.sendall(answer({}))
@@ -221,8 +224,8 @@ class FramesTest(unittest.TestCase):
 
 class EntityTest(unittest.TestCase):
     def test_append_repeats_its_number_and_keeps_its_producer(self):
-        conflict = outcome(3, 412, "CONDITION_FAILED", index=0, last_seq=8)
-        script = Script(self, [b"", answer(dict(seq=7, duplicate=True)), conflict, answer(dict(seq=9))])
+        conflict = refused("CONDITION_FAILED", index=0, last_seq=8)
+        script = Script(self, [b"", stored(7, duplicate=True), conflict, stored(9)])
         self.assertEqual(script.client.append("a", 0, "x", "y"), 8)
         self.assertRaises(chorale.ConditionError, script.client.append, "a", 0, "z")
         self.assertEqual(script.client.append("a", 8, "z"), 9)
@@ -254,7 +257,7 @@ class FirstStepsTest(unittest.TestCase):
         self.assertRaises(KeyError, lambda: headers["c"])
 
     def test_publish_without_a_publisher(self):
-        script = Script(self, [answer(dict(seq=seq)) for seq in (1, 2, 3)])
+        script = Script(self, [stored(seq) for seq in (1, 2, 3)])
         self.assertEqual(script.client.publish("a", "", headers={"k": "v"}).seq, 1)
         self.assertEqual(script.client.publish(Message("a", "x")).seq, 2)
         self.assertEqual(asyncio.run(script.aio.publish("a", b"x")).seq, 3)
@@ -634,133 +637,6 @@ class ConsumerTest(unittest.TestCase):
             self.assertLess(counts[0] - before, 100)
 
 
-class PublisherTest(unittest.TestCase):
-    ACK = answer(dict(seq=7))
-    THROTTLED = error(429, "QUOTA_EXCEEDED", retry_after=0.001)
-
-    def test_refusal_after_a_handler_has_stored_the_message(self):
-        refusal = error(401, "UNAUTHENTICATED")
-        responses = [error(503, "UNAVAILABLE"), answer(dict(seq=1)), answer(dict(seq=2)), refusal]
-        publisher = Script(self, responses).client.publisher()
-
-        def pause(_):  # a signal arrives between two attempts
-            self.assertEqual(publisher.publish(Message("handler")).seq, 2)
-            return iter(())
-
-        with mock.patch("chorale._cluster.sleep", pause):
-            self.assertRaises(chorale.UncertainError, publisher.publish, Message("a"))
-
-    def test_retry_keeps_the_number(self):
-        responses = b"", error(504, "X"), self.THROTTLED, self.ACK, error(403, "X"), self.ACK
-        script = Script(self, responses)
-        p = script.client.publisher()
-        self.assertEqual(p.publish(Message("a")).seq, 7)
-        self.assertRaises(chorale.DeniedError, p.publish, Message("b"))
-        p.publish(Message("c"))
-        self.assertEqual(script.sent("Number"), list("111122"))
-        self.assertEqual(len(set(script.sent("Producer"))), 1)
-
-    def test_uncertain_publish_is_fenced(self):
-        opened = answer(dict(instance=1, last_number=1))
-        script = Script(self, [b"", error(503, "X"), opened, self.ACK], give_up_after=0)
-        p = script.client.publisher()
-        self.assertRaises(chorale.UncertainError, p.publish, Message("a"))
-        p.publish(Message("b"))
-        self.assertRegex(script.requests[2], r"^POST /v1/producers/\w+\?instance=1 ")
-        self.assertEqual((script.sent("Instance"), script.sent("Number")), (list("001"), list("112")))
-
-    def test_canceled_publish_is_fenced(self):
-        script = Script(self, [SILENCE, answer(dict(instance=1, last_number=0)), self.ACK])
-
-        async def publish(p):
-            task = asyncio.create_task(p.publish(Message("a")))
-            await asyncio.to_thread(script.asked.acquire)
-            task.cancel()
-            await p.publish(Message("b"))
-
-        asyncio.run(publish(script.aio.publisher()))
-        self.assertEqual((script.sent("Instance"), script.sent("Number")), (list("01"), list("11")))
-
-    def test_uncertain_number_of_the_program(self):
-        opened = answer(dict(instance=0, last_number=9))
-        script = Script(self, [opened, opened, b"", b""], give_up_after=0)
-        p = script.client.publisher(producer="named", first_number=4)
-        self.assertEqual(p.open(), 9)
-        self.assertRaises(chorale.UncertainError, p.publish, Message("a"))
-        self.assertRaisesRegex(chorale.ClosedError, "first_number=4", p.publish, Message("b"))
-
-    def test_throttling_is_no_outage(self):
-        script = Script(self, [self.THROTTLED], give_up_after=0)
-        with self.assertRaises(chorale.QuotaError) as caught:
-            script.client.publisher().publish(Message("a"))
-        self.assertNotIsInstance(caught.exception, chorale.UnavailableError)
-        script = Script(self, [self.THROTTLED] * 3 + [self.ACK])
-        script.client._cluster.give_up_after = 0
-        script.client.publisher().publish(Message("a"))
-        self.assertEqual(len(set(script.sent("Host"))), 1)
-
-    def test_proxy_hides_missing_acks(self):
-        script = Script(self, [self.ACK, answer(dict(seq=7), dict(seq=8)), self.ACK])
-        p = script.client.publisher()
-        self.assertEqual(len(p.publish_many([Message("a"), Message("b")])), 2)
-        p.publish(Message("c"))
-        self.assertEqual(script.sent("Number"), list("113"))
-
-    def test_forgotten_producer(self):
-        script = Script(self, [self.ACK, error(409, "PRODUCER_UNKNOWN"), self.ACK])
-        p = script.client.publisher()
-        p.publish(Message("a"))
-        p.publish(Message("b"))
-        self.assertEqual(script.sent("Number"), list("121"))
-        self.assertNotEqual(*script.sent("Producer")[1:])
-
-    def test_lost_numbers(self):
-        p = Script(self, [self.ACK, error(409, "NUMBER_GAP"), self.ACK]).client.publisher()
-        p.publish(Message("a"))
-        self.assertRaises(chorale.ProducerError, p.publish, Message("b"))
-
-    def test_restore(self):
-        def restored(request):
-            return error(409, "OTHER_CLUSTER") if "Chorale-Cluster: c1\r" in request else self.ACK
-
-        async def with_asyncio(client, call):
-            async with client:
-                await client.publish("a", "x")
-                with self.assertRaises(chorale.OtherClusterError):
-                    await call(client)
-
-        first = self.ACK.replace(b"\r\n", b"\r\nChorale-Cluster: c1\r\n", 1)
-        for call in (
-            lambda c: c.publish("a", "x"),
-            lambda c: c.publisher().publish(Message("a")),
-            lambda c: c.append("a", 0, "x"),
-            lambda c: c.load("a"),
-            lambda c: c.get("a"),
-        ):
-            script = Script(self, [first, restored] * 2)
-            script.client.publish("a", "x")
-            self.assertRaises(chorale.OtherClusterError, call, script.client)
-            asyncio.run(with_asyncio(script.aio, call))
-
-    def test_forgotten_outcome(self):
-        script = Script(self, [outcome(2, 410, "OUTCOME_FORGOTTEN")])
-        self.assertRaises(chorale.UncertainError, script.client.publisher().publish, Message("a"))
-
-    def test_user_code_publishes(self):
-        """A logging handler and a generator use the publisher that calls them."""
-        script = Script(self, [self.ACK, b"", self.ACK, b"", self.ACK])
-        p, log = script.client.publisher(), logging.getLogger("chorale")
-        handler = logging.Handler()
-        handler.emit = lambda record: p.publish(Message("log"))
-        log.addHandler(handler)
-        self.addCleanup(log.removeHandler, handler)
-        log.setLevel("INFO")
-        self.addCleanup(log.setLevel, "NOTSET")
-        p.publish_many(Message("outer") for _ in "x" if p.publish(Message("inner")))
-        topics = [re.search(r'"topic": "(\w+)', r)[1] for r in script.requests]
-        self.assertEqual(topics, ["inner", "outer", "outer", "log", "log"])
-
-
 class ConnectionTest(unittest.TestCase):
     def test_secrets_are_protected(self):
         for address, token in (
@@ -799,7 +675,7 @@ class ConnectionTest(unittest.TestCase):
         self.addCleanup(gc.enable)
         gc.disable()  # a quiet program may not collect for a long time
         failures = [error(503, "UNAVAILABLE", retry=True), b"HTTP/1.1 200"] * 2
-        client = Script(self, [*failures, answer(dict(seq=1))]).client
+        client = Script(self, [*failures, stored(1)]).client
         client.publisher().publish(Message("a", b""))
         self.assertEqual(client._cluster.scope.sockets(), [])
 

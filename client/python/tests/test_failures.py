@@ -146,7 +146,7 @@ class ConsumerTest(unittest.TestCase):
         async def main():
             task = asyncio.create_task(self.start(True, 4).run(handle))
             await hangs.wait()
-            while task.cancel():
+            while task.cancel():  # noqa: ASYNC110 (anyio cancels in each turn of the loop)
                 await asyncio.sleep(0)
             self.assertTrue(task.cancelled())
 

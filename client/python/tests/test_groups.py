@@ -18,7 +18,7 @@ import chorale.aio
 from chorale import Message, _groups
 from chorale._cluster import Cluster
 from chorale._io import Broken
-from chorale._sync import _run
+from chorale._io import run as _run
 
 from .interrupt import Alarm, Interruption
 from .test_cluster import NODES, setUpModule

@@ -7,6 +7,7 @@ import sys
 import threading
 from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import chorale
 import chorale.aio
@@ -38,6 +39,9 @@ if tuning["Patient"]:
     options["stall_timeout"] = 3600
 if not tuning["NoCallbacks"]:
     options["on_wait"] = lambda wait: emit(Reason=wait.reason, **failure(wait.error))
+changes = []  # of the state
+if tuning["Watch"]:
+    options["on_state"] = changes.append
 
 dial = chorale.aio.dial if use_asyncio else chorale.dial
 client, publishers, output = dial(*addresses, **options), {}, threading.Lock()
@@ -80,6 +84,23 @@ async def publish(call):
     m = chorale.Message(text(call["Topic"]), payload, headers=headers, unchanged=unchanged)
     ack = await done(publishers[key].publish(m))
     return {"Kind": "duplicate" if ack.duplicate else "stored", "Seq": ack.seq}
+
+
+async def publish_many(call):
+    topic, prefix, o = text(call["Topic"]), b64decode(call["Payload"] or ""), call["Burst"]
+
+    async def one(payload):
+        send = partial(client.publish, topic, payload, timeout=o["Timeout"] / 1e9 or None)
+        try:
+            ack = await (send() if use_asyncio else asyncio.wrap_future(threads.submit(send)))
+            outcome = {"Kind": "stored", "Seq": ack.seq}
+        except chorale.Error as e:
+            outcome = failure(e)
+        emit(ID=call["ID"], More=True, Payload=b64encode(payload).decode(), **outcome)
+
+    with ThreadPoolExecutor(o["Calls"]) as threads:
+        await asyncio.gather(*(one(b"%b%d" % (prefix, i)) for i in range(o["Calls"])))
+    return {"Kind": "end"}
 
 
 async def subscribe(call):
@@ -191,7 +212,9 @@ async def control(call):
 
 
 async def inspect(call):
-    found = {}
+    stats = client.stats
+    found = dict(State=client.state, Changes=changes.copy())
+    found |= dict(Published=stats.published, Received=stats.received, Retries=stats.retries)
     if consumer := consumers.get(call["Control"]["Group"]):
         own = consumer.stats
         found |= dict(Slots=consumer.slots, Handled=own.handled, Failures=own.failures, DeadLetters=own.dead_letters)

@@ -1,0 +1,90 @@
+"""The publisher of the asyncio client."""
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from . import _loop, _publish
+from ._encode import encode_atomic, encode_messages
+from ._queue import Call
+from ._types import Ack, HeadersLike, Message, as_message
+
+
+class _TaskCall(Call):
+    def __init__(self, encoded: Sequence[bytes], atomic: bool, timeout: float | None) -> None:
+        super().__init__(encoded, atomic, timeout)
+        self.loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
+        self.woken: asyncio.Future[None] = self.loop.create_future()
+
+    def has_left(self) -> bool:
+        return self.left or self.loop.is_closed()
+
+    def wake(self) -> None:
+        if self._thread != threading.get_ident():
+            _loop.call_soon(self.loop, lambda: _loop.wake(self.woken))
+        elif not self.woken.done():
+            with suppress(RuntimeError):  # its loop is closed
+                self.woken.set_result(None)
+
+
+class Publisher:
+    """Publishes messages in the order of the calls. It retries, but stores no message twice.
+
+    Tasks can share it, and their calls then share requests. If a publish is canceled or raises
+    UncertainError, its messages may be stored, but never after those of a later call.
+
+    After `timeout` seconds, a call raises UncertainError if it may be stored, and otherwise UnavailableError.
+    """
+
+    def __init__(self, core: _publish.Publisher) -> None:
+        self._core = core
+
+    async def _call(self, encoded: Sequence[bytes], atomic: bool, timeout: float | None) -> list[Ack]:
+        call, queue = _TaskCall(encoded, atomic, timeout), self._core.queue.get()
+        try:
+            queue.enter(call)
+            while not call.is_over():
+                if call.woken.done():
+                    call.woken = call.loop.create_future()
+                if steps := queue.turn(call, self._core.send_next):
+                    await _loop.run(steps)
+                elif call.deadline == math.inf:
+                    await call.woken
+                else:
+                    await _loop.sleep_until_woken(call.woken, call.deadline - time.monotonic())
+        finally:
+            call.left = True
+            queue.leave(call)
+            self._core.cluster.log()
+        return call.acks()
+
+    async def open(self, *, timeout: float | None = None) -> int:
+        """Take over the producer now, and return the last number of earlier publishers.
+
+        That number is final. A standby calls this before it reads the state that it continues from.
+        """
+        await self._call((), False, timeout)
+        return self._core.inherited
+
+    async def publish(
+        self,
+        topic: str | Message,
+        payload: bytes | str | None = None,
+        *,
+        headers: HeadersLike = (),
+        timeout: float | None = None,
+    ) -> Ack:
+        """Store a payload in a topic, or a `Message`, which can also have conditions."""
+        return (await self._call(encode_messages([as_message(topic, payload, headers)]), True, timeout))[0]
+
+    async def publish_atomic(self, messages: Iterable[Message], *, timeout: float | None = None) -> Ack:
+        """Store all messages with consecutive seqs, or none."""
+        return (await self._call(encode_atomic(messages), True, timeout))[0]
+
+    async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Ack]:
+        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
+        encoded = encode_messages(messages)
+        return await self._call(encoded, False, timeout) if encoded else []

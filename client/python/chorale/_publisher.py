@@ -1,0 +1,86 @@
+"""The publisher of the blocking client."""
+
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from . import _publish
+from ._encode import encode_atomic, encode_messages
+from ._io import run
+from ._queue import Call
+from ._types import Ack, HeadersLike, Message, as_message
+
+_POLL_SECONDS = 0.25  # an exception from a signal handler can keep another thread from waking this one
+
+
+class _ThreadCall(Call):
+    def __init__(self, encoded: Sequence[bytes], atomic: bool, timeout: float | None) -> None:
+        super().__init__(encoded, atomic, timeout)
+        self.caller = threading.get_ident()
+        self._asleep = threading.Lock()
+        self._asleep.acquire()
+
+    def wake(self) -> None:
+        with suppress(RuntimeError):  # it has been woken already
+            self._asleep.release()
+
+    def sleep(self) -> None:
+        self._asleep.acquire(timeout=min(max(self.deadline - time.monotonic(), 0), _POLL_SECONDS))
+
+
+class Publisher:
+    """Publishes messages in the order of the calls. It retries, but stores no message twice.
+
+    Threads can share it, and their calls then share requests. If a publish is interrupted or raises
+    UncertainError, its messages may be stored, but never after those of a later call.
+
+    After `timeout` seconds, a call raises UncertainError if it may be stored, and otherwise UnavailableError.
+    """
+
+    def __init__(self, core: _publish.Publisher) -> None:
+        self._core = core
+
+    def _call(self, encoded: Sequence[bytes], atomic: bool, timeout: float | None) -> list[Ack]:
+        call, queue = _ThreadCall(encoded, atomic, timeout), self._core.queue.get()
+        try:
+            queue.enter(call)
+            while not call.is_over():
+                if steps := queue.turn(call, self._core.send_next):
+                    run(steps)
+                else:
+                    call.sleep()
+        finally:
+            call.left = True
+            queue.leave(call)
+            if not queue.is_led_by(call.caller):  # a logging handler may wait for a thread that waits for the leader
+                self._core.cluster.log()
+        return call.acks()
+
+    def open(self, *, timeout: float | None = None) -> int:
+        """Take over the producer now, and return the last number of earlier publishers.
+
+        That number is final. A standby calls this before it reads the state that it continues from.
+        """
+        self._call((), False, timeout)
+        return self._core.inherited
+
+    def publish(
+        self,
+        topic: str | Message,
+        payload: bytes | str | None = None,
+        *,
+        headers: HeadersLike = (),
+        timeout: float | None = None,
+    ) -> Ack:
+        """Store a payload in a topic, or a `Message`, which can also have conditions."""
+        return self.publish_atomic([as_message(topic, payload, headers)], timeout=timeout)
+
+    def publish_atomic(self, messages: Iterable[Message], *, timeout: float | None = None) -> Ack:
+        """Store all messages with consecutive seqs, or none."""
+        return self._call(encode_atomic(messages), True, timeout)[0]
+
+    def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Ack]:
+        """Store up to 65,536 messages or 16 MiB at once. Raise BatchError if some are refused."""
+        encoded = encode_messages(messages)
+        return self._call(encoded, False, timeout) if encoded else []
