@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"os"
 	"slices"
 	"time"
 
@@ -25,12 +26,15 @@ import (
 
 // choraleArchive is one node with default settings.
 type choraleArchive struct {
+	security
 	binary string
 	pace   int // messages per second of a steady stream with retention by age; 0 for a bulk load
 
-	node    *procs.Node
+	cluster *procs.Cluster
+	node    *procs.Node // the only one
+	token   string      // empty without TLS
 	clients []*client.Client
-	control *client.Client // one of the clients
+	control *client.Client // one of the clients, which has all rights
 	frozen  *frozenFiles   // nil until Load has finished
 }
 
@@ -42,12 +46,8 @@ type frozenFiles struct {
 
 // Start also waits until the node has filled its tip, because those disk reads would count as the crowd's.
 func (c *choraleArchive) Start(ctx context.Context, dir string) (err error) {
-	if c.node == nil {
-		cluster, err := procs.New(c.binary, dir, 1)
-		if err != nil {
-			return err
-		}
-		c.node = cluster.Nodes[0]
+	if err := c.configure(dir); err != nil {
+		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -58,7 +58,11 @@ func (c *choraleArchive) Start(ctx context.Context, dir string) (err error) {
 	if err := c.node.AwaitReady(ctx, 0); err != nil {
 		return err
 	}
+	c.token = ""
 	c.control, err = c.dial(ctx)
+	if err == nil && c.secure {
+		_, c.token, err = c.cluster.CreateToken(ctx, "bank/**")
+	}
 	if err != nil {
 		return err
 	}
@@ -67,9 +71,30 @@ func (c *choraleArchive) Start(ctx context.Context, dir string) (err error) {
 	return awaitStatus(ctx, c.control, tipIsFilled)
 }
 
+// configure prepares the next start of the node. The node keeps its addresses and its flags.
+func (c *choraleArchive) configure(dir string) (err error) {
+	if c.node == nil {
+		c.cluster, err = procs.New(c.binary, dir, 1)
+	} else {
+		err = os.RemoveAll(string(c.cluster.Certs)) // Secure creates a new CA
+		if err == nil {
+			c.cluster, err = procs.NewAt(c.binary, dir, []procs.Host{c.node.Host}, c.node.Flags...)
+		}
+	}
+	if err != nil {
+		return err
+	}
+
+	c.node = c.cluster.Nodes[0]
+	if c.secure {
+		return c.cluster.Secure()
+	}
+	return nil
+}
+
 // dial returns a client with an open connection, which lasts until Stop.
 func (c *choraleArchive) dial(ctx context.Context) (*client.Client, error) {
-	conn, err := procs.Dial(c.node)
+	conn, err := dialWithToken(c.cluster, c.node, c.token)
 	if err != nil {
 		return nil, err
 	}

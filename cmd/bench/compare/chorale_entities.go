@@ -22,6 +22,7 @@ type choraleOrders struct {
 	chorale
 	size             int // the number of nodes
 	httpAddress      string
+	token            string // empty without TLS
 	leader, follower *client.Client
 	web              http.Transport
 }
@@ -51,6 +52,22 @@ func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err e
 	return awaitStatus(ctx, c.leader, compactionIsIdle) // like PostgreSQL, which has finished its index
 }
 
+func (c *choraleOrders) Secure(ctx context.Context, _ string) (err error) {
+	c.Stop()
+	if err := c.Cluster.Secure(); err != nil {
+		return err
+	}
+	if err := c.Cluster.Start(ctx); err != nil {
+		return err
+	}
+
+	_, c.token, err = c.CreateToken(ctx, "shop/**")
+	if err != nil {
+		return err
+	}
+	return c.connect(ctx)
+}
+
 func (c *choraleOrders) connect(ctx context.Context) error {
 	leader, err := c.Leader(ctx)
 	if err != nil {
@@ -59,11 +76,11 @@ func (c *choraleOrders) connect(ctx context.Context) error {
 	c.httpAddress = leader.HTTP
 	c.web.MaxIdleConnsPerHost = orderWorkers
 
-	c.leader, err = procs.Dial(leader)
+	c.leader, err = dialWithToken(c.Cluster, leader, c.token)
 	if err != nil {
 		return err
 	}
-	c.follower, err = procs.Dial(c.Nodes[(slices.Index(c.Nodes, leader)+1)%c.size])
+	c.follower, err = dialWithToken(c.Cluster, c.Nodes[(slices.Index(c.Nodes, leader)+1)%c.size], c.token)
 	return err
 }
 
@@ -74,6 +91,7 @@ func (c *choraleOrders) Stop() {
 			conn.Close()
 		}
 	}
+	c.leader, c.follower = nil, nil
 	c.chorale.Stop()
 }
 

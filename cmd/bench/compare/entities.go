@@ -28,6 +28,8 @@ const (
 type orderStore interface {
 	// Fill starts the system in an empty directory, and stores orderEvents.
 	Fill(ctx context.Context, dir string, orders int) error
+	// Secure restarts the system with TLS and authentication.
+	Secure(ctx context.Context, dir string) error
 	LoadOrder(ctx context.Context, order int) (events [][]byte, version uint64, err error)
 	LastEvent(ctx context.Context, order int) ([]byte, error)
 	// Append stores events durably. It fails unless the order has the version.
@@ -65,6 +67,7 @@ type shop struct {
 	run
 	store    orderStore
 	orders   int
+	placed   int   // new orders, which follow the others
 	appended []int // for each order, how many events the benchmark has added
 }
 
@@ -89,10 +92,22 @@ func (r run) entities(name, binary, dir string) error {
 		return err
 	}
 
+	if err := s.whileOrdersArrive(ctx, s.measureAll); err != nil {
+		return err
+	}
+
+	if err := s.store.Secure(ctx, dir); err != nil {
+		return err
+	}
+	s.add = func(what string, value float64) { r.add(withTLS+what, value) }
+	return s.whileOrdersArrive(ctx, s.measureLoads)
+}
+
+func (s *shop) whileOrdersArrive(ctx context.Context, measure func(context.Context) error) error {
 	var done atomic.Bool
 	var publishing errgroup.Group
 	publishing.Go(func() error { return s.placeOrders(ctx, &done) })
-	err := s.measureAll(ctx)
+	err := measure(ctx)
 	done.Store(true)
 	return errors.Join(err, publishing.Wait())
 }
@@ -100,8 +115,9 @@ func (r run) entities(name, binary, dir string) error {
 // placeOrders adds orders that nobody reads, until done is set.
 func (s *shop) placeOrders(ctx context.Context, done *atomic.Bool) error {
 	began, tick := time.Now(), time.Tick(newOrderEvery)
-	order := s.orders
-	for ; !done.Load(); order++ {
+	before := s.placed
+	for ; !done.Load(); s.placed++ {
+		order := s.orders + s.placed
 		var events [][]byte
 		for event := range eventsPerOrder {
 			events = append(events, orderEvent(order, event))
@@ -112,29 +128,36 @@ func (s *shop) placeOrders(ctx context.Context, done *atomic.Bool) error {
 		<-tick
 	}
 
-	s.add("new orders meanwhile, per second", float64(order-s.orders)/time.Since(began).Seconds())
+	s.add("new orders meanwhile, per second", float64(s.placed-before)/time.Since(began).Seconds())
 	return nil
 }
 
-func (s *shop) measureAll(ctx context.Context) error {
-	loading := func(load orderLoader) func(context.Context, int) error {
-		return func(ctx context.Context, order int) error {
-			_, err := s.loadChecked(ctx, load, order)
-			return err
-		}
+// loading returns an operation for measure.
+func (s *shop) loading(load orderLoader) func(context.Context, int) error {
+	return func(ctx context.Context, order int) error {
+		_, err := s.loadChecked(ctx, load, order)
+		return err
 	}
+}
 
+func (s *shop) measureLoads(ctx context.Context) error {
+	return errors.Join(
+		s.measure(ctx, "load, first pass", orderWorkers, s.loading(s.store.LoadOrder)),
+		s.measure(ctx, "load", orderWorkers, s.loading(s.store.LoadOrder)),
+	)
+}
+
+func (s *shop) measureAll(ctx context.Context) error {
 	err := errors.Join(
-		s.measure(ctx, "load, first pass", orderWorkers, loading(s.store.LoadOrder)),
-		s.measure(ctx, "load", orderWorkers, loading(s.store.LoadOrder)),
-		s.measure(ctx, "load with one worker", 1, loading(s.store.LoadOrder)),
+		s.measureLoads(ctx),
+		s.measure(ctx, "load with one worker", 1, s.loading(s.store.LoadOrder)),
 		s.measure(ctx, "last message", orderWorkers, s.checkLast),
 	)
 	if c, ok := s.store.(*choraleOrders); ok && c.size > 1 {
 		err = errors.Join(err,
-			s.measure(ctx, "load from a follower, first pass", orderWorkers, loading(c.loadFromFollower)),
-			s.measure(ctx, "load from a follower", orderWorkers, loading(c.loadFromFollower)),
-			s.measure(ctx, "load over HTTP", orderWorkers, loading(c.loadOverHTTP)),
+			s.measure(ctx, "load from a follower, first pass", orderWorkers, s.loading(c.loadFromFollower)),
+			s.measure(ctx, "load from a follower", orderWorkers, s.loading(c.loadFromFollower)),
+			s.measure(ctx, "load over HTTP", orderWorkers, s.loading(c.loadOverHTTP)),
 		)
 	}
 	return errors.Join(err, s.measure(ctx, "load, then append", orderWorkers, s.loadAndAppend)) // it changes the orders

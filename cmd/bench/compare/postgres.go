@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -14,9 +13,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"chorale/cmd/bench/accounts"
 	"chorale/jepsen/procs"
@@ -25,8 +21,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// This file is PostgreSQL's side of the scenario crowd, in which many clients each recover one account at once. The
-// scenarios entities, large and services use the same kind of server and table.
+// This file starts PostgreSQL, and loads the history of the scenario crowd. The scenarios entities, large and services
+// use the same kind of server and table. The server syncs each commit, as it does by default.
 
 // poolSize is the number of connections that the clients share. PostgreSQL needs a process for each.
 const poolSize = 50
@@ -43,13 +39,13 @@ var postgresSettings = []string{
 // postgres is a table in the order of arrival, with a covering index on (topic, seq). The index includes the payload,
 // so a reader finds the messages of an account side by side, and never visits the table.
 type postgres struct {
-	synced     bool     // commits wait for the disk
+	security
 	partitions int      // into which Load divides the messages
 	settings   []string // override postgresSettings
 	url        string
 	server     *exec.Cmd
 	pool       chan *pgconn.PgConn
-	writer     *pgconn.PgConn // of Publisher
+	writer     *postgresWriter // of Publisher
 }
 
 // postgresCommand returns a command for a program of PostgreSQL. Those refuse to run as root.
@@ -70,10 +66,8 @@ func initPostgres(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, "data")); err == nil {
 		return nil
 	}
-	if os.Getuid() == 0 {
-		if err := exec.Command("chown", "postgres", dir).Run(); err != nil {
-			return err
-		}
+	if err := giveToPostgres(dir); err != nil {
+		return err
 	}
 	return postgresCommand(dir, "initdb", "-D", "data", "--locale", "C", "-A", "trust", "-U", "postgres", "-N").Run()
 }
@@ -91,8 +85,17 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	p.url = "postgres://postgres@" + ports[0] + "?sslmode=disable"
 	p.pool = make(chan *pgconn.PgConn, poolSize)
 
-	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port, "-c", fmt.Sprint("fsync=", p.synced))
-	for _, setting := range slices.Concat(postgresSettings, p.settings) {
+	var tlsSettings []string
+	var appURL string
+	if p.secure {
+		tlsSettings, appURL, err = securePostgres(dir, ports[0])
+		if err != nil {
+			return err
+		}
+	}
+
+	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port)
+	for _, setting := range slices.Concat(postgresSettings, p.settings, tlsSettings) {
 		p.server.Args = append(p.server.Args, "-c", setting)
 	}
 	if err := p.server.Start(); err != nil {
@@ -101,7 +104,10 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	return await(ctx, p.growPool)
+	if err := await(ctx, p.growPool); err != nil || !p.secure {
+		return err
+	}
+	return p.switchToAppRole(ctx, appURL)
 }
 
 func (p *postgres) growPool(ctx context.Context) error {
@@ -115,11 +121,24 @@ func (p *postgres) growPool(ctx context.Context) error {
 	return err
 }
 
+// preparePool grows the pool to a number of connections, and calls prepare for each.
+func (p *postgres) preparePool(ctx context.Context, size int, prepare func(*pgconn.PgConn) error) (err error) {
+	for err == nil && len(p.pool) < size {
+		err = p.growPool(ctx)
+	}
+	for i := 0; err == nil && i < len(p.pool); i++ {
+		conn := <-p.pool
+		err = prepare(conn)
+		p.pool <- conn
+	}
+	return err
+}
+
 func (p *postgres) PID() int { return p.server.Process.Pid }
 
 func (p *postgres) Stop() {
 	if p.writer != nil {
-		_ = p.writer.Close(context.Background())
+		p.writer.close()
 		p.writer = nil
 	}
 	for len(p.pool) > 0 {
@@ -242,38 +261,4 @@ func (w *copyWriter) add(seq uint64, topic string, payload []byte) {
 	row = append(binary.BigEndian.AppendUint32(row, uint32(len(topic))), topic...)
 	row = append(binary.BigEndian.AppendUint32(row, uint32(len(payload))), payload...)
 	_, _ = w.out.Write(row)
-}
-
-// Publisher uses the time as the seq, so that its rows differ from those of earlier runs.
-func (p *postgres) Publisher(ctx context.Context) (publish func(string, []byte) error, err error) {
-	p.writer, err = pgconn.Connect(ctx, p.url)
-	if err != nil {
-		return nil, err
-	}
-
-	_, err = p.writer.Prepare(ctx, "publish", "insert into m (seq, topic, payload) values ($1, $2, $3)", nil)
-	return func(topic string, payload []byte) error {
-		row := [][]byte{strconv.AppendInt(nil, time.Now().UnixNano(), 10), []byte(topic), payload}
-		return p.writer.ExecPrepared(ctx, "publish", row, nil, nil).Read().Err
-	}, err
-}
-
-func (p *postgres) Connect(ctx context.Context) (recoverer, error) { return p.recover, p.growPool(ctx) }
-
-func (p *postgres) recover(ctx context.Context, check *accounts.Check) error {
-	conn := <-p.pool
-	defer func() { p.pool <- conn }()
-
-	const query = "select seq, topic, payload from m where topic like $1 order by seq"
-	pattern := strings.Replace(check.Filter(), "**", "%", 1)
-	inBinary := []int16{1}
-	rows := conn.ExecParams(ctx, query, [][]byte{[]byte(pattern)}, nil, nil, inBinary)
-
-	var wrong error
-	for wrong == nil && rows.NextRow() {
-		row := rows.Values()
-		wrong = check.Next(binary.BigEndian.Uint64(row[0]), string(row[1]), row[2])
-	}
-	_, err := rows.Close()
-	return errors.Join(wrong, err, check.End())
 }

@@ -24,7 +24,6 @@ var orderStatements = map[string]string{
 type postgresOrders struct{ postgres }
 
 func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error {
-	p.synced = true
 	if err := p.Start(ctx, dir); err != nil {
 		return err
 	}
@@ -35,20 +34,31 @@ func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error
 			rows.add(uint64(event+1), orderTopic(order), orderEvent(order, event))
 		}
 	})
-	for err == nil && len(p.pool) <= orderWorkers { // one more for the new orders
-		err = p.growPool(ctx)
+	if err != nil {
+		return err
 	}
+	return p.connect(ctx)
+}
 
-	for range len(p.pool) {
-		conn := <-p.pool
+func (p *postgresOrders) Secure(ctx context.Context, dir string) error {
+	p.Stop()
+	p.SetSecure(true)
+	if err := p.Start(ctx, dir); err != nil {
+		return err
+	}
+	return p.connect(ctx)
+}
+
+func (p *postgresOrders) connect(ctx context.Context) error {
+	const connections = orderWorkers + 1 // one more for the new orders
+	return p.preparePool(ctx, connections, func(conn *pgconn.PgConn) error {
 		for name, sql := range orderStatements {
-			if err == nil {
-				_, err = conn.Prepare(ctx, name, sql, nil)
+			if _, err := conn.Prepare(ctx, name, sql, nil); err != nil {
+				return err
 			}
 		}
-		p.pool <- conn
-	}
-	return err
+		return nil
+	})
 }
 
 func (p *postgresOrders) LoadOrder(ctx context.Context, order int) ([][]byte, uint64, error) {

@@ -24,7 +24,7 @@ type part struct {
 
 var parts = []part{
 	{
-		name: "crowd", takes: 11 * time.Minute, table: crowdTable,
+		name: "crowd", takes: 12 * time.Minute, table: crowdTable,
 		args: "-scenarios crowd -systems chorale,postgres -messages 47000000 -week 40000000 -pace 100000 " +
 			fmt.Sprint("-iops ", limitedReads, " -rounds 3"),
 		small: "-messages 1400000 -week 1200000 -pace 50000",
@@ -65,7 +65,7 @@ var parts = []part{
 		small: "-scale 0.02 -for 500ms",
 	},
 	{
-		name: "loads", takes: 3 * time.Minute, table: loadsTable,
+		name: "loads", takes: 4 * time.Minute, table: loadsTable,
 		args:  "-scenarios entities -systems chorale,chorale-single,postgres -messages 1000000 -for 2s -rounds 3",
 		small: "-messages 50000 -for 200ms",
 	},
@@ -197,6 +197,7 @@ func crowdTable(r *record) string {
 	limited := "on a disk with " + count(limitedReads) + " reads per second"
 	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
 	t.row("time until the last client is done, on this machine's disk", crowdTime, lowerWins(seconds))
+	t.row("the same, with TLS and a token or password", withTLS+crowdTime, lowerWins(seconds))
 	t.row("time until the last client is done, "+limited, limitedDisk+crowdTime, lowerWins(seconds))
 	t.row("disk reads of the crowd, on the limited disk", limitedDisk+crowdReads, lowerWins(count))
 	t.row("the crowd's messages that arrived and were verified", limitedDisk+crowdDelivered, noWinner(percent))
@@ -282,6 +283,7 @@ func busyTable(r *record) string {
 func loadsTable(r *record) string {
 	t := newSystemsTable(r, "operations per second", threeNodesColumn, oneNodeColumn, postgresColumn)
 	t.row("load an order", "load: per second", higherWins(rounded))
+	t.row("load an order, with TLS and a token or password", withTLS+"load: per second", higherWins(rounded))
 	t.row("load an order, with only one worker", "load with one worker: per second", higherWins(rounded))
 	t.firstOnly("load an order from a follower", "load from a follower: per second", higherWins(rounded))
 	t.firstOnly("load an order over HTTP instead of gRPC", "load over HTTP: per second", higherWins(rounded))
@@ -380,6 +382,8 @@ func (f figures) summaryRows() (rows []summaryRow) {
 		"crowd", limitedDisk+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
 	row("the same [on a disk without that limit]", "recovery-of-a-crowd", "1",
 		"crowd", crowdTime, lowerWins(seconds), choraleColumn, partitioned)
+	row("the same [with TLS and a token or password]", "recovery-of-a-crowd", "1",
+		"crowd", withTLS+crowdTime, lowerWins(seconds), choraleColumn, partitioned)
 
 	indexed := column{"postgres", "PostgreSQL, an index for this query"}
 	row("[one client recovers] a subtree of 4 million small messages, in Go", "one-large-recovery", "1",
