@@ -137,20 +137,6 @@ func (t *Task) Delivered(bytes int) { t.delivered = min(t.delivered+bytes, headS
 // is still waiting, and call Acquire again.
 func (t *Task) Acquire(ctx context.Context) error { return t.acquire(ctx, false) }
 
-// TryAcquire is like Acquire, but returns false instead of queueing. A caller that limits its wait can so do without a
-// timer on a node that has room.
-func (t *Task) TryAcquire() bool {
-	if time.Until(t.expires) > 0 {
-		return true
-	}
-
-	t.yieldToProcesses()
-	q := t.queue
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return q.grantAtOnce(t, false)
-}
-
 // SkipEmptyQueue gives the task a permit at once if no other task is waiting, even though no processor is idle. It is
 // for work that takes less time than the wait itself would. The caller must limit how many tasks do that at once,
 // because they compete with Raft and publishers.

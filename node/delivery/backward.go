@@ -57,7 +57,7 @@ func (n *Node) readBackward(
 	defer metered.Release()
 
 	b := backward{
-		node: n, metered: metered, request: q, out: send, call: budget.From(ctx), reported: map[reportedGap]bool{},
+		node: n, metered: metered, request: q, out: send, call: metered.call, reported: map[reportedGap]bool{},
 	}
 	defer b.drop()
 	if err := b.open(ctx); err != nil {

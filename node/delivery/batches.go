@@ -99,7 +99,7 @@ func (b *Batch) take(records []byte, wanted func(seq uint64) bool) (rest []byte)
 func (n *Node) ReadBatches(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*Response) error) error {
 	q.MaxTopics = max(batchTopics/max(q.Slot.GetCount(), 1), minSlotNameLimit)
 
-	call := budget.From(ctx)
+	call := c.Budget()
 	var known knownTopics
 	var charged int64
 	defer func() { call.Release(charged) }()
@@ -141,8 +141,7 @@ func (k *knownTopics) addTopicsOf(b *Batch) {
 
 // decoding returns a function that decodes the batches of a response into its messages, and passes it on to send.
 // If text is true, valid UTF-8 is delivered as text instead of bytes.
-func decoding(ctx context.Context, text bool, send func(*api.ReadResponse) error) func(*Response) error {
-	call := budget.From(ctx)
+func decoding(call *budget.Call, text bool, send func(*api.ReadResponse) error) func(*Response) error {
 	return func(r *Response) error {
 		call.Expect(r.recordBytes() * decodedFactor)
 

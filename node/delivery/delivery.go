@@ -11,6 +11,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/admission"
+	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
@@ -48,9 +49,10 @@ type Client interface {
 	Name() (who, address string)
 	// Usage returns the counter for the bytes that the client's reads examine and deliver.
 	Usage() *monitor.UsageCounter
-	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it charges their memory
-	// (FiltersBytes) to the call's budget.
-	CheckFilters(ctx context.Context, filters []string) error
+	// Budget returns the call to which the client's reads charge their memory. If it is nil, nothing is counted.
+	Budget() *budget.Call
+	// CheckFilters returns an error unless the filters are valid, and the client may read what they match.
+	CheckFilters(filters []string) error
 	// CheckValid returns an error if the client's credentials are no longer valid.
 	CheckValid() error
 	// Watermarks returns the watermarks of a slot's group, for the first frame. The slot may be nil.

@@ -56,7 +56,7 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 	var opened *api.ReadResponse
 	var value *api.Delivery
 	var gap *api.Expired
-	err := n.read(ctx, c, request, MinBatchBytes, decoding(ctx, q.Text, func(r *api.ReadResponse) error {
+	err := n.read(ctx, c, request, MinBatchBytes, decoding(c.Budget(), q.Text, func(r *api.ReadResponse) error {
 		if r.Opened != nil {
 			opened = r
 		}
@@ -171,7 +171,8 @@ func (n *Node) findOldest(ctx context.Context, c Client, filters []string) (veri
 	}
 
 	q := &api.SubscribeRequest{Filters: filters, UntilTip: true, AllowGaps: true}
-	err = n.read(withSingleAnswer(ctx), c, q, MinBatchBytes, decoding(ctx, false, func(r *api.ReadResponse) error {
+	ctx = withSingleAnswer(ctx)
+	err = n.read(ctx, c, q, MinBatchBytes, decoding(c.Budget(), false, func(r *api.ReadResponse) error {
 		if len(r.Messages) > 0 {
 			p.Seq = r.Messages[0].Seq - 1
 			return ErrEnough

@@ -235,14 +235,14 @@ func (l *loader) admit(ctx context.Context, metered *MeteredRead) error {
 
 	// Reserve only now. While this request waited, an earlier one may have found that the responses are large.
 	if l.admitErr == nil {
-		l.admitErr = reserve(ctx, budget.From(ctx))
+		l.admitErr = reserve(ctx, metered.call)
 	}
 	return l.admitErr
 }
 
 // fill gives a page one or more records from a reader, and their version.
 func (l *loader) fill(ctx context.Context, reader *subscription.TopicReader, page *Page) error {
-	call := budget.From(ctx)
+	call := l.client.Budget()
 	buffer := api.Buffers.Get(crowdBatchBytes)
 	var decodedBytes, charged int64
 	defer func() {
@@ -254,7 +254,7 @@ func (l *loader) fill(ctx context.Context, reader *subscription.TopicReader, pag
 		if l.impatient && reader.Waiting() {
 			return errNeedsOwnCall
 		}
-		records, err := nextRecords(ctx, reader, (*buffer)[:0])
+		records, err := nextRecords(ctx, call, reader, (*buffer)[:0])
 		if errors.Is(err, recovery.ErrSlowStore) && len(page.Records) > 0 {
 			return nil
 		} else if err != nil {
@@ -347,9 +347,10 @@ func (n *Node) checkContinues(q *api.TopicLoad, out *Page) error {
 
 // nextRecords is like reader.Next, but gives up the call's reservation while the reader waits. Otherwise loads that
 // wait for the object store could use up the tenant's share, and stop its other responses.
-func nextRecords(ctx context.Context, reader *subscription.TopicReader, dst []byte) ([]byte, error) {
+func nextRecords(
+	ctx context.Context, call *budget.Call, reader *subscription.TopicReader, dst []byte,
+) ([]byte, error) {
 	if reader.Waiting() {
-		call := budget.From(ctx)
 		call.Unreserve()
 		if err := reader.Wait(ctx); err != nil {
 			return nil, err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/node/admission/budget"
 	"chorale/node/replica"
 )
 
@@ -40,7 +39,7 @@ func (n *Node) LoadMany(
 	out := &api.LoadManyResponse{Results: make([]*api.LoadResult, len(q.Loads))}
 	defer l.close()
 
-	call := budget.From(ctx)
+	call := c.Budget()
 	var recordBytes, charged int64
 	defer func() { call.Release(charged) }()
 	defer call.Keep(nil) // an idle stream must not count as a subscription

@@ -28,6 +28,29 @@ func FiltersBytes(filters []string) int64 {
 	return int64(len(filters)*filterBytes + topic.CountLevels(filters...)*levelBytes + tip.InnerNodesBytes(filters))
 }
 
+// heldFilters is the memory of a set of filters, which a call counts until release.
+type heldFilters struct {
+	call  *budget.Call
+	bytes int64
+}
+
+// holdFilters checks that the client may read what the filters match, and counts the memory that their set will take.
+// After an error, there is nothing to release.
+func holdFilters(c Client, filters []string) (heldFilters, error) {
+	if err := c.CheckFilters(filters); err != nil {
+		return heldFilters{}, err
+	}
+
+	held := heldFilters{c.Budget(), FiltersBytes(filters)}
+	if err := held.call.ChargeMemory(held.bytes); err != nil {
+		held.release()
+		return heldFilters{}, err
+	}
+	return held, nil
+}
+
+func (h heldFilters) release() { h.call.Release(h.bytes) }
+
 // sizeOfWatermarks returns the memory of a group's watermarks, including their parsed filters.
 func sizeOfWatermarks(p *api.Watermarks) (bytes int64) {
 	for _, w := range p.GetWatermarks() {

@@ -18,9 +18,9 @@ import (
 	"chorale/segments"
 )
 
-// MeteredRead is one read that a client may make, such as a subscription or a listing. It applies two limits to the
-// read: the operator's quotas on bytes read, and the permits with which admission control shares the processors. Only
-// one goroutine may use it.
+// MeteredRead is one read that a client may make, such as a subscription or a listing. It has the three limits of the
+// read: the operator's quotas, the permits with which admission control shares the processors, and the memory budget
+// of the client's call. Only one goroutine may use it.
 //
 // The cost of a read is known only afterwards. So the read pays an estimate with Take or BeginLookup, which can wait,
 // and pays the difference with settle, which never waits. Only the final cost counts as the tenant's examined bytes.
@@ -30,10 +30,15 @@ type MeteredRead struct {
 	token   *access.Token
 	filters []string
 	usage   *monitor.UsageCounter
+	call    *budget.Call
 
-	policy  *access.Policy // the policy from which a.limits was computed
-	limits  []access.Limit
-	release func()
+	policy *access.Policy // the policy from which a.limits was computed
+	limits []access.Limit
+
+	// BeginRead sets these for Release.
+	held      heldFilters
+	uncount   func()      // ends the count as a subscription; nil if no quota applies
+	stopEarly func() bool // keeps the end of the context from calling uncount
 
 	reader *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
@@ -48,7 +53,7 @@ type MeteredRead struct {
 
 // Allow begins a read without checking the client's rights, and without counting the read as a subscription.
 func (n *Node) Allow(c Client, filters []string) *MeteredRead {
-	a := &MeteredRead{node: n, client: c, token: c.Token(), filters: filters, usage: c.Usage()}
+	a := &MeteredRead{node: n, client: c, token: c.Token(), filters: filters, usage: c.Usage(), call: c.Budget()}
 	a.recovery = a.newTask(admission.Recovery)
 	return a
 }
@@ -56,31 +61,35 @@ func (n *Node) Allow(c Client, filters []string) *MeteredRead {
 // BeginRead checks that the client may read what the filters match, and counts the read as a subscription. Call
 // Release on the result when the read ends. The read then counts until its responses are sent.
 func (n *Node) BeginRead(ctx context.Context, c Client, filters []string) (*MeteredRead, error) {
-	if err := c.CheckFilters(ctx, filters); err != nil {
-		return nil, err
-	}
-
-	a := n.Allow(c, filters)
-	call := budget.From(ctx)
-	call.Keep(nil) // a call that makes several reads counts as one
-	release, err := n.Meter.Open(a.currentLimits())
+	held, err := holdFilters(c, filters)
 	if err != nil {
 		return nil, err
 	}
 
-	// After a revocation, a client that doesn't read can still block the handler. So stop counting the read when ctx ends.
-	stop := context.AfterFunc(ctx, release)
-	a.release = func() {
-		call.Release(FiltersBytes(filters)) // the call may go on with another read
-		if stop() {
-			call.Keep(release)
-		}
+	a := n.Allow(c, filters)
+	a.held = held
+	a.call.Keep(nil) // a call that makes several reads counts as one
+	if len(a.currentLimits()) == 0 {
+		return a, nil
 	}
+
+	a.uncount, err = n.Meter.Open(a.currentLimits())
+	if err != nil {
+		held.release()
+		return nil, err
+	}
+	// After a revocation, a client that doesn't read can still block the handler. So stop counting the read when ctx ends.
+	a.stopEarly = context.AfterFunc(ctx, a.uncount)
 	return a, nil
 }
 
-// Release ends a read that BeginRead has counted.
-func (a *MeteredRead) Release() { a.release() }
+// Release ends a read that BeginRead has counted. The call may go on with another read.
+func (a *MeteredRead) Release() {
+	a.held.release()
+	if a.uncount != nil && a.stopEarly() {
+		a.call.Keep(a.uncount)
+	}
+}
 
 // currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that
 // reaches beyond a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall

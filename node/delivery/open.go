@@ -47,7 +47,7 @@ func (n *Node) subscribe(
 	d := sender{
 		node: n, metered: metered, out: send, limit: batchBytes(q.MaxBatchBytes), maxKeepAliveMillis: q.MaxKeepAliveMillis,
 	}
-	d.call = budget.From(ctx)
+	d.call = metered.call
 	d.search, err = metered.openSearch(ctx, q)
 	if err != nil {
 		return err
@@ -171,7 +171,7 @@ func (n *Node) Open(
 		BeginLookup:   func() (func(int64), error) { return metered.BeginLookup(ctx) },
 	}
 	if group := q.Slot.GetGroup(); group != "" {
-		r.Sharing = metered.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
+		r.Sharing = metered.sharedScan(readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
 		r.Sharing.Committed = func() uint64 { return metered.client.SlotCommitted(q.Slot) }
 	}
 

@@ -28,7 +28,7 @@ const maxPositionBytes = 64 << 10
 
 // Read is like Subscribe, but verifies and decodes the messages for a client that can't.
 func (n *Node) Read(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
-	return n.read(ctx, c, q, readBatchBytes, decoding(ctx, q.Text, send))
+	return n.read(ctx, c, q, readBatchBytes, decoding(c.Budget(), q.Text, send))
 }
 
 // read sends verified records. If it reads forwards, a response has about the given number of bytes of them.
@@ -59,7 +59,7 @@ type subscribeFunc func(context.Context, *api.SubscribeRequest, func(*api.Frame)
 func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.SubscribeRequest, bytes int) error {
 	request := q.ShallowCopy()
 	request.MaxBatchBytes = uint32(bytes)
-	r.call = budget.From(ctx)
+	r.call = r.client.Budget()
 	r.source = r.node.Replica.Stream().Source()
 	defer func() { r.call.Release(r.charged) }()
 
@@ -69,7 +69,7 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
-	if err := r.addFilters(ctx, request, q.AddFilters); err != nil {
+	if err := r.addFilters(request, q.AddFilters); err != nil {
 		return err
 	}
 
@@ -124,16 +124,16 @@ func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
 }
 
 // addFilters extends q and the position. That builds sets of filters, so they are checked first.
-func (r *reader) addFilters(ctx context.Context, q *api.SubscribeRequest, added []string) (err error) {
+func (r *reader) addFilters(q *api.SubscribeRequest, added []string) error {
 	if len(added) == 0 {
 		return nil
 	}
 
-	all := slices.Concat(q.Filters, added)
-	if err := r.client.CheckFilters(ctx, all); err != nil {
+	held, err := holdFilters(r.client, slices.Concat(q.Filters, added))
+	if err != nil {
 		return err
 	}
-	defer r.call.Release(FiltersBytes(all))
+	defer held.release()
 
 	r.position, q.Filters, err = r.position.AddFilters(q.Filters, added)
 	if err != nil {

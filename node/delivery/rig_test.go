@@ -8,6 +8,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/admission"
+	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
 	"chorale/node/monitor"
 	"chorale/node/service/servicetest"
@@ -34,7 +35,8 @@ type root struct{}
 
 func (root) Token() *access.Token                                           { return access.Root }
 func (root) Name() (who, address string)                                    { return "root", "" }
-func (root) CheckFilters(context.Context, []string) error                   { return nil }
+func (root) Budget() *budget.Call                                           { return nil }
+func (root) CheckFilters([]string) error                                    { return nil }
 func (root) CheckValid() error                                              { return nil }
 func (root) Watermarks(context.Context, *api.Slot) (*api.Watermarks, error) { return nil, nil }
 func (root) SlotWaits(context.Context, *api.Slot, uint64)                   {}

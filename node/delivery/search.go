@@ -73,7 +73,7 @@ func (a *MeteredRead) openSearch(ctx context.Context, q *api.SubscribeRequest) (
 	}
 	predicate.OnStep(func() error { return task.Yield(ctx) })
 	x := &search{predicate: predicate, onError: onError, task: task}
-	return x, budget.From(ctx).ChargeMemory(predicate.Bytes())
+	return x, a.call.ChargeMemory(predicate.Bytes())
 }
 
 // match reports whether the search delivers a record, and what the test has cost.

@@ -37,7 +37,7 @@ func (n *Node) ReadSlot(
 		return n.subscribe(ctx, metered, q, send)
 	}
 
-	r := reader{node: n, client: c, send: decoding(ctx, q.Text, send)}
+	r := reader{node: n, client: c, send: decoding(c.Budget(), q.Text, send)}
 	return r.run(ctx, subscribe, q, min(max(memberBatchBytes/int(q.Slot.Count), MinBatchBytes), readBatchBytes))
 }
 
@@ -53,10 +53,11 @@ type WatchedSlot struct {
 // subscription, but sends no positions.
 func (n *Node) AwaitMessage(ctx context.Context, c Client, g WatchedSlot, after verify.Position) error {
 	// Each slot builds its own set of filters.
-	if err := c.CheckFilters(ctx, g.Filters); err != nil {
+	held, err := holdFilters(c, g.Filters)
+	if err != nil {
 		return err
 	}
-	defer budget.From(ctx).Release(FiltersBytes(g.Filters))
+	defer held.release()
 
 	metered := n.Allow(c, g.Filters)
 	q := subscription.Request{
@@ -67,7 +68,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g WatchedSlot, after 
 		return err
 	}
 
-	q.Sharing = metered.sharedScan(ctx, readers{group: g.Group, watchers: true}, g.Topics.Count, MinBatchBytes)
+	q.Sharing = metered.sharedScan(readers{group: g.Group, watchers: true}, g.Topics.Count, MinBatchBytes)
 	sub, err := n.Replica.Stream().Subscribe(ctx, q)
 	if err != nil {
 		return err
@@ -120,10 +121,10 @@ type readers struct {
 }
 
 // sharedScan lets a slot that reads batches of the given size catch up together with the other slots of its group.
-func (a *MeteredRead) sharedScan(ctx context.Context, key readers, slots, batch int) recovery.Sharing {
+func (a *MeteredRead) sharedScan(key readers, slots, batch int) recovery.Sharing {
 	key.token = a.token.ID
 	return recovery.Sharing{
-		Key: key, AheadBytes: min(aheadBytes/max(slots, 1), aheadBatches*batch), Memory: budget.From(ctx),
+		Key: key, AheadBytes: min(aheadBytes/max(slots, 1), aheadBatches*batch), Memory: a.call,
 	}
 }
 

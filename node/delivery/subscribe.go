@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"math"
-	"math/bits"
 	"sync/atomic"
 	"time"
 
@@ -18,52 +16,8 @@ import (
 	"chorale/node/recovery/subscription"
 )
 
-const (
-	defaultBatchBytes = 256 << 10
-	// MinBatchBytes is the smallest batch that a subscription can ask for.
-	MinBatchBytes = 4 << 10
-	maxBatchBytes = 4 << 20
-	// The batches of all recoveries share crowdBytes, but each may have crowdBatchBytes. A stalled client keeps two
-	// batches and their topic names in memory. A recovery that waits for its first turn has none, and doesn't count.
-	// Otherwise each client of a crowd would get its few messages in several frames.
-	crowdBytes, crowdBatchBytes = 16 << 20, 16 << 10
-	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
-	// interrupt and a system call.
-	progressGrid = 100 * time.Millisecond
-	// fewMessages is how many messages of the tip, of any topics, a reader passes in about the time of one frame.
-	fewMessages = 4096
-)
-
-// NextKeepAlive returns when an idle stream must send again, if the node has that many streams. maxMillis is from the
-// request. The response must announce the pause with millis, or the client would ping the node meanwhile.
-func NextKeepAlive(streams int64, maxMillis uint64) (due time.Time, millis uint64) {
-	pause := idleInterval(streams, maxMillis)
-	if pause > api.KeepAlive {
-		millis = uint64(pause.Milliseconds())
-	}
-	return onGrid(time.Now().Add(pause)), millis
-}
-
-// idleInterval returns how long a subscription may stay silent. The interval grows with the number of subscriptions, so
-// that the node sends about 1,000 positions per second in total. It stops growing at the client's limit.
-func idleInterval(subscriptions int64, maxMillis uint64) time.Duration {
-	allowed := time.Duration(min(maxMillis, math.MaxInt32)) * time.Millisecond
-	return max(api.KeepAlive, min(time.Duration(subscriptions)*time.Millisecond, allowed))
-}
-
-func batchBytes(requested uint32) int {
-	if requested == 0 {
-		return defaultBatchBytes
-	}
-	return int(min(max(requested, MinBatchBytes), maxBatchBytes))
-}
-
-// crowdedBatchBytes lowers the size of a batch if many subscriptions are catching up. The lower sizes are powers of
-// two, as those of api.Buffers are.
-func crowdedBatchBytes(size int, recovering int64) int {
-	share := crowdBytes >> bits.Len64(uint64(max(recovering-1, 0)))
-	return min(size, max(share, crowdBatchBytes))
-}
+// fewMessages is how many messages of the tip, of any topics, a reader passes in about the time of one frame.
+const fewMessages = 4096
 
 // sender sends the messages of a subscription to its client. One goroutine waits, reads and sends, in a loop.
 // Sending blocks while the client doesn't read, which is the backpressure: the messages then stay in the log. During
@@ -110,7 +64,8 @@ type sender struct {
 	events     []*api.Deletion // each waits for the frame that passes its seq
 }
 
-// run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
+// run delivers messages until the subscription ends. It returns nil if all requested messages were sent. Each frame is
+// admitted (acquire), read (next), and then paid for and sent.
 func (d *sender) run(ctx context.Context) error {
 	defer d.metered.reader.End()
 	defer d.timer.stop()
@@ -216,45 +171,6 @@ func (d *sender) awaitPermit(ctx context.Context, task *admission.Task) error {
 	})
 }
 
-// keepingAlive calls wait until that succeeds, and interrupts it whenever the client must hear from the node. wait must
-// fail only if its context ends.
-func (d *sender) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
-	for {
-		if err := wait(d.timer.until(ctx, d.due)); err == nil || ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if time.Now().Before(d.due) {
-			continue
-		}
-
-		if err := d.keepAlive(); err != nil {
-			return err
-		}
-	}
-}
-
-// dueTimer ends the waits of a sender when a keep-alive may be due. Each frame postpones the keep-alive, but a new
-// timer for each would be a good part of a small frame's cost. So the timer runs on, and can end a wait early.
-type dueTimer struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-}
-
-// until returns a context that ends at the time due, or earlier. The parent must always be the same.
-func (t *dueTimer) until(parent context.Context, due time.Time) context.Context {
-	if t.ctx == nil || t.ctx.Err() != nil {
-		t.stop()
-		t.ctx, t.cancel = context.WithDeadline(parent, due)
-	}
-	return t.ctx
-}
-
-func (t *dueTimer) stop() {
-	if t.cancel != nil {
-		t.cancel()
-	}
-}
-
 // sendAndRelease sends the result of a read, and frees what the read has held.
 func (d *sender) sendAndRelease(frame *api.Frame, count int, last bool) error {
 	err := d.countCursor()
@@ -303,20 +219,6 @@ func (d *sender) await(ctx context.Context) error {
 		}
 		return err
 	})
-}
-
-// keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case,
-// keepAlive returns an error that sends the client to another node. A client that allows stale reads can stay, unless
-// its subscription ends at a seq that this node hasn't reached.
-func (d *sender) keepAlive() error {
-	if err := d.node.Readable(d.allowStale && d.sub.Until <= d.node.Replica.State().End()); err != nil {
-		return err
-	}
-
-	d.progress.Sent(0, d.position())
-	before := d.progress.Begin(api.SubscriptionStatus_SENDING)
-	defer d.progress.Begin(before)
-	return d.sendProgress()
 }
 
 // stale returns the value of api.Frame.Stale.
@@ -421,19 +323,6 @@ func (d *sender) deliver(frame *api.Frame, count int, last bool) error {
 	d.node.Traces.Deliver(frame.RecordBytes(), d.sub.Topics().Name)
 	return d.send(frame)
 }
-
-// sendProgress sends the position without messages.
-func (d *sender) sendProgress() error {
-	return d.send(&api.Frame{ScannedSeq: d.position(), TipSeq: d.node.Replica.State().End()})
-}
-
-func (d *sender) noteSent(position uint64) {
-	d.sent = position
-	d.due, d.keepAliveMillis = NextKeepAlive(d.node.Metrics.Subscriptions.Load(), d.maxKeepAliveMillis)
-}
-
-// onGrid rounds a time down to a multiple of progressGrid. Truncate would drop the monotonic clock.
-func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) % progressGrid) }
 
 // countCursor counts the memory that the subscription keeps between two reads.
 func (d *sender) countCursor() error { return d.call.Resize(&d.charged, d.sub.Bytes()+d.named.Bytes()) }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"chorale/api"
-	"chorale/node/admission/budget"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
@@ -39,7 +38,9 @@ func (n *Node) ListTopics(
 	if err != nil {
 		return err
 	}
-	if err := budget.From(ctx).ChargeMemory(int64(len(topics)) * ListedBytes); err != nil {
+	listed := int64(len(topics)) * ListedBytes
+	defer metered.call.Release(listed)
+	if err := metered.call.ChargeMemory(listed); err != nil {
 		return err
 	}
 

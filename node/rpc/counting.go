@@ -51,7 +51,7 @@ type counted struct {
 // runCounted runs the handler of a gRPC call, and returns a status. The handler must decode its requests through the
 // argument.
 func (s *Server) runCounted(ctx context.Context, method string, handle func(in *counted) error) error {
-	in := &counted{call: budget.From(ctx)}
+	in := &counted{call: budget.OfRPC(ctx)}
 	if !in.call.Enter() {
 		return status.FromContextError(context.Canceled).Err()
 	}
@@ -87,7 +87,7 @@ func (r countingRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 func (s *Server) countUnary(method string, handle grpc.MethodHandler) grpc.MethodHandler {
 	return func(impl any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (any, error) {
 		growStack(0)
-		out := &counted{call: budget.From(ctx)}
+		out := &counted{call: budget.OfRPC(ctx)}
 		err := s.runCounted(ctx, method, func(in *counted) (err error) {
 			out.message, err = handle(impl, ctx, func(q any) error { return in.receive(decode, q) }, next)
 			return err

@@ -29,7 +29,7 @@ func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.
 		Authorization: header(ctx, api.AuthorizationKey),
 		Clusters:      metadata.ValueFromIncomingContext(ctx, api.ClusterKey),
 		Protocol:      "grpc",
-		Budget:        budget.From(ctx),
+		Budget:        budget.OfRPC(ctx),
 		Forwarded:     header(ctx, api.ForwardedKey) != "",
 	}
 	if p, ok := peer.FromContext(ctx); ok {

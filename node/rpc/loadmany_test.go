@@ -83,6 +83,35 @@ func TestSharedLoadsPayTheirQuota(t *testing.T) {
 	must.Equal(t, loadAll(r.openLoads(app), a), "own call") // the idle stream doesn't use up the one subscription
 }
 
+// TestLoadsReleaseTheirMemory matters because a stream lasts. What each load left behind would add up, until the budget
+// closed the connection.
+func TestLoadsReleaseTheirMemory(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish("x", "shop/a", "shop/full/a")
+	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
+	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Subtree: "shop/full/**", Subscriptions: 1}))
+	q := &api.SubscribeRequest{Filters: []string{"shop/full/a"}}
+	must.Get(must.Get(r.client.Subscribe(shop, q)).Recv())
+
+	const requests, leastLeak = 10, 512
+	stream := r.openLoads(shop)
+	for name, want := range map[string]string{
+		"shop/a": "version 1", "secret": "PermissionDenied", "shop/full/a": "ResourceExhausted",
+	} {
+		load := &api.TopicLoad{Topic: name}
+		must.Equal(t, loadAll(stream, load), want)
+
+		before := r.budget.Status().ChargedBytes
+		for range requests {
+			loadAll(stream, slices.Repeat([]*api.TopicLoad{load}, api.MaxLoads)...)
+		}
+		if more := r.budget.Status().ChargedBytes - before; more > requests*api.MaxLoads*leastLeak/2 {
+			t.Errorf("the loads of %s have left %d bytes in the budget", name, more)
+		}
+	}
+}
+
 func TestIdleLoadStreamEnds(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

@@ -68,12 +68,14 @@ func tryWith(ctx context.Context, s *Caller, name, request string) Kind {
 	}
 	receive := receiving(cmp.Or(request, servicetest.Rights[name].Request, "{}"))
 	enough := &Error{}
-	return kindOf(Lookup(name).Serve(ctx, s, receive, func(response any) error {
+	var ofLoad Kind // a refused load doesn't end its call
+	err := Lookup(name).Serve(ctx, s, receive, func(response any) error {
 		if r, ok := response.(*api.LoadManyResponse); ok {
-			return &Error{Kind: Kind(r.Results[0].Error.GetCode())}
+			ofLoad = Kind(r.Results[0].Error.GetCode())
 		}
 		return enough
-	}))
+	})
+	return cmp.Or(ofLoad, kindOf(err))
 }
 
 // receiving returns a function for Method.Serve that receives a request, which is given in JSON.
@@ -254,6 +256,9 @@ func TestCallsMatchTheAPI(t *testing.T) {
 			if call.rules().has(onLeader) {
 				t.Errorf("%s can't be forwarded, because it has no method in package api", name)
 			}
+			continue
+		}
+		if call == LoadMany { // it has no handler whose types reflection could see
 			continue
 		}
 		handler := reflect.ValueOf(call).Elem().FieldByName("handle").Type()

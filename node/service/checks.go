@@ -11,9 +11,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
-	"chorale/node/delivery"
 	"chorale/node/replica"
 )
 
@@ -195,9 +193,8 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 	return costs
 }
 
-// checkFilters checks the syntax of filters and the caller's rights, without building their set. It counts
-// the memory that the set will take.
-func checkFilters(ctx context.Context, t *access.Token, filters []string) error {
+// checkFilters checks the syntax of filters and the caller's rights, without building their set.
+func checkFilters(t *access.Token, filters []string) error {
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
@@ -208,11 +205,7 @@ func checkFilters(ctx context.Context, t *access.Token, filters []string) error 
 	if err := topic.CheckFilters(filters...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := t.CheckSubscribe(filters[1:]...); err != nil {
-		return err
-	}
-
-	return budget.From(ctx).ChargeMemory(delivery.FiltersBytes(filters))
+	return t.CheckSubscribe(filters[1:]...)
 }
 
 // checkConditions checks that the caller may subscribe to the filters in a batch's conditions, because an outcome

@@ -42,7 +42,10 @@ func (s *Caller) groupFilters(ctx context.Context, name string, filters []string
 	if len(filters) == 0 {
 		return nil, nil
 	}
-	if err := checkFilters(ctx, s.token, filters); err != nil {
+	if err := checkFilters(s.token, filters); err != nil {
+		return nil, err
+	}
+	if err := s.call.ChargeMemory(delivery.FiltersBytes(filters)); err != nil { // the rest of the call uses their set
 		return nil, err
 	}
 

@@ -8,7 +8,6 @@ import (
 	"sync"
 
 	"chorale/api"
-	"chorale/node/admission/budget"
 	"chorale/node/monitor"
 )
 
@@ -33,7 +32,7 @@ func manyLoads(name string, who audience, with traits) *ManyLoads {
 // node stops. A call of receive can still be waiting then, and the adapter must unblock it.
 func (c *ManyLoads) Serve(ctx context.Context, s *Caller, receive, send func(any) error) error {
 	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
-		if err := budget.From(ctx).ChargeMemory(loadStreamBytes); err != nil {
+		if err := s.call.ChargeMemory(loadStreamBytes); err != nil {
 			return err
 		}
 		stream := &loadStream{caller: s, receive: receive, send: send, prepaidCalls: 1}

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/monitor"
 	"chorale/node/replica"
@@ -29,9 +30,9 @@ func (r reading) Usage() *monitor.UsageCounter { return r.s.usage }
 
 func (r reading) CheckValid() error { return r.s.checkValid() }
 
-func (r reading) CheckFilters(ctx context.Context, filters []string) error {
-	return checkFilters(ctx, r.s.token, filters)
-}
+func (r reading) Budget() *budget.Call { return r.s.call }
+
+func (r reading) CheckFilters(filters []string) error { return checkFilters(r.s.token, filters) }
 
 func (r reading) Watermarks(ctx context.Context, slot *api.Slot) (*api.Watermarks, error) {
 	return r.s.watermarks(ctx, slot)

@@ -12,7 +12,6 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/admission/budget"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -30,7 +29,7 @@ type SendBatchesRequest struct {
 }
 
 func (s *Caller) send(ctx context.Context, q *api.SendRequest) (_ *api.SendResponse, err error) {
-	if err := budget.From(ctx).ChargeMemory(entriesBytes(q.Messages)); err != nil {
+	if err := s.call.ChargeMemory(entriesBytes(q.Messages)); err != nil {
 		return nil, err
 	}
 

@@ -60,7 +60,7 @@ func (x *exchange) batch() (messages []*api.Message, err error) {
 		return nil, err
 	}
 
-	d := &batchDecoder{lines: strictDecoder(body), elementCounts: elementCounts{call: budget.From(x.r.Context())}}
+	d := &batchDecoder{lines: strictDecoder(body), elementCounts: elementCounts{call: budget.OfRequest(x.r)}}
 	for {
 		m, err := d.next()
 		switch {

@@ -138,7 +138,7 @@ func (x *exchange) eachBinary(take func(*binaryMessage) error) error {
 	if err != nil || len(body) == 0 {
 		return err
 	}
-	return decodeBinary(body, budget.From(x.r.Context()), take)
+	return decodeBinary(body, budget.OfRequest(x.r), take)
 }
 
 // decodeBinary passes each message to take, which must not keep the pointer. Payloads and values point into the body.

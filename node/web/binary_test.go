@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"chorale/internal/message"
-	"chorale/node/admission/budget"
 )
 
 const asBinary = "Content-Type: " + messagesType
@@ -118,7 +117,7 @@ func FuzzBinaryBody(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, body []byte) {
 		var messages []binaryMessage
-		err := decodeBinary(body, budget.From(t.Context()), func(m *binaryMessage) error {
+		err := decodeBinary(body, nil, func(m *binaryMessage) error {
 			messages = append(messages, *m)
 			return nil
 		})

@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
@@ -55,91 +54,6 @@ type Handler struct {
 	// Now returns the cluster's time, with which messages are stamped.
 	Now func() time.Time
 }
-
-// route is one operation of the API. Its path can end with a {name}, which matches the rest of a request's path.
-// openapi.json declares its parameters.
-type route struct {
-	method, path string
-	// call decides who may use the route. Its handler may make other calls too, and the service checks each of them.
-	call  service.Call
-	serve func(*exchange) error
-}
-
-// public is the call of a route that needs no credentials. Its handler has no caller, so the service refuses its calls
-// unless it authenticates one itself.
-var public service.Call
-
-var routes = []route{
-	{"POST", "/v1/messages/{topic}", service.Send, (*exchange).publish},
-	{"GET", "/v1/messages/{topic}", service.Get, (*exchange).get},
-	{"POST", "/v1/messages", service.Send, (*exchange).publishBatch},
-	{"GET", "/v1/messages", service.Read, (*exchange).subscribe},
-	{"POST", formPath, service.Read, (*exchange).subscribe},
-	{"GET", "/v1/load/{topic}", service.Load, (*exchange).load},
-	{"POST", "/v1/handled/{id}", service.ReportHandled, (*exchange).reportHandled},
-	{"GET", "/v1/producers/{name}", service.GetProducer, (*exchange).producer},
-	{"POST", "/v1/producers/{name}", service.OpenProducer, (*exchange).openProducer},
-	{"GET", "/v1/groups", service.ListGroups, (*exchange).groups},
-	{"GET", "/v1/groups/{group}", service.GetGroup, (*exchange).group},
-	{"POST", "/v1/groups/{group}", service.CreateGroup, (*exchange).createGroup},
-	{"DELETE", "/v1/groups/{group}", service.DeleteGroup, (*exchange).deleteGroup},
-	{"GET", "/v1/seek/{group}", service.PreviewSeek, (*exchange).previewSeek},
-	{"POST", "/v1/seek/{group}", service.SeekGroup, (*exchange).seekGroup},
-	{"GET", "/v1/skip/{group}", service.PreviewSkip, (*exchange).previewSkip},
-	{"POST", "/v1/skip/{group}", service.SkipInGroup, (*exchange).skip},
-	{"POST", "/v1/join/{group}", service.JoinGroup, (*exchange).join},
-	{"POST", "/v1/commit/{group}", service.Commit, (*exchange).commit},
-	{"GET", "/v1/dead-letters/{group}", service.ListDeadLetters, (*exchange).deadLetters},
-	{"DELETE", "/v1/dead-letters/{group}", service.DropDeadLetters, (*exchange).dropDeadLetters},
-	{"POST", "/v1/retry/{group}", service.RetryDeadLetters, (*exchange).retryDeadLetters},
-	{"GET", "/v1/topics", service.ListTopics, (*exchange).topics},
-	{"GET", "/v1/explain", service.Explain, (*exchange).explain},
-	{"GET", "/v1/status", service.GetStatus, (*exchange).status},
-	{"GET", "/v1/cluster", service.GetOverview, (*exchange).overview},
-	{"GET", "/v1/subscriptions", service.ListSubscriptions, (*exchange).subscriptions},
-	{"GET", "/v1/tenants", service.ListTenants, (*exchange).tenants},
-	{"GET", "/v1/group-summaries", service.ListGroups, (*exchange).groupSummaries},
-	{"GET", "/v1/tree", service.BrowseTopics, (*exchange).tree},
-	{"GET", "/v1/layout", service.GetLayout, (*exchange).layout},
-	{"GET", "/v1/members", service.ListMembers, (*exchange).members},
-	{"POST", "/v1/members/{id}", service.ChangeMember, (*exchange).changeMember},
-	{"GET", "/v1/retention", service.GetRetention, (*exchange).retention},
-	{"GET", "/v1/retention/preview", service.PreviewRetention, (*exchange).previewRetention},
-	{"POST", "/v1/retention", service.SetRetention, (*exchange).setRetention},
-	{"DELETE", "/v1/retention", service.SetRetention, (*exchange).deleteRetention},
-	{"GET", "/v1/deletions/preview", service.PreviewDeletion, (*exchange).previewDeletion},
-	{"POST", "/v1/deletions", service.Delete, (*exchange).delete},
-	{"GET", "/v1/erasures", service.ListErasures, (*exchange).erasures},
-	{"POST", "/v1/erasures/begin", service.BeginErasures, (*exchange).beginErasures},
-	{"GET", "/v1/removals/preview", service.PreviewRemoval, (*exchange).previewRemoval},
-	{"GET", "/v1/quotas", service.ListQuotas, (*exchange).quotas},
-	{"POST", "/v1/quotas", service.SetQuota, (*exchange).setQuota},
-	{"DELETE", "/v1/quotas", service.SetQuota, (*exchange).deleteQuota},
-	{"GET", "/v1/tokens", service.ListTokens, (*exchange).tokens},
-	{"POST", "/v1/tokens/{name}", service.CreateToken, (*exchange).createToken},
-	{"DELETE", "/v1/tokens/{name}", service.RevokeToken, (*exchange).revokeToken},
-	{"POST", "/v1/rotate/{name}", service.RotateToken, (*exchange).rotateToken},
-	{"POST", "/v1/user-tokens", service.IssueUserToken, (*exchange).issueUserToken},
-	{"GET", "/v1/certificates", service.ListCertificates, (*exchange).certificates},
-	{"POST", "/v1/revocations", service.RevokeCertificates, (*exchange).revokeCertificates},
-	{"DELETE", "/v1/revocations/{fingerprint}", service.ReinstateCertificate, (*exchange).reinstateCertificate},
-	{"GET", "/v1/settings", service.GetStatus, (*exchange).settings},
-	{"POST", "/v1/settings", service.ChangeSettings, (*exchange).changeSettings},
-	{"GET", "/v1/parse", service.GetCaller, (*exchange).parse},
-	{"GET", "/v1/session", service.GetCaller, (*exchange).whoami},
-	{"POST", "/v1/session", public, (*exchange).signIn},
-	{"DELETE", "/v1/session", public, (*exchange).signOut},
-	{"GET", "/v1/login", public, (*exchange).describeLogin},
-	{"POST", "/v1/login", public, (*exchange).login},
-	{"GET", "/v1/openapi.json", public, func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
-}
-
-// withBody lists the paths whose POST has a body.
-var withBody = []string{
-	"/v1/messages/{topic}", "/v1/messages", formPath, "/v1/commit/{group}", "/v1/session", "/v1/login",
-}
-
-func (r route) readsBody() bool { return r.method == "POST" && slices.Contains(withBody, r.path) }
 
 // exchange is a request and its response.
 type exchange struct {
@@ -273,18 +187,6 @@ func (x *exchange) serve(r route, placeholder, name string) error {
 	return r.serve(x)
 }
 
-// refuseCaller returns the error of an authentication, or sends it as an event. An EventSource gives up on any status
-// but 200, so it would never return to a node that isn't ready yet.
-func (x *exchange) refuseCaller(r route, err error) error {
-	streams := r.call == service.Read || r.call == service.JoinGroup
-	if !streams || x.streamType() != sseType || !toProblem(err).Retry {
-		return err
-	}
-
-	w := &eventWriter{x: x, format: sseType, id: x.r.Header.Get("Last-Event-ID")}
-	return w.finish(err)
-}
-
 // hasBody consumes the start of the body, and reports whether it says anything. Many clients send {} for nothing.
 func (x *exchange) hasBody() bool {
 	if x.r.ContentLength == 0 {
@@ -292,147 +194,6 @@ func (x *exchange) hasBody() bool {
 	}
 	start, err := io.ReadAll(io.LimitReader(x.r.Body, 3))
 	return err != nil || (len(start) > 0 && string(start) != "{}")
-}
-
-// parseTarget sets x.name and x.query. If the path leaves its placeholder empty, a parameter can fill it. Browsers need
-// that for the names . and .., which they remove from a path even if they are escaped: /v1/load/?topic=.. is unchanged.
-func (x *exchange) parseTarget(placeholder, name string) error {
-	if x.r.URL.ForceQuery {
-		return errMalformedQuery
-	}
-	if placeholder == "" || name != "" {
-		x.name = strings.Clone(name)
-		return x.parseQuery(x.r.URL.RawQuery, x.operation.parameters)
-	}
-
-	err := x.parseQuery(x.r.URL.RawQuery, slices.Concat(x.operation.parameters, []string{placeholder}))
-	x.name = x.query.Get(placeholder)
-	x.query.Del(placeholder)
-	return err
-}
-
-// maxParameters limits a query, including the repetitions of a parameter. It leaves room for a read's options.
-const maxParameters = topic.MaxFilters + 100
-
-var errMalformedQuery = invalid(
-	"the query is malformed: percent-encode the characters %%, ?, & and ; in topics and values")
-
-// parseQuery sets x.query. Unlike url.ParseQuery, it stops at the first parameter that the route doesn't accept.
-func (x *exchange) parseQuery(query string, known []string) error {
-	onlySeparators := query != "" && strings.Trim(query, "&") == ""
-	if onlySeparators || strings.Contains(query, ";") {
-		return errMalformedQuery
-	}
-	if strings.Count(query, "&") >= maxParameters {
-		return invalid("the query has more than %d parameters: send fewer, and at most 10,000 filters", maxParameters)
-	}
-
-	x.query = url.Values{}
-	for pair := range strings.SplitSeq(query, "&") {
-		key, value, _ := strings.Cut(pair, "=")
-		key, keyErr := url.QueryUnescape(key)
-		value, valueErr := url.QueryUnescape(value)
-
-		switch {
-		case keyErr != nil || valueErr != nil:
-			return errMalformedQuery
-		case pair == "", key == "_": // jQuery and others add _ to get past caches
-			continue
-		case slices.Contains(polyfillParameters, key) && slices.Contains(known, "lastEventId"):
-		case len(known) == 0:
-			return invalid("unknown parameter %.16q: this path has no parameters", key)
-		case !slices.Contains(known, key):
-			return invalid("unknown parameter %.16q: use %s", key, strings.Join(known, ", "))
-		case x.query.Has(key) && !x.repeatable(key):
-			return invalid("parameter %s is repeated: give it once", key)
-		}
-		x.query.Add(key, strings.Clone(value))
-	}
-	return checkPluses(query)
-}
-
-// keyOf returns the decoded key of a pair in a query, or "" if it is malformed. A check that compared the encoded key
-// would miss %66ilter, which parseQuery accepts as filter.
-func keyOf(pair string) string {
-	key, _, _ := strings.Cut(pair, "=")
-	key, _ = url.QueryUnescape(key)
-	return key
-}
-
-// withSpaces lists the parameters in which a + can't make a request miss its target: texts, and times.
-var withSpaces = []string{"search", "where", "reason", "member", "from", "until", "at", "diff", "time"}
-
-// formEncoded matches what the encoders of forms write. They escape all other characters, including slashes.
-var formEncoded = regexp.MustCompile(`^[\w*.~%+-]*$`)
-
-// checkPluses refuses a + that is probably meant as itself, as in filter=sms/+49. In a query it stands for a space, so
-// the request would concern another name. It is accepted in a value that an encoder has written.
-func checkPluses(query string) error {
-	for pair := range strings.SplitSeq(query, "&") {
-		_, value, _ := strings.Cut(pair, "=")
-		if !strings.Contains(value, "+") || formEncoded.MatchString(value) {
-			continue
-		}
-		if key := keyOf(pair); !slices.Contains(withSpaces, key) {
-			return invalid("%.16s has a +, which stands for a space in a query: write %%2B for a plus, or %%20 for a space", key)
-		}
-	}
-	return nil
-}
-
-// repeatable reports whether a parameter is a list.
-func (x *exchange) repeatable(key string) bool {
-	return slices.Contains([]string{"filter", "add_filter", "header", "unchanged", "fingerprint"}, key) ||
-		slices.Contains(rightParameters, key) || (key == "name" && x.r.URL.Path == "/v1/groups")
-}
-
-// text returns a parameter as valid UTF-8. The call may be forwarded to another node, and protobuf can't encode invalid
-// strings.
-func (x *exchange) text(key string) string { return strings.ToValidUTF8(x.query.Get(key), "\uFFFD") }
-
-// flag returns a parameter that must be true or false. It is false if it's missing.
-func (x *exchange) flag(key string) (bool, error) {
-	if !x.query.Has(key) {
-		return false, nil
-	}
-	value, err := strconv.ParseBool(x.query.Get(key))
-	if err != nil {
-		return false, invalid("%s = %.40q: want true or false", key, x.query.Get(key))
-	}
-	return value, nil
-}
-
-// credentialsOf returns what a request says about its caller. It never sets the fields for calls between nodes.
-func credentialsOf(r *http.Request) service.Credentials {
-	authorization := slices.DeleteFunc(slices.Clone(r.Header.Values("Authorization")), forProxy)
-	c := service.Credentials{
-		Authorization: strings.Join(authorization, ","), Address: r.RemoteAddr, Protocol: "http",
-		Clusters: r.Header.Values(api.ClusterKey), Budget: budget.OfRequest(r),
-	}
-
-	// A browser adds its cookie and its client certificate for any page. If they counted, a script in an application's
-	// page would have the rights of an operator who uses the console in another tab.
-	if fromOtherOrigin(r) {
-		return c
-	}
-	c.TLS = r.TLS
-	if cookie, err := r.Cookie(cookieName); err == nil && len(authorization) == 0 {
-		c.Authorization = "Bearer " + cookie.Value
-	}
-	return c
-}
-
-// authenticate sets x.caller, if the request's credentials allow the call.
-func (x *exchange) authenticate(call service.Call) (err error) {
-	x.caller, err = x.Service.Authenticate(x.r.Context(), credentialsOf(x.r), call)
-	if err != nil {
-		return err
-	}
-
-	if id := x.Service.Cluster(); id != "" { // a client that sends it back notices a restore
-		x.w.Header().Set(api.ClusterKey, id)
-	}
-	return nil
 }
 
 // context returns the context for a call.
@@ -448,8 +209,8 @@ var noWait = regexp.MustCompile(`(?i)(^|,)\s*wait\s*=\s*0\s*($|[,;])`)
 
 // unary makes a call that has one response.
 func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
-	ctx, cancel := context.WithTimeout(x.context(), callLimit)
-	defer cancel()
+	ctx := wait.WithDeadline(x.context(), time.Now().Add(callLimit))
+	defer ctx.Stop()
 	return call.Do(ctx, x.caller, q)
 }
 

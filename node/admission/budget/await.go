@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/node/admission/quota"
 )
 
@@ -20,8 +21,8 @@ func (k *Call) ThrottleUnauthenticated(ctx context.Context, cost time.Duration) 
 // silence for an outage. quota.LongWait is half of the time after which clients give up on a silent node. Reads use
 // Await to wait for a permit from admission control. The function await must fail only if its context ends.
 func Await(ctx context.Context, await func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, quota.LongWait)
-	defer cancel()
+	limited := wait.WithDeadline(ctx, time.Now().Add(quota.LongWait))
+	defer limited.Stop()
 	if await(limited) == nil || ctx.Err() != nil {
 		return ctx.Err()
 	}

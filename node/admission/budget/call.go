@@ -48,13 +48,9 @@ type Call struct {
 	in, out          messages
 }
 
+// callKey carries a call from a server to its adapter, because the libraries pass on nothing but a context. The adapter
+// takes it out with OfRPC or OfRequest. All other code gets the call as an argument.
 type callKey struct{}
-
-// From returns the call that ctx belongs to, or nil.
-func From(ctx context.Context) *Call {
-	k, _ := ctx.Value(callKey{}).(*Call)
-	return k
-}
 
 // begin opens a call. The caller holds c.mu.
 func (c *Conn) begin() *Call {

@@ -81,6 +81,12 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 	return context.WithValue(ctx, callKey{}, k), nil
 }
 
+// OfRPC returns the call for which Begin has made a context, or nil.
+func OfRPC(ctx context.Context) *Call {
+	k, _ := ctx.Value(callKey{}).(*Call)
+	return k
+}
+
 // Decoding notes that the handler takes the next message. The message and the given bytes count until Processed is
 // called or the call ends. If Decoding returns ErrClosed, the handler must give up.
 func (k *Call) Decoding(bytes int64) error {
