@@ -57,7 +57,7 @@ case $name in
     promtool test rules deploy/monitoring/alerts_test.yaml ;;
   compat) ## this tree keeps the data and the interfaces of every release (needs python3, curl); ARGS='-later 87600h'
     run jepsen/compat -timeout 20m . -chorale "$bin/chorale" "$@" ;;
-  console) ## the console and the chat in a browser (needs chromium, node, tsc); ARGS='-topics 20000 -screenshots DIR'
+  console) ## the console and the chat in a browser (needs chromium, node, npm); ARGS='-topics 20000 -screenshots DIR'
     needs chromium
     run node/web/console/browsertest -timeout 30m -v . -chorale "$bin/chorale" "$@" ;;
   deploy) ## the dashboard, faults in the Compose cluster, the Helm chart and traces (needs docker, prometheus, ip)

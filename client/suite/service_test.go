@@ -18,8 +18,6 @@ import (
 
 // lacksService names the drivers that don't have these calls yet.
 var lacksService = []string{
-	"typescript",
-
 	"java",
 }
 

@@ -13,17 +13,23 @@ import (
 	"time"
 
 	"chorale/internal/certs"
+	"chorale/internal/installed"
 	"chorale/internal/must"
 	"chorale/jepsen/procs/procstest"
 	"chorale/node/choraletest"
 )
 
-// slowProject is NewProject for a parallel test that the short run leaves out.
-func slowProject(t *testing.T, files ...string) string {
+// skipIfShort begins a parallel test that the short run leaves out.
+func skipIfShort(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
 	t.Parallel()
+}
+
+// slowProject is NewProject for such a test.
+func slowProject(t *testing.T, files ...string) string {
+	skipIfShort(t)
 	return NewProject(t, files...)
 }
 
@@ -61,9 +67,29 @@ func TestRealNode(t *testing.T) {
 	t.Log(run(t, dir, env, "node", "real.mjs"))
 }
 
-// TestReadme checks the types of each example, and runs it on a secured node. Comments with an arrow have its output.
-func TestReadme(t *testing.T) {
-	dir := slowProject(t)
+func TestTestCluster(t *testing.T) {
+	dir := slowProject(t, "test/helpers.mjs", "test/cluster.mjs")
+	t.Log(run(t, dir, []string{"CHORALE_BINARY=" + procstest.Build(t)}, "node", "cluster.mjs"))
+}
+
+// installPackage packs a fresh copy of the client with npm, and installs the archive in an empty project. It also
+// returns the path of the compiler.
+func installPackage(t *testing.T) (dir, tsc string) {
+	skipIfShort(t)
+	installed.Program(t, "npm")
+	clone, dir := t.TempDir(), t.TempDir()
+	must.OK(t, os.CopyFS(clone, source))
+
+	run(t, clone, nil, "npm", "pack", "--silent")
+	archives := must.Get(filepath.Glob(filepath.Join(clone, "*.tgz")))
+	run(t, dir, nil, "npm", append([]string{"install", "--prefix=.", "--no-audit", "--no-fund"}, archives...)...)
+	return dir, filepath.Join(clone, "node_modules/.bin/tsc")
+}
+
+// TestPackage uses the package as a user does. It checks the types of the README's examples and of a strict program,
+// and runs each example on a secured node. Comments with an arrow have its output.
+func TestPackage(t *testing.T) {
+	dir, tsc := installPackage(t)
 	cluster := procstest.Start(t, procstest.Options{Nodes: 1, Secure: true})
 	_, token, err := cluster.CreateToken(t.Context(), "**")
 	must.OK(t, err)
@@ -77,13 +103,16 @@ func TestReadme(t *testing.T) {
 		t.Fatal("the README has no examples")
 	}
 
-	args := []string{"--strict", "--skipDefaultLibCheck", "--target", "es2022", "--module", "node16"}
+	binary := "CHORALE_BINARY=" + procstest.Build(t)
+	must.OK(t, os.WriteFile(filepath.Join(dir, "strict.mts"), must.Get(os.ReadFile("test/strict.mts")), 0o600))
+	args := strings.Fields("--strict --exactOptionalPropertyTypes --skipDefaultLibCheck --target es2022 --module node16")
+	run(t, dir, nil, tsc, append(args, "--noEmit", "--lib", "esnext,dom", "--noUncheckedIndexedAccess", "strict.mts")...)
 	for i, example := range examples {
 		name := fmt.Sprintf("example%d.mts", i)
 		must.OK(t, os.WriteFile(filepath.Join(dir, name), []byte(example[1]), 0o600))
 		args = append(args, name)
 	}
-	run(t, dir, nil, "tsc", args...)
+	run(t, dir, nil, tsc, args...)
 
 	arrow := regexp.MustCompile("// → (.*\n)")
 	for i, example := range examples {
@@ -91,7 +120,7 @@ func TestReadme(t *testing.T) {
 		for _, comment := range arrow.FindAllStringSubmatch(example[1], -1) {
 			want += comment[1]
 		}
-		if got := run(t, dir, env, "node", fmt.Sprintf("example%d.mjs", i)); got != want {
+		if got := run(t, dir, append(env, binary), "node", fmt.Sprintf("example%d.mjs", i)); got != want {
 			t.Errorf("example %d prints %q, want %q", i, got, want)
 		}
 	}

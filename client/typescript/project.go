@@ -15,7 +15,7 @@ import (
 	"chorale/internal/installed"
 )
 
-//go:embed package.json tsconfig.json src
+//go:embed .npmrc package.json package-lock.json tsconfig.json src
 var source embed.FS
 
 // NewProject returns a temporary directory in which the client is installed as node_modules/chorale. It also copies
@@ -23,7 +23,7 @@ var source embed.FS
 func NewProject(t testing.TB, files ...string) string {
 	t.Helper()
 	installed.Program(t, "node")
-	installed.Program(t, "tsc")
+	installed.Program(t, "npm")
 
 	dir := t.TempDir()
 	if err := install(dir, files); err != nil {
@@ -61,8 +61,10 @@ var build = sync.OnceValues(func() (fs.FS, error) {
 	if err := os.CopyFS(dir, source); err != nil {
 		return nil, err
 	}
-	if out, err := exec.Command("tsc", "-p", dir).CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("tsc: %w\n%s", err, out)
+	prepare := exec.Command("npm", "run", "prepare")
+	prepare.Dir = dir
+	if out, err := prepare.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("%v: %w\n%s", prepare, err, out)
 	}
 
 	names, err := fs.Glob(os.DirFS(dir), "dist/*")

@@ -2,7 +2,7 @@
 
 import {isUtf8} from "node:buffer";
 import {createInterface} from "node:readline";
-import {ClosedError, DeniedError, dial} from "chorale";
+import {ClosedError, DeniedError, dial, PermanentError, TemporaryError} from "chorale";
 
 const kinds = {
   ChangedError: "changed",
@@ -27,8 +27,11 @@ if (tuning.Deadline) options.giveUpAfterMs = tuning.Deadline / 1e6;
 if (tuning.Patient) options.stallTimeoutMs = 3600e3;
 if (!tuning.NoCallbacks) options.onWait = (wait) => wait && emit({Reason: wait.reason, ...failure(wait.error)});
 
-const client = dial(addresses, options);
+const changes = [];
+const client = dial(addresses, {...options, onState: tuning.Watch ? (state) => changes.push(state) : undefined});
 const publishers = new Map();
+const consumers = new Map(); // by group
+let isDatabaseAway = false;
 
 // JSON.stringify can't write a bigint, and seqs are large after a restore.
 function emit({Seq = 0n, ...fields}) {
@@ -121,12 +124,52 @@ function consume({Consuming}, report) {
     for (const [, value] of input.headers) value.fill(0);
 
     if (failures[payload] && !input.letter) return failures[payload]();
+    if (payload === "permanent" && !input.letter) throw new Error("no", {cause: new PermanentError("bad")});
+    if (payload === "temporary" && isDatabaseAway) throw new Error("no", {cause: new TemporaryError("away")});
+    if (isDatabaseAway) throw new Error("the database is away");
     if (payload === "none") return undefined;
     return {topic: payload === "foreign" ? "foreign" : Consuming.Output, payload};
   }
 
-  const failing = Consuming.DeadLetter ? {deadLetter: Consuming.DeadLetter, attempts: 2, onFailure: () => {}} : {};
-  return client.consume(Consuming.Group, Consuming.Filter, handle, failing);
+  const failing = {
+    deadLetter: Consuming.DeadLetter,
+    attempts: Consuming.Defaults ? undefined : 2,
+    deadLetterAfterMs: Consuming.After / 1e6 || undefined,
+    onFailure: () => {},
+  };
+  const consumer = client.consumer(Consuming.Group, Consuming.Filter, Consuming.DeadLetter ? failing : {});
+  consumers.set(Consuming.Group, consumer);
+  return consumer.run(handle).then(() => ({Kind: "end"}));
+}
+
+async function control({Control: {Group, Action}}) {
+  if (Action === "away" || Action === "back") {
+    isDatabaseAway = Action === "away";
+  } else if (Action === "close") {
+    await client.close();
+  } else if (Action) {
+    consumers.get(Group)[Action]();
+  }
+  return {Kind: "end"};
+}
+
+// Go ignores the case of the names.
+async function inspect({Control: {Group, Action}}) {
+  const consumer = consumers.get(Group);
+  const found = {state: client.state, changes, ...client.stats};
+  if (consumer) Object.assign(found, consumer.stats, {slots: consumer.slots});
+  if (Action === "lag") found.lag = (await consumer.lag()).messages;
+  return {Kind: "end", Text: JSON.stringify(found)};
+}
+
+async function burst({Topic, Payload, Burst}, report) {
+  async function publishOne(_, i) {
+    const payload = `${bytes(Payload)}${i}`;
+    const call = client.publish(text(Topic), payload, {timeoutMs: Burst.Timeout / 1e6 || undefined});
+    report({...await call.then(({seq}) => ({Kind: "stored", Seq: seq}), failure), Payload: base64(payload)});
+  }
+  await Promise.all(Array.from({length: Burst.Calls}, publishOne));
+  return {Kind: "end"};
 }
 
 async function create({Topic, Payload}) {
@@ -151,7 +194,8 @@ async function latest(call) {
 
 async function serve(line) {
   const call = JSON.parse(line);
-  const run = {publish, subscribe, consume, latest, create, close, faults}[call.Name];
+  const calls = {publish, subscribe, consume, latest, create, close, faults, control, inspect, publish_many: burst};
+  const run = calls[call.Name];
   const last = await run(call, (event) => emit({ID: call.ID, More: true, ...event})).catch(failure);
   emit({ID: call.ID, ...last});
 }

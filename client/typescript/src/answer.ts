@@ -21,8 +21,9 @@ export class Answer {
   constructor(readonly node: URL, readonly token: string, readonly exchange: Exchange, private readonly watch: Watch) {}
 
   /** Reads the whole answer, or the first events of a stream. The signals apply until `close`. */
-  async receive(isStream: boolean, timeoutMs: number, signals: Signals): Promise<void> {
-    this.#stopListening = onAbort(signals, () => this.close());
+  async receive(isStream: boolean, isRead: boolean, timeoutMs: number, signals: Signals): Promise<void> {
+    // A canceled write must not reach a node later, and a stream wouldn't end.
+    this.#stopListening = onAbort(signals, () => this.exchange.close(isRead && !isStream));
     this.head = await unlessStalled(this.watch(this.exchange.head()), timeoutMs);
 
     const {status} = this.head;

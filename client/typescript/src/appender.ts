@@ -1,8 +1,10 @@
 import {onAbort} from "./async.js";
 import type {Cluster} from "./cluster.js";
+import {encodeAtomic} from "./encode.js";
 import {UnavailableError, UncertainError} from "./errors.js";
-import type {Ack, Message} from "./message.js";
-import {encodeAtomic, Publisher} from "./publisher.js";
+import type {Ack, Bytes, Message} from "./message.js";
+import {Publisher} from "./publisher.js";
+import {CallTimedOut} from "./timeout.js";
 
 const maxPublishers = 64; // each needs a connection, and a producer in the cluster
 
@@ -31,17 +33,20 @@ export class Appender {
     return stored;
   }
 
-  async #store(lines: string, count: number, signal?: AbortSignal): Promise<Ack> {
+  async #store(bytes: Bytes, count: number, signal?: AbortSignal): Promise<Ack> {
     const publisher = await this.#borrow(signal);
     try {
-      return await publisher.storeAtomic(lines, count, signal);
+      return await publisher.storeAtomic(bytes, count, signal);
     } catch (error) {
       // If the client has given up in an outage, each waiting append would take as long again.
       const cause = error instanceof UncertainError ? error.cause : error;
-      if (cause instanceof UnavailableError) this.#waiters.forEach((waiter) => this.#fail(waiter, cause));
+      const hasGivenUp = cause instanceof UnavailableError && !(cause instanceof CallTimedOut);
+      if (hasGivenUp) this.#waiters.forEach((waiter) => this.#fail(waiter, cause));
       throw error;
     } finally {
-      this.#giveBack(publisher);
+      // The request of an aborted append may go on, and must not hold up the next one.
+      if (signal?.aborted) void publisher.flush().then(() => this.#giveBack(publisher));
+      else this.#giveBack(publisher);
     }
   }
 

@@ -1,10 +1,26 @@
 // Cancellation and timers.
 
-/** The option that all calls have. */
+/** The options that all calls have. */
 export interface Abortable {
   /** Ends the call, which then rejects with the signal's reason. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
+  /**
+   * Limits the whole call, with its retries. It then rejects with UnavailableError, or with UncertainError if it has
+   * sent messages. By default, only the client's `giveUpAfterMs` applies.
+   */
+  timeoutMs?: number | undefined;
 }
+
+// `using` needs these symbols. Older compilers and settings of `lib` lack them.
+declare global {
+  interface SymbolConstructor {
+    readonly dispose: unique symbol;
+    readonly asyncDispose: unique symbol;
+  }
+}
+
+/** It is a number in browsers, and an object in Node.js. */
+export type Timer = ReturnType<typeof setTimeout>;
 
 /** Signals of which any one ends an operation. */
 export type Signals = readonly (AbortSignal | undefined)[];
@@ -53,7 +69,7 @@ export function abortable<T>(promise: Promise<T>, signals: Signals): Promise<T> 
 }
 
 export function sleep(ms: number, signals: Signals = []): Promise<void> {
-  let timer: number;
+  let timer: Timer;
   const elapsed = new Promise<void>((resolve) => (timer = setTimeout(resolve, ms)));
   return abortable(elapsed, signals).finally(() => clearTimeout(timer));
 }
@@ -84,10 +100,10 @@ export class Stalled extends Error {}
 /** A wait has reached its time limit. */
 export class TimedOut extends Stalled {}
 
-const maxTimerMs = 2 ** 31 - 1; // a longer timer fires at once
+export const maxTimerMs = 2 ** 31 - 1; // a longer timer fires at once
 
 /** Starts a timer that doesn't keep the process alive. */
-export function backgroundTimer(callback: () => void, ms: number): number {
+export function backgroundTimer(callback: () => void, ms: number): Timer {
   const timer = setTimeout(callback, Math.min(Math.max(ms, 0), maxTimerMs));
   Object(timer).unref?.(); // only Node.js has it
   return timer;
@@ -100,7 +116,7 @@ export function backgroundTimer(callback: () => void, ms: number): number {
  * arrived is read. So the last tenth of the time has a second timer, and the answer is read between the two.
  */
 export function unlessStalled<T>(promise: Promise<T>, ms: number): Promise<T> {
-  let timer: number;
+  let timer: Timer;
   return new Promise<T>((resolve, reject) => {
     const fail = () => reject(new TimedOut(`no answer for ${Math.round(ms)} ms`));
     timer = setTimeout(() => (timer = setTimeout(fail, 0.1 * ms)), Math.min(0.9 * ms, maxTimerMs));

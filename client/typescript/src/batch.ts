@@ -1,11 +1,12 @@
 // The body of a frame with messages. See "Batches" in docs/reference/http.md, and "Message" in formats.md beside it.
 
-import {type Data, Delivery} from "./message.js";
+import {type Bytes, type Data, Delivery} from "./message.js";
 import {BatchPositions} from "./position.js";
 import {textOrBytes} from "./wire.js";
 
 const dropsNamesFlag = 1; // the other flag belongs to a diff, which this client doesn't request
-const publisherHeader = "chorale-publisher";
+const publisherHeader = new TextEncoder().encode("chorale-publisher");
+const slabBytes = 2048;
 const lineFeed = 10;
 
 // The head of a record.
@@ -32,6 +33,7 @@ export class Batch {
   readonly #positions: BatchPositions;
   readonly #topics: string[] = []; // of each message, because a later batch can change the names
   #taken = 0;
+  #lastPublisher?: {bytes: Uint8Array; name?: string}; // most messages have the same one as their predecessor
 
   /**
    * Checks the whole body, and throws if any part is malformed. So taking a message never fails. `names` has the topics
@@ -81,6 +83,10 @@ export class Batch {
     return lastSeq;
   }
 
+  get length(): number {
+    return this.#topics.length;
+  }
+
   hasMore(): boolean {
     return this.#taken < this.#topics.length;
   }
@@ -90,7 +96,10 @@ export class Batch {
     const input = this.#records;
     const start = input.skip(recordHeadBytes);
     const size = input.view.getUint32(start + sizeOffset, true);
-    const headers = decodeHeaders(input);
+    const headerBytes = input.uvarint();
+    const headersStart = input.offset;
+    const publisher = this.#findPublisher(headersStart + headerBytes);
+    const headers = headerBytes > 0 ? decodeLater(input.all.subarray(headersStart, input.offset)) : [];
     const payload = input.copy(start + size - input.offset);
     input.skip(paddingAfter(size));
 
@@ -100,11 +109,29 @@ export class Batch {
       topic: this.#topics[this.#taken++],
       prev: input.view.getBigUint64(start + prevOffset, true),
       time: new Date(readMilliseconds(input.view, start + timeOffset)),
-      publisher: findPublisher(headers),
+      publisher,
       headers,
       payload,
       position: this.#positions.after(seq),
     });
+  }
+
+  /** Moves past headers. Only the cluster writes the one with the publisher, and always as the last one. */
+  #findPublisher(end: number): string | undefined {
+    const input = this.#records;
+    while (input.offset < end) {
+      const isPublisher = input.isAfter(input.skip(input.uvarint()), publisherHeader);
+      const value = input.skip(input.uvarint());
+      if (!isPublisher || input.offset < end) continue;
+
+      if (!this.#lastPublisher || !input.isAfter(value, this.#lastPublisher.bytes)) {
+        const bytes = input.all.subarray(value, end);
+        const name = textOrBytes(bytes);
+        this.#lastPublisher = {bytes, name: typeof name === "string" ? name : undefined};
+      }
+      return this.#lastPublisher.name;
+    }
+    return undefined;
   }
 }
 
@@ -144,24 +171,32 @@ function skipHeaders(input: Input): void {
   if (input.offset !== end) throw new Error("a header is longer than all headers together");
 }
 
-function decodeHeaders(input: Input): Delivery["headers"] {
-  const length = input.uvarint();
-  const end = input.offset + length;
+// Headers wait in small slabs until they are read. A buffer for each message would cost almost as much as decoding,
+// and a view of the batch would keep the whole batch in memory.
+let slab = new Uint8Array(0);
+let slabUsed = 0;
 
-  const headers: [Data, Uint8Array][] = [];
-  while (input.offset < end) {
+/** Copies encoded headers, and returns a function that decodes them. */
+function decodeLater(encoded: Uint8Array): () => Delivery["headers"] {
+  const {length} = encoded;
+  if (slabUsed + length > slab.length) {
+    slab = new Uint8Array(Math.max(slabBytes, length));
+    slabUsed = 0;
+  }
+  const copy = slab;
+  const start = slabUsed;
+  copy.set(encoded, start);
+  slabUsed += length;
+  return () => decodeHeaders(new Input(copy.subarray(start, start + length)));
+}
+
+function decodeHeaders(input: Input): Delivery["headers"] {
+  const headers: [Data, Bytes][] = [];
+  while (!input.isAtEnd()) {
     const key = textOrBytes(input.bytes(input.uvarint()));
     headers.push([key, input.copy(input.uvarint())]);
   }
   return headers;
-}
-
-/** Only the cluster writes the header with the publisher, and always as the last one. */
-function findPublisher(headers: Delivery["headers"]): string | undefined {
-  if (headers.length === 0) return undefined;
-  const [key, value] = headers[headers.length - 1];
-  const name = key === publisherHeader ? textOrBytes(value) : undefined;
-  return typeof name === "string" ? name : undefined;
 }
 
 function toText(bytes: Uint8Array): string {
@@ -175,7 +210,7 @@ class Input {
   readonly view: DataView;
   offset = 0;
 
-  constructor(private readonly all: Uint8Array) {
+  constructor(readonly all: Uint8Array) {
     this.view = new DataView(all.buffer, all.byteOffset, all.length);
   }
 
@@ -192,13 +227,22 @@ class Input {
     return start;
   }
 
+  /** Reports whether the field that was just skipped, and that began at `start`, has exactly these bytes. */
+  isAfter(start: number, bytes: Uint8Array): boolean {
+    if (this.offset - start !== bytes.length) return false;
+    for (let i = 0; i < bytes.length; i++) {
+      if (this.all[start + i] !== bytes[i]) return false;
+    }
+    return true;
+  }
+
   /** Returns the next bytes without copying them. */
   bytes(length: number): Uint8Array {
     return this.all.subarray(this.skip(length), this.offset);
   }
 
   /** Returns the next bytes in their own buffer. So a message that is kept or cloned doesn't take its batch along. */
-  copy(length: number): Uint8Array {
+  copy(length: number): Bytes {
     return this.all.slice(this.skip(length), this.offset);
   }
 

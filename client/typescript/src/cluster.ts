@@ -4,15 +4,17 @@ import {Answer, type Watch} from "./answer.js";
 import {
   abortable, backgroundTimer, Backoff, type Signals, sleep, Stalled, throwIfAborted, TimedOut, unlessStalled,
 } from "./async.js";
+import {messagesType, OldNodeError} from "./encode.js";
 import {ClosedError, DeniedError, InvalidError, QuotaError, UnavailableError} from "./errors.js";
 import {framesType} from "./frames.js";
+import {Health} from "./health.js";
 import {Nodes, type Ranking, Search} from "./nodes.js";
 import {Notices} from "./notices.js";
 import {type Options, parseAddress} from "./options.js";
 import {page} from "./page.js";
 import {Silence} from "./silence.js";
 import {Tokens} from "./tokens.js";
-import {mayLackConnections, type Transport} from "./transport.js";
+import {type Body, mayLackConnections, type Transport} from "./transport.js";
 import {decodeError, describe, encodeQuery, fitsIntoUrl, type Json, type Query} from "./wire.js";
 
 export interface Request {
@@ -21,13 +23,13 @@ export interface Request {
   /** A function is called for each attempt. */
   query: Query | (() => Query);
   headers?: Record<string, string>;
-  /** A body, even an empty one, makes the request a POST. */
-  body?: string;
+  /** A body, even an empty one, makes the request a POST. Bytes come from `encodeBody`. */
+  body?: Body;
   signal?: AbortSignal;
   /** These signals end the request instead of `Cluster.closed`. A publish continues while its client closes. */
   endedBy?: Signals;
-  /** A successful answer with fewer lines was truncated. */
-  minLines?: number;
+  /** Checks a successful answer. An incomplete one counts as a broken connection. */
+  isComplete?: (answer: Json) => boolean;
   isStream?: boolean;
   /** No caller waits for it, so a missing answer causes no pings and no report. */
   isProbe?: boolean;
@@ -38,6 +40,16 @@ export interface Request {
   onConnected?: (node: URL) => void;
   /** `call` sets this if an attempt may have taken effect without an answer. */
   uncertain?: boolean;
+}
+
+/** Counters that only grow. */
+export interface ClientStats {
+  /** The messages that were acknowledged to publishes and appends, duplicates too. A group's outputs don't count. */
+  published: number;
+  /** The messages that have arrived for subscriptions and groups, including those that you haven't taken yet. */
+  received: number;
+  /** The attempts on a node that have failed, and that the client has repeated or could have. */
+  retries: number;
 }
 
 /** Why an attempt has failed. A node is busy if it accepts the connection, and then stays silent. */
@@ -79,6 +91,8 @@ export class Cluster {
 
   readonly closeTimeoutMs: number;
   readonly notices: Notices;
+  readonly health: Health;
+  readonly stats: ClientStats = {published: 0, received: 0, retries: 0};
   readonly #tokens: Tokens;
 
   readonly #nodes: Nodes;
@@ -97,6 +111,7 @@ export class Cluster {
     this.#nodes = new Nodes(urls, (node) => this.#isReady(node));
     this.#silence = new Silence(stallTimeoutMs, this.#nodes, (node) => this.#ping(node));
     transport.reportSpares?.((spare) => this.#nodes.spares.push(spare));
+    this.health = new Health(this.#nodes, (node) => this.#isReady(node, stallTimeoutMs), options.onState);
   }
 
   /** Makes `flush` and `close` wait for a publish. */
@@ -114,6 +129,7 @@ export class Cluster {
   async close(): Promise<void> {
     const timeoutMs = this.closeTimeoutMs;
     this.#closing.abort(new ClosedError("the client is closed"));
+    this.health.close();
     await unlessStalled(this.flush(), timeoutMs).catch(() => {}); // each publish reports its own failure
 
     this.#ending.abort(new ClosedError(`the client was closed, and the publish didn't end within ${timeoutMs} ms`));
@@ -153,6 +169,7 @@ export class Cluster {
           throwIfAborted(signals);
           const hitDeadline = result.timedOut && timeoutMs < this.#lostMs(request); // that says nothing about the node
           if (result.kind !== "no token") {
+            this.stats.retries++;
             failures.set(node, result);
             if (!hitDeadline) this.#failed(node);
           }
@@ -161,6 +178,7 @@ export class Cluster {
           const elapsedAtRetryMs = page.now() + pauseMs - outageBegan;
           if (!request.retryForever) this.#checkOutage(result, [...failures.values()], elapsedAtRetryMs);
         } else if (result.error instanceof QuotaError) {
+          this.stats.retries++;
           failures.clear();
           if (this.options.giveUpAfterMs === undefined) outageBegan = page.now(); // the default counts only outages
           const leftMs = began + this.#quotaLimitMs(request, result.error) - page.now();
@@ -168,6 +186,7 @@ export class Cluster {
           pauseMs = Math.min(result.error.retryAfterMs + pauseMs, maxQuotaPauseMs, leftMs);
           this.notices.setWait(request, {reason: "quota", error: result.error});
         } else if (result.head.status === 401 && this.#tokens.discard(result.token) && !justRenewed) {
+          this.stats.retries++;
           justRenewed = true;
           continue;
         } else {
@@ -224,6 +243,7 @@ export class Cluster {
 
         throwIfAborted(signals);
         if (end) {
+          this.stats.retries++;
           this.#failed(answer.node);
           const error = new UnavailableError(`node ${answer.node.host}: ${end}`);
           this.notices.setWait(request, {reason: "outage", error});
@@ -287,8 +307,11 @@ export class Cluster {
     if (answer?.lines[0]?.not_ready) this.#nodes.failed(node); // a caller with a short deadline may never see a refusal
   }
 
-  async #isReady(node: URL): Promise<boolean> {
-    const answer = await this.tryOnce(node, {...probe}, probeTimeoutMs);
+  async #isReady(node: URL, timeoutMs = probeTimeoutMs): Promise<boolean> {
+    let answer = await this.tryOnce(node, {...probe}, timeoutMs);
+    if (answer?.head.status === 401 && this.#tokens.discard(answer.token)) {
+      answer = await this.tryOnce(node, {...probe}, timeoutMs);
+    }
     if (answer?.error) return answer.head.status === 403; // a user token learns only that the node answers
     return answer !== undefined && !answer.lines[0].not_ready;
   }
@@ -326,9 +349,9 @@ export class Cluster {
     }, deadMs);
 
     try {
-      const {isStream = false} = request;
-      await answer.receive(isStream, timeoutMs, isStream ? [...signals, page.left] : signals);
-      if (!answer.error && answer.lines.length < (request.minLines ?? 1)) throw new Error("the answer is incomplete");
+      const {isStream = false, body, isComplete} = request;
+      await answer.receive(isStream, body === undefined, timeoutMs, isStream ? [...signals, page.left] : signals);
+      if (!answer.error && isComplete?.(answer.lines[0]) === false) throw new Error("the answer is incomplete");
     } catch (error) {
       const {connected} = answer.exchange;
       answer.close();
@@ -346,6 +369,8 @@ export class Cluster {
 
     this.#reached = true;
     this.#clusterId ??= answer.head.header("chorale-cluster");
+    const isBinary = typeof request.body === "object";
+    if (isBinary && answer.error && OldNodeError.explains(answer.error)) answer.error = new OldNodeError();
     if (!answer.error || answer.head.status < 500) return answer;
 
     if (!request.isProbe) this.#silence.refused(node);
@@ -369,11 +394,12 @@ export class Cluster {
 
   #send(node: URL, token: string, {path, query, headers, body, isProbe, isStream}: Request): Answer {
     if (body && body.length > maxBodyLength) {
-      throw new InvalidError("the messages have more than 32 MiB as JSON: send smaller ones");
+      throw new InvalidError("the messages have more than 32 MiB: send smaller ones");
     }
 
     headers = {Prefer: "wait=0", ...headers}; // a node that held the request for a quota wouldn't say so
     if (isStream) headers["Accept"] = framesType;
+    if (typeof body === "object") headers["Content-Type"] = messagesType;
     if (token) headers["Authorization"] = "Bearer " + token;
     if (this.#clusterId) headers["Chorale-Cluster"] = this.#clusterId;
 

@@ -20,8 +20,12 @@ export type {
   UserToken,
   UserTokenOptions,
 } from "./client.js";
-export type {ConsumeOptions, Failure, Handler, Input, Outputs} from "./group.js";
-export type {Ack, Data, Deletion, Delivery, Filters, Gap, Message} from "./message.js";
+export type {ClientStats} from "./cluster.js";
+export type {Consumer} from "./consumer.js";
+export type {ConsumeOptions, ConsumerStats, Failure, Handler, Input, Lag, Outputs} from "./group.js";
+export type {State} from "./health.js";
+export {Delivery} from "./message.js";
+export type {Ack, Bytes, Data, Deletion, DeliveryFields, Filters, Gap, Message} from "./message.js";
 export type {Options, Wait} from "./options.js";
 export type {Publisher, PublisherOptions} from "./publisher.js";
 export type {Start} from "./reader.js";

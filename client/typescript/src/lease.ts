@@ -1,13 +1,15 @@
 // A member's work on one slot. One loop reads and handles messages. Another commits what was handled meanwhile, so a
 // commit covers more messages the longer the previous one took.
 
-import {abortable, onAbort, sleep, yieldIfBusy} from "./async.js";
+import {abortable, onAbort, sleep, type Timer, yieldIfBusy} from "./async.js";
 import type {Cluster} from "./cluster.js";
+import {encodeBody, encodeMessage, OldNodeError} from "./encode.js";
 import {ChoraleError, DeniedError, ExpiredError, InvalidError, RefusedError} from "./errors.js";
 import type {Failure, Group, Outputs} from "./group.js";
-import {copyMessage, type Delivery, encodeMessage} from "./message.js";
+import {type Bytes, copyMessage, type Delivery} from "./message.js";
 import {Reader, type Step} from "./reader.js";
-import {describe, type Json, type Query} from "./wire.js";
+import {defaultAttempts, Streak} from "./streak.js";
+import {concat, describe, type Json, type Query} from "./wire.js";
 
 /** Something to handle and commit: a step of the slot, which has a position, or a dead letter. */
 interface Task {
@@ -15,15 +17,16 @@ interface Task {
   position?: string;
   letter?: bigint;
   message?: Delivery;
-  /** The lines to commit, once the task is handled. */
-  outputs: string;
+  /** The messages to commit, once the task is handled. */
+  outputs?: Bytes;
+  /** Its output is a dead letter. */
+  hasFailed?: boolean;
 }
 
 // The handler waits while it is this far ahead of the commit in flight.
 const maxUncommittedTasks = 10_000;
 const maxUncommittedBytes = 4 << 20;
 
-const defaultAttempts = 3;
 const positionIntervalMs = 1000; // for this long after a commit, a position without outputs waits for later ones
 const slowHandlerMs = 5000; // a call is reported to operators after once to twice this time
 
@@ -86,7 +89,7 @@ export class Lease {
   retryLetter(letter: bigint, message: Delivery): void {
     if (letter === this.#lastLetter) return; // the node offers it until it is committed
     this.#lastLetter = letter;
-    void this.#inTurn(() => this.#handleMessage({seq: message.seq, letter, message, outputs: ""}));
+    void this.#inTurn(() => this.#handleMessage({seq: message.seq, letter, message}));
   }
 
   async #run(leased: Json): Promise<void> {
@@ -156,13 +159,13 @@ export class Lease {
     const {onExpired, onDeleted} = this.group.options;
 
     for (const {seq, position, gaps, deletions, batch} of steps) {
-      const task = {seq: batch?.firstSeq ?? seq, position, outputs: ""};
+      const task: Task = {seq: batch?.firstSeq ?? seq, position};
       for (const gap of gaps) await this.#call(task, () => onExpired?.(gap));
       for (const deletion of deletions) await this.#call(task, () => onDeleted?.(deletion));
 
       while (batch?.hasMore()) {
         const message = batch.take();
-        await this.#handleMessage({seq: message.seq, position: message.position, message, outputs: ""});
+        await this.#handleMessage({seq: message.seq, position: message.position, message});
       }
       if (!batch && (gaps.length > 0 || deletions.length > 0)) {
         await this.#commitLater(task); // mere progress isn't committed, so an idle group writes nothing
@@ -177,15 +180,19 @@ export class Lease {
       // If the handler changes its input, the next attempt and the dead letter must still have the stored message.
       const input = Object.assign(copyMessage(task.message!), context);
       task.outputs = encodeOutputs(await this.group.handler(input), task.message!);
+      this.group.stats.handled++;
     });
     await this.#commitLater(task);
   }
 
   /** Calls the application until it succeeds, or the task becomes a dead letter. */
   async #call(task: Task, callback: (attempt: number) => unknown): Promise<void> {
+    const {signal} = this.#finishing;
+    let streak;
+
     for (let attempt = 1; ; attempt++) {
-      for (let pause; (pause = yieldIfBusy());) await pause;
-      this.#finishing.signal.throwIfAborted();
+      for (let wait; (wait = this.group.pause.ended ?? yieldIfBusy());) await abortable(wait, [signal]);
+      signal.throwIfAborted();
 
       let error;
       try {
@@ -199,13 +206,14 @@ export class Lease {
       }
 
       await this.#notify({error, seq: task.seq, topic: task.message?.topic, attempt});
-      if (this.#givesUp(task, attempt)) {
-        task.outputs = encodeDeadLetter(task, error);
+      streak ??= this.#newStreak(task);
+      if (streak?.givesUp(error, attempt)) {
+        Object.assign(task, asDeadLetter(task, error));
         return;
       }
 
-      // A message that will soon be a dead letter needs no operator. An error for a deletion may name what was erased.
-      if (!this.#givesUp(task, defaultAttempts)) {
+      // A message that may soon be a dead letter needs no operator. An error for a deletion may name what was erased.
+      if (!streak || attempt >= defaultAttempts) {
         await this.#flush();
         await this.#report(task, task.message ? error : "the member can't handle a gap or a deletion: see its log");
       }
@@ -218,7 +226,8 @@ export class Lease {
   async #notify(failure: Failure): Promise<void> {
     this.#canceled.signal.throwIfAborted(); // the handler was interrupted, so the message isn't to blame
 
-    const {name, options} = this.group;
+    const {name, options, stats} = this.group;
+    stats.failures++;
     if (options.onFailure) {
       await options.onFailure(failure);
     } else {
@@ -226,10 +235,9 @@ export class Lease {
     }
   }
 
-  /** Reports whether a task becomes a dead letter if this attempt fails. */
-  #givesUp(task: Task, attempt: number): boolean {
-    const {deadLetter, attempts = defaultAttempts} = this.group.options;
-    return Boolean(task.message && (deadLetter || task.letter)) && attempt >= attempts;
+  /** Returns the judge of a task's failures, unless the task can't become a dead letter. */
+  #newStreak({message, letter}: Task): Streak | undefined {
+    return message && (this.group.options.deadLetter || letter) ? new Streak(this.group, Boolean(letter)) : undefined;
   }
 
   #pause(attempt: number): Promise<void> {
@@ -243,7 +251,7 @@ export class Lease {
   }
 
   /** Starts a timer that reports a call of the handler that doesn't return. */
-  #watchHandler(): number {
+  #watchHandler(): Timer {
     let seen: Task | undefined;
     let reported: Task | undefined;
     return setInterval(() => {
@@ -258,7 +266,7 @@ export class Lease {
 
   /** Commits the position before a gap, and reports the gap. A skip then ends the lease. */
   async #waitAtGap(seq: bigint, position: string, error: ExpiredError): Promise<void> {
-    await this.#inTurn(() => this.#commitLater({seq, position, outputs: ""}));
+    await this.#inTurn(() => this.#commitLater({seq, position}));
     await this.#flush();
 
     const topic = error.gap.certain ? error.gap.filter : undefined;
@@ -282,7 +290,7 @@ export class Lease {
     if (previous && isOnlyPosition(previous) && isOnlyPosition(task)) this.#uncommitted.pop();
 
     this.#uncommitted.push(task);
-    this.#uncommittedBytes += task.outputs.length + (task.message?.payload.length ?? 0);
+    this.#uncommittedBytes += (task.outputs?.length ?? 0) + (task.message?.payload.length ?? 0);
     if (!isOnlyPosition(task)) this.#commitSoon();
     this.#committing ??= this.#guard(this.#commitAll());
 
@@ -305,7 +313,7 @@ export class Lease {
   async #awaitPositionDue(): Promise<void> {
     this.#canceled.signal.throwIfAborted();
 
-    let timer: number | undefined;
+    let timer: Timer | undefined;
     await new Promise<void>((resolve) => {
       this.#endWait = resolve;
       timer = setTimeout(resolve, Math.max(this.#positionDueAt - performance.now(), 0));
@@ -330,15 +338,15 @@ export class Lease {
   /** Commits tasks. If the cluster refuses outputs, halving finds their task, and commits those before it. */
   async #commit(tasks: Task[]): Promise<void> {
     const last = tasks[tasks.length - 1];
-    const outputs = tasks.map((task) => task.outputs).join("");
+    const streak = this.#newStreak(last);
 
     for (let attempt = 1; ; attempt++) {
-      const error = await this.#tryCommit(last, outputs);
+      const error = await this.#tryCommit(tasks);
       if (!error) return;
       if (tasks.length > 1) break;
 
       await this.#notify({error, seq: last.seq, topic: last.message?.topic, attempt});
-      if (this.#givesUp(last, attempt) && !(await this.#tryCommit(last, encodeDeadLetter(last, error)))) return;
+      if (streak?.givesUp(error, attempt) && !(await this.#tryCommit([asDeadLetter(last, error)]))) return;
       await this.#report(last, `the outputs were refused: ${error.message}`);
       await this.#pause(attempt);
     }
@@ -349,21 +357,26 @@ export class Lease {
   }
 
   /** Returns an error that the outputs may have caused, and throws any other. */
-  async #tryCommit({seq, position, letter}: Task, outputs: string): Promise<Error | undefined> {
+  async #tryCommit(tasks: Task[]): Promise<Error | undefined> {
+    const {seq, position, letter} = tasks[tasks.length - 1];
+    const encoded = tasks.map(({outputs}) => outputs).filter((outputs) => outputs !== undefined);
+    const outputs = encoded.length > 0 ? encodeBody(encoded) : undefined;
     const progress = letter ? {letter} : {position, after: this.#committedSeq};
     try {
       await this.#send({...progress, dead_letter: this.group.options.deadLetter}, outputs);
     } catch (error) {
+      if (error instanceof OldNodeError) throw error;
       const isRefusal = error instanceof InvalidError || error instanceof DeniedError || error instanceof RefusedError;
       if (outputs && isRefusal && !["LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS"].includes(error.code)) return error;
       throw error;
     }
 
     if (!letter) this.#committedSeq = seq;
+    this.group.stats.deadLetters += tasks.filter(({hasFailed}) => hasFailed).length;
     return undefined;
   }
 
-  async #send(parameters: Query, body = ""): Promise<void> {
+  async #send(parameters: Query, body: Bytes | "" = ""): Promise<void> {
     const query = {group: this.group.name, slot: this.slot, lease: this.token, ...parameters};
     await this.cluster.ask({path: "commit/", query, body, signal: this.#canceled.signal, retryForever: true});
   }
@@ -388,21 +401,23 @@ function logFailure(group: string, {attempt, seq, error}: Failure): void {
   }
 }
 
-/** Returns a line for each output. Each names its input, so that it can't undo an erasure of that input. */
-function encodeOutputs(outputs: Outputs, input: Delivery): string {
-  let lines = "";
-  for (const output of outputs ? [outputs].flat() : []) {
+/** Encodes a handler's result. Each output names its input, so that it can't undo an erasure of that input. */
+function encodeOutputs(outputs: Outputs, input: Delivery): Bytes | undefined {
+  if (!outputs) return undefined;
+
+  const encoded = (Array.isArray(outputs) ? outputs : [outputs]).map((output) => {
     if (typeof output?.topic !== "string" || output.expectedLastSeq !== undefined || output.unchanged) {
       throw new InvalidError("the handler's result is invalid: return nothing, or messages without conditions");
     }
-    lines += encodeMessage(output, `,"input_topic":${JSON.stringify(input.topic)},"input_seq":${input.seq}`);
-  }
-  return lines;
+    return encodeMessage(output, input);
+  });
+  return encoded.length > 0 ? concat(encoded) : undefined;
 }
 
-/** Returns the output that asks the node to store the task's message as a dead letter. */
-function encodeDeadLetter({seq, message}: Task, error: unknown): string {
-  return encodeMessage(message!, `,"input_seq":${seq},"failure":${JSON.stringify(encodeReason(error))}`);
+/** Returns a task whose output asks the node to store its message as a dead letter. */
+function asDeadLetter(task: Task, error: unknown): Task {
+  const origin = {seq: task.seq, topic: "", failure: encodeReason(error)};
+  return {...task, outputs: encodeMessage(task.message!, origin), hasFailed: true};
 }
 
 /** Returns a text that nodes accept: short, not empty, and without a lone surrogate. */

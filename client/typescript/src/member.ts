@@ -1,11 +1,10 @@
 // A member of a consumer group. It joins without messages, and each lease subscribes to its own slot. Otherwise a
 // request to renew or release a lease would wait behind the backlog.
 
-import {onAbort, unlessStalled} from "./async.js";
-import {checkFields, checkFunction, checkPositive} from "./check.js";
+import {onAbort, type Signals, unlessStalled} from "./async.js";
 import type {Cluster} from "./cluster.js";
-import {InvalidError, UncertainError} from "./errors.js";
-import {consumeOptionNames, type Group} from "./group.js";
+import {UncertainError} from "./errors.js";
+import type {Group} from "./group.js";
 import {Lease} from "./lease.js";
 import {decodeMessage, type Filters} from "./message.js";
 import {encodeStart} from "./reader.js";
@@ -20,23 +19,18 @@ export class Member {
   readonly #leaving = new AbortController(); // end the join, which frees the slots
   readonly #errors: unknown[] = [];
 
-  constructor(private readonly cluster: Cluster, private readonly group: Group, private readonly filters: Filters) {
-    checkFunction("handler", group.handler); // or each message would fail, and become a dead letter
-    checkFields(group.options, consumeOptionNames);
+  constructor(private readonly cluster: Cluster, private readonly group: Group, private readonly filters: Filters) {}
 
-    const {attempts, deadLetter, timeoutMs} = group.options;
-    checkPositive({attempts, timeoutMs});
-    if (attempts !== undefined && !deadLetter) {
-      throw new InvalidError("attempts has no effect without deadLetter: set both, or neither");
-    }
+  get slots(): number[] {
+    return [...this.#leases.keys()].sort((a, b) => a - b);
   }
 
-  /** Works until the application's signal is aborted, or an error ends the member. */
-  async run(): Promise<void> {
-    const {signal, timeoutMs = 10_000} = this.group.options;
-    if (signal?.aborted) return;
+  /** Works until one of the signals is aborted, or an error ends the member. */
+  async run(signals: Signals): Promise<void> {
+    const {timeoutMs = 10_000} = this.group.options;
+    if (signals.some((signal) => signal?.aborted)) return;
 
-    const stopListening = onAbort([signal], () => this.#stopping.abort());
+    const stopListening = onAbort(signals, () => this.#stopping.abort());
     this.#stayJoined().catch((error) => this.#fail(error));
     await new Promise((resolve) => onAbort([this.#stopping.signal], resolve));
     stopListening();

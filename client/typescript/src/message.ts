@@ -1,9 +1,13 @@
-import {checkedInteger, checkFields} from "./check.js";
-import {InvalidError} from "./errors.js";
-import {decodeBytes, decodeText, encodeData, type Json} from "./wire.js";
+import {decodeBytes, decodeText, type Json} from "./wire.js";
 
 /** Bytes, or text that is stored as UTF-8. Text with a lone surrogate is refused. */
 export type Data = string | Uint8Array;
+
+/**
+ * A Uint8Array whose buffer isn't shared between threads, as Blob and Web Crypto require. It means
+ * Uint8Array<ArrayBuffer>, which compilers before TypeScript 5.7 can't read.
+ */
+export type Bytes = ReturnType<Uint8Array["slice"]>;
 
 /** One filter or several, such as "a/b" or "a/**". */
 export type Filters = string | readonly string[];
@@ -11,13 +15,13 @@ export type Filters = string | readonly string[];
 /** A message to publish. */
 export interface Message {
   topic: string;
-  payload?: Data;
+  payload?: Data | undefined;
   /** An object, or pairs if a key repeats. */
-  headers?: Record<string, Data> | Iterable<readonly [Data, Data]>;
+  headers?: Record<string, Data> | Iterable<readonly [Data, Data]> | undefined;
   /** Stores the message only if this is the topic's last seq. 0n means that the topic must not exist. */
-  expectedLastSeq?: bigint;
+  expectedLastSeq?: bigint | undefined;
   /** Stores the message only if no message after the seq `since` matches the filters. */
-  unchanged?: {filters: Filters; since: bigint};
+  unchanged?: {filters: Filters; since: bigint} | undefined;
 }
 
 /** Says that a message is stored. */
@@ -51,7 +55,31 @@ export interface Deletion {
   position: string;
 }
 
-/** A stored message. All its content is in plain fields, so you can log it, clone it, or keep it in reactive state. */
+/** The fields of a Delivery. A test needs only the topic. */
+export interface DeliveryFields extends Partial<Pick<Delivery, "seq" | "prev" | "time">> {
+  topic: string;
+  publisher?: string | undefined;
+  /** A function is called when the headers are first read. */
+  headers?: Delivery["headers"] | (() => Delivery["headers"]) | undefined;
+  payload?: string | Bytes | undefined;
+  position?: string | undefined;
+}
+
+// Headers are decoded when they are first read. The getter is an own, enumerable property, so that a copy or a clone
+// has the headers. It calls a function under a hidden key, because a private field can't be read through a Proxy.
+const readHeaders = Symbol("headers");
+const lazyHeaders: PropertyDescriptor & ThisType<{[readHeaders](): unknown}> = {
+  enumerable: true,
+  configurable: true,
+  get() {
+    return this[readHeaders]();
+  },
+  set(value) {
+    Object.defineProperty(this, "headers", {value, writable: true});
+  },
+};
+
+/** A stored message. You can log it, clone it, or keep it in reactive state. */
 export class Delivery {
   /** The message's place in the stream, which all topics share. */
   readonly seq: bigint;
@@ -63,24 +91,32 @@ export class Delivery {
   /** The authenticated name of the publisher, if the cluster has recorded it. */
   readonly publisher?: string;
   /** All headers, in order. A key is a string unless it is binary. */
-  readonly headers: [key: Data, value: Uint8Array][];
-  readonly payload: Uint8Array;
+  declare readonly headers: [key: Data, value: Bytes][];
+  readonly payload: Bytes;
   /**
    * Where a new subscription continues after this message. Save it together with the message's effect, to apply each
    * message exactly once. The messages of `get` and `load` have none.
    */
   readonly position?: string;
 
-  /** @internal */
-  constructor(fields: Omit<Delivery, "header" | "text" | "json">) {
-    this.seq = fields.seq;
+  /** Only tests need to create a message. */
+  constructor(fields: DeliveryFields) {
+    const {headers = [], payload = ""} = fields;
+    this.seq = fields.seq ?? 1n;
     this.topic = fields.topic;
-    this.prev = fields.prev;
-    this.time = fields.time;
+    this.prev = fields.prev ?? 0n;
+    this.time = fields.time ?? new Date();
     this.publisher = fields.publisher;
-    this.headers = fields.headers;
-    this.payload = fields.payload;
+    this.payload = typeof payload === "string" ? decodeBytes(payload) : payload;
     this.position = fields.position;
+
+    if (typeof headers === "function") {
+      let decoded: Delivery["headers"] | undefined;
+      Object.defineProperty(this, readHeaders, {value: () => (decoded ??= headers())});
+      Object.defineProperty(this, "headers", lazyHeaders);
+    } else {
+      this.headers = headers;
+    }
   }
 
   /** Returns the first header with this key as text. It throws InvalidError if the value isn't UTF-8. */
@@ -101,22 +137,34 @@ export class Delivery {
   json<T = unknown>(): T {
     return JSON.parse(this.text());
   }
+
+  /** Lets JSON.stringify write the message, with its seqs as strings. */
+  toJSON(): Record<string, unknown> {
+    const fields = Object.entries(this).map(([key, value]) => [key, typeof value === "bigint" ? String(value) : value]);
+    return Object.fromEntries(fields);
+  }
+
+  /** @internal Node.js would otherwise log the headers as [Getter/Setter]. */
+  [Symbol.for("nodejs.util.inspect.custom")](): object {
+    return {...this};
+  }
 }
 
 /** Converts a message that isn't part of a batch: one from `get` or `load`, or a dead letter. */
 export function decodeMessage(json: Json): Delivery {
+  const {headers} = json;
   return new Delivery({
     seq: BigInt(json.seq),
     topic: json.topic,
     prev: BigInt(json.prev ?? 0),
     time: new Date(json.time),
     publisher: json.publisher,
-    headers: json.headers?.map(decodeHeader) ?? [],
+    headers: headers && (() => headers.map(decodeHeader)),
     payload: decodeBytes(json.payload, json.payload_base64),
   });
 }
 
-function decodeHeader({key, key_base64, value, value_base64}: Json): [Data, Uint8Array] {
+function decodeHeader({key, key_base64, value, value_base64}: Json): [Data, Bytes] {
   return [key ?? decodeBytes(key, key_base64), decodeBytes(value, value_base64)];
 }
 
@@ -124,7 +172,8 @@ function decodeHeader({key, key_base64, value, value_base64}: Json): [Data, Uint
 export function copyMessage(message: Delivery): Delivery {
   const {seq, topic, prev, publisher, position} = message;
   const time = new Date(message.time.getTime());
-  const headers = message.headers.map(([key, value]): [Data, Uint8Array] => [key.slice(), value.slice()]);
+  const copyHeaders = () => message.headers.map(([key, value]): [Data, Bytes] => [key.slice(), value.slice()]);
+  const headers = readHeaders in message ? copyHeaders : copyHeaders();
   return new Delivery({seq, topic, prev, time, publisher, headers, payload: message.payload.slice(), position});
 }
 
@@ -132,34 +181,4 @@ export function copyMessage(message: Delivery): Delivery {
 export function isDelivery(value: unknown): boolean {
   const {seq, prev} = Object(value);
   return typeof seq === "bigint" && typeof prev === "bigint";
-}
-
-const messageFields: (keyof Message)[] = ["topic", "payload", "headers", "expectedLastSeq", "unchanged"];
-
-/** Returns a line of a batch. It is written by hand, because JSON.stringify can't write a bigint. */
-export function encodeMessage(message: Message, moreFields = ""): string {
-  // A Delivery can be published again, and so can a copy such as {...delivery, topic}.
-  if (!isDelivery(message)) checkFields(message, messageFields);
-
-  const {topic, payload, headers, expectedLastSeq, unchanged}: Message = message;
-  let fields = `"topic":${JSON.stringify(topic ?? "")},${encodeData("payload", payload ?? "")}`;
-
-  if (headers) {
-    const isIterable = Symbol.iterator in Object(headers);
-    const pairs: [Data, Data][] = isIterable ? [...(headers as Iterable<[Data, Data]>)] : Object.entries(headers);
-    if (!pairs.every((pair) => Array.isArray(pair))) {
-      throw new InvalidError("headers has the wrong type: pass an object, or a list of pairs");
-    }
-    const objects = pairs.map(([key, value]) => `{${encodeData("key", key)},${encodeData("value", value)}}`);
-    fields += `,"headers":[${objects.join(",")}]`;
-  }
-  if (expectedLastSeq !== undefined) {
-    fields += `,"expect":${checkedInteger("expectedLastSeq", expectedLastSeq)}`;
-  }
-  if (unchanged !== undefined) {
-    checkFields(unchanged, ["filters", "since"]);
-    fields += `,"unchanged":${JSON.stringify([unchanged.filters].flat())}`;
-    fields += `,"since":${checkedInteger("since", unchanged.since)}`;
-  }
-  return `{${fields}${moreFields}}\n`;
 }

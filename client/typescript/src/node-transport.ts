@@ -5,10 +5,12 @@ import {lookup, type LookupAddress} from "node:dns";
 import {readFileSync} from "node:fs";
 import {Agent, type ClientRequest, type IncomingMessage, request} from "node:http";
 import {Agent as HttpsAgent} from "node:https";
-import {createSecureContext} from "node:tls";
+import type {LookupFunction} from "node:net";
+import {createSecureContext, type TLSSocket} from "node:tls";
 
+import {backgroundTimer} from "./async.js";
 import {InvalidError} from "./errors.js";
-import type {Exchange, Head, Transport} from "./transport.js";
+import type {Body, Exchange, Head, Transport} from "./transport.js";
 import {describe} from "./wire.js";
 
 export class NodeTransport implements Transport {
@@ -26,7 +28,7 @@ export class NodeTransport implements Transport {
     this.#onSpare = onSpare;
   }
 
-  send(node: URL, path: string, headers: Record<string, string>, body?: string): Exchange {
+  send(node: URL, path: string, headers: Record<string, string>, body?: Body): Exchange {
     const {protocol, hostname, port} = node;
     const agent = this.#agents.get(node) ?? this.#addAgent(node, {ips: [], spares: 0}, 0);
     const host = hostname.startsWith("[") ? hostname.slice(1, -1) : hostname;
@@ -46,9 +48,9 @@ export class NodeTransport implements Transport {
 
   /** Adds the pool of a node. Its connections try the host's IP address with the index `first`, and then the others. */
   #addAgent(node: URL, name: HostName, first: number): Agent {
-    const lookUp: Lookup = (host, options, done) => {
+    const lookUp: LookupFunction = (host, options, done) => {
       lookup(host, {...options, all: true}, (error, found) => {
-        if (error) return done(error);
+        if (error) return done(error, []);
 
         this.#resolved(node, name, found);
         const ips = name.ips.map((_, i) => name.ips[(first + i) % name.ips.length]);
@@ -83,14 +85,9 @@ interface HostName {
   spares: number;
 }
 
-/** The option `lookup` of a socket. */
-type Lookup = (
-  host: string, options: {all?: boolean},
-  done: (error: Error | null, ips?: LookupAddress[] | string, family?: number) => void,
-) => void;
-
 const agentOptions = {
   keepAlive: true, // an idle connection doesn't keep the process alive
+  maxFreeSockets: Infinity, // the next burst of calls needs as many again
   noDelay: true,
   timeout: 30_000, // for idle connections, which nodes close after a minute
 };
@@ -107,7 +104,7 @@ class TlsAgent extends HttpsAgent {
   }
 
   override createConnection(options: object) {
-    return super.createConnection({...options, secureContext: this.tls.current()});
+    return super.createConnection({...options, secureContext: this.tls.current()} as object);
   }
 }
 
@@ -140,6 +137,7 @@ class TlsContext {
 }
 
 const maxUnreadBytes = 64 << 10;
+const drainMs = 2000; // how long the connection of a canceled call may wait for its answer
 
 class NodeExchange implements Exchange {
   connected: boolean;
@@ -149,16 +147,17 @@ class NodeExchange implements Exchange {
   #unread: Uint8Array[] = [];
   #unreadBytes = 0;
   #ended = false;
+  #isClosed = false;
   #failure?: Error;
   #wake = () => {};
 
-  constructor(private readonly request: ClientRequest, body?: string) {
+  constructor(private readonly request: ClientRequest, body?: Body) {
     this.connected = request.reusedSocket;
     if (!this.connected) request.on("socket", (socket) => socket.once("connect", () => (this.connected = true)));
 
     request.on("response", (response) => this.#receive(response));
-    request.on("error", (error) => {
-      const handshakeFailed = request.socket?.authorized === false;
+    request.on("error", (error: Error & {errors?: Error[]}) => {
+      const handshakeFailed = (request.socket as TLSSocket | null)?.authorized === false;
       if (handshakeFailed) this.connected = false;
       this.#fail(error.errors?.[0] ?? error); // a host with several IP addresses has an error for each
     });
@@ -168,7 +167,7 @@ class NodeExchange implements Exchange {
   async head(): Promise<Head> {
     while (!this.#response) await this.#nextEvent();
     const {statusCode, headers} = this.#response;
-    return {status: statusCode, header: (name) => headers[name]};
+    return {status: statusCode!, header: (name) => headers[name] as string | undefined};
   }
 
   read(): ReturnType<Exchange["read"]> {
@@ -179,15 +178,28 @@ class NodeExchange implements Exchange {
     return this.#unread.splice(0);
   }
 
-  close(): void {
+  close(keepsConnection = false): void {
     const reusable = this.#ended;
-    if (reusable) return;
-    this.request.destroy();
+    if (reusable || this.#isClosed) return;
+    this.#isClosed = true;
+
+    if (keepsConnection) this.#drain();
+    else this.request.destroy();
     this.#fail(new Error("the request was canceled"));
+  }
+
+  /** Lets the answer arrive in the background. Otherwise, calls with too little time to connect would always fail. */
+  #drain(): void {
+    const {request} = this;
+    if (request.socket) request.socket.unref();
+    else request.once("socket", (socket) => socket.unref());
+    this.#response?.resume();
+    backgroundTimer(() => this.#ended || request.destroy(), drainMs);
   }
 
   #receive(response: IncomingMessage): void {
     response.on("data", (chunk) => {
+      if (this.#isClosed) return;
       this.#unread.push(chunk);
       this.#unreadBytes += chunk.length;
       if (this.#unreadBytes > maxUnreadBytes) response.pause();

@@ -13,7 +13,7 @@ export * from "./index.js";
 /** Like `dial` in index.ts, but with TLS files, and with defaults from the environment. */
 export function dial(addresses: string | readonly string[], options: Options = {}): Client {
   checkOptions(options);
-  globalThis.crypto ??= webcrypto; // Node.js 18 lacks the global
+  globalThis.crypto ??= webcrypto as Crypto; // Node.js 18 lacks the global
 
   const {env} = process;
   const {tlsCa = env.CHORALE_TLS_CA, tlsCert = env.CHORALE_TLS_CERT, tlsKey = env.CHORALE_TLS_KEY} = options;

@@ -1,3 +1,4 @@
+import type {Timer} from "./async.js";
 import type {Options, Wait} from "./options.js";
 
 const briefWaitMs = 3000; // a shorter wait, such as for an election, isn't logged
@@ -8,7 +9,7 @@ const maxWarningsPerInterval = 5;
 export class Notices {
   readonly #waits = new Map<object, Wait>(); // by request
   #reported?: Wait;
-  #logTimer?: number; // runs only while a request waits
+  #logTimer?: Timer; // runs only while a request waits
   #waitLoggedAt = -Infinity;
 
   readonly #warnings = new Set<string>(); // those that were logged since #warningsSince

@@ -1,5 +1,6 @@
 import {checkFields, checkPositive} from "./check.js";
 import {type ChoraleError, InvalidError} from "./errors.js";
+import type {State} from "./health.js";
 
 /** The options of `dial`. */
 export interface Options {
@@ -12,32 +13,34 @@ export interface Options {
    *
    * In Node.js, the default comes from $CHORALE_TOKEN or $CHORALE_TOKEN_FILE, unless you pass `tlsCert`.
    */
-  token?: string | (() => string | Promise<string>);
+  token?: string | (() => string | Promise<string>) | undefined;
   /** Only in Node.js: the file of the CA, or "system" for the CAs of Node.js. The default is $CHORALE_TLS_CA. */
-  tlsCa?: string;
+  tlsCa?: string | undefined;
   /** Only in Node.js: the file of a client certificate. The default is $CHORALE_TLS_CERT. */
-  tlsCert?: string;
+  tlsCert?: string | undefined;
   /** Only in Node.js: the file of that certificate's key. The default is $CHORALE_TLS_KEY. */
-  tlsKey?: string;
+  tlsKey?: string | undefined;
   /** How long a call retries if no node has ever answered, and none is busy. The default is 5,000. */
-  connectTimeoutMs?: number;
+  connectTimeoutMs?: number | undefined;
   /**
    * How long a node may be silent before the client leaves it for one that answers. The default is 3,000. A node that
    * answers a ping is only busy, and gets 12 times as long.
    */
-  stallTimeoutMs?: number;
+  stallTimeoutMs?: number | undefined;
   /**
    * How long a call retries, or waits for a silent node or a quota. By default, it gives up after 120,000, but waits as
    * long as a rate quota requires. An open subscription and a member of a group retry forever.
    */
-  giveUpAfterMs?: number;
+  giveUpAfterMs?: number | undefined;
   /** How long closing the client or a publisher waits for pending publishes. The default is 10,000. */
-  closeTimeoutMs?: number;
+  closeTimeoutMs?: number | undefined;
   /**
    * Is called when the cause of waiting changes, and with undefined when no call or subscription waits any more. By
    * default, the client calls console.warn after three seconds of waiting, and at most once per minute.
    */
-  onWait?: (wait: Wait | undefined) => void;
+  onWait?: ((wait: Wait | undefined) => void) | undefined;
+  /** Gets each change of `Client.state`, in order. If it throws, the client logs the error. */
+  onState?: ((state: State) => unknown) | undefined;
 }
 
 /** Why the client waits. It reports a quota only if no call waits for another reason. */
@@ -55,7 +58,7 @@ export interface Wait {
 /** Throws InvalidError for options that `dial` doesn't know, or can't use. */
 export function checkOptions(options: Options): void {
   const timeouts = ["connectTimeoutMs", "stallTimeoutMs", "giveUpAfterMs", "closeTimeoutMs"] as const;
-  checkFields(options, ["token", "tlsCa", "tlsCert", "tlsKey", ...timeouts, "onWait"]);
+  checkFields(options, ["token", "tlsCa", "tlsCert", "tlsKey", ...timeouts, "onWait", "onState"]);
   for (const name of timeouts) checkPositive({[name]: options[name]});
 }
 

@@ -3,7 +3,7 @@
 import type {Signals} from "./async.js";
 import type {Cluster, Request} from "./cluster.js";
 import {ClosedError, InvalidError, ProducerError, UncertainError} from "./errors.js";
-import type {Ack} from "./message.js";
+import type {Ack, Bytes} from "./message.js";
 import {decodeError, describe, type Json, randomId} from "./wire.js";
 
 export type Outcome = Ack | Error;
@@ -47,8 +47,16 @@ export class Producer {
     return this.#inherited!;
   }
 
-  /** Publishes a batch that has `count` outcomes. If it throws anything but UncertainError, nothing was stored. */
-  async send(body: string, count: number, atomic: boolean, signal?: AbortSignal): Promise<Outcome[]> {
+  /** Whether the application counts the numbers itself. Giving up on a request then ends the producer. */
+  get isCountedByCaller(): boolean {
+    return this.firstNumber !== undefined;
+  }
+
+  /**
+   * Publishes atomic batches with these numbers of messages, and returns an outcome for each. If it throws anything but
+   * UncertainError, nothing was stored.
+   */
+  async send(body: Bytes, sizes: readonly number[], signal?: AbortSignal): Promise<Outcome[]> {
     await this.open(signal);
     const number = this.#nextNumber;
     const headers = {
@@ -57,7 +65,10 @@ export class Producer {
       "Chorale-Number": String(number),
     };
     const {endedBy} = this;
-    const request: Request = {path: "messages", query: {atomic}, headers, body, signal, endedBy, minLines: count};
+    const isComplete = ({outcomes}: Json) => {
+      return outcomes?.reduce((sum: number, {count}: Json) => sum + count, 0) === sizes.length;
+    };
+    const request: Request = {path: "messages", query: {}, headers, body, signal, endedBy, isComplete};
 
     let answer;
     try {
@@ -68,9 +79,9 @@ export class Producer {
 
     const {head, lines, error} = answer;
     const nextNumber = head.header("chorale-next-number");
-    if (nextNumber) {
+    if (nextNumber && !error) {
       this.#nextNumber = BigInt(nextNumber);
-      return error ? [error] : lines.map(decodeOutcome);
+      return decodeOutcomes(lines[0].outcomes, sizes);
     }
     if (!error) throw this.#giveUp(new Error("the answer lacks Chorale-Next-Number: let your proxy pass this header"));
 
@@ -86,7 +97,7 @@ export class Producer {
     }
     this.#startOver();
     const wasIdleTooLong = error.code === "PRODUCER_UNKNOWN" && number > 1n;
-    if (wasIdleTooLong) return this.send(body, count, atomic, signal);
+    if (wasIdleTooLong) return this.send(body, sizes, signal);
     throw error;
   }
 
@@ -125,8 +136,8 @@ export class Producer {
   /** Gives up on a request whose outcome is unknown, and returns the error for its callers. */
   #giveUp(cause: unknown): Error {
     this.#fence();
-    if (this.firstNumber !== undefined) {
-      // The application counts the numbers itself, so the next message must not take this one's.
+    if (this.isCountedByCaller) {
+      // The next message must not take this one's.
       const advice = "create a publisher with that firstNumber, and publish the same messages again";
       this.#failure = new ClosedError(`the outcome of number ${this.#nextNumber} is unknown: ${advice}`);
     }
@@ -140,7 +151,19 @@ export class Producer {
   }
 }
 
-function decodeOutcome(line: Json): Outcome {
-  if (line.code) return decodeError({...line, index: 0}); // the node's index counts the messages of other callers
-  return {seq: BigInt(line.seq), duplicate: line.duplicate ?? false};
+/** Each run of an answer covers several atomic batches, whose messages have consecutive seqs if they are stored. */
+function decodeOutcomes(runs: Json[], sizes: readonly number[]): Outcome[] {
+  const outcomes: Outcome[] = [];
+  for (const run of runs) {
+    const end = outcomes.length + run.count;
+    const duplicate = run.duplicate ?? false;
+    let seq = BigInt(run.seq ?? 0);
+
+    while (outcomes.length < end) {
+      const size = sizes[outcomes.length];
+      outcomes.push(run.code ? decodeError(run) : {seq, duplicate});
+      seq += size === 1 ? 1n : BigInt(size);
+    }
+  }
+  return outcomes;
 }

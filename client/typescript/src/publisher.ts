@@ -1,48 +1,60 @@
-import {abortable, type Abortable, onAbort, unlessStalled} from "./async.js";
+import {abortable, type Abortable, backgroundTimer, onAbort, type Timer, unlessStalled} from "./async.js";
 import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
+import {encodeAtomic, encodeBody, encodeMessage, OldNodeError, TextError} from "./encode.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
 import {type ChoraleError, ClosedError} from "./errors.js";
-import {type Ack, encodeMessage, type Message} from "./message.js";
+import type {Ack, Bytes, Message} from "./message.js";
 import {type Outcome, Producer} from "./producer.js";
+import {CallTimedOut, checkedCallOptions, withTimeout} from "./timeout.js";
 
 export interface PublisherOptions {
   /** Takes over the producer with this name. Its earlier publishers get FencedError. The default is a random name. */
-  producer?: string;
+  producer?: string | undefined;
   /**
    * The number of the first message. The default is the one after the producer's last. With a lower one, publish the
    * same messages in the same order as before: they aren't stored twice. An atomic batch has one number.
    */
-  firstNumber?: bigint;
-  /**
-   * While the messages without an outcome have this size, calls reject with BufferFullError. Each character of their
-   * JSON counts as a byte. The default is 32 MiB.
-   */
-  maxBufferedBytes?: number;
+  firstNumber?: bigint | undefined;
+  /** While unacknowledged messages have this size, calls reject with BufferFullError. The default is 32 MiB. */
+  maxBufferedBytes?: number | undefined;
 }
 
-/** A message or an atomic batch that waits for its outcome. */
-interface Entry {
-  lines: string;
+/** A call that waits for the outcomes of its entries. */
+interface Call {
   signal?: AbortSignal;
-  settle(outcome: Outcome): void;
+  outcomes: Outcome[];
+  unsettled: number;
+  /** Some of its messages may have reached a node. */
+  wasSent: boolean;
+  resolve(outcomes: Outcome[]): void;
 }
 
-/** The entries of one request. An atomic request has only one. */
+/** A message or an atomic batch. */
+interface Entry {
+  bytes: Bytes;
+  messages: number;
+  call: Call;
+  /** The place of its outcome in the call. */
+  index: number;
+}
+
+/** The entries of one request. */
 interface Batch {
   entries: Entry[];
+  messages: number;
   bytes: number;
-  atomic: boolean;
 }
 
-const maxBatchEntries = 10_000;
+const maxBatchMessages = 10_000;
 const maxBatchBytes = 1 << 20;
 
 /**
  * Stores messages exactly once, in the order of the calls. You needn't wait for one call before the next: messages
  * that arrive while a request is in flight share the next request.
  *
- * If you abort a call, its messages may still be stored, but never after those of a later call.
+ * If a call is aborted or times out, its unsent messages are dropped. The others may still be stored, but never after
+ * those of a later call.
  */
 export class Publisher {
   readonly #cluster: Cluster;
@@ -67,19 +79,22 @@ export class Publisher {
   }
 
   /** Publishes a message, and resolves when it is on the disks of a majority. */
-  publish(message: Message, options?: Abortable): Promise<Ack> {
-    return this.publishAtomic([message], options);
+  async publish(message: Message, options?: Abortable): Promise<Ack> {
+    this.#checkOpen();
+    const bytes = encodeMessage(message);
+    return withTimeout(checkedCallOptions(options), (signal) => this.storeAtomic(bytes, 1, signal));
   }
 
   /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
   async publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
     this.#checkOpen();
-    return this.storeAtomic(encodeAtomic(messages), messages.length, signalOf(options));
+    const bytes = encodeAtomic(messages);
+    return withTimeout(checkedCallOptions(options), (signal) => this.storeAtomic(bytes, messages.length, signal));
   }
 
   /** @internal Stores the result of `encodeAtomic`, even if the client has begun to close since. */
-  async storeAtomic(lines: string, count: number, signal?: AbortSignal): Promise<Ack> {
-    const [outcome] = await this.#submit([lines], count > 1, signal);
+  async storeAtomic(bytes: Bytes, messages: number, signal?: AbortSignal): Promise<Ack> {
+    const [outcome] = await this.#submit([bytes], messages, signal);
     if (outcome instanceof Error) throw outcome;
     return outcome;
   }
@@ -87,10 +102,9 @@ export class Publisher {
   /** Publishes independent messages. If any of them fails, it rejects with a BatchError that has all outcomes. */
   async publishMany(messages: Iterable<Message>, options?: Abortable): Promise<Ack[]> {
     this.#checkOpen();
-    const signal = signalOf(options);
     if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
-    const lines = Array.from(messages, (message) => encodeMessage(message));
-    const outcomes = lines.length > 0 ? await this.#submit(lines, false, signal) : [];
+    const items = Array.from(messages, encodeOrRefuse);
+    const outcomes = await withTimeout(checkedCallOptions(options), (signal) => this.#submit(items, 1, signal));
 
     const cause = outcomes.find((outcome): outcome is Error => outcome instanceof Error);
     if (!cause) return outcomes as Ack[];
@@ -100,13 +114,14 @@ export class Publisher {
   /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
   async open(options?: Abortable): Promise<bigint> {
     this.#checkOpen();
-    const signal = signalOf(options);
-    return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
+    return withTimeout(checkedCallOptions(options), (signal) => {
+      return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
+    });
   }
 
   /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
   async flush(options?: Abortable): Promise<void> {
-    await abortable(this.#lastTask, [signalOf(options)]);
+    await withTimeout(checkedCallOptions(options), (signal) => abortable(this.#lastTask, [signal]));
   }
 
   /**
@@ -122,39 +137,50 @@ export class Publisher {
     await this.flush();
   }
 
+  /** Closes the publisher at the end of an `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
   #checkOpen(): void {
     this.#cluster.closed.throwIfAborted();
     if (this.#isClosed) throw new ClosedError("the publisher is closed");
   }
 
-  /** Queues an entry for each item, and returns their outcomes. */
-  #submit(items: string[], atomic: boolean, signal?: AbortSignal): Promise<Outcome[]> {
+  /** Queues an entry with this many messages for each item that isn't an error, and returns all outcomes. */
+  #submit(items: (Bytes | Error)[], messages: number, signal?: AbortSignal): Promise<Outcome[]> {
+    if (items.length === 0) return Promise.resolve([]);
     if (this.#bufferedBytes >= this.#maxBufferedBytes) {
       throw new BufferFullError("the publisher's buffer is full: wait for earlier calls, or raise maxBufferedBytes");
     }
 
+    let call!: Call;
     const settled = new Promise<Outcome[]>((resolve) => {
-      const outcomes: Outcome[] = []; // entries are settled in order
-      const settle = (outcome: Outcome) => {
-        outcomes.push(outcome);
-        if (outcomes.length === items.length) resolve(outcomes);
-      };
-      for (const lines of items) this.#enqueue({lines, signal, settle}, atomic);
+      call = {signal, outcomes: new Array(items.length), unsettled: items.length, wasSent: false, resolve};
     });
-    return signal ? abortable(settled, [signal]) : settled;
+    items.forEach((item, index) => {
+      if (item instanceof Error) report(call, index, item);
+      else this.#enqueue({bytes: item, messages, call, index});
+    });
+    if (!signal) return settled;
+
+    return abortable(settled, [signal]).catch((cause) => {
+      if (!(cause instanceof CallTimedOut && call.wasSent)) throw cause;
+      throw new UncertainError(`the messages may or may not be stored: ${cause.message}`, {cause});
+    });
   }
 
-  #enqueue(entry: Entry, atomic: boolean): void {
-    const bytes = entry.lines.length;
+  #enqueue(entry: Entry): void {
+    const {messages, bytes: {length: bytes}} = entry;
     this.#bufferedBytes += bytes;
 
     const last = this.#queue.at(-1);
-    const fits = last && last.entries.length < maxBatchEntries && last.bytes + bytes <= maxBatchBytes;
-    if (fits && !atomic && !last.atomic) {
+    if (last && last.messages + messages <= maxBatchMessages && last.bytes + bytes <= maxBatchBytes) {
       last.entries.push(entry);
+      last.messages += messages;
       last.bytes += bytes;
     } else {
-      this.#queue.push({entries: [entry], bytes, atomic});
+      this.#queue.push({entries: [entry], messages, bytes});
       this.#schedule(() => this.#sendNext());
     }
   }
@@ -178,14 +204,17 @@ export class Publisher {
       if (entries.length === 0) continue;
 
       try {
-        const outcomes = await this.#send(entries, batch.atomic);
-        entries.forEach((entry, i) => this.#settle(entry, outcomes[i]));
+        const outcomes = await this.#send(entries);
+        entries.forEach((entry, i) => {
+          if (!(outcomes[i] instanceof Error)) this.#cluster.stats.published += entry.messages;
+          this.#settle(entry, outcomes[i]);
+        });
       } catch (thrown) {
         const error = thrown as ChoraleError;
 
         // A node refuses a whole request for one bad message. Halving finds it, and stores the others in order.
         const mayBeOneMessage = error instanceof InvalidError || error.code === "DENIED";
-        if (mayBeOneMessage && entries.length > 1) {
+        if (mayBeOneMessage && entries.length > 1 && !(error instanceof OldNodeError)) {
           const half = entries.length >> 1;
           parts.unshift(entries.slice(0, half), entries.slice(half));
           continue;
@@ -202,40 +231,53 @@ export class Publisher {
     }
   }
 
-  /** Sends one request. It gives up if all callers have aborted, so that nothing keeps retrying for nobody. */
-  #send(entries: Entry[], atomic: boolean): Promise<Outcome[]> {
-    const body = entries.map(({lines}) => lines).join("");
-    const signals = new Set(entries.map(({signal}) => signal));
-    if (signals.has(undefined)) return this.#producer.send(body, entries.length, atomic);
+  /**
+   * Sends one request. If all its callers have left, it goes on for `closeTimeoutMs`, because giving up would cost the
+   * next call its connection and a fence. After that, nothing keeps retrying for nobody.
+   */
+  #send(entries: Entry[]): Promise<Outcome[]> {
+    const body = encodeBody(entries.map(({bytes}) => bytes));
+    const sizes = entries.map(({messages}) => messages);
+    for (const {call} of entries) call.wasSent = true;
+    const mustFinish = this.#producer.isCountedByCaller || entries.some(({call}) => !call.signal);
+    if (mustFinish) return this.#producer.send(body, sizes);
 
+    const signals = new Set(entries.map(({call}) => call.signal));
     const abandoned = new AbortController();
     let waiting = signals.size;
+    let timer: Timer | undefined;
     const stopListening = onAbort([...signals], () => {
-      if (--waiting === 0) abandoned.abort();
+      if (--waiting === 0) timer = backgroundTimer(() => abandoned.abort(), this.#cluster.closeTimeoutMs);
     });
-    return this.#producer.send(body, entries.length, atomic, abandoned.signal).finally(stopListening);
+    return this.#producer.send(body, sizes, abandoned.signal).finally(() => {
+      clearTimeout(timer);
+      stopListening();
+    });
   }
 
   #withoutAborted(entries: Entry[]): Entry[] {
     for (const entry of entries) {
-      if (entry.signal?.aborted) this.#settle(entry, entry.signal.reason);
+      if (entry.call.signal?.aborted) this.#settle(entry, entry.call.signal.reason);
     }
-    return entries.filter(({signal}) => !signal?.aborted);
+    return entries.filter(({call}) => !call.signal?.aborted);
   }
 
-  #settle(entry: Entry, outcome: Outcome): void {
-    this.#bufferedBytes -= entry.lines.length;
-    entry.settle(outcome);
+  #settle({bytes, call, index}: Entry, outcome: Outcome): void {
+    this.#bufferedBytes -= bytes.length;
+    report(call, index, outcome);
   }
 }
 
-/** Returns the lines of an atomic batch. */
-export function encodeAtomic(messages: readonly Message[]): string {
-  if (!messages?.length) throw new InvalidError("nothing to publish: pass a list with at least one message");
-  return messages.map((message) => encodeMessage(message)).join("");
+function report(call: Call, index: number, outcome: Outcome): void {
+  call.outcomes[index] = outcome;
+  if (--call.unsettled === 0) call.resolve(call.outcomes);
 }
 
-export function signalOf(options: Abortable = {}): AbortSignal | undefined {
-  checkFields(options, ["signal"]);
-  return options.signal;
+function encodeOrRefuse(message: Message): Bytes | Error {
+  try {
+    return encodeMessage(message);
+  } catch (error) {
+    if (error instanceof TextError) return error;
+    throw error;
+  }
 }

@@ -66,6 +66,7 @@ export class Reader {
       for (const event of events) {
         const step = this.#take(event);
         if (step) steps.push(step);
+        cluster.stats.received += step?.batch?.length ?? 0;
       }
 
       if (steps.length > 0) yield steps;

@@ -6,44 +6,47 @@ import {ClosedError} from "./errors.js";
 import type {Deletion, Delivery, Filters, Gap} from "./message.js";
 import {Reader, type Start, type Step} from "./reader.js";
 import {Reporter} from "./reporter.js";
+import {callOptionNames} from "./timeout.js";
 import type {Json} from "./wire.js";
 
 /** The iteration calls the callbacks in order with the messages, and awaits them. If one throws, so does the loop. */
 export interface SubscribeOptions extends Abortable {
+  /** Limits only how long `subscribe` takes to open the subscription. It then rejects with UnavailableError. */
+  timeoutMs?: number | undefined;
   /** The default is "first". */
-  start?: Start;
+  start?: Start | undefined;
   /**
    * Ends the subscription at a seq or a time, which it includes. A Date includes its whole millisecond. "tip" ends the
    * subscription after all that was acknowledged before the call.
    */
-  until?: "tip" | bigint | Date;
+  until?: "tip" | bigint | Date | undefined;
   /** Experimental. Selects the messages for which a condition in CEL is true, such as `json.total > 100`. */
-  where?: string;
+  where?: string | undefined;
   /**
    * Experimental. What to do with a message that `where` can't judge, because a value has the wrong type or the payload
    * isn't JSON: leave it out ("skip"), or deliver it ("match"). By default, the loop throws InvalidError before it.
    */
-  whereErrors?: "fail" | "skip" | "match";
+  whereErrors?: "fail" | "skip" | "match" | undefined;
   /** Is called if `where` has failed for every message, as with a misspelled field. The default calls console.warn. */
-  onWarning?: (text: string) => unknown;
+  onWarning?: ((text: string) => unknown) | undefined;
   /** Identifies the subscription in the console. Its lag counts a message as handled once you ask for the next one. */
-  name?: string;
+  name?: string | undefined;
   /** Is called once, after all messages that were acknowledged before the call. */
-  onLive?: () => unknown;
+  onLive?: (() => unknown) | undefined;
   /** Gets each gap that retention has left. Without it, the loop throws ExpiredError at the first gap. */
-  onExpired?: (gap: Gap) => unknown;
+  onExpired?: ((gap: Gap) => unknown) | undefined;
   /** Is called instead of `onExpired` for messages that newer ones have replaced. They are never an error. */
-  onReplaced?: (gap: Gap) => unknown;
+  onReplaced?: ((gap: Gap) => unknown) | undefined;
   /** Gets each deletion that overlaps the filters. With or without it, the loop leaves out the deleted messages. */
-  onDeleted?: (deletion: Deletion) => unknown;
+  onDeleted?: ((deletion: Deletion) => unknown) | undefined;
   /** Makes the loop throw ExpiredError instead of leaving out deleted messages. */
-  stopAtDeleted?: boolean;
+  stopAtDeleted?: boolean | undefined;
 }
 
 type Place = Pick<Step, "seq" | "position">;
 
 const optionNames: (keyof SubscribeOptions)[] = [
-  "start", "until", "where", "whereErrors", "name", "stopAtDeleted", "signal",
+  "start", "until", "where", "whereErrors", "name", "stopAtDeleted", ...callOptionNames,
   "onWarning", "onLive", "onExpired", "onReplaced", "onDeleted",
 ];
 
@@ -51,7 +54,30 @@ const optionNames: (keyof SubscribeOptions)[] = [
  * Delivers each matching message once and in order, also if nodes fail. Read it with one `for await` loop. It receives
  * only as fast as that loop runs, and leaving the loop closes it.
  */
-export class Subscription implements AsyncIterable<Delivery> {
+export interface Subscription extends AsyncIterable<Delivery> {
+  /**
+   * Where a new subscription continues after the messages that you have handled. A message counts as handled once the
+   * loop asks for the next one. So a timer can save the position at any moment, and a restart never skips a message. To
+   * save a state together with the message that you have just applied, or before `break`, use the message's own.
+   *
+   * It also moves past the messages of other topics, so save it while the loop waits, too. A position that retention
+   * has passed can cause a false gap. It stays valid after an error.
+   */
+  readonly position: string;
+  /** The seq of `position`. Use it as `since` in the condition `unchanged`, or inside the loop the message's seq. */
+  readonly seq: bigint;
+  /** Closes the connection. The loop ends without an error, as it does if the client is closed. */
+  close(): void;
+  [Symbol.asyncIterator](): AsyncIterator<Delivery, void>;
+}
+
+/** Something that `using` closes at the end of its block. */
+export interface Usable {
+  [Symbol.dispose](): void;
+}
+
+/** @internal */
+export class ResumingSubscription implements Subscription, Usable {
   readonly #closing = new AbortController();
   readonly #stopListening: () => void;
   readonly #steps: AsyncGenerator<Step[], void>;
@@ -66,7 +92,6 @@ export class Subscription implements AsyncIterable<Delivery> {
   #inHand!: Place; // after the message that the application has received last
   #pendingCalls = 0; // how many calls of `next` wait for #messages
 
-  /** @internal */
   constructor(private readonly cluster: Cluster, filters: Filters, private readonly options: SubscribeOptions) {
     checkFields(options, optionNames);
     checkFiltersSize([filters].flat());
@@ -91,8 +116,9 @@ export class Subscription implements AsyncIterable<Delivery> {
     });
   }
 
-  /** @internal */
-  async open(): Promise<this> {
+  /** The signal applies only until the subscription is open. */
+  async open(signal?: AbortSignal): Promise<this> {
+    const stopListening = onAbort([signal], (reason) => this.#closing.abort(reason));
     try {
       const steps = (await this.#steps.next()).value as Step[];
       this.#current = steps[0];
@@ -101,32 +127,28 @@ export class Subscription implements AsyncIterable<Delivery> {
     } catch (error) {
       this.close();
       throw error;
+    } finally {
+      stopListening();
     }
   }
 
-  /**
-   * Where a new subscription continues after the messages that you have handled. A message counts as handled once the
-   * loop asks for the next one. So a timer can save the position at any moment, and a restart never skips a message. To
-   * save a state together with the message that you have just applied, or before `break`, use the message's own.
-   *
-   * It also moves past the messages of other topics, so save it while the loop waits, too. A position that retention
-   * has passed can cause a false gap. It stays valid after an error.
-   */
   get position(): string {
     return this.#current.position;
   }
 
-  /** The seq of `position`. Use it as `since` in the condition `unchanged`, or inside the loop the message's seq. */
   get seq(): bigint {
     return this.#current.seq;
   }
 
-  /** Closes the connection. The loop ends without an error, as it does if the client is closed. */
   close(): void {
     this.#stopListening();
     this.#closing.abort(new ClosedError("the subscription is closed"));
     this.#reporter?.stop();
     void this.#steps.return();
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
   }
 
   [Symbol.asyncIterator](): AsyncIterator<Delivery, void> {

@@ -1,5 +1,9 @@
 // The little that the client needs from HTTP, and its implementation with fetch. node-transport.ts has the other one.
 
+import type {Bytes} from "./message.js";
+
+export type Body = string | Bytes;
+
 export interface Transport {
   /** The scheme for an address that has none. */
   readonly scheme: "http" | "https";
@@ -8,7 +12,7 @@ export interface Transport {
   /** Sets a function that gets a new node for each further IP address of a host. A browser hides these addresses. */
   reportSpares?(onSpare: (spare: URL) => void): void;
   /** Starts a request: a POST if it has a body, even an empty one, and otherwise a GET. */
-  send(node: URL, path: string, headers: Record<string, string>, body?: string): Exchange;
+  send(node: URL, path: string, headers: Record<string, string>, body?: Body): Exchange;
   /** Closes idle connections. */
   close(): void;
 }
@@ -21,8 +25,8 @@ export interface Exchange {
   head(): Promise<Head>;
   /** Returns more chunks of the body, or undefined at its end. While nobody reads, the node gets backpressure. */
   read(): Uint8Array[] | undefined | Promise<Uint8Array[] | undefined>;
-  /** Ends the exchange. A call that is waiting rejects. */
-  close(): void;
+  /** Ends the exchange. A call that is waiting rejects. With `keepsConnection`, the answer may still arrive. */
+  close(keepsConnection?: boolean): void;
 }
 
 export interface Head {

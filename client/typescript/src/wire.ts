@@ -1,7 +1,7 @@
 // The formats of the HTTP API: queries, lines of JSON, bytes and errors. frames.ts has the format of streams.
 
 import * as errors from "./errors.js";
-import type {Data, Gap} from "./message.js";
+import type {Bytes, Data, Gap} from "./message.js";
 
 /** An object from a node. A 64-bit field is a number or a string, so read it with BigInt(). */
 export type Json = Record<string, any>;
@@ -74,37 +74,17 @@ export function decodeLines(bytes: Uint8Array): Json[] {
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", {fatal: true, ignoreBOM: true}); // ignoreBOM keeps a byte order mark
 const lossyDecoder = new TextDecoder();
-const NodeBuffer = (globalThis as Json).Buffer; // in Node.js, it is much faster than atob and btoa
-
-/** Returns the JSON field `name` for text, or `name_base64` for bytes. Nodes refuse text with a lone surrogate. */
-export function encodeData(name: string, data: Data): string {
-  if (typeof data === "string") return `"${name}":${JSON.stringify(data)}`;
-  if (!ArrayBuffer.isView(data)) {
-    throw new errors.InvalidError(`a ${name} must be a string or a Uint8Array: use JSON.stringify for other values`);
-  }
-  return `"${name}_base64":"${toBase64(new Uint8Array(data.buffer, data.byteOffset, data.byteLength))}"`;
-}
-
-function toBase64(bytes: Uint8Array): string {
-  if (NodeBuffer) return NodeBuffer.from(bytes).toString("base64");
-
-  const maxArguments = 8192;
-  let binary = "";
-  for (let i = 0; i < bytes.length; i += maxArguments) {
-    binary += String.fromCharCode(...bytes.subarray(i, i + maxArguments));
-  }
-  return btoa(binary);
-}
+const NodeBuffer = (globalThis as Json).Buffer; // in Node.js, it is much faster than atob
 
 /** Returns the bytes of a field, which a node sends either as text or in base64. They share no buffer with others. */
-export function decodeBytes(text = "", base64?: string): Uint8Array {
+export function decodeBytes(text = "", base64?: string): Bytes {
   if (NodeBuffer) return new Uint8Array(base64 ? NodeBuffer.from(base64, "base64") : NodeBuffer.from(text));
   if (!base64) return encoder.encode(text);
   return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 }
 
 /** Joins chunks. A single chunk isn't copied. */
-export function concat(chunks: Uint8Array[]): Uint8Array {
+export function concat<T extends Uint8Array>(chunks: readonly T[]): T | Bytes {
   if (chunks.length === 1) return chunks[0];
 
   const all = new Uint8Array(chunks.reduce((sum, {length}) => sum + length, 0));

@@ -59,3 +59,25 @@ export function toFrames(lines) {
     return event === "message" ? batchFrame([{seq: /"seq":(\d+)/.exec(line)[1], payload}]) : eventFrame(line);
   }));
 }
+
+// Reads the binary body of a publish or a commit, as a node does.
+export function decodeBody(body) {
+  if (body.readUInt32BE(0) !== 0x8943484d) throw new Error("the body lacks its magic");
+  let offset = 4;
+  const take = (length) => body.subarray(offset, offset += length);
+  const uint32 = () => take(4).readUInt32LE();
+  const uint64 = () => take(8).readBigUInt64LE();
+  const text = () => take(uint32()).toString();
+
+  const messages = [];
+  while (offset < body.length) {
+    const [flags, topicBytes, bodyBytes] = [uint32(), uint32(), uint32()];
+    const message = {continues: Boolean(flags & 1), topic: take(topicBytes).toString(), body: take(bodyBytes)};
+    if (flags & 2) message.expect = uint64();
+    if (flags & 4) message.unchanged = [uint64(), ...Array.from({length: uint32()}, text)];
+    if (flags & 8) message.input = [uint64(), text()];
+    if (flags & 16) message.failure = text();
+    messages.push(message);
+  }
+  return messages;
+}

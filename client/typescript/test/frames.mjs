@@ -162,6 +162,19 @@ test("a time is rounded down to its millisecond", () => {
   }
 });
 
+test("headers are decoded once, when they are read, and can be replaced", (t) => {
+  const [{batch}] = new FrameDecoder().decode(batchFrame([1, 2, 3].map((seq) => ({...richMessage, seq}))));
+  batch.take();
+  const decoding = t.mock.method(TextDecoder.prototype, "decode");
+  const [frozen, changed] = [Object.freeze(batch.take()), batch.take()];
+  assert.deepEqual([frozen.publisher, decoding.mock.calls.length], ["alice", 0]);
+
+  assert.equal(frozen.header("chorale-publisher"), "alice");
+  assert.equal(frozen.headers, frozen.headers);
+  changed.headers = [];
+  assert.deepEqual({...changed}.headers, []);
+});
+
 test("a message shares no buffer with its batch, so keeping it keeps nothing else", () => {
   const [[{headers, payload}]] = decode(batchFrame([richMessage])).events;
   for (const data of [payload, ...headers.flat()].filter(ArrayBuffer.isView)) {

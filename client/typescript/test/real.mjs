@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import {describe, it} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {format} from "node:util";
-import {ConditionError, dial, InvalidError, RefusedError, UncertainError} from "chorale";
+import {ConditionError, dial, InvalidError, PermanentError, RefusedError, UncertainError} from "chorale";
 import {batchFrame} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {FrameDecoder} from "./node_modules/chorale/dist/frames.js";
@@ -38,6 +38,18 @@ for (const [root, dial] of transports) {
       const {position} = JSON.parse(lines.split("\n").find((line) => line.includes('"event":"message"')));
       const [delivered] = await collect(client.subscribe("..", {start: {afterSeq: seq - 1n}, until: "tip"}));
       assert.deepEqual({...delivered}, {...got, position});
+    });
+
+    it("keeps headers and texts of each length", async () => {
+      const topic = `${root}/lengths`;
+      const sent = [0, 1, 60, 61, 62, 63, 64, 65, 127, 128, 5461, 16383, 16384, 40000].flatMap((length) => {
+        return ["x".repeat(length), "x".repeat(length >> 1) + "é🎵"];
+      });
+      await client.publishMany(sent.map((text) => ({topic, payload: text, headers: {a: text.slice(0, 16384), b: ""}})));
+
+      const got = await collect(client.subscribe(topic, {until: "tip"}));
+      assert.deepEqual(texts(got), sent);
+      assert.deepEqual(got.map((message) => message.header("a")), sent.map((text) => text.slice(0, 16384)));
     });
 
     it("fails only the bad messages among concurrent ones", async () => {
@@ -229,6 +241,29 @@ describe("groups", {concurrency: true}, () => {
     const byKey = (a, b) => a[0] - b[0];
     assert.deepEqual((await group.outputs()).sort(byKey), inputs.sort(byKey));
     assert.equal(calls[0] + calls[1], inputs.length);
+  });
+
+  it("pauses without losing its slots, and reports its lag and counters", async () => {
+    const group = newGroup("paused");
+    const consumer = client.consumer("paused", "paused/in/*", {slots: 2, deadLetter: "paused/failed", onFailure() {}});
+    await assert.rejects(consumer.lag(), {name: "NoGroupError"});
+    await group.put("a", "bad");
+    consumer.pause();
+    const running = consumer.run((input) => {
+      if (input.text() === "bad") throw new PermanentError("no");
+      return group.copy(input);
+    });
+
+    await until(() => consumer.slots.join() === "0,1");
+    assert.deepEqual([(await consumer.lag()).messages, consumer.paused, consumer.stats.handled], [2, true, 0]);
+    consumer.resume();
+    await until(async () => (await consumer.lag()).messages === 0);
+
+    consumer.pause();
+    await group.put("c");
+    consumer.stop();
+    await running;
+    assert.deepEqual([consumer.stats, consumer.slots], [{handled: 1, failures: 1, deadLetters: 1}, []]);
   });
 
   it("renews the lease of a slow handler", async () => {

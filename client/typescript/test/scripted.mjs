@@ -4,18 +4,20 @@
 import assert from "node:assert/strict";
 import {getEventListeners, once} from "node:events";
 import {createServer} from "node:http";
-import {text} from "node:stream/consumers";
+import {buffer} from "node:stream/consumers";
 import {test} from "node:test";
 import {setTimeout as sleep} from "node:timers/promises";
 import {inspect} from "node:util";
 import {setFlagsFromString} from "node:v8";
 import {runInNewContext} from "node:vm";
 import * as chorale from "chorale";
-import {batchFrame, eventFrame, framesType, positionAt as at, toFrames} from "./encode.mjs";
+import {batchFrame, decodeBody, eventFrame, framesType, positionAt as at, toFrames} from "./encode.mjs";
 import {collect, forever, range, texts, transports, until} from "./helpers.mjs";
 import {Backoff, unlessStalled} from "./node_modules/chorale/dist/async.js";
 import {Nodes} from "./node_modules/chorale/dist/nodes.js";
+import {Pause} from "./node_modules/chorale/dist/pause.js";
 import {Silence} from "./node_modules/chorale/dist/silence.js";
+import {Streak} from "./node_modules/chorale/dist/streak.js";
 
 // Starts a node that answers each request with the next function of a script. The last one repeats.
 async function startNode(t, ...script) {
@@ -25,7 +27,9 @@ async function startNode(t, ...script) {
     const request = {path: url.pathname, query: Object.fromEntries(url.searchParams), headers: incoming.headers};
     request.port = incoming.socket.remotePort;
     response.on("close", () => request.closed = true);
-    request.lines = (await text(incoming).catch(() => "")).split("\n").filter(Boolean);
+    const body = await buffer(incoming).catch(() => "");
+    const isBinary = body.length > 0 && incoming.headers["content-type"] === "application/vnd.chorale.messages";
+    request.messages = isBinary ? decodeBody(body) : [];
     requests.push(request);
     if (incoming.headers.accept === framesType) response.setHeader("Content-Type", framesType);
     script[Math.min(requests.length, script.length) - 1](response, request);
@@ -56,13 +60,17 @@ const refuse = (status, code, fields) => (response) => response.writeHead(status
 const hang = () => {};
 const cut = (response) => response.destroy();
 
-function store(response, {headers, lines}) {
+function store(response, {headers, messages}) {
   const number = BigInt(headers["chorale-number"]);
-  response.setHeader("Chorale-Next-Number", String(number + BigInt(lines.length)));
-  response.end(lines.map((_, i) => `{"seq":${number + BigInt(i)}}\n`).join(""));
+  const count = messages.filter(({continues}) => !continues).length;
+  response.setHeader("Chorale-Next-Number", String(number + BigInt(count)));
+  response.end(`{"outcomes":[{"count":${count},"seq":${number}}]}\n`);
 }
 
 const header = (node, name) => node.requests.map(({headers}) => headers[name]);
+
+// Returns "stored" or the name of the error, for each call.
+const outcomesOf = (calls) => Promise.all(calls.map((call) => call.then(() => "stored", (error) => error.name)));
 
 // Runs a test with each transport.
 function testBoth(name, body) {
@@ -90,7 +98,7 @@ testBoth("numbers and conditions above 2^53 are exact", async (t, dial) => {
   const node = await startNode(t, send('{"instance":0}'), send(`{"last_number":${large}}`), store);
   const ack = await dial(node.address).publisher({producer: "p"}).publish({topic: "t", expectedLastSeq: large});
   assert.equal(ack.seq, large + 1n);
-  assert.ok(node.requests[2].lines[0].includes(`"expect":${large}`));
+  assert.equal(node.requests[2].messages[0].expect, large);
 });
 
 testBoth("a subscription leaves a silent node, and says that it waits", async (t, dial) => {
@@ -397,7 +405,7 @@ testBoth("each way to end a subscription closes its connection, and keeps its po
 
 testBoth("an abort ends calls that wait, and leaves no listener", async (t, dial) => {
   const node = await startNode(t, sendAndHang(opened(0)), hang);
-  const client = dial(node.address, {stallTimeoutMs: Infinity});
+  const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 1});
   const stop = new AbortController();
   const {signal} = stop;
   const calls = [collect(await client.subscribe("t", {signal})), client.subscribe("t", {signal})];
@@ -429,7 +437,7 @@ testBoth("concurrent publishes share a request, within the buffer's limit", asyn
 testBoth("after giving up, a publisher fails its queue, and fences the request", async (t, dial) => {
   const node = await startNode(t, cutAfterAnHour(t), send('{"last_number":1}'), store);
   const client = dial(node.address);
-  const batch = [{topic: "a"}, {topic: "b"}];
+  const batch = [{topic: "a"}, {topic: "b", payload: "x".repeat(1 << 20)}]; // too large to share its request
   const [sent, queued] = await Promise.allSettled([client.publishAtomic(batch), client.publish("t")]);
   assert.deepEqual([sent.reason.name, queued.reason.name], ["UncertainError", "UnavailableError"]);
 
@@ -439,21 +447,129 @@ testBoth("after giving up, a publisher fails its queue, and fences the request",
   assert.deepEqual(header(node, "chorale-number"), ["1", undefined, "2"]);
 });
 
-testBoth("an aborted request is fenced, unless another caller still waits for it", async (t, dial) => {
-  let stop = new AbortController();
-  const abortAndStore = (response, request) => {
-    stop.abort();
-    store(response, request);
-  };
-  const node = await startNode(t, abortAndStore, () => stop.abort(), send('{"last_number":2}'), store);
-  const client = dial(node.address);
-  const publish = () => assert.rejects(client.publish("t", "", {signal: stop.signal}), {name: "AbortError"});
+testBoth("a sent publish is finished for nobody, and an unsent one is dropped", async (t, dial) => {
+  for (const [way, want] of [["abort", "AbortError AbortError"], ["timeout", "UncertainError UnavailableError"]]) {
+    let answer;
+    const node = await startNode(t, (...request) => answer = () => store(...request), store);
+    const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: Infinity});
+    const stop = new AbortController();
+    const options = way === "abort" ? {signal: stop.signal} : {timeoutMs: 1};
 
-  await Promise.all([publish(), client.publish("t")]);
-  stop = new AbortController();
-  await publish();
+    const sent = outcomesOf([client.publish("sent", "", options)]);
+    await until(() => answer);
+    const unsent = outcomesOf([client.publishMany([{topic: "unsent"}], options)]);
+    stop.abort();
+    assert.equal(`${await sent} ${await unsent}`, want);
+
+    answer();
+    await client.publish("next");
+    assert.deepEqual(node.requests.map(({messages}) => messages.map(({topic}) => topic)), [["sent"], ["next"]]);
+    assert.deepEqual(header(node, "chorale-instance"), ["0", "0"]);
+  }
+});
+
+testBoth("a request that nobody waits for is fenced in the end", async (t, dial) => {
+  const stop = new AbortController();
+  const node = await startNode(t, () => stop.abort(), send('{"last_number":1}'), store);
+  const client = dial(node.address, {closeTimeoutMs: 1});
+
+  await assert.rejects(client.publish("t", "", {signal: stop.signal}), {name: "AbortError"});
   await client.publish("t");
-  assert.deepEqual(header(node, "chorale-instance"), ["0", "0", undefined, "1"]);
+  assert.deepEqual(header(node, "chorale-instance"), ["0", undefined, "1"]);
+});
+
+testBoth("each call has a timeout", async (t, dial) => {
+  const node = await startNode(t, hang);
+  const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 1});
+  const options = {timeoutMs: 1};
+  const reads = [client.get("t", options), client.load("t", options), client.page("t", options)];
+  reads.push(client.subscribe("t", options), collect(client.topics("t", options)));
+  reads.push(client.consumer("g", "t").lag(options), client.publisher({producer: "p"}).open(options));
+  reads.push(client.issueUserToken("u", {subscribe: "t", ...options}));
+  const writes = [client.publishAtomic([{topic: "t"}], options), client.append("t", 0n, "a", options)];
+  reads.push(client.flush(options));
+
+  const outcomes = await Promise.all([reads, writes].map(outcomesOf));
+  assert.deepEqual(outcomes.map((names) => [...new Set(names)]), [["UnavailableError"], ["UncertainError"]]);
+  await client.close();
+});
+
+testBoth("calls of all kinds share a request, and each gets its own outcomes", async (t, dial) => {
+  const refused = {count: 1, code: "CONDITION_FAILED", index: 1};
+  const answer = (...outcomes) => (response) => response.setHeader("Chorale-Next-Number", "6").end(line({outcomes}));
+  const runs = [{count: 2, seq: 10}, refused, {count: 2, seq: 20, duplicate: true}];
+  const node = await startNode(t, answer(runs[0]), answer(...runs));
+  const client = dial(node.address, {connectTimeoutMs: Infinity});
+  const pair = [{topic: "a"}, {topic: "b"}];
+
+  const calls = [client.publishAtomic(pair), client.publish("t"), client.publishAtomic(pair)];
+  calls.push(client.publishMany([pair[0], {topic: "t", payload: "\ud800"}, pair[1]]));
+  const [atomic, single, failed, {outcomes}] = await Promise.all(calls.map((call) => call.catch((error) => error)));
+  assert.deepEqual([atomic.seq, single.seq, failed.index], [10n, 12n, 1]);
+  assert.deepEqual(outcomes.map(({seq, name}) => seq || name), [20n, "InvalidError", 21n]);
+  assert.deepEqual(client.stats, {published: 5, received: 0, retries: 1});
+});
+
+testBoth("a node that doesn't know the binary body is named as the cause", async (t, dial) => {
+  const node = await startNode(t, refuse(400, "INVALID", {message: "the body isn't UTF-8: encode it"}));
+  const {outcomes} = await dial(node.address).publishMany([{topic: "a"}, {topic: "b"}]).catch((error) => error);
+  for (const error of outcomes) assert.match(String(error), /^InvalidError: the node is too old/);
+  assert.equal(node.requests.length, 1);
+});
+
+test("a second burst of calls reuses the connections of the first", async (t) => {
+  const waiting = [];
+  const node = await startNode(t, (response) => {
+    if (waiting.push(response) === 300) waiting.splice(0).forEach(send(message(1)));
+  });
+  const client = chorale.dial(node.address, {stallTimeoutMs: Infinity});
+  const burst = () => Promise.all(range(300).map(() => client.get("t")));
+  await burst();
+  await burst();
+  assert.equal(new Set(node.requests.map(({port}) => port)).size, 300);
+});
+
+testBoth("the state follows the nodes while the client is idle, and renews the token", async (t, dial) => {
+  const node = await startNode(t, send(line({not_ready: "no leader"})), refuse(401, "TOKEN_EXPIRED"), send("{}"));
+  t.mock.method(console, "warn", hang);
+  const changes = [];
+  const onState = (state) => assert.fail(changes.push(state));
+  const client = dial(node.address, {onState, token: () => "t", stallTimeoutMs: Infinity, onWait: assert.fail});
+  assert.equal(client.state, "connecting");
+
+  await until(() => client.state === "connected");
+  await client.close();
+  assert.deepEqual([changes, client.stats.retries], [["disconnected", "connected", "closed"], 0]);
+});
+
+test("an error keeps its name if a minifier renames its class", () => {
+  for (const [name, type] of Object.entries(chorale).filter(([name]) => name.endsWith("Error"))) {
+    assert.equal(new (class Renamed extends type {})().name, name);
+  }
+});
+
+test("a message becomes a dead letter by its mark, or by both attempts and time", (t) => {
+  const advance = stopClock(t);
+  const pause = new Pause();
+  const plain = new Error();
+  const newStreak = (options = {}, isLetter = false) => new Streak({options, pause}, isLetter);
+  const [permanent, temporary] = [new chorale.PermanentError(), new chorale.TemporaryError()];
+
+  const streak = newStreak();
+  assert.deepEqual([1, 2, 3].map((attempt) => streak.givesUp(plain, attempt)), [false, false, false]);
+  advance(299_000);
+  assert.equal(streak.givesUp(plain, 4), false);
+  advance(2000);
+  assert.deepEqual([streak.givesUp(temporary, 5), streak.givesUp(plain, 6)], [false, true]);
+  pause.begin();
+  pause.end();
+  assert.equal(streak.givesUp(plain, 7), false);
+
+  const cycle = new Error();
+  cycle.cause = cycle;
+  const errors = [new Error("", {cause: permanent}), new chorale.TemporaryError("", {cause: permanent}), cycle];
+  assert.deepEqual(errors.map((error) => newStreak().givesUp(error, 1)), [true, false, false]);
+  assert.ok(newStreak({attempts: 2}).givesUp(plain, 2) && newStreak({}, true).givesUp(plain, 3));
 });
 
 testBoth("a refusal after a lost answer is certain only if the number is unused", async (t, dial) => {
@@ -570,6 +686,9 @@ testBoth("mistakes of callers without types are refused before anything is sent"
     () => client.publish("t", "", 7n),
     () => client.publish("t", "", {expectedLastSeq: ""}),
     () => client.publish("t", "", {expectedLastSeq: 2 ** 53}),
+    () => client.publish("t", "", {expectedLastSeq: 2n ** 64n}),
+    () => client.publish("t", "", {timeoutMs: "5"}),
+    () => client.publish(undefined, ""),
     () => client.publish("t", "", {headers: ["key", "value"]}),
     () => client.publish("t", "", {signal: new AbortController()}),
     () => client.append("t", undefined, ""),
@@ -588,6 +707,8 @@ testBoth("mistakes of callers without types are refused before anything is sent"
     () => collect(client.topics([])),
     () => client.consume("g", "t", undefined, {deadLetter: "failed"}),
     () => client.consume("g", "t", () => {}, {onDelete: () => {}}),
+    () => client.consumer("g", "t", {deadLetterAfterMs: 5}),
+    () => client.consumer("g", "t", {deadLetter: "failed", deadLetterAfterMs: -1}),
     () => client.issueUserToken("alice", {subscribe: "t", ttl: 60}),
     () => client.issueUserToken({id: "alice"}, {subscribe: "t"}),
   ];
@@ -595,7 +716,7 @@ testBoth("mistakes of callers without types are refused before anything is sent"
   assert.equal(node.requests.length, 1);
 
   await assert.rejects(publisher.publish({...delivery, topic: "copy"}), chorale.DeniedError);
-  assert.match(node.requests[1].lines[0], /YQ==/);
+  assert.equal(node.requests[1].messages[0].body.toString(), "\0a");
 });
 
 test("a token function that fails isn't the failure of a node", async (t) => {
@@ -712,16 +833,15 @@ test("a message is plain data, whether it comes from a batch or from JSON", asyn
     }
     assert.equal(got.payload.buffer.byteLength, 1, "a clone would include the bytes of other messages");
 
+    assert.match(inspect(got), /chorale-publisher/);
+    assert.equal(JSON.parse(JSON.stringify(got)).seq, "2");
     const reactive = new Proxy(got, {});
     assert.deepEqual([reactive.text(), reactive.json(), reactive.header("k")], ["7", 7, "v"]);
   }
 });
 
-// Returns "stored" or the name of the error, for each call.
-const outcomesOf = (calls) => Promise.all(calls.map((call) => call.then(() => "stored", (error) => error.name)));
-
 testBoth("an append that hangs holds up no other call, and appends reuse their producers", async (t, dial) => {
-  const serve = (response, request) => (request.lines[0].includes("slow") ? hang : store)(response, request);
+  const serve = (response, request) => (request.messages[0].topic === "slow" ? hang : store)(response, request);
   const node = await startNode(t, serve);
   const client = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 1});
   const slow = outcomesOf([client.append("slow", 0n, ["a", "b"])]);

@@ -37,7 +37,7 @@ process.exit();
 async function run() {
   console.log(`Starting three nodes in ${directory}. Ctrl-C stops them, and deletes the directory.`);
   const [status] = await once(start(fileURLToPath(new URL("install.sh", import.meta.url)), [directory]), "exit");
-  if (status !== 0) throw new Error("Can't build the client. It needs TypeScript 4.8 or later.");
+  if (status !== 0) throw new Error("Can't build the client. It needs npm, and access to npm's registry.");
 
   const nodes = await startCluster();
   const {secret} = await post(`${nodes[0]}/v1/tokens/chat?admin=chat/**`);

@@ -1,11 +1,16 @@
 #!/bin/sh
-# Copies the chat into a directory, and builds the client into its node_modules. It needs no npm.
+# Copies the chat into a directory, and installs the client there with npm.
 set -eu
 target=${1:?usage: install.sh DIRECTORY}
-chat=$(dirname "$0")
-client=$chat/../../../client/typescript
+chat=$(cd "$(dirname "$0")" && pwd)
 
-mkdir -p "$target/node_modules/chorale"
+mkdir -p "$target"
 cp -R "$chat/server.mjs" "$chat/public" "$target"
-cp "$client/package.json" "$target/node_modules/chorale"
-tsc -p "$client" --outDir "$target/node_modules/chorale/dist"
+cd "$target"
+
+# The client is built in a copy, so that several installations can run at once.
+build=$(mktemp -d)
+trap 'rm -rf "$build"' EXIT
+(cd "$chat/../../../client/typescript" && cp -R .npmrc ./*.json README.md src "$build")
+archive=$(npm pack --silent --foreground-scripts=false "$build")
+npm install --prefix . --ignore-scripts --no-audit --no-fund "./$archive"

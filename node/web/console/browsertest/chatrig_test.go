@@ -33,7 +33,7 @@ func requireChat(t *testing.T) {
 		t.Skip("run make suite NAME=console")
 	}
 	installed.Program(t, "node")
-	installed.Program(t, "tsc")
+	installed.Program(t, "npm")
 }
 
 // startChat runs server.mjs or demo.mjs, and returns the URL that it prints. stop returns when it has exited.
