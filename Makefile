@@ -34,10 +34,9 @@ build: ## build the static binary bin/chorale
 demo: build ## start three nodes, publish, kill the leader, let 1,000 clients recover, add and remove a node
 	@$(GO) build -ldflags '-s -w' -o bin/demo ./cmd/demo && exec bin/demo
 
-chat: build ## start the example chat, with three nodes (needs node, tsc); PORT=3000 CLUSTER_PORT=7170
+chat: build ## start the example chat, with three nodes (needs node, npm); PORT=3000 CLUSTER_PORT=7170
 	@command -v node >/dev/null || { echo 'node is not installed: install Node.js 18 or later (package nodejs)'; exit 1; }
-	@command -v tsc >/dev/null || \
-	  { echo 'tsc is not installed: install the package node-typescript, or run npm install -g typescript'; exit 1; }
+	@command -v npm >/dev/null || { echo 'npm is not installed: install the package npm'; exit 1; }
 	@exec node docs/examples/chat/demo.mjs bin/chorale $(or $(CLUSTER_PORT),7170)
 
 image: build ## build the container image chorale:dev (needs docker)
@@ -84,8 +83,8 @@ NEW_PYTHON := $$(git ls-files '*.py' | grep -vxFf .ci/older-python)
 NEW_SOURCE := $$(git ls-files '*.py' ':!*/tests/*' ':!*/testdata/*' | grep -vxFf .ci/older-python)
 python      = --version && client/python/tools.sh -m $(1)
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
-# The arguments of tsc and javac. If the compiler is installed, a script then runs the formatter.
-typescript = --version && node client/typescript/format.mjs "$$(command -v tsc)" $(1) $$(git ls-files '*.ts')
+# The arguments of npm and javac. If the program is installed, a script then runs the formatter.
+typescript = --version && .ci/typescript/check $(1)
 java       = --version && client/java/format.sh $(1) $$(git ls-files '*.java')
 
 lint: check-format vet ## run check-format and vet
@@ -101,7 +100,7 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
 	$(call with,eslint,--format unix $(JAVASCRIPT))
-	$(call with,tsc,$(call typescript,--check))
+	$(call with,npm,$(call typescript,--check))
 	$(call with,javac,$(call java,--check))
 	$(TEST) ./internal/tidy
 
@@ -122,7 +121,7 @@ vet: ## run go vet, staticcheck, govulncheck, and actionlint if it is installed
 format: ## format Go, Python, JavaScript, TypeScript and Java (names each formatter that isn't installed)
 	gofmt -w $$(git ls-files '*.go')
 	$(call with,black,--line-length 120 --quiet $(PYTHON))
-	$(call with,tsc,$(call typescript,--write))
+	$(call with,npm,$(call typescript,--write))
 	$(call with,javac,$(call java,--write))
 	$(call with,clang-format-14,-i $(JAVASCRIPT))
 
@@ -187,7 +186,7 @@ freeze: build ## after a change of format, keep the data of this tree as that of
 OUT ?= bin/release
 GIVEN_VERSION := $(if $(filter file,$(origin VERSION)),,$(VERSION))
 
-release: ## build archives, packages, images and clients in bin/release (needs tsc, mvn); VERSION=0.1.0 TARGETS=linux/amd64
+release: ## build archives, packages, images and clients in bin/release (needs npm, mvn); VERSION=0.1.0 TARGETS=linux/amd64
 	@$(GO) run -C deploy/release . -root ../.. -out '$(abspath $(OUT))' -version '$(GIVEN_VERSION)' \
 	  -targets '$(TARGETS)' -artifacts '$(ARTIFACTS)' $(if $(FINAL),-final)
 
