@@ -23,6 +23,7 @@ var lists = []list{
 	{name: "protobuf", collect: protobufNames},
 	{name: "http", collect: httpNames},
 	{name: "python", collect: pythonNames},
+	{name: "typescript", collect: typescriptNames},
 	{name: "commands", collect: commandNames},
 	{name: "json", collect: jsonNames, byWords: true},
 }
