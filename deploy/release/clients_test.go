@@ -29,12 +29,12 @@ func TestClients(t *testing.T) {
 	}
 
 	t.Run("npm", func(t *testing.T) {
-		need(t, "tsc --version && npm --version")
+		need(t, "npm --version")
 		user := newProject(t, "npm", "npm")
 		user.env = append(user.env, "npm_config_cache="+t.TempDir(), "npm_config_offline=true")
 
 		user.run(t, "npm init --yes; npm install $RELEASE/chorale-npm-*.tgz; npm ls", "chorale@"+version)
-		user.run(t, "tsc --strict --target es2022 --module node16 hello.mts; node hello.mjs $ADDRESS", "npm hello")
+		user.run(t, "node hello.mjs $ADDRESS", "npm hello")
 		user.run(t, `node --input-type=module -e 'console.log(import.meta.resolve("chorale"))'`, "/dist/node.js")
 	})
 

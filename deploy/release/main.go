@@ -46,7 +46,7 @@ var allArtifacts = []artifact{
 	{name: "notices", perTarget: notices},
 	{name: "wheel", once: wheel, tools: []tool{{"python3", "python3-venv"}}},
 	{name: "server-wheel", perTarget: serverWheel, tools: []tool{{"python3", "python3-venv"}}},
-	{name: "npm", once: npmArchive, tools: []tool{{"node", "nodejs"}, {"tsc", "node-typescript"}}},
+	{name: "npm", once: npmArchive, tools: []tool{{"node", "nodejs"}, {"npm", "npm"}}},
 	{name: "jar", once: jar, tools: []tool{{"javac", "default-jdk-headless"}, {"mvn", "maven"}}},
 	{name: "pom", once: pom},
 	{name: "sources-jar", once: sourcesJar},

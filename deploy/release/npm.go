@@ -1,10 +1,10 @@
 package main
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 )
 
 const (
@@ -12,22 +12,10 @@ const (
 	packageFile   = typescriptDir + "/package.json"
 )
 
-// npmArchive returns the TypeScript client as npm pack would write it. Only its name differs, because the Helm chart
-// is already called chorale-VERSION.tgz.
+// npmArchive returns what npm pack makes of the TypeScript client, with the version and the licence of the release.
+// The file gets another name, because the Helm chart is already called chorale-VERSION.tgz.
 func npmArchive(p *project) (file, error) {
 	dir, err := p.copyTracked(typescriptDir)
-	if err != nil {
-		return file{}, err
-	}
-	if _, err := p.output(nil, "tsc", "--project", dir); err != nil {
-		return file{}, err
-	}
-	files, err := readTree(os.DirFS(dir), "dist")
-	if err != nil {
-		return file{}, err
-	}
-
-	metadata, err := p.npmMetadata()
 	if err != nil {
 		return file{}, err
 	}
@@ -39,43 +27,36 @@ func npmArchive(p *project) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
-	files = append(files, license, file{name: "package.json", data: metadata}, file{name: "README.md", data: readme})
+	for _, f := range []file{license, {name: "README.md", data: readme}} {
+		if err := f.writeTo(dir); err != nil {
+			return file{}, err
+		}
+	}
 
-	data, err := tarFiles("package/", files, p.time)
-	return file{name: "chorale-npm-" + p.version + ".tgz", data: compress(data)}, err
+	for _, args := range [][]string{
+		{"run", "prepare"},
+		{"pkg", "delete", "scripts", "devDependencies"}, // they need the sources, and npm warns of a script
+		append([]string{"pkg", "set", "--json"}, p.npmFields()...),
+		{"pack"},
+	} {
+		npm := exec.Command("npm", args...)
+		npm.Dir = dir
+		if out, err := npm.CombinedOutput(); err != nil {
+			return file{}, fmt.Errorf("%s: %w\n%s", npm, err, out)
+		}
+	}
+	data, err := os.ReadFile(filepath.Join(dir, "chorale-"+p.version+".tgz"))
+	return file{name: "chorale-npm-" + p.version + ".tgz", data: data}, err
 }
 
-// npmMetadata returns package.json with the version and the licence of the release.
-func (p *project) npmMetadata() ([]byte, error) {
-	text, err := p.read(packageFile)
-	if err != nil {
-		return nil, err
-	}
-
-	// The values stay raw, because the order of their keys matters: Node.js takes the first of the "exports" that fits.
-	var source map[string]json.RawMessage
-	if err := json.Unmarshal(text, &source); err != nil {
-		return nil, fmt.Errorf("%s: %w", packageFile, err)
-	}
-	fields := map[string]any{}
-	for key, value := range source {
-		fields[key] = value
-	}
-
-	delete(fields, "scripts") // they need the sources
-	fields["version"] = p.version
-	fields["license"] = p.spdx()
+// npmFields returns the fields of package.json that belong to the release, as NAME=JSON.
+func (p *project) npmFields() []string {
+	fields := []string{fmt.Sprintf("version=%q", p.version), fmt.Sprintf("license=%q", p.spdx())}
 	if p.License == "" {
-		fields["private"] = true // npm refuses to publish such a package
+		fields = append(fields, "private=true") // npm refuses to publish such a package
 	}
 	if p.public() {
-		fields["homepage"] = p.homepage()
+		fields = append(fields, fmt.Sprintf("homepage=%q", p.homepage()))
 	}
-
-	var buf bytes.Buffer
-	encoder := json.NewEncoder(&buf)
-	encoder.SetEscapeHTML(false)
-	encoder.SetIndent("", "  ")
-	err = encoder.Encode(fields)
-	return buf.Bytes(), err
+	return fields
 }

@@ -57,7 +57,7 @@ func TestOwnersDecisions(t *testing.T) {
 	})
 	t.Run("clients", func(t *testing.T) {
 		repo.run(t, "cat "+packageFile+" "+pomFile, `"license": "LicenseRef-Test"`, "<name>LicenseRef-Test<")
-		need(t, "tsc --version && jar --version")
+		need(t, "npm --version && jar --version")
 		repo.run(t, "make release FINAL=1 ARTIFACTS=npm,pom,sources-jar OUT=bin/clients")
 		out := shell{dir: filepath.Join(repo.dir, "bin/clients")}
 		out.run(t, "tar xzf *.tgz; cd package; cat LICENSE package.json; ! grep private package.json",

@@ -261,7 +261,7 @@ func (p *project) output(env []string, program string, args ...string) ([]byte, 
 	cmd.Dir, cmd.Env, cmd.Stderr = p.root, env, &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		// Maven and tsc print their errors to standard output.
+		// Maven prints its errors to standard output.
 		return nil, fmt.Errorf("%s: %w\n%s\n%.4000s", cmd, err, bytes.TrimSpace(stderr.Bytes()), bytes.TrimSpace(out))
 	}
 	return out, nil
