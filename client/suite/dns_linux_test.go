@@ -18,6 +18,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/java/javatest"
 	"chorale/internal/must"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
@@ -32,6 +33,7 @@ func TestMain(m *testing.M) {
 	if !testing.Short() {
 		// Download the modules of the command, because the namespace has no internet. Its build reports a failure.
 		_ = exec.Command("go", "list", "-deps", "chorale/cmd/chorale").Run()
+		_, _ = javatest.Libraries("../java") // the same for Java, whose tests report a failure
 
 		if code, ran := netns.Enter(); ran {
 			os.Exit(code)

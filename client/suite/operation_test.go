@@ -94,11 +94,9 @@ func operation(t *testing.T, binary string) {
 	cluster := startCluster(t, binary, 3)
 	all := map[string]*operated{}
 	for _, name := range libraries {
-		if !slices.Contains(lacksService, name) {
-			s := newScene(t, binary, cluster, drivers[name])
-			s.Watch = true
-			all[name] = &operated{serviceScene: startService(s, consuming{Defaults: true}), outcomes: map[string]string{}}
-		}
+		s := newScene(t, binary, cluster, drivers[name])
+		s.Watch = true
+		all[name] = &operated{serviceScene: startService(s, consuming{Defaults: true}), outcomes: map[string]string{}}
 	}
 
 	step := func(name string, run func(*operated)) {

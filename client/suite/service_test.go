@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"sync"
 	"time"
@@ -15,11 +14,6 @@ import (
 )
 
 // This file has what a service needs from a library: to get through an outage of its database, and to be operated.
-
-// lacksService names the drivers that don't have these calls yet.
-var lacksService = []string{
-	"java",
-}
 
 // A service is a driver whose client and consumers can be controlled and observed.
 type service interface {
@@ -59,10 +53,6 @@ type serviceScene struct {
 
 // startService starts a consumer that copies the topic "in" to "out". It returns when the consumer has its slot.
 func startService(s *scene, o consuming) serviceScene {
-	if slices.Contains(lacksService, path.Base(s.t.Name())) {
-		s.t.Skip("this driver lacks the calls")
-	}
-
 	v := serviceScene{scene: s, driver: s.library(), calls: make(chan event, 10_000), ended: make(chan event, 1)}
 	o.Group, o.Filter, o.Output, o.DeadLetter = s.root+"/group", s.root+"/in", s.root+"/out", s.root+"/failed"
 	go func() { v.ended <- v.driver.consume(o, func(e event) { v.calls <- e }) }()

@@ -3,12 +3,13 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"chorale/internal/must"
 )
 
-// TestClients installs the npm archive and the jar in empty projects, without a network. A program in each project
+// TestClients installs the npm archive and the jar in empty projects. A program in each project
 // publishes to a real node, and reads the message back.
 func TestClients(t *testing.T) {
 	slowOnLinux(t)
@@ -39,14 +40,17 @@ func TestClients(t *testing.T) {
 	})
 
 	t.Run("maven", func(t *testing.T) {
-		need(t, "mvn --version && test -d /usr/share/maven-repo/org/apache/maven/plugins/maven-install-plugin")
+		need(t, "mvn --version")
 		user := newProject(t, "maven", "jar,pom,sources-jar")
-		script := must.Get(filepath.Abs(filepath.Join("../..", javaDir, "mvn-offline.sh")))
-		user.env = append(user.env, "MAVEN_REPOSITORY="+t.TempDir(), "MVN="+script)
 
+		_, hello, _ := strings.Cut(string(must.Get(os.ReadFile("../../"+javaDir+"/README.md"))), "```java\n")
+		hello, _, _ = strings.Cut(strings.ReplaceAll(hello, "localhost:7071", address), "```")
+		must.OK(t, os.WriteFile(filepath.Join(user.dir, "Hello.java"), []byte(hello), 0o644))
+
+		// This installs the test's version in the user's Maven repository, as the guide does with that of a release.
 		base := "$RELEASE/chorale-" + version
-		user.run(t, `"$MVN" install:install-file -Dfile=`+base+".jar -DpomFile="+base+".pom -Dsources="+base+"-sources.jar")
-		user.run(t, `"$MVN" package; java -jar target/hello-1.jar $ADDRESS`, "maven hello")
+		user.run(t, "mvn -B install:install-file -Dfile="+base+".jar -DpomFile="+base+".pom -Dsources="+base+"-sources.jar")
+		user.run(t, "mvn -B package; java -jar target/hello-1.jar", "app/hello: world")
 		user.run(t, "jar tf "+base+".jar | head -1", "META-INF/MANIFEST.MF")
 		user.run(t, "jar tf "+base+"-sources.jar", "chorale/Client.java", "META-INF/LICENSE")
 	})

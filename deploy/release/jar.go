@@ -2,7 +2,6 @@ package main
 
 import (
 	"archive/zip"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -55,7 +54,7 @@ func jar(p *project) (file, error) {
 	if err := versioned.writeTo(dir); err != nil {
 		return file{}, err
 	}
-	if err := p.mavenPackage(dir); err != nil {
+	if _, err := p.output(nil, "mvn", "--quiet", "--batch-mode", "-f", dir, "-Dmaven.test.skip", "package"); err != nil {
 		return file{}, err
 	}
 
@@ -70,20 +69,6 @@ func jar(p *project) (file, error) {
 		return file{}, err
 	}
 	return p.packJar(name, files)
-}
-
-// mavenPackage builds the project in dir. It first tries Debian's plug-ins and libraries, which need no network.
-func (p *project) mavenPackage(dir string) error {
-	args := []string{"--quiet", "--batch-mode", "--file", dir, "-Dmaven.test.skip", "package"}
-	_, offlineErr := p.output(nil, filepath.Join(p.root, javaDir, "mvn-offline.sh"), args...)
-	if offlineErr == nil {
-		return nil
-	}
-	if _, err := p.output(nil, "mvn", args...); err != nil {
-		return fmt.Errorf("can't build the jar with Debian's packages (see %s/README.md) or with downloads:\n%w",
-			javaDir, errors.Join(offlineErr, err))
-	}
-	return nil
 }
 
 // sourcesJar returns the sources of the client, from which an IDE shows the documentation.

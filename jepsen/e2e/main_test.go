@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/client/java/javatest"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
 )
@@ -47,6 +48,7 @@ func TestMain(m *testing.M) {
 		fmt.Println("all tests of this package are slow: use make test-all")
 		return
 	}
+	_, _ = javatest.Libraries("../../client/java") // the namespace has no internet; Java's test reports a failure
 	code, ran := netns.Enter()
 	if !ran {
 		code = run(m)

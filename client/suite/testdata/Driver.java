@@ -6,18 +6,25 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.OutputStream;
+import java.io.StringWriter;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
+import tools.jackson.core.JsonGenerator;
+import tools.jackson.core.ObjectWriteContext;
+import tools.jackson.core.json.JsonFactory;
 
 /**
  * Drives the Java client for java_test.go. It prints a port, and creates a client for each connection to that port. The
@@ -61,10 +68,15 @@ final class Driver {
         }
     }
 
+    private static final JsonFactory JSON = new JsonFactory();
+
     private final OutputStream output;
     private final Json settings;
     private final Client client;
     private final Map<String, Publisher> publishers = new ConcurrentHashMap<>();
+    private final Map<String, GroupConsumer> consumers = new ConcurrentHashMap<>();
+    private final List<String> changes = new CopyOnWriteArrayList<>();
+    private volatile boolean databaseIsAway;
 
     private Driver(OutputStream output, Json settings) {
         this.output = output;
@@ -107,6 +119,9 @@ final class Driver {
         if (tuning.flag("Patient")) {
             options.stallTimeout(Duration.ofHours(1));
         }
+        if (tuning.flag("Watch")) {
+            options.onState(state -> changes.add(name(state)));
+        }
         if (!tuning.flag("NoCallbacks")) {
             options.onWait(wait -> {
                 String reason = wait.reason() == Wait.Reason.QUOTA ? "quota" : "outage";
@@ -139,6 +154,9 @@ final class Driver {
                 case "consume" -> consume(call);
                 case "create" -> create(call);
                 case "close" -> publishAndClose(call);
+                case "publish_many" -> burst(call);
+                case "control" -> control(call.object("Control"));
+                case "inspect" -> inspect(call.object("Control"));
                 case "faults" -> Map.of("Text", String.join(",", FAULTS.keySet()));
                 case "latest" -> client.get(topic(call)).map(Driver::describe).orElse(Map.of("Kind", "no message"));
                 default -> throw new IllegalArgumentException(call.text("Name"));
@@ -227,10 +245,15 @@ final class Driver {
         var options =
                 new ConsumerOptions(o.text("Group"), o.text("Filter")).onFailure((event, error) -> overwrite(event));
         if (!o.text("DeadLetter").isEmpty()) {
-            options.deadLetter(o.text("DeadLetter"), 2);
+            options.deadLetter(o.text("DeadLetter"), o.flag("Defaults") ? 3 : 2);
+        }
+        if (o.number("After") > 0) {
+            options.deadLetterAfter(Duration.ofNanos(o.number("After")));
         }
 
-        client.consumer(options).run(input -> {
+        GroupConsumer consumer = client.consumer(options);
+        consumers.put(o.text("Group"), consumer);
+        consumer.run(input -> {
             var event = new HashMap<>(describe(input.message()));
             if (input.letter() != 0) {
                 event.put("Kind", "retried dead letter");
@@ -239,6 +262,7 @@ final class Driver {
 
             String payload = input.message().text();
             overwrite(input.message());
+            useDatabase(payload, input);
             if (FAULTS.containsKey(payload) && input.letter() == 0) {
                 return FAULTS.get(payload).handle(input);
             }
@@ -247,6 +271,75 @@ final class Driver {
             }
             return List.of(Message.of(payload.equals("foreign") ? "foreign" : o.text("Output"), payload));
         });
+        return Map.of("Kind", "end");
+    }
+
+    private void useDatabase(String payload, Input input) throws IOException {
+        if (payload.equals("permanent") && input.letter() == 0) {
+            throw new IOException(new PermanentException(new TemporaryException("bad")));
+        }
+        if (databaseIsAway) {
+            boolean marked = payload.equals("temporary");
+            throw new IOException("away", marked ? new TemporaryException(new PermanentException("away")) : null);
+        }
+    }
+
+    private Map<String, Object> control(Json o) {
+        GroupConsumer consumer = consumers.get(o.text("Group"));
+        switch (o.text("Action")) {
+            case "pause" -> consumer.pause();
+            case "resume" -> consumer.resume();
+            case "stop" -> consumer.stop();
+            case "close" -> client.close();
+            case "away" -> databaseIsAway = true;
+            case "back" -> databaseIsAway = false;
+            default -> {
+                // There is nothing to do.
+            }
+        }
+        return Map.of("Kind", "end");
+    }
+
+    private Map<String, Object> inspect(Json o) {
+        ClientStats all = client.stats();
+        var fields = new HashMap<String, Object>(Map.of("State", name(client.state()), "Changes", changes,
+                "Published", all.published(), "Received", all.received(), "Retries", all.retries()));
+
+        GroupConsumer consumer = consumers.get(o.text("Group"));
+        if (consumer != null) {
+            ConsumerStats own = consumer.stats();
+            fields.putAll(Map.of("Slots", consumer.slots(), "Handled", own.handled(), "Failures", own.failures(),
+                    "DeadLetters", own.deadLetters()));
+        }
+        if (o.text("Action").equals("lag")) {
+            fields.put("Lag", consumer.lag().messages());
+        }
+        return Map.of("Kind", "end", "Text", toJson(fields));
+    }
+
+    private static String name(State state) {
+        return state.name().toLowerCase(Locale.ROOT);
+    }
+
+    private Map<String, Object> burst(Json call) {
+        Json o = call.object("Burst");
+        Client timed = o.number("Timeout") == 0 ? client : client.withTimeout(Duration.ofNanos(o.number("Timeout")));
+        List<CompletableFuture<Void>> calls = new ArrayList<>();
+        for (int i = 0; i < o.number("Calls"); i++) {
+            byte[] payload = (new String(bytes(call, "Payload"), UTF_8) + i).getBytes(UTF_8);
+            Runnable publish = () -> {
+                var outcome = new HashMap<String, Object>(Map.of("Payload", payload));
+                try {
+                    long seq = timed.publish(Message.of(topic(call), payload)).seq();
+                    outcome.putAll(Map.of("Kind", "stored", "Seq", seq));
+                } catch (RuntimeException e) {
+                    outcome.putAll(failure(e));
+                }
+                emit(call.text("ID"), true, outcome);
+            };
+            calls.add(CompletableFuture.runAsync(publish, task -> new Thread(task).start()));
+        }
+        calls.forEach(CompletableFuture::join);
         return Map.of("Kind", "end");
     }
 
@@ -316,16 +409,36 @@ final class Driver {
     }
 
     private synchronized void emit(String id, boolean more, Map<String, Object> fields) {
+        var all = new HashMap<>(fields);
+        all.putAll(Map.of("ID", id, "More", more));
         try {
-            output.write(Json.line(out -> {
-                out.writeStringField("ID", id);
-                out.writeBooleanField("More", more);
-                for (var field : fields.entrySet()) {
-                    out.writeObjectField(field.getKey(), field.getValue());
-                }
-            }));
+            output.write(toJson(all).concat("\n").getBytes(UTF_8));
         } catch (IOException e) {
             // The scenario has ended.
+        }
+    }
+
+    private static String toJson(Map<String, Object> fields) {
+        var text = new StringWriter();
+        try (JsonGenerator out = JSON.createGenerator(ObjectWriteContext.empty(), text)) {
+            out.writeStartObject();
+            fields.forEach((name, value) -> write(out.writeName(name), value));
+            out.writeEndObject();
+        }
+        return text.toString();
+    }
+
+    private static void write(JsonGenerator out, Object value) {
+        if (value instanceof List<?> items) {
+            out.writeStartArray();
+            items.forEach(item -> write(out, item));
+            out.writeEndArray();
+        } else if (value instanceof byte[] bytes) {
+            out.writeBinary(bytes);
+        } else if (value instanceof String text) {
+            out.writeString(text);
+        } else {
+            out.writeRawValue(value.toString()); // a number or a boolean
         }
     }
 }

@@ -17,15 +17,16 @@
   </dependencies>
 
   <build>
-    <!-- These are the versions of Debian 12. -->
+    <sourceDirectory>${project.basedir}</sourceDirectory>
+    <!-- Maven has these versions already, because they have built the client. -->
     <plugins>
-      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.10.1</version></plugin>
-      <plugin><artifactId>maven-install-plugin</artifactId><version>3.1.0</version></plugin>
-      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.3.0</version></plugin>
-      <plugin><artifactId>maven-surefire-plugin</artifactId><version>2.22.3</version></plugin>
+      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.16.0</version></plugin>
+      <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
+      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
+      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.5.4</version></plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>
-        <version>3.3.0</version>
+        <version>3.5.1</version>
         <configuration>
           <archive>
             <!-- The program runs with the libraries that Maven has found through the released pom. -->

@@ -1,51 +1,74 @@
 package chorale;
 
-import java.io.ByteArrayOutputStream;
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Deque;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import java.util.function.Supplier;
+import java.util.concurrent.TimeoutException;
 
 /** A publisher that collects messages in batches, which its {@link Producer} sends. */
 final class BatchingPublisher implements Publisher {
     private static final int BATCH_BYTES = 1 << 20;
     private static final int BUFFER_BYTES = 8 << 20;
-    private static final int ENTRY_BYTES = 128; // about the memory of an entry, apart from its lines
-    private static final long CLOSE_NANOS = TimeUnit.SECONDS.toNanos(10);
+    private static final int ENTRY_BYTES = 128; // about the memory of an entry, apart from its messages
 
-    /** A message or an atomic batch. */
+    /** An atomic batch, which can be a single message. */
     private static final class Entry {
-        final byte[] lines;
-        final boolean atomic;
+        final byte[] encoded;
+        final int messages;
         final CompletableFuture<Ack> future; // null if the caller waits for done
 
-        // One of ack and failure is set before done.
+        // Guarded by queue.
+        boolean taken; // for a request
+        boolean withdrawn; // after its timeout
+        boolean alone; // its request was interrupted, and must be repeated as it was
+
+        // One of ack and failure is set before done, unless the entry is withdrawn.
         final CountDownLatch done = new CountDownLatch(1);
         Ack ack;
         RuntimeException failure;
 
-        Entry(byte[] lines, boolean atomic, CompletableFuture<Ack> future) {
-            this.lines = lines;
-            this.atomic = atomic;
+        Entry(List<Message> batch, CompletableFuture<Ack> future) {
+            encoded = Body.batch(batch);
+            messages = batch.size();
             this.future = future;
         }
 
         /** An entry that is larger than the buffer takes all of it. */
         int weight() {
-            return Math.min(lines.length + ENTRY_BYTES, BUFFER_BYTES);
+            return Math.min(encoded.length + ENTRY_BYTES, BUFFER_BYTES);
+        }
+    }
+
+    /** The time of one call. The timeout is null if it has none. */
+    private record Limit(Duration timeout, long began) {
+        static final Limit NONE = new Limit(null, 0);
+
+        static Limit of(Duration timeout) {
+            return timeout == null ? NONE : new Limit(timeout, System.nanoTime());
+        }
+
+        long nanosLeft() {
+            return timeout == null ? Long.MAX_VALUE : began + timeout.toNanos() - System.nanoTime();
         }
     }
 
     private final Producer producer;
+    private final Cluster cluster;
+    private final Duration timeout; // of each call, or null
     private final Semaphore room = new Semaphore(BUFFER_BYTES, true);
 
     private final ExecutorService sender = singleThread(task -> Scope.daemon("publisher", task));
@@ -59,55 +82,85 @@ final class BatchingPublisher implements Publisher {
     private boolean closed;
     private CountDownLatch lastDone = new CountDownLatch(0); // of the newest entry
 
-    BatchingPublisher(Producer producer) {
+    BatchingPublisher(Producer producer, Duration timeout) {
         this.producer = producer;
+        this.timeout = timeout;
+        cluster = producer.cluster;
     }
 
     @Override
     public long open() {
-        return producer.open();
+        if (timeout == null) {
+            return producer.open();
+        }
+
+        var opening = new FutureTask<>(producer::open); // it goes on after the timeout, like a publish
+        Scope.daemon("open", opening).start();
+        Limit limit = Limit.of(timeout);
+        try {
+            return opening.get(limit.nanosLeft(), TimeUnit.NANOSECONDS);
+        } catch (InterruptedException e) {
+            throw Scope.interrupted();
+        } catch (TimeoutException e) {
+            throw notSent(limit);
+        } catch (ExecutionException e) {
+            throw e.getCause() instanceof RuntimeException failure ? failure : new CompletionException(e.getCause());
+        }
     }
 
     @Override
     public Ack publish(Message message) {
-        return store(new Entry(Json.line(message::write), false, null));
+        return store(List.of(message), timeout);
     }
 
     @Override
     public CompletableFuture<Ack> publishAsync(Message message) {
-        return start(() -> Json.line(message::write), false);
+        return start(List.of(message), timeout);
+    }
+
+    @Override
+    public List<Ack> publishMany(List<Message> messages) {
+        return storeEach(messages, timeout);
     }
 
     @Override
     public Ack publishAtomic(List<Message> messages) {
-        return store(new Entry(encode(messages), true, null));
+        return store(messages, timeout);
     }
 
     @Override
     public CompletableFuture<Ack> publishAtomicAsync(List<Message> messages) {
-        return start(() -> encode(messages), true);
+        return start(messages, timeout);
     }
 
     @Override
     public void flush() {
-        flushUntil(Cluster.never());
+        flush(timeout);
+    }
+
+    /** The timeout can be null, here and in the following methods. */
+    void flush(Duration within) {
+        Limit limit = Limit.of(within);
+        if (!awaitOutcomes(limit)) {
+            throw uncertain(limit);
+        }
     }
 
     @Override
     public void close() {
-        closeAll(List.of(this));
+        closeAll(List.of(this), cluster.options.closeTimeout);
     }
 
     /** Closes several publishers within the time for one. */
-    static void closeAll(List<BatchingPublisher> publishers) {
+    static void closeAll(List<BatchingPublisher> publishers, Duration timeout) {
         publishers.forEach(BatchingPublisher::refuseMessages);
         try {
-            flushForClose(publishers);
+            flushForClose(publishers, timeout);
         } finally {
             publishers.forEach(BatchingPublisher::abort);
         }
 
-        flushForClose(publishers); // the futures get their errors; only a slow callback can delay that
+        flushForClose(publishers, timeout); // the futures get their errors; only a slow callback can delay that
     }
 
     /** Fails all messages that have no outcome yet. */
@@ -121,24 +174,32 @@ final class BatchingPublisher implements Publisher {
         }
     }
 
-    private static void flushForClose(List<BatchingPublisher> publishers) {
-        long deadline = System.nanoTime() + CLOSE_NANOS;
-        publishers.forEach(publisher -> publisher.flushUntil(deadline));
+    private static void flushForClose(List<BatchingPublisher> publishers, Duration timeout) {
+        Limit limit = Limit.of(timeout);
+        publishers.forEach(publisher -> publisher.awaitOutcomes(limit));
     }
 
-    private void flushUntil(long deadline) {
+    /** Returns false if the time is up first. */
+    private boolean awaitOutcomes(Limit limit) {
         CountDownLatch done;
         synchronized (queue) {
             done = lastDone;
         }
+        if (!await(done, limit)) {
+            return false;
+        }
+        if (callbackThread == null || Thread.currentThread() == callbackThread) {
+            return true;
+        }
 
+        var called = new CountDownLatch(1);
+        callbacks.execute(called::countDown);
+        return await(called, limit);
+    }
+
+    private static boolean await(CountDownLatch latch, Limit limit) {
         try {
-            done.await(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
-            if (Thread.currentThread() != callbackThread) {
-                var called = new CountDownLatch(1);
-                callbacks.execute(called::countDown);
-                called.await(deadline - System.nanoTime(), TimeUnit.NANOSECONDS);
-            }
+            return latch.await(limit.nanosLeft(), TimeUnit.NANOSECONDS);
         } catch (InterruptedException e) {
             throw Scope.interrupted();
         }
@@ -154,44 +215,107 @@ final class BatchingPublisher implements Publisher {
         return callbackThread;
     }
 
-    private static byte[] encode(List<Message> messages) {
-        if (messages.isEmpty()) {
-            throw new InvalidException("the batch is empty: pass at least one message");
-        }
-        var lines = new ByteArrayOutputStream();
-        messages.forEach(message -> lines.writeBytes(Json.line(message::write)));
-        return lines.toByteArray();
-    }
-
-    private CompletableFuture<Ack> start(Supplier<byte[]> lines, boolean atomic) {
+    /** Publishes an atomic batch without waiting for its outcome. */
+    CompletableFuture<Ack> start(List<Message> batch, Duration within) {
+        Limit limit = Limit.of(within);
+        var future = new CompletableFuture<Ack>();
         try {
-            return enqueue(new Entry(lines.get(), atomic, new CompletableFuture<>())).future;
-        } catch (InvalidException | ClosedException e) {
-            return CompletableFuture.failedFuture(e);
+            var entry = new Entry(batch, future);
+            enqueue(entry, limit);
+            if (within != null) {
+                Future<?> alarm = Alarms.at(limit.began() + within.toNanos(), () -> {
+                    ChoraleException failure = expire(entry, limit);
+                    callbacks.execute(() -> future.completeExceptionally(failure));
+                });
+                future.whenComplete((ack, failure) -> alarm.cancel(false));
+            }
+        } catch (InvalidException | ClosedException | UnavailableException e) {
+            future.completeExceptionally(e);
         }
+        return future;
     }
 
-    /** Waits for an entry's outcome. If the publisher is idle, the caller sends it, which saves two thread switches. */
-    private Ack store(Entry entry) {
-        if (tryStartSending(entry)) {
-            try {
-                send(List.of(entry));
-            } finally {
-                entry.done.countDown();
-                handOver();
-            }
+    /** Publishes an atomic batch. If the publisher is idle, the caller sends it, which saves two thread switches. */
+    Ack store(List<Message> batch, Duration within) {
+        var entry = new Entry(batch, null);
+        Limit limit = Limit.of(within);
+        if (within == null && tryStartSending(entry)) {
+            sendInCaller(entry);
         } else {
-            try {
-                enqueue(entry).done.await();
-            } catch (InterruptedException e) {
-                throw Scope.interrupted();
+            enqueue(entry, limit);
+            if (!await(entry.done, limit)) {
+                throw expire(entry, limit);
             }
         }
+        return result(entry);
+    }
 
+    /** Publishes each message by itself, and waits for all of them. */
+    List<Ack> storeEach(List<Message> messages, Duration within) {
+        Limit limit = Limit.of(within);
+        List<Entry> entries = new ArrayList<>(messages.size());
+        for (Message message : messages) {
+            entries.add(new Entry(List.of(message), null));
+        }
+
+        int queued = 0;
+        try {
+            for (; queued < entries.size(); queued++) {
+                enqueue(entries.get(queued), limit);
+            }
+            if (queued > 0 && !await(entries.get(queued - 1).done, limit)) {
+                throw notSent(limit);
+            }
+        } catch (UnavailableException e) {
+            throw withdraw(entries.subList(0, queued)) ? e : uncertain(limit);
+        } catch (ClosedException e) {
+            throw queued == 0 ? e : new UncertainException("the publisher was closed during the call").causedBy(e);
+        }
+        return entries.stream().map(BatchingPublisher::result).toList();
+    }
+
+    private static Ack result(Entry entry) {
         if (entry.failure != null) {
-            throw entry.failure.getCause() instanceof InterruptException interrupt ? interrupt : entry.failure;
+            throw entry.failure;
         }
         return entry.ack;
+    }
+
+    /** Withdraws an entry whose time is up, if that is still possible. Returns the error for its caller. */
+    private ChoraleException expire(Entry entry, Limit limit) {
+        return withdraw(List.of(entry)) ? notSent(limit) : uncertain(limit);
+    }
+
+    /** Keeps the entries from being sent, and reports whether that came in time for all of them. */
+    private boolean withdraw(List<Entry> entries) {
+        synchronized (queue) {
+            entries.forEach(entry -> entry.withdrawn = !entry.taken);
+            return entries.stream().allMatch(entry -> entry.withdrawn);
+        }
+    }
+
+    private ChoraleException notSent(Limit limit) {
+        return new UnavailableException(cluster.describeTimeout(limit.timeout(), limit.began()));
+    }
+
+    private ChoraleException uncertain(Limit limit) {
+        return new UncertainException("the messages may or may not be stored: " + notSent(limit).getMessage());
+    }
+
+    /** After an interrupt, the sender finishes the request, so that the producer's numbers stay known. */
+    private void sendInCaller(Entry entry) {
+        boolean unfinished = false;
+        try {
+            send(List.of(entry));
+        } catch (InterruptException e) {
+            unfinished = producer.needsRepeat();
+            throw e;
+        } finally {
+            if (!unfinished) {
+                entry.done.countDown();
+            }
+            handOver(unfinished ? entry : null);
+        }
     }
 
     private boolean tryStartSending(Entry entry) {
@@ -205,9 +329,13 @@ final class BatchingPublisher implements Publisher {
         }
     }
 
-    /** Leaves the entries that have arrived meanwhile to the sender. */
-    private void handOver() {
+    /** Leaves the entries that have arrived meanwhile to the sender. The caller's own entry can be null. */
+    private void handOver(Entry unfinished) {
         synchronized (queue) {
+            if (unfinished != null) {
+                unfinished.alone = true;
+                queue.addFirst(unfinished);
+            }
             sending = !queue.isEmpty();
             if (sending) {
                 sender.execute(this::drain);
@@ -215,9 +343,11 @@ final class BatchingPublisher implements Publisher {
         }
     }
 
-    private Entry enqueue(Entry entry) {
+    private void enqueue(Entry entry, Limit limit) {
         try {
-            room.acquire(entry.weight());
+            if (!room.tryAcquire(entry.weight(), limit.nanosLeft(), TimeUnit.NANOSECONDS)) {
+                throw notSent(limit);
+            }
         } catch (InterruptedException e) {
             throw Scope.interrupted();
         }
@@ -234,13 +364,12 @@ final class BatchingPublisher implements Publisher {
                 sender.execute(this::drain);
             }
         }
-        return entry;
     }
 
     private void drain() {
         for (List<Entry> batch = nextBatch(); !batch.isEmpty(); batch = nextBatch()) {
             try {
-                send(batch);
+                send(batch.stream().filter(entry -> entry.taken).toList());
             } catch (RuntimeException | Error e) { // such as an Error from the token function: no caller may hang
                 giveUp(batch, e);
             }
@@ -248,17 +377,19 @@ final class BatchingPublisher implements Publisher {
         }
     }
 
-    /** Takes the entries for one request. An atomic batch needs its own. */
+    /** Takes the entries for one request. The withdrawn ones among them only wait for their turn to be finished. */
     private List<Entry> nextBatch() {
         synchronized (queue) {
             List<Entry> batch = new ArrayList<>();
             int bytes = 0;
             while (!queue.isEmpty()) {
                 bytes += queue.peek().weight();
-                if (!batch.isEmpty() && (bytes > BATCH_BYTES || batch.get(0).atomic || queue.peek().atomic)) {
+                if (!batch.isEmpty() && (bytes > BATCH_BYTES || batch.get(0).alone)) {
                     break;
                 }
-                batch.add(queue.remove());
+                Entry entry = queue.remove();
+                entry.taken = !entry.withdrawn;
+                batch.add(entry);
             }
             sending = !batch.isEmpty();
             return batch;
@@ -267,12 +398,17 @@ final class BatchingPublisher implements Publisher {
 
     /** Gives each entry an outcome. Throws if it has waited in vain, as later entries would, too. */
     private void send(List<Entry> batch) {
-        var body = new ByteArrayOutputStream();
-        batch.forEach(entry -> body.writeBytes(entry.lines));
+        if (batch.isEmpty()) {
+            return;
+        }
+        List<byte[]> parts = new ArrayList<>(batch.size());
+        batch.forEach(entry -> parts.add(entry.encoded));
 
-        Response response;
+        List<Json> outcomes;
         try {
-            response = producer.send(body.toByteArray(), batch.size(), batch.get(0).atomic);
+            outcomes = producer.send(Body.join(parts), batch.size());
+        } catch (InterruptException e) {
+            throw e;
         } catch (ChoraleException e) {
             // A node refuses a whole request for one bad message. Halving finds that message, and keeps the order.
             if (e.isAboutMessage() && batch.size() > 1) {
@@ -288,14 +424,29 @@ final class BatchingPublisher implements Publisher {
             return;
         }
 
-        for (int i = 0; i < batch.size(); i++) {
-            Json outcome = response.lines.get(i);
-            if (outcome.has("code")) {
-                batch.get(i).failure = ChoraleException.from(response.status, outcome);
-            } else {
-                batch.get(i).ack = new Ack(outcome.number("seq"), outcome.flag("duplicate"));
-            }
+        int first = 0;
+        for (Json outcome : outcomes) {
+            int end = first + (int) outcome.number("count");
+            settle(batch.subList(first, end), outcome);
+            first = end;
         }
+    }
+
+    /** Applies an outcome to the entries that it covers. If they are stored, their seqs are consecutive. */
+    private void settle(List<Entry> entries, Json outcome) {
+        if (outcome.has("code")) {
+            entries.forEach(entry -> entry.failure = ChoraleException.from(207, outcome));
+            return;
+        }
+
+        long first = outcome.number("seq");
+        boolean duplicate = outcome.flag("duplicate");
+        long seq = first;
+        for (Entry entry : entries) {
+            entry.ack = new Ack(seq, duplicate);
+            seq += entry.messages;
+        }
+        cluster.published.addAndGet(seq - first);
     }
 
     /** Moves the queue into the batch, and fails what has no outcome. Otherwise, each batch would wait as long. */
@@ -318,19 +469,31 @@ final class BatchingPublisher implements Publisher {
     }
 
     private void finish(List<Entry> batch) {
+        List<Completion> completions = new ArrayList<>();
         int weight = 0;
         for (Entry entry : batch) {
-            weight += entry.weight();
-            CompletableFuture<Ack> future = entry.future; // the tasks must not keep the entry's lines in memory
-            Ack ack = entry.ack;
-            RuntimeException failure = entry.failure;
-            if (future != null && failure == null) {
-                callbacks.execute(() -> future.complete(ack));
-            } else if (future != null) {
-                callbacks.execute(() -> future.completeExceptionally(failure));
+            weight += entry.alone ? 0 : entry.weight(); // a caller that sends its own entry takes no room
+            boolean hasOutcome = entry.ack != null || entry.failure != null;
+            if (entry.future != null && hasOutcome) {
+                completions.add(new Completion(entry.future, entry.ack, entry.failure));
             }
-            entry.done.countDown();
         }
+
+        if (!completions.isEmpty()) {
+            callbacks.execute(() -> completions.forEach(Completion::run));
+        }
+        batch.forEach(entry -> entry.done.countDown());
         room.release(weight);
+    }
+
+    /** The outcome for a future. Unlike an entry, it doesn't keep the messages in memory while it waits. */
+    private record Completion(CompletableFuture<Ack> future, Ack ack, RuntimeException failure) {
+        void run() {
+            if (failure == null) {
+                future.complete(ack);
+            } else {
+                future.completeExceptionally(failure);
+            }
+        }
     }
 }

@@ -1,19 +1,17 @@
 package chorale;
 
 import java.io.IOException;
-import java.net.ConnectException;
+import java.net.SocketTimeoutException;
 import java.net.URI;
-import java.net.http.HttpClient;
-import java.net.http.HttpConnectTimeoutException;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.net.http.HttpTimeoutException;
 import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLHandshakeException;
+import org.apache.hc.core5.http.ClassicHttpRequest;
+import org.apache.hc.core5.http.ClassicHttpResponse;
+import org.apache.hc.core5.http.io.entity.ByteArrayEntity;
 
 /** The attempts to get a final answer to one request: failover, waiting for quotas, and renewing the token. */
 final class Call {
@@ -44,18 +42,14 @@ final class Call {
     }
 
     Response run() {
-        if (request.body.length > Request.MAX_BODY_BYTES) {
-            throw new InvalidException("the messages have more than 32 MiB in base64: send fewer or smaller ones");
-        }
-
         URI node = nextNode();
         while (true) {
             try {
                 Response response = authenticated(node);
                 if (response.status == 429) {
-                    awaitQuota(response.lines.get(0));
+                    awaitQuota(response.json);
                 } else if (response.status >= 500) {
-                    Json error = response.lines.get(0);
+                    Json error = response.json;
                     boolean refusedByNode = response.status == 503 && error.has("code"); // a proxy's has no code
                     request.unanswered |= !refusedByNode;
                     cluster.silence.of(node).refused();
@@ -87,7 +81,7 @@ final class Call {
                 return node;
             }
             if (cluster.silence.of(node).ignoresPing()) {
-                failures.putIfAbsent(node, new HttpTimeoutException("it doesn't answer"));
+                failures.putIfAbsent(node, new SocketTimeoutException("it doesn't answer"));
             }
         }
         return order.get(0);
@@ -107,77 +101,76 @@ final class Call {
     }
 
     private Response attempt(URI node, Tokens.Token token) throws IOException {
-        String name = cluster.nodes.nameOf(node);
-        boolean isSpare = name != null;
-        HttpClient client = isSpare ? cluster.connections.clientFor(name) : cluster.connections.client();
+        if (Thread.currentThread().isInterrupted()) {
+            throw Scope.interrupted();
+        }
         Duration allowed = timeForAttempt();
         long deadline = System.nanoTime() + allowed.toNanos();
-        HttpRequest http = build(node, token, allowed);
+        Connection connection = cluster.connections.take(node, cluster.nodes.hostOf(node));
+        var exchange = new Exchange(connection, cluster.connections, scope);
 
-        Scope exchange = scope.child();
         boolean streaming = false;
         try {
-            Response response = send(client, http, node, exchange);
+            Response response = send(exchange, token, allowed);
             if (request.stream && response.status == 200) {
                 response.readFirst(deadline);
                 streaming = true;
             } else {
                 response.readAll(deadline);
             }
-
-            // A proxy may refuse a spare, because the header Host has an IP address. That must not end the call.
-            boolean refusedByProxy = response.status >= 300 && !response.lines.get(0).has("code");
-            if (isSpare && refusedByProxy) {
-                throw new IOException(response.lines.get(0).text("message"));
-            }
-            if (response.status < 300 && response.lines.size() < request.lines) {
+            if (response.status < 300 && !request.isAnsweredBy.test(response.json)) {
                 throw new IOException("the response is incomplete, or doesn't come from Chorale");
             }
 
             cluster.reached = true;
-            response.headers.firstValue("Chorale-Cluster").ifPresent(id -> cluster.id.compareAndSet(null, id));
+            cluster.id.compareAndSet(null, response.header("Chorale-Cluster"));
             return response;
-        } catch (ConnectException | SSLHandshakeException e) {
-            throw e; // nothing was sent
+        } catch (SSLHandshakeException e) {
+            throw e; // in TLS 1.3, a node refuses a certificate only after the client has begun to send
         } catch (IOException | RuntimeException e) {
-            request.unanswered = true;
-            if (request.body.length > DISCARDED_BYTES) { // the JDK reads no response, such as 401, if a write fails
+            request.unanswered |= connection.isConnected();
+            if (request.body.length > DISCARDED_BYTES) { // a failed write can hide a response, such as 401
                 cluster.tokens.discard(token);
             }
             throw e;
         } finally {
             if (!streaming) {
-                exchange.close();
+                exchange.scope.close();
             }
         }
     }
 
     /** Returns when the response begins. If the node turns out to be silent, this wait or the response fails. */
-    private Response send(HttpClient client, HttpRequest http, URI node, Scope exchange) throws IOException {
-        Silence.Node watched = cluster.silence.of(node);
-        Duration timeout = cluster.silence.streamTimeout;
-        HttpResponse.BodyHandler<Response> handler = info -> new Response(node, info, exchange, timeout, watched::hear);
+    private Response send(Exchange exchange, Tokens.Token token, Duration allowed) throws IOException {
+        Connection connection = exchange.connection;
+        Silence.Node watched = cluster.silence.of(connection.node);
+        Runnable onSilent = () -> exchange.abort(new SocketTimeoutException(Silence.REASON));
 
-        Response response;
-        try (Scope sending = exchange.child()) {
+        // The limit lasts until the response's headers, so it includes the upload. Each MiB extends it.
+        long lost = cluster.silence.lost.toNanos() + cluster.silence.dead.toNanos() * (request.body.length >> 20);
+        connection.deadline = System.nanoTime() + Math.min(lost, allowed.toNanos());
+        connection.onHeard = watched::hear;
+
+        ClassicHttpResponse head;
+        try (Scope sending = exchange.scope.child()) {
             if (!request.probe) {
-                watched.expect(sending, sending::close, () -> reportLate(node));
+                watched.expect(sending, onSilent, () -> reportLate(connection.node));
             }
-            response = sending.await(() -> client.send(http, handler)).body();
-        } catch (ClosedException e) {
-            exchange.checkOpen();
-            throw new HttpTimeoutException(Silence.REASON);
+            connection.connect();
+            head = connection.send(build(connection, token));
+        } catch (IOException e) {
+            throw exchange.explain(e);
         }
 
         if (!request.probe) {
-            watched.expect(exchange, () -> response.onError(new HttpTimeoutException(Silence.REASON)), null);
+            watched.expect(exchange.scope, onSilent, null);
         }
         watched.hear();
-        return response;
+        return new Response(exchange, head, cluster.silence.streamTimeout);
     }
 
     private void reportLate(URI node) {
-        var why = new HttpTimeoutException("no answer yet: it is busy or frozen");
+        var why = new SocketTimeoutException("no answer yet: it is busy or frozen");
         reportOutage(node, why);
     }
 
@@ -202,7 +195,7 @@ final class Call {
      */
     private Duration timeForAttempt() {
         if (request.probe) {
-            return cluster.silence.dead;
+            return request.giveUpAfter.get();
         }
         if (!hasDeadline()) {
             return Cluster.FOREVER;
@@ -213,27 +206,27 @@ final class Call {
         return left.compareTo(least) > 0 ? left : least;
     }
 
-    private HttpRequest build(URI node, Tokens.Token token, Duration allowed) {
-        // The JDK's timeout lasts until the response's headers, so it includes the upload. Each MiB extends it.
-        Duration lost = cluster.silence.lost.plus(cluster.silence.dead.multipliedBy(request.body.length >> 20));
-        var http = HttpRequest.newBuilder(URI.create(node + request.target()))
-                .timeout(Cluster.min(lost, allowed))
-                .header("Prefer", "wait=0"); // a node that held the request for a quota wouldn't say so
+    private ClassicHttpRequest build(Connection connection, Tokens.Token token) {
+        ClassicHttpRequest http = connection.newRequest(request.method, request.target());
+        http.addHeader("Prefer", "wait=0"); // a node that held the request for a quota wouldn't say so
         if (request.method.equals("POST")) {
-            http.POST(HttpRequest.BodyPublishers.ofByteArray(request.body));
+            http.addHeader("Content-Length", request.body.length);
+            http.setEntity(new ByteArrayEntity(request.body, null));
         }
         if (request.stream) {
-            http.header("Accept", FrameDecoder.CONTENT_TYPE);
+            http.addHeader("Accept", FrameDecoder.CONTENT_TYPE);
         }
 
-        request.headers.forEach((name, value) -> http.header(name, value.toString()));
+        for (var header : request.headers.entrySet()) {
+            http.addHeader(header.getKey(), header.getValue());
+        }
         if (token != null) {
-            http.header("Authorization", "Bearer " + token.secret());
+            http.addHeader("Authorization", "Bearer ".concat(token.secret()));
         }
         if (cluster.id.get() != null) {
-            http.header("Chorale-Cluster", cluster.id.get());
+            http.addHeader("Chorale-Cluster", cluster.id.get());
         }
-        return http.build();
+        return http;
     }
 
     private void awaitQuota(Json error) {
@@ -254,6 +247,7 @@ final class Call {
     /** Pauses and returns the next node, or gives up. */
     private URI failOver(URI node, Exception why) {
         scope.checkOpen();
+        cluster.noteFailure(node, why);
         failures.put(node, why);
         if (why instanceof ChoraleException answer && !answer.code().isEmpty()) {
             refusal = new Refusal(node, why);
@@ -264,9 +258,9 @@ final class Call {
         cluster.nodes.findSpares(node);
         boolean triedAll = failures.keySet().containsAll(cluster.nodes.withSpares(cluster.nodes.shared));
         Duration left = left(healthyAt, limit(options.giveUpAfter));
-        boolean overdue = left.toMillis() <= 0 && (hasDeadline() || triedAll); // the JDK's timers round down to 1 ms
+        boolean overdue = left.toMillis() <= 0 && (hasDeadline() || triedAll);
         if (overdue || (triedAll && addressesAreWrong())) {
-            boolean hitDeadline = hasDeadline() && why instanceof HttpTimeoutException; // no fault of the node
+            boolean hitDeadline = hasDeadline() && why instanceof SocketTimeoutException; // no fault of the node
             if (!hitDeadline) {
                 cluster.nodes.failed(node); // the next call begins with another node
             }
@@ -289,9 +283,9 @@ final class Call {
     private boolean addressesAreWrong() {
         Duration timeout = options.connectTimeout;
         for (Exception failure : failures.values()) {
-            if (failure instanceof HttpConnectTimeoutException) {
+            if (failure instanceof Connection.ConnectTimeoutException) {
                 timeout = options.silentConnectTimeout;
-            } else if (failure instanceof HttpTimeoutException) {
+            } else if (failure instanceof SocketTimeoutException) {
                 return false;
             }
         }

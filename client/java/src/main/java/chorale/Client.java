@@ -30,11 +30,34 @@ public interface Client extends AutoCloseable {
         return new ClusterClient(options);
     }
 
+    /**
+     * Returns a view of this client whose calls end within the timeout, including all waits and retries. The view is
+     * cheap, and shares everything with the client, so closing it closes the client.
+     *
+     * <p>A call that times out throws {@link UnavailableException}, and its messages are never stored. If they may have
+     * been sent, it throws {@link UncertainException}, and the client finishes the request in the background. The
+     * timeout also applies to the calls of the view's publishers, to opening a subscription, and to {@link
+     * GroupConsumer#lag}.
+     */
+    Client withTimeout(Duration timeout);
+
+    /**
+     * Returns at once whether the cluster is reachable. The first call starts a thread that checks the nodes once per
+     * second, so the state is also true for an idle client. It is {@link State#CONNECTING} until a check has ended.
+     */
+    State state();
+
+    /** Returns the client's counters. */
+    ClientStats stats();
+
     /** Calls {@link Publisher#publish} on the client's own publisher. */
     Ack publish(Message message);
 
     /** Calls {@link Publisher#publishAsync} on the client's own publisher. */
     CompletableFuture<Ack> publishAsync(Message message);
+
+    /** Calls {@link Publisher#publishMany} on the client's own publisher. */
+    List<Ack> publishMany(List<Message> messages);
 
     /** Calls {@link Publisher#publishAtomic} on the client's own publisher. */
     Ack publishAtomic(List<Message> messages);
@@ -99,8 +122,9 @@ public interface Client extends AutoCloseable {
     UserToken issueUserToken(String user, List<String> subscribe, Duration ttl);
 
     /**
-     * Closes all publishers as {@link Publisher#close} does, within 10 s in total. It then ends all calls,
-     * subscriptions and consumers. Close your consumers first, so that they can finish. An interrupt ends the wait.
+     * Closes all publishers as {@link Publisher#close} does, within one {@link DialOptions#closeTimeout}. It then ends
+     * all calls, subscriptions and consumers. Close your consumers first, so that they can finish. An interrupt ends
+     * the wait.
      */
     @Override
     void close();

@@ -1,11 +1,15 @@
 package chorale;
 
-import java.net.ConnectException;
+import java.io.IOException;
 import java.net.URI;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Function;
 
 /** What all calls of a client share: the nodes, the credentials and the connections. It is safe for concurrent use. */
 final class Cluster {
@@ -19,9 +23,20 @@ final class Cluster {
     final Silence silence;
     final Tokens tokens;
     final Connections connections;
+    final StateWatch watch;
     final Scope scope = new Scope("the client is closed: dial again");
     final RareLog searchLog = new RareLog();
     private final RareLog waitLog = new RareLog();
+
+    // See ClientStats.
+    final AtomicLong published = new AtomicLong();
+    final AtomicLong received = new AtomicLong();
+    final AtomicLong retries = new AtomicLong();
+
+    private record Reported(ChoraleException error, long at) {}
+
+    /** Why any call has last had to wait, or null. It explains a timeout. */
+    private volatile Reported lastWait;
 
     /** The ID of the first cluster that has answered, or null. A restore changes a cluster's ID. */
     final AtomicReference<String> id = new AtomicReference<>();
@@ -32,11 +47,13 @@ final class Cluster {
 
     Cluster(DialOptions options) {
         this.options = options;
-        nodes = new Nodes(List.copyOf(options.nodes()), this::isReady);
+        List<URI> given = options.nodes();
+        nodes = new Nodes(given, this::isReady);
         silence = new Silence(options.stallTimeout, nodes, scope, this::ping);
         tokens = new Tokens(options.token);
-        connections = new Connections(options);
-        scope.onClose(connections::close);
+        connections = new Connections(options, given, scope);
+        scope.onClose(connections::clear);
+        watch = new StateWatch(this, options.onState);
     }
 
     /** Sends a request until a node gives a final answer, which can be a refusal. */
@@ -44,26 +61,77 @@ final class Cluster {
         return new Call(this, request, within).run();
     }
 
-    /** Returns the one line of a successful response, or throws the refusal. */
-    Json ask(Request request) {
-        return call(request, scope).result();
+    /**
+     * Runs calls in a scope that ends after the timeout, which can be null. After a success, the scope stays open only
+     * if it belongs to the result.
+     */
+    <T> T within(Duration timeout, Function<Scope, T> calls) {
+        if (timeout == null) {
+            return calls.apply(scope);
+        }
+
+        long began = System.nanoTime();
+        Scope limited = scope.child();
+        var decided = new AtomicBoolean(); // by the alarm or by the result, whichever is first
+        Future<?> alarm = Alarms.at(began + timeout.toNanos(), () -> {
+            if (!decided.getAndSet(true)) {
+                limited.close();
+            }
+        });
+
+        boolean kept = false;
+        try {
+            T result = calls.apply(limited);
+            if (result instanceof ResumingSubscription subscription) {
+                if (decided.getAndSet(true)) {
+                    throw new ClosedException("it has opened too late");
+                }
+                subscription.onClose(limited::close);
+                kept = true;
+            }
+            return result;
+        } catch (ClosedException e) {
+            scope.checkOpen();
+            throw new UnavailableException(describeTimeout(timeout, began));
+        } finally {
+            alarm.cancel(false);
+            if (!kept) {
+                limited.close();
+            }
+        }
     }
 
-    private Response status(URI node) {
-        var request = new Request("GET", "status").with("members_only", true);
+    /** Takes when the call began, as a value of {@link System#nanoTime}. */
+    String describeTimeout(Duration timeout, long began) {
+        Reported last = lastWait;
+        String why = last != null && last.at() - began >= 0 ? last.error().getMessage() : "no node has answered yet";
+        return "the call has timed out after " + timeout.toMillis() + " ms: " + why;
+    }
+
+    private Response status(URI node, Duration timeout) {
+        return probe(new Request("GET", "status").with("members_only", true), node, timeout);
+    }
+
+    /** Asks one node once. Returns null if it gives no answer in time. */
+    Response probe(Request request, URI node, Duration timeout) {
         request.probe = true;
+        request.giveUpAfter = () -> timeout;
         return new Call(this, request, scope).tryOnce(node);
     }
 
     private void ping(URI node) {
-        Response status = status(node);
+        Response status = status(node, silence.dead);
         if (status != null && status.status == 200 && !status.result().text("not_ready").isEmpty()) {
             nodes.failed(node); // a caller with a short deadline may never see a refusal
         }
     }
 
     private boolean isReady(URI node) {
-        Response status = status(node);
+        return isReady(node, silence.dead);
+    }
+
+    boolean isReady(URI node, Duration timeout) {
+        Response status = status(node, timeout);
         if (status == null) {
             return false;
         }
@@ -74,8 +142,17 @@ final class Cluster {
 
     /** Reports that a node has failed. The caller has been waiting since a value of {@link System#nanoTime}. */
     void leave(URI node, Exception why, long since) {
+        noteFailure(node, why);
         markFailed(node);
         reportOutage(node, why, since);
+    }
+
+    /** Counts a failed attempt. If a connection has failed, the idle ones to its node can't be trusted either. */
+    void noteFailure(URI node, Exception why) {
+        retries.incrementAndGet();
+        if (why instanceof IOException) {
+            connections.drop(node);
+        }
     }
 
     void markFailed(URI node) {
@@ -103,6 +180,7 @@ final class Cluster {
     void report(ChoraleException error, long since) {
         var reason = error instanceof QuotaException ? Wait.Reason.QUOTA : Wait.Reason.OUTAGE;
         var wait = new Wait(reason, error, Duration.ofNanos(System.nanoTime() - since));
+        lastWait = new Reported(error, System.nanoTime());
 
         if (options.onWait != null) {
             try {
@@ -116,10 +194,9 @@ final class Cluster {
     }
 
     static String describe(URI node, Exception why) {
-        String fallback = why instanceof ConnectException ? "can't connect" : why.toString();
-        String text = Objects.requireNonNullElse(why.getMessage(), fallback);
+        String text = Objects.requireNonNullElse(why.getMessage(), why.toString());
 
-        // The JDK quotes an answer that isn't HTTP, such as the binary one from a gRPC port.
+        // HttpCore quotes an answer that isn't HTTP, such as the binary one from a gRPC port.
         return "node " + node.getAuthority() + ": " + text.replaceAll("\\p{Cntrl}", "?");
     }
 

@@ -4,51 +4,86 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.Deque;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.Queue;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.ConcurrentLinkedDeque;
 
 /** The client that {@link Client#dial} returns. */
 final class ClusterClient implements Client {
     private final Cluster cluster;
-    private final Publisher shared;
-    /** An append needs a request of its own. It borrows a producer, so that appends don't wait for each other. */
-    private final Queue<Publisher> idleAppenders = new ConcurrentLinkedQueue<>();
+    private final Duration timeout; // of each call, or null
+    private final BatchingPublisher shared;
+    /** An append borrows a producer, so that appends don't wait for each other. */
+    private final Deque<BatchingPublisher> idleAppenders;
     /** The publishers to close. It is its own lock. An idle publisher that the program has dropped disappears. */
-    private final Set<BatchingPublisher> publishers = Collections.newSetFromMap(new WeakHashMap<>());
+    private final Set<BatchingPublisher> publishers;
 
     ClusterClient(DialOptions options) {
         cluster = new Cluster(options.copy());
+        timeout = null;
+        idleAppenders = new ConcurrentLinkedDeque<>();
+        publishers = Collections.newSetFromMap(new WeakHashMap<>());
         shared = publisher();
+        if (options.onState != null) {
+            cluster.watch.start();
+        }
+    }
+
+    private ClusterClient(ClusterClient client, Duration timeout) {
+        this.timeout = timeout;
+        cluster = client.cluster;
+        idleAppenders = client.idleAppenders;
+        publishers = client.publishers;
+        shared = client.shared;
+    }
+
+    @Override
+    public Client withTimeout(Duration limit) {
+        return new ClusterClient(this, DialOptions.positive(limit));
+    }
+
+    @Override
+    public State state() {
+        return cluster.watch.state();
+    }
+
+    @Override
+    public ClientStats stats() {
+        return new ClientStats(cluster.published.get(), cluster.received.get(), cluster.retries.get());
     }
 
     @Override
     public Ack publish(Message message) {
-        return shared.publish(message);
+        return shared.store(List.of(message), timeout);
     }
 
     @Override
     public CompletableFuture<Ack> publishAsync(Message message) {
-        return shared.publishAsync(message);
+        return shared.start(List.of(message), timeout);
+    }
+
+    @Override
+    public List<Ack> publishMany(List<Message> messages) {
+        return shared.storeEach(messages, timeout);
     }
 
     @Override
     public Ack publishAtomic(List<Message> messages) {
-        return shared.publishAtomic(messages);
+        return shared.store(messages, timeout);
     }
 
     @Override
     public void flush() {
-        shared.flush();
+        shared.flush(timeout);
     }
 
     @Override
-    public Publisher publisher() {
+    public BatchingPublisher publisher() {
         return publisherFor(new Producer(cluster, null, 0));
     }
 
@@ -72,17 +107,21 @@ final class ClusterClient implements Client {
 
     @Override
     public Subscription subscribe(SubscribeOptions options) {
-        return new ResumingSubscription(cluster, cluster.scope, options).open(options.start, options.until);
+        return cluster.within(timeout, scope -> subscribe(options, scope));
+    }
+
+    private Subscription subscribe(SubscribeOptions options, Scope scope) {
+        return new ResumingSubscription(cluster, scope, options).open(options.start, options.until);
     }
 
     @Override
     public GroupConsumer consumer(ConsumerOptions options) {
-        return new GroupMember(cluster, options.copy());
+        return new GroupMember(cluster, options.copy(), timeout);
     }
 
     @Override
     public Optional<Delivery> get(String topic) {
-        Response response = cluster.call(new Request("GET", "messages/").with("topic", topic), cluster.scope);
+        Response response = call(new Request("GET", "messages/").with("topic", topic));
         return isMissing(response) ? Optional.empty() : Optional.of(Delivery.from(response.result()));
     }
 
@@ -103,19 +142,26 @@ final class ClusterClient implements Client {
 
     @Override
     public Entity load(String topic, long afterVersion, boolean allowGaps) {
+        return cluster.within(timeout, scope -> load(topic, afterVersion, allowGaps, scope));
+    }
+
+    private Entity load(String topic, long afterVersion, boolean allowGaps, Scope scope) {
         List<Delivery> messages = new ArrayList<>();
         long version = afterVersion;
         boolean partial = false;
         while (true) {
             var request = new Request("GET", "load/").with("topic", topic).with("after", version);
-            Response response = cluster.call(request.with("allow_gaps", allowGaps), cluster.scope);
+            Response response = cluster.call(request.with("allow_gaps", allowGaps), scope);
             boolean deletedMeanwhile = isMissing(response) && version != afterVersion;
             if (deletedMeanwhile) {
-                return load(topic, afterVersion, allowGaps);
+                return load(topic, afterVersion, allowGaps, scope);
             }
 
             Json page = response.result();
-            List<Delivery> added = page.list("messages", Json.class).stream().map(Delivery::from).toList();
+            List<Delivery> added = new ArrayList<>();
+            for (Json message : page.list("messages", Json.class)) {
+                added.add(Delivery.from(message));
+            }
             long before = added.isEmpty() ? page.number("version") : added.get(0).prev();
             if (before != version) { // retention has overtaken the earlier pages
                 messages.clear();
@@ -143,20 +189,25 @@ final class ClusterClient implements Client {
         List<Message> batch = new ArrayList<>(List.of(messages));
         batch.set(0, messages[0].withExpectedLastSeq(version));
 
-        Publisher appender = Objects.requireNonNullElseGet(idleAppenders.poll(), this::publisher);
+        BatchingPublisher appender = Objects.requireNonNullElseGet(idleAppenders.poll(), this::publisher);
         try {
-            return appender.publishAtomic(batch).seq() + batch.size() - 1;
+            return appender.store(batch, timeout).seq() + batch.size() - 1;
         } finally {
-            idleAppenders.add(appender);
+            idleAppenders.push(appender); // the same few stay in use, so the cluster remembers them
         }
     }
 
     @Override
     public List<TopicStats> topics(String... filters) {
+        return cluster.within(timeout, scope -> topics(List.of(filters), scope));
+    }
+
+    private List<TopicStats> topics(List<String> filters, Scope scope) {
         List<TopicStats> all = new ArrayList<>();
         String after = null;
         do {
-            Json page = cluster.ask(new Request("GET", "topics").with("filter", List.of(filters)).with("after", after));
+            var request = new Request("GET", "topics").with("filter", filters).with("after", after);
+            Json page = cluster.call(request, scope).result();
             for (Json t : page.list("topics", Json.class)) {
                 all.add(new TopicStats(t.text("name"), t.number("published_messages"), t.number("published_bytes"),
                         t.number("last_seq")));
@@ -168,8 +219,8 @@ final class ClusterClient implements Client {
 
     @Override
     public UserToken issueUserToken(String user, List<String> subscribe, Duration ttl) {
-        Json issued = cluster.ask(new Request("POST", "user-tokens").with("user", user).with("subscribe", subscribe)
-                .with("ttl", ttl.toMillis() + "ms"));
+        Json issued = call(new Request("POST", "user-tokens").with("user", user).with("subscribe", subscribe)
+                .with("ttl", ttl.toMillis() + "ms")).result();
         return new UserToken(issued.text("token"), Instant.parse(issued.text("expire_time")));
     }
 
@@ -177,7 +228,7 @@ final class ClusterClient implements Client {
     public void close() {
         cluster.closing = true;
         try {
-            BatchingPublisher.closeAll(publishers());
+            BatchingPublisher.closeAll(publishers(), cluster.options.closeTimeout);
         } catch (InterruptException e) {
             // The thread keeps its flag, and the futures report what wasn't stored.
         } finally {
@@ -186,8 +237,12 @@ final class ClusterClient implements Client {
         }
     }
 
-    private Publisher publisherFor(Producer producer) {
-        var publisher = new BatchingPublisher(producer);
+    private Response call(Request request) {
+        return cluster.within(timeout, scope -> cluster.call(request, scope));
+    }
+
+    private BatchingPublisher publisherFor(Producer producer) {
+        var publisher = new BatchingPublisher(producer, timeout);
         synchronized (publishers) {
             publishers.add(publisher);
         }
@@ -201,14 +256,16 @@ final class ClusterClient implements Client {
     }
 
     private List<Delivery> collect(SubscribeOptions options) {
-        List<Delivery> messages = new ArrayList<>();
-        try (Subscription subscription = subscribe(options)) {
-            subscription.messages().forEach(messages::add);
-        }
-        return messages;
+        return cluster.within(timeout, scope -> {
+            List<Delivery> messages = new ArrayList<>();
+            try (Subscription subscription = subscribe(options, scope)) {
+                subscription.messages().forEach(messages::add);
+            }
+            return messages;
+        });
     }
 
     private static boolean isMissing(Response response) {
-        return response.lines.get(0).text("code").equals("NO_MESSAGE");
+        return response.json.text("code").equals("NO_MESSAGE");
     }
 }

@@ -1,6 +1,5 @@
 package chorale;
 
-import java.io.ByteArrayOutputStream;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
@@ -22,7 +21,7 @@ final class Commits {
      */
     record Step(Input input, Mark after, byte[] outputs, boolean givenUp) {
         static Step upTo(Mark after) {
-            return new Step(null, after, new byte[0], false);
+            return new Step(null, after, Body.NONE, false);
         }
 
         boolean isOnlyPosition() {
@@ -81,10 +80,10 @@ final class Commits {
         int count = steps.size();
         while (!steps.isEmpty()) {
             count = Math.min(count, steps.size());
-            var outputs = new ByteArrayOutputStream();
-            steps.subList(0, count).forEach(step -> outputs.writeBytes(step.outputs()));
+            List<byte[]> outputs = new ArrayList<>(count);
+            steps.subList(0, count).forEach(step -> outputs.add(step.outputs()));
 
-            ChoraleException error = commit(count, outputs.toByteArray());
+            ChoraleException error = commit(count, outputs);
             if (error != null && count == 1) {
                 return new Refusal(steps.get(0), error);
             }
@@ -95,18 +94,27 @@ final class Commits {
         return null;
     }
 
-    /** Commits a refused step with these outputs. Returns the error if they are refused too, or null. */
-    synchronized ChoraleException retry(Step refused, byte[] outputs) {
-        boolean committedMeanwhile = steps.isEmpty() || steps.get(0) != refused; // by the thread that renews
-        return committedMeanwhile ? null : commit(1, outputs);
+    /**
+     * Commits a refused step again, as a dead letter unless that is null. Returns the error if that is refused too, or
+     * null.
+     */
+    synchronized ChoraleException retry(Step refused, byte[] deadLetter) {
+        if (steps.isEmpty() || steps.get(0) != refused) { // the thread that renews has committed it meanwhile
+            return null;
+        }
+
+        ChoraleException error = commit(1, List.of(deadLetter == null ? refused.outputs() : deadLetter));
+        if (error == null && deadLetter != null) {
+            consumer.deadLetters.increment();
+        }
+        return error;
     }
 
     /** Commits the oldest steps, and returns null. Returns an error that the outputs may cause, and throws others. */
-    private ChoraleException commit(int count, byte[] outputs) {
+    private ChoraleException commit(int count, List<byte[]> outputs) {
         Step last = steps.get(count - 1);
         boolean isLetter = last.after() == null;
         Request request = request().with("dead_letter", consumer.options.deadLetter);
-        request.body = outputs;
         if (isLetter) {
             request.with("letter", last.input().letter());
         } else {
@@ -114,18 +122,24 @@ final class Commits {
         }
 
         try {
-            send(request);
+            send(request.withMessages(Body.join(outputs)));
         } catch (InvalidException | DeniedException | RefusedException e) {
             boolean aboutLease = Set.of("LEASE_LOST", "NO_GROUP", "POSITION_DIFFERS").contains(e.code());
             boolean aboutToken = e instanceof DeniedException && !e.code().equals("DENIED");
-            if (outputs.length == 0 || aboutLease || aboutToken) {
+            boolean hasOutputs = outputs.stream().anyMatch(encoded -> encoded.length > 0);
+            if (!hasOutputs || aboutLease || aboutToken || e.isFromOldNode()) {
                 throw e;
             }
             return e;
         }
 
         List<Step> committed = steps.subList(0, count);
-        committed.forEach(step -> outputBytes -= step.outputs().length);
+        for (Step step : committed) {
+            outputBytes -= step.outputs().length;
+            if (step.givenUp()) {
+                consumer.deadLetters.increment();
+            }
+        }
         committed.clear();
         committedSeq = isLetter ? committedSeq : last.after().seq();
         committedAt = System.nanoTime();
@@ -144,8 +158,11 @@ final class Commits {
         try {
             consumer.cluster.call(request, scope).result();
         } catch (UnavailableException e) {
-            throw new UncertainException("the last commit got no answer, so the next owner may handle messages again")
-                    .causedBy(e);
+            throw unanswered().causedBy(e);
         }
+    }
+
+    static UncertainException unanswered() {
+        return new UncertainException("the last commit got no answer, so the next owner may handle messages again");
     }
 }

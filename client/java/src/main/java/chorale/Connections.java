@@ -1,156 +1,106 @@
 package chorale;
 
-import static java.nio.charset.StandardCharsets.ISO_8859_1;
-
-import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.net.http.HttpClient;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.security.GeneralSecurityException;
-import java.security.KeyFactory;
-import java.security.KeyStore;
-import java.security.PrivateKey;
-import java.security.cert.Certificate;
-import java.security.cert.CertificateFactory;
-import java.security.spec.PKCS8EncodedKeySpec;
-import java.util.Arrays;
-import java.util.Base64;
+import java.net.URI;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Deque;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.TimeUnit;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
-import javax.net.ssl.KeyManager;
-import javax.net.ssl.KeyManagerFactory;
-import javax.net.ssl.SSLContext;
-import javax.net.ssl.TrustManager;
-import javax.net.ssl.TrustManagerFactory;
+import javax.net.ssl.SSLSocketFactory;
 
 /**
- * Provides the JDK's HTTP client, and replaces it when the TLS files change. A new key manager wouldn't be enough,
- * because pooled connections and resumed TLS sessions keep the old certificate.
+ * The pool of a client's idle connections. It has no limit on their number, so a burst of calls finds those of the last
+ * burst. It is safe for concurrent use.
  */
 final class Connections {
-    private static final long CHECK_NANOS = TimeUnit.SECONDS.toNanos(1);
-    private static final Pattern KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)-----END");
+    private static final Duration MAX_IDLE = Duration.ofSeconds(30);
 
-    private final DialOptions options;
+    private final Tls tls; // null if no node uses it, because starting it takes longer than everything else
+    private final Scope scope;
 
     // Guarded by this.
-    private HttpClient client; // null after close
-    private final Map<String, HttpClient> byName = new HashMap<>(); // for the spares of host names
-    private List<String> contents; // of the files with which the client was built
-    private long checkedAt = System.nanoTime();
+    private final Map<URI, Deque<Connection>> idle = new HashMap<>(); // the most recently used one comes first
+    private boolean sweeping;
 
-    Connections(DialOptions options) {
-        this.options = options;
-        try {
-            load();
-        } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
-            throw new InvalidException("can't load the TLS files: " + e).causedBy(e);
+    Connections(DialOptions options, List<URI> nodes, Scope scope) {
+        boolean secure = false;
+        for (URI node : nodes) {
+            secure |= usesTls(node);
         }
+        tls = secure ? new Tls(options) : null;
+        this.scope = scope;
     }
 
-    synchronized HttpClient client() {
-        if (client == null) {
-            throw new ClosedException("the client is closed: dial again");
-        }
-        if (System.nanoTime() - checkedAt > CHECK_NANOS) {
-            checkedAt = System.nanoTime();
-            try {
-                load();
-            } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
-                Cluster.warn("can't load the TLS files again, so the old ones stay in use: " + e, null);
+    private static boolean usesTls(URI node) {
+        return node.getScheme().equals("https");
+    }
+
+    /** Returns an idle connection, or a new one that isn't connected yet. The node's certificate must name the host. */
+    Connection take(URI node, String host) throws IOException {
+        SSLSocketFactory factory = usesTls(node) ? tls.factory() : null;
+        for (Connection connection = poll(node); connection != null; connection = poll(node)) {
+            if (connection.tls == factory && !connection.isStale()) {
+                return connection;
             }
+            connection.abort(null);
         }
-        return client;
+        return new Connection(node, host, factory);
     }
 
-    /** Returns the client for URLs that have an IP address in the place of this host name. */
-    synchronized HttpClient clientFor(String name) {
-        SSLContext context = client().sslContext();
-        return byName.computeIfAbsent(name, host -> builder().sslContext(NamedContext.of(context, host)).build());
+    private synchronized Connection poll(URI node) {
+        Deque<Connection> own = idle.get(node);
+        return own == null ? null : own.poll();
     }
 
-    /** Java 17 can't close an HTTP client. Its thread and its idle connections end when it is garbage collected. */
-    synchronized void close() {
-        client = null;
-        byName.clear();
-    }
-
-    private void load() throws IOException, GeneralSecurityException {
-        String ca = read(options.tlsCa);
-        String certificate = read(options.tlsCert);
-        String key = read(options.tlsKey);
-        List<String> current = Arrays.asList(ca, certificate, key);
-        if (current.equals(contents)) {
+    /** Takes a connection whose response has been read to its end. */
+    synchronized void release(Connection connection) {
+        if (scope.isClosed() || !connection.isReusable()) {
+            connection.abort(null);
             return;
         }
 
-        var builder = builder();
-        if (options.sslContext != null) {
-            builder.sslContext(options.sslContext);
-        } else if (ca != null || certificate != null) {
-            SSLContext context = SSLContext.getInstance("TLS");
-            context.init(certificate == null ? null : identity(certificate, key), ca == null ? null : trust(ca), null);
-            builder.sslContext(context);
+        connection.idleSince = System.nanoTime();
+        idle.computeIfAbsent(connection.node, node -> new ArrayDeque<>()).push(connection);
+        if (!sweeping) {
+            sweeping = true;
+            Scope.daemon("pool", this::sweep).start();
         }
-        client = builder.build();
-        byName.clear();
-        contents = current;
     }
 
-    /** client/suite/DESIGN.md explains the version and the executor. */
-    private static HttpClient.Builder builder() {
-        return HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).executor(Runnable::run);
-    }
-
-    private static String read(Path file) throws IOException {
-        return file == null ? null : Files.readString(file, ISO_8859_1);
-    }
-
-    private static TrustManager[] trust(String pem) throws IOException, GeneralSecurityException {
-        KeyStore store = emptyStore();
-        for (Certificate ca : certificates(pem)) {
-            store.setCertificateEntry("ca" + store.size(), ca);
+    /** Closes the idle connections of a node that has failed. If its machine is gone, each would cost a timeout. */
+    synchronized void drop(URI node) {
+        for (Connection connection = poll(node); connection != null; connection = poll(node)) {
+            connection.abort(null);
         }
-
-        var factory = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-        factory.init(store);
-        return factory.getTrustManagers();
     }
 
-    private static KeyManager[] identity(String chainPem, String keyPem) throws IOException, GeneralSecurityException {
-        Matcher block = KEY.matcher(keyPem);
-        if (!block.find()) {
-            throw new IOException("the key isn't unencrypted PKCS #8: convert it with openssl pkcs8 -topk8 -nocrypt");
+    /** Closes all idle connections. */
+    synchronized void clear() {
+        idle.keySet().forEach(this::drop);
+    }
+
+    /** Runs while there are idle connections, and closes the old ones. */
+    private void sweep() {
+        try {
+            do {
+                scope.sleep(MAX_IDLE.dividedBy(2));
+            } while (closeOld());
+        } catch (ClosedException e) {
+            // Closing the client clears the pool.
         }
-        Certificate[] chain = certificates(chainPem);
-        var encoded = new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(block.group(1)));
-        PrivateKey key = KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm()).generatePrivate(encoded);
-
-        char[] noPassword = {};
-        KeyStore store = emptyStore();
-        store.setKeyEntry("client", key, noPassword, chain);
-        var factory = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
-        factory.init(store, noPassword);
-        return factory.getKeyManagers();
     }
 
-    private static Certificate[] certificates(String pem) throws GeneralSecurityException {
-        var in = new ByteArrayInputStream(pem.getBytes(ISO_8859_1));
-        var all = CertificateFactory.getInstance("X.509").generateCertificates(in);
-        if (all.isEmpty()) {
-            throw new GeneralSecurityException("a file has no certificate");
+    /** Reports whether any are left. */
+    private synchronized boolean closeOld() {
+        for (Deque<Connection> own : idle.values()) {
+            while (!own.isEmpty() && System.nanoTime() - own.getLast().idleSince > MAX_IDLE.toNanos()) {
+                own.removeLast().abort(null);
+            }
         }
-        return all.toArray(Certificate[]::new);
-    }
-
-    private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
-        KeyStore store = KeyStore.getInstance("JKS");
-        store.load(null, null);
-        return store;
+        idle.values().removeIf(Deque::isEmpty);
+        sweeping = !idle.isEmpty();
+        return sweeping;
     }
 }

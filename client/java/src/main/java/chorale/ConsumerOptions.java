@@ -8,15 +8,20 @@ import java.util.function.Consumer;
 
 /** The options of {@link Client#consumer}. Each method changes and returns this object. A consumer copies it. */
 public final class ConsumerOptions implements Cloneable {
+    private static final int DEFAULT_ATTEMPTS = 3;
+    /** It outlasts the restart or the failover of a database. */
+    private static final Duration DEFAULT_DEAD_LETTER_AFTER = Duration.ofMinutes(5);
+
     final String group;
     final List<String> filters;
     Integer slots;
     Integer keyLevels;
     Start start;
-    String member = "java:" + ProcessHandle.current().pid();
+    String member; // null for the default
     Duration timeout = Duration.ofSeconds(10);
     String deadLetter;
-    int attempts = 3;
+    int attempts = DEFAULT_ATTEMPTS;
+    private Duration deadLetterAfter; // null for the default
     Consumer<Gap> onExpired;
     Consumer<Deletion> onDeleted;
     BiConsumer<Event, Throwable> onFailure;
@@ -49,7 +54,7 @@ public final class ConsumerOptions implements Cloneable {
         return this;
     }
 
-    /** Names this member for operators. The default is {@code java:PID}. */
+    /** Names this member for operators. The default is {@code HOST:PID}. */
     public ConsumerOptions member(String name) {
         member = name;
         return this;
@@ -65,9 +70,16 @@ public final class ConsumerOptions implements Cloneable {
     }
 
     /**
-     * Gives up on a message after this many attempts, and stores it as a dead letter below the topic. Otherwise, a
-     * failing message holds up its slot until it succeeds, or an operator skips it.
+     * Stores a message as a dead letter below the topic if it keeps failing for {@link #deadLetterAfter}, or if the
+     * handler throws {@link PermanentException}. Otherwise, a failing message holds up its slot until it succeeds, or
+     * an operator skips it.
      */
+    public ConsumerOptions deadLetter(String topic) {
+        deadLetter = topic;
+        return this;
+    }
+
+    /** Like {@link #deadLetter(String)}, and sets how often a message must also have failed. The default is 3. */
     public ConsumerOptions deadLetter(String topic, int attempts) {
         if (attempts < 1) {
             throw new InvalidException("attempts is " + attempts + ": pass at least 1");
@@ -75,6 +87,24 @@ public final class ConsumerOptions implements Cloneable {
         deadLetter = topic;
         this.attempts = attempts;
         return this;
+    }
+
+    /**
+     * Sets how long a message must have been failing before it becomes a dead letter, so that an outage of a database
+     * makes none. The default is 5 minutes, or zero if you have asked for only one or two attempts.
+     */
+    public ConsumerOptions deadLetterAfter(Duration time) {
+        if (time.isNegative()) {
+            throw new InvalidException("deadLetterAfter is " + time + ": pass zero or more");
+        }
+        deadLetterAfter = Cluster.min(time, Cluster.FOREVER);
+        return this;
+    }
+
+    /** Returns how long a message must have been failing to become a dead letter. */
+    Duration patience() {
+        Duration usual = attempts < DEFAULT_ATTEMPTS ? Duration.ZERO : DEFAULT_DEAD_LETTER_AFTER;
+        return Objects.requireNonNullElse(deadLetterAfter, usual);
     }
 
     /** Allows gaps, and passes each to a function. Otherwise, expired messages hold up their slot until a skip. */

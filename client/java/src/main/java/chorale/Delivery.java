@@ -1,36 +1,36 @@
 package chorale;
 
 import java.time.Instant;
+import java.time.LocalDate;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Optional;
 
-/** A stored message. It isn't a record, because it computes its {@link #position} only when you ask for it. */
+/** A stored message. It isn't a record, because it computes its position and its headers only on demand. */
 public final class Delivery implements Event {
-    private record ParsedTime(String text, Instant time) {}
-
-    // Parsing a time costs as much as the rest of a message in JSON, and messages that were stored together share it.
-    private static volatile ParsedTime lastTime = new ParsedTime("", Instant.EPOCH);
-
     private final long prev;
     private final Instant time;
     private final String topic;
-    private final List<Header> headers;
+    private final byte[] encodedHeaders; // null unless they have come in a frame. No program can change them.
+    private List<Header> headers; // null until they are decoded. The list is immutable, so threads can race for it.
     private final byte[] payload;
     private final Mark mark;
 
     /** Creates a message for your tests. The payload isn't copied. */
     public Delivery(long seq, long prev, Instant time, String topic, List<Header> headers, byte[] payload,
             String position) {
-        this(prev, time, topic, headers, payload, new Mark(position, seq));
+        this(prev, time, topic, headers, null, payload, new Mark(position, seq));
     }
 
-    Delivery(long prev, Instant time, String topic, List<Header> headers, byte[] payload, Mark mark) {
+    /** Takes the headers in one of two forms. The other one is null, and both are if there are no headers. */
+    Delivery(long prev, Instant time, String topic, List<Header> headers, byte[] encodedHeaders, byte[] payload,
+            Mark mark) {
         this.prev = prev;
         this.time = time;
         this.topic = topic;
         this.headers = headers;
+        this.encodedHeaders = encodedHeaders;
         this.payload = payload;
         this.mark = mark;
     }
@@ -57,7 +57,17 @@ public final class Delivery implements Event {
 
     /** Returns the headers, in the order in which they were published. */
     public List<Header> headers() {
-        return headers;
+        List<Header> decoded = headers;
+        if (decoded == null) {
+            decoded = encodedHeaders == null ? List.of() : FrameDecoder.readHeaders(encodedHeaders);
+            headers = decoded;
+        }
+        return decoded;
+    }
+
+    /** Returns the authenticated name of the publisher, if the cluster has recorded it. No client can forge it. */
+    public Optional<String> publisher() {
+        return header("chorale-publisher");
     }
 
     /** Returns the payload, without copying it. */
@@ -81,7 +91,7 @@ public final class Delivery implements Event {
     /** Returns the first header with this key as text. Throws {@link InvalidException} if it isn't UTF-8. */
     public Optional<String> header(String key) {
         byte[] wanted = Utf8.encode(key);
-        return headers.stream().filter(h -> Arrays.equals(h.key(), wanted)).findFirst()
+        return headers().stream().filter(h -> Arrays.equals(h.key(), wanted)).findFirst()
                 .map(h -> Utf8.decode(h.value()));
     }
 
@@ -89,32 +99,48 @@ public final class Delivery implements Event {
         return mark;
     }
 
-    /** Returns a message that shares no array with this one. */
+    /** Returns a message that shares no array that a program can change with this one. */
     Delivery copy() {
-        List<Header> copies = headers.stream().map(h -> new Header(h.key().clone(), h.value().clone())).toList();
-        return new Delivery(prev, time, topic, copies, payload.clone(), mark);
+        List<Header> copies = null;
+        if (encodedHeaders == null && headers != null) {
+            copies = headers.stream().map(h -> new Header(h.key().clone(), h.value().clone())).toList();
+        }
+        return new Delivery(prev, time, topic, copies, encodedHeaders, payload.clone(), mark);
     }
 
     /** Reads a message that isn't part of a subscription: the answer to a get or a load, or a dead letter. */
     static Delivery from(Json m) {
-        ParsedTime parsed = lastTime;
-        if (!parsed.text().equals(m.text("time"))) {
-            parsed = new ParsedTime(m.text("time"), Instant.parse(m.text("time")));
-            lastTime = parsed;
-        }
-
         List<Header> headers = new ArrayList<>();
         for (Json header : m.list("headers", Json.class)) {
             headers.add(new Header(header.bytes("key", "key_base64"), header.bytes("value", "value_base64")));
         }
-        return new Delivery(m.number("seq"), m.number("prev"), parsed.time(), m.text("topic"), List.copyOf(headers),
-                m.bytes("payload", "payload_base64"), m.text("position"));
+        return new Delivery(m.number("seq"), m.number("prev"), parseTime(m.text("time")), m.text("topic"),
+                List.copyOf(headers), m.bytes("payload", "payload_base64"), m.text("position"));
+    }
+
+    /**
+     * Parses a time as nodes write it, such as 2027-01-05T20:19:37.25Z. {@link Instant#parse} would cost as much as all
+     * the rest of a load.
+     */
+    static Instant parseTime(String text) {
+        LocalDate day = LocalDate.of(digits(text, 0, 4), digits(text, 5, 7), digits(text, 8, 10));
+        int seconds = 3600 * digits(text, 11, 13) + 60 * digits(text, 14, 16) + digits(text, 17, 19);
+
+        int nanos = 0;
+        for (int i = 20; i < 29; i++) {
+            nanos = 10 * nanos + (i < text.length() - 1 ? digits(text, i, i + 1) : 0);
+        }
+        return Instant.ofEpochSecond(86_400 * day.toEpochDay() + seconds, nanos);
+    }
+
+    private static int digits(String text, int start, int end) {
+        return Integer.parseInt(text, start, end, 10);
     }
 
     @Override
     public boolean equals(Object other) {
         return other instanceof Delivery d && seq() == d.seq() && prev == d.prev && time.equals(d.time)
-                && topic.equals(d.topic) && headers.equals(d.headers) && Arrays.equals(payload, d.payload);
+                && topic.equals(d.topic) && headers().equals(d.headers()) && Arrays.equals(payload, d.payload);
     }
 
     @Override

@@ -24,7 +24,9 @@ public final class DialOptions implements Cloneable {
     Duration stallTimeout = Duration.ofSeconds(3);
     Duration giveUpAfter = Duration.ofMinutes(2);
     boolean hasDeadline; // the program has set giveUpAfter
+    Duration closeTimeout = Duration.ofSeconds(10);
     Consumer<Wait> onWait; // can be null
+    Consumer<State> onState; // can be null
 
     /**
      * Takes the HTTP addresses of the nodes, such as {@code n1:7071} or {@code https://example.org/chorale}. The client
@@ -109,6 +111,21 @@ public final class DialOptions implements Cloneable {
         return this;
     }
 
+    /**
+     * Sets a function that gets each change of {@link Client#state}, in order, and {@link State#CLOSED} last. One
+     * background thread calls it, and checks no node meanwhile. Its exceptions are logged.
+     */
+    public DialOptions onState(Consumer<State> listener) {
+        onState = Objects.requireNonNull(listener);
+        return this;
+    }
+
+    /** Sets how long closing the client or a publisher waits for unfinished publishes. The default is 10 s. */
+    public DialOptions closeTimeout(Duration timeout) {
+        closeTimeout = positive(timeout);
+        return this;
+    }
+
     DialOptions copy() {
         try {
             return (DialOptions) clone();
@@ -155,7 +172,7 @@ public final class DialOptions implements Cloneable {
         return node;
     }
 
-    private static Duration positive(Duration timeout) {
+    static Duration positive(Duration timeout) {
         if (timeout.isNegative() || timeout.isZero()) {
             throw new InvalidException("a timeout is " + timeout + ": pass a positive duration");
         }

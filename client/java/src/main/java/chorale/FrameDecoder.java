@@ -168,11 +168,11 @@ final class FrameDecoder {
         in.skip(RECORD_CHECKSUM_BYTES); // the frame's checksum makes them redundant
 
         long headerBytes = in.readVarint();
-        List<Header> headers = headerBytes == 0 ? List.of() : readHeaders(new Fields(in.readBytes(headerBytes)));
+        byte[] headers = headerBytes == 0 ? null : checkHeaders(in.readBytes(headerBytes));
         byte[] payload = in.readBytes(start + size - in.offset);
         in.skip(Math.floorMod(-size, RECORD_ALIGNMENT));
 
-        return new Delivery(prev, time, topic, headers, payload, new Mark(batchPosition, seq, true));
+        return new Delivery(prev, time, topic, null, headers, payload, new Mark(batchPosition, seq, true));
     }
 
     private Instant readTime(Fields in) throws IOException {
@@ -184,12 +184,26 @@ final class FrameDecoder {
         return lastTime;
     }
 
-    private static List<Header> readHeaders(Fields in) throws IOException {
+    /** Only follows the lengths, because most programs read no headers. */
+    private static byte[] checkHeaders(byte[] encoded) throws IOException {
+        for (var in = new Fields(encoded); in.hasMore();) {
+            in.skip(in.readVarint());
+            in.skip(in.readVarint());
+        }
+        return encoded;
+    }
+
+    /** Decodes the headers of a record that this class has accepted. The result shares no memory with them. */
+    static List<Header> readHeaders(byte[] encoded) {
         List<Header> headers = new ArrayList<>();
-        while (in.hasMore()) {
-            byte[] key = in.readBytes(in.readVarint());
-            byte[] value = in.readBytes(in.readVarint());
-            headers.add(new Header(key, value));
+        try {
+            for (var in = new Fields(encoded); in.hasMore();) {
+                byte[] key = in.readBytes(in.readVarint());
+                byte[] value = in.readBytes(in.readVarint());
+                headers.add(new Header(key, value));
+            }
+        } catch (IOException e) {
+            throw new AssertionError(e);
         }
         return List.copyOf(headers);
     }

@@ -1,19 +1,29 @@
 package chorale;
 
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.UnknownHostException;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.atomic.LongAdder;
 import java.util.stream.Collectors;
 
 /** A consumer that follows the node's events, and has a {@link Lease} for each of its slots. */
 final class GroupMember implements GroupConsumer {
+    /** The last commit gets this long, even if the handler has used up all the time for stopping. */
+    private static final Duration LAST_COMMIT = Duration.ofSeconds(1);
+
     final Cluster cluster;
     final ConsumerOptions options;
+    private final Duration callTimeout; // can be null
     private final String memberId = UUID.randomUUID().toString().replace("-", "").substring(16);
 
     private final AtomicBoolean started = new AtomicBoolean();
@@ -23,9 +33,19 @@ final class GroupMember implements GroupConsumer {
     /** The newest lease of each slot. It is its own lock, and gets no more entries once the consumer is stopping. */
     private final Map<Long, Lease> leases = new HashMap<>();
 
-    GroupMember(Cluster cluster, ConsumerOptions options) {
+    private volatile boolean paused;
+    /** Counts the calls of {@link #pause}, so that a failing message notices one that is already over. */
+    final AtomicLong pauses = new AtomicLong();
+
+    // See ConsumerStats.
+    final LongAdder handled = new LongAdder();
+    final LongAdder failures = new LongAdder();
+    final LongAdder deadLetters = new LongAdder();
+
+    GroupMember(Cluster cluster, ConsumerOptions options, Duration callTimeout) {
         this.cluster = cluster;
         this.options = options;
+        this.callTimeout = callTimeout;
     }
 
     @Override
@@ -38,12 +58,7 @@ final class GroupMember implements GroupConsumer {
             spawn("member", scope, () -> stayJoined(handler, scope));
             scope.await(() -> {
                 stopping.await();
-                List<Lease> last = activeLeases();
-                last.forEach(Lease::stop);
-                long deadline = System.nanoTime() + options.timeout.toNanos();
-                for (Lease lease : last) {
-                    lease.awaitEnd(deadline);
-                }
+                endLeases();
                 return null;
             });
         } finally {
@@ -56,6 +71,56 @@ final class GroupMember implements GroupConsumer {
         if (failure.get() instanceof RuntimeException error) {
             throw error;
         }
+    }
+
+    /** Lets the leases finish and commit, but only for a limited time, because all nodes may be dead or frozen. */
+    private void endLeases() throws InterruptedException {
+        List<Lease> last = activeLeases();
+        last.forEach(Lease::stop);
+
+        long now = System.nanoTime();
+        long handlerDeadline = now + options.timeout.toNanos();
+        long commitNanos = Math.max(options.timeout.toNanos(), cluster.silence.dead.toNanos()) + LAST_COMMIT.toNanos();
+        for (Lease lease : last) {
+            if (!lease.awaitEnd(handlerDeadline, now + commitNanos)) {
+                failure.compareAndSet(null, Commits.unanswered());
+            }
+        }
+    }
+
+    @Override
+    public void pause() {
+        paused = true;
+        pauses.incrementAndGet();
+    }
+
+    @Override
+    public void resume() {
+        paused = false;
+    }
+
+    @Override
+    public boolean paused() {
+        return paused;
+    }
+
+    @Override
+    public List<Integer> slots() {
+        return activeLeases().stream().map(lease -> lease.slot).sorted().toList();
+    }
+
+    @Override
+    public Lag lag() {
+        var request = new Request("GET", "groups/").with("group", options.group);
+        Json lag = cluster.within(callTimeout, scope -> cluster.call(request, scope)).result().object("lag");
+        Json messages = lag.object("messages");
+        boolean exact = messages.number("low") == messages.number("high") && !lag.flag("age_estimated");
+        return new Lag(messages.number("estimate"), lag.seconds("age_seconds"), exact);
+    }
+
+    @Override
+    public ConsumerStats stats() {
+        return new ConsumerStats(handled.sum(), failures.sum(), deadLetters.sum());
     }
 
     @Override
@@ -130,7 +195,7 @@ final class GroupMember implements GroupConsumer {
                 .with("filter", options.filters)
                 .with("slots", options.slots)
                 .with("key_levels", options.keyLevels)
-                .with("member", options.member)
+                .with("member", Objects.requireNonNullElseGet(options.member, GroupMember::processName))
                 .with("member_id", memberId)
                 .with("timeout", options.timeout.toMillis() + "ms")
                 .with("dead_letter", options.deadLetter)
@@ -147,6 +212,17 @@ final class GroupMember implements GroupConsumer {
             request.giveUpAfter = () -> Cluster.FOREVER;
         }
         return request;
+    }
+
+    /** The process ID alone says little, because it is 1 in most containers. */
+    private static String processName() {
+        String host;
+        try {
+            host = InetAddress.getLocalHost().getHostName();
+        } catch (UnknownHostException e) {
+            host = e.getMessage().split(":")[0]; // the JDK can't resolve the name, but begins its error with it
+        }
+        return host.substring(0, Math.min(host.length(), 64)) + ":" + ProcessHandle.current().pid();
     }
 
     private void follow(Json event, Handler handler, Scope scope) {

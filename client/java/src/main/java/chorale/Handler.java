@@ -10,7 +10,8 @@ public interface Handler {
      * so any other effect, can be repeated. The thread is interrupted if the member loses the slot.
      *
      * @throws Exception to get the message again, after a pause that doubles from 0.1 s up to 10 s. An {@link Error}
-     *     has the same effect.
+     *     has the same effect. {@link PermanentException} and {@link TemporaryException} say whether the message
+     *     should become a dead letter.
      */
     List<Message> handle(Input input) throws Exception;
 }

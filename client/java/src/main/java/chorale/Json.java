@@ -2,64 +2,47 @@ package chorale;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.core.JsonFactory;
-import com.fasterxml.jackson.core.JsonGenerator;
-import com.fasterxml.jackson.core.JsonParser;
-import com.fasterxml.jackson.core.JsonToken;
-import java.io.ByteArrayOutputStream;
 import java.io.IOException;
-import java.io.UncheckedIOException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import tools.jackson.core.JacksonException;
+import tools.jackson.core.JsonParser;
+import tools.jackson.core.JsonToken;
+import tools.jackson.core.ObjectReadContext;
+import tools.jackson.core.json.JsonFactory;
 
 /** A JSON object of the HTTP API. Nodes leave out empty fields, so a missing field reads as empty, 0 or false. */
 record Json(Map<String, Object> fields) {
     private static final JsonFactory FACTORY = new JsonFactory();
 
-    /** Writes the fields of an object. */
-    interface Writer {
-        void write(JsonGenerator out) throws IOException;
-    }
-
-    /** Returns an object, followed by a line break. */
-    static byte[] line(Writer writer) {
-        var bytes = new ByteArrayOutputStream();
-        try (JsonGenerator out = FACTORY.createGenerator(bytes)) {
-            out.writeStartObject();
-            writer.write(out);
-            out.writeEndObject();
-            out.writeRaw('\n');
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
-        }
-        return bytes.toByteArray();
-    }
-
+    /** Reads the first object. */
     static Json parse(byte[] bytes, int offset, int length) throws IOException {
-        try (JsonParser in = FACTORY.createParser(bytes, offset, length)) {
+        try (JsonParser in = FACTORY.createParser(ObjectReadContext.empty(), bytes, offset, length)) {
             if (in.nextToken() != JsonToken.START_OBJECT) {
                 throw new IOException("the response doesn't come from Chorale");
             }
             return readObject(in);
+        } catch (JacksonException e) {
+            throw new IOException("the response is incomplete, or doesn't come from Chorale", e);
         }
     }
 
-    private static Json readObject(JsonParser in) throws IOException {
+    private static Json readObject(JsonParser in) {
         Map<String, Object> fields = new HashMap<>();
-        for (String name = in.nextFieldName(); name != null; name = in.nextFieldName()) {
+        for (String name = in.nextName(); name != null; name = in.nextName()) {
             in.nextToken();
-            // As text, a large payload would exceed Jackson's limit of 20,000,000 characters.
+            // As text, a large payload could exceed Jackson's limit on strings.
             fields.put(name, name.endsWith("_base64") ? in.getBinaryValue() : readValue(in));
         }
         return new Json(fields);
     }
 
-    private static Object readValue(JsonParser in) throws IOException {
+    private static Object readValue(JsonParser in) {
         return switch (in.currentToken()) {
-            case VALUE_STRING -> in.getText();
+            case VALUE_STRING -> in.getString();
             case VALUE_NUMBER_INT, VALUE_NUMBER_FLOAT -> in.getNumberValue();
             case VALUE_TRUE, VALUE_FALSE -> in.getBooleanValue();
             case START_OBJECT -> readObject(in);
@@ -100,10 +83,16 @@ record Json(Map<String, Object> fields) {
     }
 
     Json object(String name) {
-        return (Json) fields.get(name);
+        return fields.get(name) instanceof Json object ? object : new Json(Map.of());
     }
 
     <T> List<T> list(String name, Class<T> type) {
-        return fields.get(name) instanceof List<?> items ? items.stream().map(type::cast).toList() : List.of();
+        List<T> all = new ArrayList<>();
+        if (fields.get(name) instanceof List<?> items) {
+            for (Object item : items) {
+                all.add(type.cast(item));
+            }
+        }
+        return all;
     }
 }

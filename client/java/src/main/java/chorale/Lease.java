@@ -2,12 +2,9 @@ package chorale;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.ByteArrayOutputStream;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
-import java.util.Optional;
-import java.util.OptionalLong;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.CountDownLatch;
@@ -24,7 +21,7 @@ final class Lease {
 
     private record RunningCall(Event event, boolean firstAttempt, long since) {}
 
-    /** Says that the lease has stopped while a message was failing. */
+    /** Says that the lease has stopped while a message was failing, or waiting for the end of a pause. */
     private static final class Stopped extends Exception {
         private static final long serialVersionUID = 1;
     }
@@ -79,13 +76,17 @@ final class Lease {
         scope.close();
     }
 
-    /** Waits for the end. After the deadline, it still waits for the last commit, but no longer for the handler. */
-    void awaitEnd(long deadline) throws InterruptedException {
-        while (!ended.await(IDLE_POLL.toNanos(), TimeUnit.NANOSECONDS)) {
-            if (running != null && System.nanoTime() - deadline > 0) {
+    /** Waits for the end, and aborts a handler or a commit after its deadline. Returns false if it was a commit. */
+    boolean awaitEnd(long handlerDeadline, long commitDeadline) throws InterruptedException {
+        while (isActive()) {
+            boolean handling = running != null;
+            if (System.nanoTime() - (handling ? handlerDeadline : commitDeadline) > 0) {
                 abort();
+                return handling;
             }
+            ended.await(IDLE_POLL.toNanos(), TimeUnit.NANOSECONDS);
         }
+        return true;
     }
 
     boolean isActive() {
@@ -144,7 +145,7 @@ final class Lease {
         try (ResumingSubscription subscription = subscribe()) {
             consume(subscription);
         } catch (Stopped e) {
-            // Everything before the failing message is committed, and the next owner continues there.
+            // Everything before that message is committed, and the next owner continues there.
         }
         if (!consumer.isStopping()) { // otherwise, leaving the group frees all slots
             commits.send(commits.request().with("release", true));
@@ -207,7 +208,7 @@ final class Lease {
     private void stayAtGap(Mark before, ExpiredException error) throws Stopped {
         commits.add(Commits.Step.upTo(before));
         commit();
-        options.onFailure.accept(error.gap(), error);
+        failed(error.gap(), error);
         commits.send(commits.request().with("failed", before.seq() + 1).with("gap", true)
                 .with("topic", error.gap().certain() ? error.gap().filter() : null)
                 .with("reason", "retention has deleted messages before the group handled them"));
@@ -223,7 +224,9 @@ final class Lease {
      * the position after it. A dead letter has its ID instead.
      */
     private void handle(Event event, Mark after, long letter) throws Stopped {
+        Streak streak = null; // until the first failure
         for (int attempt = 1;; attempt++) {
+            awaitResume();
             Input input = event instanceof Delivery message ? new Input(message, slot, token, attempt, letter) : null;
             boolean first = attempt == 1 && letter == 0;
             Throwable failure = attempt(event, input, after, first);
@@ -241,8 +244,10 @@ final class Lease {
             scope.checkOpen();
 
             commit();
-            options.onFailure.accept(input == null ? event : input.message().copy(), failure);
-            if (input != null && givesUp(input, attempt)) {
+            streak = Objects.requireNonNullElseGet(streak, () -> new Streak(consumer));
+            boolean givesUp = input != null && streak.givesUp(input.letter() != 0, attempt, failure);
+            failed(event, failure);
+            if (givesUp) {
                 commits.add(new Commits.Step(input, after, deadLetter(input.message(), failure), true));
                 commit();
                 return;
@@ -253,6 +258,19 @@ final class Lease {
             }
             pauseAfter(attempt);
         }
+    }
+
+    /** Waits while the consumer is paused, with everything committed. */
+    private void awaitResume() throws Stopped {
+        while (consumer.paused()) {
+            commit();
+            sleep(IDLE_POLL.toMillis());
+        }
+    }
+
+    private void failed(Event event, Throwable failure) {
+        consumer.failures.increment();
+        options.onFailure.accept(event instanceof Delivery message ? message.copy() : event, failure);
     }
 
     /** Calls the program, and adds the result to the next commit. Returns what the program has thrown, or null. */
@@ -269,6 +287,9 @@ final class Lease {
         }
 
         commits.add(new Commits.Step(input, after, outputs, false));
+        if (input != null) {
+            consumer.handled.increment();
+        }
         return null;
     }
 
@@ -282,9 +303,10 @@ final class Lease {
     /** Repeats a refused commit until it succeeds, or the message becomes a dead letter. It calls no handler. */
     private void repeatCommit(Commits.Step step, ChoraleException error) throws Stopped {
         Input input = step.input();
+        var streak = new Streak(consumer);
         for (int attempt = input.attempt(); error != null; attempt++) {
-            options.onFailure.accept(input.message().copy(), error);
-            boolean becomesLetter = !step.givenUp() && givesUp(input, attempt);
+            failed(input.message(), error);
+            boolean becomesLetter = !step.givenUp() && streak.givesUp(input.letter() != 0, attempt, error);
             if (becomesLetter && commits.retry(step, deadLetter(input.message(), error)) == null) {
                 return;
             }
@@ -293,17 +315,15 @@ final class Lease {
                 report(input.message(), "the outputs were refused: " + reason(error));
             }
             pauseAfter(attempt);
-            error = commits.retry(step, step.outputs());
+            error = commits.retry(step, null);
         }
     }
 
-    /** Reports whether a failed input becomes a dead letter. A retried letter must not hold up the other letters. */
-    private boolean givesUp(Input input, int attempt) {
-        return (options.deadLetter != null || input.letter() != 0) && attempt >= options.attempts;
+    private void pauseAfter(int attempt) throws Stopped {
+        sleep(Math.min(FIRST_PAUSE_MILLIS << Math.min(attempt - 1, 10), LONGEST_PAUSE_MILLIS));
     }
 
-    private void pauseAfter(int attempt) throws Stopped {
-        long millis = Math.min(FIRST_PAUSE_MILLIS << Math.min(attempt - 1, 10), LONGEST_PAUSE_MILLIS);
+    private void sleep(long millis) throws Stopped {
         if (scope.await(() -> stopping.await(millis, TimeUnit.MILLISECONDS))) {
             throw new Stopped();
         }
@@ -311,41 +331,22 @@ final class Lease {
 
     /** Calls the program, and returns the outputs. */
     private byte[] call(Event event, Input input) throws Exception {
-        var lines = new ByteArrayOutputStream();
         if (event instanceof Delivery message) {
             // The handler may change its input, but the next attempt and the dead letter need the stored message.
             var copy = new Input(message.copy(), slot, token, input.attempt(), input.letter());
             List<Message> outputs = handler.handle(copy);
-            for (Message output : Objects.requireNonNull(outputs, "the handler returned null: return List.of()")) {
-                lines.writeBytes(encode(output, message));
-            }
+            Objects.requireNonNull(outputs, "the handler returned null: return List.of()");
+            return Body.outputs(outputs, message);
         } else if (event instanceof Deletion deletion && options.onDeleted != null) {
             options.onDeleted.accept(deletion);
         } else if (event instanceof Gap gap && options.onExpired != null) {
             options.onExpired.accept(gap);
         }
-        return lines.toByteArray();
-    }
-
-    /** Returns the line for an output. It names its input, so that it can't undo an erasure. */
-    private static byte[] encode(Message output, Delivery input) {
-        if (output.expectedLastSeq().isPresent() || output.unchanged().isPresent()) {
-            throw new InvalidException("an output has a condition: leave it out, or use a publisher");
-        }
-        return Json.line(out -> {
-            output.write(out);
-            out.writeStringField("input_topic", input.topic());
-            out.writeNumberField("input_seq", input.seq());
-        });
+        return Body.NONE;
     }
 
     private static byte[] deadLetter(Delivery input, Throwable failure) {
-        var copy = new Message(input.topic(), input.payload(), input.headers(), OptionalLong.empty(), Optional.empty());
-        return Json.line(out -> {
-            copy.write(out);
-            out.writeNumberField("input_seq", input.seq());
-            out.writeStringField("failure", reason(failure));
-        });
+        return Body.deadLetter(input, reason(failure));
     }
 
     /** Tells operators what holds up the slot, so that they can skip it. */

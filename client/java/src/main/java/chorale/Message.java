@@ -1,7 +1,5 @@
 package chorale;
 
-import com.fasterxml.jackson.core.JsonGenerator;
-import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -50,34 +48,6 @@ public record Message(
     public Message withUnchanged(long since, String... filters) {
         var condition = new Unchanged(since, List.of(filters));
         return new Message(topic, payload, headers, expectedLastSeq, Optional.of(condition));
-    }
-
-    void write(JsonGenerator out) throws IOException {
-        out.writeStringField("topic", Utf8.check(topic));
-        out.writeBinaryField("payload_base64", payload);
-
-        if (!headers.isEmpty()) {
-            out.writeArrayFieldStart("headers");
-            for (Header header : headers) {
-                out.writeStartObject();
-                out.writeBinaryField("key_base64", header.key());
-                out.writeBinaryField("value_base64", header.value());
-                out.writeEndObject();
-            }
-            out.writeEndArray();
-        }
-
-        if (expectedLastSeq.isPresent()) {
-            out.writeNumberField("expect", expectedLastSeq.getAsLong());
-        }
-        if (unchanged.isPresent()) {
-            out.writeNumberField("since", unchanged.get().since());
-            out.writeArrayFieldStart("unchanged");
-            for (String filter : unchanged.get().filters()) {
-                out.writeString(Utf8.check(filter));
-            }
-            out.writeEndArray();
-        }
     }
 
     @Override

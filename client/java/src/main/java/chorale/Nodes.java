@@ -23,7 +23,7 @@ import java.util.function.Predicate;
  * Chooses nodes by rendezvous hashing: a random key ranks them, and the first that works is used. client/rank.go
  * explains why that evens out the load. The given nodes never change, so a shuffle stands for the key and its hash.
  *
- * <p>The JDK connects only to the first IP address of a host name. So each further one becomes a node of its own, a
+ * <p>A socket connects only to the first IP address of a host name. So each further one becomes a node of its own, a
  * spare, which calls use only while the given nodes fail. client/names.go has the rule. The class is safe for
  * concurrent use.
  */
@@ -78,9 +78,9 @@ final class Nodes {
         }
     }
 
-    /** Returns the host name for which a spare stands, or null for a given node. */
-    synchronized String nameOf(URI node) {
-        return names.get(node);
+    /** Returns the host name for which a spare stands, or the own host of a given node. */
+    synchronized String hostOf(URI node) {
+        return names.getOrDefault(node, node.getHost());
     }
 
     /** Returns a new list with the nodes of a ranking, followed by the spares. */

@@ -1,6 +1,6 @@
 package chorale;
 
-import java.util.OptionalLong;
+import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
 
@@ -9,7 +9,7 @@ import java.util.concurrent.ThreadLocalRandom;
  * raftfsm/DESIGN.md.
  */
 final class Producer {
-    private final Cluster cluster;
+    final Cluster cluster;
     private final Scope scope = new Scope("the publisher or its client was closed: to wait longer, call flush first");
     private final boolean named;
     private final long firstNumber; // 0 continues after the earlier publishers
@@ -20,6 +20,7 @@ final class Producer {
     private boolean isOpen;
     private long number; // of the next message
     private long inherited = -1; // the last number of the earlier publishers, once it is known
+    private boolean interrupted; // an interrupt has left the last request unanswered, so the next one repeats it
     private ChoraleException failure; // that has ended the producer
 
     /** Without a name, the producer gets a random one. */
@@ -28,9 +29,7 @@ final class Producer {
         this.name = name;
         this.firstNumber = firstNumber;
         named = name != null;
-        if (!named) {
-            takeRandomName();
-        } else if (!name.matches("[!-~]{1,255}")) {
+        if (named && !name.matches("[!-~]{1,255}")) {
             throw new InvalidException("a producer's name must have 1 to 255 printable ASCII characters and no spaces");
         }
     }
@@ -39,6 +38,9 @@ final class Producer {
     synchronized long open() {
         if (failure != null) {
             throw failure;
+        }
+        if (name == null) { // only now, because a secure random number slows the start of a program that only reads
+            takeRandomName();
         }
         if (isOpen) {
             return inherited;
@@ -58,11 +60,14 @@ final class Producer {
         return inherited;
     }
 
-    /** Returns a response that has a line for each of the outcomes. Throws if the request failed as a whole. */
-    synchronized Response send(byte[] body, int outcomes, boolean atomic) {
+    /**
+     * Sends atomic batches, and returns their outcomes, each of which has a count of batches. Throws if the request
+     * failed as a whole.
+     */
+    synchronized List<Json> send(byte[] body, int batches) {
         try {
             open();
-            return submit(body, outcomes, atomic);
+            return submit(body, batches);
         } catch (ProducerException e) {
             if (named) {
                 failure = e;
@@ -74,8 +79,13 @@ final class Producer {
             if (e.code().equals("NUMBER_GAP")) {
                 throw e;
             }
-            return submit(body, outcomes, atomic);
+            return submit(body, batches);
         }
+    }
+
+    /** Reports whether the next request must be the same as the last one, which an interrupt has left unanswered. */
+    synchronized boolean needsRepeat() {
+        return interrupted;
     }
 
     /** Ends the request in flight, and makes all later ones fail. */
@@ -87,24 +97,28 @@ final class Producer {
         return cluster.call(request, scope).result();
     }
 
-    private Response submit(byte[] body, int outcomes, boolean atomic) {
-        var request = new Request("POST", atomic ? "messages?atomic=true" : "messages");
+    private List<Json> submit(byte[] body, int batches) {
+        var request = new Request("POST", "messages").withMessages(body);
         request.headers.put("Chorale-Producer", name);
         request.headers.put("Chorale-Instance", instance);
         request.headers.put("Chorale-Number", number);
-        request.body = body;
-        request.lines = outcomes;
+        request.isAnsweredBy = answer -> countBatches(answer) == batches;
+        request.unanswered = interrupted;
+        interrupted = false;
 
         try {
             Response response = cluster.call(request, scope);
-            OptionalLong next = response.headers.firstValueAsLong("Chorale-Next-Number");
-            if (next.isEmpty()) {
+            String next = response.header("Chorale-Next-Number");
+            if (next == null) {
                 response.result(); // throws a refusal, which has used no number
                 request.unanswered = true;
                 throw new ViolationException("the response lacks Chorale-Next-Number: let your proxy pass it on");
             }
-            number = next.getAsLong();
-            return response;
+            number = Long.parseLong(next);
+            return response.result().list("outcomes", Json.class);
+        } catch (InterruptException e) {
+            interrupted = request.unanswered;
+            throw e;
         } catch (RuntimeException | Error e) {
             if (!request.unanswered) {
                 throw e;
@@ -118,6 +132,14 @@ final class Producer {
             abandonRequest();
             throw new UncertainException("the messages may or may not be stored: " + e.getMessage()).causedBy(e);
         }
+    }
+
+    private static long countBatches(Json answer) {
+        long count = 0;
+        for (Json outcome : answer.list("outcomes", Json.class)) {
+            count += outcome.number("count");
+        }
+        return count;
     }
 
     /** Opens the instance, and returns the producer's last number. No earlier instance can change that any more. */

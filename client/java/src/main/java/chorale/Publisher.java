@@ -36,6 +36,13 @@ public interface Publisher extends AutoCloseable {
      */
     CompletableFuture<Ack> publishAsync(Message message);
 
+    /**
+     * Publishes the messages in order and in few requests, waits for all of them, and returns their acks. It isn't
+     * atomic: if one fails, it throws the first error, and the others may be stored. To get the outcome of each
+     * message, use {@link #publishAsync}.
+     */
+    List<Ack> publishMany(List<Message> messages);
+
     /** Like {@link #publish}, but stores all messages or none. They get consecutive seqs, and the ack has the first. */
     Ack publishAtomic(List<Message> messages);
 
@@ -49,8 +56,8 @@ public interface Publisher extends AutoCloseable {
     void flush();
 
     /**
-     * Refuses further messages, and waits up to 10 s for the earlier ones. The rest fail with {@link ClosedException},
-     * or with {@link UncertainException} if they may be stored. To wait longer, call {@link #flush} first.
+     * Refuses further messages, and waits up to {@link DialOptions#closeTimeout} for the earlier ones. The rest fail
+     * with {@link ClosedException}, or with {@link UncertainException} if they may be stored.
      */
     @Override
     void close();

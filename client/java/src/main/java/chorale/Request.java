@@ -9,11 +9,12 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 
 /** A request to the HTTP API. It must be safe to repeat on any node. */
 final class Request {
-    /** A node stops reading a larger body, and the JDK would report only a broken connection. */
+    /** A node stops reading a larger body, and the client would see only a broken connection. */
     static final int MAX_BODY_BYTES = 32 << 20;
     // See "One limit on filters" in client/suite/DESIGN.md.
     private static final int MAX_URL_SELECTION = 40 << 10;
@@ -27,12 +28,12 @@ final class Request {
 
     /** If set, the call asks for frames and returns after the first one. The caller reads and closes the response. */
     boolean stream;
-    /** No caller waits for it, so a missing answer causes no pings. */
+    /** No caller waits for it, so a missing answer causes no pings. {@link #giveUpAfter} limits its one attempt. */
     boolean probe;
     /** If set, it replaces {@link Nodes#shared}. */
     List<URI> ranking;
-    /** A successful response with fewer lines is truncated. */
-    int lines = 1;
+    /** A successful response that fails this check counts as broken. */
+    Predicate<Json> isAnsweredBy = answer -> true;
     /** If set, it replaces {@link DialOptions#giveUpAfter}. It can change during the call. */
     Supplier<Duration> giveUpAfter;
     /** The call sets this if an attempt may have taken effect without an answer. */
@@ -61,6 +62,13 @@ final class Request {
         post.body = query.getBytes(UTF_8);
         post.headers.put("Content-Type", "application/x-www-form-urlencoded");
         return post;
+    }
+
+    /** Sets a body that {@link Body#join} has returned. */
+    Request withMessages(byte[] messages) {
+        body = messages;
+        headers.put("Content-Type", Body.CONTENT_TYPE);
+        return this;
     }
 
     /** Adds a parameter. A list repeats it, and null leaves it out. */

@@ -3,89 +3,81 @@ package chorale;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.IOException;
+import java.io.InputStream;
+import java.net.SocketTimeoutException;
 import java.net.URI;
-import java.net.http.HttpHeaders;
-import java.net.http.HttpResponse;
-import java.net.http.HttpTimeoutException;
 import java.nio.ByteBuffer;
 import java.time.Duration;
-import java.util.ArrayDeque;
-import java.util.ArrayList;
-import java.util.List;
+import java.util.Arrays;
 import java.util.Map;
-import java.util.Queue;
-import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Flow;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.TimeUnit;
+import org.apache.hc.core5.http.ClassicHttpResponse;
 
 /**
- * A node's response: frames if it is a stream, and otherwise lines of JSON. One thread at a time reads it.
- *
- * <p>The JDK's own body handlers don't fit: their reads have no timeout, and ignore interrupts in Java 17.
+ * A node's response: frames if it is a stream, and otherwise one object in JSON. One thread at a time reads it, straight
+ * from the socket, so TCP slows the node down for a slow reader.
  */
-final class Response implements HttpResponse.BodySubscriber<Response>, AutoCloseable {
-    /** How many chunks can wait for the reader. Each has about 48 KiB at most. After that, TCP slows the node down. */
-    private static final int WINDOW = 16;
-
-    private record Chunk(List<ByteBuffer> buffers, boolean last, Throwable failure) {}
+final class Response implements AutoCloseable {
+    private static final int STREAM_BUFFER_BYTES = 32 << 10;
+    private static final int FIRST_BUFFER_BYTES = 4 << 10;
 
     final URI node;
     final int status;
-    final HttpHeaders headers;
     final Scope scope;
-    /** What the call has read: the first event of a stream, or all lines of any other response. */
-    final List<Json> lines = new ArrayList<>();
+    /** What the call has read: the first event of a stream, or the object or error of any other response. */
+    Json json;
 
+    private final Exchange exchange;
+    private final ClassicHttpResponse head;
+    private final InputStream body;
     private final Duration timeout;
-    private final Runnable onHeard;
-    private final BlockingQueue<Chunk> chunks = new LinkedBlockingQueue<>();
-    private volatile Flow.Subscription flow;
-    private volatile boolean complete;
-
-    // The reader owns these.
-    private final Queue<ByteBuffer> unread = new ArrayDeque<>();
-    private final FrameDecoder decoder = new FrameDecoder();
+    private long arrivedAt = System.nanoTime(); // of the last bytes
     private boolean ended;
-    /** When the reader last made room for a chunk. An empty queue means that the node has been silent since then. */
-    private long requestedAt = System.nanoTime();
 
-    /** The response owns the scope. It fails if nothing arrives within the timeout, and otherwise calls onHeard. */
-    Response(URI node, HttpResponse.ResponseInfo info, Scope scope, Duration timeout, Runnable onHeard) {
-        this.node = node;
-        this.scope = scope;
+    // Only a stream has these.
+    private ByteBuffer unread;
+    private FrameDecoder decoder;
+
+    /** The response owns the exchange. It fails if nothing arrives within the timeout. */
+    Response(Exchange exchange, ClassicHttpResponse head, Duration timeout) throws IOException {
+        this.exchange = exchange;
+        this.head = head;
         this.timeout = timeout;
-        this.onHeard = onHeard;
-        status = info.statusCode();
-        headers = info.headers();
+        node = exchange.connection.node;
+        scope = exchange.scope;
+        status = head.getCode();
+        body = head.getEntity().getContent();
     }
 
-    /** Returns the first line, or throws the error that it describes. */
+    /** Returns null if the header is missing. */
+    String header(String name) {
+        var header = head.getFirstHeader(name);
+        return header == null ? null : header.getValue();
+    }
+
+    /** Returns {@link #json}, or throws the error that it describes. */
     Json result() {
         if (status >= 300) {
-            throw ChoraleException.from(status, lines.get(0));
+            throw ChoraleException.from(status, json);
         }
-        return lines.get(0);
+        return json;
     }
 
     /** Returns the next frame of a stream, or null at the deadline, which is a value of {@link System#nanoTime}. */
     Frame next(long deadline) throws IOException {
         while (true) {
-            for (; !unread.isEmpty(); unread.remove()) {
-                Frame frame = decoder.next(unread.element());
-                if (frame != null) {
-                    return frame;
-                }
+            Frame frame = decoder.next(unread);
+            if (frame != null) {
+                return frame;
             }
 
-            if (ended) {
+            int count = receive(unread.array(), 0, deadline);
+            if (count < 0) {
                 throw new IOException("the response has ended early");
             }
-            if (!receive(deadline)) {
+            if (count == 0) {
                 return null;
             }
+            unread.position(0).limit(count);
         }
     }
 
@@ -93,7 +85,7 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
     Json nextEvent(long deadline) throws IOException {
         Frame frame = next(deadline);
         if (frame == null) {
-            throw new HttpTimeoutException("the response has timed out");
+            throw Connection.timedOut();
         }
         if (frame instanceof Frame.Notice notice) {
             return notice.json();
@@ -101,128 +93,89 @@ final class Response implements HttpResponse.BodySubscriber<Response>, AutoClose
         throw new IOException("the response has messages where an event is due: report this as a bug");
     }
 
-    /** Reads the first event of a stream into {@link #lines}. */
+    /** Reads the first event of a stream into {@link #json}. */
     void readFirst(long deadline) throws IOException {
-        String type = headers.firstValue("Content-Type").orElse("none");
-        if (!type.startsWith(FrameDecoder.CONTENT_TYPE)) {
-            throw new IOException("the response has the Content-Type " + type + " instead of "
+        String type = header("Content-Type");
+        if (type == null || !type.startsWith(FrameDecoder.CONTENT_TYPE)) {
+            throw new IOException("the response has the Content-Type " + (type == null ? "none" : type) + " instead of "
                     + FrameDecoder.CONTENT_TYPE + ": check the address, and that proxies pass on the header Accept");
         }
-        lines.add(nextEvent(deadline));
+
+        unread = ByteBuffer.allocate(STREAM_BUFFER_BYTES).limit(0);
+        decoder = new FrameDecoder();
+        json = nextEvent(deadline);
     }
 
-    /** Reads a response that is no stream into {@link #lines}. */
+    /** Reads a response that is no stream into {@link #json}. */
     void readAll(long deadline) throws IOException {
-        byte[] body = readRest(deadline);
-        if (status >= 300) {
-            lines.add(error(body));
-            return;
-        }
-
-        int start = 0;
-        for (int i = 0; i < body.length; i++) {
-            if (body[i] == '\n') {
-                lines.add(Json.parse(body, start, i - start));
-                start = i + 1;
-            }
-        }
+        ByteBuffer all = readRest(deadline);
+        json = status >= 300 ? error(all) : Json.parse(all.array(), 0, all.limit());
     }
 
-    /** Waits for the end, and returns the unread bytes. The JDK then uses the connection again. */
-    byte[] readRest(long deadline) throws IOException {
-        while (!ended) {
-            if (!receive(deadline)) {
-                throw new HttpTimeoutException("the response has timed out");
+    /** Waits for the end, and returns the bytes that hadn't arrived yet. The connection then returns to the pool. */
+    ByteBuffer readRest(long deadline) throws IOException {
+        byte[] bytes = new byte[FIRST_BUFFER_BYTES];
+        int length = 0;
+        for (int count = receive(bytes, 0, deadline); count >= 0; count = receive(bytes, length, deadline)) {
+            if (count == 0) {
+                throw Connection.timedOut();
+            }
+            length += count;
+            if (length == bytes.length) {
+                bytes = Arrays.copyOf(bytes, 2 * length);
             }
         }
-
-        var rest = ByteBuffer.allocate(unread.stream().mapToInt(ByteBuffer::remaining).sum());
-        unread.forEach(rest::put);
-        unread.clear();
-        return rest.array();
+        return ByteBuffer.wrap(bytes, 0, length);
     }
 
-    private Json error(byte[] body) {
+    private Json error(ByteBuffer bytes) {
         try {
-            Json error = Json.parse(body, 0, body.length);
+            Json error = Json.parse(bytes.array(), 0, bytes.limit());
             if (!error.text("code").isEmpty()) {
                 return error;
             }
         } catch (IOException e) {
             // It comes from a proxy, for example.
         }
-        String text = new String(body, 0, Math.min(body.length, 200), UTF_8).strip();
+        String text = new String(bytes.array(), 0, Math.min(bytes.limit(), 200), UTF_8).strip();
         return new Json(Map.of("message", "HTTP " + status + " from " + node + ": " + text));
     }
 
-    /** Adds a chunk to the unread bytes. Returns false at the deadline. */
-    private boolean receive(long deadline) throws IOException {
-        long now = System.nanoTime();
-        long untilStall = requestedAt + timeout.toNanos() - now;
-        long wait = Math.min(untilStall, Math.max(deadline - now, 0));
-        Chunk chunk = scope.await(() -> chunks.poll(wait, TimeUnit.NANOSECONDS));
-        if (chunk == null && wait == untilStall) {
-            throw new HttpTimeoutException("it has been silent for " + timeout.toMillis() + " ms");
-        }
-        if (chunk == null) {
-            return false;
-        }
-        if (chunk.failure() instanceof HttpTimeoutException silent) {
-            throw silent;
-        }
-        if (chunk.failure() != null) {
-            throw new IOException("the connection broke", chunk.failure());
+    /** Reads into the target from the offset on. Returns the number of bytes, 0 at the deadline, or -1 at the end. */
+    private int receive(byte[] target, int offset, long deadline) throws IOException {
+        scope.checkOpen();
+        if (ended) {
+            return -1;
         }
 
-        unread.addAll(chunk.buffers());
-        ended = chunk.last();
-        requestedAt = System.nanoTime();
-        if (!complete) {
-            flow.request(1);
+        long stalledAt = arrivedAt + timeout.toNanos();
+        boolean stallsFirst = stalledAt - deadline <= 0;
+        exchange.connection.deadline = stallsFirst ? stalledAt : deadline;
+        try {
+            int count = body.read(target, offset, target.length - offset);
+            arrivedAt = System.nanoTime();
+            ended = count < 0;
+            if (ended) {
+                exchange.finish();
+            }
+            return count;
+        } catch (IOException e) {
+            IOException why = exchange.explain(e);
+            if (why != e) {
+                throw why;
+            }
+            if (!(e instanceof SocketTimeoutException)) {
+                throw new IOException("the connection broke", e);
+            }
+            if (stallsFirst) {
+                throw new SocketTimeoutException("it has been silent for " + timeout.toMillis() + " ms");
+            }
+            return 0;
         }
-        return true;
     }
 
     @Override
     public void close() {
         scope.close();
-    }
-
-    // The JDK calls the following methods in its I/O thread, so they never block.
-
-    @Override
-    public CompletionStage<Response> getBody() {
-        return CompletableFuture.completedFuture(this);
-    }
-
-    @Override
-    public void onSubscribe(Flow.Subscription subscription) {
-        flow = subscription;
-        scope.onClose(() -> {
-            if (!complete) { // otherwise, another request may already be using the connection
-                subscription.cancel();
-            }
-        });
-        subscription.request(WINDOW);
-    }
-
-    @Override
-    public void onNext(List<ByteBuffer> buffers) {
-        // A slow reader's backlog is no sign of life, because the node may have sent it long ago.
-        if (chunks.isEmpty()) {
-            onHeard.run();
-        }
-        chunks.add(new Chunk(buffers, false, null));
-    }
-
-    @Override
-    public void onError(Throwable failure) {
-        chunks.add(new Chunk(List.of(), true, failure));
-    }
-
-    @Override
-    public void onComplete() {
-        complete = true;
-        chunks.add(new Chunk(List.of(), true, null));
     }
 }

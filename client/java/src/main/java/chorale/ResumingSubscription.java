@@ -110,6 +110,10 @@ final class ResumingSubscription implements Subscription {
         return this;
     }
 
+    void onClose(Runnable action) {
+        scope.onClose(action);
+    }
+
     /** Returns the position after all events that the program has got, whether or not it has handled them. */
     Mark returned() {
         return returned;
@@ -217,7 +221,7 @@ final class ResumingSubscription implements Subscription {
         }
 
         if (hasEnd && !closedItself) { // the program must not take a part of its range for all of it
-            cluster.scope.checkOpen();
+            scope.checkOpen();
         }
         return null;
     }
@@ -281,6 +285,7 @@ final class ResumingSubscription implements Subscription {
         }
 
         noteProgress(false);
+        cluster.received.addAndGet(batch.size());
         for (Delivery message : batch) {
             ready.add(new Step(message, message.mark()));
         }

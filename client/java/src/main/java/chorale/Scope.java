@@ -64,8 +64,8 @@ final class Scope implements AutoCloseable {
     }
 
     /**
-     * Runs an operation, and throws {@link ClosedException} if the scope is closed first. Only an interrupt can end
-     * {@code HttpClient.send}, so {@link #close} interrupts the thread. The caller never sees that interrupt.
+     * Runs an operation, and throws {@link ClosedException} if the scope is closed first. For that, {@link #close}
+     * interrupts the thread. The caller never sees that interrupt.
      */
     <T, E extends Exception> T await(Blocking<T, E> operation) throws E {
         synchronized (this) {

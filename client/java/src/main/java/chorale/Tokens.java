@@ -51,7 +51,7 @@ final class Tokens {
             throw new IOException("the token function has failed: " + e, e);
         }
 
-        if (secret == null || !secret.strip().matches("[!-~]+")) { // the JDK's own error would show the secret
+        if (secret == null || !secret.strip().matches("[!-~]+")) { // anything else would change the header
             throw new InvalidException("the token is empty or has invalid characters: pass only its secret");
         }
         return secret.strip();

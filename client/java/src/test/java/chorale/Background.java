@@ -3,6 +3,7 @@ package chorale;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.util.Arrays;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -32,9 +33,13 @@ record Background<T>(Thread thread, Future<T> future) {
         return future.get();
     }
 
-    /** Waits until the thread waits or has ended. */
+    /** Waits until the thread waits, also for a socket, or has ended. */
     Background<T> awaitBlocked() throws InterruptedException {
-        awaitThat(() -> thread.getState() != Thread.State.RUNNABLE && thread.getState() != Thread.State.BLOCKED);
+        awaitThat(() -> !isRunning() || Arrays.toString(thread.getStackTrace()).contains("Net.poll"));
         return this;
+    }
+
+    private boolean isRunning() {
+        return thread.getState() == Thread.State.RUNNABLE || thread.getState() == Thread.State.BLOCKED;
     }
 }

@@ -6,8 +6,11 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.InetSocketAddress;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
@@ -15,9 +18,11 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
 
 /** Tests retries, tokens and the end of calls against a scripted node. */
 @Timeout(180)
@@ -86,6 +91,47 @@ class CallTest {
             assertThrows(UnavailableException.class, () -> client.get("t"));
             assertThrows(UnavailableException.class, () -> client.subscribe("t"));
         }
+    }
+
+    @Test
+    void aTimeoutEndsEachKindOfRead() {
+        try (Client client = Client.dial(node.options())) {
+            Client hasty = client.withTimeout(Duration.ofMillis(20));
+            GroupConsumer consumer = hasty.consumer(new ConsumerOptions("g"));
+            for (Executable call : List.<Executable>of(() -> hasty.get("t"), () -> hasty.load("t"), hasty::topics,
+                    () -> hasty.subscribe("t"), () -> hasty.page("t", 1), consumer::lag, hasty.publisher("p")::open,
+                    () -> hasty.issueUserToken("u", List.of("t"), Duration.ofHours(1)))) {
+                var error = assertThrows(UnavailableException.class, call);
+                assertTrue(error.getMessage().contains("after 20 ms"), error.getMessage());
+            }
+
+            node.serve(request -> request.reply(404, NO_MESSAGE));
+            assertEquals(Optional.empty(), client.get("t"));
+        }
+    }
+
+    @Test
+    void aBurstReusesTheConnectionsOfTheLastOne() throws Exception {
+        int calls = 20;
+        Set<InetSocketAddress> connections = new HashSet<>();
+        try (Client client = Client.dial(node.options())) {
+            for (int burst = 0; burst < 3; burst++) {
+                var started = Stream.generate(() -> Background.start(() -> client.get("t"))).limit(calls).toList();
+                List<ScriptedNode.Exchange> requests = new ArrayList<>();
+                while (requests.size() < calls) {
+                    requests.add(node.take());
+                }
+
+                for (var request : requests) {
+                    connections.add(request.http().getRemoteAddress());
+                    request.reply(404, NO_MESSAGE);
+                }
+                for (var call : started) {
+                    call.get();
+                }
+            }
+        }
+        assertEquals(calls, connections.size());
     }
 
     @Test

@@ -1,6 +1,7 @@
 package chorale;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -36,6 +37,34 @@ class ClientTest extends RealCluster {
     }
 
     @Test
+    void publishManyReportsAFailureAfterAllOutcomes() {
+        List<Ack> acks = client.publishMany(List.of(message("t", "1"), message("t", "2")));
+        assertEquals(acks.stream().map(Ack::seq).toList(),
+                client.load(root + "t").messages().stream().map(Delivery::seq).toList());
+
+        List<Message> mixed = List.of(message("t", "3").withExpectedLastSeq(0), message("t", "4"));
+        assertThrows(ConditionException.class, () -> client.publishMany(mixed));
+        assertEquals(List.of("1", "2", "4"), stored("t"));
+    }
+
+    @Test
+    void aSubscriptionOutlivesTheTimeoutForOpeningIt() {
+        Duration timeout = Duration.ofMillis(200);
+        Subscription subscription = null;
+        while (subscription == null) {
+            try {
+                subscription = client.withTimeout(timeout).subscribe(root + "t");
+            } catch (UnavailableException e) {
+                timeout = timeout.multipliedBy(2); // the machine is slow
+            }
+        }
+
+        assertNull(subscription.poll(timeout.multipliedBy(2)));
+        client.publish(message("t", "late"));
+        assertEquals("late", ((Delivery) subscription.next()).text());
+    }
+
+    @Test
     void aMistakenRangeIsRefused() {
         client.publish(message("t", "1"));
         Instant time = client.get(root + "t").orElseThrow().time();
@@ -67,7 +96,7 @@ class ClientTest extends RealCluster {
                 message("\ud800", ""),
                 message("t", "").withExpectedLastSeq(0),
                 Message.of(root + "t", new byte[2 << 20]),
-                Message.of(root + "t", new byte[25 << 20]));
+                Message.of(root + "t", new byte[33 << 20]));
         List<CompletableFuture<Ack>> refused = new ArrayList<>();
         List<String> good = IntStream.range(0, 50).mapToObj(Integer::toString).toList();
         try (Publisher publisher = client.publisher()) {
@@ -88,7 +117,7 @@ class ClientTest extends RealCluster {
     void loadsAnEntityOfSeveralPages() {
         Message large = message("t", "x".repeat(900_000));
         long middle = client.append(large.topic(), 0, large, large, large, large, large, large);
-        assertTrue(admin.ask(new Request("GET", "load/").with("topic", large.topic())).flag("more"));
+        assertTrue(ask(new Request("GET", "load/").with("topic", large.topic())).flag("more"));
         assertThrows(ConditionException.class, () -> client.append(large.topic(), 0, message("t", "late")));
         long version = client.append(large.topic(), middle, message("t", "last"));
 

@@ -65,7 +65,7 @@ class GroupTest extends RealCluster {
 
     /** Waits until operators see a failure with this reason. */
     private void awaitReport(String reason) throws InterruptedException {
-        Background.awaitThat(() -> admin.call(request("GET", "skip/"), admin.scope).lines.toString().contains(reason));
+        Background.awaitThat(() -> admin.call(request("GET", "skip/"), admin.scope).json.toString().contains(reason));
     }
 
     @Test
@@ -146,7 +146,7 @@ class GroupTest extends RealCluster {
 
         awaitReport("hasn't returned"); // after 5 s, which is longer than the timeout
         assertEquals(List.of("a"), stored("out"));
-        admin.ask(request("POST", "skip/").with("seq", first + 1));
+        ask(request("POST", "skip/").with("seq", first + 1));
         interrupted.await();
         assertEquals(List.of("a", "b"), awaitOutputs(2));
     }
@@ -255,7 +255,7 @@ class GroupTest extends RealCluster {
         assertEquals(List.of("a", "b", "c"), awaitOutputs(3));
 
         repaired.set(true);
-        admin.ask(request("POST", "retry/"));
+        ask(request("POST", "retry/"));
         assertEquals(List.of("a", "b", "c", "refused", "throws"), awaitOutputs(5));
     }
 
@@ -265,7 +265,7 @@ class GroupTest extends RealCluster {
         var deletion = new CompletableFuture<Deletion>();
         join(options.onDeleted(deletion::complete), input -> {
             if (input.message().text().equals("secret")) {
-                admin.ask(new Request("POST", "deletions").with("filter", root + "**").with("erase", true));
+                ask(new Request("POST", "deletions").with("filter", root + "**").with("erase", true));
             }
             return copy(input);
         });
@@ -280,7 +280,7 @@ class GroupTest extends RealCluster {
         String brief = "brief/" + root + "t"; // its messages expire at once
         long before = client.publish(message("other", "")).seq();
         var both = new ConsumerOptions(group, brief, root + "in/*").onFailure((event, e) -> {});
-        admin.ask(request("POST", "groups/").with("filter", both.filters).with("after", before));
+        ask(request("POST", "groups/").with("filter", both.filters).with("after", before));
         long lost = client.publish(Message.of(brief, "lost")).seq();
         Background.awaitThat(() -> client.get(brief).isEmpty());
 

@@ -1,6 +1,8 @@
 package chorale;
 
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -36,17 +38,16 @@ class PublisherTest {
         var first = node.take();
         publisher.publishAsync(MESSAGE);
         publisher.publishAsync(MESSAGE);
-        publisher.publishAtomicAsync(List.of(MESSAGE));
+        publisher.publishAtomicAsync(List.of(MESSAGE, MESSAGE));
         var last = publisher.publishAsync(MESSAGE);
         first.store();
 
-        for (String expected : List.of("2 /v1/messages", "1 /v1/messages?atomic=true", "1 /v1/messages")) {
-            var request = node.take();
-            assertEquals(expected, request.body().size() + " " + request.target());
-            request.store();
-        }
+        var second = node.take();
+        assertEquals(List.of(1, 1, 2, 1), second.batches());
+        second.store();
         publisher.close();
-        assertEquals(new Ack(5, false), last.getNow(null));
+        assertEquals(new Ack(6, false), last.getNow(null));
+        assertEquals(6, client.stats().published());
         assertThrows(ClosedException.class, () -> publisher.publish(MESSAGE));
     }
 
@@ -156,15 +157,67 @@ class PublisherTest {
 
     @Test
     void anInterruptFailsOnlyItsOwnCaller() throws Exception {
-        var interrupted = Background.start(() -> publisher.publish(MESSAGE));
-        node.take();
-        var other = publisher.publishAsync(MESSAGE);
+        Publisher numbered = client.publisher("p", 1); // it can't continue after an unknown outcome
+        var interrupted = Background.start(() -> numbered.publish(MESSAGE));
+        node.take().reply(200, "{}");
+        node.take().reply(200, "{}");
+        var first = node.take();
+        var other = numbered.publishAsync(MESSAGE);
         interrupted.thread().interrupt();
         Background.assertFails(InterruptException.class, interrupted.future());
 
-        node.take().reply(200, "{'instance':1,'last_number':1}");
+        var repeat = node.take();
+        assertEquals(first.header("Chorale-Number"), repeat.header("Chorale-Number"));
+        assertArrayEquals(first.body(), repeat.body());
+        repeat.store();
         node.take().store();
         assertEquals(2, other.get().seq());
+    }
+
+    @Test
+    void aTimeoutWithdrawsWhatWasNotSent() throws Exception {
+        var sent = client.publishAsync(MESSAGE);
+        var first = node.take();
+        Client hasty = client.withTimeout(Duration.ofMillis(1));
+        assertThrows(UnavailableException.class, () -> hasty.publish(MESSAGE));
+        assertThrows(UnavailableException.class, () -> hasty.publishMany(List.of(MESSAGE, MESSAGE)));
+        Background.assertFails(UnavailableException.class, hasty.publishAsync(MESSAGE));
+        assertThrows(UncertainException.class, hasty::flush);
+
+        var next = client.publishAsync(MESSAGE);
+        first.store();
+        node.take().store();
+        assertEquals(List.of(1L, 2L), List.of(sent.get().seq(), next.get().seq()));
+    }
+
+    @Test
+    void aRequestThatOutlastsItsTimeoutIsFinished() throws Exception {
+        Client hasty = client.withTimeout(Duration.ofMillis(50));
+        ChoraleException error;
+        do { // on a slow machine, the time can be up before the message is sent
+            error = assertThrows(ChoraleException.class, () -> hasty.publish(MESSAGE));
+        } while (error instanceof UnavailableException);
+        assertInstanceOf(UncertainException.class, error);
+
+        node.serve(ScriptedNode.Exchange::store);
+        assertEquals(2, client.publish(MESSAGE).seq());
+    }
+
+    @Test
+    void anAnswerMustCoverEachBatch() throws Exception {
+        var sent = publisher.publishAsync(MESSAGE);
+        var request = node.take();
+        request.http().getResponseHeaders().set("Chorale-Next-Number", "2");
+        request.reply(201, "{'outcomes':[]}");
+        node.take().store();
+        assertEquals(1, sent.get().seq());
+    }
+
+    @Test
+    void explainsThatANodeIsTooOld() {
+        node.serve(request -> request.reply(400, "{'code':'INVALID','message':'the body isn\\u0027t UTF-8'}"));
+        var error = assertThrows(InvalidException.class, () -> client.publishMany(List.of(MESSAGE, MESSAGE)));
+        assertTrue(error.getMessage().contains("upgrade all nodes first"), error.getMessage());
     }
 
     @Test

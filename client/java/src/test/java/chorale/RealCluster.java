@@ -25,6 +25,10 @@ abstract class RealCluster {
         admin.scope.close();
     }
 
+    Json ask(Request request) {
+        return admin.call(request, admin.scope).result();
+    }
+
     Message message(String topic, String text) {
         return Message.of(root + topic, text);
     }

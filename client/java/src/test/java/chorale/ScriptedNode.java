@@ -7,17 +7,31 @@ import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.stream.IntStream;
 
 /** An HTTP server whose answers the test writes, one request at a time. */
 final class ScriptedNode implements AutoCloseable {
     /** A request that waits for its answer. In the lines of an answer, a single quote stands for a double one. */
-    record Exchange(HttpExchange http, List<String> body) {
+    record Exchange(HttpExchange http, byte[] body) {
+        /** Returns the number of messages in each atomic batch of a publish whose messages have no conditions. */
+        List<Integer> batches() {
+            List<Integer> sizes = new ArrayList<>();
+            for (var in = ByteBuffer.wrap(body).order(ByteOrder.LITTLE_ENDIAN).position(4); in.hasRemaining();) {
+                boolean continues = in.getInt() == 1;
+                sizes.add(continues ? sizes.remove(sizes.size() - 1) + 1 : 1);
+                int length = in.getInt() + in.getInt();
+                in.position(in.position() + length);
+            }
+            return sizes;
+        }
+
         String target() {
             return http.getRequestURI().toString();
         }
@@ -45,12 +59,11 @@ final class ScriptedNode implements AutoCloseable {
             http.close();
         }
 
-        /** Accepts a publish. Each message gets its number as its seq. */
+        /** Accepts a publish. The seq of its first message is its first number. */
         void store() throws IOException {
             long first = Long.parseLong(header("Chorale-Number"));
-            http.getResponseHeaders().set("Chorale-Next-Number", Long.toString(first + body.size()));
-            var acks = IntStream.range(0, body.size()).mapToObj(i -> "{'seq':" + (first + i) + "}");
-            reply(201, acks.toArray(String[]::new));
+            http.getResponseHeaders().set("Chorale-Next-Number", Long.toString(first + batches().size()));
+            reply(201, "{'outcomes':[{'count':" + batches().size() + ",'seq':" + first + "}]}");
         }
     }
 
@@ -63,10 +76,7 @@ final class ScriptedNode implements AutoCloseable {
         } catch (IOException e) {
             throw new UncheckedIOException(e);
         }
-        server.createContext("/", http -> {
-            String body = new String(http.getRequestBody().readAllBytes(), UTF_8);
-            requests.add(new Exchange(http, body.lines().toList()));
-        });
+        server.createContext("/", http -> requests.add(new Exchange(http, http.getRequestBody().readAllBytes())));
         server.start();
     }
 

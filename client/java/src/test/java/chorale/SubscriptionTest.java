@@ -9,10 +9,6 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
-import java.net.http.HttpClient;
-import java.net.http.HttpHeaders;
-import java.net.http.HttpResponse;
-import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -194,20 +190,6 @@ class SubscriptionTest {
             Background.awaitThat(() -> subscription.poll(Duration.ZERO) != null);
         }
     }
-
-    @Test
-    void aSlowProgramIsNotASilentNode() throws Exception {
-        HttpResponse.ResponseInfo info = new Info(200, null, null);
-        try (var response = new Response(null, info, new Scope("closed"), Duration.ofMillis(1), () -> {})) {
-            response.onNext(List.of(ByteBuffer.wrap(event("progress", 1))));
-            response.onComplete();
-            Thread.sleep(10);
-            assertEquals(1, response.nextEvent(Cluster.never()).number("seq"));
-        }
-    }
-
-    private record Info(int statusCode, HttpHeaders headers, HttpClient.Version version)
-            implements HttpResponse.ResponseInfo {}
 
     @Test
     void closingTheClientDoesNotCompleteARead() throws Exception {

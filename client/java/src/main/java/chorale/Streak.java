@@ -1,0 +1,53 @@
+package chorale;
+
+/**
+ * The failed attempts of one message, which decide whether it becomes a dead letter. Their number can't tell a bad
+ * message from a database that is away, because both fail each time. So the handler says which it is, or time does.
+ */
+final class Streak {
+    private static final int MAX_CAUSES = 100; // a chain of causes can be a cycle
+
+    private final GroupMember consumer;
+    private long since = System.nanoTime(); // the first failure, or the first after the last pause
+    private long pauses;
+
+    /** Create it at the first failure. */
+    Streak(GroupMember consumer) {
+        this.consumer = consumer;
+        pauses = consumer.pauses.get();
+    }
+
+    /** Reports whether the message becomes a dead letter after this attempt. */
+    boolean givesUp(boolean isRetriedLetter, int attempt, Throwable failure) {
+        ConsumerOptions options = consumer.options;
+        if (pauses != consumer.pauses.get()) {
+            pauses = consumer.pauses.get();
+            since = System.nanoTime();
+        }
+        if (options.deadLetter == null && !isRetriedLetter) {
+            return false;
+        }
+
+        Throwable mark = outermostMark(failure);
+        if (mark != null) {
+            return mark instanceof PermanentException;
+        }
+        // A retried letter is out of order already, and must not hold up the other letters.
+        boolean hasWaited = isRetriedLetter || System.nanoTime() - since >= options.patience().toNanos();
+        return hasWaited && attempt >= options.attempts;
+    }
+
+    /** Returns null if there is none. */
+    private static Throwable outermostMark(Throwable failure) {
+        try {
+            for (int depth = 0; failure != null && depth < MAX_CAUSES; depth++, failure = failure.getCause()) {
+                if (failure instanceof PermanentException || failure instanceof TemporaryException) {
+                    return failure;
+                }
+            }
+        } catch (RuntimeException | StackOverflowError e) {
+            // getCause is the program's code, too.
+        }
+        return null;
+    }
+}
