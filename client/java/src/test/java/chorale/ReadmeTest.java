@@ -25,12 +25,15 @@ class ReadmeTest {
             import java.time.*;
             import java.util.*;
             import java.util.concurrent.*;
-            import org.junit.jupiter.api.Test;
+            import org.junit.jupiter.api.*;
             %s
             class Readme {
                 public static void main(String[] args) throws Exception {
                     Hello.main(args);
                     new OrdersTest().paysAfterAConflict();
+                    try (var cluster = FailoverTest.cluster) {
+                        new FailoverTest().paysWithoutTheLeader();
+                    }
                     Orders.pay(Client.dial("localhost:7071"), "shop/orders/7");
                     try (Client client = Client.dial("localhost:7071")) {
                         {%s}
