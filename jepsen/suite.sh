@@ -55,7 +55,7 @@ case $name in
     promtool check config --syntax-only deploy/monitoring/prometheus.yaml
     promtool check rules --lint-fatal deploy/monitoring/alerts.yaml
     promtool test rules deploy/monitoring/alerts_test.yaml ;;
-  compat) ## this tree keeps the data and the interfaces of every release (needs python3, curl); ARGS='-later 87600h'
+  compat) ## this tree keeps the data and the interfaces of every release (needs python3, npm, javac, curl); ARGS='-later 87600h'
     run jepsen/compat -timeout 20m . -chorale "$bin/chorale" "$@" ;;
   console) ## the console and the chat in a browser (needs chromium, node, npm); ARGS='-topics 20000 -screenshots DIR'
     needs chromium

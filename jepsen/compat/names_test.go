@@ -24,6 +24,7 @@ var lists = []list{
 	{name: "http", collect: httpNames},
 	{name: "python", collect: pythonNames},
 	{name: "typescript", collect: typescriptNames},
+	{name: "java", collect: javaNames},
 	{name: "commands", collect: commandNames},
 	{name: "json", collect: jsonNames, byWords: true},
 }
@@ -79,6 +80,10 @@ func TestMissing(t *testing.T) {
 
 func pythonNames(t *testing.T) []string {
 	return splitLines(output(t, "python3", "-B", "testdata/names.py", root+"/client/python"))
+}
+
+func javaNames(t *testing.T) []string {
+	return splitLines(output(t, "java", "-XX:TieredStopAtLevel=1", "testdata/Names.java", root+"/client/java"))
 }
 
 var (
