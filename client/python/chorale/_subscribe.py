@@ -321,6 +321,7 @@ class Source:
                     elif e["event"] in _WITH_POSITION:
                         if e["event"] == "batch":
                             self.reporter.received = e["columns"].seqs[-1]
+                            self.cluster.received += len(e["columns"].seqs)
                         elif e["event"] == "opened":
                             self._note_opened(node, e)
                         self._tip = e.get("tip_seq", self._tip)
