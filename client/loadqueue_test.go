@@ -25,9 +25,22 @@ import (
 type loadNode struct {
 	api.UnimplementedMessagesServer
 	requests, open atomic.Int64
+	old            atomic.Bool // it lacks LoadMany, and counts the attempts in requests
+}
+
+func (n *loadNode) Load(_ context.Context, q *api.LoadRequest) (*api.LoadResponse, error) {
+	if !n.old.Load() {
+		return nil, status.Error(codes.Internal, "the load should have shared a request")
+	}
+	return &api.LoadResponse{Version: q.AfterVersion}, nil
 }
 
 func (n *loadNode) LoadMany(s grpc.BidiStreamingServer[api.LoadManyRequest, api.LoadManyResponse]) error {
+	if n.old.Load() {
+		n.requests.Add(1)
+		return n.UnimplementedMessagesServer.LoadMany(s)
+	}
+
 	n.open.Add(1)
 	defer n.open.Add(-1)
 	for {
@@ -132,5 +145,19 @@ func TestEndOfIdleStreamFailsNoLoad(t *testing.T) {
 			must.Get(c.Load(t.Context(), "last", LoadOptions{}))
 			synctest.Wait()
 		}
+	})
+}
+
+func TestLoadsDuringAnUpgrade(t *testing.T) {
+	withLoadNode(t, func(t *testing.T, n *loadNode, c *Client) {
+		n.old.Store(true)
+		for i := range uint64(10) {
+			must.Get(loadTaking(t.Context(), c, 0, i))
+		}
+		must.Equal(t, n.requests.Load(), 1)
+
+		n.old.Store(false)
+		time.Sleep(unsharedFor)
+		must.Get(loadTaking(t.Context(), c, 0, 1))
 	})
 }

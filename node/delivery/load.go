@@ -102,7 +102,7 @@ func (l *loader) close() {
 	}
 }
 
-// load makes one load. It checks the rights and the quotas, catches up, reads, and then charges and counts.
+// load makes one load. It is admitted, read and accounted for, in that order.
 func (l *loader) load(ctx context.Context, q *api.TopicLoad) (page Page, err error) {
 	n := l.node
 	if err := topic.Validate(q.Topic); err != nil {
@@ -200,6 +200,10 @@ func (l *loader) read(
 		if err := l.admit(ctx, metered); err != nil {
 			return examined, err
 		}
+		if l.impatient {
+			return l.readAtOnce(q.Topic, after, last, page)
+		}
+
 		owner := segments.Owner{Tenant: uint64(metered.Tenant()), Yield: func() error { return l.task.Yield(ctx) }}
 		reader, err := l.node.Replica.Stream().ReadTopic(q.Topic, after, last, owner, storeDeadline)
 		if err != nil {
@@ -251,9 +255,6 @@ func (l *loader) fill(ctx context.Context, reader *subscription.TopicReader, pag
 	}()
 
 	for began := time.Now(); ; {
-		if l.impatient && reader.Waiting() {
-			return errNeedsOwnCall
-		}
 		records, err := nextRecords(ctx, call, reader, (*buffer)[:0])
 		if errors.Is(err, recovery.ErrSlowStore) && len(page.Records) > 0 {
 			return nil
@@ -266,14 +267,11 @@ func (l *loader) fill(ctx context.Context, reader *subscription.TopicReader, pag
 			page.Version = r.Seq()
 			decodedBytes += decodedSize(r)
 		}
-		if l.impatient && decodedBytes > smallLoadBytes {
-			return errNeedsOwnCall
-		}
 
 		// An adapter copies the decoded messages, and can escape each byte.
 		call.Expect(2*decodedBytes + int64(len(page.Records))*decodedFactor)
 
-		overdue := !l.impatient && len(page.Records) > 0 && time.Since(began) > pageTime
+		overdue := len(page.Records) > 0 && time.Since(began) > pageTime
 		if reader.Done() || decodedBytes >= pageBytes || overdue {
 			return nil
 		}

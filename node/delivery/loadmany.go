@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,8 +15,8 @@ import (
 // deadline, memory and flow control, and costs little compared with the wait.
 
 const (
-	// smallLoadBytes limits the decoded size of a load that shares a response. Once a response has sharedBytes of
-	// records, it takes no further loads.
+	// smallLoadBytes limits the records of a load that shares a response. Once a response has sharedBytes of records, it
+	// takes no further loads.
 	smallLoadBytes = 64 << 10
 	sharedBytes    = 256 << 10
 	// uncountedBytes of records are part of the fixed charge for the stream.
@@ -69,4 +70,17 @@ func (n *Node) LoadMany(
 		}
 	}
 	return out, nil
+}
+
+// readAtOnce gives a page all messages of a topic in (after, last], if they are small and in memory.
+func (l *loader) readAtOnce(name string, after, last uint64, page *Page) (examined int64, err error) {
+	buffer := api.Buffers.Get(smallLoadBytes)
+	defer api.Buffers.Put(buffer)
+
+	records, examined, ok := l.node.Replica.Stream().TryReadTopic((*buffer)[:0], name, after, last, smallLoadBytes)
+	if !ok {
+		return 0, errNeedsOwnCall
+	}
+	page.Records, page.Version = bytes.Clone(records), last
+	return examined, nil
 }

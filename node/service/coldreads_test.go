@@ -249,3 +249,24 @@ func TestReadFileSaysWhetherTheStoreIsDown(t *testing.T) {
 		})
 	}
 }
+
+// TestColdLoadDelaysNoOther lets a small load from a slow object store share a request with one from the tip.
+func TestColdLoadDelaysNoOther(t *testing.T) {
+	withColdTopics(t, func(r *rig, store *slowStore) {
+		store.delay.Store(int64(100 * time.Millisecond))
+		r.Publish("x", "hot")
+		q := &api.LoadManyRequest{Loads: []*api.TopicLoad{{Topic: "cold/0", OnlyLast: true}, {Topic: "hot"}}}
+
+		began := time.Now()
+		response, err := r.root.delivery.LoadMany(context.Background(), reading{r.root}, q, r.root.explainLoad)
+		if took := time.Since(began); err != nil || took >= time.Duration(store.delay.Load()) {
+			t.Fatalf("got %v after %v, want no wait for the store", err, took)
+		}
+		if cold, hot := response.Results[0], response.Results[1]; !cold.NeedsOwnCall || len(hot.Records) == 0 {
+			t.Errorf("got %v and %v, want the first load handed back, and the second one answered", cold, hot)
+		}
+		if _, err := Get.Do(context.Background(), r.root, &api.GetRequest{Topic: "cold/0"}); err != nil {
+			t.Errorf("its own call: %v", err)
+		}
+	})
+}
