@@ -71,7 +71,7 @@ final class Connection {
         this.node = node;
         this.host = host;
         this.tls = tls;
-        authority = node.getPort() < 0 ? host : host + ":" + node.getPort();
+        authority = node.getPort() < 0 ? host : String.join(":", host, Integer.toString(node.getPort()));
         basePath = node.getRawPath();
     }
 

@@ -4,6 +4,7 @@ import java.net.URI;
 import java.net.URISyntaxException;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
@@ -142,7 +143,13 @@ public final class DialOptions implements Cloneable {
         if (sslContext != null && (tlsCa != null || tlsCert != null)) {
             throw new InvalidException("both sslContext and TLS files are set: leave out one of them");
         }
-        return addresses.stream().map(this::node).distinct().toList();
+
+        // Streams and + on strings generate classes when they first run, so the path of a first call avoids them.
+        var nodes = new LinkedHashSet<URI>();
+        for (String address : addresses) {
+            nodes.add(node(address));
+        }
+        return List.copyOf(nodes);
     }
 
     private URI node(String address) {
@@ -150,13 +157,13 @@ public final class DialOptions implements Cloneable {
             throw new InvalidException("an address has a comma: pass each address as an argument of its own");
         }
 
-        String url = address.contains("://") ? address : (tls ? "https://" : "http://") + address;
+        String url = address.contains("://") ? address : (tls ? "https://" : "http://").concat(address);
         if (!url.matches("https?://[^/@?#][^@?#]*")) { // it may have a password, so the error doesn't show it
             throw new InvalidException("invalid address: use host:port, or an HTTP URL without a user or a query");
         }
         URI node;
         try {
-            node = new URI(url.replaceFirst("/+$", "") + "/v1/").parseServerAuthority();
+            node = new URI(url.replaceFirst("/+$", "").concat("/v1/")).parseServerAuthority();
         } catch (URISyntaxException e) {
             throw new InvalidException("invalid address: " + e.getMessage());
         }
