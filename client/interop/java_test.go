@@ -22,7 +22,8 @@ func TestJava(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	cluster, env := startCluster(ctx, t)
-	env = append(env, "TEST_PLAIN_NODE="+choraletest.Start(t).HTTPAddresses()[0], "CHORALE_BINARY="+cluster.Nodes[0].Binary)
+	env = append(env, "TEST_PLAIN_NODE="+choraletest.Start(t).HTTPAddresses()[0])
+	env = append(env, "CHORALE_BINARY="+cluster.Nodes[0].Binary)
 
 	maven := javatest.Maven("../java", "test", "-Dchorale.target="+t.TempDir())
 	maven.Env = append(maven.Env, env...)
