@@ -45,7 +45,8 @@ func (s *Caller) send(ctx context.Context, q *api.SendRequest) (_ *api.SendRespo
 			return nil, fmt.Errorf("%w: message %d: input_topic, input_seq and failure can only be set in the commit of a "+
 				"consumer group: leave them out", replica.ErrInvalid, i)
 		}
-		if batches.Entries[i], err = toEntry(m); err != nil {
+		batches.Entries[i], err = toEntry(m)
+		if err != nil {
 			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
 		}
 	}

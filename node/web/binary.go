@@ -48,7 +48,8 @@ func (x *exchange) publishBinary() (err error) {
 	}
 
 	q := &service.SendBatchesRequest{}
-	if q.Producer, q.Number, q.Instance, err = x.numbering(); err != nil {
+	q.Producer, q.Number, q.Instance, err = x.numbering()
+	if err != nil {
 		return err
 	}
 	err = x.eachBinary(func(m *binaryMessage) error {

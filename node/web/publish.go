@@ -111,7 +111,8 @@ func (x *exchange) body(limit int) ([]byte, error) {
 // send publishes the messages. An atomic request has one outcome, which determines the HTTP status. For any other
 // request, the response has one line per message.
 func (x *exchange) send(q *api.SendRequest) (err error) {
-	if q.Producer, q.Number, q.Instance, err = x.numbering(); err != nil {
+	q.Producer, q.Number, q.Instance, err = x.numbering()
+	if err != nil {
 		return err
 	}
 
