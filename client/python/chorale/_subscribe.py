@@ -41,7 +41,7 @@ _NO_WAIT = Wait(0)  # lets other tasks run
 _MAX_FILTERS, _MAX_FILTER_BYTES = 10_000, 1 << 20  # all clients have these limits
 _SELECTION = "filter", "add_filter", "where"  # the long parameters, which don't grow when a read resumes
 _MAX_URL_SELECTION, _MAX_URL_QUERY = 40 << 10, 46 << 10  # see "One limit on filters" in client/suite/DESIGN.md
-_READ_BYTES = 256 << 10  # the work after each read costs as much as hundreds of messages
+_READ_BYTES = 128 << 10  # the work after each read costs as much as hundreds of messages, but more is slower
 _THROTTLED_SECONDS = 5  # messages pass between a quota's delays, so its wait ends only this long after the last one
 
 
