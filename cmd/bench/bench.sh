@@ -20,7 +20,7 @@ case $name in
   compare) ## one workload on Chorale and on NATS or PostgreSQL (Linux); ARGS='-scenarios publish -rounds 1'
     # This is a separate module, so that Chorale doesn't depend on the other systems.
     $GO run -C cmd/bench/compare . "$@" ;;
-  clients) ## the clients for Python, TypeScript and Java in turn (needs python3, npm, javac, Jackson); ARGS='-task load'
+  clients) ## the clients for Python, TypeScript and Java in turn (needs python3, npm, mvn); ARGS='-task load'
     measure cmd/bench/load 'BenchmarkClients$' 7x "$@" ;;
   idle-memory) ## the memory that a node needs for each idle subscriber (Linux); ARGS='-subscribers 2000'
     measure cmd/bench/load IdleMemory 1x "$@" ;;

@@ -1,6 +1,6 @@
 """The Python reader of the scenario large, which large.go describes.
 
-Usage: large.py chorale|postgres ADDRESS MESSAGES
+Usage: large.py chorale|postgres loop|batches ADDRESS MESSAGES
 
 It checks each message of the first desk, and prints the seconds and the CPU seconds that it has needed.
 """
@@ -9,6 +9,7 @@ import hashlib
 import itertools
 import sys
 import time
+from collections.abc import Iterator
 
 import chorale
 import psycopg2
@@ -20,6 +21,7 @@ PAYLOAD_SIZE = 32
 
 # Fetching this many rows is at least as fast as iterating over the cursor, with an itersize from 2,000 to 50,000.
 ROWS_PER_FETCH = 10_000
+QUERY = "select seq, topic, payload from desk0 order by seq"
 
 # The desk's topics and payloads, in the order in which they repeat. The desk has every fourth message.
 TOPICS = [f"bank/desks/0/{account}" for account in range(ACCOUNTS_PER_DESK)]
@@ -47,16 +49,55 @@ def read_chorale(address: str, total: int) -> None:
 def read_postgres(address: str, total: int) -> None:
     # A cursor with a name is a server-side cursor. Without one, psycopg2 would keep the whole result in memory.
     with psycopg2.connect(address) as connection, connection.cursor("recovery") as cursor:
-        cursor.execute("select seq, topic, payload from desk0 order by seq")
+        cursor.execute(QUERY)
         rows = itertools.chain.from_iterable(iter(lambda: cursor.fetchmany(ROWS_PER_FETCH), []))
         for row, seq, topic, payload in beside_expected(rows, PAYLOADS, total):
             if row[0] != seq or row[1] != topic or row[2] != payload:
                 raise ValueError(f"got {row}, want {seq} {topic} {payload}")
 
 
+def expect(got: list[object], wanted: Iterator[object]) -> None:
+    """Fail unless a list has the next values of an iterator. No Python code runs for a single value."""
+    if got != list(itertools.islice(wanted, len(got))):
+        raise ValueError(f"the batch that begins with {got[0]} is wrong")
+
+
+def expect_end(wanted: Iterator[object]) -> None:
+    if (missing := next(wanted, None)) is not None:
+        raise ValueError(f"{missing} is missing")
+
+
+def read_chorale_batches(address: str, total: int) -> None:
+    seqs, topics = iter(range(1, total + 1, DESKS)), itertools.cycle(TOPICS)
+    payloads = itertools.cycle([text.encode() for text in PAYLOADS])
+    with chorale.dial(address) as client, client.subscribe("bank/desks/0/**", until_tip=True) as subscription:
+        for batch in subscription.batches():
+            expect(batch.seqs, seqs)
+            expect(batch.topics, topics)
+            expect(batch.payloads, payloads)
+    expect_end(seqs)
+
+
+def read_postgres_batches(address: str, total: int) -> None:
+    rows = zip(range(1, total + 1, DESKS), itertools.cycle(TOPICS), itertools.cycle(PAYLOADS))
+    with psycopg2.connect(address) as connection, connection.cursor("recovery") as cursor:
+        cursor.execute(QUERY)
+        while batch := cursor.fetchmany(ROWS_PER_FETCH):
+            expect(batch, rows)
+    expect_end(rows)
+
+
+READERS = {
+    ("chorale", "loop"): read_chorale,
+    ("chorale", "batches"): read_chorale_batches,
+    ("postgres", "loop"): read_postgres,
+    ("postgres", "batches"): read_postgres_batches,
+}
+
+
 def main() -> None:
-    system, address, total = sys.argv[1:]
-    read = {"chorale": read_chorale, "postgres": read_postgres}[system]
+    system, style, address, total = sys.argv[1:]
+    read = READERS[system, style]
 
     begun, cpu_before = time.perf_counter(), time.process_time()
     read(address, int(total))

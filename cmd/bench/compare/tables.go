@@ -243,9 +243,9 @@ func recoverTable(r *record) string {
 
 func largeTable(r *record) string {
 	t := newSystemsTable(r, "", column{"chorale", "Chorale, one node"}, postgresColumn)
-	for _, language := range []string{"Go", "Python"} {
-		t.row(language+": time to read the subtree", largeLabel(language)+largeTime, lowerWins(seconds))
-		t.row(language+": CPU time of the client", largeLabel(language)+largeClientCPU, lowerWins(seconds))
+	for _, reader := range largeReaders {
+		t.row(reader+": time to read the subtree", largeLabel(reader)+largeTime, lowerWins(seconds))
+		t.row(reader+": CPU time of the client", largeLabel(reader)+largeClientCPU, lowerWins(seconds))
 	}
 	t.row("messages that each client read and verified", largeMessages, noWinner(count))
 	return t.String()

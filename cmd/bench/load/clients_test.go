@@ -47,16 +47,20 @@ type clientTask struct {
 }
 
 var clientTasks = []clientTask{
-	{"publish", 400},                      // waits for each message
-	{"publish-batches", 10_000},           // waits after every 500 messages
-	{"recover-text", recoveredMessages},   // compares each topic and payload
-	{"recover-binary", recoveredMessages}, // the same with payloads that HTTP carries in base64
-	{"load", loadedOrders},                // loads one order at a time, and compares each payload
+	{"publish", 400},                       // waits for each message
+	{"publish-batches", 10_000},            // waits after every 500 messages
+	{"publish-headers", 10_000},            // the same with two headers
+	{"recover-text", recoveredMessages},    // compares each topic and payload
+	{"recover-binary", recoveredMessages},  // the same with payloads that aren't text
+	{"recover-headers", recoveredMessages}, // the same with two headers, of which it compares one
+	{"load", loadedOrders},                 // loads one order at a time, and compares each payload
+	{"group", recoveredMessages},           // a new group with four slots counts the messages
+	{"group-outputs", recoveredMessages},   // the same with one output for each message
 }
 
-// BenchmarkClients compares the clients for Python, TypeScript and Java. Each is one process for the whole run, and
-// they take turns at each task. Node.js and Java compile code while it runs, so the first rounds don't count. The very
-// first one is reported separately, because it is what a short program gets.
+// BenchmarkClients compares the clients for Python, TypeScript and Java, with TLS and a token. Each is one process for
+// the whole run, and they take turns at each task. Node.js and Java compile code while it runs, so the first rounds
+// don't count. The very first one is reported separately, because it is what a short program gets.
 func BenchmarkClients(b *testing.B) {
 	tasks := slices.DeleteFunc(slices.Clone(clientTasks), func(task clientTask) bool {
 		return *onlyTask != "" && task.name != *onlyTask
@@ -65,10 +69,16 @@ func BenchmarkClients(b *testing.B) {
 		b.Fatalf("unknown task %q. Run without -task to see all", *onlyTask)
 	}
 
-	cluster := startCluster(b, false, "--tip-size", "8MiB", "--segment-size", "4MiB")
+	cluster := startCluster(b, true, "--tip-size", "8MiB", "--segment-size", "4MiB")
 	t := newTenant(b, cluster, "")
 	t.fillForClients(b)
-	programs := startClientPrograms(b, must.Get(cluster.Leader(b.Context())).HTTP)
+
+	leader := must.Get(cluster.Leader(b.Context()))
+	_, token, err := cluster.CreateToken(b.Context(), "**")
+	must.OK(b, err)
+	b.Setenv("CHORALE_TOKEN", token)
+	b.Setenv("CHORALE_TLS_CA", cluster.Certs.Files(leader.Name).CA)
+	programs := startClientPrograms(b, leader.HTTP)
 
 	order := slices.Clone(programs)
 	round := func() {
@@ -89,8 +99,8 @@ func BenchmarkClients(b *testing.B) {
 // fillForClients publishes the messages that the programs read, and pushes them out of the tip.
 func (t tenant) fillForClients(b *testing.B) {
 	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
-	publish := func(root string, topic int, payload []byte) {
-		m := client.Message{Topic: fmt.Sprintf("%s/%d", root, topic), Payload: payload}
+	publish := func(root string, topic int, payload []byte, headers ...client.Header) {
+		m := client.Message{Topic: fmt.Sprintf("%s/%d", root, topic), Payload: payload, Headers: headers}
 		must.OK(b, p.PublishFunc(b.Context(), m, func(client.Ack, error) {})) // Close returns the error
 	}
 	text := func(i int) []byte { return fmt.Appendf(nil, "%0128d", i%clientPayloads) }
@@ -98,6 +108,8 @@ func (t tenant) fillForClients(b *testing.B) {
 	for i := range recoveredMessages {
 		publish("text", i%clientTopics, text(i))
 		publish("binary", i%clientTopics, bytes.Repeat([]byte{0xff, byte(i % clientPayloads)}, 64))
+		publish("headers", i%clientTopics, text(i),
+			client.Header{Key: "type", Value: []byte("paid")}, client.Header{Key: "id", Value: fmt.Append(nil, i)})
 	}
 	for i := range loadedOrders * orderEvents {
 		publish("orders", i/orderEvents, text(i))
@@ -109,13 +121,13 @@ func (t tenant) fillForClients(b *testing.B) {
 	t.settle(b)
 }
 
-// takeTurns lets each program do a task once. While they read, another client publishes.
+// takeTurns lets each program do a task once. While they only read, another client publishes.
 func (t tenant) takeTurns(b *testing.B, task clientTask, programs []*clientProgram) {
 	ctx := b.Context()
 	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 	defer func() { must.OK(b, p.Close(ctx)) }()
 
-	if strings.HasPrefix(task.name, "publish") {
+	if strings.HasPrefix(task.name, "publish") || task.name == "group-outputs" {
 		mark := func() uint64 { return must.Get(p.Publish(ctx, client.Message{Topic: "mark"}).Wait(ctx)).Seq }
 		for _, program := range programs {
 			before := mark()

@@ -2,11 +2,13 @@
 
 import {dial} from "chorale";
 import {Buffer} from "node:buffer";
+import {randomUUID} from "node:crypto";
 import process from "node:process";
 import {createInterface} from "node:readline";
 
 const BATCH = 500;
 const EVENTS = 5;
+const SLOTS = 4;
 const TOPICS = 100;
 
 const TEXT = Array.from({length: 251}, (_, i) => String(i).padStart(128, "0"));
@@ -14,6 +16,7 @@ const BINARY = Array.from({length: 251}, (_, i) => Buffer.alloc(128, Uint8Array.
 
 const hasText = (message, i) => message.text() === TEXT[i % TEXT.length];
 const hasBinary = (message, i) => BINARY[i % BINARY.length].equals(message.payload);
+const hasHeader = (message, i) => hasText(message, i) && message.header("id") === String(i);
 
 const client = dial(process.argv[2]);
 const publisher = client.publisher();
@@ -24,11 +27,12 @@ async function publish(count) {
   }
 }
 
-async function publishBatches(count) {
+async function publishBatches(count, withHeaders) {
   for (let first = 0; first < count; first += BATCH) {
     const batch = [];
     for (let i = first; i < first + BATCH; i++) {
-      batch.push({topic: `new/${i % TOPICS}`, payload: TEXT[i % TEXT.length]});
+      const headers = withHeaders ? {type: "paid", id: String(i)} : undefined;
+      batch.push({topic: `new/${i % TOPICS}`, payload: TEXT[i % TEXT.length], headers});
     }
     await publisher.publishMany(batch);
   }
@@ -51,12 +55,24 @@ async function load(count) {
   }
 }
 
+async function consume(count, withOutputs) {
+  const consumer = client.consumer(`groups/${randomUUID()}`, "text/**", {slots: SLOTS, keyLevels: 2});
+  await consumer.run((input) => {
+    if (--count === 0) consumer.stop();
+    return withOutputs ? {topic: "new/outputs", payload: input.payload} : undefined;
+  });
+}
+
 const TASKS = {
   "publish": publish,
-  "publish-batches": publishBatches,
+  "publish-batches": (count) => publishBatches(count, false),
+  "publish-headers": (count) => publishBatches(count, true),
   "recover-text": (count) => recover("text", hasText, count),
   "recover-binary": (count) => recover("binary", hasBinary, count),
+  "recover-headers": (count) => recover("headers", hasHeader, count),
   "load": load,
+  "group": (count) => consume(count, false),
+  "group-outputs": (count) => consume(count, true),
 };
 
 async function main() {
