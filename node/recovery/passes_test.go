@@ -114,6 +114,15 @@ func TestBusyNodeKeepsSlotsTogether(t *testing.T) {
 	s.run(t).checkDecoded(t, 1.25+s.allowance())
 }
 
+// These members keep up. Their slots have full queues only because they wait for the node, some longer than others.
+func TestBusyNodeIsNoSlowClient(t *testing.T) {
+	s := parallelSlots(8, time.Microsecond, mixed).each(func(n int, p *slot) {
+		p.turnTakes = time.Duration(1+n) * 20 * time.Millisecond
+	})
+	s.busy = true
+	s.run(t).checkDecoded(t, 1.05)
+}
+
 func TestFaultySlotDelaysTheOthersLittle(t *testing.T) {
 	faults := map[string]func(*scenario){
 		"stuck":                func(s *scenario) { s.hang(0, 500, never) },

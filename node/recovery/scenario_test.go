@@ -57,6 +57,8 @@ type slot struct {
 	crashes  bool
 	faulty   bool // it isn't expected to go live
 	slow     bool // it doesn't count as healthy
+	// turnTakes is how long the slot waits for the node before each read.
+	turnTakes time.Duration
 	// restartsAt is when the slot loses what it has buffered, and starts again after what it has handled.
 	restartsAt time.Duration
 
@@ -282,6 +284,9 @@ func (p *slot) catchUpUntilRestart(
 func (p *slot) catchUp(ctx context.Context, t *testing.T, c *recovery.Cursor, source recovery.Source) {
 	first := len(p.handled)
 	for hangs := p.hangsFor > 0; c.Position() < source.Tip.First() && ctx.Err() == nil && c.AwaitReady(ctx) == nil; {
+		if p.turnTakes > 0 {
+			sleep(ctx, p.turnTakes)
+		}
 		records, _, err := c.Next(ctx, nil, batchBytes)
 		if err != nil && ctx.Err() == nil {
 			t.Error(err)

@@ -60,7 +60,7 @@ type SharedScans struct {
 	// Now and After must be set. They are like the functions of package time.
 	Now   func() time.Time
 	After func(time.Duration) <-chan time.Time
-	// Busy reports whether recoveries have just had to queue for the node. It must be set, and must not block.
+	// Busy reports whether recoveries keep queuing for the node. It must be set, and must not block.
 	Busy func() bool
 
 	spare allowance

@@ -34,6 +34,9 @@ const (
 	unaskedChecks = 15
 	// leaderlessChecks is how long a node is without a leader before it names the Raft ports as a possible cause.
 	leaderlessChecks = 5
+	// queuingChecks is how long recoveries must queue to show a busy node. The slots of a single group queue too when
+	// they start together, and that moment can fall into two checks.
+	queuingChecks = 3
 	// The node looks for problems to log every logChecks, and repeats critical ones every repeatChecks.
 	logChecks, repeatChecks = 5, 60
 )
@@ -60,6 +63,7 @@ type progress struct {
 	unasked    atomic.Int64 // a leader was known, but sent no health request
 	leaderless atomic.Int64 // Raft had no contact with a leader
 	raftClosed atomic.Int64 // the same, although a leader sent health requests to the API
+	queuing    atomic.Int64 // recoveries waited for processors or memory
 }
 
 // lastHealthRequest is the leader's latest health request.
@@ -84,11 +88,8 @@ func (p *progress) overloaded() bool {
 	return at != nil && time.Since(*at) < raftlog.RecentWindow
 }
 
-// recoveriesQueue reports whether recoveries were queuing at the last check.
-func (p *progress) recoveriesQueue() bool {
-	at := p.overloadedAt.Load()
-	return at != nil && time.Since(*at) < 2*checkEvery
-}
+// recoveriesQueue reports whether recoveries keep queuing.
+func (p *progress) recoveriesQueue() bool { return p.queuing.Load() >= queuingChecks }
 
 // watchProgress notices what stands still, and logs problems, until ctx ends.
 func (r *Replica) watchProgress(ctx context.Context) error {
@@ -135,7 +136,9 @@ func (r *Replica) watchProgress(ctx context.Context) error {
 		// Recoveries queue for processors. If the disk is the limit, they queue for the memory of those that read it.
 		_, waited := r.env.Admission.Stats(admission.Recovery)
 		lackProcessors := waited-lastWaited >= checkEvery // on average, at least one was waiting
-		if lackMemory := r.history.Stats().Waiting > 0; lackProcessors || lackMemory {
+		lackMemory := r.history.Stats().Waiting > 0
+		countWhile(&p.queuing, lackProcessors || lackMemory)
+		if lackProcessors || lackMemory {
 			p.overloadedAt.Store(new(time.Now()))
 		}
 		lastWaited = waited
