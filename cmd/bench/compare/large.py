@@ -5,21 +5,21 @@ Usage: large.py chorale|postgres loop|batches ADDRESS MESSAGES
 It checks each message of the first desk, and prints the seconds and the CPU seconds that it has needed.
 """
 
+import asyncio
 import hashlib
 import itertools
 import sys
 import time
 from collections.abc import Iterator
 
+import asyncpg
 import chorale
-import psycopg2
 
 DESKS = 4
 ACCOUNTS_PER_DESK = 2500
 DISTINCT_PAYLOADS = 65_521
 PAYLOAD_SIZE = 32
 
-# Fetching this many rows is at least as fast as iterating over the cursor, with an itersize from 2,000 to 50,000.
 ROWS_PER_FETCH = 10_000
 QUERY = "select seq, topic, payload from desk0 order by seq"
 
@@ -46,14 +46,22 @@ def read_chorale(address: str, total: int) -> None:
                 raise ValueError(f"got {m}, want {seq} {topic} {payload}")
 
 
+def postgres_batches(address: str) -> Iterator[list[object]]:
+    """Yield the rows from a server-side cursor. Without one, the client would keep the whole result in memory."""
+    run = asyncio.new_event_loop().run_until_complete
+    connection = run(asyncpg.connect(address))
+    run(connection.transaction().start())
+    cursor = run(connection.cursor(QUERY))
+    while batch := run(cursor.fetch(ROWS_PER_FETCH)):
+        yield batch
+    run(connection.close())
+
+
 def read_postgres(address: str, total: int) -> None:
-    # A cursor with a name is a server-side cursor. Without one, psycopg2 would keep the whole result in memory.
-    with psycopg2.connect(address) as connection, connection.cursor("recovery") as cursor:
-        cursor.execute(QUERY)
-        rows = itertools.chain.from_iterable(iter(lambda: cursor.fetchmany(ROWS_PER_FETCH), []))
-        for row, seq, topic, payload in beside_expected(rows, PAYLOADS, total):
-            if row[0] != seq or row[1] != topic or row[2] != payload:
-                raise ValueError(f"got {row}, want {seq} {topic} {payload}")
+    rows = itertools.chain.from_iterable(postgres_batches(address))
+    for row, seq, topic, payload in beside_expected(rows, PAYLOADS, total):
+        if row[0] != seq or row[1] != topic or row[2] != payload:
+            raise ValueError(f"got {row}, want {seq} {topic} {payload}")
 
 
 def expect(got: list[object], wanted: Iterator[object]) -> None:
@@ -80,10 +88,8 @@ def read_chorale_batches(address: str, total: int) -> None:
 
 def read_postgres_batches(address: str, total: int) -> None:
     rows = zip(range(1, total + 1, DESKS), itertools.cycle(TOPICS), itertools.cycle(PAYLOADS))
-    with psycopg2.connect(address) as connection, connection.cursor("recovery") as cursor:
-        cursor.execute(QUERY)
-        while batch := cursor.fetchmany(ROWS_PER_FETCH):
-            expect(batch, rows)
+    for batch in postgres_batches(address):
+        expect(batch, rows)
     expect_end(rows)
 
 
