@@ -11,6 +11,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/must"
+	"chorale/internal/wait"
 )
 
 // This file has what a service needs from a library: to get through an outage of its database, and to be operated.
@@ -68,15 +69,13 @@ func (v serviceScene) do(action string) {
 // awaitInspection waits until the description of the client and the consumer is as wanted.
 func (v serviceScene) awaitInspection(action string, wanted func(inspection) bool) {
 	v.t.Helper()
-	for {
-		got := v.driver.inspect(control{v.root + "/group", action})
-		if wanted(got) {
-			return
-		}
-		if v.ctx.Err() != nil {
-			v.t.Fatalf("got %+v", got)
-		}
-		time.Sleep(pollEvery)
+	var got inspection
+	reached := wait.Until(v.ctx, pollEvery, func() bool {
+		got = v.driver.inspect(control{v.root + "/group", action})
+		return wanted(got)
+	})
+	if !reached {
+		v.t.Fatalf("got %+v", got)
 	}
 }
 

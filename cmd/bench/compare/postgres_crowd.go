@@ -101,7 +101,8 @@ func (w *postgresWriter) run(ctx context.Context) {
 		for range len(w.rows) {
 			transaction.ExecPrepared("publish", <-w.rows, nil, nil)
 		}
-		if w.err = w.conn.ExecBatch(ctx, &transaction).Close(); w.err != nil {
+		w.err = w.conn.ExecBatch(ctx, &transaction).Close()
+		if w.err != nil {
 			return
 		}
 	}

@@ -127,10 +127,8 @@ func (n *fakeNode) addMember(member *fakeNode) {
 
 // takeTokens returns the tokens that the node has got since the last call. All clients must be closed. A client also
 // makes calls in the background, and those can arrive after its end, so takeTokens waits for the connections to end.
-func (n *fakeNode) takeTokens() string {
-	for n.open.Load() > 0 {
-		time.Sleep(time.Millisecond)
-	}
+func (n *fakeNode) takeTokens(t *testing.T) string {
+	must.Eventually(t, "the end of all connections", func() bool { return n.open.Load() == 0 })
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -216,7 +214,7 @@ func TestWhoGetsTheToken(t *testing.T) {
 
 				n, cmd := configured(t, words)
 				err := askOnce(t, n)
-				if got := stranger.takeTokens(); got != "" {
+				if got := stranger.takeTokens(t); got != "" {
 					t.Errorf("%s, %s: the stranger got the token %s", name, words, got)
 				}
 				if belongs && (err != nil || cmd.Flag("context").Value.String() != "prod") {
@@ -267,7 +265,7 @@ func TestOwnSettingsWithAnAddress(t *testing.T) {
 	} {
 		n, _ := configured(t, test.words+" --addr="+test.node.address)
 		err := askOnce(t, n)
-		atNode, atListed := test.node.takeTokens(), listed.takeTokens()
+		atNode, atListed := test.node.takeTokens(t), listed.takeTokens(t)
 		if atNode != test.wantAtNode || atListed != test.wantAtListed {
 			t.Errorf("%q: the node got %q, and the listed node got %q. The error is %v", test.words, atNode, atListed, err)
 		}
@@ -285,7 +283,7 @@ func TestNodeThatJoinsLater(t *testing.T) {
 			if err := askOnce(t, n); err == nil || n.IsPermanent(client.ErrTLS) != wantPermanent {
 				t.Errorf("%s, %s: got %v, want an error with IsPermanent = %v", form, when, err, wantPermanent)
 			}
-			if got := newcomer.takeTokens(); got != "" {
+			if got := newcomer.takeTokens(t); got != "" {
 				t.Errorf("%s, %s: the new node got the token", form, when)
 			}
 		}
@@ -307,7 +305,7 @@ func TestNodeThatJoinsLater(t *testing.T) {
 		if !waiting.RetryContext() || askOnce(t, waiting) != nil || waiting.RetryContext() {
 			t.Errorf("%s: the context doesn't apply after the node has joined", form)
 		}
-		newcomer.takeTokens()
+		newcomer.takeTokens(t)
 
 		listed.server.Stop()
 		check("while the listed node is down", command(newcomer), false)
@@ -334,7 +332,7 @@ func TestLoginGoesOnlyToMembers(t *testing.T) {
 		for node, want := range map[*fakeNode]string{listed: jwt, member: jwt, stranger: ""} {
 			n, _ := configured(t, form+node.address)
 			err := askOnce(t, n)
-			if got := node.takeTokens(); got != want {
+			if got := node.takeTokens(t); got != want {
 				t.Errorf("%s: a node of cluster %s got %.10q, and the error is %v", form, node.cluster, got, err)
 			}
 		}
