@@ -314,13 +314,14 @@ func checkBody(b []byte) error {
 }
 
 // lengthPrefixed reads a uvarint length n from b and returns the next n bytes. It refuses a uvarint that is longer than
-// necessary, so that each message has exactly one encoding.
+// necessary, so that each message has exactly one encoding. Appending to the field doesn't overwrite the rest.
 func lengthPrefixed(b []byte) (field, rest []byte, ok bool) {
 	n, w := binary.Uvarint(b)
 	if w != uvarintLen(n) || n > uint64(len(b)-w) {
 		return nil, nil, false
 	}
-	return b[w : w+int(n)], b[w+int(n):], true
+	end := w + int(n)
+	return b[w:end:end], b[end:], true
 }
 
 // Progress is the result of reading a part of the stream, from memory or from files.

@@ -295,6 +295,18 @@ func TestSplit(t *testing.T) {
 	}
 }
 
+// TestAppendingToAValueKeepsTheRecord matters because the Go client hands out the values, without copying them.
+func TestAppendingToAValueKeepsTheRecord(t *testing.T) {
+	r := NewRecord(Draft{Headers: []Header{{"a", []byte("1")}, {"b", nil}}, Payload: []byte("payload")}, 1, 1, 0, 1)
+	r.EachHeader(func(_ string, value []byte) bool {
+		_ = append(value, '!')
+		return true
+	})
+	if err := r.Check(); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestLimits(t *testing.T) {
 	big := strings.Repeat("v", MaxHeaderBytes)
 	for want, d := range map[string]Draft{
