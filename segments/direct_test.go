@@ -124,6 +124,31 @@ func TestImpatientReader(t *testing.T) {
 	must.Equal(t, must.Get(read("bank/7", last-1)), 1)
 }
 
+// TestImpatientReaderSearchesLittleMemory covers a tip that is shorter than the memtables, which have no index.
+func TestImpatientReaderSearchesLittleMemory(t *testing.T) {
+	s := newStream(t, disk.NewMem(1).Mount())
+	s.entry(3000, func() (string, int) { return "busy", 1000 })
+	s.entry(1, func() (string, int) { return "quiet", 10 })
+
+	read := func(after uint64) (found int, examined int64, err error) {
+		r := s.log.NewReader(topic.NewSelection(s.table, filters(t, "quiet")), after)
+		defer r.Close()
+		r.SetOwner(Owner{Impatient: true})
+		_, p, err := r.Read(nil, 1<<20)
+		return p.Count, r.BytesExamined(), err
+	}
+
+	_, examined, err := read(0)
+	must.Fail(t, err, ErrMustWait)
+	if examined > 2<<20 {
+		t.Errorf("it has examined %d bytes before giving up", examined)
+	}
+
+	found, _, err := read(2900)
+	must.OK(t, err)
+	must.Equal(t, found, 1)
+}
+
 // TestWarmIndexes follows the cache through a start, a merge and an erasure.
 func TestWarmIndexes(t *testing.T) {
 	s := bank(t, disk.NewMem(1).Mount())

@@ -77,7 +77,8 @@ type Owner struct {
 	// Queued, if not nil, reports whether the owner is waiting for its turn to call Read. The reader then doesn't count as
 	// stalled. Any goroutine may call this function.
 	Queued func() bool
-	// Impatient makes Read fail with ErrMustWait unless a direct read finds the files' part in memory.
+	// Impatient makes Read fail with ErrMustWait unless a direct read finds the files' part in memory, and the memtables'
+	// part is short.
 	Impatient bool
 }
 
@@ -183,7 +184,7 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	}
 
 	if m, last := v.memtableAt(next, end); m != nil {
-		return r.stepMemory(out, m, last), nil
+		return r.stepMemory(out, m, last)
 	}
 	if v.manifest.Find(next) == len(v.files) {
 		return 0, nil // a Restore is in progress
@@ -198,7 +199,18 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	return r.openRange(v, out)
 }
 
-func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
+// impatientMemoryBytes is how much of the memtables an impatient reader searches. They have no index, and can be far
+// larger than the tip.
+const impatientMemoryBytes = 1 << 20
+
+func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) (int64, error) {
+	budget := int64(scanBudget)
+	if r.q.Impatient {
+		if budget = impatientMemoryBytes - r.fromMemory; budget <= 0 {
+			return 0, ErrMustWait
+		}
+	}
+
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
 	}
@@ -209,7 +221,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	}
 
 	spent := int64(0)
-	for r.pos < last && spent < scanBudget {
+	for r.pos < last && spent < budget {
 		b, next := m.at(r.at)
 		if r.q.Wants(message.Record(b).Topic()) && !out.Add(b) {
 			break
@@ -219,7 +231,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 		spent += int64(len(b))
 	}
 	r.fromMemory += spent
-	return spent
+	return spent, nil
 }
 
 // openRange sets r.scan to a scan of the files that have the next message, unless it must wait for the object store.
