@@ -19,6 +19,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/java/javatest"
+	"chorale/client/typescript"
 	"chorale/internal/must"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
@@ -33,7 +34,8 @@ func TestMain(m *testing.M) {
 	if !testing.Short() {
 		// Download the modules of the command, because the namespace has no internet. Its build reports a failure.
 		_ = exec.Command("go", "list", "-deps", "chorale/cmd/chorale").Run()
-		_, _ = javatest.Libraries("../java") // the same for Java, whose tests report a failure
+		_, _ = javatest.Libraries("../java") // the same for Java and TypeScript, whose tests report a failure
+		_, _ = typescript.Build()
 
 		if code, ran := netns.Enter(); ran {
 			os.Exit(code)

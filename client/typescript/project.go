@@ -2,7 +2,10 @@
 package typescript
 
 import (
+	"archive/tar"
+	"crypto/sha256"
 	"embed"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -10,7 +13,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"testing/fstest"
 
 	"chorale/internal/installed"
 )
@@ -19,7 +21,7 @@ import (
 var source embed.FS
 
 // NewProject returns a temporary directory in which the client is installed as node_modules/chorale. It also copies
-// the given files there, so that they can import "chorale". The client is compiled once per process.
+// the given files there, so that they can import "chorale".
 func NewProject(t testing.TB, files ...string) string {
 	t.Helper()
 	installed.Program(t, "node")
@@ -43,41 +45,62 @@ func install(dir string, files []string) error {
 		}
 	}
 
-	built, err := build()
+	built, err := Build()
 	if err != nil {
 		return err
 	}
-	return os.CopyFS(filepath.Join(dir, "node_modules", "chorale"), built)
+	return os.CopyFS(filepath.Join(dir, "node_modules", "chorale"), os.DirFS(built))
 }
 
-// build returns the compiled package. It is kept in memory, because no test knows when to remove a shared directory.
-var build = sync.OnceValues(func() (fs.FS, error) {
-	dir, err := os.MkdirTemp("", "chorale-typescript")
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(dir)
+// Build returns the directory of the compiled package. npm downloads the compiler, so the package is kept in the user's
+// cache, and a test that gives up its network can call Build beforehand.
+func Build() (string, error) { return buildOnce() }
 
-	if err := os.CopyFS(dir, source); err != nil {
-		return nil, err
+var buildOnce = sync.OnceValues(func() (string, error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	hash := sha256.New()
+	if err := tar.NewWriter(hash).AddFS(source); err != nil {
+		return "", err
+	}
+
+	dir := filepath.Join(cache, "chorale-typescript", fmt.Sprintf("%x", hash.Sum(nil)))
+	if _, err := os.Stat(dir); err == nil {
+		return dir, nil
+	}
+	return dir, compile(dir)
+})
+
+// compile creates dir with the package in it, even if several processes do so at once.
+func compile(dir string) error {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return err
+	}
+	draft, err := os.MkdirTemp(filepath.Dir(dir), "draft")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(draft)
+
+	if err := os.CopyFS(draft, source); err != nil {
+		return err
 	}
 	prepare := exec.Command("npm", "run", "prepare")
-	prepare.Dir = dir
+	prepare.Dir = draft
 	if out, err := prepare.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("%v: %w\n%s", prepare, err, out)
+		return fmt.Errorf("%v: %w\n%s", prepare, err, out)
 	}
 
-	names, err := fs.Glob(os.DirFS(dir), "dist/*")
-	if err != nil {
-		return nil, err
-	}
-	built := fstest.MapFS{}
-	for _, name := range append(names, "package.json") {
-		content, err := os.ReadFile(filepath.Join(dir, name))
-		if err != nil {
-			return nil, err
+	// Only dist and package.json remain, as in the package that users get.
+	for _, name := range []string{"node_modules", "src", ".npmrc", "package-lock.json", "tsconfig.json"} {
+		if err := os.RemoveAll(filepath.Join(draft, name)); err != nil {
+			return err
 		}
-		built[name] = &fstest.MapFile{Data: content}
 	}
-	return built, nil
-})
+	if err := os.Rename(draft, dir); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/client/java/javatest"
+	"chorale/client/typescript"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/procs"
 )
@@ -48,7 +49,11 @@ func TestMain(m *testing.M) {
 		fmt.Println("all tests of this package are slow: use make test-all")
 		return
 	}
-	_, _ = javatest.Libraries("../../client/java") // the namespace has no internet; Java's test reports a failure
+
+	// The namespace has no internet. The tests of these clients report a failure.
+	_, _ = javatest.Libraries("../../client/java")
+	_, _ = typescript.Build()
+
 	code, ran := netns.Enter()
 	if !ran {
 		code = run(m)
