@@ -312,8 +312,9 @@ export class Cluster {
     if (answer?.head.status === 401 && this.#tokens.discard(answer.token)) {
       answer = await this.tryOnce(node, {...probe}, timeoutMs);
     }
-    if (answer?.error) return answer.head.status === 403; // a user token learns only that the node answers
-    return answer !== undefined && !answer.lines[0].not_ready;
+    // The status can be hidden from a user token, or by a proxy. Other refusals, as of the Host, apply to each call.
+    if (answer?.error) return answer.head.status === 403 && ["DENIED", ""].includes(answer.error.code);
+    return answer !== undefined && !answer.lines[0]?.not_ready;
   }
 
   /** Makes an attempt whose failure the application needn't know. */

@@ -542,6 +542,17 @@ testBoth("the state follows the nodes while the client is idle, and renews the t
   assert.deepEqual([changes, client.stats.retries], [["disconnected", "connected", "closed"], 0]);
 });
 
+testBoth("a node that hides its status counts as connected, but not one that refuses all calls", async (t, dial) => {
+  const cases = [["DENIED", "connected"], ["FOREIGN_HOST", "disconnected"], ["", "connected"]];
+  for (const [code, want] of cases) {
+    const node = await startNode(t, code ? refuse(403, code) : (response) => response.writeHead(403).end("a proxy"));
+    const client = dial(node.address, {stallTimeoutMs: Infinity});
+    await until(() => client.state !== "connecting");
+    assert.equal(client.state, want, code);
+    await client.close();
+  }
+});
+
 test("an error keeps its name if a minifier renames its class", () => {
   for (const [name, type] of Object.entries(chorale).filter(([name]) => name.endsWith("Error"))) {
     assert.equal(new (class Renamed extends type {})().name, name);
