@@ -35,7 +35,7 @@ export interface Rights {
 }
 
 /** The fields of the nodes' answers that this file reads. */
-type Answer = Partial<Record<"not_ready" | "leader_id" | "secret" | "code" | "message", string>>;
+type Answer = Partial<Record<"not_ready" | "leader_id" | "secret" | "code" | "message", string>> & {retry?: boolean};
 
 const patienceMs = 120_000; // long enough for a machine that runs many other tests
 const pollMs = 20;
@@ -108,9 +108,13 @@ export class TestCluster {
   /** Creates a token, and returns its secret. */
   async createToken(name: string, rights: Rights): Promise<string> {
     checkFields(rights, ["publish", "subscribe", "admin", "operate"]);
-    const answer = await this.#ask(await this.leader(), "POST", `tokens/${encodeQuery({name, ...rights})}`);
-    if (!answer.secret) throw new InvalidError(`can't create the token ${name}: ${answer.message}`);
-    return answer.secret;
+    for (const deadline = performance.now() + patienceMs; ; await sleep(pollMs)) {
+      const answer = await this.#ask(await this.leader(), "POST", `tokens/${encodeQuery({name, ...rights})}`);
+      if (answer.secret) return answer.secret;
+
+      const mayPass = answer.retry && performance.now() < deadline; // on a busy machine, the leader can change
+      if (!mayPass) throw new InvalidError(`can't create the token ${name}: ${answer.message}`);
+    }
   }
 
   /** Waits until a running node leads, and returns its number. */
