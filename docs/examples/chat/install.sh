@@ -8,8 +8,9 @@ mkdir -p "$target"
 cp -R "$chat/server.mjs" "$chat/public" "$target"
 cd "$target"
 
-# The client is built in a copy, so that several installations can run at once.
-build=$(mktemp -d)
+# The client is built in a copy, so that several installations can run at once. If this script is killed, the copy
+# goes with the target.
+build=$(mktemp -d "$PWD/build.XXXXXX")
 trap 'rm -rf "$build"' EXIT
 (cd "$chat/../../../client/typescript" && cp -R .npmrc ./*.json README.md src "$build")
 archive=$(npm pack --silent --foreground-scripts=false "$build")
