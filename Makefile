@@ -99,7 +99,7 @@ check-format: ## check the format of Go, Python, JavaScript, TypeScript and Java
 	$(call with,python3,$(call python,ruff check --no-cache $(NEW_PYTHON)))
 	$(call with,python3,$(call python,mypy --strict --follow-imports silent --cache-dir bin/mypy $(NEW_SOURCE)))
 	$(call with,clang-format-14,--dry-run --Werror $(JAVASCRIPT))
-	$(call with,eslint,--format unix $(JAVASCRIPT))
+	$(call with,eslint,--format unix --no-ignore $(JAVASCRIPT))
 	$(call with,npm,$(call typescript,--check))
 	$(call with,javac,$(call java,--check))
 	$(TEST) ./internal/tidy

@@ -19,7 +19,7 @@ func files(t *testing.T, extension string) map[string]string {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && p != "." && (p == "bin" || d.Name()[0] == '.'):
+		case d.IsDir() && p != "." && (p == "bin" || d.Name() == "node_modules" || d.Name()[0] == '.'):
 			return fs.SkipDir
 		case path.Ext(p) == extension:
 			var text []byte
