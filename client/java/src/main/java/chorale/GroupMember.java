@@ -34,7 +34,7 @@ final class GroupMember implements GroupConsumer {
     private final Map<Long, Lease> leases = new HashMap<>();
 
     private volatile boolean paused;
-    /** Counts the calls of {@link #pause}, so that a failing message notices one that is already over. */
+    /** Counts the pauses that have ended. The time for which a message has been failing begins again after each. */
     final AtomicLong pauses = new AtomicLong();
 
     // See ConsumerStats.
@@ -91,12 +91,14 @@ final class GroupMember implements GroupConsumer {
     @Override
     public void pause() {
         paused = true;
-        pauses.incrementAndGet();
     }
 
     @Override
-    public void resume() {
-        paused = false;
+    public synchronized void resume() {
+        if (paused) {
+            pauses.incrementAndGet();
+            paused = false;
+        }
     }
 
     @Override

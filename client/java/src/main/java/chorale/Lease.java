@@ -244,7 +244,7 @@ final class Lease {
             scope.checkOpen();
 
             commit();
-            streak = Objects.requireNonNullElseGet(streak, () -> new Streak(consumer));
+            streak = Objects.requireNonNullElseGet(streak, () -> new Streak(consumer, System::nanoTime));
             boolean givesUp = input != null && streak.givesUp(input.letter() != 0, attempt, failure);
             failed(event, failure);
             if (givesUp) {
@@ -303,7 +303,7 @@ final class Lease {
     /** Repeats a refused commit until it succeeds, or the message becomes a dead letter. It calls no handler. */
     private void repeatCommit(Commits.Step step, ChoraleException error) throws Stopped {
         Input input = step.input();
-        var streak = new Streak(consumer);
+        var streak = new Streak(consumer, System::nanoTime);
         for (int attempt = input.attempt(); error != null; attempt++) {
             failed(input.message(), error);
             boolean becomesLetter = !step.givenUp() && streak.givesUp(input.letter() != 0, attempt, error);

@@ -1,5 +1,7 @@
 package chorale;
 
+import java.util.function.LongSupplier;
+
 /**
  * The failed attempts of one message, which decide whether it becomes a dead letter. Their number can't tell a bad
  * message from a database that is away, because both fail each time. So the handler says which it is, or time does.
@@ -8,12 +10,15 @@ final class Streak {
     private static final int MAX_CAUSES = 100; // a chain of causes can be a cycle
 
     private final GroupMember consumer;
-    private long since = System.nanoTime(); // the first failure, or the first after the last pause
+    private final LongSupplier clock;
+    private long since; // the first failure, or the first after the last pause
     private long pauses;
 
-    /** Create it at the first failure. */
-    Streak(GroupMember consumer) {
+    /** Create it at the first failure. The clock counts nanoseconds. */
+    Streak(GroupMember consumer, LongSupplier clock) {
         this.consumer = consumer;
+        this.clock = clock;
+        since = clock.getAsLong();
         pauses = consumer.pauses.get();
     }
 
@@ -22,7 +27,7 @@ final class Streak {
         ConsumerOptions options = consumer.options;
         if (pauses != consumer.pauses.get()) {
             pauses = consumer.pauses.get();
-            since = System.nanoTime();
+            since = clock.getAsLong();
         }
         if (options.deadLetter == null && !isRetriedLetter) {
             return false;
@@ -33,7 +38,7 @@ final class Streak {
             return mark instanceof PermanentException;
         }
         // A retried letter is out of order already, and must not hold up the other letters.
-        boolean hasWaited = isRetriedLetter || System.nanoTime() - since >= options.patience().toNanos();
+        boolean hasWaited = isRetriedLetter || clock.getAsLong() - since >= options.patience().toNanos();
         return hasWaited && attempt >= options.attempts;
     }
 

@@ -1,0 +1,32 @@
+package chorale;
+
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.concurrent.atomic.AtomicLong;
+import org.junit.jupiter.api.Test;
+
+/** Tests when a failing message becomes a dead letter, with a clock that the test sets. */
+class StreakTest {
+    private static final long HOUR = Duration.ofHours(1).toNanos();
+
+    private final AtomicLong clock = new AtomicLong();
+    private final GroupMember consumer = new GroupMember(null, new ConsumerOptions("g").deadLetter("failed"), null);
+    private final Exception outage = new Exception("the database is away");
+
+    @Test
+    void theTimeBeginsAgainWhenAPauseEnds() {
+        consumer.pause(); // while the handler is still running
+        var streak = new Streak(consumer, clock::get);
+        assertFalse(streak.givesUp(false, 3, outage));
+
+        clock.addAndGet(HOUR);
+        consumer.resume();
+        assertFalse(streak.givesUp(false, 4, outage));
+
+        clock.addAndGet(HOUR);
+        consumer.resume(); // it ends no pause
+        assertTrue(streak.givesUp(false, 5, outage));
+    }
+}
