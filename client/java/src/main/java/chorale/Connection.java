@@ -87,7 +87,8 @@ final class Connection {
 
         int port = node.getPort() >= 0 ? node.getPort() : tls == null ? 80 : 443;
         ProxySelector proxies = ProxySelector.getDefault();
-        Proxy proxy = proxies == null ? Proxy.NO_PROXY : proxies.select(node).get(0);
+        URI named = host.equals(node.getHost()) ? node : URI.create(node.getScheme() + "://" + authority);
+        Proxy proxy = proxies == null ? Proxy.NO_PROXY : proxies.select(named).get(0);
         var via = proxy.type() == Proxy.Type.HTTP ? (InetSocketAddress) proxy.address() : null;
         var address = via == null
                 ? new InetSocketAddress(node.getHost(), port)
