@@ -286,10 +286,13 @@ final class BatchingPublisher implements Publisher {
         return withdraw(List.of(entry)) ? notSent(limit) : uncertain(limit);
     }
 
-    /** Keeps the entries from being sent, and reports whether that came in time for all of them. */
+    /**
+     * Keeps the entries from being sent, and reports whether that came in time for all of them. A named producer keeps
+     * its entries. Otherwise, later ones would take their numbers, and a restart would continue at the wrong message.
+     */
     private boolean withdraw(List<Entry> entries) {
         synchronized (queue) {
-            entries.forEach(entry -> entry.withdrawn = !entry.taken);
+            entries.forEach(entry -> entry.withdrawn = !entry.taken && !producer.named);
             return entries.stream().allMatch(entry -> entry.withdrawn);
         }
     }

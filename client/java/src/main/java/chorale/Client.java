@@ -35,8 +35,10 @@ public interface Client extends AutoCloseable {
      * cheap, and shares everything with the client, so closing it closes the client.
      *
      * <p>A call that times out throws {@link UnavailableException}, and its messages are never stored. If they may have
-     * been sent, it throws {@link UncertainException}, and the client finishes the request in the background. The
-     * timeout also applies to the calls of the view's publishers, to opening a subscription, and to {@link
+     * been sent, it throws {@link UncertainException}, and the client finishes the request in the background. A
+     * publisher with a producer name does that for all messages that it has accepted, so that they keep their numbers.
+     *
+     * <p>The timeout also applies to the calls of the view's publishers, to opening a subscription, and to {@link
      * GroupConsumer#lag}.
      */
     Client withTimeout(Duration timeout);

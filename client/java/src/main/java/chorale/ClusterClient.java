@@ -233,7 +233,6 @@ final class ClusterClient implements Client {
             // The thread keeps its flag, and the futures report what wasn't stored.
         } finally {
             cluster.scope.close();
-            publishers().forEach(BatchingPublisher::abort); // some may have been created meanwhile
         }
     }
 
@@ -245,6 +244,9 @@ final class ClusterClient implements Client {
         var publisher = new BatchingPublisher(producer, timeout);
         synchronized (publishers) {
             publishers.add(publisher);
+        }
+        if (cluster.closing) { // close may have missed it
+            publisher.abort();
         }
         return publisher;
     }

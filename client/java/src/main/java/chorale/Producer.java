@@ -10,8 +10,8 @@ import java.util.concurrent.ThreadLocalRandom;
  */
 final class Producer {
     final Cluster cluster;
+    final boolean named;
     private final Scope scope = new Scope("the publisher or its client was closed: to wait longer, call flush first");
-    private final boolean named;
     private final long firstNumber; // 0 continues after the earlier publishers
 
     // Guarded by this.

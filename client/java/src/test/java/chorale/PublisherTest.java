@@ -191,6 +191,32 @@ class PublisherTest {
     }
 
     @Test
+    void aTimeoutKeepsTheNumbersOfANamedProducer() throws Exception {
+        Publisher named = client.withTimeout(Duration.ofMillis(1)).publisher("p");
+        for (int row = 1; row <= 3; row++) { // the node doesn't answer yet, so at least the last two are still queued
+            var timedOut = named.publishAsync(Message.of("t", new byte[600_000]));
+            Background.assertFails(UncertainException.class, timedOut);
+        }
+
+        node.take().reply(200, "{}");
+        node.take().reply(200, "{}");
+        for (int row = 1; row <= 3; row++) {
+            var request = node.take();
+            assertEquals(Integer.toString(row), request.header("Chorale-Number"));
+            request.store();
+        }
+    }
+
+    @Test
+    void aClosedClientStoresNothing() {
+        node.serve(ScriptedNode.Exchange::store);
+        client.close();
+        assertThrows(ClosedException.class, () -> client.publisher().publish(MESSAGE));
+        assertThrows(ClosedException.class, () -> client.append("t", 0, MESSAGE));
+        assertThrows(ClosedException.class, client.publisher("p")::open);
+    }
+
+    @Test
     void aRequestThatOutlastsItsTimeoutIsFinished() throws Exception {
         Client hasty = client.withTimeout(Duration.ofMillis(50));
         ChoraleException error;
