@@ -1,9 +1,9 @@
 """Messages that have arrived together. "Columns" in docs/reference/http.md describes their bytes."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from io import BytesIO
-from itertools import islice, repeat, starmap
+from itertools import repeat, starmap
 from operator import itemgetter, mul
 from typing import TYPE_CHECKING, Any
 
@@ -48,21 +48,22 @@ class Columns:
             if self.fields_at.start + sum(integers("I", body[self.field_sizes_at])) != len(body) or at != len(body):
                 raise ValueError("its headers don't end where it ends")
 
-    def payloads(self) -> Iterator[bytes]:
-        return map(self._reader(self.payloads_at).read, self.payload_sizes)
+    def payloads(self, part: slice) -> Iterator[bytes]:
+        return self._read(self.payloads_at, self.payload_sizes, part)
 
-    def messages(self) -> list[Delivery]:
+    def messages(self, part: slice = slice(0, None)) -> list[Delivery]:
         """Create the messages. They don't refer to the frame, so a program that keeps one doesn't keep the others.
 
         The main loop is most of the cost of a large recovery. Its targets are the fields, and it calls nothing.
         """
-        messages: list[Any] = list(starmap(Draft, repeat((), len(self.seqs))))
-        prevs, times = integers("Q", self.body[self.prevs_at]), integers("q", self.body[self.times_at])
+        seqs = self.seqs[part]
+        messages: list[Any] = list(starmap(Draft, repeat((), len(seqs))))
+        prevs, times = integers("Q", self.body[self.prevs_at])[part], integers("q", self.body[self.times_at])[part]
 
         m: Any
         if self.has_headers:
-            fields = map(self._reader(self.fields_at).read, self.header_sizes)
-            sizes = map(self._reader(self.field_sizes_at).read, map(mul, self.header_counts, repeat(8)))
+            fields = self._read(self.fields_at, self.header_sizes, part)
+            sizes = self._read(self.field_sizes_at, list(map(mul, self.header_counts[: part.stop], repeat(8))), part)
             for m, m.headers, m._field_sizes in zip(messages, fields, sizes, strict=True):  # noqa: B007
                 pass
         else:
@@ -71,20 +72,21 @@ class Columns:
 
         after = self.after
         for m, m.seq, m.prev, m.time, m.topic, m.payload in zip(
-            messages, self.seqs, prevs, times, self.topics, self.payloads(), strict=True
+            messages, seqs, prevs, times, self.topics[part], self.payloads(part), strict=True
         ):
             m.appeared = False
             m._after = after
             m.__class__ = Delivery
 
-        for m, appeared in zip(messages, self.appeared, strict=False):  # only a diff has them
+        for m, appeared in zip(messages, self.appeared[part], strict=False):  # only a diff has them
             object.__setattr__(m, "appeared", bool(appeared))
         return messages
 
-    def _reader(self, column: slice) -> BytesIO:
+    def _read(self, column: slice, sizes: Sequence[int], part: slice) -> Iterator[bytes]:
+        """Return the values that a part of the messages has in a column."""
         reader = BytesIO(self.body)  # it shares the bytes, and reading is faster than slicing
-        reader.seek(column.start)
-        return reader
+        reader.seek(column.start + sum(sizes[: part.start]))
+        return map(reader.read, sizes[part])
 
 
 class Batch:
@@ -107,7 +109,7 @@ class Batch:
 
     @cached_property
     def payloads(self) -> list[bytes]:
-        return list(islice(self._columns.payloads(), self._first, None))
+        return list(self._columns.payloads(slice(self._first, None)))
 
     @property
     def position(self) -> Position:
@@ -126,7 +128,7 @@ class Batch:
         return len(self._columns.seqs) - self._first
 
     def __iter__(self) -> Iterator[Delivery]:
-        return iter(self._columns.messages()[self._first :])
+        return iter(self._columns.messages(slice(self._first, None)))
 
     def __repr__(self) -> str:
         return f"<Batch of {len(self)} messages, seq {self.seqs[0]} to {self.seqs[-1]}>"

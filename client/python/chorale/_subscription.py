@@ -21,30 +21,32 @@ if TYPE_CHECKING:
 # A for loop gets this many messages at most before it checks whether a report of its lag is due.
 _LONGEST_RUN = 512
 _RUN_SECONDS = 0.01
+# So many messages are created at once. From 700 new objects on, Python's garbage collector would visit them all.
+_CURSOR_MESSAGES = 512
 
 
 class _Cursor:
-    """Messages that the program takes one by one.
+    """Messages that the program takes one by one, after the `earlier` ones of their event.
 
     The iterator is the only record of how many it has taken. It advances in the same step in which C code hands out
     a message, so no signal handler can run in between.
     """
 
-    __slots__ = "messages", "rest"
+    __slots__ = "earlier", "messages", "rest"
 
-    def __init__(self, messages: list[Delivery]) -> None:
-        self.messages, self.rest = messages, iter(messages)
+    def __init__(self, earlier: int, messages: list[Delivery]) -> None:
+        self.earlier, self.messages, self.rest = earlier, messages, iter(messages)
 
     def taken(self) -> int:
         left = length_hint(self.rest)  # first, so that a concurrent `cut` can only lower the result
-        return max(len(self.messages) - left, 0)
+        return self.earlier + max(len(self.messages) - left, 0)
 
     def cut(self) -> None:
         """Drop the messages that weren't taken."""
-        del self.messages[self.taken() :]
+        del self.messages[self.taken() - self.earlier :]
 
 
-_UNREAD = _Cursor([])
+_UNREAD = _Cursor(0, [])
 
 
 class Place:
@@ -70,9 +72,11 @@ class Place:
         return (event.columns.seqs[handled - 1], event.position) if handled else self.before
 
     def messages(self) -> Iterator[Delivery]:
-        """Return the iterator over the messages that weren't returned yet."""
-        if self.cursor is _UNREAD and self.event.columns:
-            self.cursor = _Cursor(self.event.columns.messages())
+        """Return the iterator over the next messages that weren't returned yet."""
+        if not length_hint(self.cursor.rest) and self.event.columns:
+            first = self.cursor.taken()
+            self.cursor = _Cursor(first, [])  # frees the earlier messages before the next ones are created
+            self.cursor = _Cursor(first, self.event.columns.messages(slice(first, first + _CURSOR_MESSAGES)))
         return self.cursor.rest
 
     def take(self) -> Delivery | None:
@@ -87,7 +91,7 @@ class Place:
         first = self.cursor.taken()
         batch = Batch(self.event.columns, first)
         self.is_batch = True  # Python runs no signal handler between this line and the caller's return
-        del self.cursor.messages[first:]
+        del self.cursor.messages[first - self.cursor.earlier :]
         return batch
 
 
@@ -248,8 +252,10 @@ def loop(advance: Callable[[], Place | None]) -> Iterator[Delivery]:
     return chain.from_iterable(map(next, cycle(sources)))
 
 
-class _Refill:
+class _Refill(chain[Delivery]):
     """An empty iterator that prepares the next run. It is no generator, because an exception would end that for good.
+
+    It inherits `__iter__` from a class in C, because an exception in that method would end the loop's iterator, too.
 
     A run has about as many messages as the program has recently handled in 10 ms.
     """
@@ -258,15 +264,12 @@ class _Refill:
         self._advance, self._runs = advance, runs
         self._size, self._began = 1, -math.inf
 
-    def __iter__(self) -> Self:
-        return self
-
     def __next__(self) -> Delivery:
         seconds = max(time.monotonic() - self._began, 1e-6)
         size = max(int(min(self._size * _RUN_SECONDS / seconds, 16 * self._size, _LONGEST_RUN)), 1)
 
         place = self._advance()
         self._runs.append(islice(place.messages(), size) if place else None)
-        self._size = min(size, place.count - place.handled) if place else 1
+        self._size = min(size, length_hint(place.cursor.rest)) if place else 1
         self._began = time.monotonic()
         raise StopIteration

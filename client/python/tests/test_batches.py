@@ -35,6 +35,12 @@ def decode(body):
     return decoder.pop()["columns"]
 
 
+def rest_of_one_batch(request):
+    if "position=p9" in request:
+        return stream(END, after=9)
+    return stream(batch(*map(record, (1, 5, 9)), position="p9"), END)
+
+
 class Reading(unittest.TestCase):
     def read(self, *events, **options):
         self.script = Script(self, itertools.repeat(stream(*events)))
@@ -102,6 +108,16 @@ class BatchTest(Reading):
         self.assertEqual((got, s.position.seq), ([first, second], 9))
         self.assertEqual([m for b in self.read(*MIXED).batches() for m in b], list(self.read(*MIXED)))
 
+    def test_messages_that_are_created_in_parts(self):
+        def read(s):
+            return [(m, m.position.seq, s.position.seq) for m in s]
+
+        whole = read(self.read(*MIXED))
+        for size in 1, 2:
+            with mock.patch("chorale._subscription._CURSOR_MESSAGES", size):
+                self.assertEqual(read(self.read(*MIXED)), whole)
+
+    @mock.patch("chorale._subscription._CURSOR_MESSAGES", 2)
     def test_batches_and_single_messages_take_turns(self):
         events = [batch(*map(record, seqs), position=f"p{seqs[-1]}") for seqs in ((1, 2, 3, 4), (5,), (6, 7, 9))]
         for takes_batch in itertools.product((False, True), repeat=5):
@@ -113,6 +129,19 @@ class BatchTest(Reading):
                     self.assertEqual((len(b.topics), len(b.payloads)), (len(b), len(b)))
                     got += b.seqs
             self.assertEqual(got, [1, 2, 3, 4, 5, 6, 7, 9])
+
+    @mock.patch("chorale._subscription._CURSOR_MESSAGES", 2)
+    def test_signal_at_every_point_of_a_for_loop(self):
+        client = Script(self, itertools.repeat(rest_of_one_batch)).client
+        for point in itertools.count():
+            s, got = client.subscribe("**", until_tip=True), []
+            messages = iter(s)
+            with suppress(Alarm), Interruption(point) as interruption:
+                for m in messages:
+                    got += [m]
+            self.assertEqual([m.seq for m in (*got, *messages)], [1, 5, 9], point)
+            if not interruption.happened:
+                break
 
     def test_signal_at_every_point(self):
         client = Script(self, itertools.repeat(rest)).client
