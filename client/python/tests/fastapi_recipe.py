@@ -29,12 +29,12 @@ class RecipeTest(unittest.TestCase):
             self.assertLess(time.monotonic(), deadline, got)
             time.sleep(0.05)
 
-    def order(self, number):
+    def order(self, number, want=201):
         """Place an order as the recipe's callers must. A 409 after a 503 means that the earlier request was stored."""
         repeated = False
         while (status := self.request(f"/orders/{number}", b"%d" % number)[0]) == 503:
             repeated = True
-        self.assertIn(status, (201, 409) if repeated else (201,))
+        self.assertIn(status, (want, 409) if repeated else (want,))
 
     def test_service(self):
         cluster = self.enterContext(Cluster())
@@ -50,7 +50,7 @@ class RecipeTest(unittest.TestCase):
         self.until("/health", 200, "connected")
         with ThreadPoolExecutor(10) as pool:
             list(pool.map(self.order, range(20)))
-        self.assertEqual(self.request("/orders/0", b"again")[0], 409)
+        self.order(0, want=409)
         self.until("/metrics", 200, "chorale_handled_total 2")
 
         cluster.kill_leader()
