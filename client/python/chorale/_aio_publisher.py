@@ -5,7 +5,6 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 
 from . import _loop, _publish
 from ._encode import encode_atomic, encode_messages
@@ -26,8 +25,10 @@ class _TaskCall(Call):
         if self._thread != threading.get_ident():
             _loop.call_soon(self.loop, lambda: _loop.wake(self.woken))
         elif not self.woken.done():
-            with suppress(RuntimeError):  # its loop is closed
+            try:  # noqa: SIM105 (suppress is much slower)
                 self.woken.set_result(None)
+            except RuntimeError:  # its loop is closed
+                pass
 
 
 class Publisher:

@@ -136,6 +136,7 @@ class Cluster:
         self.close_timeout = _settings.seconds(options, "close_timeout", 10)
         self.published = self.received = self.retries = 0  # see Stats
         self.on_state = options.get("on_state")
+        self.on_connect: Callable[[], object] = lambda: None  # runs before each new connection
 
         self._on_wait = options.get("on_wait")
         self._refusal: _Refusal | None = None  # the last one, until its node fails in another way
@@ -178,9 +179,11 @@ class Cluster:
 
     def log(self) -> None:
         """Log the kept line. The caller holds no lock, because a handler may publish."""
+        if not self._notes:
+            return
         try:
             text = self._notes.pop()
-        except IndexError:
+        except IndexError:  # another thread has taken it
             return
         try:
             _logging.active = True
@@ -254,7 +257,6 @@ class Cluster:
         while not (self.scope.closed or request.stream and request.stream.closed):
             yield from self.refresh()
             node = yield from self._choose(key, failures)
-            seconds = backoff.pause()
             deadline = self._deadline(healthy) if has_deadline else math.inf
             try:
                 if time.monotonic() >= self._learn_at:
@@ -270,7 +272,7 @@ class Cluster:
                 self.waits(e, since)
                 if (left := start + limit - healthy) <= 0:
                     raise
-                seconds = min(e.retry_after or seconds, _QUOTA_SECONDS, left)
+                seconds = min(e.retry_after or backoff.pause(), _QUOTA_SECONDS, left)
             except (Broken, errors.UnavailableError) as e:
                 if self.scope.closed or request.stream and request.stream.closed:
                     break
@@ -295,6 +297,7 @@ class Cluster:
                     clear = kind is errors.TLSError or isinstance(e, _settings.NoToken)
                     hint = "" if self.reached or clear else self._hint
                     raise kind("; ".join(dict.fromkeys(failures.values())) + hint) from None
+                seconds = backoff.pause()
                 if has_deadline:
                     seconds = min(seconds, healthy + self.give_up_after - time.monotonic())
             yield from sleep(seconds)
@@ -442,6 +445,7 @@ class Cluster:
                     idle.connection.enter(own)
                 idle.connection.watcher, idle.connection.timeout = watcher, timeout
                 return idle.connection
+        self.on_connect()
         scopes = (self.scope, own) if own else (self.scope,)
         connection = TLSConnection(scopes, timeout, tls) if tls else Connection(scopes, timeout)
         connection.watcher = watcher

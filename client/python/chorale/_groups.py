@@ -39,6 +39,7 @@ class _DraftInput(Delivery):
     __slots__ = Input.__slots__
     __setattr__ = object.__setattr__
     __delattr__ = object.__delattr__
+    time, headers = raw_time, raw_headers  # the slots themselves are faster than their properties
 
 
 def as_input(d: Delivery, slot: int, lease: int, attempt: int, letter: int = 0) -> Input:

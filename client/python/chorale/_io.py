@@ -253,9 +253,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_process.forked)
 
 
-def process() -> tuple[int, int]:
-    """Return a value that differs from that of all ancestors of this process."""
-    return _process.check()
+process = _process.check  # returns a value that differs from that of all ancestors of this process
 
 
 class PerProcess(Generic[T]):

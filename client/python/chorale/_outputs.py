@@ -7,7 +7,8 @@ on. So an input that leads to an invalid output fails like any other.
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TypeAlias
+from functools import lru_cache
+from typing import Any, TypeAlias
 
 from ._encode import derived, encode_messages
 from ._errors import InvalidError
@@ -42,18 +43,19 @@ def encode(outputs: Outputs, source: Input) -> list[bytes]:
     """Return the bytes of each output. If the handler is a generator, this runs it."""
     if outputs is None:
         return []
-    messages = list(outputs) if isinstance(outputs, Iterable) else [outputs]
-    lines, size = encode_messages(messages), 0
-    for m in messages:
-        check_topic(m.topic)
+    is_single = type(outputs) is Message or not isinstance(outputs, Iterable)  # the first test is faster
+    messages: list[Any] = [outputs] if is_single else list(outputs)  # type: ignore[arg-type]
+    encoded, lines, size = encode_messages(messages), [], 0
+    for i, m in enumerate(messages):
+        size += _checked_topic_bytes(m.topic) + _size(m.payload)
         if m.expected_last_seq is not None or m.unchanged is not None:
             raise InvalidError("an output has a condition: leave it out, or use a publisher")
-        if not _fit(m):
-            raise InvalidError("an output's headers must have keys of 1 to 255 bytes, and at most 64 KiB in total")
-        size += _size(m.topic) + _header_bytes(m) + _size(m.payload)
+        if m.headers:
+            size += _checked_header_bytes(m)
+        lines.append(derived(encoded[i], source.seq, source.topic))
     if len(messages) > _MAX_MESSAGES or size > _MAX_BYTES:
         raise InvalidError("the outputs are too large: at most 65,000 with 16 MiB are allowed")
-    return [derived(line, source.seq, source.topic) for line in lines]
+    return lines
 
 
 def dead_letter(m: Input, error: BaseException) -> list[bytes]:
@@ -69,20 +71,31 @@ def reason(error: BaseException) -> str:
     return text.encode(errors="replace")[:_MAX_ERROR_BYTES].decode(errors="ignore")
 
 
-def _pairs(m: Message) -> Iterable[tuple[str, bytes | str]]:
-    return m.headers.items() if isinstance(m.headers, Mapping) else m.headers
+@lru_cache(maxsize=1024)
+def _checked_topic_bytes(name: str) -> int:
+    check_topic(name)
+    return _size(name)
 
 
-def _fit(m: Message) -> bool:
-    keys_fit = all(0 < _size(key) <= _MAX_KEY_BYTES for key, _ in _pairs(m))
-    free = sum(min(_header_bytes(m, key), _PUBLISHER_BYTES) for key in _PUBLISHER_KEYS)
-    return keys_fit and _header_bytes(m) - free <= _MAX_HEADER_BYTES
+def _checked_header_bytes(m: Message) -> int:
+    """Return the encoded size of a message's headers."""
+    total, of_publisher = 0, dict.fromkeys(_PUBLISHER_KEYS, 0)
+    keys_fit = True
+    for key, value in m.headers.items() if isinstance(m.headers, Mapping) else m.headers:
+        keys_fit &= 0 < _size(key) <= _MAX_KEY_BYTES
+        size = _with_varint(_size(key)) + _with_varint(_size(value))
+        total += size
+        if key in _PUBLISHER_KEYS:
+            of_publisher[key] += size
+
+    free = sum(min(size, _PUBLISHER_BYTES) for size in of_publisher.values())
+    if not keys_fit or total - free > _MAX_HEADER_BYTES:
+        raise InvalidError("an output's headers must have keys of 1 to 255 bytes, and at most 64 KiB in total")
+    return total
 
 
-def _header_bytes(m: Message, key: str | None = None) -> int:
-    """Return the encoded size of the headers with a key, or of all."""
-    sizes = [_size(part) for pair in _pairs(m) if key in (None, pair[0]) for part in pair]
-    return sum(size + ((size | 1).bit_length() + 6) // 7 for size in sizes)  # each has a varint
+def _with_varint(size: int) -> int:
+    return size + ((size | 1).bit_length() + 6) // 7
 
 
 def _size(data: bytes | str) -> int:

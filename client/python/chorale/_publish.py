@@ -5,7 +5,6 @@ import uuid
 import weakref
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -26,8 +25,7 @@ class _Pending(NamedTuple):
     calls: list[Call]  # whose messages it has
 
 
-@dataclass(frozen=True, slots=True)
-class _State:
+class _State(NamedTuple):
     """All that a publisher knows. It is replaced as a whole, so an exception can't damage it."""
 
     producer: str
@@ -92,7 +90,7 @@ class Publisher:
         elif calls and not calls[0].messages:
             queue.settle(calls[0], [])
         elif calls:
-            self._change(state, replace(state, pending=_Pending(self._request(state, calls), calls)))
+            self._change(state, state._replace(pending=_Pending(self._request(state, calls), calls)))
 
     def _settle(self, queue: Queue, calls: list[Call], error: errors.Error) -> None:
         for call in calls:
@@ -116,24 +114,24 @@ class Publisher:
             f"producer {state.producer} belongs to the process that has forked this one: "
             "create the publisher after the fork, and give each process a producer of its own"
         )
-        return replace(state, failure=failure)
+        return state._replace(failure=failure)
 
     def _fence(self, state: _State) -> _State:
         """Give up the pending request. Once the next instance is open, the cluster refuses it."""
         if self._first_number is None:
-            return replace(state, instance=state.instance + 1, is_open=False, pending=None)
+            return state._replace(instance=state.instance + 1, is_open=False, pending=None)
         failure = errors.ClosedError(
             f"the outcome of number {state.number} is unknown: create a publisher with "
             f"first_number={state.number}, and publish the same messages again"
         )
-        return replace(state, failure=failure)
+        return state._replace(failure=failure)
 
     def _open(self, state: _State) -> Steps[None]:
         target = "producers/" + escape(state.producer)
         if not state.instance:
             current = (yield from self.cluster.ask(target))["instance"]
             instance = current + chance.randrange(1 << 10, 1 << 20)
-            self._change(state, replace(state, instance=instance, process=process()))
+            self._change(state, state._replace(instance=instance, process=process()))
             return
         try:
             opened = yield from self.cluster.ask(f"{target}?instance={state.instance}", b"")
@@ -143,11 +141,11 @@ class Publisher:
         last = opened["last_number"]
         inherited = last if state.inherited is None else state.inherited
         number = self._first_number or last + 1
-        self._change(state, replace(state, is_open=True, number=number, inherited=inherited))
+        self._change(state, state._replace(is_open=True, number=number, inherited=inherited))
 
     def _refused(self, state: _State, why: errors.ProducerError) -> _State:
         # A producer without a name was idle for too long, or a copy of this process has used it.
-        return replace(state, failure=why) if self._named else _anonymous()
+        return state._replace(failure=why) if self._named else _anonymous()
 
     def _revise(self, state: _State, calls: list[Call], request: Request) -> bool:
         """Leave out the calls that have given up, unless the request may be stored already.
@@ -176,15 +174,15 @@ class Publisher:
             results = _distribute(json.loads(response.lines[0]).get("outcomes", []), calls)
         except Withdrawn:
             must_fence = request.unanswered or self._first_number is not None
-            self._change(state, self._fence(state) if must_fence else replace(state, pending=None))
+            self._change(state, self._fence(state) if must_fence else state._replace(pending=None))
         except errors.Error as e:
             self._change(state, self._failed(queue, state, pending, e.with_traceback(None)))
         else:
             for call, outcomes in zip(calls, results, strict=True):
-                if call.result is None:
-                    self.cluster.published += _count_stored(call, outcomes)
+                stored = call.count_stored(outcomes) if call.result is None else 0
+                self.cluster.published += stored  # no other thread may run between reading and writing the counter
                 queue.settle(call, outcomes)
-            self._change(state, replace(state, number=state.number + sum(c.batches for c in calls), pending=None))
+            self._change(state, state._replace(number=state.number + sum(c.batches for c in calls), pending=None))
         request.revise = lambda _: False  # without the cycle, which would keep the sockets of a dropped client open
 
     def _failed(self, queue: Queue, state: _State, pending: _Pending, error: errors.Error) -> _State:
@@ -207,7 +205,7 @@ class Publisher:
                 call.max_calls = len(calls) // 2
         else:
             self._settle(queue, calls, error)
-        return replace(state, pending=None)
+        return state._replace(pending=None)
 
 
 def _distribute(runs: list[dict[str, Any]], calls: list[Call]) -> list[list[Outcome]]:
@@ -219,12 +217,12 @@ def _distribute(runs: list[dict[str, Any]], calls: list[Call]) -> list[list[Outc
     later, left = iter(runs), 0
     for call in calls:
         outcomes: list[Outcome] = []
-        while len(outcomes) < call.batches:
+        while missing := call.batches - len(outcomes):
             if not left:
                 run = next(later)
                 left, seq, duplicate = run["count"], run.get("seq", 0), run.get("duplicate", False)
 
-            count = min(left, call.batches - len(outcomes))
+            count = left if left < missing else missing
             if "code" in run:
                 outcomes += [_refusal(run, len(outcomes) + i) for i in range(count)]
             elif call.atomic:
@@ -241,10 +239,6 @@ def _refusal(run: dict[str, Any], earlier: int) -> errors.Error:
     index = run.get("index", 0) + earlier
     text = run["message"].replace("of message 0 ", f"of message {index} ", 1)
     return errors.from_json(207, run | {"index": index, "message": text})
-
-
-def _count_stored(call: Call, outcomes: list[Outcome]) -> int:
-    return list(map(type, outcomes)).count(Ack) * (call.messages if call.atomic else 1)
 
 
 class _Loan(weakref.ref[Any]):

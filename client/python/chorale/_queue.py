@@ -30,9 +30,6 @@ class Call:
     Its caller must set `left` first when it stops waiting, and then call Queue.leave.
     """
 
-    left = False
-    result: list[Outcome] | errors.Error | None = None  # an outcome for each atomic batch
-    request: Request | None = None  # the last one that had this call
     max_calls = 1 << 30  # in a request that begins with this call
     caller: object = None  # the thread, if a signal handler can interrupt the call
 
@@ -40,8 +37,11 @@ class Call:
         self.body, self.messages = b"".join(encoded), len(encoded)
         self.batches = 1 if atomic else len(encoded)
         self.atomic, self.timeout, self.deadline = atomic, timeout, deadline_after(timeout)
-        self.process = process()
         self.successor: dict[None, Call] = {}  # who leads after it
+        self.left = False
+        self.result: list[Outcome] | errors.Error | None = None  # an outcome for each atomic batch
+        self.request: Request | None = None  # the last one that had this call
+        self.process: object = None  # that of its queue
 
     def has_left(self) -> bool:
         return self.left
@@ -55,13 +55,19 @@ class Call:
     def is_over(self) -> bool:
         return self.result is not None or time.monotonic() >= self.deadline
 
+    def count_stored(self, outcomes: list[Outcome]) -> int:
+        """Return how many of the call's messages the outcomes acknowledge."""
+        if self.atomic:
+            return self.messages if type(outcomes[0]) is Ack else 0
+        return list(map(type, outcomes)).count(Ack)
+
     def acks(self) -> list[Ack]:
         """Return or raise the result, after the caller has left."""
         if self.result is None:
             raise errors.timed_out(self.timeout, uncertain=bool(self.request and self.request.unanswered))
         if isinstance(self.result, errors.Error):
             raise _fresh(self.result)
-        if set(map(type, self.result)) <= {Ack}:
+        if self.count_stored(self.result) == self.messages:
             return self.result  # type: ignore[return-value]
 
         first = next(o for o in self.result if isinstance(o, errors.Error))
@@ -97,12 +103,13 @@ class Queue:
     """The calls of one publisher in one process, in their order."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+        self._cluster, self._process = cluster, process()
         self._calls: dict[Call, None] = {}
         self._leader = _nobody()  # or an earlier one, whose successors end with the leader
         self._work: Steps[None] | None = None
 
     def enter(self, call: Call) -> None:
+        call.process = self._process
         self._cluster.publishing.add(call)
         self._calls[call] = None
 

@@ -45,7 +45,7 @@ class Options(TypedDict, total=False):
     on_wait: a plain function that gets a `Wait` after each failed attempt, from any thread. It must
         be quick, and must not use the client. Without it, the logger `chorale` warns of waits that
         have lasted 3 s, at most once per minute.
-    on_state: a plain function that gets each change of `Client.state`, in order, from any thread. It
+    on_state: a plain function that gets each change of `Client.state`, in order, from another thread. It
         must be quick.
     close_timeout: how long `close` waits for pending publishes. The default is 10.
     fixed: use only the given addresses, such as those of a region. By default, the client follows

@@ -5,13 +5,17 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from queue import Empty, SimpleQueue
 
 from ._cluster import Cluster
-from ._io import PerProcess, Steps, run
+from ._io import PerProcess, Steps, run, sleep
 from ._settings import Node, State
 
 _PAUSE_SECONDS = 1.0  # between two checks
+_REPORT_SECONDS = 5.0  # how long `close` waits for on_state
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +40,10 @@ class Connectivity:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._watch = PerProcess(lambda: _Watch(cluster))
+        self._watch = watch = PerProcess(partial(_Watch, weakref.ref(cluster), cluster.on_state))
         if cluster.on_state is not None:
-            self._watch.get().begin()
+            watch.get().begin()
+            cluster.on_connect = lambda: watch.get().begin()  # a forked process has lost the thread
 
     def state(self) -> State:
         if self._cluster.scope.closed:
@@ -48,48 +53,66 @@ class Connectivity:
         return watch.state
 
     def close(self) -> None:
-        """Close the cluster, and report that."""
+        """Close the cluster, and have the thread report that."""
         self._cluster.close()
-        self._watch.get().change("closed")
+        self._watch.get().wake()
+
+    def await_report(self) -> Steps[None]:
+        """After `close`, give the callback a moment, because the program may be about to exit."""
+        thread, deadline = self._watch.get().thread, time.monotonic() + _REPORT_SECONDS
+        if self._cluster.on_state is not None and thread is not threading.current_thread():
+            while thread and thread.is_alive() and time.monotonic() < deadline:
+                yield from sleep(0.002)
 
 
 class _Watch:
-    """A thread that asks the nodes again and again. It ends when the client is closed or dropped."""
+    """A thread that asks the nodes again and again. It ends when the client is closed or dropped.
 
-    def __init__(self, cluster: Cluster) -> None:
+    Only this thread runs the callback. So the changes come in order, and the callback may wait for an event loop.
+    """
+
+    def __init__(self, cluster: weakref.ref[Cluster], on_state: Callable[[State], object] | None) -> None:
         self.state: State = "connecting"
-        self._cluster = weakref.ref(cluster)
-        self._on_state: Callable[[State], object] | None = cluster.on_state
+        self.thread: threading.Thread | None = None
+        self._cluster, self._on_state = cluster, on_state
         self._begun = threading.Lock()
-        self._reporting = threading.RLock()  # keeps the changes in order
+        self._alarms: SimpleQueue[None] = SimpleQueue()  # unlike an Event, a signal handler can use it
         self._good: Node | None = None
 
     def begin(self) -> None:
         if self._begun.acquire(blocking=False):
-            threading.Thread(target=self._run, name="chorale state", daemon=True).start()
+            self.thread = threading.Thread(target=self._run, name="chorale state", daemon=True)
+            self.thread.start()
 
-    def change(self, state: State) -> None:
-        with self._reporting:
-            if self.state in (state, "closed"):
-                return
-            self.state = state
-            try:
-                if self._on_state is not None:
-                    self._on_state(state)
-            except Exception:
-                logging.getLogger("chorale").exception("on_state has failed")
+    def wake(self) -> None:
+        self._alarms.put(None)
 
     def _run(self) -> None:
-        while (cluster := self._cluster()) and not cluster.scope.closed:
-            ready = run(self._check(cluster))
-            if not cluster.scope.closed:
-                self.change("connected" if ready else "disconnected")
-            del cluster
-            time.sleep(_PAUSE_SECONDS)
+        while (state := self._check()) is not None:
+            self._change(state)
+            if state == "closed":
+                return
+            with suppress(Empty):
+                self._alarms.get(timeout=_PAUSE_SECONDS)
 
-    def _check(self, cluster: Cluster) -> Steps[bool]:
+    def _check(self) -> State | None:
+        """Return the state, or None if the program has dropped the client."""
+        if (cluster := self._cluster()) is None:
+            return None
+        ready = not cluster.scope.closed and run(self._find_ready(cluster))
+        return "closed" if cluster.scope.closed else "connected" if ready else "disconnected"
+
+    def _find_ready(self, cluster: Cluster) -> Steps[bool]:
         for node in sorted(cluster.nodes.in_order(cluster.nodes.key), key=lambda n: n is not self._good):
             if (yield from cluster.is_ready(node)):
                 self._good = node
                 return True
         return False
+
+    def _change(self, state: State) -> None:
+        former, self.state = self.state, state
+        try:
+            if state != former and self._on_state is not None:
+                self._on_state(state)
+        except Exception:
+            logging.getLogger("chorale").exception("on_state has failed")

@@ -321,7 +321,8 @@ class Source:
                     elif e["event"] in _WITH_POSITION:
                         if e["event"] == "batch":
                             self.reporter.received = e["columns"].seqs[-1]
-                            self.cluster.received += len(e["columns"].seqs)
+                            count = len(e["columns"].seqs)  # a call would let another thread change the counter
+                            self.cluster.received += count
                         elif e["event"] == "opened":
                             self._note_opened(node, e)
                         self._tip = e.get("tip_seq", self._tip)

@@ -389,6 +389,7 @@ class Client:
             run(self._cluster.await_publishes(threading.get_ident()))
         finally:
             self._connectivity.close()
+        run(self._connectivity.await_report())
 
     def __enter__(self) -> Self:
         return self

@@ -482,6 +482,7 @@ class Client:
             await _loop.run(self._cluster.await_publishes(caller=self))
         finally:
             self._connectivity.close()
+        await _loop.run(self._connectivity.await_report())
 
     async def __aenter__(self) -> Self:
         return self

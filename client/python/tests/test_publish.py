@@ -19,7 +19,7 @@ import chorale
 import chorale.aio
 from chorale import Ack, Message, Unchanged, _encode
 
-from .test_core import SILENCE, Script, answer, error, refused, stored, stream
+from .test_core import PATIENT, SILENCE, Script, answer, error, refused, stored, stream
 
 
 def topics(request):
@@ -380,6 +380,35 @@ class ServiceTest(unittest.TestCase):
             self.assertEqual((changes.get(), client.state), (want, want))
         client.close()
         self.assertEqual((changes.get(), client.state, client.stats.retries), ("closed", "closed", 0))
+
+    def ready_node(self):
+        return Script(self, itertools.repeat(answer({}))).client._cluster.nodes.all[0].address
+
+    def test_on_state_may_wait_for_the_loop(self):
+        async def main():
+            def on_state(state):
+                asyncio.run_coroutine_threadsafe(changes.put(state), loop).result(120)
+
+            changes, loop = asyncio.Queue(), asyncio.get_running_loop()
+            async with chorale.aio.dial(self.ready_node(), on_state=on_state, **PATIENT):
+                self.assertEqual(await changes.get(), "connected")
+            self.assertEqual(changes.get_nowait(), "closed")
+
+        with mock.patch("chorale._state._REPORT_SECONDS", 120):
+            asyncio.run(main())
+
+    def test_on_state_after_a_fork(self):
+        code = """if True:
+            import os, queue, sys, chorale
+            changes = queue.SimpleQueue()
+            client = chorale.dial(sys.argv[1], token="", tls_ca="", stall_timeout=600, on_state=changes.put)
+            changes.get()
+            if os.fork():
+                sys.exit(os.wait()[1] != 0)
+            client.status()
+            assert changes.get(timeout=120) == "connected"
+        """
+        subprocess.run([sys.executable, "-B", "-c", code, self.ready_node()], check=True)
 
     def test_loop_that_cannot_watch_sockets(self):
         """Such is the default loop of Windows."""
