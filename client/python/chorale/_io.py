@@ -11,6 +11,7 @@ import os
 import select
 import socket
 import ssl
+import threading
 import time
 import weakref
 from collections import deque
@@ -21,6 +22,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 T = TypeVar("T")
 
 _BACKLOG_BYTES = 1 << 16
+_LOOKUP_POLL_SECONDS = 0.002
 
 
 class Broken(Exception):
@@ -79,6 +81,7 @@ class Lookup:
     def __init__(self, host: bytes, port: int) -> None:
         self.host, self.port = host, port
         self.result: list[Any] | socket.gaierror | None = None
+        self._begun_in: object = None  # the process that has started a thread for it
 
     def run(self, flags: int = 0) -> None:
         try:
@@ -87,8 +90,17 @@ class Lookup:
         except socket.gaierror as e:
             self.result = None if flags else e
 
-    def before(self, deadline: float) -> "Lookup":
-        return self  # getaddrinfo has no timeout
+    def before(self, deadline: float) -> "Lookup | Wait":
+        """Return a step that ends by the deadline. getaddrinfo has no timeout, so a thread must call it."""
+        if deadline == math.inf:
+            return self
+        if self._begun_in != process():
+            try:
+                threading.Thread(target=self.run, name="chorale lookup", daemon=True).start()
+            except RuntimeError:  # the program is exiting, or has too many threads
+                return self
+            self._begun_in = process()
+        return Wait(min(time.monotonic() + _LOOKUP_POLL_SECONDS, deadline))
 
 
 Step: TypeAlias = Wait | Lookup

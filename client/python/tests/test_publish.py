@@ -6,6 +6,7 @@ import itertools
 import logging
 import queue
 import re
+import socket
 import subprocess
 import sys
 import threading
@@ -336,6 +337,21 @@ class ServiceTest(unittest.TestCase):
                     self.assertRaisesRegex(want, "timeout of 600 s"),
                 ):
                     call(script.client) if blocking else asyncio.run(call(script.aio))
+
+    def test_timeout_while_dns_hangs(self):
+        def hang(*_, flags, **__):
+            if not flags:
+                released.wait(120)
+                answered.append(True)
+            raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+        released, answered = threading.Event(), []
+        self.addCleanup(released.set)
+        self.enterContext(mock.patch("socket.getaddrinfo", hang))
+        for call in lambda c: c.publish("a", "", timeout=0.02), lambda c: c.get("a", timeout=0.02):
+            self.assertRaises(chorale.UnavailableError, call, chorale.dial("localhost:1", **PATIENT))
+            self.assertRaises(chorale.UnavailableError, asyncio.run, call(chorale.aio.dial("localhost:1", **PATIENT)))
+        self.assertEqual(answered, [])
 
     def test_timeout_in_the_queue(self):
         held = Held(stored(1))
