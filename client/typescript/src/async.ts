@@ -5,8 +5,8 @@ export interface Abortable {
   /** Ends the call, which then rejects with the signal's reason. */
   signal?: AbortSignal | undefined;
   /**
-   * Limits the whole call, with its retries. It then rejects with UnavailableError, or with UncertainError if it has
-   * sent messages. By default, only the client's `giveUpAfterMs` applies.
+   * Limits the whole call, with its retries. It then rejects with UnavailableError, or with UncertainError if its
+   * messages may be stored. By default, only the client's `giveUpAfterMs` applies.
    */
   timeoutMs?: number | undefined;
 }

@@ -116,7 +116,9 @@ export class Client {
 
   /** Waits for all earlier publishes and appends, of all publishers. Only those calls report their errors. */
   async flush(options?: Abortable): Promise<void> {
-    await withTimeout(checkedCallOptions(options), (signal) => abortable(this.#cluster.flush(), [signal]));
+    await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
+      return abortable(this.#cluster.flush(), [signal]);
+    });
   }
 
   /** Returns a new publisher. Keep it, because the cluster remembers each one that has published. */
@@ -128,7 +130,7 @@ export class Client {
   async subscribe(filters: Filters, options: SubscribeOptions = {}): Promise<Subscription & Usable> {
     checkPositive({timeoutMs: options?.timeoutMs}); // before the subscription listens to signals
     const subscription = new ResumingSubscription(this.#cluster, filters, options);
-    return withTimeout({timeoutMs: options.timeoutMs}, (signal) => subscription.open(signal));
+    return withTimeout(this.#cluster, {timeoutMs: options.timeoutMs}, (signal) => subscription.open(signal));
   }
 
   /**
@@ -142,7 +144,7 @@ export class Client {
     const until = before === undefined ? "tip" : checkedInteger("before", before, 1n) - 1n;
 
     const messages: Delivery[] = [];
-    await withTimeout(options, async (signal) => {
+    await withTimeout(this.#cluster, options, async (signal) => {
       const read: SubscribeOptions = {start: {last: limit}, until, onExpired, onReplaced, onDeleted, signal};
       for await (const message of await this.subscribe(filters, read)) messages.push(message);
     });
@@ -155,7 +157,7 @@ export class Client {
     checkFields(options, ["at", ...callOptionNames]);
     const query = {topic, at: options.at};
 
-    const {lines, error} = await withTimeout(options, (signal) => {
+    const {lines, error} = await withTimeout(this.#cluster, options, (signal) => {
       return this.#cluster.call({path: "messages/", query, signal});
     });
     if (error?.code === "NO_MESSAGE") return undefined;
@@ -166,7 +168,7 @@ export class Client {
   /** Returns the messages of one topic, and its version. It sees all that was acknowledged before the call. */
   async load(topic: string, options: LoadOptions = {}): Promise<Entity> {
     checkFields(options, ["after", "allowGaps", ...callOptionNames]);
-    return withTimeout(options, (signal) => this.#load(topic, options, signal));
+    return withTimeout(this.#cluster, options, (signal) => this.#load(topic, options, signal));
   }
 
   async #load(topic: string, options: LoadOptions, signal?: AbortSignal): Promise<Entity> {
@@ -206,7 +208,9 @@ export class Client {
       return {topic, payload, headers, unchanged, expectedLastSeq: i === 0 ? expectedLastSeq : undefined};
     });
 
-    const first = await withTimeout(checkedCallOptions(options), (signal) => this.#appender.append(messages, signal));
+    const first = await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
+      return this.#appender.append(messages, signal);
+    });
     return first.seq + BigInt(messages.length - 1);
   }
 
@@ -219,7 +223,9 @@ export class Client {
     let after: string | undefined;
     do {
       const query = {filter: filters, depth, after};
-      const page: Json = await withTimeout(options, (signal) => this.#cluster.ask({path: "topics", query, signal}));
+      const page: Json = await withTimeout(this.#cluster, options, (signal) => {
+        return this.#cluster.ask({path: "topics", query, signal});
+      });
       for (const {name, published_messages, published_bytes, last_seq} of page.topics) {
         yield {
           name,
@@ -249,7 +255,7 @@ export class Client {
     checkPositive({ttlMs});
 
     const query = {user, subscribe, ttl: ttlMs && `${ttlMs}ms`};
-    const issued = await withTimeout(options, (signal) => {
+    const issued = await withTimeout(this.#cluster, options, (signal) => {
       return this.#cluster.ask({path: "user-tokens", query, body: "", signal});
     });
     return {token: issued.token, expireTime: new Date(issued.expire_time)};

@@ -40,6 +40,10 @@ export interface Request {
   onConnected?: (node: URL) => void;
   /** `call` sets this if an attempt may have taken effect without an answer. */
   uncertain?: boolean;
+  /** Is called just before each attempt. It can change the body, or throw to end the call. */
+  onAttempt?: () => void;
+  /** Is called before a pause, if no attempt has taken effect. */
+  onNoEffect?: () => void;
 }
 
 /** Counters that only grow. */
@@ -190,9 +194,11 @@ export class Cluster {
           justRenewed = true;
           continue;
         } else {
+          if (!result.error || result.error.code === "NO_MESSAGE") this.health.wasServed = true;
           return result;
         }
 
+        if (!request.uncertain) request.onNoEffect?.();
         await sleep(pauseMs, signals);
         justRenewed = false; // the new token can expire during a long wait, too
       }
@@ -211,6 +217,7 @@ export class Cluster {
   }
 
   #failed(node: URL): void {
+    this.health.wasServed = false;
     this.#nodes.failed(node);
     this.#silence.settle(node);
   }
@@ -341,6 +348,7 @@ export class Cluster {
       return {kind: "no token", reason: `can't get a token: ${describe(error)}`};
     }
 
+    request.onAttempt?.();
     const answer = this.#send(node, token, request);
     let unreached = false;
     const late = backgroundTimer(() => {

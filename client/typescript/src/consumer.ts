@@ -86,7 +86,9 @@ export class Consumer {
   /** Asks the cluster how far the whole group is behind. It rejects with NoGroupError before the group exists. */
   async lag(options?: Abortable): Promise<Lag> {
     const request = {path: "groups/", query: {group: this.#name}};
-    const answer = await withTimeout(checkedCallOptions(options), (signal) => this.#cluster.ask({...request, signal}));
+    const answer = await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
+      return this.#cluster.ask({...request, signal});
+    });
 
     const {messages, age_seconds, age_estimated, stalled_seconds} = (answer as GroupAnswer).lag;
     return {

@@ -3,7 +3,7 @@
 import {backgroundTimer, type Timer} from "./async.js";
 import type {Nodes} from "./nodes.js";
 
-/** "connected" means that a node is ready, and "connecting" that the first check hasn't ended yet. */
+/** "connected" means that a node is ready, and "connecting" that the client doesn't know yet. */
 export type State = "connecting" | "connected" | "disconnected" | "closed";
 
 const pauseMs = 1000;
@@ -13,6 +13,9 @@ const pauseMs = 1000;
  * the application shows interest, because a crowd of browsers must not pay for it.
  */
 export class Health {
+  /** A call has succeeded, and no node has failed since. That decides the state until the first check has ended. */
+  wasServed = false;
+
   readonly #nodes: Nodes;
   readonly #isReady: (node: URL) => Promise<boolean>;
   readonly #onState?: (state: State) => unknown;
@@ -32,7 +35,7 @@ export class Health {
 
   get state(): State {
     this.#start();
-    return this.#state;
+    return this.#state === "connecting" && this.wasServed ? "connected" : this.#state;
   }
 
   close(): void {

@@ -35,6 +35,11 @@ export class Notices {
     }
   }
 
+  /** Returns why the client waits at the moment, if it knows. */
+  get cause(): Error | undefined {
+    return this.#worstWait()?.error;
+  }
+
   /** Logs a node's warning, unless it or too many others were logged recently. */
   warn(text: string): void {
     if (performance.now() - this.#warningsSince >= logIntervalMs) {

@@ -8,6 +8,17 @@ import {decodeError, describe, type Json, randomId} from "./wire.js";
 
 export type Outcome = Ack | Error;
 
+/** The atomic batches of one request. */
+export interface Load {
+  body: Bytes;
+  /** The number of messages in each batch. */
+  sizes: readonly number[];
+  /** Is called just before an attempt. It can change the load, unless that is still taken, or throw to end the call. */
+  take(): void;
+  /** Is called if no attempt so far has taken effect. */
+  putBack(): void;
+}
+
 /**
  * Numbers requests, so that the cluster recognizes a retry. It allows one call at a time.
  *
@@ -47,16 +58,12 @@ export class Producer {
     return this.#inherited!;
   }
 
-  /** Whether the application counts the numbers itself. Giving up on a request then ends the producer. */
-  get isCountedByCaller(): boolean {
-    return this.firstNumber !== undefined;
+  get isNamed(): boolean {
+    return this.givenName !== undefined;
   }
 
-  /**
-   * Publishes atomic batches with these numbers of messages, and returns an outcome for each. If it throws anything but
-   * UncertainError, nothing was stored.
-   */
-  async send(body: Bytes, sizes: readonly number[], signal?: AbortSignal): Promise<Outcome[]> {
+  /** Returns an outcome for each atomic batch. If it throws anything but UncertainError, nothing was stored. */
+  async send(load: Load, signal?: AbortSignal): Promise<Outcome[]> {
     await this.open(signal);
     const number = this.#nextNumber;
     const headers = {
@@ -66,9 +73,14 @@ export class Producer {
     };
     const {endedBy} = this;
     const isComplete = ({outcomes}: Json) => {
-      return outcomes?.reduce((sum: number, {count}: Json) => sum + count, 0) === sizes.length;
+      return outcomes?.reduce((sum: number, {count}: Json) => sum + count, 0) === load.sizes.length;
     };
-    const request: Request = {path: "messages", query: {}, headers, body, signal, endedBy, isComplete};
+    const request: Request = {path: "messages", query: {}, headers, body: load.body, signal, endedBy, isComplete};
+    request.onNoEffect = load.putBack;
+    request.onAttempt = () => {
+      load.take();
+      request.body = load.body;
+    };
 
     let answer;
     try {
@@ -81,7 +93,7 @@ export class Producer {
     const nextNumber = head.header("chorale-next-number");
     if (nextNumber && !error) {
       this.#nextNumber = BigInt(nextNumber);
-      return decodeOutcomes(lines[0].outcomes, sizes);
+      return decodeOutcomes(lines[0].outcomes, load.sizes);
     }
     if (!error) throw this.#giveUp(new Error("the answer lacks Chorale-Next-Number: let your proxy pass this header"));
 
@@ -97,7 +109,7 @@ export class Producer {
     }
     this.#startOver();
     const wasIdleTooLong = error.code === "PRODUCER_UNKNOWN" && number > 1n;
-    if (wasIdleTooLong) return this.send(body, sizes, signal);
+    if (wasIdleTooLong) return this.send(load, signal);
     throw error;
   }
 
@@ -136,7 +148,7 @@ export class Producer {
   /** Gives up on a request whose outcome is unknown, and returns the error for its callers. */
   #giveUp(cause: unknown): Error {
     this.#fence();
-    if (this.isCountedByCaller) {
+    if (this.firstNumber !== undefined) {
       // The next message must not take this one's.
       const advice = "create a publisher with that firstNumber, and publish the same messages again";
       this.#failure = new ClosedError(`the outcome of number ${this.#nextNumber} is unknown: ${advice}`);

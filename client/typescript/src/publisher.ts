@@ -3,9 +3,9 @@ import {checkedInteger, checkFields, checkPositive} from "./check.js";
 import type {Cluster} from "./cluster.js";
 import {encodeAtomic, encodeBody, encodeMessage, OldNodeError, TextError} from "./encode.js";
 import {BatchError, BufferFullError, InvalidError, QuotaError, UnavailableError, UncertainError} from "./errors.js";
-import {type ChoraleError, ClosedError} from "./errors.js";
+import {type ChoraleError, ClosedError, ConditionError} from "./errors.js";
 import type {Ack, Bytes, Message} from "./message.js";
-import {type Outcome, Producer} from "./producer.js";
+import {type Load, type Outcome, Producer} from "./producer.js";
 import {CallTimedOut, checkedCallOptions, withTimeout} from "./timeout.js";
 
 export interface PublisherOptions {
@@ -25,8 +25,8 @@ interface Call {
   signal?: AbortSignal;
   outcomes: Outcome[];
   unsettled: number;
-  /** Some of its messages may have reached a node. */
-  wasSent: boolean;
+  /** How many of its entries may have reached a node. */
+  sent: number;
   resolve(outcomes: Outcome[]): void;
 }
 
@@ -54,7 +54,8 @@ const maxBatchBytes = 1 << 20;
  * that arrive while a request is in flight share the next request.
  *
  * If a call is aborted or times out, its unsent messages are dropped. The others may still be stored, but never after
- * those of a later call.
+ * those of a later call. A publisher with a producer name drops none. Otherwise later messages would take their
+ * numbers, and a program that counts its messages would continue at the wrong one after a restart.
  */
 export class Publisher {
   readonly #cluster: Cluster;
@@ -82,14 +83,16 @@ export class Publisher {
   async publish(message: Message, options?: Abortable): Promise<Ack> {
     this.#checkOpen();
     const bytes = encodeMessage(message);
-    return withTimeout(checkedCallOptions(options), (signal) => this.storeAtomic(bytes, 1, signal));
+    return withTimeout(this.#cluster, checkedCallOptions(options), (signal) => this.storeAtomic(bytes, 1, signal));
   }
 
   /** Stores all messages with consecutive seqs, or none. The result has the seq of the first one. */
   async publishAtomic(messages: readonly Message[], options?: Abortable): Promise<Ack> {
     this.#checkOpen();
     const bytes = encodeAtomic(messages);
-    return withTimeout(checkedCallOptions(options), (signal) => this.storeAtomic(bytes, messages.length, signal));
+    return withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
+      return this.storeAtomic(bytes, messages.length, signal);
+    });
   }
 
   /** @internal Stores the result of `encodeAtomic`, even if the client has begun to close since. */
@@ -104,24 +107,30 @@ export class Publisher {
     this.#checkOpen();
     if (!messages?.[Symbol.iterator]) throw new InvalidError("messages has the wrong type: pass a list");
     const items = Array.from(messages, encodeOrRefuse);
-    const outcomes = await withTimeout(checkedCallOptions(options), (signal) => this.#submit(items, 1, signal));
+    const outcomes = await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
+      return this.#submit(items, 1, signal);
+    });
 
     const cause = outcomes.find((outcome): outcome is Error => outcome instanceof Error);
     if (!cause) return outcomes as Ack[];
+
+    outcomes.forEach((error, i) => { // to the node, each message is the first of an atomic batch
+      if (error instanceof ConditionError) error.message = error.message.replace("of message 0 ", `of message ${i} `);
+    });
     throw Object.assign(new BatchError(`not all messages were acknowledged: ${cause.message}`, {cause}), {outcomes});
   }
 
   /** Takes over the producer now, instead of at the first publish. It returns the last number of earlier publishers. */
   async open(options?: Abortable): Promise<bigint> {
     this.#checkOpen();
-    return withTimeout(checkedCallOptions(options), (signal) => {
+    return withTimeout(this.#cluster, checkedCallOptions(options), (signal) => {
       return abortable(this.#schedule(() => this.#producer.open(signal)), [signal]);
     });
   }
 
   /** Waits until all earlier calls have their outcomes. Only those calls report their errors. */
   async flush(options?: Abortable): Promise<void> {
-    await withTimeout(checkedCallOptions(options), (signal) => abortable(this.#lastTask, [signal]));
+    await withTimeout(this.#cluster, checkedCallOptions(options), (signal) => abortable(this.#lastTask, [signal]));
   }
 
   /**
@@ -150,13 +159,14 @@ export class Publisher {
   /** Queues an entry with this many messages for each item that isn't an error, and returns all outcomes. */
   #submit(items: (Bytes | Error)[], messages: number, signal?: AbortSignal): Promise<Outcome[]> {
     if (items.length === 0) return Promise.resolve([]);
+    if (signal?.aborted) throw signal.reason;
     if (this.#bufferedBytes >= this.#maxBufferedBytes) {
       throw new BufferFullError("the publisher's buffer is full: wait for earlier calls, or raise maxBufferedBytes");
     }
 
     let call!: Call;
     const settled = new Promise<Outcome[]>((resolve) => {
-      call = {signal, outcomes: new Array(items.length), unsettled: items.length, wasSent: false, resolve};
+      call = {signal, outcomes: new Array(items.length), unsettled: items.length, sent: 0, resolve};
     });
     items.forEach((item, index) => {
       if (item instanceof Error) report(call, index, item);
@@ -165,7 +175,8 @@ export class Publisher {
     if (!signal) return settled;
 
     return abortable(settled, [signal]).catch((cause) => {
-      if (!(cause instanceof CallTimedOut && call.wasSent)) throw cause;
+      const mayBeStored = call.sent > 0 || this.#producer.isNamed;
+      if (!(cause instanceof CallTimedOut && mayBeStored)) throw cause;
       throw new UncertainError(`the messages may or may not be stored: ${cause.message}`, {cause});
     });
   }
@@ -200,7 +211,8 @@ export class Publisher {
 
     const parts = [batch.entries];
     while (parts.length > 0) {
-      const entries = this.#withoutAborted(parts.shift()!);
+      const entries = parts.shift()!;
+      this.#dropAborted(entries);
       if (entries.length === 0) continue;
 
       try {
@@ -236,11 +248,9 @@ export class Publisher {
    * next call its connection and a fence. After that, nothing keeps retrying for nobody.
    */
   #send(entries: Entry[]): Promise<Outcome[]> {
-    const body = encodeBody(entries.map(({bytes}) => bytes));
-    const sizes = entries.map(({messages}) => messages);
-    for (const {call} of entries) call.wasSent = true;
-    const mustFinish = this.#producer.isCountedByCaller || entries.some(({call}) => !call.signal);
-    if (mustFinish) return this.#producer.send(body, sizes);
+    const load = this.#newLoad(entries);
+    const mustFinish = this.#producer.isNamed || entries.some(({call}) => !call.signal);
+    if (mustFinish) return this.#producer.send(load);
 
     const signals = new Set(entries.map(({call}) => call.signal));
     const abandoned = new AbortController();
@@ -249,17 +259,45 @@ export class Publisher {
     const stopListening = onAbort([...signals], () => {
       if (--waiting === 0) timer = backgroundTimer(() => abandoned.abort(), this.#cluster.closeTimeoutMs);
     });
-    return this.#producer.send(body, sizes, abandoned.signal).finally(() => {
+    return this.#producer.send(load, abandoned.signal).finally(() => {
       clearTimeout(timer);
       stopListening();
     });
   }
 
-  #withoutAborted(entries: Entry[]): Entry[] {
-    for (const entry of entries) {
+  /** Until an attempt may have taken effect, the load removes the aborted entries from the list. */
+  #newLoad(entries: Entry[]): Load {
+    const encode = () => ({body: encodeBody(entries.map(({bytes}) => bytes)), sizes: entries.map((e) => e.messages)});
+    const count = (change: number) => entries.forEach(({call}) => (call.sent += change));
+    let isTaken = false;
+
+    const load: Load = {
+      ...encode(),
+      take: () => {
+        if (isTaken) return;
+        if (this.#dropAborted(entries)) Object.assign(load, encode());
+        if (entries.length === 0) throw new Error("all callers have left");
+        isTaken = true;
+        count(1);
+      },
+      putBack: () => {
+        if (isTaken) count(-1);
+        isTaken = false;
+      },
+    };
+    return load;
+  }
+
+  /** Removes the entries whose callers have left, and reports whether there were any. */
+  #dropAborted(entries: Entry[]): boolean {
+    if (this.#producer.isNamed) return false;
+
+    const before = entries.length;
+    for (const entry of entries.splice(0)) {
       if (entry.call.signal?.aborted) this.#settle(entry, entry.call.signal.reason);
+      else entries.push(entry);
     }
-    return entries.filter(({call}) => !call.signal?.aborted);
+    return entries.length < before;
   }
 
   #settle({bytes, call, index}: Entry, outcome: Outcome): void {

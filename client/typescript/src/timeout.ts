@@ -2,6 +2,7 @@
 
 import {type Abortable, maxTimerMs, onAbort} from "./async.js";
 import {checkFields, checkPositive} from "./check.js";
+import type {Cluster} from "./cluster.js";
 import {UnavailableError} from "./errors.js";
 
 /** The names of the options that all calls have. */
@@ -10,17 +11,23 @@ export const callOptionNames = ["signal", "timeoutMs"] as const;
 /** A call has reached its `timeoutMs`. A publish that was sent rejects with UncertainError instead. */
 export class CallTimedOut extends UnavailableError {}
 
+type Call<T> = (signal?: AbortSignal) => Promise<T>;
+
 /** Runs a call with a signal that also ends it after `timeoutMs`. */
-export function withTimeout<T>(options: Abortable, call: (signal?: AbortSignal) => Promise<T>): Promise<T> {
+export function withTimeout<T>(cluster: Cluster, options: Abortable, call: Call<T>): Promise<T> {
   const {signal, timeoutMs} = options;
-  return timeoutMs === undefined ? call(signal) : runUntil(timeoutMs, signal, call);
+  return timeoutMs === undefined ? call(signal) : runUntil(cluster, timeoutMs, signal, call);
 }
 
-async function runUntil<T>(ms: number, signal: AbortSignal | undefined, call: (signal: AbortSignal) => Promise<T>) {
+async function runUntil<T>(cluster: Cluster, ms: number, signal: AbortSignal | undefined, call: Call<T>) {
   checkPositive({timeoutMs: ms});
   const ending = new AbortController();
   const stopListening = onAbort([signal], (reason) => ending.abort(reason));
-  const expire = () => ending.abort(new CallTimedOut(`the call didn't end within ${ms} ms`));
+  const expire = () => {
+    const {cause} = cluster.notices;
+    const why = cause ? `: ${cause.message}` : "";
+    ending.abort(new CallTimedOut(`the call didn't end within ${ms} ms${why}`));
+  };
   const timer = ms <= maxTimerMs ? setTimeout(expire, ms) : undefined;
 
   try {

@@ -72,6 +72,15 @@ const header = (node, name) => node.requests.map(({headers}) => headers[name]);
 // Returns "stored" or the name of the error, for each call.
 const outcomesOf = (calls) => Promise.all(calls.map((call) => call.then(() => "stored", (error) => error.name)));
 
+// Starts a call with a timeout. It returns the call's promise, and a function that lets the timeout expire.
+function withManualTimeout(t, start) {
+  const {mock} = t.mock.method(global, "setTimeout");
+  const call = start({timeoutMs: 3_600_000});
+  const [expire] = mock.calls[0].arguments;
+  mock.restore();
+  return [call, expire];
+}
+
 // Runs a test with each transport.
 function testBoth(name, body) {
   for (const [transport, dial] of transports) test(`${name} (${transport})`, (t) => body(t, dial));
@@ -468,6 +477,30 @@ testBoth("a sent publish is finished for nobody, and an unsent one is dropped", 
   }
 });
 
+testBoth("a named producer keeps the messages of calls that have left, and their numbers", async (t, dial) => {
+  const node = await startNode(t, send('{"instance":0}'), send('{"last_number":0}'), store);
+  const publisher = dial(node.address, {stallTimeoutMs: Infinity, closeTimeoutMs: 1}).publisher({producer: "p"});
+  const stop = new AbortController();
+  const [hasty, expire] = withManualTimeout(t, (options) => publisher.publish({topic: "1"}, options));
+  const calls = [hasty, publisher.publish({topic: "2"}, {signal: stop.signal})];
+  expire();
+  stop.abort();
+  assert.deepEqual(await outcomesOf(calls), ["UncertainError", "AbortError"]);
+
+  assert.equal((await publisher.publish({topic: "3"})).seq, 3n);
+});
+
+testBoth("a publish that times out between refusals is dropped, and its error names the cause", async (t, dial) => {
+  const node = await startNode(t, refuse(503, "NOT_READY", {message: "no leader"}), store);
+  const client = dial(node.address, {stallTimeoutMs: Infinity, onWait: (wait) => wait && expire()});
+  const [hasty, expire] = withManualTimeout(t, (options) => client.publish("hasty", "", options));
+  const patient = client.publish("patient");
+
+  await assert.rejects(hasty, {name: "UnavailableError", message: /no leader/});
+  assert.equal((await patient).seq, 1n);
+  assert.deepEqual(node.requests.map(({messages}) => messages.length), [2, 1]);
+});
+
 testBoth("a request that nobody waits for is fenced in the end", async (t, dial) => {
   const stop = new AbortController();
   const node = await startNode(t, () => stop.abort(), send('{"last_number":1}'), store);
@@ -540,6 +573,20 @@ testBoth("the state follows the nodes while the client is idle, and renews the t
   await until(() => client.state === "connected");
   await client.close();
   assert.deepEqual([changes, client.stats.retries], [["disconnected", "connected", "closed"], 0]);
+});
+
+testBoth("the first read of the state knows that a call has succeeded", async (t, dial) => {
+  const client = dial((await startNode(t, store, hang)).address, {stallTimeoutMs: Infinity});
+  await client.publish("t");
+  assert.equal(client.state, "connected");
+  await client.close();
+});
+
+testBoth("the error of a condition has the place of its message in publishMany", async (t, dial) => {
+  const refused = {count: 1, code: "CONDITION_FAILED", message: "the condition of message 0 has failed"};
+  const outcomes = [{count: 1, seq: 1}, refused];
+  const node = await startNode(t, (response) => response.setHeader("Chorale-Next-Number", "3").end(line({outcomes})));
+  await assert.rejects(dial(node.address).publishMany([{topic: "a"}, {topic: "b"}]), /BatchError.* of message 1 /);
 });
 
 testBoth("a node that hides its status counts as connected, but not one that refuses all calls", async (t, dial) => {
