@@ -271,7 +271,24 @@ final class BatchingPublisher implements Publisher {
         } catch (ClosedException e) {
             throw queued == 0 ? e : new UncertainException("the publisher was closed during the call").causedBy(e);
         }
-        return entries.stream().map(BatchingPublisher::result).toList();
+        return results(entries);
+    }
+
+    private static List<Ack> results(List<Entry> entries) {
+        if (entries.stream().allMatch(entry -> entry.failure == null)) {
+            return entries.stream().map(entry -> entry.ack).toList();
+        }
+
+        List<BatchException.Outcome> outcomes = new ArrayList<>();
+        for (Entry entry : entries) {
+            RuntimeException error = entry.failure;
+            if (error instanceof ConditionException e) { // to the node, each message is the first of an atomic batch
+                String text = e.getMessage().replace("of message 0 ", "of message " + outcomes.size() + " ");
+                error = new ConditionException(e.code(), text, e.index(), e.lastSeq());
+            }
+            outcomes.add(new BatchException.Outcome(entry.ack, error));
+        }
+        throw BatchException.of(outcomes);
     }
 
     private static Ack result(Entry entry) {
@@ -415,7 +432,9 @@ final class BatchingPublisher implements Publisher {
         } catch (ChoraleException e) {
             // A node refuses a whole request for one bad message. Halving finds that message, and keeps the order.
             if (e.isAboutMessage() && batch.size() > 1) {
-                send(batch.subList(0, batch.size() / 2));
+                List<Entry> first = batch.subList(0, batch.size() / 2);
+                send(first);
+                finish(first); // the second half may have to wait for long
                 send(batch.subList(batch.size() / 2, batch.size()));
                 return;
             }
@@ -475,6 +494,9 @@ final class BatchingPublisher implements Publisher {
         List<Completion> completions = new ArrayList<>();
         int weight = 0;
         for (Entry entry : batch) {
+            if (entry.done.getCount() == 0) {
+                continue;
+            }
             weight += entry.alone ? 0 : entry.weight(); // a caller that sends its own entry takes no room
             boolean hasOutcome = entry.ack != null || entry.failure != null;
             if (entry.future != null && hasOutcome) {

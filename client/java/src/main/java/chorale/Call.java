@@ -56,6 +56,9 @@ final class Call {
                     node = failOver(node, ChoraleException.from(response.status, error));
                 } else {
                     cluster.nodes.worked(node);
+                    if (response.status < 300 || response.isMissing()) {
+                        cluster.watch.served = true;
+                    }
                     return response;
                 }
             } catch (IOException e) {
@@ -68,7 +71,7 @@ final class Call {
     Response tryOnce(URI node) {
         try {
             return authenticated(node);
-        } catch (IOException | RuntimeException e) {
+        } catch (IOException | RuntimeException | Error e) { // an Error of the token function must not end the checks
             return null;
         }
     }

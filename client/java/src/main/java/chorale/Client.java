@@ -45,7 +45,8 @@ public interface Client extends AutoCloseable {
 
     /**
      * Returns at once whether the cluster is reachable. The first call starts a thread that checks the nodes once per
-     * second, so the state is also true for an idle client. It is {@link State#CONNECTING} until a check has ended.
+     * second, so the state is also true for an idle client. Until a check has ended, it is {@link State#CONNECTED} if
+     * the last call has succeeded, and {@link State#CONNECTING} otherwise.
      */
     State state();
 

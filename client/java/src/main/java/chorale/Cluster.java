@@ -104,7 +104,8 @@ final class Cluster {
     /** Takes when the call began, as a value of {@link System#nanoTime}. */
     String describeTimeout(Duration timeout, long began) {
         Reported last = lastWait;
-        String why = last != null && last.at() - began >= 0 ? last.error().getMessage() : "no node has answered yet";
+        String usual = reached ? "it was waiting for an answer, or for earlier calls" : "no node has answered yet";
+        String why = last != null && last.at() - began >= 0 ? last.error().getMessage() : usual;
         return "the call has timed out after " + timeout.toMillis() + " ms: " + why;
     }
 
@@ -136,7 +137,8 @@ final class Cluster {
             return false;
         }
 
-        boolean hidden = status.status == 403; // a user token learns only that the node answers
+        // A proxy can hide the status, and a user token can't see it. Other refusals apply to each call.
+        boolean hidden = status.status == 403 && List.of("DENIED", "").contains(status.json.text("code"));
         return hidden || (status.status == 200 && status.result().text("not_ready").isEmpty());
     }
 
@@ -156,6 +158,7 @@ final class Cluster {
     }
 
     void markFailed(URI node) {
+        watch.served = false;
         nodes.failed(node);
         silence.of(node).settle();
     }

@@ -122,7 +122,7 @@ final class ClusterClient implements Client {
     @Override
     public Optional<Delivery> get(String topic) {
         Response response = call(new Request("GET", "messages/").with("topic", topic));
-        return isMissing(response) ? Optional.empty() : Optional.of(Delivery.from(response.result()));
+        return response.isMissing() ? Optional.empty() : Optional.of(Delivery.from(response.result()));
     }
 
     @Override
@@ -152,7 +152,7 @@ final class ClusterClient implements Client {
         while (true) {
             var request = new Request("GET", "load/").with("topic", topic).with("after", version);
             Response response = cluster.call(request.with("allow_gaps", allowGaps), scope);
-            boolean deletedMeanwhile = isMissing(response) && version != afterVersion;
+            boolean deletedMeanwhile = response.isMissing() && version != afterVersion;
             if (deletedMeanwhile) {
                 return load(topic, afterVersion, allowGaps, scope);
             }
@@ -265,9 +265,5 @@ final class ClusterClient implements Client {
             }
             return messages;
         });
-    }
-
-    private static boolean isMissing(Response response) {
-        return response.json.text("code").equals("NO_MESSAGE");
     }
 }

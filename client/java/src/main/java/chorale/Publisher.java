@@ -38,8 +38,10 @@ public interface Publisher extends AutoCloseable {
 
     /**
      * Publishes the messages in order and in few requests, waits for all of them, and returns their acks. It isn't
-     * atomic: if one fails, it throws the first error, and the others may be stored. To get the outcome of each
-     * message, use {@link #publishAsync}.
+     * atomic: if the cluster refuses one, it still stores the others.
+     *
+     * @throws BatchException if any message fails. It has the outcome of each.
+     * @throws UncertainException if the call times out, and some of the messages may be stored
      */
     List<Ack> publishMany(List<Message> messages);
 

@@ -62,6 +62,11 @@ final class Response implements AutoCloseable {
         return json;
     }
 
+    /** Reports whether the node has served a read, but has no such message. */
+    boolean isMissing() {
+        return json.text("code").equals("NO_MESSAGE");
+    }
+
     /** Returns the next frame of a stream, or null at the deadline, which is a value of {@link System#nanoTime}. */
     Frame next(long deadline) throws IOException {
         while (true) {

@@ -2,7 +2,7 @@ package chorale;
 
 /** Says whether a client can reach its cluster. See {@link Client#state}. */
 public enum State {
-    /** No check has ended yet. */
+    /** No check has ended yet, and no call has shown that a node is ready. */
     CONNECTING,
     /** A node is ready. */
     CONNECTED,

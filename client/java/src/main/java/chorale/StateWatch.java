@@ -9,6 +9,9 @@ import java.util.function.Consumer;
 final class StateWatch {
     private static final Duration PAUSE = Duration.ofSeconds(1);
 
+    /** A call has succeeded, and no node has failed since. That decides the state until the first check has ended. */
+    volatile boolean served;
+
     private final Cluster cluster;
     private final Consumer<State> listener; // can be null
     private volatile State found = State.CONNECTING;
@@ -25,7 +28,8 @@ final class StateWatch {
             return State.CLOSED;
         }
         start();
-        return found;
+        State state = found;
+        return state == State.CONNECTING && served ? State.CONNECTED : state;
     }
 
     synchronized void start() {

@@ -16,6 +16,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
@@ -35,6 +36,39 @@ class CallTest {
     @AfterEach
     void stop() {
         node.close();
+    }
+
+    @Test
+    void theFirstReadOfTheStateKnowsThatACallHasSucceeded() throws Exception {
+        try (Client client = Client.dial(node.options())) {
+            var published = client.publishAsync(Message.of("t", "x"));
+            node.take().store();
+            published.get();
+            assertEquals(State.CONNECTED, client.state()); // the node never answers the check
+        }
+    }
+
+    @Test
+    void theStateSurvivesAnErrorAndTellsAHiddenStatusFromARefusal() throws Exception {
+        var calls = new AtomicInteger();
+        Callable<String> token = () -> {
+            if (calls.getAndIncrement() == 0) {
+                throw new NoClassDefFoundError();
+            }
+            return "secret";
+        };
+
+        var changes = new LinkedBlockingQueue<State>();
+        try (Client client = Client.dial(node.options().token(token).onState(changes::add))) {
+            assertEquals(State.DISCONNECTED, changes.take());
+            node.take().reply(403, "{'code':'DENIED'}");
+            assertEquals(State.CONNECTED, changes.take());
+            node.take().reply(403, "{'code':'FOREIGN_HOST'}");
+            assertEquals(State.DISCONNECTED, changes.take());
+            node.take().reply(403, "a proxy hides the status");
+            assertEquals(State.CONNECTED, changes.take());
+            assertEquals(0, client.stats().retries());
+        }
     }
 
     @Test

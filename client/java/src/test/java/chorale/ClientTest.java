@@ -43,7 +43,7 @@ class ClientTest extends RealCluster {
                 client.load(root + "t").messages().stream().map(Delivery::seq).toList());
 
         List<Message> mixed = List.of(message("t", "3").withExpectedLastSeq(0), message("t", "4"));
-        assertThrows(ConditionException.class, () -> client.publishMany(mixed));
+        assertThrows(BatchException.class, () -> client.publishMany(mixed));
         assertEquals(List.of("1", "2", "4"), stored("t"));
     }
 

@@ -240,9 +240,41 @@ class PublisherTest {
     }
 
     @Test
+    void publishManyHasTheOutcomeOfEachMessage() {
+        node.serve(request -> {
+            boolean first = request.header("Chorale-Number").equals("1");
+            String stored = "{'count':1,'seq':7}";
+            String refused = "{'count':1,'code':'CONDITION_FAILED','message':'the condition of message 0 has failed'}";
+            String outcomes = request.batches().size() == 2 ? stored + "," + refused : first ? stored : refused;
+            request.http().getResponseHeaders().set("Chorale-Next-Number", "2");
+            request.reply(207, "{'outcomes':[" + outcomes + "]}");
+        });
+
+        var error = assertThrows(BatchException.class, () -> client.publishMany(List.of(MESSAGE, MESSAGE)));
+        assertEquals(new BatchException.Outcome(new Ack(7, false), null), error.outcomes().get(0));
+        assertInstanceOf(ConditionException.class, error.outcomes().get(1).error());
+        assertTrue(error.getMessage().contains("of message 1 "), error.getMessage());
+    }
+
+    @Test
+    void anAckDoesNotWaitForTheOtherHalfOfARefusedRequest() throws Exception {
+        publisher.publishAsync(MESSAGE);
+        var first = node.take();
+        var good = publisher.publishAsync(MESSAGE);
+        var bad = publisher.publishAsync(MESSAGE);
+        first.store();
+
+        node.take().reply(403, "{'code':'DENIED'}");
+        node.take().store();
+        assertEquals(2, good.get().seq());
+        node.take().reply(403, "{'code':'DENIED'}");
+        Background.assertFails(DeniedException.class, bad);
+    }
+
+    @Test
     void explainsThatANodeIsTooOld() {
         node.serve(request -> request.reply(400, "{'code':'INVALID','message':'the body isn\\u0027t UTF-8'}"));
-        var error = assertThrows(InvalidException.class, () -> client.publishMany(List.of(MESSAGE, MESSAGE)));
+        var error = assertThrows(BatchException.class, () -> client.publishMany(List.of(MESSAGE, MESSAGE)));
         assertTrue(error.getMessage().contains("upgrade all nodes first"), error.getMessage());
     }
 
