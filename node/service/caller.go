@@ -203,8 +203,9 @@ func (s *core) recognize(ctx context.Context, c Credentials, r *rule) (*Caller, 
 	case s.options.Plaintext || s.options.AllowAnonymous:
 		return &Caller{core: s, token: access.Root, who: anonymous, node: s.options.Plaintext}, nil
 	}
-	return nil, unauthenticated(`this cluster requires a token or a client certificate: set CHORALE_TOKEN, ` +
-		`pass one to your client, or send the header "Authorization: Bearer SECRET". See chorale tokens --help`)
+	return nil, unauthenticated(`this cluster requires a token or a client certificate: pass one to your client, ` +
+		`set CHORALE_TOKEN for the chorale command, or send the header "Authorization: Bearer SECRET". ` +
+		`See chorale tokens --help`)
 }
 
 func (s *core) recognizeSecret(ctx context.Context, r *rule, secret string) (*Caller, error) {
