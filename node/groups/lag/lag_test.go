@@ -336,7 +336,8 @@ func TestWorkDoesNotGrowWithTheLag(t *testing.T) {
 	}
 	g.Name = "late"
 	slots, examined := w.measure(g)
-	if got := slots[0].Messages.Estimate; got < rounds*perRound*0.9 || got > rounds*perRound*1.1 || examined > 128<<10 {
+	const oneStep = 256 << 10 // a direct read, which joins small files; the whole lag has four times as much
+	if got := slots[0].Messages.Estimate; got < rounds*perRound*0.9 || got > rounds*perRound*1.1 || examined > oneStep {
 		t.Errorf("got %+v after work of %d", slots[0], examined)
 	}
 	g.Name, w.cold = "cold", w.state.End()
