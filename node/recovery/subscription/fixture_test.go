@@ -24,7 +24,7 @@ var testCluster = raftfsm.ClusterID{1}
 // follower is a Node with a real state machine, tip and history. A slice takes the place of Raft.
 type follower struct {
 	*Stream
-	t       *testing.T
+	t       testing.TB
 	log     []raft.Log // the committed entries
 	applied int        // how many of them the node has applied
 	term    uint64     // of the next entry
@@ -38,7 +38,7 @@ func newFollower(t *testing.T) *follower {
 	return newFollowerOf(t, segments.Options{FS: disk.NewMem(1).Mount()})
 }
 
-func newFollowerOf(t *testing.T, o segments.Options) *follower {
+func newFollowerOf(t testing.TB, o segments.Options) *follower {
 	topics, recent := topic.NewTable(), tip.New(tip.MinBytes)
 	o.Dir, o.Topics, o.MaxSealed = "data", topics, 2
 	history, err := segments.Open(o)
