@@ -132,6 +132,9 @@ func ParseFilters(list ...string) (*Filters, error) {
 		return nil, err
 	}
 
+	if f := parsed[0]; len(parsed) == 1 && !f.hasWildcard() {
+		return oneTopic(f), nil
+	}
 	if levels > largeSetLevels {
 		buildingLargeSet.Lock()
 		defer buildingLargeSet.Unlock()
@@ -158,7 +161,7 @@ func ParseFilters(list ...string) (*Filters, error) {
 
 	for _, f := range parsed {
 		out.canonical = append(out.canonical, f.text)
-		out.wildcards = out.wildcards || f.below || f.stars != 0
+		out.wildcards = out.wildcards || f.hasWildcard()
 
 		p, ok := f.partition()
 		out.partitions = append(out.partitions, p)
@@ -176,6 +179,22 @@ func ParseFilters(list ...string) (*Filters, error) {
 	out.partitions = slices.Compact(out.partitions)
 	return out, nil
 }
+
+// oneTopic returns the set of a filter without wildcards. Each load needs one, so it takes a single allocation.
+func oneTopic(f filter) *Filters {
+	set := new(struct {
+		Filters
+		name, partition [1]string
+		span            [1]Span
+	})
+	set.name[0], set.span[0] = f.text, SpanOf(f.text)
+	set.partition[0] = Head(f.text, partitionLevels)
+	set.canonical, set.partitions, set.spans = set.name[:], set.partition[:], set.span[:]
+	*set.trieOf(f.text) = node{literal: f.text, here: true}
+	return &set.Filters
+}
+
+func (f filter) hasWildcard() bool { return f.below || f.stars != 0 }
 
 func parseFilter(text string) (filter, error) {
 	f := filter{text: text}

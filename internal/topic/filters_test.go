@@ -3,6 +3,7 @@ package topic
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 )
@@ -24,6 +25,17 @@ func TestCostlyFilters(t *testing.T) {
 	}{{same, nil}, {deep, ErrFilter}, {different[1:], nil}, {different, ErrFilter}} {
 		if _, err := ParseFilters(c.list...); !errors.Is(err, c.want) {
 			t.Errorf("%d filters: got %v, want %v", len(c.list), err, c.want)
+		}
+	}
+}
+
+// TestOneTopic compares the shortcut for a single name with the general way, which a repeated name takes.
+func TestOneTopic(t *testing.T) {
+	for _, name := range []string{"a", "a/b", "shop/orders/17", "a/b/c/d", Audit, Deletions} {
+		short, err := ParseFilters(name)
+		general, _ := ParseFilters(name, name)
+		if err != nil || !reflect.DeepEqual(short, general) {
+			t.Errorf("%s: got %+v and %v, want %+v", name, short, err, general)
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (f *Filters) Overlaps(first, last string) bool {
 	}
 
 	root := f.trieOf(first) // the spans say nothing about the levels after a "*"
-	return CommonLevels(first, last) == 0 || root.between(root.literal, first, last)
+	return !f.wildcards || CommonLevels(first, last) == 0 || root.between(root.literal, first, last)
 }
 
 // CoversAll reports whether the filters surely match every topic from first to last in tree order, inclusive.
