@@ -147,7 +147,7 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory, 
 		return fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
 	}
 
-	name := append(make([]byte, 0, 128), key...)
+	name, wanted := append(make([]byte, 0, 128), key...), "" // no topic before wanted matches
 	for i := 0; len(b) > 0; i++ {
 		var f [6]uint64 // ID, messages, bytes, first seq, distance to the last seq, size of the runs
 		shared, own, rest, ok := takeName(b, len(name))
@@ -161,9 +161,15 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, d *Directory, 
 
 		if only != nil {
 			text := unsafe.String(unsafe.SliceData(name), len(name)) // valid until the next entry
+			if topic.Compare(text, wanted) < 0 {
+				continue
+			}
 			if next, more := only.Next(text); !more {
 				break
-			} else if next != text || !only.Match(text) {
+			} else if next != text {
+				wanted = next
+				continue
+			} else if !only.Match(text) {
 				continue
 			}
 		}

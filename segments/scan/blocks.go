@@ -23,8 +23,9 @@ import (
 // piece is a block of a window.
 type piece struct {
 	extent
-	at   int // decoded size of the pieces before it
-	done bool
+	at     int         // decoded size of the pieces before it
+	cached cachedBlock // has no records unless a direct read has found it
+	done   bool
 }
 
 // readBlocks adds the wanted records of blocks, which are in file order, to the window.
@@ -219,6 +220,10 @@ func (d *decoder) decode(pieces []piece, patient bool) {
 // another reader is loading the block and patient is false.
 func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, error) {
 	c, e := d.scan, pieces[0].extent
+	if cached := pieces[0].cached; cached.records != nil {
+		return cached.appendWanted(buf, e.part), nil
+	}
+
 	decode := func(buf []byte) ([]byte, error) {
 		b, err := d.block(pieces)
 		if err != nil {
@@ -241,21 +246,22 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 		return decode(buf)
 	}
 
-	load := func() ([]byte, int64, error) {
+	load := func() (cachedBlock, int64, error) {
 		records, err := decode(nil)
-		return records, int64(cap(records)), err
+		b := newCachedBlock(records, e.Topics)
+		return b, b.memory(), err
 	}
 	if c.direct {
-		records, err := c.Cache.blocks.getAlone(key{e.part.file, e.Off}, load)
-		return append(buf, records...), err
+		b, err := c.Cache.blocks.getAlone(key{e.part.file, e.Off}, load)
+		return b.appendWanted(buf, e.part), err
 	}
 
 	entry := c.Cache.blocks.find(key{e.part.file, e.Off}, load)
 	if !patient && !entry.ready() {
 		return nil, nil
 	}
-	records, err := entry.wait()
-	return append(buf, records...), err
+	b, err := entry.wait()
+	return append(buf, b.records...), err
 }
 
 // block returns the stored bytes of pieces[0]. If they aren't buffered yet, it reads them together with the

@@ -219,18 +219,23 @@ func (d *directRead) findBlocks(p *part) error {
 // load makes the wanted records of d.blocks the window.
 func (d *directRead) load() error {
 	size := estimate{bytes: int64(d.bytes), thinning: 1}
-	pieces := make([]piece, len(d.blocks))
-	for i := range d.blocks {
-		e := &d.blocks[i]
-		e.hot = e.Bytes <= format.BlockBytes && d.Cache.isHot(key{e.part.file, e.Off})
-		pieces[i].extent = *e
+	pieces, missing := make([]piece, len(d.blocks)), d.blocks[:0]
+	for i, e := range d.blocks {
+		if k := (key{e.part.file, e.Off}); e.Bytes <= format.BlockBytes {
+			pieces[i].cached, e.hot = d.Cache.blocks.peek(k)
+			e.hot = e.hot || d.Cache.isHot(k)
+		}
+		pieces[i].extent = e
+		if pieces[i].cached.records == nil {
+			missing = append(missing, e)
+		}
 		size.decoded += int64(e.Bytes)
 		size.records += int64(e.Count / e.Topics)
 	}
 	if size.decoded > directDecodedBytes {
 		return ErrTooLarge
 	}
-	d.eachFile(d.blocks, d.prefetchParts)
+	d.eachFile(missing, d.prefetchParts)
 
 	start, end := d.start(), uint32(d.last-d.first)
 	d.loading, d.w = &loading{end: end}, newWindow(size)

@@ -145,12 +145,14 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, remote: r.Remote(), end: pos}
 	c.parts = make([]*part, 0, len(r.Files))
+	parts := make([]part, len(r.Files))
 	for i, f := range r.Files {
 		if err := f.Ref(); err != nil {
 			c.Close()
 			return nil, err
 		}
-		c.parts = append(c.parts, &part{file: f, number: i})
+		parts[i] = part{file: f, number: i}
+		c.parts = append(c.parts, &parts[i])
 		c.messages += f.Meta.Messages
 	}
 

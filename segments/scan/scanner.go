@@ -53,7 +53,7 @@ const WindowBytes = 512 << 10
 // blocks doesn't evict the indexes, which every reader needs. A Cache is safe for concurrent use.
 type Cache struct {
 	indexes *cache[indexKey, any]
-	blocks  *cache[key, []byte]
+	blocks  *cache[key, cachedBlock]
 	asked   []atomic.Uint32 // hashes of the blocks that direct reads have asked for lately; see isHot
 }
 
@@ -63,10 +63,10 @@ const mostAsked = 1 << 18
 // NewCache returns an empty cache. The limit is in bytes, and applies separately to indexes and to blocks.
 func NewCache(limit int64) *Cache {
 	asked := make([]atomic.Uint32, min(limit/sharedBlockBytes+1, mostAsked))
-	return &Cache{newCache[indexKey, any](limit), newCache[key, []byte](limit), asked}
+	return &Cache{newCache[indexKey, any](limit), newCache[key, cachedBlock](limit), asked}
 }
 
-// isHot notes that a direct read needs a block, and reports whether one has needed it shortly before.
+// isHot notes that a direct read needs a block that isn't cached, and reports whether one has needed it shortly before.
 //
 // Only such blocks are worth their memory. The clients of a crowd each need other blocks, and so do loads from a
 // history that is far larger than the cache. This is the doorkeeper of TinyLFU (Einziger, Friedman and Manes, "TinyLFU:
@@ -74,7 +74,7 @@ func NewCache(limit int64) *Cache {
 func (c *Cache) isHot(k key) bool {
 	const golden = 0x9e3779b97f4a7c15 // Fibonacci hashing; a random seed would keep a simulation from repeating
 	hash := uint32((binary.LittleEndian.Uint64(k.file.Meta.Hash[:]) + uint64(k.off)) * golden >> 32)
-	return c.asked[uint64(hash)*uint64(len(c.asked))>>32].Swap(hash) == hash || c.blocks.has(k)
+	return c.asked[uint64(hash)*uint64(len(c.asked))>>32].Swap(hash) == hash
 }
 
 // Bytes returns how much memory the cache uses.
