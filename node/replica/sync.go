@@ -41,8 +41,9 @@ func (r *Replica) askLeader(ctx context.Context, closeTime int64) (end, index ui
 		return 0, 0, errNoLeader
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, endWait)
-	defer cancel()
+	limited := wait.WithDeadline(ctx, time.Now().Add(endWait))
+	defer limited.Stop()
+	ctx = limited
 	if local {
 		end, err = r.calls.End(ctx, EndRequest{CloseTime: closeTime})
 		return end, 0, err
@@ -108,13 +109,13 @@ func (r *Replica) CloseTime(ctx context.Context, t int64) error {
 
 func (r *Replica) sync(ctx context.Context, closeTime int64) error {
 	_, index, err := r.askLeader(ctx, closeTime)
-	if err != nil {
+	if err != nil || index == 0 {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
-	defer cancel()
-	if r.fsm.AwaitIndex(ctx, index) != nil {
+	limited := wait.WithDeadline(ctx, time.Now().Add(arrivalWait))
+	defer limited.Stop()
+	if r.fsm.AwaitIndex(limited, index) != nil {
 		return fmt.Errorf("%w: this node is behind: it hasn't applied the leader's last command", ErrUnavailable)
 	}
 	return nil
