@@ -198,7 +198,7 @@ func checkFilters(t *access.Token, filters []string) error {
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := t.CheckSubscribe(filters[0]); err != nil { // most refusals needn't parse all filters
+	if err := t.CheckSubscribe(filters[0]); err != nil || len(filters) == 1 { // most refusals needn't parse all filters
 		return err
 	}
 
