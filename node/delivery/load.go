@@ -152,8 +152,7 @@ func (l *loader) awaitQuota(ctx context.Context, metered *MeteredRead) error {
 	return nil
 }
 
-// sync waits until this node has applied all that any node had applied before the request arrived. With allowStale, it
-// doesn't fail if the node isn't ready or can't catch up, but reports that the node may lack messages.
+// sync is like subscription.Stream.Sync, but the node tries to catch up only once for each request.
 func (l *loader) sync(ctx context.Context, allowStale bool) (stale bool, err error) {
 	n := l.node
 	if !l.ready {
@@ -168,18 +167,13 @@ func (l *loader) sync(ctx context.Context, allowStale bool) (stale bool, err err
 		l.counted = true
 		n.topicReads.Add(l.loads)
 	}
-	if allowStale && !n.Replica.ClusterReadiness().Ready() {
-		return true, nil
-	}
 
-	if !l.synced {
-		l.synced = true
-		l.syncErr = n.Replica.Sync(ctx)
-	}
-	if allowStale {
-		return l.syncErr != nil, nil
-	}
-	return false, l.syncErr
+	return n.Replica.Stream().SyncWith(allowStale, func() error {
+		if !l.synced {
+			l.synced, l.syncErr = true, n.Replica.Sync(ctx)
+		}
+		return l.syncErr
+	})
 }
 
 // read sets the records and the version of a page. It has no records if none of the wanted messages is kept.

@@ -34,10 +34,15 @@ type TopicReader struct {
 // Sync waits until this node has applied all that any node had applied before the call. With allowStale, it doesn't
 // fail if the node isn't ready or can't catch up, but reports that the node may lack messages.
 func (st *Stream) Sync(ctx context.Context, allowStale bool) (stale bool, err error) {
+	return st.SyncWith(allowStale, func() error { return st.node.Sync(ctx) })
+}
+
+// SyncWith is like Sync, but calls catchUp instead of Node.Sync. So several reads can share one attempt.
+func (st *Stream) SyncWith(allowStale bool, catchUp func() error) (stale bool, err error) {
 	if !allowStale {
-		return false, st.node.Sync(ctx)
+		return false, catchUp()
 	}
-	return !st.node.ClusterReadiness().Ready() || st.node.Sync(ctx) != nil, nil
+	return !st.node.ClusterReadiness().Ready() || catchUp() != nil, nil
 }
 
 // ReadTopic returns a reader of a topic's messages in (after, last]. last must be the seq of one of them. The caller
