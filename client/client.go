@@ -64,7 +64,7 @@ type Options struct {
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
 	// grpc.WithContextDialer that connects through it. Such a dialer gets the host names, and must itself choose among
 	// their IP addresses. Set TLS instead of passing transport credentials, or the client can't tell a busy node from an
-	// address that doesn't answer.
+	// address that doesn't answer. Calls of Load and Get usually share a stream, and then bypass unary interceptors.
 	DialOptions []grpc.DialOption
 }
 
